@@ -13,7 +13,7 @@ use yadkv_proto::codec;
 use yadkv_proto::errorpb::{
     DataIsNotReady, DiskFull, EpochNotMatch, Error, KeyNotInRegion, MaxTimestampNotSynced,
     MismatchPeerId, NotLeader, ProposalInMergingMode, RaftEntryTooLarge, ReadIndexNotReady,
-    RegionNotFound, ServerIsBusy, StaleCommand, StoreNotMatch,
+    RegionNotFound, ServerIsBusy, StaleCommand, StoreNotMatch, UndeterminedResult,
 };
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, Region};
@@ -120,6 +120,19 @@ pub fn outcome_unknown() -> Error {
     Error {
         message: "leadership changed while the write was under way: its outcome is unknown".into(),
         stale_command: Some(StaleCommand {}),
+        ..Default::default()
+    }
+}
+
+/// A commit was asked for of a transaction whose end is not known any more: clients tell their callers that it may have been committed.
+pub fn forgotten(start_ts: u64, safe_point: u64) -> Error {
+    let message = format!(
+        "what became of the transaction that began at {start_ts} is not known any more, as of all that ended up to {safe_point}: \
+         read the keys that it was to change"
+    );
+    Error {
+        message: message.clone(),
+        undetermined_result: Some(UndeterminedResult { message }),
         ..Default::default()
     }
 }

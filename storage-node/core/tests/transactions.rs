@@ -8,6 +8,7 @@ use harness::{Answer, Cluster};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::*;
+use yadkv_proto::yadkvpb::SweepRequest;
 use yadkv_storage_core::message::{Input, MergeTask};
 use yadkv_storage_core::txn::deadlock;
 
@@ -201,6 +202,51 @@ fn read(cluster: &mut Cluster, store: u64, number: usize, version: u64) -> u64 {
         Some(StoreResponse::KvGet(answer)) => answer.commit_ts,
         other => panic!("no answer to the read: {other:?}"),
     }
+}
+
+#[test]
+fn a_commit_that_comes_again_when_it_is_forgotten_is_neither_done_nor_refused() {
+    let mut cluster = locked(1);
+    let commit = |cluster: &mut Cluster, start_version| {
+        let request = CommitRequest {
+            context: context(cluster),
+            start_version,
+            keys: vec![key(0)],
+            commit_version: start_version + 1,
+            ..Default::default()
+        };
+        match ask(cluster, request).take() {
+            Some(StoreResponse::KvCommit(answer)) => answer,
+            other => panic!("no answer to the commit: {other:?}"),
+        }
+    };
+    let done = CommitResponse {
+        commit_version: START + 1,
+        ..Default::default()
+    };
+    assert_eq!(commit(&mut cluster, START), done);
+    assert_eq!(commit(&mut cluster, START), done);
+    let replaced = put(&mut cluster, 0, START + 2);
+    let sweep = SweepRequest {
+        context: context(&cluster),
+        safe_point: replaced,
+        ..Default::default()
+    };
+    let Some(StoreResponse::Sweep(swept)) = ask(&mut cluster, sweep).take() else {
+        panic!("no answer to the sweep");
+    };
+    assert_eq!((swept.deleted, &swept.next[..]), (1, &b""[..]));
+    let answer = commit(&mut cluster, START);
+    let unknown = answer.region_error.expect("nobody knows");
+    assert!(unknown.undetermined_result.is_some(), "{unknown:?}");
+    // Of one that began later, all is known.
+    let refused = commit(&mut cluster, replaced + 1).error;
+    assert!(
+        refused
+            .expect("it has no lock")
+            .txn_lock_not_found
+            .is_some()
+    );
 }
 
 #[test]

@@ -285,6 +285,11 @@ impl Judging {
                 self.responder.invalid(reason);
                 Judged::Over
             }
+            Ok(verdict) if let Some(start_ts) = ended(&self.request, &verdict, safe_point) => {
+                let unknown = refusal::forgotten(start_ts, safe_point);
+                self.responder.refuse(unknown);
+                Judged::Over
+            }
             Ok(verdict) => self.conclude(right, lease, (verdict, entered)),
             // Like any other read that fails.
             Err(error) => {
@@ -526,6 +531,19 @@ fn begins(request: &StoreRequest, verdict: &Verdict, safe_point: u64) -> Option<
     let refuses = errors.iter().any(|error| error.locked.is_none());
     let is_old = start_ts <= safe_point && !planted::is(Planted::OldStartAccepted);
     (is_old && (refuses || !verdict.rows.is_empty())).then_some(start_ts)
+}
+
+/// When the transaction began that is to be committed here and has no lock, if what is known of those that have ended may be gone:
+/// a commit whose answer was lost comes again.
+fn ended(request: &StoreRequest, verdict: &Verdict, safe_point: u64) -> Option<u64> {
+    let (StoreRequest::KvCommit(request), StoreResponse::KvCommit(answer)) =
+        (request, &verdict.answer)
+    else {
+        return None;
+    };
+    let error = answer.error.as_ref()?;
+    let is_gone = error.txn_lock_not_found.is_some() && request.start_version <= safe_point;
+    is_gone.then_some(request.start_version)
 }
 
 impl wait::Waiter for Judging {
