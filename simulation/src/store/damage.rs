@@ -40,7 +40,8 @@ impl StoreHost {
             }
         };
         let last = std::mem::replace(&mut running.damage, found.clone());
-        if !found.files.is_empty() || found != last {
+        let halts = !running.directory.halted().is_empty();
+        if !found.files.is_empty() || found != last || halts {
             self.note_damage(scheduler, &found, &last);
             self.broadcast(scheduler, || Input::Damaged(found.regions.clone()));
         }

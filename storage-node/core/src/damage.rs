@@ -65,8 +65,8 @@ pub fn look(kv: &dyn Engine) -> Result<Damage, StoreError> {
 /// any more.
 pub fn named(kv: &dyn Engine, directory: &Directory) -> Result<Damage, StoreError> {
     let mut damage = look(kv)?;
-    let halted = directory.all().into_iter().filter(|view| view.is_halted());
-    damage.regions.extend(halted.map(|view| view.id()));
+    let halted = directory.halted();
+    damage.regions.extend(halted.iter().map(|view| view.id()));
     Ok(damage)
 }
 

@@ -570,4 +570,11 @@ impl Directory {
     pub fn all(&self) -> Vec<Arc<RegionView>> {
         self.views.load().values().cloned().collect()
     }
+
+    /// Regions whose replica here applies nothing any more.
+    pub fn halted(&self) -> Vec<Arc<RegionView>> {
+        let views = self.views.load();
+        let halted = views.values().filter(|view| view.is_halted());
+        halted.cloned().collect()
+    }
 }

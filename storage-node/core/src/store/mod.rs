@@ -272,9 +272,8 @@ impl Worker {
     }
 
     fn damaged(&mut self, regions: &BTreeSet<RegionId>, now: Now) {
-        let views = regions.iter();
-        let views = views.filter_map(|region| self.shared.directory.get(*region));
-        let halted: Vec<_> = views.filter(|view| view.is_halted()).collect();
+        // Those as well that have no damage themselves: a merge may have halted them.
+        let halted = self.shared.directory.halted();
         for (region, peer) in &mut self.peers {
             let own = peer.view().range();
             let borders = |one: &Bytes, next: &Bytes| one == next && !one.is_empty();
