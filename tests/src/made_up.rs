@@ -14,9 +14,10 @@ use crate::{Process, free_addresses};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tempfile::TempDir;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::{Interval, interval_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch, Store};
@@ -175,7 +176,8 @@ impl MadeUp {
             let (plan, pd) = (fleet.plan.clone(), PdClient::new(channel(&fleet.address)));
             let reports = report_all(plan.clone(), pd.clone(), number as u64, done.clone());
             fleet.tasks.spawn(reports);
-            fleet.tasks.spawn(beat(plan, pd, *store));
+            let beats = apart(BEAT, number as u64, plan.stores.len());
+            fleet.tasks.spawn(beat(plan, pd, *store, beats));
         }
         drop(done);
         // Closed when every store has reported everything once.
@@ -197,7 +199,9 @@ impl MadeUp {
             }
             took
         };
-        let mut took = self.runtime.block_on(asks);
+        // Its connection does not wait for its turn behind those of a thousand stores on this side.
+        let apart = Builder::new_current_thread().enable_all().build();
+        let mut took = apart.expect("a runtime").block_on(asks);
         took.sort_unstable();
         took
     }
@@ -305,6 +309,12 @@ async fn eventually<T>(mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     }
 }
 
+/// What a store does every `period`: stores were not started at once, and do not go in step.
+fn apart(period: Duration, store: u64, stores: usize) -> Interval {
+    let shift = period * store as u32 / stores as u32;
+    interval_at(tokio::time::Instant::now() + shift, period)
+}
+
 /// Reports of all regions that a store leads, each once a minute; opens another stream when one ends.
 async fn report_all(plan: Arc<Plan>, pd: PdClient<Channel>, store: u64, done: mpsc::Sender<()>) {
     let mut done = Some(done);
@@ -323,9 +333,7 @@ async fn report_all(plan: Arc<Plan>, pd: PdClient<Channel>, store: u64, done: mp
             while answers.message().await?.is_some() {}
             Ok::<(), tonic::Status>(())
         });
-        // Stores do not go in step.
-        let shift = TURN * store as u32 / plan.stores.len() as u32;
-        let mut turns = tokio::time::interval_at(tokio::time::Instant::now() + shift, TURN);
+        let mut turns = apart(TURN, store, plan.stores.len());
         let mut turn = 0;
         'stream: loop {
             // The first round in one go.
@@ -348,10 +356,9 @@ async fn report_all(plan: Arc<Plan>, pd: PdClient<Channel>, store: u64, done: mp
 }
 
 /// A store's own heartbeats.
-async fn beat(plan: Arc<Plan>, mut pd: PdClient<Channel>, store: u64) {
+async fn beat(plan: Arc<Plan>, mut pd: PdClient<Channel>, store: u64, mut beats: Interval) {
     let replicas = plan.regions * REPLICAS / plan.stores.len() as u64;
     let used = replicas * REGION_BYTES;
-    let mut beats = tokio::time::interval(BEAT);
     loop {
         beats.tick().await;
         let stats = StoreStats {

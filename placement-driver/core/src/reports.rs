@@ -175,7 +175,8 @@ pub struct Reports {
     since: Moment,
     stores: BTreeMap<StoreId, StoreReport>,
     disks: Disks,
-    leads: BTreeMap<RegionId, Lead>,
+    /// Boxed: the map leaves room for as many again.
+    leads: BTreeMap<RegionId, Box<Lead>>,
 }
 
 impl Reports {
@@ -314,13 +315,13 @@ impl Reports {
             ),
             unfit: Unfit::of(heartbeat),
         };
-        self.leads.insert(id, lead);
+        self.leads.insert(id, Box::new(lead));
         Ok(changed)
     }
 
     /// The reported leader of a region.
     pub fn lead(&self, region: RegionId) -> Option<&Lead> {
-        self.leads.get(&region)
+        self.leads.get(&region).map(Box::as_ref)
     }
 
     /// How many regions have reported.

@@ -3,9 +3,9 @@
 //! *Place*: services, HTTP and transport put inputs into its inbox through a [`crate::handle`]; it drives
 //! `yadkv_placement_core::Member`, writes the log, and gives messages to the transport.
 //!
-//! *Life of a turn*: wait for an input or the next tick, unless the schedulers go on → drain the inbox up to [`INPUTS_MAX`] → while the
-//! member has something to do: a round, its early messages, one write with at most one fsync, its late
-//! messages → have the state flushed if that is wanted → publish what changed.
+//! *Life of a turn*: wait for an input or the next tick, unless the schedulers go on → drain the inbox up to [`INPUTS_MAX`] (reports of
+//! regions, which nobody waits for, gather for [`GATHER`]) → while the member has something to do: a round, its early messages, one
+//! write with at most one fsync, its late messages → have the state flushed if that is wanted → publish what changed.
 //!
 //! *Invariants*: the clock is read anew for every round, after the inputs were handled: leases are judged by
 //! it. Missed ticks are given as one.
@@ -22,7 +22,7 @@ use crate::metrics::Metrics;
 use crate::service::heartbeats::Streams;
 use crate::standing::advice;
 use crate::transport::Outgoing;
-use crossbeam::channel::{RecvError, select};
+use crossbeam::channel::{Select, TryRecvError};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -31,11 +31,14 @@ use yadkv_consensus::LogStore;
 use yadkv_engine::Durability;
 use yadkv_placement_core::{Fatal, Input, Member, MemberAddress, Standing, Transfers};
 use yadkv_proto::storagepb::Setting;
+use yadkv_proto::time::Now;
 
 /// Inputs handled in one turn before the disk is written.
 const INPUTS_MAX: usize = 1024;
 /// Likewise of reports: whoever asks something meanwhile waits for them.
-const REPORTS_MAX: usize = 64;
+const REPORTS_MAX: usize = 32;
+/// How long reports gather after others were taken: a large fleet sends thousands a second, and each turn has its price.
+const GATHER: Duration = Duration::from_millis(2);
 const TICK: Duration = Duration::from_millis(100);
 
 /// The thread's possessions.
@@ -54,6 +57,8 @@ pub struct Driver {
     settings: Arc<[Setting]>,
     /// Likewise.
     members: Arc<[MemberAddress]>,
+    /// When reports are taken again.
+    gathered: Instant,
     stop: CancellationToken,
 }
 
@@ -80,6 +85,7 @@ impl Driver {
             transfers: Transfers::default(),
             settings: Arc::default(),
             members: Arc::default(),
+            gathered: Instant::now(),
             stop,
         };
         driver.publish();
@@ -92,15 +98,17 @@ impl Driver {
         while !self.stop.is_cancelled() {
             let goes_on = self.member.goes_on();
             let until = if goes_on { Instant::now() } else { next_tick };
-            let Ok(first) = self.wait(until) else {
-                return Ok(());
+            self.wait(until);
+            let first = match self.inbox.inputs.try_recv() {
+                Err(TryRecvError::Disconnected) => return Ok(()),
+                first => first.ok(),
             };
             let now = clock::now();
             let inputs = self.inbox.inputs.try_iter().take(INPUTS_MAX);
-            let reports = self.inbox.reports.try_iter().take(REPORTS_MAX);
-            for input in first.into_iter().chain(inputs).chain(reports) {
+            for input in first.into_iter().chain(inputs) {
                 self.member.handle(input, now);
             }
+            self.take_reports(now);
             if Instant::now() >= next_tick {
                 self.member.handle(Input::Tick, now);
                 next_tick = Instant::now() + TICK;
@@ -115,12 +123,30 @@ impl Driver {
             .map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// The next input, if one comes in time; an error when nobody is left who could send one.
-    fn wait(&self, until: Instant) -> Result<Option<Input>, RecvError> {
-        select! {
-            recv(self.inbox.inputs) -> input => input.map(Some),
-            recv(self.inbox.reports) -> input => input.map(Some),
-            default(until.saturating_duration_since(Instant::now())) => Ok(None),
+    /// Until there is something to take, or it is `until`.
+    fn wait(&self, until: Instant) {
+        let mut select = Select::new();
+        select.recv(&self.inbox.inputs);
+        let gathers = self.gathered.min(until);
+        if select.ready_deadline(gathers).is_err() && gathers < until {
+            select.recv(&self.inbox.reports);
+            // Nothing came: the tick is due.
+            let _ = select.ready_deadline(until);
+        }
+    }
+
+    fn take_reports(&mut self, now: Now) {
+        if Instant::now() < self.gathered {
+            return;
+        }
+        let mut taken = 0;
+        for report in self.inbox.reports.try_iter().take(REPORTS_MAX) {
+            self.member.handle(report, now);
+            taken += 1;
+        }
+        // More wait already.
+        if (1..REPORTS_MAX).contains(&taken) {
+            self.gathered = Instant::now() + GATHER;
         }
     }
 

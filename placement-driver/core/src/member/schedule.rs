@@ -5,7 +5,7 @@
 //!
 //! *Life of a round* (every `schedule.interval`, and when an operator has ended):
 //! 1. Regions that changed are counted anew, and are to be looked at; so are those of a store that changed, and a part of
-//!    all, so that each has its turn within a minute.
+//!    all ([`TURN_MAX`] at most), so that each has its turn within a minute, or in a large cluster within several.
 //! 2. What can be mended is, the most endangered first.
 //! 3. Small neighbours become one.
 //! 4. Leaders and data move, one wish after the other, as long as a move pays.
@@ -30,7 +30,7 @@ use crate::schedule::merge::{self, Amount, Apart};
 use crate::schedule::operator::Operator;
 use crate::schedule::relieve;
 use crate::schedule::replica_checker::{Finding, check, lost_replicas};
-use crate::schedule::{Known, Stores, Sums, View};
+use crate::schedule::{Known, StoreView, Stores, Sums, View};
 use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -40,10 +40,12 @@ use yadkv_proto::time::{Moment, Now};
 
 /// Regions that are looked at in one round to see whether they need mending, and likewise whether they are to be merged.
 const LOOKS_MAX: usize = 4096;
+/// Of these, those whose turn it is: so few that what has changed does not have to wait for them.
+const TURN_MAX: usize = LOOKS_MAX / 2;
 /// How many of them in one step: who asks something waits until it ends.
-const STEP: usize = 64;
+const STEP: usize = 16;
 /// Regions that are counted in one step: more than can be heard of between two, so that it ends.
-const COUNTS_MAX: usize = 256;
+const COUNTS_MAX: usize = 64;
 /// Repairs that begin in one step.
 const WISHES_MAX: usize = 64;
 /// Rounds within which every region has its turn.
@@ -84,6 +86,8 @@ pub(super) struct Scheduling {
     since: Moment,
     /// How stores were in the last round, and whether they had room.
     seen: BTreeMap<StoreId, (Condition, bool)>,
+    /// Stores that changed, and the last of their regions that is to be looked at for it.
+    changed: BTreeMap<StoreId, RegionId>,
     /// Regions whose data on a store was damaged in the last round.
     damaged: BTreeMap<StoreId, Vec<RegionId>>,
     /// What was summed up for this round, since an operator began or ended.
@@ -123,6 +127,22 @@ impl Scheduling {
             .all(|id| cluster.regions().by_id(*id).is_some());
         if regions.len() > 1 && all_exist {
             self.cut.extend(regions.iter().map(|id| (*id, now)));
+        }
+    }
+
+    /// Regions of stores that changed are to be looked at, no more at once than a round does: to a new leader all stores change.
+    fn look_at_changed(&mut self) {
+        let mut left = LOOKS_MAX;
+        while let Some((store, last)) = self.changed.pop_first() {
+            let regions = &self.ledger.account(store).regions;
+            let next = regions.range(RegionId(last.0 + 1)..).take(left);
+            let next: Vec<_> = next.copied().collect();
+            left -= next.len();
+            self.to_check.extend(&next);
+            if left == 0 {
+                self.changed.extend(next.last().map(|last| (store, *last)));
+                break;
+            }
         }
     }
 
@@ -355,9 +375,12 @@ impl Office {
                 scheduling.damaged.insert(*id, damaged);
             }
             let seen = (store.condition, store.room > 0);
-            if scheduling.seen.insert(*id, seen) != Some(seen) {
-                let regions = &scheduling.ledger.account(*id).regions;
-                scheduling.to_check.extend(regions);
+            let before = scheduling.seen.insert(*id, seen);
+            // At first all regions are looked at anyway.
+            if before.is_some_and(|(condition, _)| condition != store.condition) {
+                scheduling.changed.insert(*id, RegionId(0));
+            }
+            if before != Some(seen) {
                 // It may be the place that they lacked.
                 scheduling.to_check.extend(scheduling.stuck.keys());
             }
@@ -371,7 +394,8 @@ impl Office {
                 _ => {}
             }
         }
-        let part = scheduling.ledger.len().div_ceil(ROUNDS);
+        scheduling.look_at_changed();
+        let part = scheduling.ledger.len().div_ceil(ROUNDS).min(TURN_MAX);
         let turn: Vec<_> = scheduling
             .ledger
             .after(scheduling.turn)
@@ -399,10 +423,13 @@ impl Office {
     /// Regions that a round looks at, which may need mending, the most endangered first.
     fn choose_repairs(&mut self, round: &Round<'_>) -> VecDeque<RegionId> {
         let view = self.view(round);
+        let some_are_lost = round.stores.by_id.values().any(StoreView::is_lost);
+        let lost = |id| match some_are_lost {
+            true => lost_replicas(&view, id),
+            false => 0,
+        };
         let queue = around(&self.scheduling.to_check, self.scheduling.looked).take(LOOKS_MAX);
-        let mut queue: Vec<_> = queue
-            .map(|id| (Reverse(lost_replicas(&view, id)), id))
-            .collect();
+        let mut queue: Vec<_> = queue.map(|id| (Reverse(lost(id)), id)).collect();
         self.scheduling.looked = queue.last().map_or(RegionId(0), |(_, id)| *id);
         queue.sort_unstable();
         queue.into_iter().map(|(_, id)| id).collect()
@@ -552,5 +579,37 @@ impl Office {
             self.count(round.cluster);
         }
         begins
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_regions_of_stores_that_changed_have_their_turn() {
+        const REGIONS: usize = 3 * LOOKS_MAX;
+        let mut scheduling = Scheduling::default();
+        let ids = (1..=REGIONS as u64).map(RegionId);
+        scheduling.ledger.touch_all(ids.clone());
+        scheduling.ledger.refresh(REGIONS, |id| {
+            let peer = yadkv_proto::metapb::Peer {
+                store_id: 1 + id.0 % 2,
+                ..Default::default()
+            };
+            let region = yadkv_proto::metapb::Region {
+                peers: vec![peer],
+                ..Default::default()
+            };
+            Some(Footprint::of(&region, None, None, None))
+        });
+        scheduling.changed = [1, 2].map(|store| (StoreId(store), RegionId(0))).into();
+        for round in 1..=3 {
+            scheduling.look_at_changed();
+            assert_eq!(scheduling.to_check.len(), round * LOOKS_MAX);
+        }
+        scheduling.look_at_changed();
+        assert!(scheduling.to_check.iter().copied().eq(ids));
+        assert!(scheduling.changed.is_empty());
     }
 }

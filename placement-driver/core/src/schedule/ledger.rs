@@ -51,6 +51,10 @@ pub struct Footprint {
 }
 
 impl Footprint {
+    fn place(&self) -> (&[StoreId], Option<StoreId>) {
+        (&self.stores, self.leader)
+    }
+
     /// Of a descriptor, its leader's report or what was noted of it, and its operator.
     pub fn of(
         region: &Region,
@@ -67,13 +71,10 @@ impl Footprint {
         for step in operator.into_iter().flat_map(|operator| &operator.steps) {
             match step {
                 Step::AddLearner(peer) | Step::Promote(peer) => add(&mut stores, peer.store_id),
-                Step::Exchange { add: new, remove } => {
-                    add(&mut stores, new.store_id);
-                    stores.retain(|store| store.0 != remove.store_id);
-                }
                 Step::Remove(peer) => stores.retain(|store| store.0 != peer.store_id),
                 Step::TransferLeader { to, .. } => leader = Some(StoreId(to.store_id)),
-                Step::LeaveJoint | Step::Merge(_) => {}
+                // Both replicas are there before it, and after it.
+                Step::Exchange { .. } | Step::LeaveJoint | Step::Merge(_) => {}
             }
         }
         // Whoever leads a region that it leaves hands over first.
@@ -139,7 +140,8 @@ impl Account {
 /// All regions and stores.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
-    footprints: BTreeMap<RegionId, Footprint>,
+    /// Boxed: the map leaves room for as many again.
+    footprints: BTreeMap<RegionId, Box<Footprint>>,
     accounts: BTreeMap<StoreId, Account>,
     /// How many regions have a known size, and their bytes.
     measured: (usize, u64),
@@ -182,18 +184,52 @@ impl Ledger {
     }
 
     fn replace(&mut self, id: RegionId, new: Option<Footprint>) {
-        if self.footprints.get(&id) == new.as_ref() {
+        if self.region(id) == new.as_ref() {
             return;
         }
-        if let Some(old) = self.footprints.remove(&id) {
+        let new = new.map(Box::new);
+        let old = match new.clone() {
+            Some(new) => self.footprints.insert(id, new),
+            None => self.footprints.remove(&id),
+        };
+        // Mostly it has only grown, or has more or less to do.
+        let stays = old.as_deref().map(Footprint::place) == new.as_deref().map(Footprint::place);
+        if let Some(old) = old {
             self.count(id, &old, false);
+            if !stays {
+                self.leave(id, &old);
+            }
         }
         if let Some(new) = new {
+            if !stays {
+                self.enter(id, &new);
+            }
             self.count(id, &new, true);
-            self.footprints.insert(id, new);
         }
     }
 
+    fn enter(&mut self, id: RegionId, footprint: &Footprint) {
+        for store in &footprint.stores {
+            let account = self.accounts.entry(*store).or_default();
+            account.regions.insert(id);
+            if footprint.leader == Some(*store) {
+                account.led.insert(id);
+            }
+        }
+    }
+
+    fn leave(&mut self, id: RegionId, footprint: &Footprint) {
+        for store in &footprint.stores {
+            let account = self.accounts.entry(*store).or_default();
+            account.regions.remove(&id);
+            account.led.remove(&id);
+            if account.regions.is_empty() {
+                self.accounts.remove(store);
+            }
+        }
+    }
+
+    /// Adds what a region counts on its stores, or takes it away.
     fn count(&mut self, id: RegionId, footprint: &Footprint, comes: bool) {
         let bytes = footprint.bytes.unwrap_or(0);
         let change = |count: &mut usize| match comes {
@@ -211,12 +247,6 @@ impl Ledger {
         for store in &footprint.stores {
             let account = self.accounts.entry(*store).or_default();
             let leads = footprint.leader == Some(*store);
-            for (set, is_in) in [(&mut account.regions, true), (&mut account.led, leads)] {
-                match comes {
-                    true if is_in => set.insert(id),
-                    _ => set.remove(&id),
-                };
-            }
             change_sum(&mut account.bytes, bytes);
             let load = if leads {
                 footprint.leads
@@ -224,25 +254,25 @@ impl Ledger {
                 footprint.follows
             };
             change_sum(&mut account.load, load);
-            match (comes, (footprint.leads, id)) {
-                (true, busy) if leads && busy.0 > 0 => account.busy.insert(busy),
-                (_, busy) => account.busy.remove(&busy),
-            };
+            if leads && footprint.leads > 0 {
+                let busy = (footprint.leads, id);
+                match comes {
+                    true => account.busy.insert(busy),
+                    false => account.busy.remove(&busy),
+                };
+            }
             if footprint.bytes.is_none() {
                 change(&mut account.unmeasured);
             }
             if !footprint.heard && (leads || footprint.leader.is_none()) {
                 change(&mut account.unheard);
             }
-            if account.regions.is_empty() {
-                self.accounts.remove(store);
-            }
         }
     }
 
     /// A region, if it is in the map.
     pub fn region(&self, id: RegionId) -> Option<&Footprint> {
-        self.footprints.get(&id)
+        self.footprints.get(&id).map(Box::as_ref)
     }
 
     /// All regions by id, from the one after this on, and then from the first.
