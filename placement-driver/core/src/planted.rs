@@ -23,6 +23,8 @@ pub enum Planted {
     MovesUncounted,
     /// Replicas on stores that are lost, or leave, keep others out of their zone and all that would crowd another one.
     LostReplicasIsolate,
+    /// Replicas stay where their rule does not want them.
+    RulesForgetVoters,
 }
 
 #[cfg(feature = "planted-bugs")]

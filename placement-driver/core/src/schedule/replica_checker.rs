@@ -17,6 +17,7 @@
 //! | with a learner that nobody needs | loses it |
 //! | with fewer learners than its rule wants, or one elsewhere | gets one there |
 //! | with a replica where its rule wants none, and a place where it wants one | moves it there |
+//! | with voters that would be lost together, and a learner that would not | lets that one vote, and one of them learn |
 //! | with replicas that would be lost together, and a place where they would not | moves one there |
 //!
 //! A replica whose store says that its data is damaged counts as one on a lost store.
@@ -170,14 +171,22 @@ impl Checker<'_, '_> {
                     let reason = format!("learner {} is left over", learner.id);
                     Ok(Some((vec![Step::Remove(learner)], reason)))
                 }
-                None => match self.obey(&voters)? {
-                    Some(wish) => Ok(Some(wish)),
-                    None => match self.teach(&learners)? {
-                        Some(wish) => Ok(Some(wish)),
-                        None => self.part(&voters),
-                    },
-                },
+                None => self.arrange(&voters, &learners),
             },
+        }
+    }
+
+    /// Nobody is lost, and there are as many as asked for: they go where they belong.
+    fn arrange(&self, voters: &[Peer], learners: &[Peer]) -> Result<Option<Wish>, Finding> {
+        if let Some(wish) = self.obey(voters)? {
+            return Ok(Some(wish));
+        }
+        if let Some(wish) = self.teach(learners)? {
+            return Ok(Some(wish));
+        }
+        match self.exchange(voters, learners) {
+            Some(wish) => Ok(Some(wish)),
+            None => self.part(voters),
         }
     }
 
@@ -212,7 +221,8 @@ impl Checker<'_, '_> {
     fn obey(&self, voters: &[Peer]) -> Result<Option<Wish>, Finding> {
         let region = &self.region.region;
         let forbidden = |peer: &&Peer| self.view.forbids(region, StoreId(peer.store_id)).is_some();
-        let Some(goes) = voters.iter().find(forbidden).copied() else {
+        let goes = voters.iter().find(forbidden).copied();
+        let Some(goes) = goes.filter(|_| !planted::is(Planted::RulesForgetVoters)) else {
             return Ok(None);
         };
         let store = StoreId(goes.store_id);
@@ -360,6 +370,39 @@ impl Checker<'_, '_> {
             self.view.replicas(&self.region.region)
         );
         Some((vec![Step::Remove(*chosen)], reason))
+    }
+
+    /// A learner votes instead of one of the voters that would be lost together: no data moves for it.
+    fn exchange(&self, voters: &[Peer], learners: &[Peer]) -> Option<Wish> {
+        let rule = self.view.rule(&self.region.region)?;
+        let places = &self.view.known.stores.places;
+        let stores = |peers: &mut dyn Iterator<Item = &Peer>| -> Vec<_> {
+            peers.map(|peer| StoreId(peer.store_id)).collect()
+        };
+        let now = stores(&mut voters.iter());
+        let (present, shared) = (places.crowding(&now), places.closest(&now)?);
+        let fits = |add: &Peer, remove: &Peer| {
+            let [add, remove] = [add, remove].map(|peer| StoreId(peer.store_id));
+            rule.allows(add) && rule.teaches(remove) && remove != self.region.leader
+        };
+        let pairs = learners.iter().flat_map(|add| {
+            let removed = voters.iter().filter(move |remove| fits(add, remove));
+            removed.map(move |remove| (add, remove))
+        });
+        let crowding = |(add, remove): &(&Peer, &Peer)| {
+            let others = voters.iter().filter(|peer| peer.id != remove.id);
+            places.crowding(&stores(&mut others.chain([*add])))
+        };
+        let best = pairs.min_by_key(crowding).filter(|pair| {
+            let is_well = self.region.unfit.is_empty();
+            is_well && crowding(pair) < present
+        });
+        let (add, remove) = best.map(|(add, remove)| (*add, *remove))?;
+        let reason = format!("{shared}, store {} does not", add.store_id);
+        Some((
+            vec![Step::Exchange { add, remove }, Step::LeaveJoint],
+            reason,
+        ))
     }
 
     /// One of the replicas that would be lost together goes where fewer are, if there is such a place and time for it.

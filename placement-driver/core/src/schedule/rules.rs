@@ -318,6 +318,35 @@ mod tests {
     }
 
     #[test]
+    fn a_learner_votes_rather_than_a_second_one_in_a_zone() {
+        let mut trial = Trial::new(4);
+        for (store, zone) in (1..).zip(["a", "b", "c", "a"]) {
+            trial.label(store, "zone", zone);
+        }
+        let voters = [1, 3, 4].map(|store| (store, PeerRole::Voter));
+        let learner = (2, PeerRole::Learner);
+        trial.region_of(&[&voters[..], &[learner]].concat(), Some(1));
+        trial.region(&[1, 2, 3], Some(1));
+        trial.rules.push(Rule {
+            name: "far".into(),
+            learners: 1,
+            ..Rule::default()
+        });
+        let mut next = |rule: &dyn Fn(&mut Rule)| {
+            rule(&mut trial.rules[0]);
+            match check(&trial.see(), RegionId(1), Some(99)) {
+                Finding::Wish(wish) => wish.steps.iter().map(ToString::to_string).collect(),
+                other => vec![format!("{other:?}")],
+            }
+        };
+        // Store 1 leads.
+        let exchange = "promote 12 on store 2, demote 14 on store 4";
+        assert_eq!(next(&|_| ()), [exchange, "leave the joint state"]);
+        let stays = |rule: &mut Rule| rule.learner_stores = vec![place("zone", &["b"])];
+        assert_eq!(next(&stays), ["Fine"]);
+    }
+
+    #[test]
     fn a_learner_votes_where_nobody_else_can() {
         let mut trial = Trial::new(4);
         let learner = (4, PeerRole::Learner);
