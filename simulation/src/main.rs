@@ -53,13 +53,13 @@ struct Arguments {
     #[arg(long, conflicts_with = "seeds")]
     only: Option<String>,
     /// Only these clients, as 0,2, or none.
-    #[arg(long, requires = "only")]
+    #[arg(long, conflicts_with = "seeds")]
     clients: Option<String>,
     /// How long faults strike, milliseconds.
-    #[arg(long, requires = "only")]
+    #[arg(long, conflicts_with = "seeds")]
     safety_ms: Option<u64>,
     /// Which delays the network has from the first fault on; 0: those of the seed.
-    #[arg(long, requires = "only", default_value_t = 0)]
+    #[arg(long, conflicts_with = "seeds", default_value_t = 0)]
     noise: u64,
     /// Shows the last lines of the trace of what failed.
     #[arg(long)]
@@ -90,9 +90,11 @@ impl Arguments {
     }
 
     /// The part of a seed that is asked for.
-    fn plan(&self, only: &str) -> Result<Plan, String> {
+    fn plan(&self) -> Result<Plan, String> {
         let mut plan = Plan::of(self.first());
-        plan.only = Some(parse_list::<Part>(only)?.into_iter().collect());
+        if let Some(only) = &self.only {
+            plan.only = Some(parse_list::<Part>(only)?.into_iter().collect());
+        }
         if let Some(clients) = &self.clients {
             let wrong = |error| format!("{clients:?} are no clients: {error}");
             plan.clients = parse_list(clients).map_err(wrong)?;
@@ -119,10 +121,13 @@ fn main() -> ExitCode {
         Some(name) => plant(name),
         None => Ok(()),
     };
-    let fine = fine.and_then(|()| match &arguments.only {
-        _ if arguments.shrink => Ok(find_least(&arguments)),
-        Some(only) => Ok(one(&arguments.plan(only)?, arguments.trace)),
-        None => Ok(many(&arguments)),
+    let fine = fine.and_then(|()| {
+        let plan = arguments.plan()?;
+        Ok(match plan == Plan::of(plan.seed) {
+            _ if arguments.shrink => find_least(&arguments),
+            true => many(&arguments),
+            false => one(&plan, arguments.trace),
+        })
     });
     match fine {
         Ok(true) => ExitCode::SUCCESS,

@@ -372,6 +372,20 @@ impl PdHost {
         self.input(scheduler, Input::Order(order, reply));
     }
 
+    /// Somebody asks for something, and does not wait for the answer.
+    pub fn ask(&mut self, scheduler: &Shared, request: impl FnOnce(u64) -> PdRequest) {
+        let process = self.process.as_ref();
+        let Some(cluster) = process.and_then(|process| process.member.cluster_id()) else {
+            return;
+        };
+        let (machine, shared) = (self.machine(), scheduler.clone());
+        let reply = Box::new(move |answer: Result<PdResponse, Refusal>| {
+            let mut scheduler = shared.lock();
+            crate::note!(scheduler, "{machine}: {answer:?}");
+        });
+        self.input(scheduler, Input::Request(request(cluster.0), reply));
+    }
+
     fn input(&mut self, scheduler: &Shared, input: Input) {
         if let Some(process) = &mut self.process {
             process.inbox.push_back(input);

@@ -35,6 +35,7 @@
 //! | `unknown-size-told` | a size that nobody knows yet is told as if it were known | a store tells too little |
 //! | `moves-uncounted` | what regions are asked to do is not counted as done | a placement driver counts wrongly |
 //! | `lost-replicas-isolate` | a replica that has to go keeps its zone from crowding another one | replicas do not become equal |
+//! | `rules-forget-voters` | replicas stay where their rule does not want them | replicas do not become equal |
 //! | `latch-freed-early` | a key is free for the next command before the outcome of the last one is known | a lost update |
 //! | `repeated-prewrite-locks` | a prewrite that comes again locks although its transaction has ended | a lost update |
 //! | `mark-forgotten` | a rollback leaves no trace: what comes late revives the transaction | a lost update |
@@ -136,6 +137,8 @@ pub enum Planted {
     MovesUncounted,
     /// In the placement driver.
     LostReplicasIsolate,
+    /// In the placement driver.
+    RulesForgetVoters,
     /// In the storage core.
     LatchFreedEarly,
     /// In the storage core.
@@ -200,7 +203,7 @@ pub enum Planted {
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Self; 60] = [
+    pub const ALL: [Self; 61] = [
         Self::FsyncSkipped,
         Self::ClockBeforeEngine,
         Self::EngineBeforeDelegate,
@@ -231,6 +234,7 @@ impl Planted {
         Self::UnknownSizeTold,
         Self::MovesUncounted,
         Self::LostReplicasIsolate,
+        Self::RulesForgetVoters,
         Self::LatchFreedEarly,
         Self::RepeatedPrewriteLocks,
         Self::MarkForgotten,
@@ -296,6 +300,7 @@ impl Planted {
             Self::UnknownSizeTold => "unknown-size-told",
             Self::MovesUncounted => "moves-uncounted",
             Self::LostReplicasIsolate => "lost-replicas-isolate",
+            Self::RulesForgetVoters => "rules-forget-voters",
             Self::LatchFreedEarly => "latch-freed-early",
             Self::RepeatedPrewriteLocks => "repeated-prewrite-locks",
             Self::MarkForgotten => "mark-forgotten",
@@ -414,6 +419,7 @@ mod switch {
             Some(Planted::PdLostMemberCounts) => Some(Placement::LostMemberCounts),
             Some(Planted::MovesUncounted) => Some(Placement::MovesUncounted),
             Some(Planted::LostReplicasIsolate) => Some(Placement::LostReplicasIsolate),
+            Some(Planted::RulesForgetVoters) => Some(Placement::RulesForgetVoters),
             _ => None,
         });
     }

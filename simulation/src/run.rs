@@ -23,7 +23,7 @@ use crate::history::Kind;
 use crate::nemesis::Step;
 use crate::nemesis::plan::{CLIENTS, Plan};
 use crate::random::Places;
-use crate::scheduler::{Event, Machine};
+use crate::scheduler::{EPOCH_MS, Event, Machine};
 use crate::story;
 use crate::tasks::sleep;
 use crate::world::World;
@@ -31,6 +31,7 @@ use bytes::Bytes;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
+use yadkv_placement_core::tso::AHEAD_MAX_MS;
 
 /// How long faults strike in a whole seed.
 pub const SAFETY: Duration = Duration::from_secs(24);
@@ -251,12 +252,28 @@ fn phases(world: &mut World, undecided: &mut usize) -> Result<(), String> {
     // ANCHOR: phases
     lawful(world, |world| world.run_for(safety))?;
     world.heal();
+    let ahead = stamps_ahead(world);
     lawful(world, |world| world.run_for(QUIET))?;
     world.history.lock().stop = true;
+    // What a dead client has locked since then stands for as much longer.
+    lawful(world, |world| world.run_for(ahead))?;
     settle(world)?;
     *undecided = judge(world)?;
     // ANCHOR_END: phases
     Ok(())
+}
+
+/// How far timestamps are ahead of the time, or will be: a clock that jumped takes them along.
+fn stamps_ahead(world: &World) -> Duration {
+    let present_ms = EPOCH_MS + world.now() / 1_000_000;
+    let scheduler = world.scheduler.lock();
+    let ahead = world.pds.iter().filter_map(|pd| {
+        let bound_ms = pd.process.as_ref()?.member.cluster().tso_bound_ms();
+        let clock_ms = scheduler.clock(pd.machine()).wall_ms;
+        Some(clock_ms.max(bound_ms.saturating_sub(AHEAD_MAX_MS)))
+    });
+    let latest_ms = ahead.max().unwrap_or(present_ms);
+    Duration::from_millis(latest_ms.saturating_sub(present_ms))
 }
 
 /// Boots a cluster and waits until it serves.

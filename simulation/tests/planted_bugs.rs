@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use yadkv_simulation::nemesis::plan::Plan;
+use yadkv_simulation::nemesis::wish::has_rules;
 use yadkv_simulation::planted::{Planted, set};
 use yadkv_simulation::run::{DOUBTS, PERIOD, is_idle, run, run_plan};
 use yadkv_simulation::shrink::{law, shrink};
@@ -158,6 +159,13 @@ fn replicas_that_keep_others_out_of_their_zone_although_they_have_to_go() {
         Planted::LostReplicasIsolate,
         &["is drained", "become equal"],
     );
+}
+
+#[test]
+fn replicas_that_stay_where_no_rule_wants_them() {
+    let seeds = (0..).filter(|seed| has_rules(*seed));
+    let seeds = seeds.take(SEEDS_MAX as usize);
+    found_by(seeds, Planted::RulesForgetVoters, &["is not to be on"]);
 }
 
 #[test]

@@ -10,6 +10,7 @@
 //! | [`counters`] | as they are read, and at the end: numbers that are locked before they are counted up |
 //! | [`seats`] | at the end: what may be inserted only once |
 //! | [`replicas`] | after the quiet phase: all replicas of a region, and all placement drivers, hold the same |
+//! | [`rules`] | what [`replicas`] are to be like where people ask for something |
 //! | [`rests`] | at the end of some seeds: regions that nobody uses rest, and a store that falls silent wakes few |
 //!
 //! Timestamps are checked as they are given: [`crate::history::History::timestamp`].
@@ -23,5 +24,6 @@ pub mod laws;
 pub mod linearizable;
 pub mod replicas;
 pub mod rests;
+pub mod rules;
 pub mod seats;
 pub mod snapshots;

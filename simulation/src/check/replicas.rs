@@ -6,30 +6,27 @@
 //!
 //! *Next stop*: [`crate::run`].
 
+use super::rules::{Asked, VOTERS, asked};
 use crate::chronicle::range;
 use crate::pd::{KEEP_ENTRIES, PdHost};
-use crate::scheduler::{Machine, Scheduler};
+use crate::scheduler::Scheduler;
 use crate::store::StoreHost;
-use crate::store::companion::zone;
 use crate::world::World;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{DamagedFile, Direction, Engine, Family};
-use yadkv_placement_core::cluster::is_drained;
+use yadkv_placement_core::cluster::{Cluster, is_drained};
 use yadkv_placement_core::schedule::operator::Operator;
 use yadkv_placement_core::{FAMILIES, Leadership};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::metapb::{Peer, PeerRole, Region, Store, StoreState};
+use yadkv_proto::metapb::{Peer, PeerRole, Region};
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_storage_core::check::report::Report;
 use yadkv_storage_core::layout::DATA;
 use yadkv_storage_core::records;
 use yadkv_storage_core::records::Applied;
-
-/// How many replicas the placement drivers bring every region back to.
-const REPLICAS: usize = 3;
 
 /// Bytes that parts of small regions may lose: the share of each is rounded down, cut after cut.
 const ROUNDED: u64 = 8;
@@ -64,7 +61,9 @@ pub fn told_too_little(host: &StoreHost, report: &RegionHeartbeatRequest) -> Opt
         .map(|(_, key, value)| key.len() + value.len())
         .sum();
     let store = host.number;
-    (told + ROUNDED < there as u64 / 2)
+    // The last entries may have been counted since the report was made.
+    let known = peer.known_size().unwrap_or(0).max(told);
+    (known + ROUNDED < there as u64 / 2)
         .then(|| format!("store{store} says that region {id} has {told} bytes: it has {there}"))
 }
 
@@ -110,8 +109,29 @@ pub fn differences(world: &World) -> Vec<String> {
             }
         }
     }
+    let leader = world.pd_leader().map(|pd| &world.pds[pd]);
+    let cluster = leader.and_then(|pd| Some(pd.process.as_ref()?.member.cluster()));
+    let wishes: BTreeMap<u64, Asked> = match cluster {
+        Some(cluster) => {
+            let regions = descriptors.iter();
+            regions
+                .map(|(id, region)| (*id, asked(cluster, region)))
+                .collect()
+        }
+        None => {
+            complaints.push("no placement driver leads".to_owned());
+            BTreeMap::new()
+        }
+    };
     for (region, replicas) in found {
-        complaints.extend(members_complaints(world, region, &replicas, &descriptors));
+        let learners = wishes.get(&region).map_or(0, |asked| asked.learners);
+        let peers = descriptors.get(&region).map(|known| &known.peers[..]);
+        complaints.extend(members_complaints(
+            world,
+            region,
+            &replicas,
+            (peers, learners),
+        ));
         if leaders.get(&region) != Some(&1) {
             complaints.push(format!("region {region} has no single leader"));
         }
@@ -128,7 +148,9 @@ pub fn differences(world: &World) -> Vec<String> {
     }
     complaints.extend(disk_complaints(world));
     complaints.extend(map_differences(world, &descriptors));
-    complaints.extend(place_complaints(world, &descriptors));
+    if let Some(cluster) = cluster {
+        complaints.extend(place_complaints(world, cluster, (&descriptors, &wishes)));
+    }
     complaints.extend(running_operators(world));
     complaints.extend(placement_differences(world));
     complaints
@@ -139,10 +161,10 @@ fn members_complaints(
     world: &World,
     region: u64,
     replicas: &[(usize, Content)],
-    descriptors: &BTreeMap<u64, Region>,
+    (peers, learners): (Option<&[Peer]>, usize),
 ) -> Vec<String> {
     let mut complaints = Vec::new();
-    if replicas.len() != REPLICAS {
+    if replicas.len() != VOTERS + learners {
         let shown: Vec<_> = replicas
             .iter()
             .map(|one| shown(world, region, one.0))
@@ -153,13 +175,16 @@ fn members_complaints(
             shown.join(", ")
         ));
     }
-    let peers = descriptors.get(&region).map(|known| &known.peers);
-    let votes = |peer: &Peer| peer.role() == PeerRole::Voter;
-    if let Some(peers) = peers.filter(|peers| !peers.iter().all(votes)) {
+    let count = |peers: &[Peer], role| peers.iter().filter(|peer| peer.role() == role).count();
+    let fits = |peers: &&[Peer]| {
+        let others = peers.len() - count(peers, PeerRole::Voter);
+        others == learners && others == count(peers, PeerRole::Learner)
+    };
+    if let Some(peers) = peers.filter(|peers| !fits(peers)) {
         let show = |peer: &Peer| format!("{}@{} {:?}", peer.id, peer.store_id, peer.role());
         let peers: Vec<_> = peers.iter().map(show).collect();
         complaints.push(format!(
-            "region {region} has members that do not vote: {peers:?}"
+            "region {region} is to have {learners} members that do not vote: {peers:?}"
         ));
     }
     complaints
@@ -196,37 +221,42 @@ fn disk_complaints(world: &World) -> Vec<String> {
     complaints
 }
 
-/// Drained stores that have replicas, and regions with two in one zone while another zone has none.
-fn place_complaints(world: &World, regions: &BTreeMap<u64, Region>) -> Vec<String> {
-    let process = world
-        .pd_leader()
-        .and_then(|pd| world.pds[pd].process.as_ref());
-    let Some(process) = process else {
-        return vec!["no placement driver leads".to_owned()];
-    };
-    let stores = process.member.cluster().stores().values();
-    let at = |store: &Store| Some((store.id, zone(Machine::at(&store.address)?)));
-    let used: BTreeMap<u64, usize> = stores
-        .clone()
-        .filter(|store| store.state() == StoreState::Up)
-        .filter_map(at)
-        .collect();
-    let drained: BTreeSet<u64> = stores
-        .filter(|one| is_drained(one))
-        .map(|one| one.id)
-        .collect();
-    let zones = used.values().collect::<BTreeSet<_>>().len().min(REPLICAS);
+/// Drained stores that have replicas; regions with two voters in one zone while another zone has none, or where no rule wants them.
+fn place_complaints(
+    world: &World,
+    cluster: &Cluster,
+    (regions, wishes): (&BTreeMap<u64, Region>, &BTreeMap<u64, Asked>),
+) -> Vec<String> {
+    let drained = cluster.stores().values().filter(|store| is_drained(store));
+    let drained: BTreeSet<u64> = drained.map(|store| store.id).collect();
     let mut complaints = Vec::new();
-    for (id, region) in regions {
-        let stores = || region.peers.iter().map(|peer| peer.store_id);
-        if let Some(store) = stores().find(|store| drained.contains(store)) {
+    for ((id, region), asked) in regions.iter().zip(wishes.values()) {
+        let mut stores = region.peers.iter().map(|peer| peer.store_id);
+        if let Some(store) = stores.find(|store| drained.contains(store)) {
             complaints.push(format!(
                 "region {id} is still on store {store}, which is drained"
             ));
         }
-        let apart = stores().filter_map(|store| used.get(&store));
+        let voters = region.peers.iter();
+        let voters = voters.filter(|peer| peer.role() == PeerRole::Voter);
+        let voters: BTreeSet<u64> = voters.map(|peer| peer.store_id).collect();
+        if let Some(store) = voters
+            .iter()
+            .find(|store| !asked.stores.contains_key(store))
+        {
+            complaints.push(format!("region {id} is not to be on store {store}"));
+        }
+        let zones = asked.stores.values().collect::<BTreeSet<_>>();
+        let zones = zones.len().min(VOTERS);
+        let apart = voters.iter().filter_map(|store| asked.stores.get(store));
         if apart.collect::<BTreeSet<_>>().len() < zones {
             complaints.push(format!("region {id} is in fewer than {zones} zones"));
+        }
+        let leader = world.leader(*id);
+        let leader = leader.and_then(|store| Some(world.stores[store].runs()?.store.0));
+        let leads_elsewhere = leader.is_some_and(|leader| !asked.leaders.contains(&leader));
+        if leads_elsewhere && !asked.leaders.is_disjoint(&voters) {
+            complaints.push(format!("region {id} is to be led by {:?}", asked.leaders));
         }
     }
     complaints

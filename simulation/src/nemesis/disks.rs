@@ -18,6 +18,7 @@
 
 use super::Action;
 use crate::scheduler::Machine;
+use crate::store::StoreHost;
 use crate::world::World;
 use bytes::Bytes;
 use std::time::Duration;
@@ -28,7 +29,7 @@ use yadkv_proto::codec;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole, Store, StoreState};
 use yadkv_storage_core::layout::{RAW, RAW2};
-use yadkv_storage_core::records;
+use yadkv_storage_core::{peer, records};
 
 /// Where stretches begin and end: keys that clients use, and between them; the last one is behind all.
 const KEYS: [&str; 12] = [
@@ -123,21 +124,26 @@ impl World {
     /// damage elsewhere has cost a replica, and that is not whole again, has none.
     fn can_spare(&self, store: usize) -> bool {
         let others = || self.stores.iter().filter(|host| host.number != store);
+        // What is down comes back with what it has; a part of a region that it has not cut yet is not among that.
+        let has_data = |host: &StoreHost, id| {
+            let applied = records::load_applied(&host.kv, id);
+            applied.is_ok_and(|applied| applied.is_some_and(|applied| applied.index.0 > 0))
+        };
         let exists = |id: RegionId, peer: &Peer| {
             others().any(|host| {
-                // What is down comes back with what it has.
-                host.runs().is_none_or(|running| {
+                let is_member = host.runs().is_none_or(|running| {
                     let mut workers = running.workers.iter();
                     let found = workers.find_map(|worker| worker.worker.peer(id));
                     found.is_some_and(|found| found.view().peer().id == peer.id)
-                })
+                });
+                is_member && has_data(host, id)
             })
         };
         let Some(running) = self.stores[store].runs() else {
             return false;
         };
-        let mut peers = running.workers.iter().flat_map(|one| one.worker.peers());
-        peers.all(|peer| {
+        let peers = running.workers.iter().flat_map(|one| one.worker.peers());
+        peers.chain(self.uncut(store)).all(|peer| {
             let members = peer.view().region().peers.iter();
             let voters: Vec<_> = members
                 .filter(|member| member.role() != PeerRole::Learner)
@@ -210,11 +216,25 @@ impl World {
         let Some(running) = self.stores[store].runs() else {
             return false;
         };
-        let mut peers = running
-            .workers
-            .iter()
-            .flat_map(|worker| worker.worker.peers());
+        let peers = running.workers.iter().flat_map(|one| one.worker.peers());
+        let mut peers = peers.chain(self.uncut(store));
         peers.all(|peer| self.has_majority_without(peer.id(), store))
+    }
+
+    /// Replicas elsewhere of regions that count on a store, which has not cut them yet.
+    fn uncut(&self, store: usize) -> impl Iterator<Item = &peer::Peer> {
+        let here = self.stores[store].runs();
+        let counts = move |peer: &&peer::Peer| {
+            let mut members = peer.view().region().peers.iter();
+            here.is_some_and(|here| {
+                let mut workers = here.workers.iter();
+                members.any(|member| member.store_id == here.store.0)
+                    && workers.all(|one| one.worker.peer(peer.id()).is_none())
+            })
+        };
+        let running = self.stores.iter().filter_map(StoreHost::runs);
+        let workers = running.flat_map(|running| &running.workers);
+        workers.flat_map(|one| one.worker.peers()).filter(counts)
     }
 
     /// Whether more than half of a region's voters are whole, and elsewhere.

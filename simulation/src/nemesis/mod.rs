@@ -5,7 +5,7 @@
 //! *Types to know*: [`Action`], [`Step`], [`plan::Plan`].
 //!
 //! *What is where*: single faults here · which of them a run has in [`plan`] · small plans of them in [`ambush`] ·
-//! changes of members in [`members`] · merges in [`merges`] · drains in [`drains`] · damaged and lost disks in [`disks`], those of placement
+//! changes of members in [`members`] · merges in [`merges`] · drains in [`drains`] · rules for replicas in [`rules`], by [`wish`] · damaged and lost disks in [`disks`], those of placement
 //! drivers in [`drivers`] · [`words`] for readers.
 //!
 //! *Ambushes*: some mistakes need several things to go wrong within milliseconds. A strike may therefore be a
@@ -24,6 +24,8 @@ mod drivers;
 pub mod members;
 mod merges;
 pub mod plan;
+mod rules;
+pub mod wish;
 mod words;
 
 use crate::chronicle::Happening;
@@ -124,6 +126,8 @@ pub enum Action {
     RemoveStore(u64),
     /// A store is to be emptied, or to be used again.
     Drain(usize, bool),
+    /// Somebody wants something of the replicas of some keys.
+    Rule(usize, wish::Wish),
     /// The power of a placement driver goes, and its directory is empty when it is back, unless that would be too much.
     LoseMember(usize, Duration),
     /// The leader is to take in anew a placement driver that lost its directory.
@@ -210,6 +214,7 @@ impl World {
             Action::LoseDisks(store, down) => self.lose_disks(store, down),
             Action::RemoveStore(store) => self.remove_store(store),
             Action::Drain(store, away) => self.drain(store, away),
+            Action::Rule(rule, wish) => self.rule(rule, wish),
             Action::LoseMember(..) | Action::ReplaceMember(_) => self.act_on_member(action),
             Action::Trap(store) => self.set_trap(store),
             Action::TrapInstall(pd, power_loss) => self.trap_install(pd, power_loss),
@@ -370,6 +375,7 @@ impl World {
     /// Orders what a strike does, by a number below [`CHOICES`].
     fn choose(&mut self, choice: u64) {
         match choice {
+            _ if wish::has_rules(self.plan.seed) && choice.is_multiple_of(12) => self.strike_rule(),
             0..=11 => self.strike_process(),
             12..=13 => self.strike_power_of_all(),
             14..=15 | 120..=124 => self.ambush_logs(),

@@ -169,6 +169,7 @@ impl Action {
             ),
             Self::Drain(store, true) => write!(formatter, "store{store} is to be emptied"),
             Self::Drain(store, false) => write!(formatter, "store{store} is to be used again"),
+            Self::Rule(rule, wish) => wish.words(*rule, formatter),
             Self::RemoveStore(store) => write!(formatter, "store id {store} is to be removed"),
             Self::LoseMember(pd, down) => write!(
                 formatter,

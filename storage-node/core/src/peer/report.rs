@@ -86,7 +86,7 @@ impl Peer {
     }
 
     /// Bytes of the region, if they are known. Of an empty one 1: 0 stands for what is not known.
-    fn known_size(&self) -> Option<u64> {
+    pub fn known_size(&self) -> Option<u64> {
         let known = match planted::is(Planted::UnknownSizeTold) {
             true => Some(self.size.estimate()),
             false => self.size.known(),

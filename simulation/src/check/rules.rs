@@ -1,0 +1,62 @@
+//! What rules ask for a region, as far as the stores in use can give it.
+//!
+//! *Place*: [`super::replicas`] compares it with what there is. It is worked out from the rules' own words, not by the code of the
+//! schedulers.
+//!
+//! *Next stop*: [`crate::nemesis::wish`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use yadkv_placement_core::cluster::Cluster;
+use yadkv_proto::metapb::{Region, Store, StoreState};
+use yadkv_proto::storagepb::{Place, Rule};
+
+/// How many replicas of a region vote.
+pub const VOTERS: usize = 3;
+
+/// For one region.
+pub struct Asked {
+    /// Replicas that do not vote.
+    pub learners: usize,
+    /// Stores that may have replicas, and their zones.
+    pub stores: BTreeMap<u64, usize>,
+    /// Those of them one of which is to lead.
+    pub leaders: BTreeSet<u64>,
+}
+
+/// What is asked for a region.
+pub fn asked(cluster: &Cluster, region: &Region) -> Asked {
+    let covers = |rule: &&Rule| {
+        let ends_there = !region.end_key.is_empty()
+            && (rule.end_key.is_empty() || region.end_key <= rule.end_key);
+        rule.start_key <= region.start_key && ends_there
+    };
+    let rule = cluster.rules().values().find(covers);
+    let in_use = cluster.stores().values();
+    let in_use = in_use.filter(|store| store.state() == StoreState::Up);
+    let at = |store: &Store| {
+        let mut labels = store.labels.iter();
+        let zone = labels.find(|label| label.key == "zone")?;
+        Some((store.id, zone.value.parse().ok()?))
+    };
+    let in_use: BTreeMap<u64, usize> = in_use.filter_map(at).collect();
+    let those = |places: &[Place]| {
+        let fits = |zone: &usize| {
+            let has = |place: &Place| place.values.contains(&zone.to_string());
+            places.iter().all(has)
+        };
+        let mut those = in_use.clone();
+        those.retain(|_, zone| fits(zone));
+        those
+    };
+    let mut stores = those(rule.map_or(&[][..], |rule| &rule.stores));
+    if stores.len() < VOTERS {
+        stores = in_use.clone();
+    }
+    let learners = rule.map_or(0, |rule| rule.learners as usize);
+    let leaders = those(rule.map_or(&[][..], |rule| &rule.leaders));
+    Asked {
+        learners: learners.min(in_use.len().saturating_sub(VOTERS)),
+        stores,
+        leaders: leaders.into_keys().collect(),
+    }
+}
