@@ -23,6 +23,7 @@ mod hot;
 mod idle;
 mod import;
 mod locks;
+mod many;
 mod metrics;
 mod million;
 mod pd_kill;
@@ -76,7 +77,7 @@ impl Figure {
 }
 
 type Measure = fn() -> Vec<Figure>;
-const MEASURES: [(&str, Measure); 29] = [
+const MEASURES: [(&str, Measure); 30] = [
     ("ready", ready::measure),
     ("idle", idle::measure),
     ("regions", regions::measure),
@@ -99,6 +100,7 @@ const MEASURES: [(&str, Measure); 29] = [
     ("metrics", metrics::measure),
     ("tls", tls::measure),
     ("speed", speed::measure),
+    ("many-regions", many::measure),
     ("syncs", syncs::measure),
     ("transactions", transactions::measure),
     ("large-transaction", transactions::large),

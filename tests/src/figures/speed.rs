@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 const ROUNDS: usize = 3;
 const SECONDS: &str = "6";
 const RECORDS: &str = "50000";
+const REGIONS: &str = "8";
 
 /// One target under one load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +22,6 @@ pub(super) struct Case {
     target: &'static str,
     load: &'static str,
     clients: u32,
-    regions: u32,
     /// Milliseconds that each sync takes longer.
     slower_ms: u32,
 }
@@ -33,7 +33,7 @@ impl Case {
             ("target", self.target.to_owned()),
             ("workload", self.load.to_owned()),
             ("clients", self.clients.to_string()),
-            ("regions", self.regions.to_string()),
+            ("regions", REGIONS.to_owned()),
             ("batch", batch.to_string()),
             ("records", RECORDS.to_owned()),
             ("warm-up", "1".to_owned()),
@@ -75,7 +75,6 @@ pub(super) const fn case(target: &'static str, load: &'static str, clients: u32)
         target,
         load,
         clients,
-        regions: 8,
         slower_ms: 0,
     }
 }
@@ -84,16 +83,6 @@ impl Case {
     /// The same on a slower disk.
     pub(super) const fn slower(self, slower_ms: u32) -> Self {
         Self { slower_ms, ..self }
-    }
-}
-
-const fn over_regions(clients: u32, regions: u32) -> Case {
-    Case {
-        target: "yadkv",
-        load: "put",
-        clients,
-        regions,
-        slower_ms: 0,
     }
 }
 
@@ -112,7 +101,7 @@ const fn beside_etcd(load: &'static str, clients: u32, asked: f64) -> Line {
     line(What::Rate, case("yadkv", load, clients), theirs, asked)
 }
 
-const LINES: [Line; 18] = [
+const LINES: [Line; 16] = [
     beside_etcd("put", 256, 5.0),
     line(
         What::Rate,
@@ -164,18 +153,6 @@ const LINES: [Line; 18] = [
     beside_etcd("d", 64, 10.0),
     beside_etcd("e", 64, 4.0),
     beside_etcd("f", 64, 4.0),
-    line(
-        What::Rate,
-        over_regions(256, 500),
-        over_regions(256, 8),
-        0.6,
-    ),
-    line(
-        What::Rate,
-        over_regions(2048, 500),
-        over_regions(2048, 8),
-        0.8,
-    ),
 ];
 /// Processor time of the client for a get, microseconds.
 const CLIENT_US_MAX: f64 = 5.0;
@@ -228,7 +205,6 @@ impl Line {
             target,
             load,
             clients,
-            regions,
             slower_ms,
         } = self.ours;
         let what = match self.what {
@@ -236,17 +212,12 @@ impl Line {
             What::P50 => "p50",
             What::P99 => "p99",
         };
-        let other = match self.theirs.regions == regions {
-            true => self.theirs.target.to_owned(),
-            false => format!("{} regions", self.theirs.regions),
-        };
+        let other = self.theirs.target;
         let disk = match slower_ms {
             0 => String::new(),
             more => format!(", {more} ms more a sync"),
         };
-        format!(
-            "{load}, {clients} clients{disk}, {target} on {regions} regions beside {other}: {what}"
-        )
+        format!("{load}, {clients} clients{disk}, {target} beside {other}: {what}")
     }
 
     fn figure(&self, ratios: Vec<f64>) -> Figure {

@@ -1,0 +1,143 @@
+//! What puts cost that go to many regions, beside those that go to few.
+//!
+//! *Place*: both are in one cluster, and the same clients go from one to the other every few seconds: the rate of a machine, and of
+//! a disk, drifts by more within a minute than many regions cost.
+//!
+//! *Next stop*: `storage-node/core/src/store/mod.rs`, where a round is made.
+
+use crate::Figure;
+use serde_json::Value;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
+use yadkv_client::{Client, Options, RawClient};
+use yadkv_tests::{Cluster, eventually};
+
+const KEYS: u64 = 50_000;
+const VALUE_BYTES: usize = 1 << 10;
+const FEW: u64 = 8;
+const MANY: u64 = 500;
+/// Long enough for leaders to be where they have the least to do.
+const WARM_UP: Duration = Duration::from_secs(40);
+/// After the clients have gone to the others.
+const TURN: Duration = Duration::from_millis(500);
+const SLICE: Duration = Duration::from_secs(3);
+const PAIRS: usize = 15;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+pub(crate) fn measure() -> Vec<Figure> {
+    let runtime = Runtime::new().expect("a runtime");
+    let cluster = Cluster::start(&[]);
+    for (name, regions) in [("few", FEW), ("many", MANY)] {
+        let borders = (0..regions).map(|region| key(name, region * KEYS / regions));
+        let borders: Vec<String> = borders.collect();
+        let pd = cluster.pd();
+        let split = ["ctl", "--pd", &pd, "region", "split"];
+        let borders = borders.iter().map(String::as_str);
+        let split: Vec<&str> = split.into_iter().chain(borders).collect();
+        cluster.run(&split);
+    }
+    cluster.wait_until_leaders_are_spread();
+    spread_the_few(&cluster);
+    let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
+    let raw = runtime.block_on(connecting).expect("the cluster serves");
+    [(256, 0.7), (2048, 0.8)]
+        .map(|(clients, target)| {
+            let reached = compare(&runtime, &raw.raw(), clients);
+            let what = format!("puts into {MANY} regions, of those into {FEW}, {clients} clients");
+            Figure::at_least(what, target, reached, "×")
+        })
+        .into()
+}
+
+/// Spread with the many, they may be led by one store: then they would be slow, not the many quick.
+fn spread_the_few(cluster: &Cluster) {
+    let id = |row: &Value| row["id"].as_u64().expect("an id");
+    let mut stores: Vec<u64> = cluster.ctl(&["store"]).iter().map(id).collect();
+    stores.sort_unstable();
+    let is_there = |(number, store): (u64, &u64)| {
+        let first = key("few", number * KEYS / FEW);
+        let region = cluster.ctl(&["region", "--key", &first]).remove(0);
+        let there = region["leader"]["store_id"] == *store;
+        if !there {
+            let order = [
+                "transfer-leader",
+                &id(&region).to_string(),
+                &store.to_string(),
+            ];
+            // Refused while another one is under way.
+            cluster.rows(&[&["region"], &order[..]].concat());
+        }
+        there
+    };
+    eventually("the few are led by all stores alike", PATIENCE, || {
+        let places = (0..FEW).zip(stores.iter().cycle());
+        let away = places.filter(|place| !is_there(*place)).count();
+        (away == 0).then_some(())
+    });
+}
+
+fn key(name: &str, number: u64) -> String {
+    format!("{name}/{number:08}")
+}
+
+#[derive(Default)]
+struct Writers {
+    stop: AtomicBool,
+    to_many: AtomicBool,
+    puts: AtomicU64,
+}
+
+/// The median of what comes out of neighbouring slices.
+fn compare(runtime: &Runtime, raw: &RawClient, clients: u64) -> f64 {
+    let shared = Arc::new(Writers::default());
+    let mut writers = JoinSet::new();
+    for number in 0..clients {
+        let writer = write(shared.clone(), raw.clone(), (number, clients));
+        writers.spawn_on(writer, runtime.handle());
+    }
+    let rate = |to_many: bool, slice: Duration| {
+        shared.to_many.store(to_many, Ordering::Relaxed);
+        std::thread::sleep(TURN);
+        let (began, before) = (Instant::now(), shared.puts.load(Ordering::Relaxed));
+        std::thread::sleep(slice);
+        let puts = shared.puts.load(Ordering::Relaxed) - before;
+        puts as f64 / began.elapsed().as_secs_f64()
+    };
+    rate(false, WARM_UP);
+    rate(true, WARM_UP);
+    let mut few = rate(false, SLICE);
+    let mut ratios = Vec::new();
+    for _ in 0..PAIRS {
+        let many = rate(true, SLICE);
+        let after = rate(false, SLICE);
+        ratios.push(2.0 * many / (few + after));
+        few = after;
+    }
+    shared.stop.store(true, Ordering::Relaxed);
+    runtime.block_on(writers.join_all());
+    ratios.sort_by(f64::total_cmp);
+    eprintln!(
+        "  {clients} clients: {few:.0} puts a second into {FEW} regions; of them into {MANY} from {:.2} to {:.2}",
+        ratios[0],
+        ratios[PAIRS - 1]
+    );
+    ratios[PAIRS / 2]
+}
+
+async fn write(shared: Arc<Writers>, raw: RawClient, (writer, of): (u64, u64)) {
+    let mut number = writer;
+    while !shared.stop.load(Ordering::Relaxed) {
+        let name = match shared.to_many.load(Ordering::Relaxed) {
+            true => "many",
+            false => "few",
+        };
+        let put = raw.put(key(name, number), vec![b'x'; VALUE_BYTES]);
+        put.await.expect("no error surfaces");
+        shared.puts.fetch_add(1, Ordering::Relaxed);
+        // A prime: one after the other, all regions have their turn.
+        number = (number + 2063 * of) % KEYS;
+    }
+}
