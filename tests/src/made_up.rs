@@ -23,8 +23,9 @@ use tonic::transport::{Channel, Endpoint};
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch, Store};
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::{
-    AllocIdRequest, GetMembersRequest, GetRegionRequest, PutStoreRequest, RegionHeartbeatRequest,
-    ReportBatchSplitRequest, RequestHeader, StoreHeartbeatRequest, StoreStats,
+    AllocIdRequest, GetClusterConfigRequest, GetMembersRequest, GetRegionRequest, PutStoreRequest,
+    RegionHeartbeatRequest, ReportBatchSplitRequest, RequestHeader, StoreHeartbeatRequest,
+    StoreStats,
 };
 use yadkv_proto::work::Counts;
 
@@ -40,6 +41,7 @@ const REGION_BYTES: u64 = 64 << 20;
 const CAPACITY: u64 = 4 << 40;
 /// Gets a second of each region.
 const GETS: u64 = 10;
+const LOOK_UP_PAUSE: Duration = Duration::from_millis(2);
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Reports that wait for the placement driver, of one store.
 const QUEUE: usize = 64;
@@ -185,24 +187,32 @@ impl MadeUp {
         fleet
     }
 
-    /// Asks so many times where a key is, one after the other; how long each took, the quickest first.
-    pub fn look_up(&self, count: u64) -> Vec<Duration> {
+    /// Asks so many times where a key is, one after the other, and between them for something that is not served: what the machine
+    /// and gRPC take by themselves. How long each of both took, the quickest first.
+    pub fn look_up(&self, count: u64) -> [Vec<Duration>; 2] {
         let asks = async {
             let mut pd = PdClient::new(channel(&self.address));
-            let mut took = Vec::new();
+            let (mut took, mut refused) = (Vec::new(), Vec::new());
             for number in 0..count {
                 let begun = Instant::now();
                 let found = self.find(&mut pd, number * 7919 % self.plan.regions).await;
                 took.push(begun.elapsed());
                 assert!(found, "somebody leads every region");
-                tokio::time::sleep(Duration::from_millis(2)).await;
+                tokio::time::sleep(LOOK_UP_PAUSE).await;
+                let begun = Instant::now();
+                let answer = pd
+                    .get_cluster_config(GetClusterConfigRequest::default())
+                    .await;
+                refused.push(begun.elapsed());
+                assert!(answer.is_err_and(|status| status.code() == tonic::Code::Unimplemented));
+                tokio::time::sleep(LOOK_UP_PAUSE).await;
             }
-            took
+            [took, refused]
         };
         // Its connection does not wait for its turn behind those of a thousand stores on this side.
         let apart = Builder::new_current_thread().enable_all().build();
         let mut took = apart.expect("a runtime").block_on(asks);
-        took.sort_unstable();
+        took.iter_mut().for_each(|times| times.sort_unstable());
         took
     }
 

@@ -23,6 +23,7 @@ use crate::record::{self, FORMAT, LoadError, Records};
 use crate::region_map::{Misfit, RegionMap};
 use bytes::Bytes;
 use prost::Message;
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use yadkv_engine::{Engine, WriteBatch};
 use yadkv_proto::codec;
@@ -133,6 +134,8 @@ pub type Outcome = Result<(), Reject>;
 pub struct Cluster {
     meta: ClusterRecord,
     stores: BTreeMap<StoreId, Store>,
+    /// Of these stores: each of their heartbeats is told.
+    entries: OnceCell<Option<u32>>,
     regions: RegionMap,
     /// Regions that begin where a person has cut, and until when that border stays, milliseconds since the epoch.
     kept: BTreeMap<RegionId, u64>,
@@ -183,6 +186,7 @@ impl Cluster {
         Ok(Self {
             meta: cluster.ok_or_else(missing)?,
             stores: stores.map(|store| (StoreId(store.id), store)).collect(),
+            entries: OnceCell::new(),
             regions,
             kept,
             leaders: leaders
@@ -308,7 +312,9 @@ impl Cluster {
             .stores
             .values()
             .filter(|store| store.state() != StoreState::Tombstone);
-        living.map(release::entries).min()
+        *self
+            .entries
+            .get_or_init(|| living.map(release::entries).min())
     }
 
     /// Stores that are to be without replicas, or are gone for good.
@@ -613,6 +619,7 @@ impl Cluster {
         let key = record::id_key(store.id);
         batch.put(record::STORE, key, record::encode(&value));
         self.stores.insert(StoreId(store.id), store);
+        self.entries.take();
     }
 
     fn bootstrap(&mut self, first: placementpb::Bootstrap, batch: &mut WriteBatch) -> Outcome {

@@ -26,8 +26,12 @@ pub(crate) fn measure() -> Vec<Figure> {
     let (begun, before) = (Instant::now(), processor_seconds(id));
     std::thread::sleep(WINDOW);
     let cores = (processor_seconds(id) - before) / begun.elapsed().as_secs_f64();
-    let took = fleet.look_up(LOOK_UPS);
+    let [took, refused] = fleet.look_up(LOOK_UPS);
     let slow = took[took.len() * 99 / 100].as_secs_f64() * 1e3;
+    for (what, took) in [("look-ups", took), ("calls that are not served", refused)] {
+        let times = [500, 900, 990, 999].map(|nth| took[took.len() * nth / 1000]);
+        eprintln!("  of 1,000 {what} the 500th, 900th, 990th and 999th: {times:.2?}");
+    }
     let resident = resident_mib(id).expect("it runs");
     fleet.pd.kill();
     fleet.pd.start();

@@ -34,6 +34,7 @@ use crate::schedule::{Known, StoreView, Stores, Sums, View};
 use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::discriminant;
 use std::sync::Arc;
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::time::{Moment, Now};
@@ -46,6 +47,10 @@ const TURN_MAX: usize = LOOKS_MAX / 2;
 const STEP: usize = 16;
 /// Regions that are counted in one step: more than can be heard of between two, so that it ends.
 const COUNTS_MAX: usize = 64;
+/// Regions that are noted in one step to be looked at.
+const NOTES_MAX: usize = 128;
+/// With more stores than these, each stage of a round takes a step of its own.
+const STORES_AT_ONCE: usize = 128;
 /// Repairs that begin in one step.
 const WISHES_MAX: usize = 64;
 /// Rounds within which every region has its turn.
@@ -78,8 +83,8 @@ pub(super) struct Scheduling {
     forgotten: Moment,
     /// Regions that were to be cut because they have too much to do.
     pub(super) parted: Parted,
-    /// The round that is under way.
-    under_way: Option<Looks>,
+    /// The round that is under way, and the stores as they were when it began.
+    under_way: Option<(Stage, Stores)>,
     /// Whether the next step comes as soon as nobody waits.
     goes_on: bool,
     /// Since when cuts are noted.
@@ -97,15 +102,25 @@ pub(super) struct Scheduling {
     next: Moment,
 }
 
-/// What a round has still to look at.
-#[derive(Debug, Default)]
-struct Looks {
-    /// As they were when it began.
-    stores: Stores,
-    /// To be mended, the most endangered first.
-    mend: VecDeque<RegionId>,
-    /// To be merged; chosen when those are done.
-    merge: Option<VecDeque<RegionId>>,
+/// What a round does next.
+#[derive(Debug)]
+enum Stage {
+    /// Sees which stores have changed.
+    Watch,
+    /// Notes so many more of their regions.
+    Changed(usize),
+    /// Gives so many more regions their turn.
+    Turn(usize),
+    /// Chooses what may need mending.
+    Choose,
+    /// Mends these, the most endangered first.
+    Mend(VecDeque<RegionId>),
+    /// Merges these.
+    Merge(VecDeque<RegionId>),
+    /// Sums the stores up anew: moves are weighed by how things are, not by how they were when the round began.
+    Sum,
+    /// Moves and cuts.
+    EvenOut,
 }
 
 impl Scheduling {
@@ -130,9 +145,9 @@ impl Scheduling {
         }
     }
 
-    /// Regions of stores that changed are to be looked at, no more at once than a round does: to a new leader all stores change.
+    /// Regions of stores that changed are to be looked at, [`NOTES_MAX`] at once: to a new leader all stores change.
     fn look_at_changed(&mut self) {
-        let mut left = LOOKS_MAX;
+        let mut left = NOTES_MAX;
         while let Some((store, last)) = self.changed.pop_first() {
             let regions = &self.ledger.account(store).regions;
             let next = regions.range(RegionId(last.0 + 1)..).take(left);
@@ -144,6 +159,14 @@ impl Scheduling {
                 break;
             }
         }
+    }
+
+    /// So many regions have their turn.
+    fn take_turns(&mut self, count: usize) {
+        let turn: Vec<_> = self.ledger.after(self.turn).take(count).collect();
+        self.turn = turn.last().copied().unwrap_or_default();
+        self.to_merge.extend(&turn);
+        self.to_check.extend(turn);
     }
 
     /// Regions that a round looks at, which may be merged. What cannot be merged now has its turn again.
@@ -192,49 +215,39 @@ impl Member {
         if office.scheduling.goes_on {
             return;
         }
-        if office.scheduling.under_way.is_none() && !self.begin_round(now) {
+        let under_way = office.scheduling.under_way.take();
+        let begins = under_way.is_none();
+        let Some((mut stage, stores)) = under_way.or_else(|| self.begin_round(now)) else {
             return;
-        }
+        };
         let Leadership::Leader(office) = &mut self.leadership else {
             return;
         };
-        let mut looks = office.scheduling.under_way.take().unwrap_or_default();
-        let stores = std::mem::take(&mut looks.stores);
         let round = Round::new(&self.cluster, &stores, &self.config.schedule, now);
-        office.mend(&mut looks.mend, &round);
-        let mut goes_on = !looks.mend.is_empty();
-        if !goes_on {
-            let scheduling = &mut office.scheduling;
-            let queue = looks
-                .merge
-                .get_or_insert_with(|| scheduling.choose_merges());
-            office.merge(queue, &round);
-            goes_on = !queue.is_empty();
+        let is_large = stores.by_id.len() > STORES_AT_ONCE;
+        let mut pauses = begins && is_large;
+        while !pauses {
+            let before = discriminant(&stage);
+            let Some(next) = office.go_on(stage, &round) else {
+                return;
+            };
+            pauses = is_large || discriminant(&next) == before;
+            stage = next;
         }
-        office.scheduling.goes_on = goes_on;
-        if goes_on {
-            looks.stores = stores;
-            office.scheduling.under_way = Some(looks);
-            return;
-        }
-        // Moves are weighed by how things are, not by how they were when the round began.
-        office.scheduling.sums.take();
-        office.even_out(&round);
-        office.part(&round);
+        office.scheduling.goes_on = true;
+        office.scheduling.under_way = Some((stage, stores));
     }
 
-    /// Chooses what a round looks at, if it is time for one.
-    fn begin_round(&mut self, now: Now) -> bool {
-        let Leadership::Leader(office) = &mut self.leadership else {
-            return false;
-        };
+    /// A round, if it is time for one.
+    fn begin_round(&mut self, now: Now) -> Option<(Stage, Stores)> {
+        let office = self.office()?;
         let is_turn = now.moment >= office.scheduling.next;
         if !office.operators.take_room() && !is_turn {
-            return false;
+            return None;
         }
         self.bury_empty_store();
         let Leadership::Leader(office) = &mut self.leadership else {
-            return false;
+            return None;
         };
         let config = &self.config.schedule;
         office.operators.expire(config, now.moment);
@@ -246,22 +259,11 @@ impl Member {
         office.count(&self.cluster);
         office.scheduling.sums.take();
         let stores = office.stores(&self.cluster, config, now.moment);
-        if is_turn {
-            office.scheduling.next = now.moment.after(config.interval);
-            office.take_turns(&stores, now.moment);
+        if !is_turn {
+            return Some((Stage::Choose, stores));
         }
-        let round = Round::new(&self.cluster, &stores, config, now);
-        if is_turn {
-            office.cut_at_rules(&round);
-        }
-        let mut looks = Looks::default();
-        if config.check_replicas {
-            office.give_way(&round);
-            looks.mend = office.choose_repairs(&round);
-        }
-        looks.stores = stores;
-        office.scheduling.under_way = Some(looks);
-        true
+        office.scheduling.next = now.moment.after(config.interval);
+        Some((Stage::Watch, stores))
     }
 
     /// Where the ledger differs from a new count, for the simulation.
@@ -304,6 +306,60 @@ impl<'a> Round<'a> {
 }
 
 impl Office {
+    /// Does a stage, or as much of it as fits into a step; what comes then.
+    fn go_on(&mut self, stage: Stage, round: &Round<'_>) -> Option<Stage> {
+        Some(match stage {
+            Stage::Watch => {
+                self.watch(round.stores, round.now);
+                self.cut_at_rules(round);
+                Stage::Changed(LOOKS_MAX)
+            }
+            Stage::Changed(left) => {
+                self.scheduling.look_at_changed();
+                if left > NOTES_MAX && !self.scheduling.changed.is_empty() {
+                    return Some(Stage::Changed(left - NOTES_MAX));
+                }
+                Stage::Turn(self.scheduling.ledger.len().div_ceil(ROUNDS).min(TURN_MAX))
+            }
+            Stage::Turn(left) => {
+                self.scheduling.take_turns(left.min(NOTES_MAX));
+                match left.saturating_sub(NOTES_MAX) {
+                    0 => Stage::Choose,
+                    left => Stage::Turn(left),
+                }
+            }
+            Stage::Choose if round.config.check_replicas => {
+                self.give_way(round);
+                Stage::Mend(self.choose_repairs(round))
+            }
+            Stage::Choose => Stage::Mend(VecDeque::new()),
+            Stage::Mend(mut queue) => {
+                self.mend(&mut queue, round);
+                match queue.is_empty() {
+                    true => Stage::Merge(self.scheduling.choose_merges()),
+                    false => Stage::Mend(queue),
+                }
+            }
+            Stage::Merge(mut queue) => {
+                self.merge(&mut queue, round);
+                match queue.is_empty() {
+                    true => Stage::Sum,
+                    false => Stage::Merge(queue),
+                }
+            }
+            Stage::Sum => {
+                let known = self.known(round.cluster, round.stores, round.config);
+                self.scheduling.sums = Arc::new(Sums::of(&known)).into();
+                Stage::EvenOut
+            }
+            Stage::EvenOut => {
+                self.even_out(round);
+                self.part(round);
+                return None;
+            }
+        })
+    }
+
     fn footprint(&self, id: RegionId, cluster: &Cluster) -> Option<Footprint> {
         let noted = cluster.leader_hint(id).and_then(|hint| hint.peer);
         let noted = noted.map(|peer| StoreId(peer.store_id));
@@ -365,8 +421,8 @@ impl Office {
         View::with(known, sums.clone())
     }
 
-    /// Regions of stores that changed are to be looked at, and the next part of all.
-    fn take_turns(&mut self, stores: &Stores, now: Moment) {
+    /// Regions of stores that changed are to be looked at.
+    fn watch(&mut self, stores: &Stores, now: Moment) {
         let scheduling = &mut self.scheduling;
         for (id, store) in &stores.by_id {
             let damaged = self.reports.damaged_on(*id);
@@ -394,16 +450,6 @@ impl Office {
                 _ => {}
             }
         }
-        scheduling.look_at_changed();
-        let part = scheduling.ledger.len().div_ceil(ROUNDS).min(TURN_MAX);
-        let turn: Vec<_> = scheduling
-            .ledger
-            .after(scheduling.turn)
-            .take(part)
-            .collect();
-        scheduling.turn = turn.last().copied().unwrap_or_default();
-        scheduling.to_merge.extend(&turn);
-        scheduling.to_check.extend(turn);
     }
 
     /// Regions are mended before anything else is done with them.
@@ -588,7 +634,7 @@ mod tests {
 
     #[test]
     fn all_regions_of_stores_that_changed_have_their_turn() {
-        const REGIONS: usize = 3 * LOOKS_MAX;
+        const REGIONS: usize = 3 * NOTES_MAX;
         let mut scheduling = Scheduling::default();
         let ids = (1..=REGIONS as u64).map(RegionId);
         scheduling.ledger.touch_all(ids.clone());
@@ -604,9 +650,9 @@ mod tests {
             Some(Footprint::of(&region, None, None, None))
         });
         scheduling.changed = [1, 2].map(|store| (StoreId(store), RegionId(0))).into();
-        for round in 1..=3 {
+        for step in 1..=3 {
             scheduling.look_at_changed();
-            assert_eq!(scheduling.to_check.len(), round * LOOKS_MAX);
+            assert_eq!(scheduling.to_check.len(), step * NOTES_MAX);
         }
         scheduling.look_at_changed();
         assert!(scheduling.to_check.iter().copied().eq(ids));

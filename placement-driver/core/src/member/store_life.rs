@@ -111,6 +111,8 @@ impl Member {
             .filter(|(_, store)| store.state() == StoreState::Offline && !is_drained(store))
             .map(|(id, _)| *id)
             .collect();
+        // The map has the last word, but may have a million regions.
+        leaving.retain(|id| office.scheduling.ledger.account(*id).regions.is_empty());
         if leaving.is_empty() || office.burying || !office.replacing.is_empty() {
             return;
         }
