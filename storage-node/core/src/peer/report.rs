@@ -8,7 +8,7 @@
 //! are the estimate, whatever it is worth: placement drivers that know nothing else read those.
 //!
 //! *Limits*: one report a region and occasion, at most one a [`CHANGE_PACE`] because of its size or of peers that lag or are
-//! silent; one that finds the server's channel to the placement driver full is dropped, the next occasion makes it good.
+//! silent.
 //!
 //! *Next stop*: `placement-driver/core`.
 

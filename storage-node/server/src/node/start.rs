@@ -17,6 +17,7 @@ use crate::threads::digests::DigestThread;
 use crate::threads::flush::FlushThread;
 use crate::threads::moves::MoveThread;
 use crate::threads::reads::{JudgeQueue, ReadThread};
+use crate::threads::reports::Reports;
 use crate::threads::sizes::SizeThread;
 use crate::threads::worker::WorkerThread;
 use crate::threads::{Failure, digests, flush, moves, reads, sizes};
@@ -203,7 +204,7 @@ impl Node {
                 flush: ends.flush.clone(),
                 splits: ends.splits.clone(),
                 router: self.router.clone(),
-                reports: ends.reports.clone(),
+                reports: Reports::new(ends.reports.clone()),
                 tick: config.region.tick,
                 settings: self.settings.watch(),
                 metrics: self.door.metrics.clone(),

@@ -3,8 +3,8 @@
 //! *Life of a stream*: find the leader → open → ask the workers to report every region they lead → forward
 //! reports up and operators down until it breaks → again.
 //!
-//! *Limits and failure*: [`QUEUE`] reports may wait; workers drop beyond that. A broken stream is opened anew
-//! after [`RETRY`].
+//! *Limits and failure*: [`QUEUE`] reports may wait; beyond that workers keep the latest of each region. A broken stream is opened
+//! anew after [`RETRY`].
 //!
 //! *Next stop*: `yadkv_storage_core::peer`.
 

@@ -17,6 +17,7 @@ pub mod flush;
 pub mod log_sync;
 pub mod moves;
 pub mod reads;
+pub mod reports;
 pub mod sizes;
 pub mod worker;
 

@@ -23,6 +23,7 @@ use crate::router::{Mailbox, Message, Router};
 use crate::threads::apply::Handovers;
 use crate::threads::log_sync::LogSync;
 use crate::threads::reads::ReadJob;
+use crate::threads::reports::Reports;
 use crate::transport::Outgoing;
 use crate::transport::snapshots::Snapshots;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, select};
@@ -33,7 +34,6 @@ use tokio::sync::{mpsc, watch};
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
 use yadkv_metrics::level;
 use yadkv_proto::id::{Index, RegionId};
-use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_storage_core::apply::queue::Order;
 use yadkv_storage_core::check::DigestTask;
 use yadkv_storage_core::front::Front;
@@ -82,8 +82,8 @@ pub struct WorkerThread {
     pub splits: mpsc::Sender<Job>,
     /// New replicas of other workers.
     pub router: Router,
-    /// Heartbeats to the placement driver; dropped when full, the next one makes it good.
-    pub reports: mpsc::Sender<RegionHeartbeatRequest>,
+    /// Heartbeats to the placement driver.
+    pub reports: Reports,
     /// Raft tick.
     pub tick: Duration,
     /// Tells the core when others are in force.
@@ -365,9 +365,7 @@ impl WorkerThread {
                 job.refuse();
             }
         }
-        for report in reports {
-            let _ = self.reports.try_send(report);
-        }
+        self.reports.send(reports);
     }
 
     fn count(&self, counted: &mut Counted) {
