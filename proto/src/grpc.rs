@@ -21,6 +21,15 @@ pub const CONNECTION_WINDOW: u32 = 16 << 20;
 /// call.
 pub const PIECE: u32 = 256 << 10;
 
+/// Bytes that a call's two buffers begin with. Tonic's 8 KiB, for hundreds of calls at once, are more than the processor's caches hold.
+const BUFFER_BYTES: usize = 256;
+/// Messages of a stream that are ready are put together up to so many bytes: tonic's own choice.
+const TOGETHER_BYTES: usize = 32 << 10;
+
+fn buffers() -> BufferSettings {
+    BufferSettings::new(BUFFER_BYTES, TOGETHER_BYTES)
+}
+
 /// Protobuf over gRPC.
 #[derive(Clone, Debug)]
 pub struct SizedCodec<T, U>(PhantomData<(T, U)>);
@@ -46,7 +55,7 @@ where
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::new(BufferSettings::default())
+        ProstDecoder::new(buffers())
     }
 }
 
@@ -62,5 +71,9 @@ impl<T: Message> Encoder for SizedEncoder<T> {
         buffer.reserve(item.encoded_len());
         item.encode_raw(buffer);
         Ok(())
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        buffers()
     }
 }

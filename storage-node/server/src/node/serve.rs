@@ -15,6 +15,7 @@ use crate::pd::splits::Splits;
 use crate::pd::{garbage, register, waits};
 use crate::service::answers;
 use crate::service::destroy::Destroyer;
+use crate::service::gather::Gathered;
 use crate::service::large_requests::{LargeRequests, SMALL_BYTES};
 use crate::service::operations::Operations;
 use crate::service::tikv::Service;
@@ -23,6 +24,7 @@ use crate::transport::incoming::Incoming;
 use crate::transport::peers::Peers;
 use crate::transport::slots::Slots;
 use crate::{clock, labels, online, settle, status};
+use futures::TryStreamExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -115,7 +117,7 @@ impl Node {
             );
         let stop = self.failure.stop.clone();
         let connections = self.tls.incoming(listener, Speaks::Grpc).into_stream();
-        let of_clients = self.peers().take_out(connections);
+        let of_clients = self.peers().take_out(connections).map_ok(Gathered::new);
         let served =
             server.serve_with_incoming_shutdown(of_clients, stop.clone().cancelled_owned());
         if let Some((listener, more)) = status_page {

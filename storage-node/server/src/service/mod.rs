@@ -17,6 +17,7 @@ pub mod admission;
 pub mod answers;
 pub mod batch;
 pub mod destroy;
+pub mod gather;
 pub mod large_requests;
 pub mod operations;
 pub mod tikv;

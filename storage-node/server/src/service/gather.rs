@@ -1,0 +1,163 @@
+//! Answers that are ready together leave in one write.
+//!
+//! *Place*: between HTTP/2 and the connection of a client.
+//!
+//! *Why*: h2 writes and flushes each body of 256 bytes or more by itself, behind its head. Clients that make a call for each key
+//! would cost a system call for each value, and take another one to read it.
+//!
+//! *Life of an answer*: head and body are kept → the flush is not ready, once, and the connection's task runs again → h2 brings the
+//! next answer, if it has one → a flush without a new body before it writes all.
+//!
+//! *Invariants*: a flush is ready only when all is written. Nothing waits for a time, or for more to come.
+//!
+//! *Limits*: [`KEPT_MAX`] bytes a connection; what is larger than [`PIECE_MAX`] is not copied.
+//!
+//! *Next stop*: `yadkv_tls::Connection`.
+
+use bytes::{Buf, BytesMut};
+use std::io::{ErrorKind, IoSlice, Result};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tonic::transport::server::Connected;
+
+const KEPT_MAX: usize = 32 << 10;
+const PIECE_MAX: usize = 8 << 10;
+
+/// A connection whose small writes are gathered.
+pub struct Gathered<C> {
+    connection: C,
+    kept: BytesMut,
+    /// Whether a body was kept since the last flush: another one may follow.
+    is_growing: bool,
+}
+
+impl<C: AsyncWrite + Unpin> Gathered<C> {
+    /// Nothing is kept yet.
+    pub fn new(connection: C) -> Self {
+        Self {
+            connection,
+            kept: BytesMut::new(),
+            is_growing: false,
+        }
+    }
+
+    fn write_kept(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        self.is_growing = false;
+        while !self.kept.is_empty() {
+            match ready!(Pin::new(&mut self.connection).poll_write(context, &self.kept))? {
+                0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
+                written => self.kept.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<C: AsyncWrite + Unpin> AsyncWrite for Gathered<C> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<Result<usize>> {
+        let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
+        if bytes > PIECE_MAX || self.kept.len() + bytes > KEPT_MAX {
+            ready!(self.write_kept(context))?;
+        }
+        let has_body = slices.len() > 1;
+        if bytes > PIECE_MAX || (self.kept.is_empty() && !has_body) {
+            return Pin::new(&mut self.connection).poll_write_vectored(context, slices);
+        }
+        for slice in slices {
+            self.kept.extend_from_slice(slice);
+        }
+        self.is_growing = has_body;
+        Poll::Ready(Ok(bytes))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
+        if std::mem::take(&mut self.is_growing) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        ready!(self.write_kept(context))?;
+        Pin::new(&mut self.connection).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
+        ready!(self.write_kept(context))?;
+        Pin::new(&mut self.connection).poll_shutdown(context)
+    }
+}
+
+impl<C: AsyncRead + Unpin> AsyncRead for Gathered<C> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<Result<()>> {
+        Pin::new(&mut self.connection).poll_read(context, buffer)
+    }
+}
+
+impl<C: Connected> Connected for Gathered<C> {
+    type ConnectInfo = C::ConnectInfo;
+
+    fn connect_info(&self) -> Self::ConnectInfo {
+        self.connection.connect_info()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn answers_leave_together_when_no_more_come() -> Result<()> {
+        let mut gathered = Gathered::new(Vec::new());
+        for body in [b"1", b"2"] {
+            let mut answer = Buf::chain(&b"head"[..], &body[..]);
+            gathered.write_all_buf(&mut answer).await?;
+            assert!(gathered.flush().now_or_never().is_none());
+        }
+        assert_eq!(gathered.connection, b"");
+        assert!(gathered.flush().now_or_never().is_some());
+        assert_eq!(gathered.connection, b"head1head2");
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn a_slow_reader_gets_all_in_its_order() -> Result<()> {
+        let (near, mut far) = tokio::io::duplex(100);
+        let (mut gathered, mut sent, mut read) = (Gathered::new(near), Vec::new(), Vec::new());
+        let sizes = [0, 300, PIECE_MAX, 5000, 0, 7000, 7000, 7000, 7000, 7000];
+        let write = async {
+            for (number, size) in (0..100).zip(sizes.into_iter().cycle()) {
+                let answer = vec![number; 1 + size];
+                gathered
+                    .write_all_buf(&mut Buf::chain(&answer[..1], &answer[1..]))
+                    .await?;
+                assert!(gathered.kept.len() <= KEPT_MAX);
+                sent.extend(answer);
+            }
+            gathered.shutdown().await
+        };
+        tokio::try_join!(write, far.read_to_end(&mut read))?;
+        assert!(read == sent);
+        Ok(())
+    }
+}
