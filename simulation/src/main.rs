@@ -24,7 +24,7 @@ use yadkv_simulation::fleet::scenario::Scenario;
 use yadkv_simulation::many::{processors, run_many};
 use yadkv_simulation::nemesis::plan::{Part, Plan, parse_list};
 use yadkv_simulation::planted::Planted;
-use yadkv_simulation::run::run_plan;
+use yadkv_simulation::run::{run, run_plan, run_untraced};
 use yadkv_simulation::shrink::{RUNS_MAX, shrink};
 use yadkv_simulation::story;
 
@@ -173,7 +173,11 @@ fn many(arguments: &Arguments) -> bool {
     let begun = Instant::now();
     let jobs = arguments.jobs.unwrap_or_else(processors);
     let failed = AtomicU64::new(0);
-    run_many(first..first + seeds, jobs, |report| {
+    let run = match arguments.trace || seeds == 1 {
+        true => run,
+        false => run_untraced,
+    };
+    run_many(first..first + seeds, jobs, run, |report| {
         // What belongs together stays together.
         let _lines = stdout().lock();
         if report.failure.is_some() {

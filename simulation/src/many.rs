@@ -5,7 +5,7 @@
 //! *Next stop*: [`super::run`].
 
 use crate::planted;
-use crate::run::{Report, run};
+use crate::run::Report;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -16,7 +16,12 @@ pub fn processors() -> usize {
 }
 
 /// Runs seeds, so many at once; `told` hears of each as soon as it has ended, in no particular order.
-pub fn run_many(seeds: Range<u64>, jobs: usize, told: impl Fn(Report) + Sync) {
+pub fn run_many(
+    seeds: Range<u64>,
+    jobs: usize,
+    run: fn(u64) -> Report,
+    told: impl Fn(Report) + Sync,
+) {
     let next = AtomicU64::new(seeds.start);
     let bug = planted::active();
     let work = || {

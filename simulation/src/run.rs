@@ -113,7 +113,7 @@ impl fmt::Display for Report {
         }
         write!(
             formatter,
-            "seed {}: {} s, {} events, {} operations ({} unknown, {} copies), {} transactions, {} timestamps, {} faults, {} regions ({} merged, {} rolled back, {} compared), {} placement driver snapshots, trace {:016x}",
+            "seed {}: {} s, {} events, {} operations ({} unknown, {} copies), {} transactions, {} timestamps, {} faults, {} regions ({} merged, {} rolled back, {} compared), {} placement driver snapshots",
             self.seed,
             self.virtual_ms / 1000,
             self.events,
@@ -128,8 +128,11 @@ impl fmt::Display for Report {
             self.rolled_back,
             self.compared,
             self.pd_snapshots,
-            self.trace.0
-        )
+        )?;
+        match self.trace {
+            (_, 0) => Ok(()),
+            (hash, _) => write!(formatter, ", trace {hash:016x}"),
+        }
     }
 }
 
@@ -144,9 +147,19 @@ pub fn run(seed: u64) -> Report {
     run_plan(&Plan::of(seed)).report()
 }
 
+/// The same run without a trace, which takes much of its time.
+pub fn run_untraced(seed: u64) -> Report {
+    carry_out(&Plan::of(seed), false).report()
+}
+
 /// Runs a seed, or part of it.
 pub fn run_plan(plan: &Plan) -> Ended {
+    carry_out(plan, true)
+}
+
+fn carry_out(plan: &Plan, traces: bool) -> Ended {
     let mut world = World::new(plan.seed, 3 + (plan.seed % 3) as usize);
+    world.scheduler.lock().trace.is_on = traces;
     world.plan = plan.clone();
     let mut undecided = 0;
     let ended = catch_unwind(AssertUnwindSafe(|| phases(&mut world, &mut undecided)));

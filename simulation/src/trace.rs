@@ -19,6 +19,8 @@ pub const LINES_MAX: usize = 400;
 /// The trace of a run.
 #[derive(Debug)]
 pub struct Trace {
+    /// Whether lines are noted at all.
+    pub is_on: bool,
     hash: u64,
     count: u64,
     tail: VecDeque<String>,
@@ -27,6 +29,7 @@ pub struct Trace {
 impl Default for Trace {
     fn default() -> Self {
         Self {
+            is_on: true,
             hash: 0xcbf2_9ce4_8422_2325,
             count: 0,
             tail: VecDeque::new(),
@@ -79,8 +82,10 @@ impl Trace {
 #[macro_export]
 macro_rules! note {
     ($scheduler:expr, $($what:tt)*) => {{
-        let now = $scheduler.now;
-        $scheduler.trace.note(now, format_args!($($what)*));
+        if $scheduler.trace.is_on {
+            let now = $scheduler.now;
+            $scheduler.trace.note(now, format_args!($($what)*));
+        }
     }};
 }
 

@@ -7,7 +7,7 @@
 
 use std::sync::Mutex;
 use yadkv_simulation::many::{processors, run_many};
-use yadkv_simulation::run::run;
+use yadkv_simulation::run::{run, run_untraced};
 
 fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
@@ -21,7 +21,7 @@ fn seeds_keep_every_law() {
     let (mut undecided, mut copies) = (0, 0);
     let (mut merged, mut compared, mut pd_snapshots) = (0, 0, 0);
     let reports = Mutex::new(Vec::new());
-    run_many(first..first + count, processors(), |report| {
+    run_many(first..first + count, processors(), run_untraced, |report| {
         println!("{report}");
         reports.lock().unwrap().push(report);
     });
@@ -60,6 +60,8 @@ fn the_same_seed_is_the_same_run() {
         let (one, other) = (run(seed), run(seed));
         assert_eq!(one.trace, other.trace, "seed {seed}");
         assert_eq!(one.tail, other.tail, "seed {seed}");
+        let untraced = run_untraced(seed).to_string();
+        assert!(one.to_string().starts_with(&untraced), "{one}\n{untraced}");
         assert_ne!(one.trace, run(seed + 100).trace);
     }
 }

@@ -11,7 +11,8 @@
 //!
 //! *Shortcuts*, which lose no order: a look whose answer fits and that changes nothing is placed at once. A write
 //! without outcome is placed only where the next operation looks and agrees: anywhere else the next one
-//! overwrites what nobody saw, and the same order without it is as good.
+//! overwrites what nobody saw, and the same order without it is as good. Of writes that do the same, only the one that
+//! ends first is tried. A put that nobody can have seen goes before the next write that does not look: there it hides nothing.
 //!
 //! *Expiry*: judged by the region's clock, which may be ahead or behind by the skew of the stores' clocks; so
 //! from `begun + ttl − 2 × skew` on, a value with a time to live may be gone, for good.
@@ -120,6 +121,7 @@ fn check_key(all: Vec<&Operation>) -> Result<bool, Vec<(bool, Operation)>> {
             .iter()
             .filter(|operation| operation.outcome != Outcome::Unknown)
             .count(),
+        unread: unread(&operations),
         operations,
         visited: BTreeSet::new(),
         steps: 0,
@@ -144,8 +146,28 @@ fn copies(operation: &Operation) -> impl Iterator<Item = Operation> {
     })
 }
 
+/// See [`Search::unread`].
+fn unread(operations: &[&Operation]) -> Vec<bool> {
+    let (mut read, mut existed) = (BTreeSet::new(), None);
+    for one in operations {
+        match (&one.kind, &one.outcome) {
+            (_, Outcome::Value(found) | Outcome::Swapped(_, found)) => read.extend(found),
+            (Kind::Swap(expected, _), _) => read.extend(expected),
+            (_, Outcome::Exists(true)) => existed = existed.max(Some(one.ended)),
+            _ => {}
+        }
+    }
+    let is_unread = |one: &&Operation| match (&one.kind, &one.outcome) {
+        (Kind::Put(value, 0), Outcome::Done) => !read.contains(value) && existed < Some(one.begun),
+        _ => false,
+    };
+    operations.iter().map(is_unread).collect()
+}
+
 struct Search<'a> {
     operations: Vec<&'a Operation>,
+    /// Whether each is a put that was done, and that no answer can depend on.
+    unread: Vec<bool>,
     /// Bit set of placed operations.
     placed: Vec<u64>,
     /// Operations with a known outcome that are not placed.
@@ -178,10 +200,27 @@ impl Search<'_> {
         if let Some(number) = candidates.iter().find(plain) {
             return self.go_on(*number, value);
         }
-        candidates.into_iter().any(|number| {
+        let unread = candidates
+            .iter()
+            .copied()
+            .find(|number| self.unread[*number]);
+        candidates.iter().copied().enumerate().any(|(at, number)| {
+            let waits = unread.is_some_and(|first| first != number) && !self.looks(number);
+            if waits || self.has_twin(number, &candidates[..at]) {
+                return false;
+            }
             let next = (!unseen || self.looks(number)).then(|| self.place(number, value));
             next.flatten().is_some_and(|next| self.go_on(number, next))
         })
+    }
+
+    /// Whether one of `sooner`, which end no later, can change places with a write.
+    fn has_twin(&self, number: usize, sooner: &[usize]) -> bool {
+        let own = self.operations[number];
+        let is_same = |other: &Operation| other.kind == own.kind && other.outcome == own.outcome;
+        // Whether a value has expired depends on the times of who writes and who looks.
+        let is_timeless = matches!(own.kind, Kind::Put(_, 0) | Kind::Delete);
+        is_timeless && sooner.iter().any(|other| is_same(self.operations[*other]))
     }
 
     /// Places an operation and then the rest, or takes it back.
@@ -485,6 +524,20 @@ mod tests {
             verdicts[usize::from(found)] += 1;
         }
         assert!(verdicts.iter().all(|count| *count > 3000), "{verdicts:?}");
+    }
+
+    /// As when clients wait for an election: whoever takes the quick put for the first finds out only behind all others.
+    #[test]
+    fn many_writes_at_once_are_judged() {
+        let mut history = vec![put(0, 10, "last"), get(200, 201, Some("last"))];
+        for number in 0..40 {
+            let value = Kind::Put(number.to_string().into(), 0);
+            let writes = [value, Kind::Delete];
+            history.extend(writes.map(|kind| operation(1, 100 + number, kind, Outcome::Done)));
+        }
+        assert_eq!(check(&history), Verdict::Linearizable);
+        history.push(get(202, 203, Some("7")));
+        assert!(matches!(check(&history), Verdict::Broken(_)));
     }
 
     fn random_history(random: &mut crate::random::Random) -> Vec<Operation> {
