@@ -14,6 +14,11 @@ use prost::Message;
 
 /// Under this name a store tells in its heartbeats how long syncs of its log take, microseconds (`StoreStats::op_latencies`).
 pub const LOG_SYNC: &str = "log sync";
+/// Likewise for how long a write to its log has hung, if one does.
+pub const LOG_HANG: &str = "log hang";
+
+/// Keys at which a region is cut at once.
+pub const CUTS_MAX: usize = 1024;
 
 macro_rules! calls {
     ($(#[$doc:meta])* $request:ident / $response:ident { $($name:ident ( $in:ty ) -> $out:ty),* $(,)? }) => {

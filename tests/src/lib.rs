@@ -26,6 +26,7 @@ pub mod process;
 pub mod prometheus;
 pub mod recorder;
 pub mod repair;
+pub mod scatter;
 pub mod storm;
 
 use certificates::Certificates;
@@ -497,6 +498,15 @@ impl Cluster {
     pub fn ctl(&self, args: &[&str]) -> Vec<Value> {
         let rows = self.rows(args);
         rows.unwrap_or_else(|| panic!("ctl {args:?} fails\n{}", self.logs()))
+    }
+
+    /// The id of the store at a place of `stores`, once it has registered.
+    pub fn store_id(&self, place: usize) -> u64 {
+        let address = self.stores[place].address();
+        eventually("the store registers", Duration::from_secs(60), || {
+            let stores = self.rows(&["store"])?;
+            stores.iter().find(|store| store["address"] == address)?["id"].as_u64()
+        })
     }
 
     /// The `--pd` list.

@@ -21,15 +21,6 @@ fn store(cluster: &Cluster, id: &str) -> Value {
     cluster.rows(&["store", id]).unwrap().swap_remove(0)
 }
 
-fn store_id(cluster: &Cluster, place: usize) -> String {
-    let address = cluster.stores[place].address();
-    eventually("the store registers", PATIENCE, || {
-        let stores = cluster.rows(&["store"])?;
-        let mut stores = stores.iter().filter(|store| store["address"] == address);
-        Some(stores.next()?["id"].to_string())
-    })
-}
-
 /// What `ctl` says to people, whether it succeeds or not.
 fn said(cluster: &Cluster, args: &[&str]) -> String {
     let pd = cluster.pd();
@@ -55,12 +46,15 @@ async fn stores_fill_when_they_come_and_are_emptied_when_they_are_drained() {
     let mut cluster = Cluster::start(&[&regions, "schedule.interval=200ms"]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let load = Load::start(&client.await.unwrap().raw(), 8, spread);
-    let first = store_id(&cluster, 0);
+    let first = cluster.store_id(0).to_string();
     let refused = said(&cluster, &["store", "drain", &first]);
     assert!(refused.contains("add a store first"), "{refused}");
 
     let new: Vec<usize> = (0..2).map(|_| cluster.add_store()).collect();
-    let new: Vec<String> = new.into_iter().map(|new| store_id(&cluster, new)).collect();
+    let new: Vec<String> = new
+        .into_iter()
+        .map(|new| cluster.store_id(new).to_string())
+        .collect();
     eventually("the new stores have their share", PATIENCE, || {
         let has = |id: &String| store(&cluster, id)["region_count"].as_u64() > Some(5);
         new.iter().all(has).then(|| is_even(&cluster))?
@@ -107,7 +101,7 @@ fn replicas_part_when_their_zones_are_known_and_go_where_rules_want_them() {
     ];
     let mut cluster = Cluster::start(&[&[borders(4).as_str()], &settings[..]].concat());
     let wrong = cluster.add_store();
-    store_id(&cluster, wrong);
+    cluster.store_id(wrong).to_string();
     cluster.stores[wrong].kill();
     cluster.stores[wrong].set("store.labels=room=7");
     cluster.stores[wrong].start();
@@ -120,7 +114,7 @@ fn replicas_part_when_their_zones_are_known_and_go_where_rules_want_them() {
 
     let mut zones = std::collections::BTreeMap::new();
     for (place, zone) in ["a", "a", "b", "c"].into_iter().enumerate() {
-        zones.insert(store_id(&cluster, place), zone);
+        zones.insert(cluster.store_id(place).to_string(), zone);
         cluster.stores[place].kill();
         cluster.stores[place].set(&format!("store.labels=zone={zone}"));
         cluster.stores[place].start();

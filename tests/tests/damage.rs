@@ -48,18 +48,6 @@ fn stores_of(region: &Value) -> Vec<u64> {
         .collect()
 }
 
-/// The id that a process of the cluster has as a store.
-fn id_of(cluster: &Cluster, place: usize) -> u64 {
-    let address = cluster.stores[place].address().to_owned();
-    eventually("the store is known", PATIENCE, || {
-        let stores = cluster.ctl(&["store"]);
-        let here = stores
-            .iter()
-            .find(|store| store["address"] == address.as_str());
-        here?["id"].as_u64()
-    })
-}
-
 fn order(cluster: &Cluster, args: &[&str]) {
     let pd = cluster.pd();
     let mut said = String::new();
@@ -101,7 +89,7 @@ fn flip(path: &Path) {
 fn damage(cluster: &Cluster, place: usize) -> PathBuf {
     let (id, store) = (
         region(cluster)["id"].to_string(),
-        id_of(cluster, place).to_string(),
+        cluster.store_id(place).to_string(),
     );
     let table = table(cluster.stores[place].data());
     assert!(table.metadata().unwrap().len() > KEYS * 512, "{table:?}");
@@ -152,7 +140,7 @@ async fn a_damaged_replica_is_replaced_on_another_store() {
     let raw = client.await.unwrap().raw();
     fill(&raw).await;
     let new = cluster.add_store();
-    let (from, to) = (id_of(&cluster, 0).to_string(), id_of(&cluster, new));
+    let (from, to) = (cluster.store_id(0).to_string(), cluster.store_id(new));
     let id = region(&cluster)["id"].to_string();
     order(&cluster, &["move-peer", &id, &from, &to.to_string()]);
     eventually("the replica moves", PATIENCE, || {
@@ -191,7 +179,7 @@ async fn a_damaged_replica_is_made_anew_where_there_is_no_other_store() {
     fill(&raw).await;
     // The last of three stores has what it has from snapshots.
     let new = cluster.add_store();
-    let (old, store) = (id_of(&cluster, 0), id_of(&cluster, new));
+    let (old, store) = (cluster.store_id(0), cluster.store_id(new));
     cluster.run(&[
         "ctl",
         "--pd",

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use yadkv_client::{Api, Client, Options, RawClient};
-use yadkv_proto::pdpb::pd_client::PdClient;
-use yadkv_proto::pdpb::{GetMembersRequest, RequestHeader, SplitAndScatterRegionsRequest};
+use yadkv_proto::api::CUTS_MAX;
 use yadkv_tests::demo::{import, packages, read_back, scan_both_ways};
-use yadkv_tests::{Cluster, eventually};
+use yadkv_tests::{Cluster, eventually, scatter};
 
 /// How long a store lets those wait who asked for a cut, until the placement driver knows of it.
 const REPORT_WAIT: Duration = Duration::from_millis(200);
@@ -183,37 +182,26 @@ async fn bad_cuts_are_refused_by_name() {
 /// Somebody who is about to fill a range asks the placement driver for borders in it.
 #[tokio::test(flavor = "multi_thread")]
 async fn borders_that_were_asked_for_are_there_and_led_everywhere() {
-    let cluster = Cluster::start(&[]);
+    // Nothing else spreads them.
+    let cluster = Cluster::start(&["schedule.balance_leaders=false"]);
     let client = client(&cluster, Api::default()).await;
-    let border = |number: u32| {
-        let key = [b"r\0\0\0", format!("bulk/{number:03}").as_bytes()].concat();
-        yadkv_proto::codec::encode(&key)
-    };
-    let wanted: Vec<_> = (0..60).map(border).collect();
-    let mut pd = PdClient::connect(format!("http://{}", cluster.endpoints[1]))
-        .await
-        .unwrap();
-    let members = pd.get_members(GetMembersRequest::default()).await.unwrap();
-    let cluster_id = members.into_inner().header.unwrap().cluster_id;
-    let request = SplitAndScatterRegionsRequest {
-        header: Some(RequestHeader {
-            cluster_id,
-            ..Default::default()
-        }),
-        split_keys: wanted.clone(),
-        ..Default::default()
-    };
-    // It is answered soon, with what is done by then.
-    let mut finished = 0;
-    for _ in 0..30 {
-        let answer = pd.split_and_scatter_regions(request.clone()).await.unwrap();
-        finished = answer.into_inner().split_finished_percentage;
-        if finished == 100 {
-            break;
-        }
-    }
-    assert_eq!(finished, 100);
+    let wanted: Vec<_> = (0..60).map(scatter::border).collect();
+    scatter::split_and_scatter(&cluster, &wanted).await;
     let there = borders(&client).await;
     assert!(wanted.iter().all(|border| there.contains(&border.to_vec())));
-    cluster.wait_until_leaders_are_spread();
+    scatter::wait_until_even(&cluster, &client, &wanted).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_gets_more_borders_than_one_split_makes() {
+    let cluster = Cluster::start(&["schedule.balance_leaders=false", "region.rest_after=1s"]);
+    let client = client(&cluster, Api::default()).await;
+    let wanted: Vec<_> = (0..2 * (CUTS_MAX + 2)).map(scatter::border).collect();
+    let (of_stores, of_pd) = wanted.split_at(wanted.len() / 2);
+    let parts = client.admin().split_regions(of_stores.to_vec(), None).await;
+    let starts = parts.unwrap().into_iter().map(|part| part.start_key);
+    assert!(starts.skip(1).eq(of_stores.iter().cloned()));
+    scatter::split_and_scatter(&cluster, of_pd).await;
+    let there = borders(&client).await;
+    assert!(wanted.iter().all(|border| there.contains(&border.to_vec())));
 }

@@ -1,7 +1,7 @@
 //! Cuts regions at keys, whoever leads meanwhile.
 //!
-//! *Life of a cut*: the region of the smallest key that is left → all keys inside it in one command → its parts. If the
-//! answer is lost the region is looked at again: a key that has become a border is done, the others are sent again.
+//! *Life of a cut*: the region of the smallest key that is left → the keys inside it, [`CUTS_MAX`] in one command → its parts.
+//! If the answer is lost the region is looked at again: a key that has become a border is done, the others are sent again.
 //!
 //! *Invariants*: a command says which epoch it is meant for, so one that was lost and comes late cuts nothing twice.
 //!
@@ -17,7 +17,7 @@ use crate::routing::budget::{Effect, Failure};
 use crate::routing::cache::Route;
 use bytes::Bytes;
 use std::sync::Arc;
-use yadkv_proto::api::StoreResponse;
+use yadkv_proto::api::{CUTS_MAX, StoreResponse};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb;
 use yadkv_proto::metapb::Region;
@@ -29,8 +29,8 @@ impl AdminClient {
     /// in key order. With `region_id` all keys have to lie inside that region.
     ///
     /// Nothing is cut in a region where one of its keys is already a border or cannot be one: that is
-    /// [`Error::Refused`], and regions of smaller keys stay cut. A key that becomes a border while the answer to its own
-    /// command is lost counts as cut.
+    /// [`Error::Refused`], and regions of smaller keys stay cut; a region is cut at 1,024 keys at a time. A key that becomes a
+    /// border while the answer to its own command is lost counts as cut.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
@@ -64,7 +64,8 @@ impl AdminClient {
             }
             check(&route, first, region_id)?;
             let range = KeyRange::of(&route.region);
-            let inside = rest.iter().take_while(|key| range.contains(key)).count();
+            let inside = rest.iter().take_while(|key| range.contains(key));
+            let inside = inside.take(CUTS_MAX).count();
             let request = kvrpcpb::SplitRegionRequest {
                 context: Some(self.router.context(&route)),
                 split_keys: rest[..inside].to_vec(),
@@ -74,6 +75,8 @@ impl AdminClient {
             let answer = self.router.attempt(&mut budget, &route, request.into());
             match answer.await {
                 Ok(response) => {
+                    // What is left of a region that was cut before may have been cut again.
+                    regions.pop_if(|last: &mut Region| last.id == route.region.id);
                     add(&mut regions, parts(response)?);
                     (rest, lost) = (&rest[inside..], lost.saturating_sub(inside));
                     budget.renew(&self.options);

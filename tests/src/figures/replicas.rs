@@ -42,7 +42,7 @@ pub(crate) fn measure() -> Vec<Figure> {
     let client = runtime.block_on(connecting).expect("the cluster serves");
     runtime.block_on(fill(&client.raw(), RECORDS));
     cluster.add_store();
-    let (leaving, lost) = (store_id(&cluster, 0), store_id(&cluster, 1));
+    let (leaving, lost) = (cluster.store_id(0), cluster.store_id(1));
     cluster.wait_until_leaders_are_spread();
     eventually("what was loaded is merged", PATIENCE, || at_rest(&cluster));
 
@@ -92,16 +92,4 @@ pub(crate) fn measure() -> Vec<Figure> {
             "s",
         ),
     ]
-}
-
-fn store_id(cluster: &Cluster, place: usize) -> u64 {
-    let address = cluster.stores[place].address();
-    let printed = cluster.run(&["ctl", "--json", "--pd", &cluster.pd(), "store"]);
-    let stores = printed.lines().map(|line| {
-        let store: serde_json::Value = serde_json::from_str(line).expect("JSON");
-        store
-    });
-    let mut ids = stores.filter(|store| store["address"] == address);
-    ids.find_map(|store| store["id"].as_u64())
-        .expect("it has registered")
 }

@@ -1,7 +1,7 @@
 //! SplitRegions and SplitAndScatterRegions: somebody who is about to fill a range wants borders in it.
 //!
 //! *Life of a call*: the leaders of the regions that hold the keys are told to cut there, again and again → all keys are borders, or
-//! the time is over → answered with how many are. Whoever wants the parts spread is served once they are there.
+//! the time is over → answered with how many are. Parts that are to be spread have to report who leads them first.
 //!
 //! *Limits*: [`KEYS_MAX`] keys a call, [`CALLS_MAX`] calls at once. It is answered after [`PATIENCE`] at the latest: callers that want more ask again.
 //!
@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use yadkv_proto::api::PdResponse;
+use yadkv_proto::api::{CUTS_MAX, PdResponse};
 use yadkv_proto::codec;
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::Region;
@@ -131,14 +131,23 @@ impl Member {
                         .push(key.clone());
                 }
             }
-            if missing.is_empty() || now.moment >= cut.deadline {
+            let is_led = |key: &Bytes| {
+                let part = map.by_key(key);
+                part.is_some_and(|part| {
+                    let reports = &office.reports;
+                    reports.lead(RegionId(part.id)).is_some() && reports.unfit(part).is_empty()
+                })
+            };
+            let is_done = missing.is_empty() && (!cut.scatters || cut.keys.iter().all(is_led));
+            if is_done || now.moment >= cut.deadline {
                 let left = missing.values().map(Vec::len).sum::<usize>();
                 ended.push((cut, left));
                 continue;
             }
             if now.moment >= cut.next {
                 cut.next = now.moment.after(AGAIN);
-                for (id, keys) in missing {
+                for (id, mut keys) in missing {
+                    keys.truncate(CUTS_MAX);
                     if let Some(region) = map.by_id(id) {
                         office.order_cut(region, keys, &self.cluster);
                     }
@@ -154,7 +163,8 @@ impl Member {
     fn answer_cut(&mut self, cut: Cut, left: usize, now: Now) {
         let map = self.cluster.regions();
         let parts = cut.keys.iter().filter_map(|key| map.by_key(key));
-        let regions_id: Vec<u64> = parts.map(|region| region.id).collect();
+        let mut regions_id: Vec<u64> = parts.map(|region| region.id).collect();
+        regions_id.dedup();
         let all = cut.keys.len();
         let finished = ((all - left) * 100 / all) as u64;
         let header = header(self.cluster_id_on_wire());
@@ -165,8 +175,8 @@ impl Member {
                 regions_id,
             }),
             true => {
-                let failed = self.scatter_regions(&regions_id, now).len();
-                let scattered = (regions_id.len() - failed) * 100 / regions_id.len().max(1);
+                let later = self.scatter_regions(&regions_id, now);
+                let scattered = (all - left).saturating_sub(later) * 100 / all;
                 PdResponse::SplitAndScatterRegions(SplitAndScatterRegionsResponse {
                     header,
                     split_finished_percentage: finished,

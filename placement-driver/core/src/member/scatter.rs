@@ -2,9 +2,11 @@
 //!
 //! *Place*: [`super::serve`] brings both calls; a transfer becomes an operator like those of the schedulers.
 //!
-//! *Life of a region that is scattered*: its leadership goes to the voter whose store leads the fewest regions, this call's
-//! among them → the client asks for the operator until it has ended. Where nothing is better, or the region has not
+//! *Life of a region that is scattered*: its leadership goes to the voter whose store leads the fewest regions of this call, and of
+//! those the fewest of all → the client asks for the operator until it has ended. Where nothing is better, or the region has not
 //! reported yet, there is no operator; [`crate::schedule::balance`] evens the rest out.
+//!
+//! *Why among themselves*: they are filled together. A cluster may be even while one store leads all of them.
 //!
 //! *Limits*: replicas stay where they are. [`REGIONS_MAX`] regions a call.
 //!
@@ -16,8 +18,10 @@ use crate::answer::{error, header};
 use crate::schedule::operator::{Operator, Status};
 use crate::schedule::step::Step;
 use crate::schedule::{StoreView, View};
+use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::{RegionId, StoreId};
+use yadkv_proto::metapb::PeerRole;
 use yadkv_proto::pdpb::{
     ErrorType, GetOperatorRequest, GetOperatorResponse, OperatorStatus, ScatterRegionRequest,
     ScatterRegionResponse,
@@ -38,7 +42,12 @@ impl Member {
             true => vec![request.region_id],
             false => request.regions_id,
         };
-        let failed = self.scatter_regions(&asked, now);
+        let regions = self.cluster.regions();
+        let (mut known, mut failed): (Vec<u64>, Vec<u64>) = asked
+            .iter()
+            .partition(|id| regions.by_id(RegionId(**id)).is_some());
+        failed.extend(known.drain(known.len().min(REGIONS_MAX)..));
+        self.scatter_regions(&known, now);
         if failed.len() == asked.len() {
             let message = format!("region {} is not known: look it up again", asked[0]);
             let header = error(cluster_id, ErrorType::RegionNotFound, message);
@@ -55,21 +64,18 @@ impl Member {
         })));
     }
 
-    /// Spreads the leaders of some regions; those that it cannot.
-    pub(super) fn scatter_regions(&mut self, asked: &[u64], now: Now) -> Vec<u64> {
+    /// Spreads the leaders of some regions; how many are not ready for that.
+    pub(super) fn scatter_regions(&mut self, asked: &[u64], now: Now) -> usize {
         let regions = self.cluster.regions();
-        let (known, mut failed): (Vec<u64>, Vec<u64>) = asked
-            .iter()
-            .partition(|id| regions.by_id(RegionId(**id)).is_some());
-        failed.extend(known.iter().skip(REGIONS_MAX));
         let config = &self.config.schedule;
         let Leadership::Leader(office) = &mut self.leadership else {
-            return asked.to_vec();
+            return asked.len();
         };
         office.count(&self.cluster);
         let stores = office.stores(&self.cluster, config, now.moment);
         let view = View::new(office.known(&self.cluster, &stores, config));
-        for wish in spread(&view, known.iter().take(REGIONS_MAX)) {
+        let (wishes, later) = spread(&view, asked);
+        for wish in wishes {
             let region = wish.region;
             if office.operators.add(wish, now.moment)
                 && let Some(region) = regions.by_id(region)
@@ -77,7 +83,7 @@ impl Member {
                 office.push(region, &self.cluster, now.moment);
             }
         }
-        failed
+        later
     }
 
     /// GetOperator: the one that runs, else the last one that ended.
@@ -122,35 +128,48 @@ fn description(operator: &Operator) -> &str {
     reason.split_once(':').map_or(reason, |(kind, _)| kind)
 }
 
-/// Transfers after which these regions, and all others, are led as evenly as their replicas allow.
-fn spread<'a>(view: &View<'_>, regions: impl Iterator<Item = &'a u64>) -> Vec<Operator> {
-    let mut leaders = view.leaders.clone();
+/// Transfers after which these regions are led as evenly as their replicas allow, and how many are not ready: they have not reported,
+/// have an operator, or the replica lags that should lead.
+fn spread(view: &View<'_>, regions: &[u64]) -> (Vec<Operator>, usize) {
+    let regions: BTreeSet<_> = regions.iter().copied().map(RegionId).collect();
+    let (mut all, mut own) = (view.leaders.clone(), BTreeMap::<StoreId, i64>::new());
+    let will_lead = |id: &RegionId| view.known.ledger.region(*id)?.leader;
+    for store in regions.iter().filter_map(will_lead) {
+        *own.entry(store).or_default() += 1;
+    }
     let takes = |store: &StoreId| view.store(*store).is_some_and(StoreView::takes_leaders);
-    let mut wishes = Vec::new();
-    for id in regions.map(|id| RegionId(*id)) {
+    let (mut wishes, mut later) = (Vec::new(), 0);
+    for id in regions {
         let Some(region) = view.region(id).filter(|_| !view.traffic.is_busy(id)) else {
+            later += 1;
             continue;
         };
         let from = region.leader;
-        let heirs = region.stores().into_iter().filter(takes);
-        let heirs = heirs.filter_map(|to| {
+        let count = |store| own.get(&store).copied().unwrap_or(0);
+        let voters = region.region.peers.iter();
+        let voters = voters.filter(|peer| peer.role() == PeerRole::Voter);
+        let stores = voters.map(|peer| StoreId(peer.store_id)).filter(takes);
+        let stores = stores.filter(|to| view.led_elsewhere(&region, *to).is_none());
+        let gains = stores.filter_map(|to| {
             // Whoever asked wants it: it costs nothing.
-            let gain = leaders.worth(from, to, 1.0, 0.0)?.gain;
-            if view.led_elsewhere(&region, to).is_some() {
-                return None;
-            }
-            Some((gain, region.heir(to)?))
+            let gain = all.worth(from, to, 1.0, 0.0)?.gain;
+            Some(((count(from) - count(to) - 1, gain), to))
         });
-        let best = heirs.filter(|(gain, _)| *gain > 0.0);
-        let Some((_, to)) = best.reduce(|best, next| if next.0 > best.0 { next } else { best })
+        let better: Vec<_> = gains.filter(|(gain, _)| *gain > (0, 0.0)).collect();
+        let heirs = better.iter();
+        let heirs = heirs.filter_map(|(gain, to)| Some((gain, region.heir(*to)?)));
+        let Some((_, to)) = heirs.reduce(|best, next| if next.0 > best.0 { next } else { best })
         else {
+            later += usize::from(!better.is_empty());
             continue;
         };
-        leaders.moved(from, StoreId(to.store_id), 1.0);
+        all.moved(from, StoreId(to.store_id), 1.0);
+        *own.entry(from).or_default() -= 1;
+        *own.entry(StoreId(to.store_id)).or_default() += 1;
         let steps = vec![Step::TransferLeader { from, to }];
         wishes.push(Operator::new(id, &region.region, steps, REASON.into()));
     }
-    wishes
+    (wishes, later)
 }
 
 #[cfg(test)]
@@ -164,7 +183,8 @@ mod tests {
             Some(Step::TransferLeader { to, .. }) => to.store_id,
             other => panic!("{other:?}"),
         };
-        spread(view, [1, 2, 3, 4, 5, 6, 99].iter())
+        spread(view, &[1, 2, 3, 4, 5, 6, 99])
+            .0
             .iter()
             .map(target)
             .collect()
@@ -187,6 +207,19 @@ mod tests {
         assert_eq!(targets(&trial.see()), [2, 2, 2]);
         trial.silent = vec![2];
         assert_eq!(targets(&trial.see()), [0; 0], "nobody else could lead");
+    }
+
+    #[test]
+    fn regions_of_a_call_part_although_the_cluster_is_even() {
+        let mut trial = Trial::new(3);
+        for stores in [[1, 2, 3], [2, 3, 1], [3, 1, 2]] {
+            for _ in 0..6 {
+                trial.region(&stores, None);
+            }
+        }
+        assert_eq!(targets(&trial.see()), [2, 3, 2, 3]);
+        assert_eq!(spread(&trial.see(), &[1, 1, 1]), (Vec::new(), 0));
+        assert_eq!(spread(&trial.see(), &[1, 99]).1, 1, "it has not reported");
     }
 
     #[test]

@@ -24,7 +24,7 @@ use crate::answer::{error, header};
 use crate::pending::Offer;
 use crate::region_map::{epoch_of, is_complete};
 use std::collections::BTreeSet;
-use yadkv_proto::api::{PdRequest, PdResponse};
+use yadkv_proto::api::{CUTS_MAX, PdRequest, PdResponse};
 use yadkv_proto::epoch;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
@@ -32,8 +32,6 @@ use yadkv_proto::metapb::Region;
 use yadkv_proto::pdpb::{self, ErrorType, SplitId, SplitReason};
 use yadkv_proto::time::{Moment, Now};
 
-/// Cuts of one split.
-const CUTS_MAX: usize = 1024;
 /// Regions that a person is cutting. Of more the first are cut like others.
 const BY_HAND_MAX: usize = 16 * CUTS_MAX;
 

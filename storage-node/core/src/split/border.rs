@@ -26,7 +26,7 @@ use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 
 /// Most cuts of one region at once. More that are asked for by hand are refused, more by size wait for the next check.
-pub const CUTS_MAX: usize = 1024;
+pub use yadkv_proto::api::CUTS_MAX;
 
 /// Most bytes of a border: an encoded key of 8 KiB and room to spare. The placement driver takes no longer ones.
 pub const BORDER_BYTES_MAX: usize = 32 << 10;

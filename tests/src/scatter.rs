@@ -1,0 +1,83 @@
+//! What somebody does who is about to fill a range: asks the placement driver for borders in it, and for parts on all stores.
+//!
+//! *Next stop*: `placement-driver/core/src/member/cut.rs`.
+
+use crate::Cluster;
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+use yadkv_client::Client;
+use yadkv_proto::pdpb::pd_client::PdClient;
+use yadkv_proto::pdpb::{GetMembersRequest, RequestHeader, SplitAndScatterRegionsRequest};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A raw key of keyspace DEFAULT.
+pub fn key(number: usize) -> String {
+    format!("bulk/{number:06}")
+}
+
+/// Where it lies.
+pub fn border(number: usize) -> Bytes {
+    yadkv_proto::codec::encode(&[b"r\0\0\0", key(number).as_bytes()].concat())
+}
+
+/// Asks until all is said to be done: each call is answered soon, with what is done by then.
+pub async fn split_and_scatter(cluster: &Cluster, borders: &[Bytes]) {
+    let pd = PdClient::connect(format!("http://{}", cluster.endpoints[1])).await;
+    let mut pd = pd.expect("it runs");
+    let members = pd.get_members(GetMembersRequest::default()).await;
+    let header = members.expect("it answers").into_inner().header;
+    let request = SplitAndScatterRegionsRequest {
+        header: header.map(|header| RequestHeader {
+            cluster_id: header.cluster_id,
+            ..Default::default()
+        }),
+        split_keys: borders.to_vec(),
+        ..Default::default()
+    };
+    let begun = Instant::now();
+    loop {
+        let answer = pd.split_and_scatter_regions(request.clone()).await;
+        let percent = answer.map(tonic::Response::into_inner).map(|done| {
+            (
+                done.split_finished_percentage,
+                done.scatter_finished_percentage,
+            )
+        });
+        if matches!(percent, Ok((100, 100))) {
+            return;
+        }
+        assert!(begun.elapsed() < PATIENCE, "cut and scattered: {percent:?}");
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// The store that leads the region at each border, in the order of the borders; none while one is unknown.
+pub async fn leaders(client: &Client, borders: &[Bytes]) -> Option<Vec<u64>> {
+    let wanted: BTreeSet<_> = borders.iter().collect();
+    let regions = client.admin().regions("", 0).await.ok()?;
+    let leaders = regions.into_iter().filter_map(|found| {
+        let store = found.leader?.store_id;
+        (store != 0 && wanted.contains(&found.region?.start_key)).then_some(store)
+    });
+    Some(leaders.collect::<Vec<_>>()).filter(|leaders| leaders.len() == borders.len())
+}
+
+/// Waits until each store leads its share of the regions at these borders, give or take a tenth.
+pub async fn wait_until_even(cluster: &Cluster, client: &Client, borders: &[Bytes]) {
+    let (begun, stores) = (Instant::now(), cluster.stores.len());
+    let share = borders.len() / stores;
+    loop {
+        let mut led = BTreeMap::<u64, usize>::new();
+        for store in leaders(client, borders).await.unwrap_or_default() {
+            *led.entry(store).or_default() += 1;
+        }
+        if led.len() == stores && led.values().all(|led| led.abs_diff(share) <= share / 10) {
+            return;
+        }
+        assert!(begun.elapsed() < PATIENCE, "leaders by store: {led:?}");
+        tokio::time::sleep(PAUSE).await;
+    }
+}
