@@ -159,9 +159,10 @@ async fn sweep(door: &Door, mut known: watch::Receiver<ReportResolvedResponse>) 
         };
         let (front, kv) = (door.front.clone(), door.kv.clone());
         let due = tokio::task::spawn_blocking(move || garbage::due(&front.directory, &*kv, told));
+        // It never falls on the way: by what is left, each region would take longer than the one before.
+        let mut rate = RATE_MIN;
         for view in due.await.unwrap_or_default() {
-            let rate = garbage::total(&door.front.directory) / SPREAD.as_secs();
-            let rate = rate.max(RATE_MIN) as f64;
+            rate = rate.max(garbage::total(&door.front.directory) / SPREAD.as_secs());
             let (mut deleted, mut stretch) = (0, Some(garbage::first(&view, told.0)));
             while let Some(request) = stretch {
                 let began = Instant::now();
@@ -174,7 +175,7 @@ async fn sweep(door: &Door, mut known: watch::Receiver<ReportResolvedResponse>) 
                 stretch = garbage::next(&request, &done);
                 // Looking costs as well.
                 let looked = began.elapsed();
-                let turn = Duration::from_secs_f64(done.deleted as f64 / rate);
+                let turn = Duration::from_secs_f64(done.deleted as f64 / rate as f64);
                 sleep(turn.saturating_sub(looked).max(looked / 2)).await;
             }
             tracing::debug!(region = view.id().0, deleted, "swept");
