@@ -98,6 +98,8 @@ pub struct FamilyOptions {
     /// Bytes of a table file below level 0. Whatever is merged into one rewrites all of it: large ones suit large values, small ones
     /// small rows that change here and there.
     pub table_bytes: u64,
+    /// Tables below the first two levels in use are so many times as large as those above: much data is not in too many files.
+    pub table_growth: u8,
     /// What compaction may drop; nothing by default.
     pub drop: Option<Drop>,
 }
@@ -113,6 +115,7 @@ impl FamilyOptions {
             compression: Compression::Lz4,
             level0_files: LEVEL0_FILES,
             table_bytes: 64 << 20,
+            table_growth: 1,
             drop: None,
         }
     }
@@ -270,6 +273,7 @@ impl Options {
         options.set_level_zero_slowdown_writes_trigger(3 * level0_files);
         options.set_level_zero_stop_writes_trigger(4 * level0_files);
         options.set_target_file_size_base(family.table_bytes);
+        options.set_target_file_size_multiplier(family.table_growth.into());
         // Scans look over what was deleted until it is merged away.
         options.add_compact_on_deletion_collector_factory(
             DELETIONS_WINDOW,

@@ -34,7 +34,9 @@ use yadkv_storage_core::{layout, records};
 
 /// Bytes of a table of transactions: rows are small, and a sweep deletes a stretch at a time, which has the tables that it lies in
 /// rewritten every time.
-const STATES_TABLE_BYTES: u64 = 8 << 20;
+const STATES_TABLE_BYTES: u64 = 2 << 20;
+/// They have 8 MiB where there are hundreds of gigabytes.
+const STATES_TABLE_GROWTH: u8 = 2;
 
 /// RocksDB keeps each of its tables open: the process takes as many files as the system allows it. Shells often begin with 1024.
 fn keep_tables_open() {
@@ -115,7 +117,9 @@ impl Data {
         let cache = BlockCache::new(config.cache_bytes());
         let mut families = layout::FAMILIES.map(FamilyOptions::new);
         for family in layout::TRANSACTIONAL {
-            families[usize::from(family.0)].table_bytes = STATES_TABLE_BYTES;
+            let family = &mut families[usize::from(family.0)];
+            family.table_bytes = STATES_TABLE_BYTES;
+            family.table_growth = STATES_TABLE_GROWTH;
         }
         let mut options = Options::new(families.into(), cache).unlogged();
         options.write_buffer_bytes = config.data_memtable_bytes();
