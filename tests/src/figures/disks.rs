@@ -7,7 +7,7 @@
 
 use crate::Figure;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use yadkv_tests::disk::Disk;
 use yadkv_tests::recorder::{Recorded, Recorder};
 use yadkv_tests::{Cluster, MakesDisks, Setup, borders, eventually, seed};
@@ -29,7 +29,7 @@ pub(crate) fn measure() -> Vec<Figure> {
         return Vec::new();
     }
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let hung = runtime.block_on(hangs());
+    let (hung, led_for) = runtime.block_on(hangs());
     let scarce = runtime.block_on(fills(|disk| disk.fill(RESERVE_MIB)));
     let full = runtime.block_on(fills(Disk::fill_up));
     let gap = |what: &str, seen: &Recorded| {
@@ -54,6 +54,12 @@ pub(crate) fn measure() -> Vec<Figure> {
     };
     vec![
         gap("one store's disk hangs", &hung),
+        Figure::at_most(
+            "one store's disk hangs: it leads nothing after",
+            5.0,
+            led_for.as_secs_f64(),
+            "s",
+        ),
         gap("one store's disk has only its reserve", &scarce),
         errors("one store's disk has only its reserve", &scarce),
         gap("one store's disk is full to the last byte", &full),
@@ -80,17 +86,25 @@ fn place(folder: &Path) -> std::path::PathBuf {
     folder.join(format!("store-{STORE}"))
 }
 
-async fn hangs() -> Recorded {
+/// What clients saw, and for how long the store still led something.
+async fn hangs() -> (Recorded, Duration) {
     let disk = |folder: &Path| vec![Disk::in_file(place(folder), DISK_MIB)];
     let cluster = cluster(Box::new(disk));
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
     recorder.goes_on(1000, "before");
+    let id = cluster.store_id(STORE);
+    let begun = Instant::now();
     cluster.disks[0].freeze();
+    let led_for = eventually("others lead", PATIENCE, || {
+        let regions = cluster.rows(&["region"])?;
+        let mut leaders = regions.iter().map(|region| &region["leader"]["store_id"]);
+        leaders.all(|leader| leader != id).then(|| begun.elapsed())
+    });
     tokio::time::sleep(STRUCK).await;
     recorder.goes_on(1000, "while a disk hangs");
     cluster.disks[0].thaw();
     recorder.goes_on(1000, "afterwards");
-    recorder.stop().await
+    (recorder.stop().await, led_for)
 }
 
 /// Nobody restarts the store: it is the same process afterwards.

@@ -1,8 +1,7 @@
-//! How soon old states are gone once nobody may ask for them, what clients feel of that, and what scans gain by it.
+//! How soon old states are gone once nobody may ask for them, and what scans gain by it.
 //!
-//! *Next stop*: `storage-node/core/src/txn/garbage.rs`.
+//! *Next stop*: [`super::sweep`].
 
-use super::records::{Foreground, Load, fill};
 use crate::Figure;
 use futures::TryStreamExt;
 use std::time::{Duration, Instant};
@@ -15,14 +14,10 @@ const KEYS: u32 = 10_000;
 const TIMES: u32 = 200;
 /// Keys of one transaction.
 const TOGETHER: u32 = 500;
-const LOAD: Load = Load {
-    clients: 16,
-    records: 2000,
-    half: false,
-};
-const WARM_UP: Duration = Duration::from_secs(120);
-const AT_REST: Duration = Duration::from_secs(30);
+const OLD: u64 = KEYS as u64 * (TIMES as u64 - 1);
 const LOOK: Duration = Duration::from_secs(3);
+/// Time for the last deletions to be merged away.
+const MERGED: Duration = Duration::from_secs(30);
 const SCANS: usize = 15;
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -63,64 +58,55 @@ async fn scan(client: &TransactionClient, name: &str) -> f64 {
 }
 
 fn garbage(cluster: &Cluster) -> u64 {
-    cluster.ctl(&["gc"])[0]["garbage_rows"]
-        .as_u64()
-        .unwrap_or(0)
+    let shown = cluster.run(&["ctl", "--json", "--pd", &cluster.pd(), "gc"]);
+    let shown: serde_json::Value = serde_json::from_str(&shown).expect("JSON");
+    shown["garbage_rows"].as_u64().expect("a number")
+}
+
+/// A cluster whose keys have a long past.
+pub(super) fn overwritten(runtime: &Runtime, settings: &[&str]) -> (Cluster, Client) {
+    let cluster = Cluster::start(&[&["gc.life=1h"], settings].concat());
+    let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
+    let client = runtime.block_on(connecting).expect("the cluster serves");
+    runtime.block_on(write(&client.transactions(), "old", TIMES));
+    eventually("all is counted", PATIENCE, || {
+        std::thread::sleep(LOOK);
+        (garbage(&cluster) >= OLD).then_some(())
+    });
+    (cluster, client)
+}
+
+/// The safe point passes what is older than `life`.
+pub(super) fn let_go(cluster: &Cluster, life: &str) {
+    let (pd, life) = (cluster.pd(), format!("gc.life={life}"));
+    cluster.run(&["ctl", "--pd", &pd, "config", "set", &life]);
+}
+
+pub(super) fn is_swept(cluster: &Cluster) -> bool {
+    garbage(cluster) < OLD / 1000
 }
 
 pub(crate) fn measure() -> Vec<Figure> {
     let runtime = Runtime::new().expect("a runtime");
-    let cluster = Cluster::start(&[]);
-    let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-    let client = runtime.block_on(connecting).expect("the cluster serves");
+    let (cluster, client) = overwritten(&runtime, &[]);
     let transactions = client.transactions();
-    runtime.block_on(fill(&client.raw(), LOAD.records));
-    runtime.block_on(write(&transactions, "old", TIMES));
     runtime.block_on(write(&transactions, "fresh", 1));
-    let expected = u64::from(KEYS) * u64::from(TIMES - 1);
-    eventually("all is counted", PATIENCE, || {
-        (garbage(&cluster) >= expected).then_some(())
-    });
-    let begun = scanned(&runtime, &transactions, "with all old states");
-
-    // They wear the disks in first: their rate falls for minutes.
-    let clients = Foreground::start(&runtime, &client.raw(), LOAD);
-    std::thread::sleep(WARM_UP);
-    let rate = |until: &dyn Fn()| {
-        let (began, before) = (Instant::now(), clients.count());
-        until();
-        (clients.count() - before) as f64 / began.elapsed().as_secs_f64()
-    };
-    let rest = || std::thread::sleep(AT_REST);
-    let before = rate(&rest);
+    scanned(&runtime, &transactions, "with all old states");
     let began = Instant::now();
-    let during = rate(&|| {
-        let pd = cluster.pd();
-        cluster.run(&["ctl", "--pd", &pd, "config", "set", "gc.life=5s"]);
-        eventually("nothing is left", PATIENCE, || {
-            // Looking costs the clients more than what is looked at.
-            std::thread::sleep(LOOK);
-            (garbage(&cluster) < expected / 1000).then_some(())
-        });
+    let_go(&cluster, "5s");
+    eventually("nothing is left", PATIENCE, || {
+        std::thread::sleep(LOOK);
+        is_swept(&cluster).then_some(())
     });
     let gone = began.elapsed().as_secs_f64();
-    let afterwards = rate(&rest);
-    clients.stop(&runtime);
+    std::thread::sleep(MERGED);
     let after = scanned(&runtime, &transactions, "without them");
-    eprintln!("  calls a second: {before:.0}, {during:.0} meanwhile, {afterwards:.0} afterwards");
-    eprintln!("  scans before: {begun:.2} of fresh ones");
     vec![
         Figure::at_most(
             "10,000 keys overwritten 200 times: old states are gone after",
             300.0,
             gone,
             "s",
-        ),
-        Figure::at_least(
-            "clients meanwhile, of before and afterwards",
-            0.9,
-            2.0 * during / (before + afterwards),
-            "times",
         ),
         Figure::at_least(
             "scans afterwards, of those of fresh keys",

@@ -32,6 +32,7 @@ mod records;
 mod regions;
 mod replicas;
 mod restart;
+mod resting;
 mod rolling;
 mod scrape;
 mod simulation;
@@ -39,6 +40,7 @@ mod slow;
 mod speed;
 mod store_kill;
 mod sustained;
+mod sweep;
 mod syncs;
 mod tls;
 mod transactions;
@@ -77,10 +79,11 @@ impl Figure {
 }
 
 type Measure = fn() -> Vec<Figure>;
-const MEASURES: [(&str, Measure); 30] = [
+const MEASURES: [(&str, Measure); 32] = [
     ("ready", ready::measure),
     ("idle", idle::measure),
     ("regions", regions::measure),
+    ("resting", resting::measure),
     ("scrape", scrape::measure),
     ("replicas", replicas::measure),
     ("balance", balance::measure),
@@ -106,6 +109,7 @@ const MEASURES: [(&str, Measure); 30] = [
     ("large-transaction", transactions::large),
     ("locks", locks::measure),
     ("garbage", garbage::measure),
+    ("sweep", sweep::measure),
     ("sustained", sustained::measure),
     ("simulation", simulation::measure),
 ];

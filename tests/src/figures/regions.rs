@@ -126,7 +126,7 @@ async fn import() -> Seen {
 }
 
 /// Most of any store: resident memory, and percent of a core.
-async fn cost(cluster: &Cluster) -> (f64, f64) {
+pub(super) async fn cost(cluster: &Cluster) -> (f64, f64) {
     let stores = cluster.stores.iter().filter_map(|store| store.id());
     let stores: Vec<u32> = stores.collect();
     let used = || -> Vec<f64> { stores.iter().map(|id| processor_seconds(*id)).collect() };

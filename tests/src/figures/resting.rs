@@ -1,0 +1,71 @@
+//! Ten thousand regions that nobody uses: how soon the first thousand are cut and scattered, what all cost, and how soon they are
+//! led again when a store dies.
+//!
+//! *Next stop*: `storage-node/core/src/store/sleep.rs`.
+
+use super::regions::cost;
+use crate::Figure;
+use bytes::Bytes;
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+use tokio::time::sleep;
+use yadkv_client::{Client, Options};
+use yadkv_tests::Cluster;
+use yadkv_tests::scatter::{border, key, leaders, split_and_scatter, wait_until_even};
+
+const REGIONS: usize = 10_000;
+const TOGETHER: usize = 1000;
+/// Until all have been measured, and rest.
+const SETTLE: Duration = Duration::from_secs(45);
+const LOOK: Duration = Duration::from_millis(250);
+const PATIENCE: Duration = Duration::from_secs(120);
+
+pub(crate) fn measure() -> Vec<Figure> {
+    Runtime::new().expect("a runtime").block_on(run())
+}
+
+async fn run() -> Vec<Figure> {
+    let mut cluster = Cluster::start(&[]);
+    let client = Client::connect(cluster.endpoints.clone(), Options::default()).await;
+    let client = client.expect("the cluster serves");
+    let (before_mib, _) = cost(&cluster).await;
+    let borders: Vec<_> = (0..REGIONS).map(border).collect();
+    let mut took = Vec::new();
+    for some in borders.chunks(TOGETHER) {
+        let begun = Instant::now();
+        split_and_scatter(&cluster, some).await;
+        wait_until_even(&cluster, &client, some).await;
+        took.push(begun.elapsed().as_secs_f64());
+    }
+    eprintln!("  seconds for each {TOGETHER} borders: {took:.1?}");
+    sleep(SETTLE).await;
+    let (mib, percent) = cost(&cluster).await;
+    let kib = (mib - before_mib) * 1024.0 / REGIONS as f64;
+    let [written, led] = kill(&mut cluster, &client, &borders).await;
+    let scattered = format!("{TOGETHER} borders: cut, and their leaders even within a tenth");
+    let of = |what: &str| format!("{REGIONS} regions at rest: {what}");
+    vec![
+        Figure::at_most(scattered, 30.0, took[0], "s"),
+        Figure::at_most(of("processor of a store"), 3.0, percent, "% of a core"),
+        Figure::at_most(of("resident a region"), 20.0, kib, "KiB"),
+        Figure::at_most(of("a store dies, first write"), 3.0, written, "s"),
+        Figure::at_most(of("a store dies, all are led"), 10.0, led, "s"),
+    ]
+}
+
+/// Seconds until a region takes a write that a killed store has led, and until others lead all of them.
+async fn kill(cluster: &mut Cluster, client: &Client, borders: &[Bytes]) -> [f64; 2] {
+    let dead = cluster.store_id(0);
+    let before = leaders(client, borders).await.expect("all are led");
+    let last = before.iter().rposition(|store| *store == dead);
+    let key = key(last.expect("it leads a third"));
+    cluster.stores[0].kill();
+    let begun = Instant::now();
+    client.raw().put(key, "1").await.expect("no error surfaces");
+    let written = begun.elapsed();
+    while (leaders(client, borders).await).is_none_or(|now| now.contains(&dead)) {
+        assert!(begun.elapsed() < PATIENCE, "some regions have no leader");
+        sleep(LOOK).await;
+    }
+    [written, begun.elapsed()].map(|time| time.as_secs_f64())
+}
