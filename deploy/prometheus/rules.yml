@@ -174,6 +174,19 @@ groups:
         humanizeDuration }}
       description: Every write waits for it. Near half a second leaders lose their leases.
       runbook_url: operate/runbooks/slow-disk.html
+  - alert: YadkvDiskHangs
+    expr: yadkv_store_disk_hung_seconds > 10
+    for: 1m
+    labels:
+      severity: critical
+    annotations:
+      summary: >-
+        a write to the log of {{ $labels.instance }} has been waiting for {{ $value |
+        humanizeDuration }}
+      description: >-
+        The store leads nothing and its replicas fall behind. Their regions cannot lose
+        another one.
+      runbook_url: operate/runbooks/disk-hangs.html
   - alert: YadkvApplyBehind
     expr: min_over_time(yadkv_store_apply_queue_left_regions[5m]) > 0
     for: 5m

@@ -367,6 +367,22 @@ tests:
             value: 1
           - labels: '{instance="pd"}'
             value: 1
+  - name: a disk that hangs, and one that stood still for a moment
+    interval: 1m
+    input_series:
+      - series: 'yadkv_store_disk_hung_seconds{job="yadkv-store", instance="broken"}'
+        values: "0x4 30+60x10"
+      - series: 'yadkv_store_disk_hung_seconds{job="yadkv-store", instance="fine"}'
+        values: "0x4 2 3 15 0x10"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="YadkvDiskHangs", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (instance) (ALERTS{alertname="YadkvDiskHangs", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - labels: '{instance="broken"}'
+            value: 1
   - name: apply that is behind for long, and for a moment
     interval: 1m
     input_series:

@@ -168,6 +168,11 @@ pub trait LogEngine: Send + Sync {
 
     /// Space used, at most some seconds old.
     fn statistics(&self) -> Statistics;
+
+    /// The same for who must not wait for a disk that hangs: then it is what was told last.
+    fn recent_statistics(&self) -> Statistics {
+        self.statistics()
+    }
 }
 
 /// An ordered key-value engine. All methods may be called from any thread.

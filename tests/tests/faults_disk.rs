@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use yadkv_tests::disk::Disk;
+use yadkv_tests::http::page;
 use yadkv_tests::recorder::Recorder;
 use yadkv_tests::storm::{Fault, Storm};
 use yadkv_tests::{Cluster, Setup, borders, eventually, seed};
@@ -135,8 +136,21 @@ async fn a_disk_that_hangs() {
     cluster.disks[0].freeze();
     recorder.goes_on(3000, "while a disk hangs");
     leads_nothing(&cluster);
+    let is_told = |hangs: bool| {
+        eventually("people are told how the disk is", PATIENCE, || {
+            let shown = cluster.run(&["ctl", "--pd", &cluster.pd(), "cluster"]);
+            let (_, metrics) = page(&cluster.status[STORE], "/metrics").ok()?;
+            let mut lines = metrics.lines();
+            let seconds =
+                lines.find_map(|line| line.strip_prefix("yadkv_store_disk_hung_seconds "))?;
+            let told = [shown.contains("its disk hangs"), seconds != "0"];
+            (told == [hangs; 2]).then_some(())
+        });
+    };
+    is_told(true);
     cluster.disks[0].thaw();
     recorder.goes_on(1000, "afterwards");
+    is_told(false);
     let recorded = recorder.stop().await;
     assert!(recorded.gap <= GAP_MAX, "{recorded:?}");
     assert_eq!(recorded.not_done, 0);
@@ -165,7 +179,10 @@ async fn a_disk_that_crawls() {
         recorder.goes_on(1000, "while a disk crawls");
         let pd = cluster.pd();
         let shown = cluster.run(&["ctl", "--pd", &pd, "cluster"]);
-        assert!(shown.contains("leads nothing: its disk"), "{shown}");
+        assert!(
+            shown.contains("leads nothing: its disk is much slower"),
+            "{shown}"
+        );
     });
     let recorded = recorder.stop().await;
     assert!(recorded.gap <= GAP_MAX, "{recorded:?}");

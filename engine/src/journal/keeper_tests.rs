@@ -284,3 +284,17 @@ fn a_mark_that_is_due_does_not_wait_for_the_segment_that_is_filled() {
     written.expect("a record in the next segment");
     drop(ManuallyDrop::into_inner(journal));
 }
+
+#[test]
+fn sizes_are_told_while_a_writer_waits_for_the_disk() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let journal = open_with(directory.path(), SMALL);
+    fill(&journal, 0..4);
+    let end = Instant::now() + Duration::from_secs(20);
+    while journal.recent_statistics().disk_bytes < 4 * 5000 {
+        assert!(Instant::now() < end, "what was written is never told");
+    }
+    let told = journal.recent_statistics();
+    let _ends_a_segment = journal.shared.state.lock();
+    assert_eq!(journal.recent_statistics(), told);
+}

@@ -57,6 +57,8 @@ pub const SLACK: u64 = 4;
 const SCAN_STEP: usize = 128;
 /// What a pair costs in its segment beside its value, about.
 const PAIR_BYTES: u64 = 32;
+/// Who holds the state for longer waits for the disk, as at the end of a segment.
+const LOOK_MAX: Duration = Duration::from_millis(10);
 
 /// How the keys of a family look.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +92,8 @@ pub const QUIET: Duration = Duration::from_millis(50);
 pub struct Journal {
     shared: Arc<Shared>,
     keeper: Option<JoinHandle<()>>,
+    /// See [`LogEngine::recent_statistics`].
+    told: Mutex<Statistics>,
 }
 
 struct Shared {
@@ -141,6 +145,7 @@ impl Journal {
         let directory = directory.as_ref().to_path_buf();
         let (state, direct) = open::open(&directory, &options)?;
         let durable = AtomicU64::new(state.sequence);
+        let told = Mutex::new(state.statistics());
         let shared = Arc::new(Shared {
             directory,
             options,
@@ -157,6 +162,7 @@ impl Journal {
         Ok(Self {
             shared,
             keeper: Some(keeper),
+            told,
         })
     }
 }
@@ -230,14 +236,16 @@ impl LogEngine for Journal {
     }
 
     fn statistics(&self) -> Statistics {
-        let state = self.shared.state.lock();
-        let files = state.segments.iter().chain(&state.prepared);
-        Statistics {
-            disk_bytes: files.map(|file| file.bytes_on_disk()).sum(),
-            kept_bytes: state.kept_bytes(),
-            dead_bytes: state.dead_bytes(),
-            memory_bytes: state.index.iter().map(|index| index.bytes() as u64).sum(),
+        self.shared.state.lock().statistics()
+    }
+
+    fn recent_statistics(&self) -> Statistics {
+        let state = self.shared.state.try_lock_for(LOOK_MAX);
+        let mut told = self.told.lock();
+        if let Some(state) = state {
+            *told = state.statistics();
         }
+        *told
     }
 }
 
@@ -405,6 +413,16 @@ impl State {
         match found {
             Found::Value(_) => None,
             Found::At(place) => Some(segment_of(&self.segments, *place).clone()),
+        }
+    }
+
+    fn statistics(&self) -> Statistics {
+        let files = self.segments.iter().chain(&self.prepared);
+        Statistics {
+            disk_bytes: files.map(|file| file.bytes_on_disk()).sum(),
+            kept_bytes: self.kept_bytes(),
+            dead_bytes: self.dead_bytes(),
+            memory_bytes: self.index.iter().map(|index| index.bytes() as u64).sum(),
         }
     }
 

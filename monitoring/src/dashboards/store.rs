@@ -37,6 +37,10 @@ fn disk() -> Vec<Panel> {
         .ask(
             "{{instance}}: half at most",
             quantile(0.5, "yadkv_store_raft_log_sync_seconds", CHOSEN, "instance"),
+        )
+        .ask(
+            "{{instance}}: hangs for",
+            format!("yadkv_store_disk_hung_seconds{{{CHOSEN}}}"),
         ),
         Panel::series(
             "What is written to the disk?",

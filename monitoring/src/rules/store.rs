@@ -5,7 +5,7 @@
 use super::{Alert, Severity};
 
 /// All of them.
-pub const ALERTS: [Alert; 9] = [
+pub const ALERTS: [Alert; 10] = [
     Alert {
         name: "Damage",
         expr: "yadkv_store_damaged_files > 0 or yadkv_store_peers{role=\"halted\"} > 0",
@@ -37,6 +37,14 @@ pub const ALERTS: [Alert; 9] = [
         severity: Severity::Warning,
         summary: "one of a hundred writes to the log of {{ $labels.instance }} takes {{ $value | humanizeDuration }}",
         description: "Every write waits for it. Near half a second leaders lose their leases.",
+    },
+    Alert {
+        name: "DiskHangs",
+        expr: "yadkv_store_disk_hung_seconds > 10",
+        hold: "1m",
+        severity: Severity::Critical,
+        summary: "a write to the log of {{ $labels.instance }} has been waiting for {{ $value | humanizeDuration }}",
+        description: "The store leads nothing and its replicas fall behind. Their regions cannot lose another one.",
     },
     Alert {
         name: "ApplyBehind",

@@ -17,7 +17,7 @@ use crate::load::Load;
 use crate::slow::Disks;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use yadkv_proto::api::LOG_SYNC;
+use yadkv_proto::api::{LOG_HANG, LOG_SYNC};
 use yadkv_proto::id::{PeerId, RegionId, StoreId, Term};
 use yadkv_proto::metapb::{Peer, Region, Store, StoreState};
 use yadkv_proto::pdpb::{PeerStats, RegionHeartbeatRequest, StoreStats};
@@ -210,6 +210,13 @@ impl Reports {
     /// Whether the disk of a store is much slower than those of others.
     pub fn is_slow(&self, store: StoreId) -> bool {
         self.disks.is_slow(store)
+    }
+
+    /// Whether a store said last that its disk hangs.
+    pub fn is_hung(&self, store: StoreId) -> bool {
+        let report = self.stores.get(&store);
+        let mut told = report.iter().flat_map(|report| &report.stats.op_latencies);
+        told.any(|pair| pair.key == LOG_HANG)
     }
 
     /// Whether a store says that its data of a region is damaged.

@@ -45,9 +45,14 @@ impl Writes {
 
     /// Whether any worker hangs: they share the disk.
     pub fn hang(&self, now: Moment) -> bool {
+        self.hung_for(now).is_some()
+    }
+
+    /// For how long.
+    pub fn hung_for(&self, now: Moment) -> Option<Duration> {
         let since = self.0.iter().map(|slot| slot.load(Ordering::Relaxed));
-        let mut begun = since.filter(|since| *since != 0);
-        begun.any(|since| now.since(Moment(since)) > HANGS_AFTER)
+        let first = since.filter(|since| *since != 0).min()?;
+        Some(now.since(Moment(first))).filter(|time| *time > HANGS_AFTER)
     }
 }
 

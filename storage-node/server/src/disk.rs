@@ -102,7 +102,7 @@ impl DiskWatch {
 
     /// Has logs shortened and space given back, where it is time.
     fn reclaim(&mut self) {
-        let log = self.log.engine().statistics();
+        let log = self.log.engine().recent_statistics();
         let bytes_max = self.log_bytes_max();
         if is_large(&log, bytes_max) || log.memory_bytes > self.index_bytes_max {
             self.router.offer(|| Input::ShortenLogs);
@@ -131,7 +131,7 @@ impl DiskWatch {
     }
 
     fn log_bytes(&self) -> u64 {
-        self.log.engine().statistics().disk_bytes
+        self.log.engine().recent_statistics().disk_bytes
     }
 
     /// Refuses or allows writes from now on.

@@ -9,6 +9,7 @@
 //!
 //! *Next stop*: [`crate::status`].
 
+use crate::clock;
 use crate::config::Config;
 use crate::metrics::{Metrics, PREFIX};
 use crate::router::Router;
@@ -64,6 +65,7 @@ pub struct Gauges {
     disk: IntGaugeVec,
     disk_free: IntGauge,
     disk_size: IntGauge,
+    disk_hung: IntGauge,
     engine: Engine,
 }
 
@@ -133,6 +135,11 @@ impl Gauges {
                 "Bytes that the disk of the data directory has in all.",
                 "What part of the disk is free?",
             ))?,
+            disk_hung: meters.gauge(about(
+                "disk_hung_seconds",
+                "For how long a write to the Raft logs has been waiting for the disk; 0 below a second.",
+                "Does the disk hang?",
+            ))?,
             engine: Engine::new(meters)?,
         })
     }
@@ -186,7 +193,7 @@ impl Gauges {
     fn show_memory(&self, sources: &Sources, activity: &Activity, rows: RowCounts) {
         let (config, door) = (&sources.config, &sources.door);
         let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
-        let index = sources.log.engine().statistics().memory_bytes;
+        let index = sources.log.engine().recent_statistics().memory_bytes;
         let waiting = usize::try_from(door.metrics.apply.queue_bytes.get()).unwrap_or(0);
         let budgets = [
             (
@@ -228,7 +235,7 @@ impl Gauges {
 
     fn show_disk(&self, sources: &Sources) {
         let data = sources.rocks.statistics().disk_bytes;
-        let log = sources.log.engine().statistics().disk_bytes;
+        let log = sources.log.engine().recent_statistics().disk_bytes;
         for (name, bytes) in [("data", data), ("log", log)] {
             self.disk.with_label_values(&[name]).set(level(bytes));
         }
@@ -238,6 +245,9 @@ impl Gauges {
         self.disk_free.set(level(free));
         let size = fs4::total_space(folder).unwrap_or(0);
         self.disk_size.set(level(size));
+        let hung = sources.door.front.writes.hung_for(clock::moment());
+        self.disk_hung
+            .set(level(hung.unwrap_or_default().as_secs()));
     }
 }
 

@@ -40,9 +40,10 @@ pub(super) async fn show(pd: &Servers) -> Outcome<Shown> {
     let running = |operator: &&Value| operator["status"] == "RUNNING";
     let operators = operators["operators"].as_array().into_iter().flatten();
     let busy = |shown: &&Value| shown["status"]["is_busy"] == true;
-    let slow = stores
-        .iter()
-        .filter(|shown| shown["status"]["is_slow"] == true);
+    let ids = |flag: &str| -> Vec<_> {
+        let those = stores.iter().filter(|shown| shown["status"][flag] == true);
+        those.map(|shown| &shown["store"]["id"]).collect()
+    };
     let row = json!({
         "cluster_id": members["header"]["cluster_id"],
         "pd_leader": members["leader"]["name"],
@@ -50,7 +51,8 @@ pub(super) async fn show(pd: &Servers) -> Outcome<Shown> {
         "pd_unreachable": unreachable(pd, &members).await,
         "stores": states(&stores),
         "busy_stores": stores.iter().filter(busy).count(),
-        "slow_stores": slow.map(|shown| &shown["store"]["id"]).collect::<Vec<_>>(),
+        "slow_stores": ids("is_slow"),
+        "hung_stores": ids("is_hung"),
         "regions": regions.len(),
         "no_leader_regions": count(Trouble::NoLeader),
         "down_regions": count(Trouble::Down),
@@ -69,6 +71,8 @@ pub(super) async fn show(pd: &Servers) -> Outcome<Shown> {
     people.extend(slow.map(|id| {
         format!("store {id} leads nothing: its disk is much slower than those of others")
     }));
+    let hung = row["hung_stores"].as_array().into_iter().flatten();
+    people.extend(hung.map(|id| format!("store {id} leads nothing: its disk hangs")));
     people.extend(stuck.take(STUCK_MAX).map(|one| {
         let (region, reason) = (text(&one["region_id"]), text(&one["reason"]));
         format!("region {region} cannot be mended: {reason}")

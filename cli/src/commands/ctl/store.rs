@@ -15,7 +15,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 /// Fields that a store's last heartbeat fills.
-const STATUS: [&str; 22] = [
+const STATUS: [&str; 23] = [
     "region_count",
     "leader_count",
     "leader_share",
@@ -33,6 +33,7 @@ const STATUS: [&str; 22] = [
     "is_busy",
     "is_apply_busy",
     "is_slow",
+    "is_hung",
     "bytes_written",
     "keys_written",
     "interval_seconds",

@@ -44,6 +44,8 @@ pub struct StoreOverview {
     pub condition: Condition,
     /// Whether its disk is much slower than those of others, so that it leads nothing.
     pub is_slow: bool,
+    /// Whether its disk hangs.
+    pub is_hung: bool,
     /// Its last heartbeat in this term of office.
     pub stats: Option<StoreStats>,
     /// Time since that heartbeat, or since the leader took office.
@@ -274,6 +276,7 @@ pub(crate) fn stores(
             .of_store(*id)
             .map(|report| report.stats.clone()),
         is_slow: known.reports.is_slow(*id),
+        is_hung: known.reports.is_hung(*id),
         silence: known.reports.silence(*id, known.now),
         regions: 0,
         leaders: 0,

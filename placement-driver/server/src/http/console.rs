@@ -74,9 +74,10 @@ macro_rules! handbook {
 }
 
 /// Pages of the handbook, by name.
-const HANDBOOK: [(&str, &str); 9] = handbook![
+const HANDBOOK: [(&str, &str); 10] = handbook![
     "damage",
     "disk-fills-up",
+    "disk-hangs",
     "old-states-kept",
     "pd-leader",
     "regions-stuck",

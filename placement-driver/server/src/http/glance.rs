@@ -109,7 +109,9 @@ fn troubles(overview: &Overview) -> Vec<Value> {
         if stats.is_some_and(|stats| !stats.damaged_regions_id.is_empty()) {
             tell(format!("data on store {id} is damaged"), "damage");
         }
-        if stats.is_some_and(|stats| stats.available < stats.capacity / 20) {
+        if shown.is_hung {
+            tell(format!("the disk of store {id} hangs"), "disk-hangs");
+        } else if stats.is_some_and(|stats| stats.available < stats.capacity / 20) {
             tell(
                 format!("the disk of store {id} is nearly full"),
                 "disk-fills-up",

@@ -535,6 +535,7 @@ fn show_store(overview: &Overview, shown: &StoreOverview) -> Value {
             "applying_snap_count": told(|stats| stats.applying_snap_count.into()),
             "is_busy": stats.map(|stats| stats.is_busy),
             "is_slow": shown.is_slow,
+            "is_hung": shown.is_hung,
             "is_apply_busy": stats.map(|stats| stats.is_apply_busy),
             "bytes_written": told(|stats| stats.bytes_written),
             "keys_written": told(|stats| stats.keys_written),

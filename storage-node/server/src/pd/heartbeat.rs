@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
 use yadkv_engine::{Engine, LogEngine};
-use yadkv_proto::api::LOG_SYNC;
+use yadkv_proto::api::{LOG_HANG, LOG_SYNC};
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::pdpb::{ErrorType, RecordPair, StoreHeartbeatRequest, StoreStats, TimeInterval};
 use yadkv_proto::release;
@@ -70,14 +70,14 @@ struct Written {
 
 impl Written {
     /// How long a sync of the log took since then, microseconds.
-    fn sync_since(&self, before: &Self) -> Vec<RecordPair> {
+    fn sync_since(&self, before: &Self) -> Option<RecordPair> {
         let count = self.syncs.0 - before.syncs.0;
         let took = (self.syncs.1 - before.syncs.1) * 1e6 / count.max(1) as f64;
         let pair = RecordPair {
             key: LOG_SYNC.into(),
             value: took as u64,
         };
-        (count > 0).then_some(pair).into_iter().collect()
+        (count > 0).then_some(pair)
     }
 }
 
@@ -118,10 +118,11 @@ impl Heartbeat {
                 let _ = self.pd.members().await;
             }
             let written = self.written();
+            let latencies = [written.sync_since(&told), self.hang()];
             let stats = StoreStats {
                 bytes_written: written.bytes - told.bytes,
                 keys_written: written.keys - told.keys,
-                op_latencies: written.sync_since(&told),
+                op_latencies: latencies.into_iter().flatten().collect(),
                 interval: Some(TimeInterval {
                     start_timestamp: told.at,
                     end_timestamp: written.at.max(told.at),
@@ -170,13 +171,22 @@ impl Heartbeat {
         }
     }
 
+    /// A sync that does not end is in no average.
+    fn hang(&self) -> Option<RecordPair> {
+        let time = self.front.writes.hung_for(clock::moment())?;
+        Some(RecordPair {
+            key: LOG_HANG.into(),
+            value: time.as_micros() as u64,
+        })
+    }
+
     fn look(&self) -> StoreStats {
         let views = self.front.directory.all();
         let snapshots = |kind| {
             let now = self.metrics.moves.snapshots_now.with_label_values(&[kind]);
             u32::try_from(now.get()).unwrap_or(0)
         };
-        let log_bytes = self.raft.statistics().disk_bytes;
+        let log_bytes = self.raft.recent_statistics().disk_bytes;
         // What cannot be looked at stops the node elsewhere.
         let damage = damage::named(&*self.kv, &self.front.directory).unwrap_or_default();
         StoreStats {
