@@ -23,7 +23,6 @@ use crate::record::{self, FORMAT, LoadError, Records};
 use crate::region_map::{Misfit, RegionMap};
 use bytes::Bytes;
 use prost::Message;
-use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use yadkv_engine::{Engine, WriteBatch};
 use yadkv_proto::codec;
@@ -135,13 +134,18 @@ pub struct Cluster {
     meta: ClusterRecord,
     stores: BTreeMap<StoreId, Store>,
     /// Of these stores: each of their heartbeats is told.
-    entries: OnceCell<Option<u32>>,
+    entries: Option<u32>,
     regions: RegionMap,
     /// Regions that begin where a person has cut, and until when that border stays, milliseconds since the epoch.
     kept: BTreeMap<RegionId, u64>,
     leaders: BTreeMap<RegionId, LeaderHint>,
     keyspaces: BTreeMap<String, KeyspaceRecord>,
     rules: BTreeMap<String, Rule>,
+}
+
+fn entries_of(stores: &BTreeMap<StoreId, Store>) -> Option<u32> {
+    let lives = |store: &&Store| store.state() != StoreState::Tombstone;
+    stores.values().filter(lives).map(release::entries).min()
 }
 
 impl Cluster {
@@ -182,11 +186,12 @@ impl Cluster {
         let regions = RegionMap::load(regions.collect())
             .map_err(|misfit| LoadError::damaged(record::REGION, b"", misfit))?;
         let stores = stores.into_iter().filter_map(|record| record.store);
+        let stores = stores.map(|store| (StoreId(store.id), store)).collect();
         let leaders = leaders.into_iter().filter_map(|record| record.leader);
         Ok(Self {
             meta: cluster.ok_or_else(missing)?,
-            stores: stores.map(|store| (StoreId(store.id), store)).collect(),
-            entries: OnceCell::new(),
+            entries: entries_of(&stores),
+            stores,
             regions,
             kept,
             leaders: leaders
@@ -308,13 +313,7 @@ impl Cluster {
 
     /// The lowest level of log entries that all stores can apply, also those that are away; none without stores.
     pub fn entries(&self) -> Option<u32> {
-        let living = self
-            .stores
-            .values()
-            .filter(|store| store.state() != StoreState::Tombstone);
-        *self
-            .entries
-            .get_or_init(|| living.map(release::entries).min())
+        self.entries
     }
 
     /// Stores that are to be without replicas, or are gone for good.
@@ -619,7 +618,7 @@ impl Cluster {
         let key = record::id_key(store.id);
         batch.put(record::STORE, key, record::encode(&value));
         self.stores.insert(StoreId(store.id), store);
-        self.entries.take();
+        self.entries = entries_of(&self.stores);
     }
 
     fn bootstrap(&mut self, first: placementpb::Bootstrap, batch: &mut WriteBatch) -> Outcome {
