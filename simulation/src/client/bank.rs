@@ -7,12 +7,16 @@
 //! *Next stop*: [`super::work`].
 
 use super::work::{KEYS, Work};
+use crate::check::fates::GC_LIFE;
 use crate::check::snapshots::{self, Balance, End, FIRST, Transaction as Noted};
 use bytes::Bytes;
 use futures::future::{Either, select};
 use futures::{StreamExt, TryStreamExt};
 use std::pin::pin;
-use yadkv_client::{Error, Timestamp, Transaction, TransactionError, TransactionResult};
+use std::time::Duration;
+use yadkv_client::{
+    Error, Timestamp, Transaction, TransactionClient, TransactionError, TransactionResult,
+};
 
 /// What an account holds, and which transaction wrote it.
 fn stored(balance: Balance) -> Bytes {
@@ -51,6 +55,27 @@ fn balance(value: Option<&Bytes>) -> Balance {
     }
 }
 
+/// A transaction of a quiet cluster, and its time.
+pub(super) async fn begun(client: &TransactionClient) -> (Transaction, Timestamp) {
+    let transaction = client.begin().await.expect("nobody is asked yet");
+    let start = transaction.start().await;
+    (
+        transaction,
+        start.expect("a quiet cluster gives timestamps"),
+    )
+}
+
+/// Whether a reader is rightly refused as too old: a dead client's lock may stand for longer than old states stay here.
+pub(super) async fn has_aged(
+    client: &TransactionClient,
+    start: Timestamp,
+    error: &TransactionError,
+) -> bool {
+    let (_, now) = begun(client).await;
+    let age = Duration::from_millis(now.physical_ms - start.physical_ms);
+    matches!(error, TransactionError::TooOld { .. }) && age >= GC_LIFE
+}
+
 impl Work {
     /// Transactions until the history says stop.
     pub async fn transfers(mut self) {
@@ -82,11 +107,16 @@ impl Work {
     /// All accounts, once.
     pub async fn look_once(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
-        let told = self.history.lock().bank.told;
-        let transaction = client.begin().await.expect("nobody is asked yet");
-        let start = transaction.start().await;
-        let number = self.note(start.expect("a quiet cluster gives timestamps"), told);
-        if let Err(error) = self.look(number, &transaction).await {
+        let (number, looked) = loop {
+            let told = self.history.lock().bank.told;
+            let (transaction, start) = begun(&client).await;
+            let number = self.note(start, told);
+            match self.look(number, &transaction).await {
+                Err(error) if has_aged(&client, start, &error).await => {}
+                looked => break (number, looked),
+            }
+        };
+        if let Err(error) = looked {
             let law = format!("a quiet cluster does not show the accounts: {error}");
             self.scheduler.lock().violated(law);
         }

@@ -4,10 +4,11 @@
 //!
 //! *Next stop*: [`super::work`].
 
+use super::bank::{begun, has_aged};
 use super::work::Work;
 use crate::check::counters;
 use bytes::Bytes;
-use yadkv_client::{Error, Transaction, TransactionClient, TransactionError, TransactionResult};
+use yadkv_client::{Error, Transaction, TransactionError, TransactionResult};
 
 /// In two regions at first.
 const NUMBERS: [&str; 2] = ["count/c", "count/r"];
@@ -54,7 +55,8 @@ impl Work {
                 }
             }
             if self.random.chance(300)
-                && let Ok(found) = numbers(&client).await
+                && let Ok(look) = client.begin().await
+                && let Ok(found) = numbers(&look).await
                 && let Err(law) = counters::check(&found, None)
             {
                 self.scheduler.lock().violated(law);
@@ -69,7 +71,14 @@ impl Work {
     pub async fn counted(self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         let counts = self.history.lock().counts;
-        let judged = match numbers(&client).await {
+        let found = loop {
+            let (transaction, start) = begun(&client).await;
+            match numbers(&transaction).await {
+                Err(error) if has_aged(&client, start, &error).await => {}
+                found => break found,
+            }
+        };
+        let judged = match found {
             Ok(found) => counters::check(&found, Some(counts)),
             Err(error) => Err(format!(
                 "a quiet cluster does not show the numbers: {error}"
@@ -91,7 +100,7 @@ async fn count_up(transaction: &Transaction, names: [&str; 2]) -> TransactionRes
 }
 
 /// What they are at one moment.
-async fn numbers(client: &TransactionClient) -> TransactionResult<Vec<u64>> {
-    let found = client.begin().await?.batch_get(NUMBERS).await?;
+async fn numbers(transaction: &Transaction) -> TransactionResult<Vec<u64>> {
+    let found = transaction.batch_get(NUMBERS).await?;
     Ok(found.iter().map(|value| number(value.as_ref())).collect())
 }
