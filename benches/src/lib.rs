@@ -24,6 +24,7 @@ pub mod plot;
 mod processor;
 pub mod report;
 pub mod results;
+pub mod rounds;
 pub mod serve;
 pub mod targets;
 mod values;

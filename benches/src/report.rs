@@ -6,6 +6,7 @@
 
 use crate::Options;
 use crate::pace::Left;
+use crate::rounds::Rounds;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -53,6 +54,9 @@ pub struct Report {
     pub client_us_per_op: f64,
     /// That of the servers together; none if they are not known.
     pub server_us_per_op: Option<f64>,
+    /// Of a cluster under a load that only writes, if its stores tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rounds: Option<Rounds>,
     /// Answers of each second, one after the other.
     pub per_second: Vec<u64>,
 }
@@ -171,6 +175,7 @@ impl Report {
             errors_by_kind: seen.errors.clone(),
             client_us_per_op: micros(client),
             server_us_per_op: server.map(micros),
+            rounds: None,
             per_second: seen.per_second.clone(),
         }
     }

@@ -19,6 +19,8 @@ pub(crate) struct Run {
     pub(crate) client_us: f64,
     /// The same of the servers; NaN if they are not known.
     pub(crate) server_us: f64,
+    /// Microseconds of a round's write, sync, commit and apply, if they are known.
+    pub(crate) round_us: Option<[f64; 4]>,
 }
 
 /// Runs it; panics if it fails or a client saw an error.
@@ -53,5 +55,9 @@ pub(crate) fn run_on(slower_ms: u32, arguments: &[String]) -> Run {
         p99_us: number("p99_us"),
         client_us: number("client_us_per_op"),
         server_us: report["server_us_per_op"].as_f64().unwrap_or(f64::NAN),
+        round_us: report.get("rounds").map(|rounds| {
+            ["write_us", "sync_us", "commit_us", "apply_us"]
+                .map(|step| rounds[step].as_f64().expect("a number"))
+        }),
     }
 }

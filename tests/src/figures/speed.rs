@@ -177,7 +177,8 @@ pub(super) fn compare(lines: &[Line]) -> Vec<Figure> {
     rounds(lines, |_| {})
 }
 
-fn rounds(lines: &[Line], mut look: impl FnMut(&BTreeMap<Case, Run>)) -> Vec<Figure> {
+/// Likewise, and shows the runs of each round.
+pub(super) fn rounds(lines: &[Line], mut look: impl FnMut(&BTreeMap<Case, Run>)) -> Vec<Figure> {
     let mut ratios = vec![Vec::new(); lines.len()];
     for round in 1..=ROUNDS {
         let mut runs: BTreeMap<Case, Run> = BTreeMap::new();
@@ -194,7 +195,7 @@ fn rounds(lines: &[Line], mut look: impl FnMut(&BTreeMap<Case, Run>)) -> Vec<Fig
     figures.map(|(line, ratios)| line.figure(ratios)).collect()
 }
 
-fn median(mut of: Vec<f64>) -> f64 {
+pub(super) fn median(mut of: Vec<f64>) -> f64 {
     of.sort_by(f64::total_cmp);
     of[of.len() / 2]
 }

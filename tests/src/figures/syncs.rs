@@ -1,17 +1,34 @@
-//! Puts beside etcd on disks whose syncs take longer, for both: what a quick disk hides.
+//! Puts beside etcd on disks whose syncs take longer, for both: what a quick disk hides, and where a round's time goes.
 //!
 //! *Place*: everything runs under `slow-disk`, which must lie beside this program.
 //!
 //! *Next stop*: `storage-node/server/src/threads/log_sync.rs`.
 
-use super::speed::{Line, What, case, compare, line};
+use super::speed::{Case, What, case, line, median, rounds};
 use crate::Figure;
 
-const fn slower(ms: u32) -> Line {
-    let [ours, theirs] = [case("yadkv", "put", 256), case("etcd", "put", 256)];
-    line(What::Rate, ours.slower(ms), theirs.slower(ms), 5.0)
+/// Milliseconds that a sync takes longer.
+const SLOWER_MS: [u32; 3] = [0, 1, 5];
+
+fn puts(target: &'static str, slower_ms: u32) -> Case {
+    case(target, "put", 256).slower(slower_ms)
 }
 
 pub(crate) fn measure() -> Vec<Figure> {
-    compare(&[slower(1), slower(5)])
+    let lines = SLOWER_MS.map(|ms| line(What::Rate, puts("yadkv", ms), puts("etcd", ms), 5.0));
+    let mut all = Vec::new();
+    let figures = rounds(&lines, |runs| all.push(runs.clone()));
+    println!(
+        "| more a sync | write µs | sync µs | proposal to commit µs | apply µs |\n|---|---|---|---|---|"
+    );
+    for ms in SLOWER_MS {
+        let times = all
+            .iter()
+            .map(|runs| runs[&puts("yadkv", ms)].round_us.expect("stores tell"));
+        let [write, sync, commit, apply] =
+            std::array::from_fn(|step| median(times.clone().map(|us| us[step]).collect()));
+        println!("| {ms} ms | {write:.0} | {sync:.0} | {commit:.0} | {apply:.0} |");
+    }
+    println!();
+    figures
 }

@@ -24,6 +24,7 @@ use running::{Cluster, Running, TargetName};
 use std::path::PathBuf;
 use std::time::Duration;
 use yadkv_benches::report::Report;
+use yadkv_benches::rounds::Rounds;
 use yadkv_benches::serve::Service;
 use yadkv_benches::workload::{Shape, Workload};
 use yadkv_benches::{Keys, Options};
@@ -191,8 +192,19 @@ async fn bench(args: BenchArgs) -> Outcome {
 
 /// Measures until the time is over.
 async fn measure(running: &Running, options: Options) -> Outcome<Report> {
+    // Loads that read write their records first, which would be counted.
+    let before = match options.workload.reads() {
+        true => None,
+        false => running.metrics().await,
+    };
     let report = yadkv_benches::run(running.target.clone(), options).await;
-    report.context("benchmark")
+    let mut report = report.context("benchmark")?;
+    if let Some(before) = before
+        && let Some(after) = running.metrics().await
+    {
+        report.rounds = Rounds::between(&before, &after);
+    }
+    Ok(report)
 }
 
 /// Prints one report.
@@ -202,7 +214,7 @@ fn print(report: &Report, json: bool) -> Outcome {
     }
     say(format_args!(
         "{:<16} {:<9} {:>5} clients  {:>10.0} ops/s  p50 {:>7} µs  p95 {:>7} µs  p99 {:>7} µs  p99.9 {:>7} µs  \
-         CPU a client's call {:.1} µs, servers {} µs  {} errors{}{}",
+         CPU a client's call {:.1} µs, servers {} µs  {} errors{}{}{}",
         report.target,
         report.workload,
         report.clients,
@@ -221,6 +233,9 @@ fn print(report: &Report, json: bool) -> Outcome {
             0 => String::new(),
             late => format!("  {late} not begun: nobody was free"),
         },
+        report
+            .rounds
+            .map_or(String::new(), |rounds| format!("  {rounds}")),
     ))
 }
 

@@ -4,10 +4,11 @@
 //!
 //! *Next stop*: [`crate::server::playground`].
 
-use crate::commands::Servers;
+use crate::commands::{Servers, http};
 use crate::failure::{Context, Outcome};
 use crate::server::playground::{Playground, PlaygroundArgs, store_config};
 use clap::ValueEnum;
+use hyper::Method;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use yadkv_benches::Keys;
@@ -23,6 +24,8 @@ use yadkv_benches::targets::yadkv::Yadkv;
 /// How long clients of a load that was broken off may keep its target.
 const LET_GO_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(10);
+/// How long a store may take for its page of metrics.
+const METRICS_MAX: Duration = Duration::from_secs(3);
 
 /// Targets by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -61,6 +64,8 @@ pub(super) enum Cluster<'a> {
 pub(super) struct Running {
     pub(super) target: Arc<dyn Target>,
     playground: Option<Playground>,
+    /// If the target is a cluster.
+    drivers: Option<Servers>,
 }
 
 impl Running {
@@ -88,6 +93,7 @@ impl Running {
             (None, Cluster::Running(servers)) => Some(servers.clone()),
             (None, Cluster::Playground { .. }) => None,
         };
+        let drivers = pd.clone().filter(|_| wanted);
         let (pd, tls) = pd.map_or_else(Default::default, |pd| (pd.addresses, pd.files));
         let target: Arc<dyn Target> = match name {
             TargetName::Yadkv => Arc::new(
@@ -119,7 +125,30 @@ impl Running {
             }
             TargetName::Floor => Arc::new(Floor::start(shares(cluster)?).context("benchmark")?),
         };
-        Ok(Self { target, playground })
+        Ok(Self {
+            target,
+            playground,
+            drivers,
+        })
+    }
+
+    /// The pages of metrics of all stores that are up; none if one of them does not tell.
+    pub(super) async fn metrics(&self) -> Option<String> {
+        let pd = self.drivers.as_ref()?;
+        let stores = http::ask(pd, Method::GET, "/pd/api/v1/stores", None)
+            .await
+            .ok()?;
+        let stores = stores["stores"]
+            .as_array()?
+            .iter()
+            .map(|shown| &shown["store"]);
+        let mut pages = String::new();
+        for store in stores.filter(|store| store["state_name"] == "Up") {
+            let store = pd.at(store["status_address"].as_str()?);
+            let page = http::fetch(&store, "/metrics", METRICS_MAX).await.ok()?;
+            pages += &String::from_utf8_lossy(&page);
+        }
+        Some(pages)
     }
 
     /// Stops what was started.

@@ -1,0 +1,94 @@
+//! Where the time of a write goes in the stores, by their own metrics.
+//!
+//! *Place*: the command line fetches their pages before and after a load that only writes, and adds this to its [`crate::report`].
+//!
+//! *Next stop*: `storage-node/server/src/threads/worker.rs`.
+
+use serde::Serialize;
+use std::fmt;
+
+/// Means of all stores during a load, its warm-up included.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct Rounds {
+    /// Regions that a round writes for.
+    pub regions: f64,
+    /// Microseconds to add its entries to the log.
+    pub write_us: f64,
+    /// Until the disk has them.
+    pub sync_us: f64,
+    /// From a proposal to its commit.
+    pub commit_us: f64,
+    /// To apply what was committed together.
+    pub apply_us: f64,
+}
+
+impl Rounds {
+    /// By the pages of metrics of all stores; none if nothing was written between them.
+    pub fn between(before: &str, after: &str) -> Option<Self> {
+        let mean = |histogram: &str| {
+            let [sum, count] = ["sum", "count"].map(|part| {
+                let series = format!("yadkv_store_{histogram}_{part} ");
+                total(after, &series) - total(before, &series)
+            });
+            (count > 0.0).then(|| sum / count)
+        };
+        Some(Self {
+            regions: mean("raft_batch_regions")?,
+            write_us: mean("raft_log_write_seconds")? * 1e6,
+            sync_us: mean("raft_log_sync_seconds")? * 1e6,
+            commit_us: mean("raft_commit_seconds")? * 1e6,
+            apply_us: mean("apply_seconds")? * 1e6,
+        })
+    }
+}
+
+fn total(pages: &str, series: &str) -> f64 {
+    let values = pages.lines().filter_map(|line| line.strip_prefix(series));
+    values.filter_map(|value| value.parse::<f64>().ok()).sum()
+}
+
+impl fmt::Display for Rounds {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            out,
+            "rounds of {:.1} regions: write {:.0} µs, sync {:.0} µs, commit {:.0} µs, apply {:.0} µs",
+            self.regions, self.write_us, self.sync_us, self.commit_us, self.apply_us
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of a store whose every step took twice as long as the one before.
+    fn page(sum: f64, count: u32) -> String {
+        let names = [
+            ("raft_batch_regions", 16.0),
+            ("raft_log_write_seconds", 1.0),
+            ("raft_log_sync_seconds", 2.0),
+            ("raft_commit_seconds", 4.0),
+            ("apply_seconds", 8.0),
+        ];
+        let series = |(name, times): (&str, f64)| {
+            let sum = sum * times;
+            format!("yadkv_store_{name}_sum {sum}\nyadkv_store_{name}_count {count}\n")
+        };
+        names.map(series).concat()
+    }
+
+    #[test]
+    fn what_all_stores_did_meanwhile_counts() {
+        let before = page(100.0, 7) + &page(0.0, 0);
+        let after = page(100.5, 13) + &page(1.5, 2);
+        let expected = Rounds {
+            regions: 4.0,
+            write_us: 0.25e6,
+            sync_us: 0.5e6,
+            commit_us: 1e6,
+            apply_us: 2e6,
+        };
+        assert_eq!(Rounds::between(&before, &after), Some(expected));
+        assert_eq!(Rounds::between(&after, &after), None);
+    }
+}
