@@ -5,7 +5,9 @@
 //!
 //! *Next stop*: `storage-node/core/src/store/mod.rs`, where a round is made.
 
+use super::records::value;
 use crate::Figure;
+use bytes::Bytes;
 use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,6 +15,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use yadkv_client::{Client, Options, RawClient};
+use yadkv_simulation::random::Random;
 use yadkv_tests::{Cluster, eventually};
 
 const KEYS: u64 = 50_000;
@@ -91,11 +94,11 @@ struct Writers {
 }
 
 /// The median of what comes out of neighbouring slices.
-fn compare(runtime: &Runtime, raw: &RawClient, clients: u64) -> f64 {
+fn compare(runtime: &Runtime, raw: &RawClient, clients: u32) -> f64 {
     let shared = Arc::new(Writers::default());
     let mut writers = JoinSet::new();
     for number in 0..clients {
-        let writer = write(shared.clone(), raw.clone(), (number, clients));
+        let writer = write(shared.clone(), raw.clone(), number);
         writers.spawn_on(writer, runtime.handle());
     }
     let rate = |to_many: bool, slice: Duration| {
@@ -127,17 +130,17 @@ fn compare(runtime: &Runtime, raw: &RawClient, clients: u64) -> f64 {
     ratios[PAIRS / 2]
 }
 
-async fn write(shared: Arc<Writers>, raw: RawClient, (writer, of): (u64, u64)) {
-    let mut number = writer;
+/// Keys by chance: writers that went through them in step would meet in few regions.
+async fn write(shared: Arc<Writers>, raw: RawClient, writer: u32) {
+    let mut random = Random::new(writer.into());
+    let value = Bytes::copy_from_slice(&value(writer)[..VALUE_BYTES]);
     while !shared.stop.load(Ordering::Relaxed) {
         let name = match shared.to_many.load(Ordering::Relaxed) {
             true => "many",
             false => "few",
         };
-        let put = raw.put(key(name, number), vec![b'x'; VALUE_BYTES]);
+        let put = raw.put(key(name, random.below(KEYS)), value.clone());
         put.await.expect("no error surfaces");
         shared.puts.fetch_add(1, Ordering::Relaxed);
-        // A prime: one after the other, all regions have their turn.
-        number = (number + 2063 * of) % KEYS;
     }
 }

@@ -59,7 +59,7 @@ fn key(number: u32) -> Vec<u8> {
 }
 
 /// Bytes that no compression makes smaller.
-fn value(number: u32) -> Vec<u8> {
+pub(super) fn value(number: u32) -> Vec<u8> {
     let mut state = u64::from(number) + 1;
     let mut value = Vec::with_capacity(VALUE_BYTES);
     while value.len() < VALUE_BYTES {
