@@ -64,15 +64,13 @@ pub struct Config {
     /// Entries that every replica has and that stay in the log; default 2048, 16 or more. Smaller: a store that was
     /// away for a moment reads from disk. Larger: more disk, longer restarts.
     pub log_entries: u64,
-    /// Bytes of keys and values put after which entries leave the log whatever their number; default 32 MiB, 64 KiB or
-    /// more.
+    /// Bytes of entries after which they leave the log whatever their number; default 32 MiB, 64 KiB or more.
     pub log_bytes: u64,
     /// Entries after which a peer that lacks more than `log_entries` of them is left behind: it will be sent a snapshot
     /// instead; default 1 million, at least `log_entries`. Smaller: short absences cost a copy of the region. Larger:
     /// logs grow while a store is away.
     pub lag_entries: u64,
-    /// Bytes of keys and values put after which it is left behind whatever their number; default 256 MiB, at least
-    /// `log_bytes`.
+    /// Bytes of entries after which it is left behind whatever their number; default 256 MiB, at least `log_bytes`.
     pub lag_bytes: u64,
     /// Time after which the leader of a region compares its replicas, again and again; default 24 h, 10 s or more. Each
     /// time all of the region is read on every store.

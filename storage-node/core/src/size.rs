@@ -21,7 +21,7 @@
 //!
 //! *Limits*: one look at a time; one that brings no answer within
 //! [`LOOK_MAX`], or [`GLANCE_MAX`] if it reads no data, is forgotten. Deletions have a region read once in
-//! [`DELETED_PACE`]. What has expired counts until the next exact look.
+//! [`DELETED_PACE`], or in [`DELETING_PACE`] while they go on. What has expired counts until the next exact look.
 //!
 //! *Next stop*: [`crate::split::look`].
 
@@ -41,6 +41,10 @@ const STEPS: u64 = 8;
 /// Least time between two exact looks because of deletions: one of a range may be of nothing, and cost a walk through
 /// everything.
 const DELETED_PACE: Duration = Duration::from_secs(30);
+/// The same while deletions go on, as in a sweep: what a look finds is soon outdated, and it walks over all of them.
+const DELETING_PACE: Duration = Duration::from_secs(300);
+/// After so long without one they have ended.
+const CALM: Duration = Duration::from_secs(3);
 
 /// What entries deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -78,6 +82,8 @@ pub struct Size {
     written: Amount,
     /// Deleted since.
     deleted: Deleted,
+    /// When a key was deleted last.
+    deleting: Moment,
     /// The look that is under way.
     looking: Option<Looking>,
     /// When the last exact look began.
@@ -137,9 +143,12 @@ impl Size {
         self.limits_changed = true;
     }
 
-    pub(crate) fn changed(&mut self, written: Amount, deleted: Deleted) {
+    pub(crate) fn changed(&mut self, written: Amount, deleted: Deleted, now: Moment) {
         self.written += written;
         self.deleted += deleted;
+        if deleted.keys > 0 {
+            self.deleting = now;
+        }
     }
 
     /// The estimate, which counts only what was written since the replica was opened if that is all there is to go by.
@@ -221,7 +230,11 @@ impl Size {
         let keys = self.estimate().keys;
         let much = self.deleted.ranges > 0
             || (self.deleted.keys > 0 && self.deleted.keys.saturating_mul(STEPS) >= keys);
-        let paced = self.read.is_none_or(|at| now.since(at) >= DELETED_PACE);
+        let pace = match now.since(self.deleting) >= CALM {
+            true => DELETED_PACE,
+            false => DELETING_PACE,
+        };
+        let paced = self.read.is_none_or(|at| now.since(at) >= pace);
         keys > 0 && much && paced
     }
 
@@ -317,23 +330,23 @@ mod tests {
     fn a_region_that_began_empty_is_read_once_it_may_be_too_large() {
         let mut size = Size::nothing();
         assert_eq!(size.known(), Some(bytes(0)));
-        size.changed(bytes(1200), keys(0));
+        size.changed(bytes(1200), keys(0), seconds(0));
         assert_eq!(due(&size), None);
-        size.changed(bytes(1), keys(0));
+        size.changed(bytes(1), keys(0), seconds(0));
         assert!(reads(&size));
         assert_eq!(size.known(), Some(bytes(1201)));
         // What could not be cut is not read again before it has grown.
         look(&mut size, &Look::Exactly(LIMITS), exactly(bytes(1201)));
-        size.changed(bytes(99), keys(0));
+        size.changed(bytes(99), keys(0), seconds(0));
         assert_eq!(due(&size), None);
-        size.changed(bytes(1), keys(0));
+        size.changed(bytes(1), keys(0), seconds(0));
         assert!(reads(&size));
     }
 
     #[test]
     fn what_nobody_has_looked_at_is_unknown_however_much_was_written() {
         let mut size = Size::default();
-        size.changed(bytes(500), keys(0));
+        size.changed(bytes(500), keys(0), seconds(0));
         assert_eq!((size.known(), size.estimate()), (None, bytes(500)));
         for leads in [true, false] {
             let due = size.due(leads, &LIMITS, seconds(0));
@@ -350,9 +363,9 @@ mod tests {
         };
         let mut small = about(100);
         assert_eq!((small.known(), due(&small)), (Some(bytes(100)), None));
-        small.changed(bytes(99), keys(0));
+        small.changed(bytes(99), keys(0), seconds(0));
         assert_eq!(due(&small), None);
-        small.changed(bytes(1), keys(0));
+        small.changed(bytes(1), keys(0), seconds(0));
         assert!(reads(&small));
         let large = about(1201);
         assert!(reads(&large));
@@ -362,12 +375,12 @@ mod tests {
     #[test]
     fn what_was_written_before_a_cheap_look_counts_beside_it() {
         let mut size = Size::default();
-        size.changed(bytes(10), keys(0));
+        size.changed(bytes(10), keys(0), seconds(0));
         look(&mut size, &Look::About(None), Found::About(bytes(70)));
         assert_eq!(size.estimate(), bytes(80));
         // An exact one has seen it.
         size.begin(&Look::Exactly(LIMITS), VERSION, seconds(0));
-        size.changed(bytes(5), keys(0));
+        size.changed(bytes(5), keys(0), seconds(0));
         size.take(exactly(bytes(80)), VERSION);
         assert_eq!(size.estimate(), bytes(85));
     }
@@ -379,21 +392,38 @@ mod tests {
             keys: 40,
         };
         let mut size = Size::nothing();
-        size.changed(full, keys(4));
+        size.changed(full, keys(4), seconds(0));
         assert_eq!(due(&size), None);
-        size.changed(bytes(0), keys(1));
+        size.changed(bytes(0), keys(1), seconds(0));
         assert!(reads(&size));
         look(&mut size, &Look::Exactly(LIMITS), exactly(full));
         assert_eq!(due(&size), None, "they are counted");
 
         let range = Deleted { keys: 0, ranges: 1 };
-        size.changed(bytes(0), range);
+        size.changed(bytes(0), range, seconds(0));
         let due_at = |size: &Size, at| size.due(true, &LIMITS, seconds(at));
         assert_eq!(due_at(&size, 29), None, "it was read just now");
         assert!(due_at(&size, 30).is_some());
         look(&mut size, &Look::Exactly(LIMITS), exactly(bytes(0)));
-        size.changed(bytes(0), range);
+        size.changed(bytes(0), range, seconds(0));
         assert_eq!(due_at(&size, 60), None, "there is nothing left to delete");
+    }
+
+    #[test]
+    fn a_region_is_seldom_read_while_deletions_go_on() {
+        let full = Amount {
+            bytes: 400,
+            keys: 40,
+        };
+        let mut size = Size::nothing();
+        look(&mut size, &Look::Exactly(LIMITS), exactly(full));
+        let is_due = |size: &Size, at| size.due(true, &LIMITS, seconds(at)).is_some();
+        size.changed(bytes(0), keys(20), seconds(100));
+        assert!(!is_due(&size, 102));
+        assert!(is_due(&size, 103), "they have ended");
+        size.changed(bytes(0), keys(1), seconds(299));
+        assert!(!is_due(&size, 299));
+        assert!(is_due(&size, 300), "they may never end");
     }
 
     #[test]
@@ -401,7 +431,7 @@ mod tests {
         let range = KeyRange::new("a", "z");
         let mut size = Size::nothing();
         assert_eq!(size.cut(&range, 4).known(), Some(bytes(0)));
-        size.changed(bytes(400), keys(8));
+        size.changed(bytes(400), keys(8), seconds(0));
         let part = size.cut(&range, 4);
         assert_eq!((part.known(), part.estimate()), (None, bytes(100)));
         let whole = Whole {
@@ -418,7 +448,7 @@ mod tests {
     #[test]
     fn a_merge_adds_what_is_known_of_both() {
         let mut size = Size::nothing();
-        size.changed(bytes(30), keys(1));
+        size.changed(bytes(30), keys(1), seconds(0));
         let both = size.joined(&size);
         assert_eq!((both.known(), both.deleted), (Some(bytes(60)), keys(2)));
         for unknown in [size.joined(&Size::default()), Size::default().joined(&size)] {

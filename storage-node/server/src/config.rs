@@ -117,12 +117,12 @@ pub struct RegionSection {
     pub split_keys: u64,
     /// Entries that every replica has and that stay in a region's log; default 2048.
     pub log_entries: u64,
-    /// Bytes put to a region after which its log is shortened whatever its entries; default 32 MiB.
+    /// Bytes of a region's log after which it is shortened whatever its entries; default 32 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub log_size: ByteSize,
     /// Entries after which a replica that is away is left behind: it gets a snapshot instead; default 1 million.
     pub lag_entries: u64,
-    /// Bytes put to a region after which it is left behind whatever the entries; default 256 MiB.
+    /// Bytes of a region's log after which that replica is left behind whatever the entries; default 256 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub lag_size: ByteSize,
     /// Time between two comparisons of a region's replicas; default 24 h.

@@ -76,9 +76,9 @@ impl Peer {
         assert!(applied.index >= self.applied.index, "apply never goes back");
         let first_of_term = self.applied.term != applied.term;
         self.applied = applied;
-        self.size.changed(progress.written, progress.deleted);
+        self.size.changed(progress.written, progress.deleted, now);
         self.unapplied_bytes = self.unapplied_bytes.saturating_sub(progress.consumed);
-        self.truncation_applied(progress.truncate, progress.written.bytes);
+        self.truncation_applied(progress.truncate, progress.consumed);
         let taken_in = |change: &Change| matches!(change, Change::TakenIn(_));
         if let Some(end) = progress.changes.iter().rposition(taken_in) {
             return self.taken_in(progress.changes, end, effects);

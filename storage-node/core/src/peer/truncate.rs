@@ -42,7 +42,7 @@ const ASK_MAX: Duration = Duration::from_secs(60);
 /// What is known of the log's prefix.
 #[derive(Default)]
 pub(super) struct Truncation {
-    /// Bytes put since the last time.
+    /// Bytes of the entries that were applied since the last time.
     bytes: u64,
     /// The store's logs are large: even a few entries are worth it.
     pressed: bool,
@@ -74,7 +74,7 @@ impl Peer {
         let end = replicated.min(self.applied.index);
         let entries = end.0.saturating_sub(start.0);
         let old = now.moment.since(self.truncation.proposed) >= AGE_MAX;
-        // Of what was put, the part that these entries hold, about.
+        // Of all bytes, the part that these entries hold, about.
         let bytes = self.truncation.bytes * entries / all.max(1);
         let due = entries >= config.log_entries
             || bytes >= config.log_bytes
@@ -107,7 +107,7 @@ impl Peer {
         self.truncation.pressed = true;
     }
 
-    /// What was applied says that entries may leave, and how much was put.
+    /// What was applied says that entries may leave, and how large they were.
     pub(super) fn truncation_applied(&mut self, index: Option<Index>, bytes: u64) {
         self.truncation.bytes += bytes;
         self.truncation.wanted = self.truncation.wanted.max(index);

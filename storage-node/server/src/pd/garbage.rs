@@ -31,7 +31,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// How long a region needs to have a lease again: a round of heartbeats.
 const WAKE_TIME: Duration = Duration::from_millis(500);
 /// What there is goes within this time, so that clients hardly feel it. Longer: scans look over it; shorter: clients wait.
-const SPREAD: Duration = Duration::from_secs(240);
+const SPREAD: Duration = Duration::from_secs(260);
 /// Rows that go in a second however few there are.
 const RATE_MIN: u64 = 2000;
 
@@ -151,6 +151,22 @@ async fn look(door: &Door, target: u64, settler: &Sender<Unsettled>) -> Vec<Reso
     garbage::joined(ranges)
 }
 
+/// Rows that a sweep deletes in a second.
+struct Pace(u64);
+
+impl Pace {
+    /// It never falls on the way: by what is left, each region would take longer than the one before.
+    fn keep_up_with(&mut self, garbage: u64) {
+        self.0 = self.0.max(garbage / SPREAD.as_secs());
+    }
+
+    /// After a stretch that took so long: looking costs as well.
+    fn pause(&self, deleted: u64, took: Duration) -> Duration {
+        let turn = Duration::from_secs_f64(deleted as f64 / self.0 as f64);
+        turn.saturating_sub(took).max(took / 2)
+    }
+}
+
 async fn sweep(door: &Door, mut known: watch::Receiver<ReportResolvedResponse>) {
     while known.changed().await.is_ok() {
         let told = {
@@ -159,10 +175,9 @@ async fn sweep(door: &Door, mut known: watch::Receiver<ReportResolvedResponse>) 
         };
         let (front, kv) = (door.front.clone(), door.kv.clone());
         let due = tokio::task::spawn_blocking(move || garbage::due(&front.directory, &*kv, told));
-        // It never falls on the way: by what is left, each region would take longer than the one before.
-        let mut rate = RATE_MIN;
+        let mut pace = Pace(RATE_MIN);
         for view in due.await.unwrap_or_default() {
-            rate = rate.max(garbage::total(&door.front.directory) / SPREAD.as_secs());
+            pace.keep_up_with(garbage::total(&door.front.directory));
             let (mut deleted, mut stretch) = (0, Some(garbage::first(&view, told.0)));
             while let Some(request) = stretch {
                 let began = Instant::now();
@@ -173,10 +188,7 @@ async fn sweep(door: &Door, mut known: watch::Receiver<ReportResolvedResponse>) 
                 deleted += done.deleted;
                 door.metrics.calls.transactions.swept.inc_by(done.deleted);
                 stretch = garbage::next(&request, &done);
-                // Looking costs as well.
-                let looked = began.elapsed();
-                let turn = Duration::from_secs_f64(done.deleted as f64 / rate as f64);
-                sleep(turn.saturating_sub(looked).max(looked / 2)).await;
+                sleep(pace.pause(done.deleted, began.elapsed())).await;
             }
             tracing::debug!(region = view.id().0, deleted, "swept");
             if deleted >= MANY {
@@ -184,6 +196,21 @@ async fn sweep(door: &Door, mut known: watch::Receiver<ReportResolvedResponse>) 
                 let kv = door.kv.clone();
                 let _ = tokio::task::spawn_blocking(move || kv.sync()).await;
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_region_is_swept_as_quickly_as_the_first() {
+        let rows = 10_000 * SPREAD.as_secs();
+        let mut pace = Pace(RATE_MIN);
+        for left in [4, 3, 2, 1] {
+            pace.keep_up_with(left * rows);
+            assert_eq!(pace.pause(rows, Duration::ZERO), SPREAD / 4);
         }
     }
 }
