@@ -37,6 +37,14 @@ fn stores_leave() {
     run_evenly(Scenario::Loss);
 }
 
+/// With so many, each stage of the schedulers' round is a step of its own.
+#[test]
+fn one_of_very_many_stores_is_lost() {
+    let report = Scenario::Loss.run(132, 440);
+    assert_eq!((&report.wrong, report.faults), (&None, 0), "{report}");
+    assert!(report.copies >= 10, "its replicas are made anew: {report}");
+}
+
 #[test]
 fn a_zone_is_lost() {
     run_evenly(Scenario::Zone);

@@ -505,7 +505,9 @@ impl Cluster {
         let address = self.stores[place].address();
         eventually("the store registers", Duration::from_secs(60), || {
             let stores = self.rows(&["store"])?;
-            stores.iter().find(|store| store["address"] == address)?["id"].as_u64()
+            // One that was removed may have had this address before.
+            let is_it = |store: &&Value| store["address"] == address && store["state"] == "Up";
+            stores.iter().find(is_it)?["id"].as_u64()
         })
     }
 

@@ -27,14 +27,7 @@ fn refusal(cluster: &Cluster, args: &[&str]) -> String {
 
 /// The id of a store, when it has registered and lives.
 fn store_id(cluster: &Cluster, place: usize) -> String {
-    let address = cluster.stores[place].address();
-    eventually("the store registers", PATIENCE, || {
-        let stores = cluster.ctl(&["store"]);
-        let found = stores
-            .into_iter()
-            .find(|store| store["address"] == address && store["state"] == "Up");
-        Some(found?["id"].to_string())
-    })
+    cluster.store_id(place).to_string()
 }
 
 /// The stores of each region's peers.
