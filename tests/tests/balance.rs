@@ -101,7 +101,7 @@ fn replicas_part_when_their_zones_are_known_and_go_where_rules_want_them() {
     ];
     let mut cluster = Cluster::start(&[&[borders(4).as_str()], &settings[..]].concat());
     let wrong = cluster.add_store();
-    cluster.store_id(wrong).to_string();
+    cluster.store_id(wrong);
     cluster.stores[wrong].kill();
     cluster.stores[wrong].set("store.labels=room=7");
     cluster.stores[wrong].start();
@@ -167,6 +167,9 @@ async fn a_region_that_is_too_busy_is_cut_and_its_parts_spread() {
     });
     assert!(cluster.rows(&["region"]).unwrap().len() > before);
     let busy = |store: &Value| store["load"].as_u64().unwrap() > 100;
-    assert!(cluster.rows(&["store"]).unwrap().iter().all(busy));
+    // A new leader counts for some seconds before it tells.
+    eventually("the load of every store is shown", PATIENCE, || {
+        cluster.rows(&["store"])?.iter().all(busy).then_some(())
+    });
     readers.stop().await;
 }
