@@ -3,9 +3,11 @@
 //! *Place*: services, HTTP and transport put inputs into its inbox through a [`crate::handle`]; it drives
 //! `yadkv_placement_core::Member`, writes the log, and gives messages to the transport.
 //!
-//! *Life of a turn*: wait for an input or the next tick, unless the schedulers go on → drain the inbox up to [`INPUTS_MAX`] (reports of
-//! regions, which nobody waits for, gather for [`GATHER`]) → while the member has something to do: a round, its early messages, one
-//! write with at most one fsync, its late messages → have the state flushed if that is wanted → publish what changed.
+//! *Life of a loop*: wait for an input or the next tick, unless the schedulers go on → drain the inbox up to [`INPUTS_MAX`] → a turn →
+//! what nobody waits for: reports of regions, which gather for [`GATHER`], and the tick or a step of the schedulers → a turn.
+//!
+//! *Life of a turn*: while the member has something to do: a round, its early messages, one write with at most one fsync, its late
+//! messages → have the state flushed if that is wanted → publish what changed.
 //!
 //! *Invariants*: the clock is read anew for every round, after the inputs were handled: leases are judged by
 //! it. Missed ticks are given as one.
@@ -99,15 +101,12 @@ impl Driver {
             let goes_on = self.member.goes_on();
             let until = if goes_on { Instant::now() } else { next_tick };
             self.wait(until);
-            let first = match self.inbox.inputs.try_recv() {
+            match self.inbox.inputs.try_recv() {
+                Ok(first) => self.take_inputs(first)?,
+                Err(TryRecvError::Empty) => {}
                 Err(TryRecvError::Disconnected) => return Ok(()),
-                first => first.ok(),
-            };
-            let now = clock::now();
-            let inputs = self.inbox.inputs.try_iter().take(INPUTS_MAX);
-            for input in first.into_iter().chain(inputs) {
-                self.member.handle(input, now);
             }
+            let now = clock::now();
             self.take_reports(now);
             if Instant::now() >= next_tick {
                 self.member.handle(Input::Tick, now);
@@ -116,7 +115,6 @@ impl Driver {
                 self.member.handle(Input::GoOn, now);
             }
             self.turn()?;
-            self.publish();
         }
         self.flusher
             .failure()
@@ -133,6 +131,16 @@ impl Driver {
             // Nothing came: the tick is due.
             let _ = select.ready_deadline(until);
         }
+    }
+
+    /// With a turn of their own: answers leave with one, and are not to wait for reports and schedulers.
+    fn take_inputs(&mut self, first: Input) -> Result<(), Fatal> {
+        let now = clock::now();
+        self.member.handle(first, now);
+        for input in self.inbox.inputs.try_iter().take(INPUTS_MAX) {
+            self.member.handle(input, now);
+        }
+        self.turn()
     }
 
     fn take_reports(&mut self, now: Now) {
@@ -176,6 +184,7 @@ impl Driver {
         for (store, operator) in self.member.pushes() {
             self.streams.push(store, operator);
         }
+        self.publish();
         Ok(())
     }
 
