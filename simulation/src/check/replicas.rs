@@ -55,6 +55,10 @@ pub fn told_too_little(host: &StoreHost, report: &RegionHeartbeatRequest) -> Opt
     if told == 0 || applied != peer.applied() {
         return None;
     }
+    // Merged or cut since the report was made: it is of other keys.
+    if region.region_epoch?.version != peer.view().version() {
+        return None;
+    }
     let pairs = content(&host.kv, peer.view().range())?;
     let there: usize = pairs
         .iter()
