@@ -116,7 +116,10 @@ fn a_region_that_rests_although_its_clock_has_to_move_on() {
 
 #[test]
 fn a_lease_that_beats_between_stores_renew() {
-    found(
+    // In a long quiet moment it shows earlier: as a leader that is cut off, and stays.
+    let busy = (0..SEEDS_MAX).filter(|seed| !is_idle(*seed));
+    found_by(
+        busy,
         Planted::BeatsRenewLeases,
         &["two lease holders", "not linearizable"],
     );
