@@ -331,11 +331,6 @@ impl Reports {
         self.leads.get(&region).map(Box::as_ref)
     }
 
-    /// How many regions have reported.
-    pub fn leads_len(&self) -> usize {
-        self.leads.len()
-    }
-
     /// Forgets a region that left the map.
     pub fn forget(&mut self, region: RegionId) {
         self.leads.remove(&region);

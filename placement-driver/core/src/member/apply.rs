@@ -179,9 +179,11 @@ impl Member {
             office.replacing.remove(id);
             office.scheduling.ledger.touch(*id);
             match self.cluster.regions().by_id(*id) {
-                Some(region) => office
-                    .pending
-                    .prune(self.cluster.regions(), &KeyRange::of(region)),
+                Some(region) => {
+                    let range = KeyRange::of(region);
+                    office.pending.prune(self.cluster.regions(), &range);
+                    office.hear_early(*id, now.moment);
+                }
                 None => {
                     office.operators.left(*id);
                     office.reports.forget(*id);

@@ -187,13 +187,15 @@ impl Member {
             return;
         };
         let id = RegionId(region.id);
-        if !self.has_region(id) {
-            // A new part of a split whose siblings are missing: nothing to say about it yet.
-            return self.answer_heartbeat(reply, RegionHeartbeatResponse::default());
-        }
+        let is_in_map = self.has_region(id);
         let Leadership::Leader(office) = &mut self.leadership else {
             return;
         };
+        if !is_in_map {
+            // A new part of a split whose siblings are missing: nothing to say about it yet.
+            office.keep_early(id, heartbeat);
+            return self.answer_heartbeat(reply, RegionHeartbeatResponse::default());
+        }
         match office.reports.region(&heartbeat, now.moment) {
             Err(reason) => {
                 let message = format!("region {}: {reason}", id.0);
@@ -201,6 +203,7 @@ impl Member {
             }
             Ok(true) => {
                 office.to_note.insert(id);
+                self.retry_in_round |= !self.parked.is_empty();
             }
             Ok(false) => {}
         }

@@ -29,6 +29,7 @@ use crate::waits::Waits;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_consensus::Role;
 use yadkv_proto::id::{RegionId, StoreId, Term};
+use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::pdpb::RegionHeartbeatResponse;
 use yadkv_proto::placementpb::FormCluster;
 use yadkv_proto::placementpb::command::Operation;
@@ -58,6 +59,8 @@ pub struct Office {
     pub(super) ids: IdSource,
     pub(super) reports: Reports,
     pub(super) pending: Pending,
+    /// What the leaders of those that are new have reported.
+    pub(super) early: BTreeMap<RegionId, RegionHeartbeatRequest>,
     pub(super) operators: Operators,
     pub(super) scheduling: Scheduling,
     /// Who waits for whose locks.
@@ -182,6 +185,7 @@ impl Member {
             ids: IdSource::new(self.cluster.id_bound()),
             reports: Reports::new(now.moment),
             pending: Pending::default(),
+            early: BTreeMap::new(),
             operators: Operators::default(),
             scheduling: Scheduling::new(
                 &self.cluster,

@@ -62,6 +62,7 @@ mod split;
 mod stamp;
 mod store_life;
 mod truncate;
+mod unled;
 mod write;
 
 pub use call::{ConfigureReply, Input, OverviewReply, Refusal, RegionsReply, Reply, WhyReply};
@@ -187,6 +188,8 @@ pub struct Member {
     parked: VecDeque<(Call, Moment)>,
     /// Whether something changed for the parked calls.
     retry: bool,
+    /// Likewise by reports, which come in thousands: the calls are looked at once for all of them.
+    retry_in_round: bool,
     reading: Reading,
     truncation: Truncation,
     lives: Lives,
@@ -253,6 +256,7 @@ impl Member {
             leadership: Leadership::Follower,
             parked: VecDeque::new(),
             retry: false,
+            retry_in_round: false,
             reading: Reading::default(),
             truncation,
             lives,
@@ -311,6 +315,10 @@ impl Member {
     /// cover an answer made after it ended.
     pub fn round(&mut self, now: Now) -> Result<Option<Round>, Fatal> {
         self.release(now);
+        if std::mem::take(&mut self.retry_in_round) {
+            self.retry = true;
+            self.settle(now);
+        }
         if let Some(arrival) = self.arrival.take() {
             return self.install(arrival).map(Some);
         }
@@ -377,6 +385,7 @@ impl Member {
         self.node.has_ready()
             || queued
             || self.reading.has_held()
+            || self.retry_in_round
             || states
             || self.prefix().is_some()
     }

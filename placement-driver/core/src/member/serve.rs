@@ -151,6 +151,9 @@ impl Member {
                     BarrierReply::Deleted(barrier, reply)
                 });
             }
+            PdRequest::GetRegion(asked) if self.awaits_leader(&asked.region_key, deadline, now) => {
+                self.park(Call::Pd(asked.into(), reply), deadline);
+            }
             read => self.hold_read(Call::Pd(read, reply), now),
         }
     }
