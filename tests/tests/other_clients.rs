@@ -1,8 +1,9 @@
-//! The published Go and Java clients walk all keys over many regions, in both API versions: raw ones, and with Go in transactions.
+//! The published Go, Java and Python clients walk all keys over many regions, in the API versions that they know: raw ones, and with Go
+//! and Python in transactions.
 //!
 //! Their programs are in `tests/clients`; each takes steps from its standard input and answers each with a line of JSON.
 //! The first client has put the keys when there were few regions; a fresh one knows nothing yet, and then has all in its
-//! cache. Where Go, or Maven and a JDK, are not installed, their test says so and does nothing.
+//! cache. Where Go, Maven and a JDK, or pip are not installed, their test says so and does nothing.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::{Value, json};
@@ -12,6 +13,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 use yadkv_tests::{Cluster, eventually};
 
+const APIS: [&str; 2] = ["v1", "v2"];
 const KEYS: u64 = 6000;
 /// At least that many borders lie between them then.
 const REGIONS: usize = 6;
@@ -88,7 +90,7 @@ fn regions(cluster: &Cluster) -> usize {
 }
 
 /// Every key is found once by whoever walks, and what is deleted is gone. `cuts` is for clients that cut regions, too.
-fn walk(start: impl Fn(&str, &str) -> Walker, counts: &[&str], cuts: bool) {
+fn walk(start: impl Fn(&str, &str) -> Walker, apis: &[&str], counts: &[&str], cuts: bool) {
     let cluster = Cluster::start(&["region.split_keys=500"]);
     let pd = cluster.endpoints.join(",");
     // What the cluster was asked for its first answer with.
@@ -99,7 +101,7 @@ fn walk(start: impl Fn(&str, &str) -> Walker, counts: &[&str], cuts: bool) {
             .map(|count| ((*count).to_owned(), json!(keys)));
         Value::Object(counts.collect())
     };
-    for api in ["v1", "v2"] {
+    for api in apis {
         let before = regions(&cluster);
         let mut walker = start(&pd, api);
         walker.ask(&format!("put {KEYS}"));
@@ -133,8 +135,8 @@ fn go() {
         move |pd: &str, api: &str| Walker::start(Command::new(&program).args([pd, api, kind]))
     };
     let counts = ["first", "fresh", "cached", "checksum"];
-    walk(start("raw"), &counts, false);
-    walk(start("transactions"), &counts[..3], false);
+    walk(start("raw"), &APIS, &counts, false);
+    walk(start("transactions"), &APIS, &counts[..3], false);
     let mut cluster = Cluster::start(&[]);
     let pd = cluster.pd();
     let mut walker = start("transactions")(&pd, "v2");
@@ -218,16 +220,62 @@ fn java() {
     let classes = format!("{}:{libraries}", out.join("classes").display());
     walk(
         |pd, api| Walker::start(Command::new("java").args(["-cp", &classes, "Walk", pd, api])),
+        &APIS,
         &["first", "fresh", "cached"],
         true,
     );
     let cluster = Cluster::start(&[]);
     let border = yadkv_tests::transactional_border("b");
     cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &border]);
-    for api in ["v1", "v2"] {
+    for api in APIS {
         let mut java = Command::new("java");
         let mut walker = Walker::start(java.args(["-cp", &classes, "Walk", &cluster.pd(), api]));
         let changed = json!({ "before": "", "after": "12" });
         assert_eq!(walker.ask("transact"), changed, "{api}");
     }
+}
+
+#[test]
+fn python() {
+    if !has(&["python3", "pip3"]) {
+        return;
+    }
+    let (packages, sources) = (built("python"), sources("python"));
+    let mut install = Command::new("python3");
+    install.args("-m pip install --quiet --upgrade -r requirements.txt --target".split(' '));
+    run(install.arg(&packages).current_dir(&sources));
+    let start = |pd: &str, kind: &str| {
+        let mut python = Command::new("python3");
+        python.arg(sources.join("walk.py")).args([pd, kind]);
+        Walker::start(python.env("PYTHONPATH", &packages))
+    };
+    let counts = ["first", "fresh", "cached"];
+    walk(|pd, _| start(pd, "raw"), &APIS[..1], &counts, false);
+    if !packages.join("tikv_client").exists() {
+        return eprintln!("SKIPPED: tikv-client is not built for this Python");
+    }
+    walk(
+        |pd, _| start(pd, "transactions"),
+        &APIS[..1],
+        &counts,
+        false,
+    );
+    // It meets parts the moment they are cut off, and keeps for good what it is told of them.
+    let cluster = Cluster::start(&[]);
+    let pd = cluster.pd();
+    let mut walker = start(&pd, "transactions");
+    walker.ask("put 100");
+    std::thread::scope(|scope| {
+        let cuts = scope.spawn(|| {
+            for number in 1..40 {
+                let key = yadkv_proto::codec::encode(format!("user{number:08}").as_bytes());
+                let key = key.escape_ascii().to_string();
+                cluster.run(&["ctl", "--pd", &pd, "region", "split", "--api", "v1", &key]);
+            }
+        });
+        while !cuts.is_finished() {
+            walker.ask("put 100");
+        }
+    });
+    assert_eq!(walker.ask("count")["first"], 100);
 }
