@@ -42,7 +42,7 @@ const ASK_MAX: Duration = Duration::from_secs(60);
 /// What is known of the log's prefix.
 #[derive(Default)]
 pub(super) struct Truncation {
-    /// Bytes of the entries that were applied since the last time.
+    /// Bytes of the entries in the log that were applied since the replica was started.
     bytes: u64,
     /// The store's logs are large: even a few entries are worth it.
     pressed: bool,
@@ -74,10 +74,8 @@ impl Peer {
         let end = replicated.min(self.applied.index);
         let entries = end.0.saturating_sub(start.0);
         let old = now.moment.since(self.truncation.proposed) >= AGE_MAX;
-        // Of all bytes, the part that these entries hold, about.
-        let bytes = self.truncation.bytes * entries / all.max(1);
         let due = entries >= config.log_entries
-            || bytes >= config.log_bytes
+            || self.log_bytes_up_to(end) >= config.log_bytes
             || (old && entries >= ENTRIES_MIN)
             // One is left by the last time.
             || (self.truncation.pressed && entries > 1);
@@ -97,9 +95,16 @@ impl Peer {
         let proposed = self.node.propose(entry.encode_to_vec().into(), now.moment);
         if proposed.is_ok() {
             self.truncation.proposed = now.moment;
-            self.truncation.bytes -= bytes;
             self.truncation.pressed = false;
         }
+    }
+
+    /// Of all bytes, the part that the entries up to an index hold, about.
+    fn log_bytes_up_to(&self, index: Index) -> u64 {
+        let start = self.node.truncated_index().0;
+        let all = self.applied.index.0.saturating_sub(start);
+        let entries = index.0.saturating_sub(start).min(all);
+        self.truncation.bytes * entries / all.max(1)
     }
 
     /// The store's logs are large, whatever this region knows of its own: after a restart it does not know its bytes.
@@ -162,6 +167,7 @@ impl Peer {
         if self.may_truncate()
             && let Some(index) = self.truncation.wanted.take()
         {
+            self.truncation.bytes -= self.log_bytes_up_to(index);
             self.node.truncate(index, batch);
         }
     }
