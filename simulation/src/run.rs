@@ -142,6 +142,11 @@ const PHASES: u64 = 7;
 /// The first of the latter.
 pub const DOUBTS: u64 = 11;
 
+/// Whether a seed is one of them.
+pub fn has_doubts(seed: u64) -> bool {
+    seed % PERIOD as u64 == DOUBTS
+}
+
 /// Runs a seed.
 pub fn run(seed: u64) -> Report {
     run_plan(&Plan::of(seed)).report()
@@ -243,12 +248,17 @@ fn phases(world: &mut World, undecided: &mut usize) -> Result<(), String> {
                     let late = world.work(client);
                     world.spawn(client, late.commits_late());
                 }
-                if world.plan.seed % PERIOD as u64 == DOUBTS {
+                if has_doubts(world.plan.seed) {
                     let doubts = world.work(client);
                     world.spawn(client, doubts.doubts());
                 }
             }
         }
+    }
+    if has_doubts(world.plan.seed) && world.plan.clients.contains(&0) {
+        let (reads, races) = (world.work(0), world.work(0));
+        world.spawn(0, reads.commits_after_reads());
+        world.spawn(0, races.races());
     }
     let regions = world.led_regions();
     world.scheduler.lock().tell(Happening::Serves(regions));

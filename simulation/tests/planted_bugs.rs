@@ -439,7 +439,7 @@ const HALF: [&str; 8] = [
 
 #[test]
 fn a_verdict_that_outlives_its_term() {
-    found(Planted::VerdictKeptOverTerms, &HALF);
+    found_by_doubts(Planted::VerdictKeptOverTerms, &HALF);
 }
 
 #[test]
@@ -459,7 +459,7 @@ fn a_lock_for_a_transaction_that_has_ended() {
 
 #[test]
 fn a_commit_after_a_merge_by_what_was_read_of_one_part() {
-    found(Planted::MarkKeptOverMerge, &TORN);
+    found_by_doubts(Planted::MarkKeptOverMerge, &["although it was read"]);
 }
 
 #[test]

@@ -18,9 +18,9 @@ use yadkv_proto::pdpb::RequestHeader;
 
 /// Keys of a transaction that is ended at once.
 const KEYS: u64 = 5;
-const TTL_MS: u64 = 3_000;
+pub(super) const TTL_MS: u64 = 3_000;
 /// How long a deletion is waited for, and how often it is tried.
-const SOON: Duration = Duration::from_millis(100);
+pub(super) const SOON: Duration = Duration::from_millis(100);
 const TRIES: u32 = 30;
 
 impl Work {

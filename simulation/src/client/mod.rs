@@ -9,6 +9,7 @@ pub mod foreign;
 pub mod insider;
 pub mod mortal;
 pub mod returns;
+pub mod rivals;
 pub mod runtime;
 pub mod seat;
 pub mod session;

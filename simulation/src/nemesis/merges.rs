@@ -11,6 +11,7 @@
 use super::members::Change;
 use super::{Action, BORDERS};
 use crate::client::insider::Deed;
+use crate::client::rivals;
 use crate::scheduler::{Machine, StoreEvent};
 use crate::store::schedule;
 use crate::world::World;
@@ -144,6 +145,15 @@ impl World {
             self.later(at, Action::Insider(key, deed, late));
             at += self.millis(5, 60);
         }
+    }
+
+    /// A region with one reader becomes part of one with none.
+    pub(super) fn ambush_quiet_merge(&mut self) {
+        let [start, end] = rivals::BORDERS;
+        self.at_once(Action::Split(start));
+        let cut = self.millis(200, 600);
+        self.later(cut, Action::Split(end));
+        self.later(cut + self.millis(500, 1200), Action::Merge(end, true));
     }
 
     /// Tells the leader of the region left (or right) of a border to let it become part of the other one.

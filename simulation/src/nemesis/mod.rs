@@ -31,6 +31,7 @@ mod words;
 use crate::chronicle::Happening;
 use crate::client::insider::{self, Deed};
 use crate::pd::InstallTrap;
+use crate::run::has_doubts;
 use crate::scheduler::{Event, Machine, SKEW_MAX_MS, StoreEvent};
 use crate::store::{Trap, schedule};
 use crate::world::World;
@@ -376,6 +377,8 @@ impl World {
     fn choose(&mut self, choice: u64) {
         match choice {
             _ if wish::has_rules(self.plan.seed) && choice.is_multiple_of(12) => self.strike_rule(),
+            _ if has_doubts(self.plan.seed) && choice % 8 == 1 => self.ambush_quiet_merge(),
+            _ if has_doubts(self.plan.seed) && choice % 8 == 2 => self.ambush_verdicts(),
             0..=11 => self.strike_process(),
             12..=13 => self.strike_power_of_all(),
             14..=15 | 120..=124 => self.ambush_logs(),

@@ -1,0 +1,125 @@
+//! A client that is its own rival: it commits what it has begun before its own read, and writes a key anew while an earlier write
+//! has no answer.
+//!
+//! *Place*: [`crate::run`] starts one in the seeds of [`super::doubts`]. Its keys lie in a keyspace that nobody else reads: other
+//! readers would make good at once what a region has forgotten of this one.
+//!
+//! *Next stop*: [`super::foreign`].
+
+use super::doubts::{SOON, TTL_MS};
+use super::foreign::put;
+use super::work::Work;
+use bytes::Bytes;
+use yadkv_proto::kvrpcpb::{GetRequest, GetResponse, PrewriteRequest, PrewriteResponse};
+use yadkv_proto::pdpb::RequestHeader;
+
+/// Where regions are cut for it: [`READ`] lies between them.
+pub const BORDERS: [&[u8]; 2] = [b"x\0\0\x01d\0\0\0\xfc", b"x\0\0\x01m\0\0\0\xfc"];
+static READ: Bytes = Bytes::from_static(b"x\0\0\x01h");
+static RACED: Bytes = Bytes::from_static(b"x\0\0\x01b");
+/// How often the second of two writes is tried.
+const TRIES: u32 = 10;
+
+impl Work {
+    /// Until the history says stop: nothing is committed into the past of a read.
+    pub async fn commits_after_reads(mut self) {
+        while !self.history.lock().stop {
+            let pause = self.random.between(100, 500);
+            if self.commit_after_read(pause).await.is_none() {
+                self.sleep(20).await;
+            }
+        }
+        self.history.lock().working -= 1;
+    }
+
+    async fn commit_after_read(&self, pause: u64) -> Option<()> {
+        let header = self.header().await?;
+        let start = self.now(&header).await?;
+        let (read_at, _) = self.read_now(&header, &READ).await?;
+        self.sleep(pause).await;
+        let commit = self.commit_at_once(&header, &READ, start, 0).await?;
+        if commit <= read_at {
+            let law =
+                format!("{READ:?} is committed at {commit}, although it was read at {read_at}");
+            self.scheduler.lock().violated(law);
+        }
+        Some(())
+    }
+
+    /// Until the history says stop: of two writes at the same time one is committed at most.
+    pub async fn races(mut self) {
+        while !self.history.lock().stop {
+            let pause = self.random.between(5, 30);
+            self.sleep(pause).await;
+            // What does not succeed is left to the next one.
+            let _ = self.race().await;
+        }
+        self.history.lock().working -= 1;
+    }
+
+    async fn race(&self) -> Option<()> {
+        let header = self.header().await?;
+        let (outer, inner) = (self.now(&header).await?, self.now(&header).await?);
+        if self
+            .commit_at_once(&header, &RACED, inner, 0)
+            .await
+            .is_some()
+        {
+            return None;
+        }
+        for _ in 0..TRIES {
+            let committed = self.commit_at_once(&header, &RACED, outer, inner + 1);
+            if committed.await.is_none() {
+                self.sleep(20).await;
+                continue;
+            }
+            self.sleep(1500).await;
+            let (_, found) = self.read_now(&header, &RACED).await?;
+            if found != outer.to_string() {
+                let law =
+                    format!("{RACED:?} is {found:?}, although its rival {outer} was committed");
+                self.scheduler.lock().violated(law);
+            }
+            break;
+        }
+        Some(())
+    }
+
+    /// When a put was committed, if that is told soon.
+    async fn commit_at_once(
+        &self,
+        header: &Option<RequestHeader>,
+        key: &Bytes,
+        start_version: u64,
+        min_commit_ts: u64,
+    ) -> Option<u64> {
+        let request = |context| PrewriteRequest {
+            context,
+            mutations: vec![put(key, start_version)],
+            primary_lock: key.clone(),
+            start_version,
+            min_commit_ts,
+            lock_ttl: TTL_MS,
+            txn_size: 1,
+            try_one_pc: true,
+            ..Default::default()
+        };
+        let (region, leader) = self.region(header, key).await?;
+        let asked = self.replica(header, (&region, leader), request, SOON);
+        let answer: PrewriteResponse = asked.await?;
+        Some(answer.one_pc_commit_ts).filter(|commit| *commit != 0)
+    }
+
+    /// A new timestamp, and the value at that time.
+    async fn read_now(&self, header: &Option<RequestHeader>, key: &Bytes) -> Option<(u64, Bytes)> {
+        let version = self.now(header).await?;
+        let request = |context| GetRequest {
+            context,
+            key: key.clone(),
+            version,
+            ..Default::default()
+        };
+        let found: GetResponse = self.store(header, key, request).await?;
+        (found.region_error.is_none() && found.error.is_none()).then_some((version, found.value))
+    }
+}
