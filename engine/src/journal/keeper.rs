@@ -4,7 +4,7 @@
 //!
 //! *Life of a look*: nothing was written for [`Options::quiet`] → a mark, synced: it vouches for the last record, which nothing
 //! else does yet. Segments take more than they may → what is alive in the oldest one is written again at the end → all of
-//! that durable → the oldest one is used again, or goes. No segment is prepared → one is made and filled with zeros. Who
+//! that durable → the oldest one is used again, or goes. No segment is prepared → one is made, with zeros if syncs are small. Who
 //! wants the space back has all of them given back but one.
 //!
 //! *Invariants*: a pair is written again only if the index still has it there, under the same lock; a segment leaves when
@@ -33,6 +33,8 @@ const CARRY_BYTES: usize = 1 << 20;
 /// Segments that are kept for later, at most. A flush of the memtables lets a dozen go at once (a store's hold six
 /// sixteenths of its memory, a segment half of one), and the next ones are soon needed.
 const PREPARED_MAX: u64 = 16;
+/// Bytes of a sync up to which zeros pay. They spare each sync a write of the file system's own, and have each byte written twice.
+const SMALL_SYNC_BYTES: u64 = 16 << 10;
 /// Why a journal takes no more writes when it is closed.
 const CLOSED: &str = "the journal is closed";
 
@@ -72,6 +74,15 @@ impl Options {
     fn prepared_max(&self) -> usize {
         let fit = self.kept_bytes / self.segment_bytes.max(1);
         fit.clamp(1, PREPARED_MAX) as usize
+    }
+}
+
+impl State {
+    /// Whether the next segment is worth filling, judged by the last full one.
+    fn zeros_pay(&self) -> bool {
+        let full = self.segments.iter().nth_back(1);
+        let bytes = full.and_then(|full| full.bytes_a_sync());
+        bytes.is_none_or(|bytes| bytes <= SMALL_SYNC_BYTES)
     }
 }
 
@@ -159,18 +170,18 @@ impl Shared {
         self.sync(mark)
     }
 
-    /// Makes a segment while others write, with zeros in it unless somebody waits for it. None if there is one by now: who
+    /// Makes a segment while others write, with zeros in it if they pay and nobody waits for it. None if there is one by now: who
     /// reclaims space may have kept one while this waited for its turn.
     fn prepare(&self) -> Result<()> {
         let _turn = self.keeping.lock();
-        let mut quiet = {
+        let (mut quiet, fills) = {
             let state = self.state.lock();
             if !state.prepared.is_empty() {
                 return Ok(());
             }
-            Quiet::from_now(state.sequence)
+            (Quiet::from_now(state.sequence), state.zeros_pay())
         };
-        self.prepare_by(|number| self.create(number, |_| self.fills_on(&mut quiet)))
+        self.prepare_by(|number| self.create(number, |_| fills && self.fills_on(&mut quiet)))
     }
 
     /// Whether a segment goes on being filled; what a look would mark is marked meanwhile.

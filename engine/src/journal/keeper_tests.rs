@@ -84,6 +84,21 @@ fn kept(journal: &Journal) -> usize {
     kept
 }
 
+#[test]
+fn zeros_are_for_logs_whose_syncs_are_small() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let journal = open_with(directory.path(), 128 << 10);
+    assert!(journal.shared.state.lock().zeros_pay(), "of a new one");
+    for key in 0..3 {
+        let mut batch = WriteBatch::new();
+        batch.put(Family(0), vec![key], vec![1; 120 << 10]);
+        journal.write(batch, Durability::Synced).expect("a record");
+    }
+    assert!(!journal.shared.state.lock().zeros_pay());
+    fill(&journal, 3..60);
+    assert!(journal.shared.state.lock().zeros_pay());
+}
+
 /// What one flush lets go is there for the records of the next one, across a restart, too.
 #[test]
 fn segments_that_are_let_go_at_once_are_kept_for_later() {

@@ -8,7 +8,7 @@
 //! | 16 | 4 | CRC-32 of the bytes before |
 //! | 64 | | records |
 //!
-//! *Life of a file*: made with room for a segment → zeros, as far as there is time → records → nobody needs them →
+//! *Life of a file*: made with room for a segment → zeros, if they pay and there is time → records → nobody needs them →
 //! renamed to a later number and written over: a sync of data need not wait for the file system's own records there, if it
 //! writes in place.
 //!
@@ -46,6 +46,8 @@ pub(super) struct Segment {
     out: Mutex<()>,
     /// What lies before this place is in the file.
     written: AtomicU64,
+    /// How often its records were made durable.
+    syncs: AtomicU64,
     /// Bytes of the file when it was opened.
     room: u64,
     /// Where its records end.
@@ -135,6 +137,7 @@ impl Segment {
             file,
             out: Mutex::new(()),
             written: AtomicU64::new(u64::MAX),
+            syncs: AtomicU64::new(0),
             end: AtomicU64::new(START),
             live: AtomicU64::new(0),
         })
@@ -189,8 +192,15 @@ impl Segment {
 
     /// Makes all records durable.
     pub(super) fn sync(&self) -> io::Result<()> {
+        self.syncs.fetch_add(1, Ordering::Relaxed);
         self.write_out()?;
         self.file.sync_data()
+    }
+
+    /// On average; none if it was not synced since it was opened.
+    pub(super) fn bytes_a_sync(&self) -> Option<u64> {
+        let syncs = self.syncs.load(Ordering::Relaxed);
+        self.end.load(Ordering::Relaxed).checked_div(syncs)
     }
 
     /// Reads a value.

@@ -43,6 +43,9 @@ const ENTRY_BYTES: usize = 8 * 1024;
 /// read takes 5 ms a compaction gets 50 MB a second.
 const COMPACTION_READ_BYTES: usize = 256 * 1024;
 
+/// Likewise that a flush or a compaction writes at a time: a sync of the log waits for what the disk was given before it.
+const TABLE_WRITE_BYTES: u64 = 256 * 1024;
+
 /// How often [`Options::background_rate`] lets some more bytes through: often, so that they come in small portions.
 const RATE_PERIOD_MICROS: i64 = 10_000;
 /// Flushes go before compactions, except one time in so many.
@@ -214,6 +217,7 @@ impl Options {
         }
         options.set_use_direct_io_for_flush_and_compaction(direct);
         options.set_compaction_readahead_size(COMPACTION_READ_BYTES);
+        options.set_writable_file_max_buffer_size(TABLE_WRITE_BYTES);
         options.set_bytes_per_sync(1024 * 1024);
         options.set_keep_log_file_num(INFO_LOGS_MAX);
         options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
