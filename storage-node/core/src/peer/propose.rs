@@ -271,6 +271,10 @@ impl Peer {
 
     /// Nothing of the queue is in the log yet, so its callers may safely go to the new leader.
     pub(super) fn refuse_queued(&mut self) {
+        // Followers come by in every round.
+        if self.queue.is_empty() {
+            return;
+        }
         let error = self.not_leader();
         for responder in self.take_queued() {
             responder.refuse(error.clone());

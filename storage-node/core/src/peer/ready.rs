@@ -14,6 +14,7 @@ use crate::apply::queue::ApplyTask;
 use crate::apply::{Change, Progress};
 use crate::config::Config;
 use crate::message::{Effects, Round};
+use crate::refusal;
 use yadkv_consensus::{Ready, Role, RoleChange, RoundNumber};
 use yadkv_proto::id::{Index, StoreId, Term};
 use yadkv_proto::time::{Moment, Now};
@@ -110,10 +111,11 @@ impl Peer {
         if entries.is_empty() {
             return;
         }
-        let error = self.not_leader();
+        let (region, leader) = (self.id(), self.leader_hint());
+        let error = || refusal::not_leader(region, leader);
         let times = &mut self.tally.commit_times;
         let took = |proposed| times.push(now.since(proposed));
-        let responders = self.proposals.resolve(&entries, || error.clone(), took);
+        let responders = self.proposals.resolve(&entries, error, took);
         self.tally.committed += entries.len() as u64;
         self.handed = entries.last().map_or(self.handed, |last| Index(last.index));
         let task = ApplyTask::new(self.id(), entries, responders);
