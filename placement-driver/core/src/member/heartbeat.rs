@@ -203,7 +203,7 @@ impl Member {
             }
             Ok(true) => {
                 office.to_note.insert(id);
-                self.retry_in_round |= !self.parked.is_empty();
+                self.retry_in_round |= office.awaited.remove(&id).is_some();
             }
             Ok(false) => {}
         }

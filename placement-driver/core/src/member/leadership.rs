@@ -29,8 +29,7 @@ use crate::waits::Waits;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_consensus::Role;
 use yadkv_proto::id::{RegionId, StoreId, Term};
-use yadkv_proto::pdpb::RegionHeartbeatRequest;
-use yadkv_proto::pdpb::RegionHeartbeatResponse;
+use yadkv_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
 use yadkv_proto::placementpb::FormCluster;
 use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::time::{Moment, Now};
@@ -61,6 +60,8 @@ pub struct Office {
     pub(super) pending: Pending,
     /// What the leaders of those that are new have reported.
     pub(super) early: BTreeMap<RegionId, RegionHeartbeatRequest>,
+    /// Since when look-ups have waited for the leaders of regions.
+    pub(super) awaited: BTreeMap<RegionId, Moment>,
     pub(super) operators: Operators,
     pub(super) scheduling: Scheduling,
     /// Who waits for whose locks.
@@ -186,6 +187,7 @@ impl Member {
             reports: Reports::new(now.moment),
             pending: Pending::default(),
             early: BTreeMap::new(),
+            awaited: BTreeMap::new(),
             operators: Operators::default(),
             scheduling: Scheduling::new(
                 &self.cluster,

@@ -5,7 +5,8 @@
 //!
 //! *Why early reports are kept*: a part's leader may report before the map has the part, and then says nothing for a minute.
 //!
-//! *Limits*: a look-up waits for [`WAIT_MAX`], and is then told that no leader is known. [`PENDING_MAX`] reports are kept.
+//! *Limits*: a region is waited for during [`WAIT_MAX`]; then look-ups are told at once that no leader is known, or a caller with less
+//! patience would never get to ask the replicas. [`PENDING_MAX`] reports are kept, and as many regions waited for.
 //!
 //! *Next stop*: [`super::heartbeat`].
 
@@ -24,8 +25,8 @@ const WAIT_MAX: Duration = Duration::from_millis(1200);
 
 impl Member {
     /// Whether the look-up of a key, which has to be answered by `deadline`, waits for the leader of its region.
-    pub(super) fn awaits_leader(&self, key: &[u8], deadline: Moment, now: Now) -> bool {
-        let Leadership::Leader(office) = &self.leadership else {
+    pub(super) fn awaits_leader(&mut self, key: &[u8], deadline: Moment, now: Now) -> bool {
+        let Leadership::Leader(office) = &mut self.leadership else {
             return false;
         };
         // Calls that cannot do without waiting keep their room.
@@ -38,7 +39,17 @@ impl Member {
             wall_ms: now.wall_ms,
         };
         let region = self.cluster.regions().by_key(key);
-        has_room && has_time && region.is_some_and(|region| known.leader(region).is_none())
+        let Some(region) = region.filter(|region| known.leader(region).is_none()) else {
+            return false;
+        };
+        if office.awaited.len() >= PENDING_MAX {
+            office.awaited.pop_first();
+        }
+        let since = office
+            .awaited
+            .entry(RegionId(region.id))
+            .or_insert(now.moment);
+        has_room && has_time && now.moment.since(*since) < WAIT_MAX
     }
 }
 
