@@ -18,10 +18,23 @@ use yadkv_proto::pdpb::RequestHeader;
 
 /// Keys of a transaction that is ended at once.
 const KEYS: u64 = 5;
-pub(super) const TTL_MS: u64 = 3_000;
+const TTL_MS: u64 = 3_000;
 /// How long a deletion is waited for, and how often it is tried.
 pub(super) const SOON: Duration = Duration::from_millis(100);
 const TRIES: u32 = 30;
+
+/// A transaction of one change, to be committed by one call.
+pub(super) fn one_phase(change: Mutation, start_version: u64) -> PrewriteRequest {
+    PrewriteRequest {
+        primary_lock: change.key.clone(),
+        mutations: vec![change],
+        start_version,
+        lock_ttl: TTL_MS,
+        txn_size: 1,
+        try_one_pc: true,
+        ..Default::default()
+    }
+}
 
 impl Work {
     /// One doubt after the other until the history says stop.
@@ -58,19 +71,14 @@ impl Work {
     async fn delete(&self, header: &Option<RequestHeader>, key: &Bytes) -> Option<()> {
         for _ in 0..TRIES {
             let start_version = self.now(header).await?;
+            let deletion = Mutation {
+                op: Op::Del as i32,
+                key: key.clone(),
+                ..Default::default()
+            };
             let request = |context| PrewriteRequest {
                 context,
-                mutations: vec![Mutation {
-                    op: Op::Del as i32,
-                    key: key.clone(),
-                    ..Default::default()
-                }],
-                primary_lock: key.clone(),
-                start_version,
-                lock_ttl: TTL_MS,
-                txn_size: 1,
-                try_one_pc: true,
-                ..Default::default()
+                ..one_phase(deletion.clone(), start_version)
             };
             let (region, leader) = self.region(header, key).await?;
             let asked = self.replica(header, (&region, leader), request, SOON);

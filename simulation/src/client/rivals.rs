@@ -6,7 +6,7 @@
 //!
 //! *Next stop*: [`super::foreign`].
 
-use super::doubts::{SOON, TTL_MS};
+use super::doubts::{SOON, one_phase};
 use super::foreign::put;
 use super::work::Work;
 use bytes::Bytes;
@@ -95,14 +95,8 @@ impl Work {
     ) -> Option<u64> {
         let request = |context| PrewriteRequest {
             context,
-            mutations: vec![put(key, start_version)],
-            primary_lock: key.clone(),
-            start_version,
             min_commit_ts,
-            lock_ttl: TTL_MS,
-            txn_size: 1,
-            try_one_pc: true,
-            ..Default::default()
+            ..one_phase(put(key, start_version), start_version)
         };
         let (region, leader) = self.region(header, key).await?;
         let asked = self.replica(header, (&region, leader), request, SOON);
