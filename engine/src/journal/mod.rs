@@ -281,7 +281,7 @@ impl Shared {
     fn add(
         &self,
         state: &mut MutexGuard<'_, State>,
-        mut draft: Draft,
+        mut draft: Draft<'_>,
         batch: &WriteBatch,
     ) -> Result<u64> {
         let spans = std::mem::take(&mut draft.spans);
@@ -299,7 +299,7 @@ impl Shared {
         &self,
         state: &mut MutexGuard<'_, State>,
         kind: Kind,
-        mut draft: Draft,
+        mut draft: Draft<'_>,
     ) -> Result<(NonZeroU32, u32)> {
         let bytes = draft.len() as u64;
         while state.current().is_full(bytes, self.options.segment_bytes) {
@@ -308,7 +308,7 @@ impl Shared {
         let segment = state.current().clone();
         let offset = u32::try_from(segment.end.load(Ordering::Relaxed));
         let offset = offset.expect("a segment is full before 4 GiB");
-        let written = segment.append(draft.seal(self.stamp(state, kind)));
+        let written = segment.append(&draft.seal(self.stamp(state, kind)));
         written.map_err(|error| self.poison(state, &error))?;
         Ok((segment.number, offset))
     }
@@ -336,7 +336,7 @@ impl Shared {
             return Ok(());
         }
         let ended = last
-            .append(Draft::sign().seal(self.stamp(state, Kind::End)))
+            .append(&Draft::sign().seal(self.stamp(state, Kind::End)))
             .and_then(|()| last.sync());
         ended.map_err(|error| self.poison(state, &error))?;
         self.durable.fetch_max(state.sequence, Ordering::Relaxed);

@@ -213,7 +213,7 @@ impl Reading {
                 sequence: sequence + 1,
                 durable: sequence,
             };
-            last.append(Draft::sign().seal(stamp))?;
+            last.append(&Draft::sign().seal(stamp))?;
             last.sync()?;
             sequence += 1;
         }

@@ -63,26 +63,30 @@ pub(super) struct Span {
     pub(super) crc: u32,
 }
 
-/// A record that has no place yet.
-pub(super) struct Draft {
+/// A record that has no place yet. Its values stay in the batch until it has.
+pub(super) struct Draft<'a> {
+    /// Header and changes.
     bytes: Vec<u8>,
-    changes: usize,
+    operations: &'a [Operation],
     values: usize,
     /// Of each put in order, from the beginning of the record.
     pub(super) spans: Vec<Span>,
 }
 
-impl Draft {
+impl<'a> Draft<'a> {
     /// A record without changes.
     pub(super) fn sign() -> Self {
-        Self::new(&WriteBatch::new())
+        Self::of(&[])
     }
 
-    pub(super) fn new(batch: &WriteBatch) -> Self {
-        let operations = batch.operations();
-        let mut bytes = Vec::with_capacity(HEADER + batch.bytes() + 24 * operations.len());
+    pub(super) fn new(batch: &'a WriteBatch) -> Self {
+        Self::of(batch.operations())
+    }
+
+    fn of(operations: &'a [Operation]) -> Self {
+        let mut bytes = Vec::with_capacity(HEADER + 32 * operations.len());
         bytes.resize(HEADER, 0);
-        let mut spans = Vec::new();
+        let mut spans = Vec::with_capacity(operations.len());
         for operation in operations {
             match operation {
                 Operation::Put(family, key, value) => {
@@ -104,43 +108,46 @@ impl Draft {
                 }
             }
         }
-        let values_at = bytes.len();
-        let values = operations.iter().filter_map(|operation| match operation {
-            Operation::Put(_, _, value) => Some(value),
-            _ => None,
-        });
-        for (value, span) in values.zip(&mut spans) {
-            span.offset = length(&bytes);
-            bytes.extend_from_slice(value);
+        let mut end = bytes.len();
+        for span in &mut spans {
+            span.offset = narrow(end);
+            end += span.length as usize;
         }
-        let values = bytes.len() - values_at;
-        bytes.resize(bytes.len().next_multiple_of(ALIGNMENT), 0);
-        length(&bytes);
+        narrow(end + ALIGNMENT);
         Self {
+            values: end - bytes.len(),
             bytes,
-            changes: values_at - HEADER,
-            values,
+            operations,
             spans,
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.bytes.len()
+        (self.bytes.len() + self.values).next_multiple_of(ALIGNMENT)
     }
 
-    /// The bytes of the record at its place.
-    pub(super) fn seal(&mut self, stamp: Stamp) -> &[u8] {
+    /// The bytes of the record at its place, in pieces.
+    pub(super) fn seal(&mut self, stamp: Stamp) -> Vec<&[u8]> {
+        let changes = self.bytes.len() - HEADER;
         let mut header = [0; HEADER];
         header[4..8].copy_from_slice(&(stamp.kind as u32).to_le_bytes());
         header[8..12].copy_from_slice(&stamp.segment.to_le_bytes());
-        header[12..16].copy_from_slice(&(self.changes as u32).to_le_bytes());
+        header[12..16].copy_from_slice(&(changes as u32).to_le_bytes());
         header[16..24].copy_from_slice(&stamp.sequence.to_le_bytes());
         header[24..32].copy_from_slice(&stamp.durable.to_le_bytes());
         header[32..40].copy_from_slice(&(self.values as u64).to_le_bytes());
         self.bytes[..HEADER].copy_from_slice(&header);
-        let crc = crc32fast::hash(&self.bytes[COVERED..HEADER + self.changes]);
+        let crc = crc32fast::hash(&self.bytes[COVERED..]);
         self.bytes[..COVERED].copy_from_slice(&crc.to_le_bytes());
-        &self.bytes
+        let mut pieces = Vec::with_capacity(self.operations.len() + 2);
+        pieces.push(&self.bytes[..]);
+        for operation in self.operations {
+            if let Operation::Put(_, _, value) = operation {
+                pieces.push(value);
+            }
+        }
+        pieces.push(&[0; ALIGNMENT][..self.len() - self.bytes.len() - self.values]);
+        pieces
     }
 }
 
@@ -151,7 +158,11 @@ fn begin(bytes: &mut Vec<u8>, kind: u8, family: Family, key: &[u8]) {
 }
 
 fn length(bytes: &[u8]) -> u32 {
-    i32::try_from(bytes.len())
+    narrow(bytes.len())
+}
+
+fn narrow(bytes: usize) -> u32 {
+    i32::try_from(bytes)
         .expect("whoever makes batches bounds them far below 2 GiB")
         .cast_unsigned()
 }
@@ -290,8 +301,9 @@ mod tests {
 
     #[test]
     fn the_bytes_are_pinned() {
-        let mut draft = Draft::new(&batch());
-        let bytes = draft.seal(STAMP);
+        let batch = batch();
+        let mut draft = Draft::new(&batch);
+        let bytes = draft.seal(STAMP).concat();
         let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let expected = concat!(
             "d94861d8010000000700000022000000",
@@ -307,9 +319,10 @@ mod tests {
 
     #[test]
     fn what_is_read_is_what_was_written() {
-        let mut draft = Draft::new(&batch());
+        let batch = batch();
+        let mut draft = Draft::new(&batch);
         let mut bytes = vec![0; 16];
-        bytes.extend_from_slice(draft.seal(STAMP));
+        bytes.extend(draft.seal(STAMP).concat());
         let record = Record::read(&bytes, 16, 7).unwrap();
         assert_eq!(record.stamp, STAMP);
         assert_eq!(record.end(), bytes.len());
@@ -330,9 +343,10 @@ mod tests {
 
     #[test]
     fn no_flipped_bit_is_overlooked() {
-        let mut draft = Draft::new(&batch());
+        let batch = batch();
+        let mut draft = Draft::new(&batch);
         let padding = 1;
-        let bytes = draft.seal(STAMP).to_vec();
+        let bytes = draft.seal(STAMP).concat();
         for at in 0..bytes.len() - padding {
             for bit in 0..8 {
                 let mut flipped = bytes.clone();

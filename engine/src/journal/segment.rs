@@ -115,7 +115,7 @@ impl Segment {
         header[16..HEADER].copy_from_slice(&crc.to_le_bytes());
         let segment = Self::of(path, file, direct, number)?;
         segment.resume(0)?;
-        segment.append(&header)?;
+        segment.append(&[&header])?;
         segment.write_out()?;
         segment.file.sync_all()?;
         Ok(segment)
@@ -158,11 +158,12 @@ impl Segment {
         end > START && end + bytes > segment_bytes
     }
 
-    /// Adds a record behind the last one. It may be in memory alone until the next sync.
-    pub(super) fn append(&self, record: &[u8]) -> io::Result<()> {
+    /// Adds the pieces of a record behind the last one. It may be in memory alone until the next sync.
+    pub(super) fn append(&self, record: &[&[u8]]) -> io::Result<()> {
         let end = self.end.load(Ordering::Relaxed);
         let is_much = self.tail.lock().append(&self.file, end, record)?;
-        self.end.store(end + record.len() as u64, Ordering::Relaxed);
+        let bytes: usize = record.iter().map(|piece| piece.len()).sum();
+        self.end.store(end + bytes as u64, Ordering::Relaxed);
         match is_much {
             true => self.write_out(),
             false => Ok(()),

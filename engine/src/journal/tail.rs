@@ -92,12 +92,12 @@ impl Tail {
     }
 
     /// Adds bytes behind the `end` of what is there; whether they should be written out now.
-    pub(super) fn append(&mut self, file: &File, end: u64, bytes: &[u8]) -> Result<bool> {
+    pub(super) fn append(&mut self, file: &File, end: u64, pieces: &[&[u8]]) -> Result<bool> {
         let Self::Direct(gathered) = self else {
-            file.write_all_at(bytes, end)?;
+            file.write_all_at(&pieces.concat(), end)?;
             return Ok(false);
         };
-        gathered.filling.add(bytes);
+        gathered.filling.add(pieces);
         Ok(gathered.filling.filled >= GATHERED_MAX)
     }
 
@@ -176,18 +176,21 @@ impl Blocks {
     /// Holds these bytes alone, which the file has, and goes on behind them.
     fn begin(&mut self, at: u64, known: &[u8]) {
         (self.at, self.filled) = (at, 0);
-        self.add(known);
+        self.add(&[known]);
         self.known = known.len();
     }
 
-    fn add(&mut self, bytes: &[u8]) {
-        let end = self.filled + bytes.len();
-        self.hold(end.next_multiple_of(BLOCK));
-        let room = &mut self.memory[self.start + self.filled..];
-        room[..bytes.len()].copy_from_slice(bytes);
+    fn add(&mut self, pieces: &[&[u8]]) {
+        let bytes: usize = pieces.iter().map(|piece| piece.len()).sum();
+        let whole = (self.filled + bytes).next_multiple_of(BLOCK);
+        self.hold(whole);
+        let blocks = &mut self.memory[self.start..][..whole];
+        for piece in pieces {
+            blocks[self.filled..][..piece.len()].copy_from_slice(piece);
+            self.filled += piece.len();
+        }
         // What was here before is no record of this place.
-        room[bytes.len()..end.next_multiple_of(BLOCK) - self.filled].fill(0);
-        self.filled = end;
+        blocks[self.filled..].fill(0);
     }
 
     /// Makes room for `length` bytes.
@@ -241,7 +244,8 @@ mod tests {
                         *tail = open(direct);
                         tail.resume(file, end).expect("what is there");
                     }
-                    tail.append(file, end, &bytes).expect("a write");
+                    let (head, rest) = bytes.split_at(size / 3);
+                    tail.append(file, end, &[head, rest]).expect("a write");
                     if direct && let Some((out, blocks)) = tail.take_out() {
                         // Not in the file yet, and no longer what is filled.
                         let (whole, at) = blocks.whole();
