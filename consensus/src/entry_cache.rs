@@ -76,6 +76,11 @@ impl EntryCache {
         }
     }
 
+    /// Whether all groups together hold three quarters of the budget.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.budget.used() >= self.budget.max / 4 * 3
+    }
+
     /// First index held; `None` if empty.
     pub(crate) fn first(&self) -> Option<Index> {
         self.entries.front().map(|entry| Index(entry.index))

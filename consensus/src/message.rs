@@ -87,6 +87,13 @@ pub(crate) fn entry_out(entry: Entry) -> LogEntry {
     }
 }
 
+/// Likewise many. Collected in place, they would be moved once more, to a list of the right size.
+pub(crate) fn entries_out(entries: Vec<Entry>) -> Vec<LogEntry> {
+    let mut out = Vec::with_capacity(entries.len());
+    out.extend(entries.into_iter().map(entry_out));
+    out
+}
+
 /// The message kind; fails on an unknown number.
 pub(crate) fn kind(message: &RaftMessage) -> Result<MessageType, StepError> {
     i32::try_from(message.kind)
@@ -104,9 +111,11 @@ pub(crate) fn message_in(message: RaftMessage) -> Result<Message, StepError> {
     raft.term = message.term;
     raft.log_term = message.log_term;
     raft.index = message.index;
-    let entries: Result<Vec<Entry>, StepError> =
-        message.entries.into_iter().map(entry_in).collect();
-    raft.set_entries(entries?.into());
+    let mut entries = Vec::with_capacity(message.entries.len());
+    for entry in message.entries {
+        entries.push(entry_in(entry)?);
+    }
+    raft.set_entries(entries.into());
     raft.commit = message.commit;
     raft.commit_term = message.commit_term;
     raft.request_snapshot = message.request_snapshot;
@@ -126,7 +135,7 @@ pub(crate) fn message_out(mut message: Message) -> RaftMessage {
         term: message.term,
         log_term: message.log_term,
         index: message.index,
-        entries: message.take_entries().into_iter().map(entry_out).collect(),
+        entries: entries_out(message.take_entries().into_vec()),
         commit: message.commit,
         commit_term: message.commit_term,
         request_snapshot: message.request_snapshot,

@@ -4,8 +4,8 @@
 //! [`crate::storage`]. It has no clock, thread, disk or socket of its own.
 //!
 //! *Types to know*: [`Node`]; [`Ready`](crate::Ready) and [`Persisted`](crate::Persisted) are its output.
-//! Inputs and state are here, `tick`, `rest` (without ticks), `round` (the output), `held`, `members` and `catch_up` in
-//! files of their own.
+//! Inputs and state are here, `tick`, `rest` (without ticks), `round` (the output), `gather`, `held`, `members` and
+//! `catch_up` in files of their own.
 //!
 //! *Life of a proposal*:
 //! 1. [`Node::propose`] appends it to the leader's unwritten log and notes the moment for the lease.
@@ -55,6 +55,7 @@ use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 
 mod catch_up;
+mod gather;
 mod held;
 mod members;
 mod rest;
@@ -97,12 +98,17 @@ pub struct Node {
     ticks_since_retry: u32,
     /// Ticks since the log last grew.
     quiet_ticks: u32,
+    /// Where the log ended at the last tick.
+    ticked_at: Index,
+    /// One that was due has been put off.
+    owes_heartbeat: bool,
     /// Peers whose snapshot has arrived and that have not answered from its position yet.
     arrived: BTreeMap<PeerId, catch_up::Arrived>,
     /// Committed entries from the first one on that waits for the commit position.
     held: Vec<LogEntry>,
     /// Messages that tell others of it.
     held_messages: Vec<RaftMessage>,
+    gathered: gather::Gathered,
 }
 
 impl Node {
@@ -149,9 +155,12 @@ impl Node {
             life: opened,
             ticks_since_retry: 0,
             quiet_ticks: 0,
+            ticked_at: Index(raw.raft.raft_log.last_index()),
+            owes_heartbeat: false,
             arrived: BTreeMap::new(),
             held: Vec::new(),
             held_messages: Vec::new(),
+            gathered: gather::Gathered::default(),
             config,
             raw,
         };
@@ -163,7 +172,7 @@ impl Node {
 
     /// A message of another peer. `now` must have been read after the message arrived: it is what this replica
     /// promises not to vote from. An error says why the message was dropped.
-    pub fn step(&mut self, message: RaftMessage, now: Moment) -> Result<(), StepError> {
+    pub fn step(&mut self, mut message: RaftMessage, now: Moment) -> Result<(), StepError> {
         self.assert_accepts_input();
         if self.is_damaged() {
             return Err(StepError::Damaged);
@@ -171,6 +180,9 @@ impl Node {
         let (from, term) = (message.from, message.term);
         let kind = sanitise::check(&message, &self.view(from))?;
         self.election.admit(kind, &message, self.term(), now)?;
+        if kind == MessageType::MsgAppend {
+            self.gather(&mut message, now);
+        }
         let stepped = self.raw.step(message::message_in(message)?);
         let from_leader = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat)
             && term == self.raw.raft.term
@@ -276,8 +288,8 @@ impl Node {
         Ok(())
     }
 
-    /// Tells the others at once how far the log is committed, if this replica leads; else they learn it with the
-    /// next entry or heartbeat.
+    /// Tells the others at once how far the log is committed, if this replica leads; else they learn it with
+    /// later entries or the next heartbeat.
     pub fn announce_commit(&mut self) {
         self.assert_accepts_input();
         if self.role() == Role::Leader {
@@ -300,6 +312,10 @@ impl Node {
             assert!(index <= self.commit(), "only what was committed is applied");
             self.raw.advance_apply_to(index.0);
             self.raw.mut_store().applied(index);
+            // A leader may have to send them again: its tick decides.
+            if self.role() != Role::Leader {
+                self.raw.mut_store().release(index);
+            }
         }
     }
 

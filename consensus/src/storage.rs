@@ -212,6 +212,11 @@ impl GroupLog {
         self.truncated.index
     }
 
+    /// Whether entries that stay in the cache for longer may push others out.
+    pub(crate) fn is_cache_crowded(&self) -> bool {
+        self.cache.is_crowded()
+    }
+
     /// Nobody will read entries up to `index` soon.
     pub(crate) fn release(&mut self, index: Index) {
         self.cache.release(index);

@@ -24,6 +24,8 @@ const RUNS_MAX: usize = 256;
 pub(crate) struct Terms {
     /// First index and term of each run, ascending in both.
     runs: VecDeque<(Index, Term)>,
+    /// The last of them once more: nearly all questions are about it, and here it is at hand.
+    newest: (Index, Term),
     last: Index,
 }
 
@@ -32,6 +34,7 @@ impl Terms {
     pub(crate) fn new(last: Index, term: Term) -> Self {
         Self {
             runs: VecDeque::from([(last, term)]),
+            newest: (last, term),
             last,
         }
     }
@@ -43,7 +46,7 @@ impl Terms {
 
     /// Term of the last position.
     pub(crate) fn last_term(&self) -> Term {
-        self.runs.back().map_or(Term::NONE, |run| run.1)
+        self.newest.1
     }
 
     /// The term at `index`; `None` if it is outside of what is known.
@@ -51,12 +54,19 @@ impl Terms {
         if index > self.last {
             return None;
         }
+        if index >= self.newest.0 {
+            return Some(self.newest.1);
+        }
         let after = self.runs.partition_point(|run| run.0 <= index);
         self.runs.get(after.checked_sub(1)?).map(|run| run.1)
     }
 
     /// Notes that the log now ends with an entry at `index`; whatever was there or behind it is gone.
     pub(crate) fn append(&mut self, index: Index, term: Term) {
+        self.last = index;
+        if index > self.newest.0 && term == self.newest.1 {
+            return;
+        }
         while self.runs.back().is_some_and(|run| run.0 >= index) {
             self.runs.pop_back();
         }
@@ -66,7 +76,7 @@ impl Terms {
         if self.runs.len() > RUNS_MAX {
             self.runs.pop_front();
         }
-        self.last = index;
+        self.newest = self.runs[self.runs.len() - 1];
     }
 }
 

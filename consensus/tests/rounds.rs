@@ -54,6 +54,25 @@ fn a_follower_answers_for_each_round_when_the_disk_has_it() {
 }
 
 #[test]
+fn a_round_without_a_write_waits_for_the_rounds_before_it_alone() {
+    let mut cluster = proposed();
+    let now = cluster.now;
+    let (_, sent) = write(&mut cluster, 1);
+    let append = sent.into_iter().find(|message| message.to == 2).unwrap();
+    let take = |cluster: &mut Cluster| {
+        cluster.node(2).step(append.clone(), now).unwrap();
+        let (ready, _) = write(cluster, 2);
+        let node = cluster.node(2);
+        (node.waits_for_disk(&ready), node.written(ready))
+    };
+    assert!(take(&mut cluster).0, "it has an entry");
+    let (waits, number) = take(&mut cluster);
+    assert!(waits, "it would acknowledge what is not durable");
+    cluster.node(2).synced(number, now);
+    assert!(!take(&mut cluster).0);
+}
+
+#[test]
 fn a_leader_goes_on_and_applies_what_its_own_disk_has() {
     let mut cluster = proposed();
     let now = cluster.now;

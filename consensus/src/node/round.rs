@@ -21,7 +21,7 @@
 
 use super::Node;
 use crate::layout::HardState;
-use crate::message;
+use crate::message::{self, entries_out};
 use crate::planted::{self, Planted};
 use crate::reads::ReadReady;
 use crate::ready::{Persisted, Ready, RoleChange};
@@ -29,7 +29,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use yadkv_engine::WriteBatch;
 use yadkv_proto::id::{Index, PeerId, Term};
 use yadkv_proto::time::Moment;
-use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
+use yadkv_proto::yadkvpb::RaftMessage;
 
 /// Entries after which the commit position is worth a record beside the next ones. After a restart about so many, and what
 /// was committed since the last entries were written, are applied only once a leader tells that they are committed. With
@@ -85,7 +85,7 @@ impl Node {
             log.put_hard_state(state, batch);
         }
         let mut messages = raft.take_messages();
-        messages.append(&mut raft.take_persisted_messages());
+        join(&mut messages, raft.take_persisted_messages());
         let durable = self.raw.store().hard_state();
         let office = (self.raw.raft.term, self.raw.raft.vote);
         let office_durable = (durable.term.0, durable.vote.0) == office;
@@ -96,7 +96,7 @@ impl Node {
         let writes = hard_state.is_some() || !entries.is_empty();
         match planted::is(Planted::RoundOvertakes) && !writes {
             true => send_now.extend(later),
-            false => send.extend(later),
+            false => join(&mut send, later),
         }
         let role = self.role_change();
         self.reported = role.unwrap_or(self.reported);
@@ -116,6 +116,11 @@ impl Node {
             hard_state,
             send,
         })
+    }
+
+    /// Whether `ready` or a round before it has something for the disk. If not, it is [`Self::persisted`] as it is.
+    pub fn waits_for_disk(&self, ready: &Ready) -> bool {
+        ready.must_sync || !self.unsynced.is_empty()
     }
 
     /// The batch of `ready` is in the log, and will be durable later: [`Self::synced`] with this number. Until then further rounds
@@ -145,7 +150,7 @@ impl Node {
             if let Some(state) = round.hard_state {
                 self.raw.mut_store().hard_state_written(state);
             }
-            send.extend(round.send);
+            join(&mut send, round.send);
         }
         self.raw.on_persist_ready(number.0);
         self.adjust(now);
@@ -254,10 +259,10 @@ impl Node {
             };
             let list = if early { &mut now } else { &mut later };
             let bytes_max = self.config.message_bytes_max;
-            list.extend(message::split_append(
-                message::message_out(message),
-                bytes_max,
-            ));
+            join(
+                list,
+                message::split_append(message::message_out(message), bytes_max),
+            );
         }
         // raft-rs visits its peers in the order of a hash map.
         now.sort_by_key(|message: &RaftMessage| message.to);
@@ -275,6 +280,14 @@ impl Node {
     }
 }
 
+/// Adds to a list, which is empty as a rule: then nothing is copied.
+fn join<T>(list: &mut Vec<T>, more: Vec<T>) {
+    match list.is_empty() {
+        true => *list = more,
+        false => list.extend(more),
+    }
+}
+
 /// Whom raft-rs has just begun to send a snapshot.
 fn snapshots_wanted(messages: &[Message]) -> Vec<PeerId> {
     let wanted = messages.iter().filter(|message| !travels(message));
@@ -284,8 +297,4 @@ fn snapshots_wanted(messages: &[Message]) -> Vec<PeerId> {
 /// Whether a message goes the way of all messages: snapshots have their own.
 fn travels(message: &Message) -> bool {
     message.get_msg_type() != MessageType::MsgSnapshot
-}
-
-fn entries_out(entries: Vec<Entry>) -> Vec<LogEntry> {
-    entries.into_iter().map(message::entry_out).collect()
 }

@@ -5,7 +5,7 @@
 //! *Life of a tick*: a leader whose heartbeat is due attaches a read context to it, so that the acknowledgements
 //! renew its lease, and raft-rs sends it or steps down if too few peers were heard of lately → anyone else counts
 //! towards its next campaign, unless a promise of [`crate::election`] forbids one, and asks again for the
-//! answers to its reads.
+//! answers to its reads. While a group is being written to, its heartbeat is put off from tick to tick.
 //!
 //! *Limits*: one tick is one tick however late it comes; real time is compared with real time only.
 //!
@@ -15,6 +15,7 @@
 
 use super::{Node, carrying};
 use raft::eraftpb::MessageType;
+use raft::{Progress, ProgressState};
 use yadkv_proto::id::Index;
 use yadkv_proto::time::Moment;
 
@@ -29,22 +30,48 @@ impl Node {
             return;
         }
         if self.raw.raft.state == raft::StateRole::Leader {
-            self.renew_lease_with_heartbeat(now);
-            self.raw.tick();
+            self.tick_leader(now);
         } else {
             self.tick_election(now);
             self.retry_reads();
         }
+        self.ticked_at = self.last_index();
         self.release_cache();
         self.forget_arrived();
         self.adjust(now);
     }
 
+    fn tick_leader(&mut self, now: Moment) {
+        let raft = &self.raw.raft;
+        let regular = raft.heartbeat_elapsed() + 1 >= raft.heartbeat_timeout();
+        let (due, before) = (regular || self.owes_heartbeat, raft.msgs.len());
+        self.owes_heartbeat = due && self.appends_suffice();
+        if due && !self.owes_heartbeat {
+            self.renew_lease_with_heartbeat(now);
+        }
+        self.raw.tick();
+        if self.owes_heartbeat {
+            // A leader's tick sends nothing but heartbeats, and raft-rs cannot be told to leave them out.
+            self.raw.raft.msgs.truncate(before);
+        } else if due && !regular {
+            self.raw.ping();
+        }
+    }
+
+    /// Whether everybody has acknowledged an entry that is younger than a tick. That has renewed the lease and put elections
+    /// off; only reads need heartbeats besides.
+    fn appends_suffice(&self) -> bool {
+        let raft = &self.raw.raft;
+        let follows = |peer: &Progress| {
+            peer.state == ProgressState::Replicate && peer.matched > self.ticked_at.0
+        };
+        raft.pending_read_count() == 0 && raft.prs().iter().all(|(_, peer)| follows(peer))
+    }
+
     /// A heartbeat that is about to be sent carries a read context, whose confirmation renews the lease.
     fn renew_lease_with_heartbeat(&mut self, now: Moment) {
         let raft = &self.raw.raft;
-        let due = raft.heartbeat_elapsed() + 1 >= raft.heartbeat_timeout();
-        if !due || !self.lease.renewable() {
+        if !self.lease.renewable() {
             return;
         }
         if raft.prs().is_singleton() {

@@ -57,6 +57,8 @@ pub struct Cluster {
     pub cuts: BTreeSet<(u64, u64)>,
     /// Snapshots on their way.
     pub snapshots: VecDeque<Snapshot>,
+    /// Of nodes that are started from now on.
+    pub gathered_bytes_max: u64,
     pub trace: bool,
     pub log: String,
     leaders: BTreeMap<u64, u64>,
@@ -78,6 +80,7 @@ impl Cluster {
             hold_kinds: BTreeSet::new(),
             cuts: BTreeSet::new(),
             snapshots: VecDeque::new(),
+            gathered_bytes_max: 0,
             trace: false,
             log: String::new(),
             leaders: BTreeMap::new(),
@@ -131,6 +134,7 @@ impl Cluster {
         machine.members = machine.base.members.clone();
         let mut config = Config::new(GROUP, PeerId(id), machine.boot, 1);
         config.sends_snapshots = true;
+        config.gathered_bytes_max = self.gathered_bytes_max;
         let (members, applied) = (machine.members.clone(), machine.base.index);
         machine.node = Some(Node::open(config, store, members, applied, start, now).unwrap());
     }

@@ -1,0 +1,119 @@
+//! What a group spares itself while it is being written to: applies of single entries, and heartbeats.
+#![allow(clippy::unwrap_used)]
+
+mod harness;
+
+use harness::{Cluster, kind_number, parse_change};
+
+/// Node 1 leads; node 3 gathers so many bytes, and has applied everything.
+fn led(gathered_bytes_max: u64) -> Cluster {
+    let mut cluster = Cluster::new(3, 0);
+    let now = cluster.now;
+    cluster.node(1).campaign(now);
+    cluster.work(1);
+    cluster.deliver_all();
+    cluster.gathered_bytes_max = gathered_bytes_max;
+    cluster.stop(3, None);
+    cluster.start(3);
+    (0..3).for_each(|_| cluster.tick_all());
+    assert_eq!(behind(&mut cluster), 0);
+    cluster
+}
+
+/// Entries that node 3 has not applied, when nothing moves any more.
+fn behind(cluster: &mut Cluster) -> u64 {
+    cluster.work(1);
+    cluster.work(3);
+    cluster.deliver_all();
+    cluster.node(1).last_index().0 - cluster.node(3).applied_index().0
+}
+
+fn put(cluster: &mut Cluster, bytes: usize) -> u64 {
+    cluster.propose(1, &"x".repeat(bytes)).unwrap();
+    behind(cluster)
+}
+
+#[test]
+fn a_follower_applies_when_bytes_or_time_are_up() {
+    let mut cluster = led(40);
+    let behind = [10; 6].map(|bytes| put(&mut cluster, bytes));
+    assert_eq!(behind, [1, 2, 3, 1, 2, 3]);
+    cluster.advance(199);
+    assert_eq!(put(&mut cluster, 1), 4);
+    cluster.advance(1);
+    assert_eq!(put(&mut cluster, 1), 1);
+}
+
+#[test]
+fn a_follower_applies_before_its_cache_is_full() {
+    let mut cluster = led(u64::MAX);
+    let behind = [200 << 10; 6].map(|bytes| put(&mut cluster, bytes));
+    assert_eq!(behind, [1, 2, 3, 4, 1, 2]);
+}
+
+#[test]
+fn a_follower_applies_for_a_read_and_when_it_is_told() {
+    let mut cluster = led(40);
+    let now = cluster.now;
+    assert_eq!([1; 2].map(|bytes| put(&mut cluster, bytes)), [1, 2]);
+    cluster.node(3).read_index(now).unwrap();
+    assert_eq!(behind(&mut cluster), 0);
+    assert_eq!([1; 2].map(|bytes| put(&mut cluster, bytes)), [1, 2]);
+    cluster.node(1).announce_commit();
+    assert_eq!(behind(&mut cluster), 0);
+}
+
+#[test]
+fn who_has_a_change_of_members_knows_what_was_committed_before() {
+    let mut cluster = led(40);
+    let now = cluster.now;
+    put(&mut cluster, 1);
+    cluster.hold_kinds.extend(kind_number("AppendResponse"));
+    let change = parse_change(b"l4");
+    cluster
+        .node(1)
+        .propose_change(&change, "l4".into(), now)
+        .unwrap();
+    assert_eq!(behind(&mut cluster), 1);
+}
+
+/// Whether the leader sends heartbeats in so many ticks, with a put before each.
+fn beats(cluster: &mut Cluster, ticks: u32) -> bool {
+    cluster.hold_kinds.extend(kind_number("Heartbeat"));
+    cluster.held.clear();
+    for _ in 0..ticks {
+        put(cluster, 1);
+        cluster.tick_all();
+    }
+    !cluster.held.is_empty()
+}
+
+#[test]
+fn appends_stand_in_for_heartbeats_and_the_lease_has_no_gap() {
+    let mut cluster = led(40);
+    assert!(!beats(&mut cluster, 30));
+    cluster.hold_kinds.clear();
+    for _ in 0..30 {
+        let until = cluster.node(1).lease().unwrap();
+        cluster.tick_all();
+        assert!(until > cluster.now);
+        assert_eq!(behind(&mut cluster), 0, "the first quiet tick tells all");
+    }
+}
+
+#[test]
+fn a_peer_that_is_silent_is_sent_heartbeats() {
+    let mut cluster = led(0);
+    cluster.cuts.insert((2, 1));
+    assert!(beats(&mut cluster, 3));
+}
+
+#[test]
+fn a_read_whose_heartbeats_were_lost_gets_others() {
+    let mut cluster = led(0);
+    let now = cluster.now;
+    cluster.node(1).read_index(now).unwrap();
+    cluster.work(1);
+    cluster.network.clear();
+    assert!(beats(&mut cluster, 3));
+}
