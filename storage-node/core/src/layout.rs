@@ -156,7 +156,9 @@ pub struct RawValue {
 impl RawValue {
     /// The stored form.
     pub fn encode(value: &[u8], expires_ms: Option<u64>) -> Bytes {
-        let mut out = BytesMut::with_capacity(value.len() + 9);
+        // Exactly: room that is left over costs an allocation more.
+        let head = 1 + expires_ms.map_or(0, |_| size_of::<u64>());
+        let mut out = BytesMut::with_capacity(head + value.len());
         match expires_ms {
             None => out.put_u8(0),
             Some(expires_ms) => {

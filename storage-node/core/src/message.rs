@@ -3,7 +3,7 @@
 //! *Place*: services, transport, apply and the placement driver's stream produce [`Input`]; the loop around
 //! the worker carries [`Round`] and [`Effects`] out.
 //!
-//! *Invariants*: nothing of a [`Round`] but `send_now` may leave before its batch is written.
+//! *Invariants*: nothing of a [`Round`] but `send_now` and `effects` may leave before its batch is written.
 //!
 //! *Next stop*: [`crate::store::Worker`].
 

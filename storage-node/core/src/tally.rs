@@ -32,9 +32,6 @@ impl Tally {
         self.committed += other.committed;
         self.elections += other.elections;
         self.leaders += other.leaders;
-        match self.commit_times.is_empty() {
-            true => self.commit_times = other.commit_times,
-            false => self.commit_times.extend(other.commit_times),
-        }
+        self.commit_times.extend(other.commit_times);
     }
 }

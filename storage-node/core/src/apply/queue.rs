@@ -13,6 +13,9 @@
 //! task of a region    entries 7 8 9 | in the log: 10 … 31    callers of 8, 12, 31
 //! ```
 //!
+//! *Turns*: followers hand down much at once, many of them at the same heartbeat. So tasks with callers have a line of their own, and
+//! the two lines take turns.
+//!
 //! *Invariants*: tasks of a region keep their order, and so do orders behind what was handed down before them.
 //!
 //! *Limits*: entries in memory are bounded in bytes; tasks by the regions of the store and the orders before them; callers
@@ -26,6 +29,11 @@ use crate::snapshot::install::Move;
 use std::collections::{BTreeMap, VecDeque};
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::yadkvpb::LogEntry;
+
+/// Bytes of tasks without callers that are taken at once: whoever comes meanwhile waits for them.
+const UNAWAITED_BYTES: usize = 64 << 10;
+/// Or such a part of all that waits, so that they keep up.
+const UNAWAITED_PART: usize = 8;
 
 /// Committed entries of one region, in order.
 #[derive(Debug)]
@@ -66,12 +74,16 @@ pub struct Queue {
     segments: VecDeque<Segment>,
     bytes: usize,
     bytes_max: usize,
+    /// Whether the tasks that were taken last had callers.
+    served: bool,
 }
 
 /// Tasks, and the order that comes behind them.
 #[derive(Debug, Default)]
 struct Segment {
-    turn: VecDeque<RegionId>,
+    /// Regions whose task came with callers, and the others.
+    awaited: VecDeque<RegionId>,
+    unawaited: VecDeque<RegionId>,
     tasks: BTreeMap<RegionId, ApplyTask>,
     order: Option<Order>,
 }
@@ -123,6 +135,15 @@ impl ApplyTask {
     }
 }
 
+impl Segment {
+    fn line_up(&mut self, task: &ApplyTask) {
+        match task.responders.is_empty() {
+            true => self.unawaited.push_back(task.region),
+            false => self.awaited.push_back(task.region),
+        }
+    }
+}
+
 impl Queue {
     /// An empty queue that holds so many bytes of entries.
     pub fn new(bytes_max: usize) -> Self {
@@ -130,6 +151,7 @@ impl Queue {
             segments: VecDeque::new(),
             bytes: 0,
             bytes_max,
+            served: false,
         }
     }
 
@@ -168,7 +190,7 @@ impl Queue {
             match waiting {
                 Some(before) => before.join(task),
                 None => {
-                    segment.turn.push_back(task.region);
+                    segment.line_up(&task);
                     segment.tasks.insert(task.region, task);
                 }
             }
@@ -194,7 +216,7 @@ impl Queue {
                     self.bytes -= later.bytes();
                     task.join(later);
                 }
-                None => segment.turn.push_back(task.region),
+                None => segment.line_up(&task),
             }
             self.bytes += task.bytes();
             segment.tasks.insert(task.region, task);
@@ -219,10 +241,15 @@ impl Queue {
     /// Takes tasks with about `bytes_max` of entries in memory, at least one; or an order, if it is its turn.
     pub fn next(&mut self, bytes_max: usize) -> Option<Next> {
         let segment = self.segments.front_mut()?;
+        self.served = !segment.awaited.is_empty() && (!self.served || segment.unawaited.is_empty());
+        let portion = UNAWAITED_BYTES.max(self.bytes / UNAWAITED_PART);
+        let (turn, bytes_max) = match self.served {
+            true => (&mut segment.awaited, bytes_max),
+            false => (&mut segment.unawaited, bytes_max.min(portion)),
+        };
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while bytes < bytes_max {
-            let Some(task) = segment
-                .turn
+            let Some(task) = turn
                 .pop_front()
                 .and_then(|region| segment.tasks.remove(&region))
             else {
@@ -301,6 +328,32 @@ mod tests {
     }
 
     #[test]
+    fn callers_wait_for_one_portion_of_what_nobody_waits_for() {
+        let awaited = |range: std::ops::Range<u64>| ApplyTask {
+            responders: [(Index(range.start), Vec::new())].into(),
+            ..task(9, range)
+        };
+        let regions = |queue: &mut Queue| match queue.next(usize::MAX) {
+            Some(Next::Apply(tasks)) => tasks.iter().map(|task| task.region.0).collect(),
+            _ => Vec::new(),
+        };
+        let mut queue = Queue::new(usize::MAX);
+        queue.add((1..=4).map(|region| task(region, 6..406)));
+        queue.add([awaited(6..7)]);
+        assert_eq!(regions(&mut queue), [9]);
+        queue.add([awaited(7..8)]);
+        assert_eq!(regions(&mut queue), [1, 2]);
+        assert_eq!(regions(&mut queue), [9]);
+        assert_eq!(regions(&mut queue), [3, 4]);
+        queue.add((1..=80).map(|region| task(region, 406..806)));
+        assert_eq!(
+            regions(&mut queue).len(),
+            10,
+            "portions grow with what waits"
+        );
+    }
+
+    #[test]
     fn what_is_given_back_stays_before_what_came_later() {
         let mut queue = Queue::new(1000);
         queue.add([task(1, 6..9), task(2, 6..7)]);
@@ -367,7 +420,11 @@ mod tests {
             };
             for (region, count, batch) in steps {
                 let first = given[region as usize] + 1;
-                queue.add([task(region, first..first + count)]);
+                let mut task = task(region, first..first + count);
+                if batch % 2 == 0 {
+                    task.responders.insert(Index(first), Vec::new());
+                }
+                queue.add([task]);
                 given[region as usize] += count;
                 prop_assert!(queue.bytes() <= bytes_max);
                 if batch < 300 {

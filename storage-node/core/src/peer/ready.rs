@@ -2,7 +2,8 @@
 //!
 //! *Life of a round*: `round` proposes what is queued, takes the node's Ready (entries and hard state into the
 //! shared batch; messages that may leave first; entries that were durable before) → the caller writes →
-//! `persisted` (messages that had to wait, entries that are durable now), or `written`, and `synced` some rounds later.
+//! `persisted` (messages that had to wait, entries that are durable now), or `written`, and `synced` some rounds later. A replica that has
+//! nothing for the disk does not wait for what others have.
 //!
 //! *Invariants*: the delegate is withdrawn before any message of the same round leaves, so a transfer's
 //! MsgTimeoutNow never overtakes it.
@@ -21,8 +22,8 @@ use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::LogEntry;
 
 impl Peer {
-    /// Before the log write.
-    pub fn round(&mut self, now: Now, store: StoreId, config: &Config, round: &mut Round) {
+    /// Before the log write. Whether it is done without one, and wants the next round.
+    pub fn round(&mut self, now: Now, store: StoreId, config: &Config, round: &mut Round) -> bool {
         self.prepare_merge(now);
         self.propose_queued(now, config);
         self.register_reads(now.moment);
@@ -30,7 +31,8 @@ impl Peer {
         self.truncate_log(&mut round.batch);
         let Some(mut ready) = self.node.ready(&mut round.batch, now.moment) else {
             round.effects.tally.add(std::mem::take(&mut self.tally));
-            return self.publish_lease();
+            self.publish_lease();
+            return false;
         };
         if let Some(change) = ready.role.take() {
             self.role_changed(change, store, config, &mut round.effects);
@@ -44,9 +46,14 @@ impl Peer {
         self.envelopes(std::mem::take(&mut ready.send_now), &mut round.send_now);
         let snapshots = std::mem::take(&mut ready.snapshots);
         self.send_snapshots(snapshots, now.moment, &mut round.effects);
+        if !self.node.waits_for_disk(&ready) {
+            self.persisted(ready, now, &mut round.effects);
+            return self.wants_round(config);
+        }
         round.must_sync |= ready.must_sync;
         round.effects.tally.add(std::mem::take(&mut self.tally));
         round.readies.push((self.id(), ready));
+        false
     }
 
     /// After it.
@@ -113,7 +120,7 @@ impl Peer {
         }
         let (region, leader) = (self.id(), self.leader_hint());
         let error = || refusal::not_leader(region, leader);
-        let times = &mut self.tally.commit_times;
+        let times = &mut effects.tally.commit_times;
         let took = |proposed| times.push(now.since(proposed));
         let responders = self.proposals.resolve(&entries, error, took);
         self.tally.committed += entries.len() as u64;

@@ -108,7 +108,7 @@ impl Worker {
                     peer.campaign(now.moment);
                 }
             }
-            self.touched.insert(id);
+            self.touched.push(id);
             self.take_early(id, now)?;
         }
         Ok(())

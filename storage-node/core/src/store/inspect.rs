@@ -10,7 +10,8 @@ impl Worker {
     pub(super) fn inspect(&self, inspection: Inspection, now: Moment) {
         let Inspection { from, limit, reply } = inspection;
         let limit = limit.min(INSPECTED_MAX);
-        let living = self.peers.range(from..).take(limit);
+        let first = self.peers.partition_point(|region, _| *region < from);
+        let living = self.peers[first..].iter().take(limit);
         let living = living.map(|(_, peer)| Inspected::Lives(Box::new(peer.inspect(now))));
         let moving = self.moving.range(from..).take(limit);
         let moving = moving.map(|region| Inspected::Moves(*region));

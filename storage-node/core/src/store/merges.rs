@@ -81,7 +81,7 @@ impl Worker {
     fn give_up(&mut self, region: RegionId, now: Now) {
         if let Some(peer) = self.peers.get_mut(&region) {
             peer.give_merge_up(now, &mut self.effects);
-            self.touched.insert(region);
+            self.touched.push(region);
         }
     }
 
@@ -134,7 +134,7 @@ impl Worker {
             self.effects.lookups.push(lookup);
             return Ok(());
         }
-        let Some(peer) = self.peers.remove(&region) else {
+        let Some(peer) = self.peers.shift_remove(&region) else {
             return Ok(());
         };
         tracing::info!(
@@ -142,7 +142,6 @@ impl Worker {
             peer = peer.view().peer().id,
             "the region is part of another one: its replica lets go"
         );
-        self.touched.remove(&region);
         let view = peer.view().clone();
         peer.end();
         view.leave(Remains {

@@ -50,6 +50,8 @@ use crate::snapshot::install::Places;
 use crate::split::look::Found;
 use crate::view::Directory;
 use bytes::Bytes;
+use indexmap::IndexMap;
+use rustc_hash::FxBuildHasher;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use yadkv_consensus::LogStore;
@@ -93,9 +95,10 @@ impl Shared {
 pub struct Worker {
     shared: Shared,
     shard: Shard,
-    /// Boxed: the tree's nodes are never full, and a replica takes 4 KiB.
-    peers: BTreeMap<RegionId, Box<Peer>>,
-    touched: BTreeSet<RegionId>,
+    /// In the order of their ids, and found by a hash: a put looks for its region a dozen times. Boxed: a replica takes 4 KiB.
+    peers: IndexMap<RegionId, Box<Peer>, FxBuildHasher>,
+    /// Whom the next round looks at, once for each input.
+    touched: Vec<RegionId>,
     unsynced: unsynced::Unsynced,
     effects: Effects,
     early: adopt::Early,
@@ -140,8 +143,8 @@ impl Worker {
         let mut worker = Self {
             shared,
             shard,
-            peers: BTreeMap::new(),
-            touched: BTreeSet::new(),
+            peers: IndexMap::default(),
+            touched: Vec::new(),
             unsynced: unsynced::Unsynced::default(),
             effects: Effects::default(),
             early: adopt::Early::default(),
@@ -197,7 +200,7 @@ impl Worker {
             Input::Adopt(adopted) => self.adopt(adopted, now)?,
             Input::Digested(task, answer) => {
                 if let Some(peer) = self.peers.get_mut(&RegionId(task.point.region.id)) {
-                    self.touched.insert(peer.id());
+                    self.touched.push(peer.id());
                     peer.digested(&task, answer, now.moment, &mut self.effects);
                 }
             }
@@ -261,7 +264,7 @@ impl Worker {
         let Some(peer) = self.peers.get_mut(&RegionId(region)) else {
             return input.refuse(refusal::region_not_found(region));
         };
-        self.touched.insert(peer.id());
+        self.touched.push(peer.id());
         match input {
             Input::Write(task) => peer.write(task, self.shared.store, &self.shared.config),
             Input::Read(task) => peer.read(task, self.shared.store, &self.shared.config),
@@ -308,7 +311,7 @@ impl Worker {
         let Some(peer) = self.peers.get_mut(&region) else {
             return;
         };
-        self.touched.insert(region);
+        self.touched.push(region);
         match input {
             Input::ChangePeers(_, task) => peer.change_peers(&task, now),
             Input::Part(_, task) => peer.find_busy_parts(task, now.moment),
@@ -332,7 +335,7 @@ impl Worker {
             let changed = !progress.changes.is_empty();
             peer.entries_applied(progress, now.moment, &mut self.effects);
             if changed || peer.wants_round(&self.shared.config) {
-                self.touched.insert(region);
+                self.touched.push(region);
             }
             if peer.is_over() {
                 self.destroy(region, now);
@@ -349,7 +352,7 @@ impl Worker {
     fn durable(&mut self, positions: Vec<(RegionId, Index)>) {
         for (region, index) in positions {
             if let Some(peer) = self.peers.get_mut(&region) {
-                self.touched.insert(region);
+                self.touched.push(region);
                 peer.durable(index);
             }
         }
@@ -359,23 +362,25 @@ impl Worker {
         let region = RegionId(task.region.id);
         self.rouse(region, now);
         if let Some(peer) = self.peers.get_mut(&region) {
-            self.touched.insert(region);
+            self.touched.push(region);
             peer.split(task, now, &self.shared.config);
         }
     }
 
     /// Collects what the touched regions want written and sent.
     pub fn round(&mut self, now: Now) -> Round {
+        self.touched.sort_unstable();
+        self.touched.dedup();
         let mut round = Round {
             effects: std::mem::take(&mut self.effects),
             readies: Vec::with_capacity(self.touched.len()),
             ..Default::default()
         };
-        for region in std::mem::take(&mut self.touched) {
-            if let Some(peer) = self.peers.get_mut(&region) {
-                peer.round(now, self.shared.store, &self.shared.config, &mut round);
-            }
-        }
+        let Shared { store, config, .. } = &self.shared;
+        self.touched.retain(|region| {
+            let peer = self.peers.get_mut(region);
+            peer.is_some_and(|peer| peer.round(now, *store, config, &mut round))
+        });
         round
     }
 
@@ -386,7 +391,7 @@ impl Worker {
             if let Some(peer) = self.peers.get_mut(&region) {
                 peer.persisted(ready, now, &mut effects);
                 if peer.wants_round(&self.shared.config) {
-                    self.touched.insert(region);
+                    self.touched.push(region);
                 }
             }
         }

@@ -42,10 +42,9 @@ impl Worker {
         match self.judge(&received, now)? {
             Verdict::Install(replaced) => {
                 received.replaced = replaced;
-                if let Some(peer) = self.peers.remove(&region) {
+                if let Some(peer) = self.peers.shift_remove(&region) {
                     peer.end();
                 }
-                self.touched.remove(&region);
                 self.moving.insert(region);
                 self.effects.moves.push(Move::Install(received));
             }
@@ -92,7 +91,7 @@ impl Worker {
 
     /// The replica on this store is no member any more.
     pub(super) fn destroy(&mut self, region: RegionId, now: Now) {
-        let Some(peer) = self.peers.remove(&region) else {
+        let Some(peer) = self.peers.shift_remove(&region) else {
             return;
         };
         tracing::info!(
@@ -101,7 +100,6 @@ impl Worker {
             moment = now.moment.0,
             "the replica was removed: it ends here"
         );
-        self.touched.remove(&region);
         peer.end();
         self.bury(region);
     }
@@ -120,7 +118,7 @@ impl Worker {
             self.moving.remove(&region);
             self.effects.settled.push(region);
             self.reopen(region, now)?;
-            self.touched.insert(region);
+            self.touched.push(region);
             self.take_early(region, now)?;
         }
         Ok(())

@@ -89,11 +89,11 @@ impl Worker {
         }
         if envelope.merge_failed != 0 {
             peer.merge_failed(envelope.merge_failed, now);
-            self.touched.insert(region);
+            self.touched.push(region);
             return Ok(());
         }
         if let Some(message) = envelope.check {
-            self.touched.insert(region);
+            self.touched.push(region);
             peer.check_message(PeerId(from.id), *message, now.moment, &mut self.effects);
             return Ok(());
         }
@@ -106,7 +106,7 @@ impl Worker {
             return Err("sender is no member any more");
         }
         if let Some(rest) = envelope.rest {
-            self.touched.insert(region);
+            self.touched.push(region);
             if peer.hear_of_rest(from, rest, now.moment, &mut self.effects) {
                 self.rouse(region, now);
             }
@@ -131,7 +131,7 @@ impl Worker {
         if !(peer.is_leader() && is_heartbeat(&message)) && peer.wake(now.moment) {
             self.sleepers.wake(region);
         }
-        self.touched.insert(region);
+        self.touched.push(region);
         peer.step(message, envelope.reads_at, now.moment)
             .map_err(|error| {
                 tracing::debug!(region = region.0, %error, "message dropped");

@@ -30,6 +30,9 @@ use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::storagepb::{PeerState, RegionRecord};
 use yadkv_proto::time::Now;
 
+/// See [`NodeConfig::gathered_bytes_max`]: about a millisecond of apply where values have 1 KiB.
+const GATHERED_BYTES_MAX: u64 = 512 << 10;
+
 impl Worker {
     pub(super) fn recover(&mut self, now: Now) -> Result<(), StoreError> {
         for record in load_regions(&*self.shared.kv)? {
@@ -151,7 +154,7 @@ impl Worker {
                     peer.campaign(now.moment);
                 }
             }
-            self.touched.insert(id);
+            self.touched.push(id);
         }
         Ok(())
     }
@@ -191,7 +194,7 @@ impl Worker {
         let beats = self.shared.directory.beats().clone();
         let merging = record.merging.clone();
         let peer = peer::Peer::new(view, node, applied, merging, (beats, now.moment));
-        self.peers.insert(id, Box::new(peer));
+        self.peers.insert_sorted(id, Box::new(peer));
         self.sleepers.wake(id);
         Ok(())
     }
@@ -212,6 +215,7 @@ fn open_node(
         (shared.config.entry_bytes_max + crate::config::ENTRY_OVERHEAD_BYTES) as u64;
     let members = members::of(region);
     config.sends_snapshots = true;
+    config.gathered_bytes_max = GATHERED_BYTES_MAX;
     Node::open(
         config,
         shared.log.clone(),

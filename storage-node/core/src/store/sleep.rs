@@ -78,7 +78,7 @@ impl Worker {
             && peer.wake(now.moment)
         {
             self.sleepers.wake(region);
-            self.touched.insert(region);
+            self.touched.push(region);
         }
     }
 
@@ -115,7 +115,7 @@ impl Worker {
             peer.set_leaving(self.leaves);
             peer.tick(now, &self.shared.config, &mut self.effects);
             if peer.wants_round(&self.shared.config) {
-                self.touched.insert(region);
+                self.touched.push(region);
             }
             if peer.waits_for().is_some() {
                 self.watch_merge(region, now);

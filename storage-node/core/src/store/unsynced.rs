@@ -12,7 +12,6 @@
 use super::Worker;
 use crate::message::{Effects, Round};
 use crate::planted::{self, Planted};
-use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_consensus::RoundNumber;
 use yadkv_proto::id::RegionId;
@@ -57,7 +56,7 @@ impl Worker {
                 number,
             });
             if peer.wants_round(&self.shared.config) {
-                self.touched.insert(region);
+                self.touched.push(region);
             }
         }
     }
@@ -73,19 +72,21 @@ impl Worker {
             true => self.unsynced.rounds.len(),
             false => std::mem::take(&mut self.unsynced.syncing),
         };
-        let durable = self.unsynced.rounds.drain(..durable);
-        let last: BTreeMap<_, _> = durable
-            .map(|round| (round.region, (round.node, round.number)))
-            .collect();
         let mut effects = Effects::default();
-        for (region, (node, number)) in last {
+        effects.send.reserve(durable);
+        for Written {
+            region,
+            node,
+            number,
+        } in self.unsynced.rounds.drain(..durable)
+        {
             let peer = self.peers.get_mut(&region);
             let Some(peer) = peer.filter(|peer| peer.node().life() == node) else {
                 continue;
             };
             peer.synced(number, now, &mut effects);
             if peer.wants_round(&self.shared.config) {
-                self.touched.insert(region);
+                self.touched.push(region);
             }
         }
         effects
