@@ -204,6 +204,8 @@ impl Stream {
                 return Err(CallError::NotSent("the store answers too slowly".into()));
             }
             let count = fitting(batch.iter().map(|call| call.command.encoded_len()));
+            frame.request_ids.reserve(count);
+            frame.requests.reserve(count);
             for call in batch.drain(..count) {
                 self.next_id += 1;
                 waiting.insert(self.next_id, call.reply);

@@ -283,7 +283,6 @@ impl StoreHost {
         }
         let effects = host.worker.sync_ended(now);
         self.carry_out(scheduler, effects);
-        self.begin_sync(scheduler, number, false);
         // A round that is being written goes on by itself.
         self.go_on(scheduler, number);
     }
@@ -294,7 +293,9 @@ impl StoreHost {
         let Some(host) = self.worker(number) else {
             return;
         };
-        let more = host.worker.wants_round()
+        // The next sync begins after a round.
+        let more = (host.syncing.is_none() && !host.worker.is_synced())
+            || host.worker.wants_round()
             || !host.inbox.is_empty()
             || !host.mailbox.is_empty()
             || !host.moved.is_empty()

@@ -91,7 +91,7 @@ impl Node {
         let (reads, read_jobs) = channel::bounded(reads::QUEUE);
         let (questions, questioned) = mpsc::channel(questions::QUEUE);
         let queue = Arc::new(Mutex::new(Queue::new(config.core().apply_queue_bytes)));
-        let (wake, woken) = channel::bounded(1);
+        let (wake, woken) = std::sync::mpsc::sync_channel(1);
         let apply = Handovers::new(queue.clone(), wake);
         let front = Front {
             store: StoreId(record.store_id),
@@ -275,7 +275,7 @@ impl Node {
         &mut self,
         config: &Config,
         queue: Arc<Mutex<Queue>>,
-        woken: Receiver<()>,
+        woken: std::sync::mpsc::Receiver<()>,
     ) -> Result<(), NodeError> {
         let bytes_max = config.core().apply_bytes;
         let (moves, orders) = channel::bounded(moves::QUEUE);

@@ -107,6 +107,8 @@ impl Outgoing {
 /// One frame of the first answers that wait, and what they hold.
 fn frame(waiting: &mut VecDeque<Answer>) -> (BatchCommandsResponse, Vec<Held>) {
     let mut frame = BatchCommandsResponse::default();
+    frame.request_ids.reserve(waiting.len());
+    frame.responses.reserve(waiting.len());
     let mut held = Vec::with_capacity(waiting.len());
     let mut bytes = 0;
     while bytes < FRAME_BYTES_MAX

@@ -12,9 +12,10 @@
 use super::Failure;
 use crate::metrics::Metrics;
 use crate::router::Router;
-use crossbeam::channel::{Receiver, Sender};
+use crossbeam::channel::Sender;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender};
 use yadkv_engine::Engine;
 use yadkv_storage_core::apply::queue::{ApplyTask, Next, Order, Queue};
 use yadkv_storage_core::apply::{Applier, ApplyError};
@@ -24,13 +25,13 @@ use yadkv_storage_core::snapshot::install::Move;
 #[derive(Clone)]
 pub struct Handovers {
     queue: Arc<Mutex<Queue>>,
-    /// Wakes apply; one token is enough.
-    wake: Sender<()>,
+    /// Wakes apply; one token is enough. Crossbeam's receiver would spin before each sleep.
+    wake: SyncSender<()>,
 }
 
 impl Handovers {
     /// Hands down to a queue; `wake` has room for one.
-    pub fn new(queue: Arc<Mutex<Queue>>, wake: Sender<()>) -> Self {
+    pub fn new(queue: Arc<Mutex<Queue>>, wake: SyncSender<()>) -> Self {
         Self { queue, wake }
     }
 

@@ -10,9 +10,10 @@
 //! *Next stop*: `yadkv_engine::journal`.
 
 use super::Failure;
-use crossbeam::channel::{Receiver, Sender, bounded};
+use crossbeam::channel::{Receiver, Select, bounded};
 use std::io;
 use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use yadkv_engine::LogEngine;
@@ -26,7 +27,8 @@ const REMEMBERED: u32 = 16;
 
 /// A worker's end of it.
 pub struct LogSync {
-    orders: Option<Sender<()>>,
+    /// Crossbeam's receiver would spin before each sleep.
+    orders: Option<SyncSender<()>>,
     thread: Option<JoinHandle<()>>,
     /// How long the sync took that has ended.
     pub ended: Receiver<Duration>,
@@ -42,7 +44,7 @@ impl LogSync {
         seconds: Histogram,
         failure: Failure,
     ) -> io::Result<Self> {
-        let (orders, ordered) = bounded::<()>(1);
+        let (orders, ordered) = sync_channel::<()>(1);
         let (tell, ended) = bounded(1);
         let thread = std::thread::Builder::new().name("log-sync".into());
         let thread = thread.spawn(move || {
@@ -69,6 +71,13 @@ impl LogSync {
     /// Whether the disk is so quick that a worker had better wait for it.
     pub fn is_quick(&self) -> bool {
         self.usual < QUICK
+    }
+
+    /// How long the sync took, if it ends in time. Unlike `recv_deadline`, this does not spin before it sleeps.
+    pub fn ended_by(&self, due: Instant) -> Option<Duration> {
+        let mut select = Select::new();
+        select.recv(&self.ended);
+        select.select_deadline(due).ok()?.recv(&self.ended).ok()
     }
 
     /// Takes down how long a sync took.

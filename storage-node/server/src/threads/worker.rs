@@ -140,7 +140,7 @@ impl WorkerThread {
     /// store for one that can lead.
     fn keep_pace(&mut self, sync: &mut LogSync, due: Instant) {
         let Some(since) = sync.since else { return };
-        let mut ended = sync.ended.recv_deadline(due).ok();
+        let mut ended = sync.ended_by(due);
         while ended.is_none() && since.elapsed() > SYNC_PATIENCE {
             if self.failure.stop.is_cancelled() {
                 return;
@@ -152,13 +152,13 @@ impl WorkerThread {
         }
     }
 
+    /// The next sync begins after the round that follows at once: what is in the inbox would just miss it.
     fn sync_ended(&mut self, sync: &mut LogSync, took: Duration) {
         sync.since = None;
         sync.took(took);
         self.front.writes.end(self.number);
         let effects = self.worker.sync_ended(clock::now());
         self.carry_out(effects);
-        self.begin_sync(sync);
     }
 
     /// Has the disk take what is written, unless it is at work.
@@ -202,7 +202,8 @@ impl WorkerThread {
 
     /// The next message, if one comes before the tick, and how long it was waited for.
     fn wait(&mut self, sync: &mut LogSync, next_tick: Instant) -> (Option<Message>, Duration) {
-        if self.worker.wants_round() || !self.inbox.is_empty() {
+        let sync_is_due = sync.since.is_none() && !self.worker.is_synced();
+        if sync_is_due || self.worker.wants_round() || !self.inbox.is_empty() {
             return (self.inbox.try_recv().ok(), Duration::ZERO);
         }
         let began = Instant::now();
@@ -241,8 +242,10 @@ impl WorkerThread {
 
     fn round(&mut self, sync: &mut LogSync) -> Result<(), StoreError> {
         let mut round = self.worker.round(clock::now());
+        let mut effects = std::mem::take(&mut round.effects);
+        // One write to each store for both.
+        round.send_now.append(&mut effects.send);
         self.outgoing.send(std::mem::take(&mut round.send_now));
-        let effects = std::mem::take(&mut round.effects);
         self.carry_out(effects);
         let batch = std::mem::take(&mut round.batch);
         if !batch.is_empty() {

@@ -46,9 +46,10 @@ use yadkv_tls::Tls;
 pub const FORMAT: u32 = 1;
 /// Bundles (all messages of one round for one store) that may wait.
 const QUEUE: usize = 1024;
-/// Bytes of entries, and messages, that a worker writes itself: about what takes as long as to wake another thread.
-const SMALL_BYTES_MAX: usize = 16 << 10;
-const SMALL_COUNT_MAX: u64 = 64;
+/// Bytes of entries, and messages, that a worker writes itself: it has them at hand, and another thread may have to wait for a
+/// core. More would hold its round up.
+const SMALL_BYTES_MAX: usize = 512 << 10;
+const SMALL_COUNT_MAX: u64 = 2048;
 
 /// Finds the address of a store; asked again after each failure.
 pub trait Resolver: Send + Sync {
@@ -131,10 +132,16 @@ impl Outgoing {
         if envelopes.is_empty() {
             return;
         }
-        let mut bundles: BTreeMap<StoreId, Vec<Envelope>> = BTreeMap::new();
+        let to = |envelope: &Envelope| StoreId(envelope.to.map_or(0, |peer| peer.store_id));
+        // Envelopes are large: a bundle that grew would move them again and again.
+        let mut counts: BTreeMap<StoreId, usize> = BTreeMap::new();
+        for envelope in &envelopes {
+            *counts.entry(to(envelope)).or_default() += 1;
+        }
+        let room = |(store, count)| (store, Vec::with_capacity(count));
+        let mut bundles: BTreeMap<_, _> = counts.into_iter().map(room).collect();
         for envelope in envelopes {
-            let store = StoreId(envelope.to.as_ref().map_or(0, |peer| peer.store_id));
-            bundles.entry(store).or_default().push(envelope);
+            bundles.entry(to(&envelope)).or_default().push(envelope);
         }
         for (store, bundle) in bundles {
             self.send_to(store, bundle);

@@ -247,7 +247,8 @@ async fn send(writer: &mut WriteHalf<Connection>, mut bytes: &[u8]) -> io::Resul
 
 fn pack(shared: &Shared, first: Envelope, waiting: &mut Waiting) -> Frame {
     let mut packed = size(&first);
-    let mut envelopes = vec![first];
+    let mut envelopes = Vec::with_capacity(ENVELOPES_MAX.min(1 + waiting.opened.len()));
+    envelopes.push(first);
     while packed < FRAME_BYTES_MAX && envelopes.len() < ENVELOPES_MAX {
         let Some(envelope) = waiting.try_next() else {
             break;
