@@ -34,6 +34,8 @@ use yadkv_simulation::scheduler::Machine;
 use yadkv_simulation::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
+/// A client that waits longer for an answer than a store parks a request: others lose theirs whenever an election is slow.
+const PATIENT: usize = 2;
 
 type Shown = Result<String, Box<dyn Error>>;
 
@@ -215,7 +217,7 @@ impl Scene {
             .into_iter()
             .find(|known| *known == key)
             .ok_or("checks know only the keys of clients")?;
-        let mut work = self.world.work(0);
+        let mut work = self.world.work(PATIENT);
         work.repeats = repeats;
         let value = Bytes::from(value);
         let kind = Kind::Put(value.clone(), 0);
