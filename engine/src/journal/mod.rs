@@ -3,7 +3,8 @@
 //! *Place*: `consensus::log_store` keeps the logs and hard states of all groups in it: entries are written once, read by
 //! peers that lag, and deleted from the front. Nothing is sorted, merged or written twice for that.
 //!
-//! *Types to know*: [`Journal`]; `index` (what there is), `segment` (one file), `record` (one batch).
+//! *Types to know*: [`Journal`]; `index` (what there is), `segment` (one file), `record` (one batch), `syncs`
+//! (whose turn it is).
 //!
 //! *Life of a batch*: a record at the end of the newest segment, in memory → index → a sync writes all there are, in one piece;
 //! whoever waits for one sync is served by the same one. *Life of a segment* (`keeper`): full → the next one → nothing of it
@@ -31,7 +32,10 @@ mod keeper;
 mod open;
 mod record;
 mod segment;
+mod syncs;
 mod tail;
+
+pub use syncs::{SYNC_GAP, SYNCS_MAX};
 
 use crate::{
     Direction, Durability, Error, Family, LogEngine, Operation, Result, Statistics, Visitor,
@@ -41,15 +45,16 @@ use bytes::Bytes;
 use index::{Found, Index, Place};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use record::{Draft, Kind, Span, Stamp};
-use segment::Segment;
+use segment::{Handles, Segment};
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use syncs::Syncs;
 
 /// Segments that there may be beyond twice what is alive.
 pub const SLACK: u64 = 4;
@@ -110,16 +115,15 @@ struct Shared {
     hurry: AtomicBool,
     /// Held by who takes segments away or makes new ones, but for one that is needed at once.
     keeping: Mutex<()>,
-    /// Held while somebody syncs: who comes meanwhile may find it done.
-    syncing: Mutex<()>,
-    /// Records up to this sequence number are durable.
-    durable: AtomicU64,
+    syncs: Syncs,
 }
 
 struct State {
     index: Vec<Index>,
     /// Oldest first; the last one is written to.
     segments: VecDeque<Arc<Segment>>,
+    /// Of that one.
+    handles: Arc<Handles>,
     /// What comes after it.
     prepared: VecDeque<Arc<Segment>>,
     /// The next number is taken: one more is about to come under it, or the file that had it is about to go.
@@ -144,7 +148,7 @@ impl Journal {
     pub fn open(directory: impl AsRef<Path>, options: Options) -> Result<Self> {
         let directory = directory.as_ref().to_path_buf();
         let (state, direct) = open::open(&directory, &options)?;
-        let durable = AtomicU64::new(state.sequence);
+        let syncs = Syncs::new(state.sequence, SYNC_GAP);
         let told = Mutex::new(state.statistics());
         let shared = Arc::new(Shared {
             directory,
@@ -155,8 +159,7 @@ impl Journal {
             prepared: Condvar::new(),
             hurry: AtomicBool::new(false),
             keeping: Mutex::new(()),
-            syncing: Mutex::new(()),
-            durable,
+            syncs,
         });
         let keeper = keeper::start(&shared)?;
         Ok(Self {
@@ -320,7 +323,7 @@ impl Shared {
             kind,
             segment: state.current().number.get(),
             sequence: state.sequence,
-            durable: self.durable.load(Ordering::Relaxed),
+            durable: self.syncs.durable(),
         }
     }
 
@@ -339,13 +342,14 @@ impl Shared {
             .append(&Draft::sign().seal(self.stamp(state, Kind::End)))
             .and_then(|()| last.sync());
         ended.map_err(|error| self.poison(state, &error))?;
-        self.durable.fetch_max(state.sequence, Ordering::Relaxed);
+        self.syncs.reached(state.sequence);
         let next = match state.prepared.pop_front() {
             Some(next) => next,
             None => self
                 .create(state.next_number(), |_| false)
                 .map_err(|error| self.poison(state, &error))?,
         };
+        state.handles = next.handles().map_err(|error| self.poison(state, &error))?;
         state.segments.push_back(next);
         self.wake.notify_one();
         Ok(())
@@ -365,22 +369,22 @@ impl Shared {
 
     /// Returns when all records up to a sequence number are durable.
     fn sync(&self, sequence: u64) -> Result<()> {
-        let _turn = self.syncing.lock();
-        if self.durable.load(Ordering::Relaxed) >= sequence {
+        let Some(turn) = self.syncs.turn(sequence) else {
             return Ok(());
-        }
-        let (last, segment) = {
+        };
+        let (last, segment, handles) = {
             let state = self.state.lock();
             state.healthy()?;
-            (state.sequence, state.current().clone())
+            (
+                state.sequence,
+                state.current().clone(),
+                state.handles.clone(),
+            )
         };
-        match segment.sync() {
-            Ok(()) => {
-                self.durable.fetch_max(last, Ordering::Relaxed);
-                Ok(())
-            }
-            Err(error) => Err(self.poison(&mut self.state.lock(), &error)),
-        }
+        let synced = segment.sync_by(&handles[turn.lane]);
+        synced.map_err(|error| self.poison(&mut self.state.lock(), &error))?;
+        self.syncs.reached(last);
+        Ok(())
     }
 
     fn poison(&self, state: &mut State, error: &std::io::Error) -> Error {

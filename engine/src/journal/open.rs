@@ -220,6 +220,7 @@ impl Reading {
         let mut state = State {
             index: self.index,
             segments: self.segments,
+            handles: Arc::new([]),
             prepared: VecDeque::new(),
             preparing: false,
             sequence,
@@ -243,6 +244,7 @@ impl Reading {
         }
         segment::sync_directory(directory)?;
         state.segments.extend(state.prepared.pop_front());
+        state.handles = state.current().handles()?;
         Ok(state)
     }
 }

@@ -17,6 +17,7 @@
 //! *Next stop*: [`super::tail`].
 
 use super::record::Span;
+use super::syncs::SYNCS_MAX;
 use super::tail::{self, Tail};
 use crate::direct::stay_in_place;
 use crate::{Error, Result};
@@ -28,6 +29,7 @@ use std::io;
 use std::num::NonZeroU32;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Where the first record begins.
@@ -36,14 +38,18 @@ const MAGIC: &[u8; 8] = b"yadkvlog";
 const FORMAT: u32 = 1;
 const HEADER: usize = 20;
 
+/// A segment's file, opened once more for each sync that may be under way. Linux tells of a failure once to each opening: of two syncs
+/// by the same one, that whose records are lost may succeed.
+pub(super) type Handles = [File];
+
 /// A file that is open.
 pub(super) struct Segment {
     pub(super) number: NonZeroU32,
     path: PathBuf,
     file: File,
     tail: Mutex<Tail>,
-    /// Held while the tail is written out.
-    out: Mutex<()>,
+    /// Held while the tail is written out; why that has failed, once it has: nothing behind the gap counts.
+    out: Mutex<Option<String>>,
     /// What lies before this place is in the file.
     written: AtomicU64,
     /// How often its records were made durable.
@@ -135,7 +141,7 @@ impl Segment {
             path,
             room: file.metadata()?.len(),
             file,
-            out: Mutex::new(()),
+            out: Mutex::new(None),
             written: AtomicU64::new(u64::MAX),
             syncs: AtomicU64::new(0),
             end: AtomicU64::new(START),
@@ -172,12 +178,16 @@ impl Segment {
 
     /// Has in the file what was added before. Others may add more meanwhile.
     fn write_out(&self) -> io::Result<()> {
-        let _turn = self.out.lock();
+        let mut failure = self.out.lock();
+        if let Some(reason) = &*failure {
+            return Err(io::Error::other(reason.clone()));
+        }
         let Some((file, blocks)) = self.tail.lock().take_out() else {
             return Ok(());
         };
         let (bytes, at) = blocks.whole();
-        file.write_all_at(bytes, at)?;
+        let written = file.write_all_at(bytes, at);
+        written.inspect_err(|error| *failure = Some(error.to_string()))?;
         self.written.store(blocks.end(), Ordering::Release);
         self.tail.lock().written(blocks);
         Ok(())
@@ -191,11 +201,22 @@ impl Segment {
         Ok(())
     }
 
-    /// Makes all records durable.
+    /// To be taken before it gets records.
+    pub(super) fn handles(&self) -> io::Result<Arc<Handles>> {
+        let open = |_| File::options().write(true).open(&self.path);
+        (0..SYNCS_MAX).map(open).collect()
+    }
+
+    /// Makes all records durable; for one caller at a time.
     pub(super) fn sync(&self) -> io::Result<()> {
+        self.sync_by(&self.file)
+    }
+
+    /// Likewise beside others, each by one of its [`Handles`].
+    pub(super) fn sync_by(&self, handle: &File) -> io::Result<()> {
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.write_out()?;
-        self.file.sync_data()
+        handle.sync_data()
     }
 
     /// On average; none if it was not synced since it was opened.
@@ -305,6 +326,23 @@ pub(super) fn damage(path: &Path, offset: u64, reason: &str) -> Error {
 mod tests {
     use super::*;
     use rustix::fs::{SeekFrom, seek};
+
+    /// Who has met the failure may not have poisoned the journal yet.
+    #[test]
+    fn no_sync_succeeds_after_a_write_that_failed() {
+        let directory = tempfile::tempdir().expect("a directory");
+        if !crate::direct::is_possible(directory.path()) {
+            return;
+        }
+        let made = Segment::create(directory.path(), NonZeroU32::MIN, 1 << 20, true, |_| false);
+        let segment = made.expect("a segment");
+        // No file goes on there.
+        segment.resume(1 << 63).expect("nothing to read");
+        segment.append(&[b"a record"]).expect("it is gathered");
+        for handle in segment.handles().expect("the file is there").iter() {
+            assert!(segment.sync_by(handle).is_err());
+        }
+    }
 
     /// File systems that know which blocks were never written call them a hole.
     #[test]
