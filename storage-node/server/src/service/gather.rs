@@ -3,10 +3,11 @@
 //! *Place*: between HTTP/2 and the connection of a client.
 //!
 //! *Why*: h2 writes and flushes each body of 256 bytes or more by itself, behind its head. Clients that make a call for each key
-//! would cost a system call for each value, and take another one to read it.
+//! would cost a system call for each value, and take another one to read it. So would small answers: the runtime lets the
+//! connection's task run right after each call's, before the others that are ready.
 //!
-//! *Life of an answer*: head and body are kept → the flush is not ready, once, and the connection's task runs again → h2 brings the
-//! next answer, if it has one → a flush without a new body before it writes all.
+//! *Life of an answer*: it is kept → the flush is not ready, once, and the connection's task runs again behind the others → h2 brings
+//! the next answers, if it has some → a flush with nothing new before it writes all.
 //!
 //! *Invariants*: a flush is ready only when all is written. Nothing waits for a time, or for more to come.
 //!
@@ -28,7 +29,7 @@ const PIECE_MAX: usize = 8 << 10;
 pub struct Gathered<C> {
     connection: C,
     kept: BytesMut,
-    /// Whether a body was kept since the last flush: another one may follow.
+    /// Whether something was kept since the last flush: more may follow.
     is_growing: bool,
 }
 
@@ -72,14 +73,13 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for Gathered<C> {
         if bytes > PIECE_MAX || self.kept.len() + bytes > KEPT_MAX {
             ready!(self.write_kept(context))?;
         }
-        let has_body = slices.len() > 1;
-        if bytes > PIECE_MAX || (self.kept.is_empty() && !has_body) {
+        if bytes > PIECE_MAX {
             return Pin::new(&mut self.connection).poll_write_vectored(context, slices);
         }
+        self.is_growing = true;
         for slice in slices {
             self.kept.extend_from_slice(slice);
         }
-        self.is_growing = has_body;
         Poll::Ready(Ok(bytes))
     }
 
@@ -129,14 +129,14 @@ mod tests {
     #[tokio::test]
     async fn answers_leave_together_when_no_more_come() -> Result<()> {
         let mut gathered = Gathered::new(Vec::new());
-        for body in [b"1", b"2"] {
-            let mut answer = Buf::chain(&b"head"[..], &body[..]);
+        for body in ["", "1", "2"] {
+            let mut answer = Buf::chain(&b"head"[..], body.as_bytes());
             gathered.write_all_buf(&mut answer).await?;
             assert!(gathered.flush().now_or_never().is_none());
         }
         assert_eq!(gathered.connection, b"");
         assert!(gathered.flush().now_or_never().is_some());
-        assert_eq!(gathered.connection, b"head1head2");
+        assert_eq!(gathered.connection, b"headhead1head2");
         Ok(())
     }
 
