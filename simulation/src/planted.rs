@@ -45,6 +45,7 @@
 //! | `coming-dropped-early` | what is being committed is hidden before it is applied | a read misses a commit |
 //! | `mark-not-synced` | a new leader does not know how far others were read | a read misses a commit |
 //! | `sync-counts-for-later` | what was written while the disk worked counts as durable when it is done | lost writes after a power loss |
+//! | `sync-counts-for-younger` | the end of one sync counts for all that are under way | lost writes after a power loss |
 //! | `round-overtakes` | an answer leaves although what was written before it is not on the disk | lost writes after a power loss |
 //! | `verdict-unconfirmed` | a leader of the past refuses by what it has | a key exists that was deleted |
 //! | `resolved-one-page` | a region says that a transaction has no locks there when the first ones are gone | one of them is met |
@@ -185,6 +186,8 @@ pub enum Planted {
     SweepWithoutLatch,
     /// In the storage core.
     SyncCountsForLater,
+    /// In the storage core.
+    SyncCountsForYounger,
     /// In `consensus`.
     RoundOvertakes,
     /// In the storage core.
@@ -203,7 +206,7 @@ pub enum Planted {
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Self; 61] = [
+    pub const ALL: [Self; 62] = [
         Self::FsyncSkipped,
         Self::ClockBeforeEngine,
         Self::EngineBeforeDelegate,
@@ -258,6 +261,7 @@ impl Planted {
         Self::ReadBelowSafePoint,
         Self::SweepWithoutLatch,
         Self::SyncCountsForLater,
+        Self::SyncCountsForYounger,
         Self::RoundOvertakes,
         Self::RestsWhileValuesExpire,
         Self::BeatsRenewLeases,
@@ -324,6 +328,7 @@ impl Planted {
             Self::ReadBelowSafePoint => "read-below-safe-point",
             Self::SweepWithoutLatch => "sweep-without-latch",
             Self::SyncCountsForLater => "sync-counts-for-later",
+            Self::SyncCountsForYounger => "sync-counts-for-younger",
             Self::RoundOvertakes => "round-overtakes",
             Self::RestsWhileValuesExpire => "rests-while-values-expire",
             Self::BeatsRenewLeases => "beats-renew-leases",
@@ -403,6 +408,7 @@ mod switch {
             Some(Planted::ReadBelowSafePoint) => Some(Storage::ReadBelowSafePoint),
             Some(Planted::SweepWithoutLatch) => Some(Storage::SweepWithoutLatch),
             Some(Planted::SyncCountsForLater) => Some(Storage::SyncCountsForLater),
+            Some(Planted::SyncCountsForYounger) => Some(Storage::SyncCountsForYounger),
             Some(Planted::RestsWhileValuesExpire) => Some(Storage::RestsWhileValuesExpire),
             Some(Planted::BeatsRenewLeases) => Some(Storage::BeatsRenewLeases),
             Some(Planted::SilenceWakesAll) => Some(Storage::SilenceWakesAll),

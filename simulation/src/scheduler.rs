@@ -161,8 +161,8 @@ pub enum StoreEvent {
     LogWritten(usize),
     /// A worker's batch reaches the disk.
     LogSynced(usize),
-    /// A sync beside the rounds of a worker ended.
-    SyncEnded(usize),
+    /// A sync beside the rounds of a worker ended, which began after so many batches.
+    SyncEnded(usize, u64),
     /// Apply takes what was handed over.
     ApplyPrepare,
     /// Its batch reaches the data engine.

@@ -66,6 +66,11 @@ fn a_sync_that_counts_for_what_was_written_later() {
 }
 
 #[test]
+fn a_sync_that_counts_for_those_that_began_after_it() {
+    found(Planted::SyncCountsForYounger, &FORGETFUL);
+}
+
+#[test]
 fn an_answer_that_overtakes_what_was_written_before() {
     found(Planted::RoundOvertakes, &FORGETFUL);
 }

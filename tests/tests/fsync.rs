@@ -2,129 +2,144 @@
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
+use std::ops::Range;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use yadkv_client::{Client, Options};
+use tokio::task::JoinSet;
+use yadkv_client::{Client, Options, RawClient};
 use yadkv_tests::{Cluster, eventually};
 
 const WRITES: usize = 20;
 
-/// Follows a process and notes when its synced writes return.
-fn trace(pid: u32, output: &str) -> Child {
-    Command::new("strace")
-        .args([
-            "-f",
-            "-ttt",
-            "-T",
-            "-e",
-            "trace=fdatasync,fsync,sync_file_range",
-            "-o",
-            output,
-            "-p",
-            &pid.to_string(),
-        ])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("strace is installed")
+/// From when to when, in seconds since the epoch.
+type Span = Range<f64>;
+
+/// Follows a store and notes its syncs.
+struct Tracer {
+    strace: Child,
+    output: PathBuf,
 }
 
-fn now() -> f64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap()
-        .as_secs_f64()
-}
-
-/// When each successful sync of a trace returned, seconds since the epoch.
-fn syncs(trace: &str) -> Vec<f64> {
-    let mut returned = Vec::new();
-    for line in trace
-        .lines()
-        .filter(|line| line.contains("sync") && line.contains("= 0 <"))
-    {
-        let mut words = line.split_whitespace();
-        let begun: f64 = words
-            .nth(1)
-            .and_then(|word| word.parse().ok())
-            .unwrap_or(0.0);
-        let took = line
-            .rsplit_once('<')
-            .and_then(|(_, rest)| rest.trim_end_matches('>').parse::<f64>().ok());
-        // A resumed call carries the time of its return; one in a line of its own the time of its begin.
-        let end = if line.contains("resumed") {
-            begun
-        } else {
-            begun + took.unwrap_or(0.0)
-        };
-        returned.push(end);
-    }
-    returned
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_majority_syncs_before_each_acknowledgement() {
-    let cluster = Cluster::start(&[]);
-    let client = Client::connect(cluster.endpoints.clone(), Options::default())
-        .await
-        .unwrap();
-    client.raw().put("warm", "up").await.unwrap();
-    let mut tracers = Vec::new();
-    for (number, store) in cluster.stores.iter().enumerate() {
-        let output = cluster.folder.path().join(format!("trace-{number}"));
-        tracers.push((trace(store.id().unwrap(), output.to_str().unwrap()), output));
-    }
-    for (_, output) in &tracers {
+impl Tracer {
+    fn start(pid: u32, output: PathBuf, more: &[&str]) -> Self {
+        let strace = Command::new("strace")
+            .args(["-f", "-ttt", "-T", "-e", "trace=fdatasync,fsync"])
+            .args(more)
+            .args(["-o", output.to_str().unwrap(), "-p", &pid.to_string()])
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("strace is installed");
         eventually("strace attaches", Duration::from_secs(10), || {
             output.exists().then_some(())
         });
+        Self { strace, output }
     }
-    // Attached to every thread once syncs of a write show up in at least two traces.
-    let mut probe = 0;
-    loop {
-        client.raw().put("probe", format!("{probe}")).await.unwrap();
-        probe += 1;
-        let seen = tracers
-            .iter()
-            .filter(|(_, output)| !syncs(&fs::read_to_string(output).unwrap()).is_empty());
-        if seen.count() == tracers.len() {
+
+    /// Those that have succeeded so far.
+    fn syncs(&self) -> Vec<Span> {
+        let span = |line: &str| {
+            let at: f64 = line.split_whitespace().nth(1)?.parse().ok()?;
+            let (_, took) = line.split_once("= 0 ")?.1.rsplit_once('<')?;
+            let took: f64 = took.strip_suffix('>')?.parse().ok()?;
+            // A resumed call carries the time of its return; one in a line of its own the time of its begin.
+            Some(match line.contains("resumed") {
+                true => at - took..at,
+                false => at..at + took,
+            })
+        };
+        let trace = fs::read_to_string(&self.output).unwrap();
+        trace.lines().filter_map(span).collect()
+    }
+
+    /// Whether three were under way at once: a store that makes a file beside its log has two.
+    fn saw_overlap(&self) -> bool {
+        let syncs = self.syncs();
+        let at = |time: f64| syncs.iter().filter(|sync| sync.contains(&time)).count();
+        syncs.iter().any(|sync| at(sync.start) >= 3)
+    }
+
+    fn end(mut self) -> Vec<Span> {
+        let detached = Command::new("kill")
+            .args(["-INT", &self.strace.id().to_string()])
+            .status();
+        assert!(detached.unwrap().success());
+        self.strace.wait().unwrap();
+        self.syncs()
+    }
+}
+
+fn now() -> f64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    since.unwrap().as_secs_f64()
+}
+
+async fn put(raw: RawClient) -> Span {
+    let begun = now();
+    raw.put("key", "value").await.unwrap();
+    begun..now()
+}
+
+/// A client, and strace with `more` arguments on every thread of every store.
+async fn trace(cluster: &Cluster, more: &[&str]) -> (RawClient, Vec<Tracer>) {
+    let client = Client::connect(cluster.endpoints.clone(), Options::default());
+    let raw = client.await.unwrap().raw();
+    put(raw.clone()).await;
+    let pids = cluster.stores.iter().map(|store| store.id().unwrap());
+    let output = |pid| cluster.folder.path().join(format!("trace-{pid}"));
+    let tracers = pids.map(|pid| Tracer::start(pid, output(pid), more));
+    let tracers: Vec<_> = tracers.collect();
+    for probe in 0.. {
+        assert!(probe < 2000, "no syncs are seen");
+        put(raw.clone()).await;
+        if tracers.iter().all(|tracer| !tracer.syncs().is_empty()) {
             break;
         }
-        assert!(probe < 2000, "no syncs are seen");
     }
-    let mut spans = Vec::new();
-    for number in 0..WRITES {
-        let begun = now();
-        client
-            .raw()
-            .put(format!("k{number}"), "value")
-            .await
-            .unwrap();
-        spans.push((begun, now()));
-    }
-    for (tracer, _) in &mut tracers {
-        let detached = Command::new("kill")
-            .args(["-INT", &tracer.id().to_string()])
-            .status()
-            .unwrap();
-        assert!(detached.success());
-        tracer.wait().unwrap();
-    }
-    let traces: Vec<Vec<f64>> = tracers
-        .iter()
-        .map(|(_, output)| syncs(&fs::read_to_string(output).unwrap()))
-        .collect();
-    for (number, (begun, acknowledged)) in spans.into_iter().enumerate() {
-        let synced = |times: &&Vec<f64>| {
-            times
-                .iter()
-                .any(|time| (begun..=acknowledged).contains(time))
-        };
-        let stores = traces.iter().filter(synced).count();
+    (raw, tracers)
+}
+
+/// A sync that began before a write, or ended after its answer, was not for it.
+fn assert_a_majority_synced(writes: &[Span], tracers: Vec<Tracer>) {
+    let traces: Vec<_> = tracers.into_iter().map(Tracer::end).collect();
+    for (number, write) in writes.iter().enumerate() {
+        let within = |sync: &Span| write.start <= sync.start && sync.end <= write.end;
+        let synced = traces.iter().filter(|syncs| syncs.iter().any(within));
+        let stores = synced.count();
         assert!(
             stores >= 2,
             "write {number} was acknowledged with {stores} stores synced"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_majority_syncs_before_each_acknowledgement() {
+    let cluster = Cluster::start(&[]);
+    let (raw, tracers) = trace(&cluster, &[]).await;
+    let mut writes = Vec::new();
+    for _ in 0..WRITES {
+        writes.push(put(raw.clone()).await);
+    }
+    assert_a_majority_synced(&writes, tracers);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn so_it_does_on_a_slow_disk_whose_syncs_overlap() {
+    let cluster = Cluster::start(&[]);
+    let (raw, tracers) = trace(&cluster, &["-e", "inject=fdatasync:delay_enter=20ms"]).await;
+    let mut writes = Vec::new();
+    while writes.len() < 10 * WRITES || !tracers.iter().all(Tracer::saw_overlap) {
+        assert!(writes.len() < 100 * WRITES, "syncs follow each other");
+        let mut puts = JoinSet::new();
+        for _ in 0..WRITES {
+            puts.spawn(put(raw.clone()));
+            // Spread over the time of a sync: together they would need one.
+            tokio::time::sleep(Duration::from_millis(3)).await;
+        }
+        writes.extend(puts.join_all().await);
+    }
+    assert_a_majority_synced(&writes, tracers);
 }

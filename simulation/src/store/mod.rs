@@ -205,7 +205,7 @@ impl StoreHost {
             StoreEvent::Loop(number) => self.make_round(scheduler, number),
             StoreEvent::LogWritten(number) => self.write_log(scheduler, number),
             StoreEvent::LogSynced(number) => self.log_synced(scheduler, number),
-            StoreEvent::SyncEnded(number) => self.sync_ended(scheduler, number),
+            StoreEvent::SyncEnded(number, written) => self.sync_ended(scheduler, number, written),
             StoreEvent::ApplyPrepare => self.prepare(scheduler, laws),
             StoreEvent::ApplyWritten => self.write_data(scheduler),
             StoreEvent::ApplyFinished => self.finish(scheduler),

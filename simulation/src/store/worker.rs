@@ -23,6 +23,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use yadkv_consensus::{grants_vote, is_heartbeat, misses_leader};
+use yadkv_engine::journal::SYNCS_MAX;
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Moment;
@@ -49,8 +50,8 @@ pub struct WorkerHost {
     next_tick: Moment,
     /// When the last round began.
     last_round: Moment,
-    /// A sync beside the rounds: when it began, and the batches that were written by then.
-    syncing: Option<(Moment, u64)>,
+    /// When the syncs beside the rounds began, oldest first.
+    syncing: VecDeque<Moment>,
 }
 
 enum Doing {
@@ -74,7 +75,7 @@ impl WorkerHost {
             doing: Doing::Nothing,
             next_tick: now.after(TICK),
             last_round: now,
-            syncing: None,
+            syncing: VecDeque::new(),
         }
     }
 }
@@ -158,8 +159,8 @@ impl StoreHost {
         let Some(host) = self.worker(number) else {
             return;
         };
-        let hangs = |(began, _): (Moment, u64)| now.moment.since(began) > SYNC_PATIENCE;
-        if host.syncing.is_some_and(hangs) {
+        let hangs = |began: &Moment| now.moment.since(*began) > SYNC_PATIENCE;
+        if host.syncing.front().is_some_and(hangs) {
             host.doing = Doing::Nothing;
             return;
         }
@@ -246,23 +247,27 @@ impl StoreHost {
         delay
     }
 
-    /// Begins a sync beside the rounds, if none is under way and one is needed.
+    /// Begins a sync beside the rounds, if one is needed; beside other syncs by chance. They end in any order.
     fn begin_sync(&mut self, scheduler: &Shared, number: usize, votes: bool) {
         let now = scheduler.lock().clock(self.machine()).moment;
-        let written = self.raft.written();
+        let (written, machine) = (self.raft.written(), self.machine());
         let Some(host) = self.worker(number) else {
             return;
         };
-        if host.syncing.is_some() || host.worker.is_synced() {
+        if !host.worker.wants_sync() || host.syncing.len() == SYNCS_MAX {
+            return;
+        }
+        if !host.syncing.is_empty() && scheduler.lock().places.machine(machine).below(2) == 0 {
             return;
         }
         host.worker.sync_begins();
-        host.syncing = Some((now, written));
+        host.syncing.push_back(now);
         let delay = self.sync_time(scheduler, votes);
-        self.later(&mut scheduler.lock(), delay, StoreEvent::SyncEnded(number));
+        let ended = StoreEvent::SyncEnded(number, written);
+        self.later(&mut scheduler.lock(), delay, ended);
     }
 
-    pub(super) fn sync_ended(&mut self, scheduler: &Shared, number: usize) {
+    pub(super) fn sync_ended(&mut self, scheduler: &Shared, number: usize, written: u64) {
         let now = scheduler.lock().clock(self.machine());
         let disk = self.raft.clone();
         let Some(host) = self.worker(number) else {
@@ -272,11 +277,13 @@ impl StoreHost {
             // The worker hears of it when it has written.
             let mut scheduler = scheduler.lock();
             let delay = scheduler.places.machine(self.machine()).micros(5, 30);
-            return self.later(&mut scheduler, delay, StoreEvent::SyncEnded(number));
+            return self.later(
+                &mut scheduler,
+                delay,
+                StoreEvent::SyncEnded(number, written),
+            );
         }
-        let Some((_, written)) = host.syncing.take() else {
-            return;
-        };
+        host.syncing.pop_front();
         if !planted::is(Planted::FsyncSkipped) {
             let synced = disk.sync_up_to(written);
             synced.expect("memory engines fail only when told to");
@@ -294,7 +301,7 @@ impl StoreHost {
             return;
         };
         // The next sync begins after a round.
-        let more = (host.syncing.is_none() && !host.worker.is_synced())
+        let more = (host.syncing.is_empty() && host.worker.wants_sync())
             || host.worker.wants_round()
             || !host.inbox.is_empty()
             || !host.mailbox.is_empty()

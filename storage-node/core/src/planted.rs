@@ -99,6 +99,8 @@ pub enum Planted {
     SweepWithoutLatch,
     /// What was written while the disk worked is taken for durable when it is done.
     SyncCountsForLater,
+    /// The end of one sync is taken for that of all that are under way.
+    SyncCountsForYounger,
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -3,15 +3,17 @@
 //! *Place*: for hosts that go on while the disk works. Others sync each round and say [`Worker::persisted`].
 //!
 //! *Life of a round*: its batch is written → [`Worker::written`] → [`Worker::sync_begins`] → [`Worker::sync_ended`]: what had to wait
-//! leaves. Rounds that are written meanwhile need the next sync.
+//! leaves. Rounds that are written meanwhile need the next sync, which may begin before this one has ended.
 //!
-//! *Invariants*: a sync counts for what was written before it began; of each region rounds become durable in their order.
+//! *Invariants*: an end counts for what was written before the oldest sync under way began: whichever has ended, it began no earlier.
+//! Of each region rounds become durable in their order.
 //!
 //! *Next stop*: `yadkv_consensus`'s `node::round`.
 
 use super::Worker;
 use crate::message::{Effects, Round};
 use crate::planted::{self, Planted};
+use std::collections::VecDeque;
 use std::time::Duration;
 use yadkv_consensus::RoundNumber;
 use yadkv_proto::id::RegionId;
@@ -32,14 +34,19 @@ struct Written {
 #[derive(Default)]
 pub(super) struct Unsynced {
     rounds: Vec<Written>,
-    /// How many of them the sync under way is for.
-    syncing: usize,
+    /// How many of them each sync under way is for.
+    syncing: VecDeque<usize>,
 }
 
 impl Worker {
     /// Whether all rounds are on the disk: the next one may be [`Worker::persisted`] as a whole.
     pub fn is_synced(&self) -> bool {
         self.unsynced.rounds.is_empty()
+    }
+
+    /// Whether there are rounds that no sync under way is for.
+    pub fn wants_sync(&self) -> bool {
+        self.unsynced.rounds.len() > self.unsynced.syncing.back().copied().unwrap_or(0)
     }
 
     /// The round's batch is in the log: a sync that begins after this is for it.
@@ -63,15 +70,21 @@ impl Worker {
 
     /// Somebody is about to sync the log.
     pub fn sync_begins(&mut self) {
-        self.unsynced.syncing = self.unsynced.rounds.len();
+        self.unsynced.syncing.push_back(self.unsynced.rounds.len());
     }
 
-    /// That sync has ended.
+    /// One of them has ended.
     pub fn sync_ended(&mut self, now: Now) -> Effects {
-        let durable = match planted::is(Planted::SyncCountsForLater) {
-            true => self.unsynced.rounds.len(),
-            false => std::mem::take(&mut self.unsynced.syncing),
-        };
+        let Unsynced { rounds, syncing } = &mut self.unsynced;
+        let mut durable = syncing.pop_front().unwrap_or(0);
+        if planted::is(Planted::SyncCountsForLater) {
+            durable = rounds.len();
+        } else if planted::is(Planted::SyncCountsForYounger) {
+            durable = syncing.back().copied().unwrap_or(durable);
+        }
+        for count in syncing {
+            *count = count.saturating_sub(durable);
+        }
         let mut effects = Effects::default();
         effects.send.reserve(durable);
         for Written {

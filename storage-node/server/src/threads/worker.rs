@@ -21,7 +21,7 @@ use crate::metrics::raft::WORKER_IS_BEHIND;
 use crate::pd::splits::Job;
 use crate::router::{Mailbox, Message, Router};
 use crate::threads::apply::Handovers;
-use crate::threads::log_sync::LogSync;
+use crate::threads::log_sync::{End, LogSync};
 use crate::threads::reads::ReadJob;
 use crate::threads::reports::Reports;
 use crate::transport::Outgoing;
@@ -97,8 +97,7 @@ pub struct WorkerThread {
 impl WorkerThread {
     /// Runs until the node stops.
     pub fn run(mut self) {
-        let seconds = self.metrics.raft.sync_seconds.clone();
-        let sync = LogSync::start(self.raft.clone(), seconds, self.failure.clone());
+        let sync = LogSync::start(&self.raft, &self.metrics.raft.sync_seconds, &self.failure);
         let ended = match sync {
             Ok(sync) => self.run_until_stopped(sync),
             Err(error) => return self.failure.report("store worker", &error),
@@ -139,34 +138,38 @@ impl WorkerThread {
     /// While the disk works, the next round begins when it is due; if the disk hangs, when it is done: others must not take this
     /// store for one that can lead.
     fn keep_pace(&mut self, sync: &mut LogSync, due: Instant) {
-        let Some(since) = sync.since else { return };
-        let mut ended = sync.ended_by(due);
+        let Some(since) = sync.since() else { return };
+        let mut ended = sync.end_by(due);
         while ended.is_none() && since.elapsed() > SYNC_PATIENCE {
             if self.failure.stop.is_cancelled() {
                 return;
             }
-            ended = sync.ended.recv_timeout(self.tick).ok();
+            ended = sync.ends.recv_timeout(self.tick).ok();
         }
-        if let Some(took) = ended {
-            self.sync_ended(sync, took);
+        if let Some(end) = ended {
+            self.sync_ended(sync, &end);
         }
     }
 
     /// The next sync begins after the round that follows at once: what is in the inbox would just miss it.
-    fn sync_ended(&mut self, sync: &mut LogSync, took: Duration) {
-        sync.since = None;
-        sync.took(took);
-        self.front.writes.end(self.number);
+    fn sync_ended(&mut self, sync: &mut LogSync, end: &End) {
+        sync.ended(end);
+        match sync.since() {
+            Some(_) => self.front.writes.begin(self.number, clock::moment()),
+            None => self.front.writes.end(self.number),
+        }
         let effects = self.worker.sync_ended(clock::now());
         self.carry_out(effects);
     }
 
-    /// Has the disk take what is written, unless it is at work.
+    /// Has the disk take what is written, unless it has enough to do.
     fn begin_sync(&mut self, sync: &mut LogSync) {
-        if sync.since.is_none() && !self.worker.is_synced() {
+        let is_first = sync.since().is_none();
+        if self.worker.wants_sync() && sync.begin(Instant::now()) {
             self.worker.sync_begins();
-            self.front.writes.begin(self.number, clock::moment());
-            sync.begin();
+            if is_first {
+                self.front.writes.begin(self.number, clock::moment());
+            }
         }
     }
 
@@ -202,22 +205,24 @@ impl WorkerThread {
 
     /// The next message, if one comes before the tick, and how long it was waited for.
     fn wait(&mut self, sync: &mut LogSync, next_tick: Instant) -> (Option<Message>, Duration) {
-        let sync_is_due = sync.since.is_none() && !self.worker.is_synced();
+        let began = Instant::now();
+        let next_sync = sync.next_at(began).filter(|_| self.worker.wants_sync());
+        let sync_is_due = next_sync.is_some_and(|at| at <= began);
         if sync_is_due || self.worker.wants_round() || !self.inbox.is_empty() {
             return (self.inbox.try_recv().ok(), Duration::ZERO);
         }
-        let began = Instant::now();
-        if let Some(since) = sync.since {
+        if let Some(since) = sync.since() {
             let until = next_tick.min(since + SYNC_PATIENCE);
+            let until = next_sync.map_or(until, |at| at.min(until));
             let (mut message, mut ended) = (None, None);
             select! {
                 recv(self.inbox) -> received => message = received.ok(),
-                recv(sync.ended) -> took => ended = took.ok(),
+                recv(sync.ends) -> end => ended = end.ok(),
                 default(until.saturating_duration_since(began)) => {}
             }
             let waited = began.elapsed();
-            if let Some(took) = ended {
-                self.sync_ended(sync, took);
+            if let Some(end) = ended {
+                self.sync_ended(sync, &end);
             }
             return (message, waited);
         }
@@ -270,7 +275,7 @@ impl WorkerThread {
         let metrics = &self.metrics.raft;
         metrics.written_bytes.inc_by(batch.bytes() as u64);
         // It may have to end a file, and wait for the disk. A sync under way has said so before.
-        let is_first = sync.since.is_none();
+        let is_first = sync.since().is_none();
         if is_first {
             self.front.writes.begin(self.number, clock::moment());
         }
