@@ -4,8 +4,8 @@
 //! [`crate::storage`]. It has no clock, thread, disk or socket of its own.
 //!
 //! *Types to know*: [`Node`]; [`Ready`](crate::Ready) and [`Persisted`](crate::Persisted) are its output.
-//! Inputs and state are here, `tick`, `rest` (without ticks), `round` (the output), `gather`, `held`, `members` and
-//! `catch_up` in files of their own.
+//! Inputs and state are here, `tick`, `rest` (without ticks), `round` (the output), `gather`, `held`, `members`,
+//! `transfer` and `catch_up` in files of their own.
 //!
 //! *Life of a proposal*:
 //! 1. [`Node::propose`] appends it to the leader's unwritten log and notes the moment for the lease.
@@ -35,7 +35,7 @@
 
 use crate::config::Config;
 use crate::election::{Election, Start};
-use crate::error::{OpenError, ProposeError, ReadError, StepError, TransferError};
+use crate::error::{OpenError, ProposeError, ReadError, StepError};
 use crate::layout::HardState;
 use crate::lease::Lease;
 use crate::log_store::LogStore;
@@ -61,6 +61,7 @@ mod members;
 mod rest;
 mod round;
 mod tick;
+mod transfer;
 
 pub use catch_up::{FOLLOWS_ENTRIES_MAX, Follower, Replication};
 pub use members::MEMBERS_ENTRY;
@@ -102,6 +103,8 @@ pub struct Node {
     ticked_at: Index,
     /// One that was due has been put off.
     owes_heartbeat: bool,
+    /// So has the order to take over.
+    owes_order: bool,
     /// Peers whose snapshot has arrived and that have not answered from its position yet.
     arrived: BTreeMap<PeerId, catch_up::Arrived>,
     /// Committed entries from the first one on that waits for the commit position.
@@ -157,6 +160,7 @@ impl Node {
             quiet_ticks: 0,
             ticked_at: Index(raw.raft.raft_log.last_index()),
             owes_heartbeat: false,
+            owes_order: false,
             arrived: BTreeMap::new(),
             held: Vec::new(),
             held_messages: Vec::new(),
@@ -265,29 +269,6 @@ impl Node {
         self.reads.request().ok_or(ReadError::Busy)
     }
 
-    /// Hands leadership to another voter: proposals are refused until it took over or an election timeout
-    /// has passed, and there is no lease for the rest of the term.
-    pub fn transfer_leader(&mut self, to: PeerId, now: Moment) -> Result<(), TransferError> {
-        self.assert_accepts_input();
-        if self.is_damaged() {
-            return Err(TransferError::Damaged);
-        }
-        if self.role() != Role::Leader {
-            return Err(TransferError::NotLeader {
-                leader: self.leader(),
-            });
-        }
-        if to == self.config.peer {
-            return Err(TransferError::AlreadyLeader);
-        }
-        if !self.raw.raft.prs().conf().voters().contains(to.0) {
-            return Err(TransferError::NotVoter(to));
-        }
-        self.raw.transfer_leader(to.0);
-        self.adjust(now);
-        Ok(())
-    }
-
     /// Tells the others at once how far the log is committed, if this replica leads; else they learn it with
     /// later entries or the next heartbeat.
     pub fn announce_commit(&mut self) {
@@ -366,6 +347,11 @@ impl Node {
         Index(self.raw.raft.raft_log.committed)
     }
 
+    /// Entries up to here will be handed out whatever becomes of other replicas and of the disk.
+    pub fn durable_commit(&self) -> Index {
+        self.commit().min(Index(self.raw.raft.raft_log.persisted))
+    }
+
     /// What [`Self::applied`] was told last.
     pub fn applied_index(&self) -> Index {
         Index(self.raw.raft.raft_log.applied)
@@ -442,11 +428,7 @@ impl Node {
             }
         }
         self.lease.committed(self.commit());
-        let ordered = self.raw.raft.lead_transferee.is_some()
-            && self.raw.raft.msgs.iter().any(is_timeout_now);
-        if ordered && !planted::is(Planted::LeaseKeptAfterTransfer) {
-            self.lease.revoke();
-        }
+        self.adjust_transfer();
     }
 }
 
@@ -460,8 +442,4 @@ fn carrying(kind: MessageType, data: Bytes) -> Message {
     message.set_msg_type(kind);
     message.set_entries(vec![entry].into());
     message
-}
-
-fn is_timeout_now(message: &Message) -> bool {
-    message.get_msg_type() == MessageType::MsgTimeoutNow
 }

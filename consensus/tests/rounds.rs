@@ -6,6 +6,7 @@ mod harness;
 use harness::Cluster;
 use yadkv_consensus::{Ready, RoundNumber};
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
+use yadkv_proto::id::PeerId;
 use yadkv_proto::yadkvpb::RaftMessage;
 
 /// Node 1 leads and has proposed an entry, which is on its way.
@@ -95,4 +96,27 @@ fn a_leader_goes_on_and_applies_what_its_own_disk_has() {
     let (ready, _) = write(&mut cluster, 1);
     let committed = ready.committed.iter().map(|entry| entry.data.clone());
     assert_eq!(committed.collect::<Vec<_>>(), ["a", "b"]);
+}
+
+/// Else it would lose its office without knowing whether the entry is committed.
+#[test]
+fn a_leader_hands_over_when_all_is_committed() {
+    let mut cluster = Cluster::new(5, 0);
+    let now = cluster.now;
+    cluster.node(1).campaign(now);
+    cluster.work(1);
+    cluster.deliver_all();
+    let entry = cluster.node(1).propose("a".into(), now).unwrap();
+    cluster.node(1).transfer_leader(PeerId(2), now).unwrap();
+    cluster.work(1);
+    let appends = std::mem::take(&mut cluster.network).into_iter();
+    let (quick, slow) = appends.partition(|append| append.to == 2);
+    cluster.network = quick;
+    cluster.deliver_all();
+    let target = cluster.node(1).follower(PeerId(2)).expect("it leads");
+    assert_eq!(target.matched, entry.index);
+    assert!(cluster.node(1).commit() < entry.index);
+    cluster.network = slow;
+    cluster.deliver_all();
+    assert_eq!(cluster.leader(), Some(2));
 }
