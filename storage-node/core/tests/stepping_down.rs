@@ -1,36 +1,31 @@
-//! A leader that loses its office while something that it proposed is being applied.
+//! A leader that loses its office while something that it proposed is under way.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod harness;
 
 use harness::Cluster;
 use yadkv_proto::api::StoreResponse;
-use yadkv_proto::kvrpcpb::{ApiVersion, SplitRegionRequest};
+use yadkv_proto::errorpb::Error;
+use yadkv_proto::kvrpcpb::{ApiVersion, RawPutRequest, SplitRegionRequest};
 use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
 use yadkv_storage_core::message::Input;
 
 /// raft-rs's number.
 const HEARTBEAT: u32 = 8;
 
-/// Told that nothing has happened, its caller asks again, and hears that the key is a border already.
-#[test]
-fn a_split_that_is_applied_just_after_is_no_refusal() {
+/// A cluster of one region, and the store that leads it.
+fn led() -> (Cluster, u64) {
     let mut cluster = Cluster::new(&[""]);
     while cluster.leader(1).is_none() {
         cluster.tick();
     }
     cluster.tick();
     let leads = cluster.leader(1).unwrap();
-    cluster.stalled.insert(leads);
-    let split = SplitRegionRequest {
-        context: Some(Box::new(cluster.context(leads, b"m", ApiVersion::V1))),
-        split_keys: vec!["m".into()],
-        is_raw_kv: true,
-        ..Default::default()
-    };
-    let answer = cluster.call(leads, split.into());
-    assert_eq!(answer.take(), None, "it is committed, and not applied");
+    (cluster, leads)
+}
 
+/// The leader hears of a later term, and has made no round since.
+fn depose(cluster: &mut Cluster, leads: u64) {
     let region = cluster.region(1).unwrap();
     let peer = |store| {
         region
@@ -56,10 +51,57 @@ fn a_split_that_is_applied_just_after_is_no_refusal() {
         ..Default::default()
     };
     cluster.input(leads, Input::Raft(heartbeat));
+}
+
+/// Told that nothing has happened, its caller asks again, and hears that the key is a border already.
+#[test]
+fn a_split_that_is_applied_just_after_is_no_refusal() {
+    let (mut cluster, leads) = led();
+    cluster.stalled.insert(leads);
+    let split = SplitRegionRequest {
+        context: Some(Box::new(cluster.context(leads, b"m", ApiVersion::V1))),
+        split_keys: vec!["m".into()],
+        is_raw_kv: true,
+        ..Default::default()
+    };
+    let answer = cluster.call(leads, split.into());
+    assert_eq!(answer.take(), None, "it is committed, and not applied");
+    depose(&mut cluster, leads);
     cluster.unstall(leads);
     let Some(StoreResponse::SplitRegion(answer)) = answer.take() else {
         panic!("no answer");
     };
     assert_eq!(answer.region_error, None);
     assert_eq!(answer.regions.len(), 2);
+}
+
+/// What a put is told whose leader is deposed after so many ways over the network.
+fn put_deposed_after(ways: usize) -> Option<Error> {
+    let (mut cluster, leads) = led();
+    let put = RawPutRequest {
+        context: Some(Box::new(cluster.context(leads, b"k", ApiVersion::V1))),
+        key: "k".into(),
+        value: "v".into(),
+        ..Default::default()
+    };
+    let answer = cluster.submit(leads, put.into());
+    for _ in 0..ways {
+        cluster.exchange();
+    }
+    assert_eq!(answer.take(), None);
+    depose(&mut cluster, leads);
+    cluster.settle();
+    let error = answer.take().unwrap().take_region_error();
+    error.map(|error| *error)
+}
+
+/// As in a transfer, where the request for a vote is close behind the last acknowledgement.
+#[test]
+fn a_put_that_is_committed_in_the_same_round_is_done() {
+    assert_eq!(put_deposed_after(2), None);
+}
+
+#[test]
+fn a_put_that_nobody_has_acknowledged_is_unknown() {
+    assert!(put_deposed_after(1).unwrap().stale_command.is_some());
 }

@@ -317,7 +317,7 @@ impl Peer {
     pub fn end(mut self) {
         self.view.end();
         self.view.set_office(Term(0));
-        self.proposals.abandon();
+        self.proposals.abandon_after(Index(0));
         self.abandon_split();
         self.abandon_merge();
         self.abandon_check();

@@ -2,7 +2,7 @@
 //!
 //! *Life of a write*: `write` → queue → one entry together with its neighbours → proposal table, by
 //! (index, term) → its committed entry (callers go along to apply), or another entry at that index (it was
-//! not carried out: NotLeader), or a change of role (its outcome is unknown).
+//! not carried out: NotLeader), or a change of role before either (its outcome is unknown).
 //!
 //! *Invariants*: commands of one region enter the log in the order they were queued; the table is ordered by
 //! index.
@@ -169,9 +169,10 @@ impl Proposals {
     }
     // ANCHOR_END: resolve
 
-    /// Leadership is over: nobody here will learn what became of the rest.
-    pub(super) fn abandon(&mut self) {
-        for proposed in self.entries.drain(..) {
+    /// Leadership is over: nobody here will learn what became of entries after `decided`.
+    pub(super) fn abandon_after(&mut self, decided: Index) {
+        let kept = self.entries.partition_point(|one| one.index <= decided);
+        for proposed in self.entries.drain(kept..) {
             let responders = proposed.responders.into_iter();
             responders.for_each(|responder| responder.refuse(refusal::outcome_unknown()));
         }

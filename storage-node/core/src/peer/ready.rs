@@ -157,7 +157,7 @@ impl Peer {
         } else {
             self.view.withdraw();
             self.view.set_office(Term(0));
-            self.proposals.abandon();
+            self.proposals.abandon_after(self.node.durable_commit());
             self.abandon_split();
             self.abandon_merge();
             self.abandon_check();

@@ -272,29 +272,31 @@ impl Cluster {
 
     /// Runs every store until nothing moves.
     pub fn settle(&mut self) {
-        for _ in 0..1000 {
-            let ids: Vec<u64> = self.stores.keys().copied().collect();
-            for id in ids {
-                self.step(id);
-            }
-            self.tell_senders();
-            let envelopes = std::mem::take(&mut self.network);
-            if envelopes.is_empty() && self.stores.values().all(|store| !store.wants_round()) {
-                return;
-            }
-            for envelope in envelopes {
-                let (from, to) = (
-                    envelope.from.unwrap().store_id,
-                    envelope.to.unwrap().store_id,
-                );
-                if self.stores[&to].running.is_none() {
-                    self.input(from, Input::Unreachable(to));
-                } else if self.cut.contains(&from) == self.cut.contains(&to) {
-                    self.input(to, Input::Raft(envelope));
-                }
+        let settled = (0..1000).any(|_| !self.exchange());
+        assert!(settled, "the cluster does not settle");
+    }
+
+    /// Every store makes one round, and is given what the others sent in theirs. Whether anything is left to do.
+    pub fn exchange(&mut self) -> bool {
+        let ids: Vec<u64> = self.stores.keys().copied().collect();
+        for id in ids {
+            self.step(id);
+        }
+        self.tell_senders();
+        let envelopes = std::mem::take(&mut self.network);
+        let moves = !envelopes.is_empty() || self.stores.values().any(Store::wants_round);
+        for envelope in envelopes {
+            let (from, to) = (
+                envelope.from.unwrap().store_id,
+                envelope.to.unwrap().store_id,
+            );
+            if self.stores[&to].running.is_none() {
+                self.input(from, Input::Unreachable(to));
+            } else if self.cut.contains(&from) == self.cut.contains(&to) {
+                self.input(to, Input::Raft(envelope));
             }
         }
-        panic!("the cluster does not settle");
+        moves
     }
 
     fn step(&mut self, id: u64) {
