@@ -55,6 +55,7 @@ struct Worked {
     operations: Vec<Operation>,
     not_done: u64,
     gap: Duration,
+    last_error: Option<Error>,
 }
 
 /// What all workers did.
@@ -68,6 +69,8 @@ pub struct Recorded {
     pub not_done: u64,
     /// The longest time that any worker was without an answer.
     pub gap: Duration,
+    /// What one of the calls without an answer was told.
+    pub error: Option<Error>,
 }
 
 impl Recorder {
@@ -123,12 +126,14 @@ impl Recorder {
             unknown: 0,
             not_done: 0,
             gap: Duration::ZERO,
+            error: None,
         };
         for worker in self.workers {
             let worked = worker.await.expect("a worker sees no wrong answer");
             operations.extend(worked.operations);
             recorded.not_done += worked.not_done;
             recorded.gap = recorded.gap.max(worked.gap);
+            recorded.error = recorded.error.or(worked.last_error);
         }
         let open = |one: &&Operation| one.outcome == Outcome::Unknown && writes(&one.kind);
         recorded.unknown = operations.iter().filter(open).count() as u64;
@@ -165,6 +170,7 @@ impl Worker {
             operations: Vec::new(),
             not_done: 0,
             gap: Duration::ZERO,
+            last_error: None,
         };
         let mut last = Instant::now();
         while !self.shared.stop.load(Ordering::Relaxed) {
@@ -190,8 +196,9 @@ impl Worker {
                     worked.gap = worked.gap.max(last.elapsed());
                     last = Instant::now();
                 }
-                Err(Error::OutcomeUnknown { .. }) => {}
-                Err(Error::Unavailable { .. }) => {
+                Err(error @ Error::OutcomeUnknown { .. }) => worked.last_error = Some(error),
+                Err(error @ Error::Unavailable { .. }) => {
+                    worked.last_error = Some(error);
                     worked.operations.pop();
                     worked.not_done += 1;
                 }
