@@ -11,9 +11,10 @@
 //! *Next stop*: [`crate::damage`], [`crate::disk_space`], [`crate::slow_disk`].
 
 use super::Peer;
+use super::stale::SILENT_MAX;
 use std::time::Duration;
 use yadkv_proto::id::PeerId;
-use yadkv_proto::metapb::PeerRole;
+use yadkv_proto::metapb::{self, PeerRole};
 use yadkv_proto::time::Moment;
 
 /// Shorter, and leadership goes back and forth between two stores that both want to be rid of it.
@@ -66,6 +67,22 @@ impl Peer {
         reason && self.is_leader()
     }
 
+    /// Whether a member keeps up and answers. In a quiet region one that is gone lacks nothing.
+    pub(super) fn could_take_over(&self, peer: PeerId, now: Moment) -> bool {
+        self.node.follows(peer) && self.silence(peer, now) < SILENT_MAX
+    }
+
+    /// Of the other voters that stay and could take over, the one that was heard of last.
+    pub(super) fn heir(&self, now: Moment) -> Option<metapb::Peer> {
+        let own = self.view.peer().id;
+        let fits = |peer: &&metapb::Peer| {
+            let stays = matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);
+            stays && peer.id != own && self.could_take_over(PeerId(peer.id), now)
+        };
+        let peers = self.view.region().peers.iter().filter(fits).copied();
+        peers.min_by_key(|peer| self.silence(PeerId(peer.id), now))
+    }
+
     /// Hands leadership over, if it has to.
     pub(super) fn hand_over_if_due(&mut self, now: Moment) {
         let reason = match &self.handover {
@@ -90,15 +107,9 @@ impl Peer {
         if !self.is_leader() || self.handover.last.is_some_and(recently) {
             return;
         }
-        let own = self.view.peer().id;
-        let region = self.view.region();
-        let fits = |peer: &&yadkv_proto::metapb::Peer| {
-            let votes = matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);
-            votes && peer.id != own && self.node.follows(PeerId(peer.id))
-        };
-        if let Some(heir) = region.peers.iter().find(fits).copied() {
+        if let Some(heir) = self.heir(now) {
             tracing::info!(
-                region = region.id,
+                region = self.id().0,
                 to = heir.id,
                 "{reason}: leadership goes elsewhere"
             );

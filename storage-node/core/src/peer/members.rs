@@ -116,23 +116,13 @@ impl Peer {
             return;
         }
         if self.view.peer().role() == PeerRole::DemotingVoter {
-            return self.hand_over(now.moment);
+            if let Some(heir) = self.heir(now.moment) {
+                self.transfer_leader(&heir, now.moment);
+            }
+            return;
         }
         if let Err(reason) = self.propose_members(&[], now) {
             tracing::debug!(region = self.id().0, %reason, "the joint state stays for now");
-        }
-    }
-
-    /// Gives leadership to a voter that stays one.
-    fn hand_over(&mut self, now: Moment) {
-        let stays = [PeerRole::Voter, PeerRole::IncomingVoter];
-        let peers = self.view.region().peers.iter();
-        let heir = peers
-            .filter(|peer| stays.contains(&peer.role()))
-            .find(|peer| self.node.follows(PeerId(peer.id)))
-            .copied();
-        if let Some(heir) = heir {
-            self.transfer_leader(&heir, now);
         }
     }
 

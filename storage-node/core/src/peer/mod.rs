@@ -204,11 +204,11 @@ impl Peer {
         if !member || !self.is_leader() || to.id == self.view.peer().id {
             return;
         }
-        if !self.node.follows(PeerId(to.id)) {
+        if !self.could_take_over(PeerId(to.id), now) {
             tracing::info!(
                 region = self.id().0,
                 to = to.id,
-                "leader transfer refused: the target lags"
+                "leader transfer refused: the target lags or is silent"
             );
             return;
         }

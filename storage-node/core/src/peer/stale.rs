@@ -21,7 +21,7 @@ use yadkv_proto::time::Moment;
 /// How long nothing may be heard before somebody is asked, and then again.
 pub const ALONE_MAX: Duration = Duration::from_secs(10);
 /// Silence after which a member does not count as heard of: some heartbeats, and a stall of its disk.
-const SILENT_MAX: Duration = Duration::from_secs(2);
+pub(super) const SILENT_MAX: Duration = Duration::from_secs(2);
 /// Peers that are answered without being members as far as is known here.
 const NEWER_MEMBERS_MAX: usize = 4;
 
