@@ -39,10 +39,12 @@ use crate::refusal;
 use crate::respond::{Outcome, Responder};
 use crate::view::{Directory, RegionView};
 use error::Rejection;
+use indexmap::IndexMap;
 use parked::{Parked, Until};
 use prost::Message;
 use queue::{ApplyTask, size};
 use replica::Replica;
+use rustc_hash::FxBuildHasher;
 use staged::Staged;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -58,7 +60,8 @@ pub struct Applier {
     engine: Arc<dyn Engine>,
     log: LogStore,
     directory: Arc<Directory>,
-    replicas: BTreeMap<RegionId, Box<Replica>>,
+    /// Found by a hash, in no order: every task takes its region out and puts it back.
+    replicas: IndexMap<RegionId, Box<Replica>, FxBuildHasher>,
     /// Being installed or destroyed.
     moving: BTreeSet<RegionId>,
     /// Entries up to here were applied for a merge, ahead of the region's own tasks.
@@ -128,7 +131,7 @@ impl Applier {
             engine,
             log,
             directory,
-            replicas: BTreeMap::new(),
+            replicas: IndexMap::default(),
             moving: BTreeSet::new(),
             brought: BTreeMap::new(),
             parked: Parked::default(),
@@ -145,7 +148,7 @@ impl Applier {
 
     /// Nobody answers for the replica of a region any more; what is on the disk of it stays.
     pub fn forget(&mut self, region: RegionId) {
-        self.replicas.remove(&region);
+        self.replicas.swap_remove(&region);
         self.brought.remove(&region);
         self.parked.forget(region);
         self.directory.remove(region);
@@ -193,7 +196,7 @@ impl Applier {
             }
             let Some(view) = self.directory.get(region) else {
                 // Nobody answers for it, and nobody will.
-                self.replicas.remove(&region);
+                self.replicas.swap_remove(&region);
                 continue;
             };
             if over {
@@ -340,7 +343,7 @@ impl Applier {
 
     /// The replica of a region, to be put back.
     fn take(&mut self, region: RegionId) -> Result<Box<Replica>, ApplyError> {
-        match self.replicas.remove(&region) {
+        match self.replicas.swap_remove(&region) {
             Some(replica) => Ok(replica),
             None => Ok(Box::new(Replica::load(&*self.engine, region)?)),
         }

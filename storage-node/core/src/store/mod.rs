@@ -373,6 +373,7 @@ impl Worker {
         self.touched.dedup();
         let mut round = Round {
             effects: std::mem::take(&mut self.effects),
+            send_now: Vec::with_capacity(self.touched.len()),
             readies: Vec::with_capacity(self.touched.len()),
             ..Default::default()
         };

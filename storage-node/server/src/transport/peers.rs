@@ -30,6 +30,8 @@ use yadkv_tls::Connection;
 const SILENT_MAX: Duration = Duration::from_secs(60);
 /// How long a reason may be on its way: a socket that is closed before it was read takes it back.
 const LINGER_MAX: Duration = Duration::from_secs(1);
+/// Envelopes that a connection keeps room for between two frames.
+const ROOM_KEPT: usize = 256;
 
 /// Takes connections of other stores. Cheap to clone.
 #[derive(Clone)]
@@ -97,6 +99,7 @@ impl Peers {
             return Err("not how this release of yadkv begins: upgrade it".into());
         }
         let mut frames = FramedRead::new(reader, codec(FRAME_BYTES_MAX));
+        let mut decoded = Frame::default();
         loop {
             let Ok(read) = tokio::time::timeout(SILENT_MAX, frames.next()).await else {
                 return Err(format!("nothing came for {SILENT_MAX:?}"));
@@ -106,7 +109,7 @@ impl Peers {
                 Some(frame) => frame.map_err(|error| error.to_string())?,
             };
             if !frame.is_empty() {
-                self.take(frame.freeze())?;
+                self.take(frame.freeze(), &mut decoded)?;
                 continue;
             }
             let answered = async {
@@ -121,8 +124,11 @@ impl Peers {
         }
     }
 
-    fn take(&self, bytes: Bytes) -> Result<(), String> {
-        let frame = Frame::decode(bytes).map_err(|error| format!("no frame: {error}"))?;
+    /// Decodes into the frame before: envelopes are large, and a list that grew would move them again and again.
+    fn take(&self, bytes: Bytes, frame: &mut Frame) -> Result<(), String> {
+        frame.clear();
+        let merged = frame.merge(bytes);
+        merged.map_err(|error| format!("no frame: {error}"))?;
         let (format, theirs, ours) = (frame.format, frame.cluster_id, self.cluster.0);
         if format != FORMAT {
             return Err(format!(
@@ -132,9 +138,10 @@ impl Peers {
         if theirs != ours {
             return Err(format!("frame of cluster {theirs}, this is {ours}"));
         }
-        for envelope in frame.envelopes {
+        for envelope in frame.envelopes.drain(..) {
             self.router.receive(envelope);
         }
+        frame.envelopes.shrink_to(ROOM_KEPT);
         Ok(())
     }
 }
