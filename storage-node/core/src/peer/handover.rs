@@ -72,7 +72,7 @@ impl Peer {
         self.node.follows(peer) && self.silence(peer, now) < SILENT_MAX
     }
 
-    /// Of the other voters that stay and could take over, the one that was heard of last.
+    /// Of the other voters that stay and could take over, the first that has missed no heartbeat, or else the least silent.
     pub(super) fn heir(&self, now: Moment) -> Option<metapb::Peer> {
         let own = self.view.peer().id;
         let fits = |peer: &&metapb::Peer| {
@@ -80,7 +80,10 @@ impl Peer {
             stays && peer.id != own && self.could_take_over(PeerId(peer.id), now)
         };
         let peers = self.view.region().peers.iter().filter(fits).copied();
-        peers.min_by_key(|peer| self.silence(PeerId(peer.id), now))
+        // Among those that answer, the one that was heard of last is the slowest.
+        let raft = self.node.config();
+        let usual = raft.tick * (raft.heartbeat_ticks + 1);
+        peers.min_by_key(|peer| self.silence(PeerId(peer.id), now).max(usual))
     }
 
     /// Hands leadership over, if it has to.
