@@ -56,7 +56,7 @@ use yadkv_proto::release;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::Greeting;
 
-/// How long ago a member may have said that it waits. Longer: one that is gone is taken in; shorter: an order is refused
+/// How long ago a member may have spoken that counts as there. Longer: one that is gone is relied on; shorter: an order is refused
 /// for a lost message.
 const HEARD_MAX: Duration = Duration::from_secs(3);
 
@@ -239,6 +239,17 @@ impl Member {
         self.lives.heard.retain(|id, _| roster.get(*id).is_some());
     }
 
+    /// How long nothing was heard of another member.
+    pub(super) fn silence(&self, member: PeerId, now: Now) -> Duration {
+        let heard = self.lives.heard.get(&member);
+        heard.map_or(Duration::MAX, |one| now.moment.since(one.at))
+    }
+
+    /// Whether another member keeps up with this leader and answers. While nothing is written, one that is gone lacks nothing.
+    pub(super) fn is_up(&self, member: PeerId, now: Now) -> bool {
+        self.node.follows(member) && self.silence(member, now) < HEARD_MAX
+    }
+
     /// Whether a member says that its directory is empty although the cluster knows it by another one.
     pub(super) fn is_lost(&self, member: PeerId, now: Now) -> bool {
         let heard = self.lives.heard.get(&member);
@@ -389,7 +400,7 @@ impl Member {
         }
         let others = listed.iter().map(|id| PeerId(*id));
         let others = others.filter(|other| *other != member && *other != self.config.member);
-        let whole = 1 + others.filter(|other| self.node.follows(*other)).count();
+        let whole = 1 + others.filter(|other| self.is_up(*other, now)).count();
         let majority = listed.len() / 2 + 1;
         if whole < majority {
             return Err(format!(

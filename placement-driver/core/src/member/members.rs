@@ -151,8 +151,8 @@ impl Member {
     pub(super) fn order_vote(&mut self, id: PeerId, reply: OrderReply, now: Now) {
         let next = self.roster.voting(id);
         let refused = match self.roster.role(id) {
-            Some(MemberRole::Learner) if !self.node.follows(id) => Err(behind(id)),
-            Some(MemberRole::Learner) => self.keeps_majority(&next),
+            Some(MemberRole::Learner) if !self.is_up(id, now) => Err(behind(id)),
+            Some(MemberRole::Learner) => self.keeps_majority(&next, now),
             Some(_) => Err(format!("member {} votes already", id.0)),
             None => Err(self.unknown_member(id)),
         };
@@ -176,7 +176,7 @@ impl Member {
         let refused = match self.roster.role(id) {
             Some(_) if next.voters().is_empty() => Err("the last member cannot go".into()),
             Some(MemberRole::Learner) => Ok(()),
-            Some(_) => self.keeps_majority(&next),
+            Some(_) => self.keeps_majority(&next, now),
             None => Err(self.unknown_member(id)),
         };
         self.order_step(refused.map(|()| next), reply, now);
@@ -204,11 +204,11 @@ impl Member {
         }
         let next = self.roster.replacing(old, new);
         let refused = match (self.roster.role(old), self.roster.role(new)) {
-            (Some(MemberRole::Voter), Some(MemberRole::Learner)) if !self.node.follows(new) => {
+            (Some(MemberRole::Voter), Some(MemberRole::Learner)) if !self.is_up(new, now) => {
                 Err(behind(new))
             }
             (Some(MemberRole::Voter), Some(MemberRole::Learner)) => {
-                self.keeps_majority(&next.settled())
+                self.keeps_majority(&next.settled(), now)
             }
             (Some(MemberRole::Voter), Some(_)) => Err(format!("member {} votes already", new.0)),
             (Some(_), _) => Err(format!("member {} does not vote: remove it", old.0)),
@@ -222,7 +222,7 @@ impl Member {
         let refused = match self.roster.role(id) {
             Some(_) if id == self.config.member => return reply(Ok(())),
             Some(MemberRole::Learner) => format!("member {} does not vote", id.0),
-            Some(_) if !self.node.follows(id) => behind(id),
+            Some(_) if !self.is_up(id, now) => behind(id),
             Some(_) => {
                 // One that fails is tried again with the next tick.
                 let _ = self.node.transfer_leader(id, now.moment);
@@ -243,13 +243,13 @@ impl Member {
     }
 
     /// Whether a majority of the voters to be has everything.
-    fn keeps_majority(&self, next: &Roster) -> Result<(), String> {
+    fn keeps_majority(&self, next: &Roster, now: Now) -> Result<(), String> {
         let voters = next.voters();
         if voters.len() > VOTERS_MAX {
             return Err(format!("{VOTERS_MAX} members vote: remove one first"));
         }
         let majority = voters.len() / 2 + 1;
-        let whole = |id: &&PeerId| **id == self.config.member || self.node.follows(**id);
+        let whole = |id: &&PeerId| **id == self.config.member || self.is_up(**id, now);
         let whole = voters.iter().filter(whole).count();
         match whole < majority {
             true => Err(format!(

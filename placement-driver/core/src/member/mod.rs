@@ -300,11 +300,13 @@ impl Member {
         self.settle(now);
     }
 
-    /// Lets a member lead that has the whole log, if there is one.
+    /// Lets a member lead that is up, if there is one: the first that has missed no heartbeat, or else the least silent.
     fn hand_over(&mut self, now: Now) {
-        let own = self.config.member;
-        let mut others = self.roster.voters().into_iter();
-        let heir = others.find(|other| *other != own && self.node.follows(*other));
+        let raft = self.node.config();
+        let usual = raft.tick * (raft.heartbeat_ticks + 1);
+        let others = self.roster.voters().into_iter();
+        let others = others.filter(|other| *other != self.config.member && self.is_up(*other, now));
+        let heir = others.min_by_key(|other| self.silence(*other, now).max(usual));
         if let Some(heir) = heir.filter(|_| self.is_leader()) {
             // One under way goes on.
             let _ = self.node.transfer_leader(heir, now.moment);
