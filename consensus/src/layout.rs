@@ -22,8 +22,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
-use yadkv_engine::Family;
 use yadkv_engine::journal::Keys;
+use yadkv_engine::{Family, Value};
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
 use yadkv_proto::yadkvpb::LogEntry;
 
@@ -43,6 +43,10 @@ const HARD_STATE: u8 = 1;
 const TRUNCATED: u8 = 2;
 /// Format of hard state, truncated and entry records.
 const RECORD: u8 = 1;
+/// How protobuf announces `LogEntry::data`: field 4, with a length.
+const DATA_FIELD: u8 = 4 << 3 | 2;
+/// What comes before the data at most: the format and four numbers, each behind its field's byte.
+const ENTRY_HEAD_BYTES: usize = 1 + 4 * (1 + 10);
 
 /// A record that is not what this code writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -131,13 +135,20 @@ pub(crate) fn decode_truncated(value: &[u8]) -> Result<Truncated, Malformed> {
     })
 }
 
-pub(crate) fn encode_entry(entry: &LogEntry) -> Bytes {
-    let mut value = BytesMut::with_capacity(1 + entry.encoded_len());
-    value.put_u8(RECORD);
-    entry
-        .encode(&mut value)
-        .expect("a growing buffer takes every message");
-    value.freeze()
+/// The data is not copied, if it is the last field.
+pub(crate) fn encode_entry(mut entry: LogEntry) -> Value {
+    if entry.data.is_empty() || !entry.context.is_empty() {
+        return Value::behind(&[RECORD], entry.encode_to_vec().into());
+    }
+    let data = std::mem::take(&mut entry.data);
+    let mut head = [0; ENTRY_HEAD_BYTES];
+    let mut room = &mut head[..];
+    room.put_u8(RECORD);
+    entry.encode_raw(&mut room);
+    room.put_u8(DATA_FIELD);
+    prost::encode_length_delimiter(data.len(), &mut room).expect("there is room for all numbers");
+    let length = ENTRY_HEAD_BYTES - room.len();
+    Value::behind(&head[..length], data)
 }
 
 pub(crate) fn decode_entry(value: &Bytes) -> Result<LogEntry, Malformed> {
@@ -186,6 +197,7 @@ fn numbers<const N: usize>(value: &[u8]) -> Result<[u64; N], Malformed> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use proptest::prelude::*;
 
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -231,9 +243,28 @@ mod tests {
             data: Bytes::from_static(b"ab"),
             context: Bytes::new(),
         };
-        let bytes = encode_entry(&entry);
+        let bytes = encode_entry(entry.clone()).joined();
         assert_eq!(hex(&bytes), "011006180722026162");
         assert_eq!(decode_entry(&bytes), Ok(entry));
+    }
+
+    /// Of every length that protobuf gives a number.
+    fn number() -> impl Strategy<Value = u64> {
+        (0..=64_u32).prop_map(|bits| u64::MAX.checked_shr(bits).unwrap_or(0))
+    }
+
+    proptest! {
+        #[test]
+        fn an_entry_is_its_format_and_its_protobuf(
+            (kind, term, index) in (number(), number(), number()),
+            data in prop_oneof![0..3_usize, 120..140_usize, 16_380..16_390_usize],
+            context in 0..2_usize,
+        ) {
+            let (data, context) = (vec![7; data].into(), vec![9; context].into());
+            let entry = LogEntry { kind: kind as u32, term, index, data, context };
+            let expected = [vec![RECORD], entry.encode_to_vec()].concat();
+            prop_assert_eq!(encode_entry(entry).joined(), expected);
+        }
     }
 
     #[test]

@@ -152,8 +152,8 @@ impl GroupLog {
         );
         for entry in entries {
             let key = layout::entry_key(self.group, Index(entry.index));
-            let value = layout::encode_entry(&message::entry_out(entry.clone()));
-            batch.put(layout::LOG, key, value);
+            let value = layout::encode_entry(message::entry_out(entry.clone()));
+            batch.put_value(layout::LOG, key, value);
         }
         for index in last.index + 1..=old_last {
             batch.delete(layout::LOG, layout::entry_key(self.group, Index(index)));

@@ -15,11 +15,63 @@ use bytes::Bytes;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Sets a key.
-    Put(Family, Bytes, Bytes),
+    Put(Family, Bytes, Value),
     /// Removes a key; absent is fine.
     Delete(Family, Bytes),
     /// Removes every key in `[start, end)`; an empty end is plus infinity.
     DeleteRange(Family, Bytes, Bytes),
+}
+
+/// Bytes of the head of a [`Value`].
+const HEAD_BYTES_MAX: usize = 23;
+
+/// What a key is set to. Most values are a caller's bytes behind a few of ours: engines put them together where they copy them anyway.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Value {
+    head: [u8; HEAD_BYTES_MAX],
+    head_len: u8,
+    rest: Bytes,
+}
+
+impl Value {
+    /// The bytes of `head`, and then those of `rest`.
+    pub fn behind(head: &[u8], rest: Bytes) -> Self {
+        if head.len() > HEAD_BYTES_MAX {
+            return Bytes::from([head, &rest].concat()).into();
+        }
+        let mut value = Self::from(rest);
+        value.head[..head.len()].copy_from_slice(head);
+        value.head_len = head.len() as u8;
+        value
+    }
+
+    /// Its bytes; either part may be empty.
+    pub fn parts(&self) -> [&[u8]; 2] {
+        [&self.head[..usize::from(self.head_len)], &self.rest]
+    }
+
+    /// How many they are.
+    pub fn bytes(&self) -> usize {
+        usize::from(self.head_len) + self.rest.len()
+    }
+
+    /// All in one piece; a copy if it has a head.
+    pub fn joined(&self) -> Bytes {
+        match self.head_len {
+            0 => self.rest.clone(),
+            _ => self.parts().concat().into(),
+        }
+    }
+}
+
+impl From<Bytes> for Value {
+    fn from(rest: Bytes) -> Self {
+        Self {
+            head: [0; HEAD_BYTES_MAX],
+            head_len: 0,
+            rest,
+        }
+    }
 }
 
 /// Changes that take effect together.
@@ -42,7 +94,7 @@ impl Operation {
     /// Bytes of keys and values held.
     fn bytes(&self) -> usize {
         match self {
-            Self::Put(_, key, value) => key.len() + value.len(),
+            Self::Put(_, key, value) => key.len() + value.bytes(),
             Self::Delete(_, key) => key.len(),
             Self::DeleteRange(_, start, end) => start.len() + end.len(),
         }
@@ -57,7 +109,12 @@ impl WriteBatch {
 
     /// Sets a key.
     pub fn put(&mut self, family: Family, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        self.push(Operation::Put(family, key.into(), value.into()));
+        self.put_value(family, key.into(), Value::from(value.into()));
+    }
+
+    /// Likewise, to a value that may be in two parts.
+    pub fn put_value(&mut self, family: Family, key: Bytes, value: Value) {
+        self.push(Operation::Put(family, key, value));
     }
 
     /// Removes a key.

@@ -27,7 +27,7 @@ pub mod rows;
 #[cfg(any(feature = "rocks", test))]
 mod wal;
 
-pub use batch::{Operation, WriteBatch};
+pub use batch::{Operation, Value, WriteBatch};
 pub use intake::{Intake, Stage};
 
 use bytes::Bytes;

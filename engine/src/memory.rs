@@ -493,8 +493,9 @@ fn apply(families: &mut [Map], batch: &WriteBatch) -> i64 {
             .expect("the family is one of those the engine was opened with");
         match operation {
             Operation::Put(_, key, value) => {
-                grown += pair_bytes(key, value);
-                let old = map.insert(key.clone(), value.clone());
+                let value = value.joined();
+                grown += pair_bytes(key, &value);
+                let old = map.insert(key.clone(), value);
                 grown -= old.map_or(0, |old| pair_bytes(key, &old));
             }
             Operation::Delete(_, key) => {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use yadkv_engine::journal::{self, Journal, Keys, Options, QUIET, SLACK};
 use yadkv_engine::memory::Memory;
-use yadkv_engine::{Direction, Durability, Error, Family, LogEngine, WriteBatch};
+use yadkv_engine::{Direction, Durability, Error, Family, LogEngine, Value, WriteBatch};
 
 const LOG: Family = Family(0);
 const STATE: Family = Family(1);
@@ -164,13 +164,18 @@ proptest! {
                 Step::Append(group, count, size) => {
                     for _ in 0..count {
                         let index = &mut next[group as usize];
-                        batch.put(LOG, key(group, *index), vec![*index as u8; usize::from(size)]);
+                        // Heads of every length, up to those that are too long to stay apart.
+                        let head = vec![size as u8; usize::from(size) % 30];
+                        let rest = vec![*index as u8; usize::from(size)].into();
+                        batch.put_value(LOG, key(group, *index), Value::behind(&head, rest));
                         *index += 1;
                     }
                 }
                 Step::Overwrite(group, index) => batch.put(LOG, key(group, index), "other"),
                 Step::Cut(group, low, high) => batch.delete_range(LOG, key(group, low), key(group, high)),
-                Step::State(key, value) => batch.put(STATE, vec![key], vec![value]),
+                Step::State(key, value) => {
+                    batch.put_value(STATE, vec![key].into(), Value::behind(&[key], vec![value].into()));
+                }
                 Step::Forget(key) => batch.delete(STATE, vec![key]),
                 Step::ForgetRange(low, high) => batch.delete_range(STATE, vec![low], vec![high]),
                 Step::Sync => journal.sync().unwrap(),

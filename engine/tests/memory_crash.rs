@@ -74,7 +74,7 @@ fn model_apply(state: &mut State, batch: &WriteBatch) {
     for operation in batch.operations() {
         match operation {
             Operation::Put(family, key, value) => {
-                state.insert((family.0, key.to_vec()), value.to_vec());
+                state.insert((family.0, key.to_vec()), value.parts().concat());
             }
             Operation::Delete(family, key) => {
                 state.remove(&(family.0, key.to_vec()));

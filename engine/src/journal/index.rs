@@ -11,7 +11,8 @@ use super::Keys;
 use super::record::Span;
 use crate::Direction;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use rustc_hash::FxHashMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::ops::Bound;
 
@@ -19,6 +20,8 @@ use std::ops::Bound;
 const CHUNK: usize = 64;
 /// Bits of a key inside its piece.
 const CHUNK_BITS: u32 = CHUNK.trailing_zeros();
+/// Bytes that it costs to find a piece, about.
+const CHUNK_OVERHEAD: usize = 64;
 /// Bytes that a pair of a family that is kept in memory costs beside key and value, about.
 const KEPT_OVERHEAD: usize = 128;
 
@@ -41,7 +44,7 @@ pub(super) enum Found {
 /// The pairs of a family.
 pub(super) enum Index {
     /// Keys of 16 bytes, as numbers; their values are in the segments only.
-    Numbered(BTreeMap<u128, Box<Chunk>>),
+    Numbered(Chunks),
     /// Few small pairs, kept whole.
     Kept {
         pairs: BTreeMap<Bytes, (Bytes, Place)>,
@@ -49,16 +52,23 @@ pub(super) enum Index {
     },
 }
 
+/// The pieces of a numbered family, by those bits of their keys.
+#[derive(Default)]
+pub(super) struct Chunks {
+    /// By a hash: where many logs grow, each level of a tree would be a miss of the processor's cache.
+    found: FxHashMap<u128, Box<Chunk>>,
+    order: BTreeSet<u128>,
+}
+
 /// Pairs whose keys have all bits but the last ones in common.
-pub(super) struct Chunk {
+struct Chunk {
     places: [Option<Place>; CHUNK],
-    used: usize,
 }
 
 impl Index {
     pub(super) fn new(keys: Keys) -> Self {
         match keys {
-            Keys::Numbered => Self::Numbered(BTreeMap::new()),
+            Keys::Numbered => Self::Numbered(Chunks::default()),
             Keys::Any => Self::Kept {
                 pairs: BTreeMap::new(),
                 bytes: 0,
@@ -72,18 +82,15 @@ impl Index {
     }
 
     /// Sets a key; where the value lies that it had before.
-    pub(super) fn put(&mut self, key: &Bytes, value: &[u8], place: Place) -> Option<Place> {
+    pub(super) fn put(&mut self, key: &Bytes, value: [&[u8]; 2], place: Place) -> Option<Place> {
         match self {
             Self::Numbered(chunks) => {
                 let key = exactly(key).expect("whoever puts has asked whether the key is taken");
-                let chunk = chunks.entry(key >> CHUNK_BITS).or_default();
-                let old = chunk.places[inside(key)].replace(place);
-                chunk.used += usize::from(old.is_none());
-                old
+                chunks.put(key, place)
             }
             Self::Kept { pairs, bytes } => {
+                let value = Bytes::from(value.concat());
                 *bytes += key.len() + value.len() + KEPT_OVERHEAD;
-                let value = Bytes::copy_from_slice(value);
                 let (old, place) = pairs.insert(key.clone(), (value, place))?;
                 *bytes -= key.len() + old.len() + KEPT_OVERHEAD;
                 Some(place)
@@ -93,17 +100,7 @@ impl Index {
 
     pub(super) fn delete(&mut self, key: &[u8]) -> Option<Place> {
         match self {
-            Self::Numbered(chunks) => {
-                let key = exactly(key)?;
-                let block = key >> CHUNK_BITS;
-                let chunk = chunks.get_mut(&block)?;
-                let old = chunk.places[inside(key)].take()?;
-                chunk.used -= 1;
-                if chunk.used == 0 {
-                    chunks.remove(&block);
-                }
-                Some(old)
-            }
+            Self::Numbered(chunks) => chunks.delete(exactly(key)?),
             Self::Kept { pairs, bytes } => {
                 let (old, place) = pairs.remove(key)?;
                 *bytes -= key.len() + old.len() + KEPT_OVERHEAD;
@@ -148,7 +145,7 @@ impl Index {
         match self {
             Self::Numbered(chunks) => {
                 let key = exactly(key)?;
-                chunks.get(&(key >> CHUNK_BITS))?.places[inside(key)]
+                chunks.found.get(&(key >> CHUNK_BITS))?.places[inside(key)]
             }
             Self::Kept { pairs, .. } => pairs.get(key).map(|(_, place)| *place),
         }
@@ -196,9 +193,32 @@ impl Index {
     /// Bytes in memory, about.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Numbered(chunks) => chunks.len() * (size_of::<Chunk>() + size_of::<u128>()),
+            Self::Numbered(chunks) => chunks.found.len() * (size_of::<Chunk>() + CHUNK_OVERHEAD),
             Self::Kept { bytes, .. } => *bytes,
         }
+    }
+}
+
+impl Chunks {
+    fn put(&mut self, key: u128, place: Place) -> Option<Place> {
+        let block = key >> CHUNK_BITS;
+        let chunk = self.found.entry(block).or_insert_with(|| {
+            self.order.insert(block);
+            Box::default()
+        });
+        chunk.places[inside(key)].replace(place)
+    }
+
+    fn delete(&mut self, key: u128) -> Option<Place> {
+        let block = key >> CHUNK_BITS;
+        let chunk = self.found.get_mut(&block)?;
+        let old = chunk.places[inside(key)].take()?;
+        // From the end: logs are deleted from their front.
+        if chunk.places.iter().rev().all(Option::is_none) {
+            self.found.remove(&block);
+            self.order.remove(&block);
+        }
+        Some(old)
     }
 }
 
@@ -206,7 +226,6 @@ impl Default for Chunk {
     fn default() -> Self {
         Self {
             places: [None; CHUNK],
-            used: 0,
         }
     }
 }
@@ -242,7 +261,7 @@ fn inside(key: u128) -> usize {
 
 /// The pairs from `low` on and, if there is a `high`, below it.
 fn numbers(
-    chunks: &BTreeMap<u128, Box<Chunk>>,
+    chunks: &Chunks,
     low: u128,
     high: Option<u128>,
     direction: Direction,
@@ -252,9 +271,9 @@ fn numbers(
         Some(high) => high - 1,
         None => u128::MAX,
     };
-    let chunks = chunks.range(low >> CHUNK_BITS..=last >> CHUNK_BITS);
-    let pairs = chunks.flat_map(|(block, chunk)| {
-        let places = chunk.places.iter().enumerate();
+    let blocks = chunks.order.range(low >> CHUNK_BITS..=last >> CHUNK_BITS);
+    let pairs = blocks.flat_map(|block| {
+        let places = chunks.found[block].places.iter().enumerate();
         places.filter_map(move |(at, place)| Some(((block << CHUNK_BITS) + at as u128, (*place)?)))
     });
     let pairs = pairs.filter(move |(key, _)| (low..=last).contains(key));
@@ -264,21 +283,8 @@ fn numbers(
     }
 }
 
-fn delete_numbers(
-    chunks: &mut BTreeMap<u128, Box<Chunk>>,
-    low: u128,
-    high: Option<u128>,
-) -> Vec<Place> {
+fn delete_numbers(chunks: &mut Chunks, low: u128, high: Option<u128>) -> Vec<Place> {
     let doomed: Vec<_> = numbers(chunks, low, high, Direction::Forward).collect();
-    for (key, _) in &doomed {
-        let block = key >> CHUNK_BITS;
-        if let Some(chunk) = chunks.get_mut(&block) {
-            chunk.places[inside(*key)] = None;
-            chunk.used -= 1;
-            if chunk.used == 0 {
-                chunks.remove(&block);
-            }
-        }
-    }
-    doomed.into_iter().map(|(_, place)| place).collect()
+    let deleted = doomed.into_iter().filter_map(|(key, _)| chunks.delete(key));
+    deleted.collect()
 }

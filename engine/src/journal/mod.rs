@@ -477,7 +477,11 @@ impl State {
                         ..span
                     };
                     let place = Place { segment, span };
-                    count(&self.segments, index.put(key, value, place), Some(place));
+                    count(
+                        &self.segments,
+                        index.put(key, value.parts(), place),
+                        Some(place),
+                    );
                 }
                 Operation::Delete(_, key) => count(&self.segments, index.delete(key), None),
                 Operation::DeleteRange(_, start, end) => {

@@ -185,7 +185,7 @@ impl Reading {
                     segment: segment.number,
                     span,
                 };
-                let old = index.put(&key, bytes.get(value).unwrap_or_default(), place);
+                let old = index.put(&key, [&[], bytes.get(value).unwrap_or_default()], place);
                 count(&self.segments, old, Some(place));
             }
             Change::Delete(_, key) => count(&self.segments, index.delete(&key), None),

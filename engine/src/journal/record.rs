@@ -91,10 +91,12 @@ impl<'a> Draft<'a> {
             match operation {
                 Operation::Put(family, key, value) => {
                     begin(&mut bytes, PUT, *family, key);
+                    let mut crc = crc32fast::Hasher::new();
+                    value.parts().iter().for_each(|part| crc.update(part));
                     let span = Span {
                         offset: 0,
-                        length: length(value),
-                        crc: crc32fast::hash(value),
+                        length: narrow(value.bytes()),
+                        crc: crc.finalize(),
                     };
                     bytes.extend(span.length.to_le_bytes());
                     bytes.extend(span.crc.to_le_bytes());
@@ -139,11 +141,11 @@ impl<'a> Draft<'a> {
         self.bytes[..HEADER].copy_from_slice(&header);
         let crc = crc32fast::hash(&self.bytes[COVERED..]);
         self.bytes[..COVERED].copy_from_slice(&crc.to_le_bytes());
-        let mut pieces = Vec::with_capacity(self.operations.len() + 2);
+        let mut pieces = Vec::with_capacity(2 * self.operations.len() + 2);
         pieces.push(&self.bytes[..]);
         for operation in self.operations {
             if let Operation::Put(_, _, value) = operation {
-                pieces.push(value);
+                pieces.extend(value.parts());
             }
         }
         pieces.push(&[0; ALIGNMENT][..self.len() - self.bytes.len() - self.values]);

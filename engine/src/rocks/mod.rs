@@ -209,9 +209,22 @@ impl Rocks {
         // Keys and values, and what RocksDB says before each of them.
         let bytes = batch.bytes() + batch.operations().len() * OPERATION_BYTES;
         let mut out = rocksdb::WriteBatch::with_capacity_bytes(bytes);
+        // One place for all values that have a head: it stays in the processor's cache.
+        let mut joined = Vec::new();
         for operation in ordered(batch.operations()) {
             match operation {
-                Operation::Put(family, key, value) => out.put_cf(self.family(*family), key, value),
+                Operation::Put(family, key, value) => {
+                    let value = match value.parts() {
+                        [[], rest] => rest,
+                        [head, rest] => {
+                            joined.clear();
+                            joined.extend_from_slice(head);
+                            joined.extend_from_slice(rest);
+                            &joined
+                        }
+                    };
+                    out.put_cf(self.family(*family), key, value);
+                }
                 Operation::Delete(family, key) => out.delete_cf(self.family(*family), key),
                 Operation::DeleteRange(family, start, end) if end.is_empty() => {
                     out.delete_range_cf(self.family(*family), &start[..], &AFTER_EVERY_KEY[..]);

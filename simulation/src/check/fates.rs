@@ -44,13 +44,13 @@ impl Fates {
                 .is_some_and(|unlocked| unlocked == part(key).0);
             let malformed = |error| format!("{key:?} cannot be read: {error}");
             if *family == WRITE {
-                let state = State::decode(value.clone()).map_err(malformed)?;
+                let state = State::decode(value.joined()).map_err(malformed)?;
                 for commit in [Some(state.commit), state.locked].into_iter().flatten() {
                     self.ends(key, commit.start_ts, commit.commit_ts, true)?;
                 }
             } else if *family == DEFAULT {
                 let start = part(key).1.unwrap_or_default();
-                match Trace::decode(value.clone()).map_err(malformed)? {
+                match Trace::decode(value.joined()).map_err(malformed)? {
                     Trace::OnlyLocked(commit) => self.ends(key, start, commit, true)?,
                     Trace::RolledBack => self.ends(key, start, 0, ends_lock)?,
                     Trace::Value(_) => {}

@@ -20,7 +20,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
-use yadkv_engine::{Engine, Family};
+use yadkv_engine::{Engine, Family, Value};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::storagepb::{AppliedRecord, PeerState, RegionRecord, StoreRecord, V1Record};
@@ -156,18 +156,17 @@ pub struct RawValue {
 impl RawValue {
     /// The stored form.
     pub fn encode(value: &[u8], expires_ms: Option<u64>) -> Bytes {
-        // Exactly: room that is left over costs an allocation more.
-        let head = 1 + expires_ms.map_or(0, |_| size_of::<u64>());
-        let mut out = BytesMut::with_capacity(head + value.len());
-        match expires_ms {
-            None => out.put_u8(0),
-            Some(expires_ms) => {
-                out.put_u8(FLAG_EXPIRES);
-                out.put_u64(expires_ms);
-            }
-        }
-        out.put_slice(value);
-        out.freeze()
+        Self::stored(Bytes::copy_from_slice(value), expires_ms).joined()
+    }
+
+    /// The same without a copy.
+    pub fn stored(value: Bytes, expires_ms: Option<u64>) -> Value {
+        let Some(expires_ms) = expires_ms else {
+            return Value::behind(&[0], value);
+        };
+        let mut head = [FLAG_EXPIRES; 1 + size_of::<u64>()];
+        head[1..].copy_from_slice(&expires_ms.to_be_bytes());
+        Value::behind(&head, value)
     }
 
     /// Reads the stored form.

@@ -53,14 +53,9 @@ pub(super) fn apply(
             let family = layout::family(space(write.space)?);
             for mutation in write.mutations {
                 match mutation.value {
-                    Some(value) => put(
-                        staged,
-                        replica,
-                        family,
-                        mutation.key,
-                        &value,
-                        mutation.ttl_s,
-                    ),
+                    Some(value) => {
+                        put(staged, replica, family, mutation.key, value, mutation.ttl_s)
+                    }
                     None => delete(staged, replica, family, mutation.key),
                 }
             }
@@ -98,7 +93,7 @@ pub(super) fn apply(
                             bytes: (row.key.len() + value.len()) as u64,
                             keys: 1,
                         };
-                        staged.put(family, row.key, value);
+                        staged.put(family, row.key, value.into());
                     }
                     None => delete(staged, replica, family, row.key),
                 }
@@ -166,16 +161,16 @@ fn put(
     replica: &mut Replica,
     family: Family,
     key: Bytes,
-    value: &[u8],
+    value: Bytes,
     ttl_s: u64,
 ) {
     let state = &mut replica.applied;
     let expires_ms =
         (ttl_s != 0).then(|| state.clock_ms.saturating_add(ttl_s.saturating_mul(1000)));
     state.latest_expiry_ms = state.latest_expiry_ms.max(expires_ms.unwrap_or(0));
-    let value = RawValue::encode(value, expires_ms);
+    let value = RawValue::stored(value, expires_ms);
     replica.written += Amount {
-        bytes: (key.len() + value.len()) as u64,
+        bytes: (key.len() + value.bytes()) as u64,
         keys: 1,
     };
     staged.put(family, key, value);
@@ -203,7 +198,7 @@ fn compare_and_swap(
     let succeeded = previous == cas.previous;
     if succeeded {
         match cas.value {
-            Some(value) => put(staged, replica, family, cas.key, &value, cas.ttl_s),
+            Some(value) => put(staged, replica, family, cas.key, value, cas.ttl_s),
             None => delete(staged, replica, family, cas.key),
         }
     }

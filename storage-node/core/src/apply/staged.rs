@@ -12,7 +12,7 @@ use crate::layout::META;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use yadkv_engine::{Durability, Engine, Family, Operation, WriteBatch};
+use yadkv_engine::{Durability, Engine, Family, Operation, Value, WriteBatch};
 use yadkv_proto::key::KeyRange;
 
 /// A batch in the making.
@@ -27,7 +27,7 @@ pub(super) struct Staged {
 #[derive(Default)]
 struct Index {
     /// By key: position in the batch and value (`None`: deleted).
-    points: BTreeMap<(Family, Bytes), (usize, Option<Bytes>)>,
+    points: BTreeMap<(Family, Bytes), (usize, Option<Value>)>,
     /// Deleted ranges with their positions, oldest first.
     ranges: Vec<(usize, Family, KeyRange)>,
     /// Operations of the batch that are indexed.
@@ -44,8 +44,8 @@ impl Staged {
         }
     }
 
-    pub(super) fn put(&mut self, family: Family, key: Bytes, value: Bytes) {
-        self.batch.put(family, key, value);
+    pub(super) fn put(&mut self, family: Family, key: Bytes, value: Value) {
+        self.batch.put_value(family, key, value);
     }
 
     pub(super) fn delete(&mut self, family: Family, key: Bytes) {
@@ -95,7 +95,7 @@ impl Staged {
         });
         match point {
             _ if deleted => Ok(None),
-            Some((_, value)) => Ok(value.clone()),
+            Some((_, value)) => Ok(value.as_ref().map(Value::joined)),
             None => self.engine.get(family, key),
         }
     }
