@@ -71,6 +71,8 @@ pub struct Peer {
     inherited: Index,
     /// Bytes of committed entries that were handed to apply and are not applied, as far as this replica knows.
     unapplied_bytes: u64,
+    /// Whether there may be a right to read to be withdrawn: followers need not look.
+    has_published: bool,
     queue: propose::Queue,
     proposals: propose::Proposals,
     reads: read_index::Reads,
@@ -109,6 +111,7 @@ impl Peer {
             handed: applied.index,
             inherited: Index(0),
             unapplied_bytes: 0,
+            has_published: false,
             queue: propose::Queue::default(),
             proposals: propose::Proposals::default(),
             reads: read_index::Reads::default(),

@@ -184,9 +184,11 @@ impl Peer {
             Some(until) if applied_own_term && !self.has_merge_committed() => {
                 if !self.has_unapplied_split() {
                     self.view.publish(self.node.term(), until);
+                    self.has_published = true;
                 }
             }
-            _ => self.view.withdraw(),
+            _ if std::mem::take(&mut self.has_published) => self.view.withdraw(),
+            _ => {}
         }
     }
     // ANCHOR_END: publish-lease
