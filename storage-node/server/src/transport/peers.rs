@@ -30,6 +30,9 @@ use yadkv_tls::Connection;
 const SILENT_MAX: Duration = Duration::from_secs(60);
 /// How long a reason may be on its way: a socket that is closed before it was read takes it back.
 const LINGER_MAX: Duration = Duration::from_secs(1);
+/// Bytes that are read at once, at least. With 8 KiB a frame of a busy store takes three system calls; more are held by whatever entry
+/// lives longest.
+const READ_BYTES: usize = 64 << 10;
 /// Envelopes that a connection keeps room for between two frames.
 const ROOM_KEPT: usize = 256;
 
@@ -98,7 +101,7 @@ impl Peers {
         if preface != *PREFACE {
             return Err("not how this release of yadkv begins: upgrade it".into());
         }
-        let mut frames = FramedRead::new(reader, codec(FRAME_BYTES_MAX));
+        let mut frames = FramedRead::with_capacity(reader, codec(FRAME_BYTES_MAX), READ_BYTES);
         let mut decoded = Frame::default();
         loop {
             let Ok(read) = tokio::time::timeout(SILENT_MAX, frames.next()).await else {
