@@ -184,6 +184,11 @@ macro_rules! sizes {
             pub fn encoded_len(&self) -> usize {
                 match self { $(Self::$name(response) => response.encoded_len(),)* }
             }
+
+            /// Adds those bytes.
+            pub fn encode(&self, bytes: &mut Vec<u8>) {
+                match self { $(Self::$name(response) => response.encode_raw(bytes),)* }
+            }
         }
     };
 }

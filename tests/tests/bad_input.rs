@@ -221,10 +221,13 @@ async fn call_with_garbage(address: &str, path: &'static str) {
     ] {
         grpc.ready().await.unwrap();
         let request = Request::new(tokio_stream::iter([Bytes::copy_from_slice(garbage)]));
-        let path = tonic::codegen::http::uri::PathAndQuery::from_static(path);
-        if let Ok(answer) = grpc.streaming(request, path, Raw).await {
-            // A stream may end without an answer; it must not give one.
-            assert!(!matches!(answer.into_inner().message().await, Ok(Some(_))));
+        let uri = tonic::codegen::http::uri::PathAndQuery::from_static(path);
+        if let Ok(answer) = grpc.streaming(request, uri, Raw).await {
+            match answer.into_inner().message().await {
+                Ok(Some(_)) => panic!("{path} answers garbage"),
+                Ok(None) => assert!(!path.starts_with("/tikvpb"), "{path} gives no reason"),
+                Err(_) => {}
+            }
         }
     }
 }

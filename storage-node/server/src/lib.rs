@@ -18,7 +18,7 @@
 //! *Limits*: every channel is bounded; a full inbox answers ServerIsBusy, full outgoing channels drop Raft
 //! messages (Raft repeats them).
 //!
-//! *Next stop*: [`node`], then [`service`].
+//! *Next stop*: [`node`], then [`grpc`].
 
 pub mod addresses;
 pub mod clock;
@@ -26,6 +26,7 @@ pub mod config;
 pub mod damage;
 pub mod data;
 pub mod disk;
+pub mod grpc;
 pub mod labels;
 pub mod life;
 pub mod metrics;

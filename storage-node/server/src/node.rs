@@ -8,7 +8,7 @@
 //!
 //! *Invariants*: no thread or task outlives [`run`]; an engine error anywhere ends it with that error.
 //!
-//! *Next stop*: [`crate::service`].
+//! *Next stop*: [`crate::grpc`].
 
 mod serve;
 mod start;

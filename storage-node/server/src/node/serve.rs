@@ -1,54 +1,43 @@
 //! What a storage node does beside its threads: it serves, registers, and looks after disk, damage and locks.
 //!
-//! *Next stop*: [`crate::service`].
+//! *Next stop*: [`crate::grpc`].
 
 use super::{Conversations, Node, NodeError};
 use crate::addresses::Addresses;
 use crate::config::Config;
 use crate::damage::DamageWatch;
 use crate::disk::DiskWatch;
+use crate::grpc::messages::{Room, SMALL_BYTES};
 use crate::pd::heartbeat::Heartbeat;
 use crate::pd::questions::Questions;
 use crate::pd::regions::RegionHeartbeats;
 use crate::pd::register::RegisterError;
 use crate::pd::splits::Splits;
 use crate::pd::{garbage, register, waits};
-use crate::service::answers;
 use crate::service::destroy::Destroyer;
-use crate::service::gather::Gathered;
-use crate::service::large_requests::{LargeRequests, SMALL_BYTES};
-use crate::service::operations::Operations;
 use crate::service::tikv::Service;
 use crate::transport::arriving::Arriving;
 use crate::transport::incoming::Incoming;
 use crate::transport::peers::Peers;
 use crate::transport::slots::Slots;
-use crate::{clock, labels, online, settle, status};
-use futures::TryStreamExt;
+use crate::{clock, grpc, labels, online, settle, status};
+use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
-use tonic::transport::Server;
-use tower::util::{MapRequestLayer, MapResponseLayer};
-use yadkv_proto::grpc::{CONNECTION_WINDOW, PIECE, STREAM_WINDOW};
+use tonic::service::Routes;
+use tonic_health::ServingStatus;
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::metapb::{NodeState, Store, StoreState};
 use yadkv_proto::release;
-use yadkv_proto::tikvpb::tikv_server::TikvServer;
-use yadkv_proto::yadkvpb::operations_server::OperationsServer;
+use yadkv_proto::tikvpb::tikv_server::SERVICE_NAME;
 use yadkv_proto::yadkvpb::transport_server::TransportServer;
 use yadkv_storage_core::txn::met::Unsettled;
 use yadkv_tls::Speaks;
 
 /// How long a stopping node waits for calls under way.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
-/// How long a connection may be silent, and then not answer, before it ends with all that waits for its client.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// Calls of one connection that may be under way; clients queue more.
-const STREAMS_MAX: u32 = 4096;
-/// Largest frame of commands, which is more than a hundred of the largest puts. Larger ones are refused before they are read.
-const FRAME_BYTES_MAX: usize = 1 << 30;
 
 impl Node {
     fn peers(&self) -> Peers {
@@ -75,6 +64,20 @@ impl Node {
         }
     }
 
+    async fn service(&self) -> Service {
+        let (health, health_service) = tonic_health::server::health_reporter();
+        let serving = ServingStatus::Serving;
+        health.set_service_status(SERVICE_NAME, serving).await;
+        let snapshots = TransportServer::new(self.incoming());
+        let snapshots = snapshots.max_decoding_message_size(SMALL_BYTES);
+        Service {
+            door: self.door.clone(),
+            destroyer: Destroyer::new(self.door.clone(), self.stores.clone(), self.tls.clone()),
+            room: Room::default(),
+            others: Routes::new(health_service).add_service(snapshots).prepare(),
+        }
+    }
+
     pub(super) async fn serve(
         &self,
         config: &Config,
@@ -90,36 +93,12 @@ impl Node {
             .transpose();
         let status = status.map_err(|error| NodeError::Serve(error.to_string()))?;
         let addresses = Addresses::of(config, bound, status).map_err(NodeError::Address)?;
-        let (health, health_service) = tonic_health::server::health_reporter();
-        health.set_serving::<TikvServer<Service>>().await;
-        let incoming = self.incoming();
-        let large = LargeRequests::default();
-        let service = Service {
-            door: self.door.clone(),
-            destroyer: Destroyer::new(self.door.clone(), self.stores.clone(), self.tls.clone()),
-        };
-        let server = Server::builder()
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_frame_size(PIECE)
-            .max_concurrent_streams(STREAMS_MAX)
-            .http2_keepalive_interval(Some(KEEP_ALIVE))
-            .http2_keepalive_timeout(Some(KEEP_ALIVE))
-            .layer(MapRequestLayer::new(move |request| large.watch(request)))
-            .layer(MapResponseLayer::new(answers::go_with_bytes))
-            .add_service(health_service)
-            .add_service(TransportServer::new(incoming).max_decoding_message_size(SMALL_BYTES))
-            .add_service(OperationsServer::new(Operations(self.door.clone())))
-            .add_service(
-                TikvServer::new(service)
-                    .max_decoding_message_size(FRAME_BYTES_MAX)
-                    .max_encoding_message_size(usize::MAX),
-            );
+        let service = self.service().await;
         let stop = self.failure.stop.clone();
         let connections = self.tls.incoming(listener, Speaks::Grpc).into_stream();
-        let of_clients = self.peers().take_out(connections).map_ok(Gathered::new);
-        let served =
-            server.serve_with_incoming_shutdown(of_clients, stop.clone().cancelled_owned());
+        let of_clients = self.peers().take_out(connections);
+        let of_clients = of_clients.filter_map(|connection| std::future::ready(connection.ok()));
+        let served = grpc::serve(of_clients, service, stop.clone());
         if let Some((listener, more)) = status_page {
             let pages = self.pages(config);
             let stopped = stop.clone().cancelled_owned();
@@ -141,7 +120,7 @@ impl Node {
             () = self.ask() => Ok(()),
             () = disk.run() => Ok(()),
             () = damage.run() => Ok(()),
-            served = served => served.map_err(|error| NodeError::Serve(error.to_string())),
+            () = served => Ok(()),
             ended = companions => ended.map_err(NodeError::from),
             () = self.drained() => Ok(()),
         }

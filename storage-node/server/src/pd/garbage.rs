@@ -182,7 +182,7 @@ async fn sweep(door: &Door, mut known: watch::Receiver<ReportResolvedResponse>) 
             while let Some(request) = stretch {
                 let began = Instant::now();
                 let answer = door.call::<SweepResponse>(request.clone().into()).await;
-                let Ok(done) = answer.map(tonic::Response::into_inner) else {
+                let Ok(done) = answer else {
                     break;
                 };
                 deleted += done.deleted;

@@ -1,9 +1,9 @@
 //! How many bytes of answers a store holds until its clients take them.
 //!
-//! *Place*: [`super::Door`] charges every answer when it is made; [`super::batch`] and [`super::Door::call`] put what it
-//! holds into a [`Parcel`], and [`go_with_bytes`] ties that to the bytes that the connection writes.
+//! *Place*: [`super::Door`] charges every answer when it is made; [`tie`] binds what it holds to the bytes that the
+//! connection writes.
 //!
-//! *Life of a charge*: made with the answer → in the parcel of its response → part of the encoded bytes → given back
+//! *Life of a charge*: made with the answer → part of the encoded bytes → given back
 //! when the connection has written them to its socket, or drops them.
 //!
 //! *Invariants*: a write's answer is never replaced: its outcome is true whether or not there is room.
@@ -16,14 +16,10 @@
 //! *Next stop*: [`super::batch`].
 
 use bytes::Bytes;
-use http_body_util::BodyExt;
-use parking_lot::Mutex;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tonic::body::Body;
-use tonic::codegen::http;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::errorpb;
 use yadkv_storage_core::config::ANSWER_BYTES_MAX;
@@ -101,33 +97,17 @@ impl Backlog {
     }
 }
 
-/// What the answers hold that go into the next bytes of a response. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub struct Parcel(Arc<Mutex<Vec<Held>>>);
-
-impl Parcel {
-    /// Adds what an answer holds, before it is encoded.
-    pub fn add(&self, held: impl IntoIterator<Item = Held>) {
-        self.0.lock().extend(held);
-    }
-
-    /// Ties all of it to encoded bytes.
-    fn tie(&self, data: Bytes) -> Bytes {
-        let held = std::mem::take(&mut *self.0.lock());
-        match held.is_empty() {
-            true => data,
-            false => Bytes::from_owner(Tied { data, _held: held }),
-        }
-    }
+/// Encoded answers, which keep what they hold until the last of their bytes is gone.
+pub fn tie(data: Vec<u8>, held: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(Tied { data, _held: held })
 }
 
-/// Bytes on their way to the socket.
-struct Tied {
-    data: Bytes,
-    _held: Vec<Held>,
+struct Tied<H> {
+    data: Vec<u8>,
+    _held: H,
 }
 
-impl AsRef<[u8]> for Tied {
+impl<H> AsRef<[u8]> for Tied<H> {
     fn as_ref(&self) -> &[u8] {
         &self.data
     }
@@ -219,20 +199,9 @@ pub fn no_room() -> errorpb::Error {
     refusal::busy("too many bytes of answers wait for their clients")
 }
 
-/// Ties what a response's [`Parcel`] (among its extensions) holds to the bytes of its body.
-pub fn go_with_bytes(response: http::Response<Body>) -> http::Response<Body> {
-    let (mut head, body) = response.into_parts();
-    let Some(parcel) = head.extensions.remove::<Parcel>() else {
-        return http::Response::from_parts(head, body);
-    };
-    let body = body.map_frame(move |frame| frame.map_data(|data| parcel.tie(data)));
-    http::Response::from_parts(head, Body::new(body))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http_body_util::Full;
     use yadkv_proto::kvrpcpb::{RawCasResponse, RawGetResponse};
 
     fn found(bytes: usize) -> StoreResponse {
@@ -288,36 +257,16 @@ mod tests {
         assert!(answers.large().is_some());
     }
 
-    /// An HTTP/2 connection asks for the end of a body before the bytes in front of it are written.
     #[tokio::test]
     async fn an_answer_is_held_until_its_bytes_are_gone() {
         let answers = Answers::new(1000, 0);
-        let parcel = Parcel::default();
-        parcel.add([answers.charge(found(900), Some(Kind::RawGet), None).1]);
-        let mut response = http::Response::new(Body::new(Full::<Bytes>::from("sent")));
-        response.extensions_mut().insert(parcel);
-        let mut body = go_with_bytes(response).into_body();
-        let frame = body.frame().await.expect("a frame").expect("no error");
-        let data = frame.into_data().expect("data");
-        assert!(body.frame().await.is_none());
-        drop(body);
-        assert_eq!(data, "sent");
-        assert!(answers.are_full());
-        drop(data);
-        assert_eq!(answers.held(), 0);
-    }
-
-    #[tokio::test]
-    async fn an_answer_is_given_back_with_a_body_that_nobody_reads() {
-        let answers = Answers::new(1000, 0);
         let backlog = Arc::new(Backlog::default());
-        let parcel = Parcel::default();
-        parcel.add([answers.empty().on(backlog.clone())]);
+        let (_, held) = answers.charge(found(900), Some(Kind::RawGet), None);
+        let mut data = tie(b"sent".to_vec(), held.on(backlog.clone()));
+        assert_eq!(data.split_to(3), "sen");
         let mut below = std::pin::pin!(backlog.below(1));
-        assert!(futures::poll!(&mut below).is_pending());
-        let mut response = http::Response::new(Body::new(Full::<Bytes>::from("lost")));
-        response.extensions_mut().insert(parcel);
-        drop(go_with_bytes(response));
+        assert!(answers.are_full() && futures::poll!(&mut below).is_pending());
+        drop(data);
         assert_eq!(answers.held(), 0);
         below.await;
     }

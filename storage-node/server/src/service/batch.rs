@@ -9,22 +9,27 @@
 //!
 //! *Limits and failure*: a frame ends after [`FRAME_BYTES_MAX`], whatever waits. When [`IN_FLIGHT_MAX`] commands of
 //! one stream are under way, or a quarter of what the store holds for answers waits for this stream's client, its
-//! next frames wait in the connection. When the stream ends, answers are thrown away.
+//! next frames wait in the connection. When the stream ends, answers are thrown away. A frame that cannot be read ends
+//! it with the reason, after the answers to those before it.
 //!
 //! *Next stop*: [`super::Door`].
 
 use super::admission;
-use super::answers::{Backlog, Held, Parcel};
+use super::answers::{Backlog, Held, tie};
 use super::waiting::Deliver;
 use super::{Arrived, Door};
 use crate::clock;
+use crate::grpc::Messages;
+use crate::grpc::call::Sending;
+use crate::grpc::messages::framed;
 use futures::future::join_all;
-use futures::stream::{self, BoxStream};
+use prost::Message;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use tonic::{Status, Streaming};
+use tonic::Status;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use yadkv_proto::tikvpb::batch_commands_response::Response;
@@ -48,14 +53,8 @@ struct Answer {
     held: Held,
 }
 
-/// Serves one stream; the parcel goes along with its response.
-pub fn serve(
-    door: Door,
-    requests: Streaming<BatchCommandsRequest>,
-) -> (
-    BoxStream<'static, Result<BatchCommandsResponse, Status>>,
-    Parcel,
-) {
+/// Serves one stream, in two tasks.
+pub fn serve(door: Door, requests: Messages, sending: Sending) {
     let (answers, receiver) = mpsc::channel::<Answer>(IN_FLIGHT_MAX);
     let stop = door.stop.clone();
     let frames = Frames {
@@ -63,34 +62,40 @@ pub fn serve(
         answers,
         backlog: Arc::default(),
     };
-    tokio::spawn(async move {
-        tokio::select! {
-            () = frames.take_all(requests) => {}
-            () = stop.cancelled() => {}
-        }
+    let taking = tokio::spawn(async move {
+        let taken = stop.run_until_cancelled(frames.take_all(requests)).await;
+        taken.unwrap_or(Ok(()))
     });
     let outgoing = Outgoing {
         receiver,
         waiting: VecDeque::new(),
-        parcel: Parcel::default(),
     };
-    let parcel = outgoing.parcel.clone();
-    let answers = stream::unfold(outgoing, |mut outgoing| async move {
-        let frame = outgoing.next().await?;
-        Some((Ok(frame), outgoing))
-    });
-    (Box::pin(answers), parcel)
+    tokio::spawn(outgoing.send_all(sending, taking));
 }
 
 /// The way of answers to the client.
 struct Outgoing {
     receiver: mpsc::Receiver<Answer>,
     waiting: VecDeque<Answer>,
-    parcel: Parcel,
 }
 
 impl Outgoing {
-    async fn next(&mut self) -> Option<BatchCommandsResponse> {
+    /// Until all that was taken is answered; nothing if the client has gone before.
+    async fn send_all(
+        mut self,
+        mut sending: Sending,
+        taking: JoinHandle<Result<(), Status>>,
+    ) -> Option<()> {
+        while let Some((frame, held)) = sending.unless_gone(self.next()).await? {
+            let bytes = framed(frame.encoded_len(), |bytes| frame.encode_raw(bytes));
+            drop(frame);
+            sending.send(tie(bytes, held)).await?;
+        }
+        sending.end(taking.await.ok()?);
+        Some(())
+    }
+
+    async fn next(&mut self) -> Option<(BatchCommandsResponse, Vec<Held>)> {
         if self.waiting.is_empty() {
             let mut answers = Vec::with_capacity(FRAME_MAX);
             if self.receiver.recv_many(&mut answers, FRAME_MAX).await == 0 {
@@ -98,9 +103,7 @@ impl Outgoing {
             }
             self.waiting = answers.into();
         }
-        let (frame, held) = frame(&mut self.waiting);
-        self.parcel.add(held);
-        Some(frame)
+        Some(frame(&mut self.waiting))
     }
 }
 
@@ -140,17 +143,14 @@ async fn may_go_on(backlog: &Backlog, bytes_max: usize, answers: &mpsc::Sender<A
 }
 
 impl Frames {
-    async fn take_all(self, mut requests: Streaming<BatchCommandsRequest>) {
+    /// An error is about what the client has sent.
+    async fn take_all(self, mut requests: Messages) -> Result<(), Status> {
         let backlog_max = self.door.answers.bytes_max() / 4;
-        while may_go_on(&self.backlog, backlog_max, &self.answers).await {
-            // An error is the client's end of the stream: it knows.
-            let Ok(Some(frame)) = requests.message().await else {
-                return;
-            };
-            if self.take(frame).await.is_none() {
-                return;
-            }
-        }
+        while may_go_on(&self.backlog, backlog_max, &self.answers).await
+            && let Some(frame) = requests.next().await?
+            && self.take(super::decode(frame)?).await.is_some()
+        {}
+        Ok(())
     }
 
     /// `None` when nobody waits for answers any more.
@@ -306,15 +306,15 @@ mod tests {
         let mut outgoing = Outgoing {
             receiver,
             waiting: VecDeque::new(),
-            parcel: Parcel::default(),
         };
-        let mut frames = Vec::new();
-        while let Some(frame) = outgoing.next().await {
+        let (mut frames, mut unsent) = (Vec::new(), Vec::new());
+        while let Some((frame, held)) = outgoing.next().await {
             frames.push(frame.request_ids);
+            unsent.push(held);
         }
         assert_eq!(frames, [vec![0, 1], vec![2, 3], vec![4]]);
         assert!(answers.held() > 5 * FRAME_BYTES_MAX / 2, "nobody took it");
-        drop(outgoing);
+        drop(unsent);
         assert_eq!(answers.held(), 0);
     }
 

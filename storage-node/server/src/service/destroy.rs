@@ -186,8 +186,7 @@ impl Destroyer {
         let slow = |_| Refused::Now(format!("region {id} does not answer"));
         let answer: kv::DeleteRangeResponse = answer
             .map_err(slow)?
-            .map_err(|status| Refused::Now(words::of_status(&status)))?
-            .into_inner();
+            .map_err(|status| Refused::Now(words::of_status(&status)))?;
         done(answer.region_error)?;
         if !answer.error.is_empty() {
             return Err(Refused::Ever(answer.error));
@@ -205,8 +204,7 @@ impl Destroyer {
         let answer = timeout(CALL_MAX, self.door.call(look.into())).await;
         let answer: kv::ScanLockResponse = answer
             .map_err(slow)?
-            .map_err(|status| Refused::Now(words::of_status(&status)))?
-            .into_inner();
+            .map_err(|status| Refused::Now(words::of_status(&status)))?;
         done(answer.region_error)
     }
 
@@ -214,7 +212,7 @@ impl Destroyer {
         &self,
         store: StoreId,
         delete: kv::DeleteRangeRequest,
-    ) -> Result<tonic::Response<kv::DeleteRangeResponse>, tonic::Status> {
+    ) -> Result<kv::DeleteRangeResponse, tonic::Status> {
         let address = self.stores.resolve(store).await;
         let address = address
             .ok_or_else(|| tonic::Status::unavailable("nobody knows where the leader is"))?;
@@ -225,7 +223,8 @@ impl Destroyer {
         let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
         let connecting = endpoint.connect_with_connector(self.tls.connector());
         let channel = connecting.await.map_err(unreachable)?;
-        TikvClient::new(channel).kv_delete_range(delete).await
+        let answer = TikvClient::new(channel).kv_delete_range(delete).await?;
+        Ok(answer.into_inner())
     }
 }
 

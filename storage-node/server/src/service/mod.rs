@@ -1,8 +1,8 @@
 //! The store's gRPC service, one call or one frame at a time.
 //!
-//! *Place*: tonic calls [`tikv`] (unary) and [`batch`] (frames); both go through [`Door::take`] into the core.
+//! *Place*: [`crate::grpc`] calls [`tikv`] (unary) and [`batch`] (frames); both go through [`Door::take`] into the core.
 //!
-//! *Life of a request*: decoded by tonic → admitted by its bytes ([`admission`]) → answered at once, read here
+//! *Life of a request*: decoded → admitted by its bytes ([`admission`]) → answered at once, read here
 //! under the lease, handed to a read thread, or sent to its region's worker → its answer is charged ([`answers`])
 //! and finds the waiting call.
 //!
@@ -17,9 +17,6 @@ pub mod admission;
 pub mod answers;
 pub mod batch;
 pub mod destroy;
-pub mod gather;
-pub mod large_requests;
-pub mod operations;
 pub mod tikv;
 pub mod waiting;
 
@@ -28,13 +25,14 @@ use crate::metrics::Metrics;
 use crate::router::Router;
 use crate::threads::reads::ReadJob;
 use admission::{Admission, Admitted};
-use answers::{Answers, Parcel};
+use answers::{Answers, Held};
+use bytes::Bytes;
 use crossbeam::channel::{Sender, TrySendError};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
-use tonic::{Response, Status};
+use tonic::Status;
 use waiting::{Call, Deliver, Waiting};
 use yadkv_engine::Engine;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
@@ -168,25 +166,38 @@ impl Door {
         (request, Box::new(waiting))
     }
 
-    /// Takes a request in and waits for its answer, which [`answers::go_with_bytes`] lets go of.
-    pub async fn call<T>(&self, request: StoreRequest) -> Result<Response<T>, Status>
+    /// Takes a request in; its answer, and what that holds until it is dropped.
+    pub fn ask(
+        &self,
+        request: StoreRequest,
+    ) -> impl Future<Output = Result<(StoreResponse, Held), Status>> {
+        let (sender, receiver) = oneshot::channel();
+        // Boxed: every call would carry it about.
+        let late = self.take(Arrived::new(request, Call(sender), clock::now()));
+        let late = late.map(|arrived| {
+            Box::pin(self.take_until(arrived, time::Instant::now() + admission::WAIT_MAX))
+        });
+        async move {
+            if let Some(late) = late {
+                late.await;
+            }
+            let stopping = |_| Status::unavailable("the store is stopping: try another");
+            receiver.await.map_err(stopping)
+        }
+    }
+
+    /// The same for the store's own use.
+    pub async fn call<T>(&self, request: StoreRequest) -> Result<T, Status>
     where
         T: TryFrom<StoreResponse, Error = StoreResponse>,
     {
-        let (sender, receiver) = oneshot::channel();
-        if let Some(waiting) = self.take(Arrived::new(request, Call(sender), clock::now())) {
-            let deadline = time::Instant::now() + admission::WAIT_MAX;
-            self.take_until(waiting, deadline).await;
-        }
-        let (response, held) = receiver
-            .await
-            .map_err(|_| Status::unavailable("the store is stopping: try another"))?;
-        let response = T::try_from(response)
-            .map_err(|other| Status::internal(format!("answered as {}", other.name())))?;
-        let mut response = Response::new(response);
-        let parcel = Parcel::default();
-        parcel.add([held]);
-        response.extensions_mut().insert(parcel);
-        Ok(response)
+        let (response, _) = self.ask(request).await?;
+        T::try_from(response)
+            .map_err(|other| Status::internal(format!("answered as {}", other.name())))
     }
+}
+
+/// What a client has sent; the error ends its call.
+fn decode<T: prost::Message + Default>(message: Bytes) -> Result<T, Status> {
+    T::decode(message).map_err(|error| Status::internal(error.to_string()))
 }

@@ -1,96 +1,162 @@
-//! The unary calls of `tikvpb.Tikv`; those that are not listed answer UNIMPLEMENTED.
+//! Which calls a store serves, and where each goes; the others end UNIMPLEMENTED.
 //!
-//! *Place*: tonic → one function a call → [`Door::call`].
+//! *Place*: [`crate::grpc`] → by the path of a call → [`Door::ask`], or [`super::batch`] for the frames.
 //!
-//! *Next stop*: [`super::batch`] for the frames.
+//! *Next stop*: [`super::batch`].
 
+use super::answers::tie;
 use super::destroy::Destroyer;
 use super::{Door, batch};
-use futures::stream::BoxStream;
-use tonic::{Request, Response, Status, Streaming};
+use crate::grpc::messages::{Room, framed};
+use crate::grpc::{self, Call};
+use bytes::Bytes;
+use prost::Message;
+use tonic::Status;
+use tonic::service::Routes;
+use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb as kv;
-use yadkv_proto::tikvpb::tikv_server::Tikv;
-use yadkv_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use yadkv_proto::yadkvpb::CheckRegionRequest;
 
-/// The service.
+const FRAMES: &str = "/tikvpb.Tikv/BatchCommands";
+const COPROCESSOR: &str = "/tikvpb.Tikv/RawCoprocessor";
+
+/// The service. Cheap to clone.
 #[derive(Clone)]
 pub struct Service {
     /// The way into the store.
     pub door: Door,
     /// For the one call that is about more than a region.
     pub destroyer: Destroyer,
+    /// For large messages.
+    pub room: Room,
+    /// What is not for clients of keys.
+    pub others: Routes,
 }
 
-macro_rules! unary {
-    ($($method:ident($request:ty) -> $response:ty),* $(,)?) => {
-        #[tonic::async_trait]
-        impl Tikv for Service {
-            async fn batch_commands(
-                &self,
-                request: Request<Streaming<BatchCommandsRequest>>,
-            ) -> Result<Response<BoxStream<'static, Result<BatchCommandsResponse, Status>>>, Status> {
-                let (answers, parcel) = batch::serve(self.door.clone(), request.into_inner());
-                let mut response = Response::new(answers);
-                response.extensions_mut().insert(parcel);
-                Ok(response)
+impl grpc::Service for Service {
+    fn take(&self, call: Call) -> Option<impl Future<Output = ()> + Send> {
+        let decode = decoder(call.path());
+        if decode.is_some() || call.path() == COPROCESSOR {
+            return Some(call.unary(&self.room, move |message| self.answer(decode, message)));
+        }
+        if call.path() == FRAMES {
+            let (messages, sending) = call.stream(&self.room)?;
+            batch::serve(self.door.clone(), messages, sending);
+        } else {
+            call.route(self.others.clone());
+        }
+        None
+    }
+}
+
+impl Service {
+    async fn answer(&self, decode: Option<Decode>, message: Bytes) -> Result<Bytes, Status> {
+        let Some(decode) = decode else {
+            return Ok(no_coprocessor());
+        };
+        let encoded = |response: StoreResponse| {
+            framed(response.encoded_len(), |bytes| response.encode(bytes))
+        };
+        // ANCHOR: unary
+        let asked = match decode(message)? {
+            StoreRequest::UnsafeDestroyRange(request) => {
+                let done = Box::pin(self.destroyer.destroy(request)).await;
+                return Ok(encoded(StoreResponse::UnsafeDestroyRange(done)).into());
             }
+            request => self.door.ask(request),
+        };
+        let (response, held) = asked.await?;
+        Ok(tie(encoded(response), held))
+        // ANCHOR_END: unary
+    }
+}
 
-            // ANCHOR: unary
-            $(async fn $method(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
-                self.door.call(request.into_inner().into()).await
-            })*
-            // ANCHOR_END: unary
+/// Callers get the error that the call has a field for.
+fn no_coprocessor() -> Bytes {
+    let response = kv::RawCoprocessorResponse {
+        error: "raw coprocessors are not supported".into(),
+        ..Default::default()
+    };
+    framed(response.encoded_len(), |bytes| response.encode_raw(bytes)).into()
+}
 
-            async fn unsafe_destroy_range(
-                &self,
-                request: Request<kv::UnsafeDestroyRangeRequest>,
-            ) -> Result<Response<kv::UnsafeDestroyRangeResponse>, Status> {
-                Ok(Response::new(self.destroyer.destroy(request.into_inner()).await))
-            }
+type Decode = fn(Bytes) -> Result<StoreRequest, Status>;
 
-            /// There is no coprocessor; callers get the error that the call has a field for.
-            async fn raw_coprocessor(
-                &self,
-                _: Request<kv::RawCoprocessorRequest>,
-            ) -> Result<Response<kv::RawCoprocessorResponse>, Status> {
-                let error = "raw coprocessors are not supported".into();
-                Ok(Response::new(kv::RawCoprocessorResponse { error, ..Default::default() }))
+fn decode<T: Message + Default + Into<StoreRequest>>(
+    message: Bytes,
+) -> Result<StoreRequest, Status> {
+    super::decode::<T>(message).map(T::into)
+}
+
+/// How the message of a unary call is read, if the store serves it.
+fn decoder(path: &str) -> Option<Decode> {
+    let Some(method) = path.strip_prefix("/tikvpb.Tikv/") else {
+        let checks = path == "/yadkvpb.Operations/CheckRegion";
+        return checks.then_some(decode::<CheckRegionRequest>);
+    };
+    Some(match method {
+        "RawGet" => decode::<kv::RawGetRequest>,
+        "RawBatchGet" => decode::<kv::RawBatchGetRequest>,
+        "RawPut" => decode::<kv::RawPutRequest>,
+        "RawBatchPut" => decode::<kv::RawBatchPutRequest>,
+        "RawDelete" => decode::<kv::RawDeleteRequest>,
+        "RawBatchDelete" => decode::<kv::RawBatchDeleteRequest>,
+        "RawDeleteRange" => decode::<kv::RawDeleteRangeRequest>,
+        "RawScan" => decode::<kv::RawScanRequest>,
+        "RawBatchScan" => decode::<kv::RawBatchScanRequest>,
+        "RawGetKeyTTL" => decode::<kv::RawGetKeyTtlRequest>,
+        "RawCompareAndSwap" => decode::<kv::RawCasRequest>,
+        "RawChecksum" => decode::<kv::RawChecksumRequest>,
+        "SplitRegion" => decode::<kv::SplitRegionRequest>,
+        "KvScanLock" => decode::<kv::ScanLockRequest>,
+        "MvccGetByKey" => decode::<kv::MvccGetByKeyRequest>,
+        "MvccGetByStartTs" => decode::<kv::MvccGetByStartTsRequest>,
+        "KvGet" => decode::<kv::GetRequest>,
+        "KvBatchGet" => decode::<kv::BatchGetRequest>,
+        "KvScan" => decode::<kv::ScanRequest>,
+        "KvPrewrite" => decode::<kv::PrewriteRequest>,
+        "KvCommit" => decode::<kv::CommitRequest>,
+        "KvCleanup" => decode::<kv::CleanupRequest>,
+        "KvBatchRollback" => decode::<kv::BatchRollbackRequest>,
+        "KvResolveLock" => decode::<kv::ResolveLockRequest>,
+        "KvDeleteRange" => decode::<kv::DeleteRangeRequest>,
+        "KvPessimisticLock" => decode::<kv::PessimisticLockRequest>,
+        "KVPessimisticRollback" => decode::<kv::PessimisticRollbackRequest>,
+        "KvCheckTxnStatus" => decode::<kv::CheckTxnStatusRequest>,
+        "KvCheckSecondaryLocks" => decode::<kv::CheckSecondaryLocksRequest>,
+        "KvTxnHeartBeat" => decode::<kv::TxnHeartBeatRequest>,
+        "UnsafeDestroyRange" => decode::<kv::UnsafeDestroyRangeRequest>,
+        "GetStoreSafeTS" => decode::<kv::StoreSafeTsRequest>,
+        "GetHealthFeedback" => decode::<kv::GetHealthFeedbackRequest>,
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// No compiler sees the names.
+    #[test]
+    fn each_call_of_the_protocol_becomes_the_request_of_its_name() {
+        let protocol = include_str!("../../../../proto/proto/tikvpb.proto");
+        let methods = protocol.lines().filter_map(|line| {
+            let (method, _) = line.trim().strip_prefix("rpc ")?.split_once('(')?;
+            Some(method)
+        });
+        let mut others = Vec::new();
+        for method in methods {
+            let path = format!("/tikvpb.Tikv/{method}");
+            match decoder(&path).map(|decode| decode(Bytes::new())) {
+                Some(request) => {
+                    let name = request.expect("all fields may be absent").name();
+                    assert!(name.eq_ignore_ascii_case(method), "{method} is {name}");
+                }
+                None if [FRAMES, COPROCESSOR].contains(&path.as_str()) => {}
+                None => others.push(method),
             }
         }
-    };
-}
-
-unary! {
-    raw_get(kv::RawGetRequest) -> kv::RawGetResponse,
-    raw_batch_get(kv::RawBatchGetRequest) -> kv::RawBatchGetResponse,
-    raw_put(kv::RawPutRequest) -> kv::RawPutResponse,
-    raw_batch_put(kv::RawBatchPutRequest) -> kv::RawBatchPutResponse,
-    raw_delete(kv::RawDeleteRequest) -> kv::RawDeleteResponse,
-    raw_batch_delete(kv::RawBatchDeleteRequest) -> kv::RawBatchDeleteResponse,
-    raw_delete_range(kv::RawDeleteRangeRequest) -> kv::RawDeleteRangeResponse,
-    raw_scan(kv::RawScanRequest) -> kv::RawScanResponse,
-    raw_batch_scan(kv::RawBatchScanRequest) -> kv::RawBatchScanResponse,
-    raw_get_key_ttl(kv::RawGetKeyTtlRequest) -> kv::RawGetKeyTtlResponse,
-    raw_compare_and_swap(kv::RawCasRequest) -> kv::RawCasResponse,
-    raw_checksum(kv::RawChecksumRequest) -> kv::RawChecksumResponse,
-    split_region(kv::SplitRegionRequest) -> kv::SplitRegionResponse,
-    kv_scan_lock(kv::ScanLockRequest) -> kv::ScanLockResponse,
-    mvcc_get_by_key(kv::MvccGetByKeyRequest) -> kv::MvccGetByKeyResponse,
-    mvcc_get_by_start_ts(kv::MvccGetByStartTsRequest) -> kv::MvccGetByStartTsResponse,
-    kv_get(kv::GetRequest) -> kv::GetResponse,
-    kv_batch_get(kv::BatchGetRequest) -> kv::BatchGetResponse,
-    kv_scan(kv::ScanRequest) -> kv::ScanResponse,
-    kv_prewrite(kv::PrewriteRequest) -> kv::PrewriteResponse,
-    kv_commit(kv::CommitRequest) -> kv::CommitResponse,
-    kv_cleanup(kv::CleanupRequest) -> kv::CleanupResponse,
-    kv_batch_rollback(kv::BatchRollbackRequest) -> kv::BatchRollbackResponse,
-    kv_resolve_lock(kv::ResolveLockRequest) -> kv::ResolveLockResponse,
-    kv_delete_range(kv::DeleteRangeRequest) -> kv::DeleteRangeResponse,
-    kv_pessimistic_lock(kv::PessimisticLockRequest) -> kv::PessimisticLockResponse,
-    kv_pessimistic_rollback(kv::PessimisticRollbackRequest) -> kv::PessimisticRollbackResponse,
-    kv_check_txn_status(kv::CheckTxnStatusRequest) -> kv::CheckTxnStatusResponse,
-    kv_check_secondary_locks(kv::CheckSecondaryLocksRequest) -> kv::CheckSecondaryLocksResponse,
-    kv_txn_heart_beat(kv::TxnHeartBeatRequest) -> kv::TxnHeartBeatResponse,
-    get_store_safe_ts(kv::StoreSafeTsRequest) -> kv::StoreSafeTsResponse,
-    get_health_feedback(kv::GetHealthFeedbackRequest) -> kv::GetHealthFeedbackResponse,
+        let unserved = "KvGC KvFlush KvBufferBatchGet PhysicalScanLock ReadIndex";
+        assert_eq!(others.join(" "), unserved);
+    }
 }

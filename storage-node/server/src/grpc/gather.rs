@@ -3,8 +3,7 @@
 //! *Place*: between HTTP/2 and the connection of a client.
 //!
 //! *Why*: h2 writes and flushes each body of 256 bytes or more by itself, behind its head. Clients that make a call for each key
-//! would cost a system call for each value, and take another one to read it. So would small answers: the runtime lets the
-//! connection's task run right after each call's, before the others that are ready.
+//! would cost a system call for each value, and take another one to read it.
 //!
 //! *Life of an answer*: it is kept → the flush is not ready, once, and the connection's task runs again behind the others → h2 brings
 //! the next answers, if it has some → a flush with nothing new before it writes all.
@@ -20,7 +19,6 @@ use std::io::{ErrorKind, IoSlice, Result};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tonic::transport::server::Connected;
 
 const KEPT_MAX: usize = 32 << 10;
 const PIECE_MAX: usize = 8 << 10;
@@ -109,14 +107,6 @@ impl<C: AsyncRead + Unpin> AsyncRead for Gathered<C> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
         Pin::new(&mut self.connection).poll_read(context, buffer)
-    }
-}
-
-impl<C: Connected> Connected for Gathered<C> {
-    type ConnectInfo = C::ConnectInfo;
-
-    fn connect_info(&self) -> Self::ConnectInfo {
-        self.connection.connect_info()
     }
 }
 

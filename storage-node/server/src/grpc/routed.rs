@@ -1,0 +1,54 @@
+//! Calls for services that tonic has made: health, snapshots, and the answer to whatever is not served.
+//!
+//! *Life of such a call*: a task of its own → its pieces become the body of a request → the frames of the response go back as the
+//! client takes them.
+//!
+//! *Next stop*: [`crate::transport::incoming`].
+
+use super::Call;
+use super::call::{Sending, in_time, time_of};
+use super::messages::Pieces;
+use futures::TryStreamExt;
+use http_body::{Body, Frame};
+use http_body_util::{BodyExt, StreamBody};
+use tonic::codegen::http::Response;
+use tonic::service::Routes;
+use tower::ServiceExt;
+
+impl Call {
+    /// Has it answered by one of `routes`.
+    pub fn route(self, routes: Routes) {
+        tokio::spawn(answer(self, routes));
+    }
+}
+
+/// Nothing if the call has ended early.
+async fn answer(call: Call, routes: Routes) -> Option<()> {
+    let Call {
+        request,
+        mut respond,
+    } = call;
+    let time = time_of(request.headers());
+    let request = request.map(|body| StreamBody::new(Pieces(body).map_ok(Frame::data)));
+    let routed = async {
+        let Ok(response) = routes.oneshot(request).await;
+        Ok(response)
+    };
+    let (head, mut body) = in_time(&mut respond, time, routed).await?.into_parts();
+    let is_all = body.is_end_stream();
+    let stream = respond.send_response(Response::from_parts(head, ()), is_all);
+    let mut sending = Sending(stream.ok().filter(|_| !is_all)?);
+    loop {
+        let frame = match sending.unless_gone(body.frame()).await? {
+            Some(Ok(frame)) => frame,
+            ended => {
+                sending.end(ended.transpose().map(drop));
+                return Some(());
+            }
+        };
+        match frame.into_data() {
+            Ok(data) => sending.send(data).await?,
+            Err(last) => return sending.0.send_trailers(last.into_trailers().ok()?).ok(),
+        }
+    }
+}
