@@ -27,6 +27,7 @@ use super::staged::Staged;
 use crate::layout::{self, FORMAT, META};
 use crate::planted::{self, Planted};
 use crate::records::Applied;
+use bytes::Bytes;
 use prost::Message;
 use yadkv_consensus::{FIRST_INDEX, FIRST_TERM};
 use yadkv_proto::id::RegionId;
@@ -122,7 +123,8 @@ fn cut(region: &Region, parts: &[SplitPart], epoch: RegionEpoch) -> (Vec<Region>
     let mut cut_off = Vec::with_capacity(parts.len());
     for part in parts {
         let peers = region.peers.iter().zip(&part.peer_ids);
-        let end_key = part.end_key.clone();
+        // A copy: a slice would keep all that came over the network with it for as long as the region lives.
+        let end_key = Bytes::copy_from_slice(&part.end_key);
         cut_off.push(Region {
             id: part.region_id,
             start_key: std::mem::replace(&mut start_key, end_key.clone()),
@@ -140,3 +142,20 @@ fn cut(region: &Region, parts: &[SplitPart], epoch: RegionEpoch) -> (Vec<Region>
     (cut_off, rest)
 }
 // ANCHOR_END: cut
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn borders_keep_nothing_of_the_frame_that_brought_them() {
+        let frame = Bytes::from(vec![b'm'; 1000]);
+        let part = SplitPart {
+            end_key: frame.slice(..1),
+            ..Default::default()
+        };
+        let (parts, rest) = cut(&Region::default(), &[part], RegionEpoch::default());
+        assert!(parts[0].end_key == "m" && rest.start_key == "m");
+        assert!(frame.is_unique());
+    }
+}
