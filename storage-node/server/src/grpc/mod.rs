@@ -2,8 +2,8 @@
 //!
 //! *Place*: between the sockets of `yadkv_tls` and [`crate::service`]. It knows nothing of keys and regions.
 //!
-//! *Why not tonic's server*: that gives each call a task, a dozen layers and two buffers, which take longer than a put takes on its
-//! leader (`benches/EXPERIMENTS.md`). Services that are seldom called are tonic's all the same ([`routed`]).
+//! *Why not tonic's server*: that gives each call a task, a dozen layers and two buffers, an eighth of the servers' time for a put
+//! that comes by itself (`benches/EXPERIMENTS.md`). Services that are seldom called are tonic's all the same ([`routed`]).
 //!
 //! *Types to know*: [`Service`], [`Call`], [`Messages`].
 //!
