@@ -180,15 +180,15 @@ impl Peer {
         if applied_own_term && self.is_leader() {
             self.view.set_ready(self.node.term());
         }
-        match self.node.lease() {
-            Some(until) if applied_own_term && !self.has_merge_committed() => {
-                if !self.has_unapplied_split() {
-                    self.view.publish(self.node.term(), until);
-                    self.has_published = true;
-                }
+        let lease = self.node.lease();
+        match lease.filter(|_| applied_own_term && !self.has_merge_committed()) {
+            Some(_) if self.has_unapplied_split() => {}
+            Some(until) => {
+                self.view.publish(self.node.term(), until);
+                self.has_published = true;
             }
-            _ if std::mem::take(&mut self.has_published) => self.view.withdraw(),
-            _ => {}
+            None if std::mem::take(&mut self.has_published) => self.view.withdraw(),
+            None => {}
         }
     }
     // ANCHOR_END: publish-lease
