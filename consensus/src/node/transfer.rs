@@ -17,6 +17,7 @@ use crate::error::TransferError;
 use crate::planted::{self, Planted};
 use crate::ready::Role;
 use raft::eraftpb::{Message, MessageType};
+use std::time::Duration;
 use yadkv_proto::id::PeerId;
 use yadkv_proto::time::Moment;
 
@@ -42,6 +43,14 @@ impl Node {
         self.raw.transfer_leader(to.0);
         self.adjust(now);
         Ok(())
+    }
+
+    /// Whom to hand over to, of peers that could take over, each with how long it has been silent: the first that has missed no
+    /// heartbeat, or else the least silent. Among those that answer, the one that was heard of last is the slowest.
+    pub fn heir<T>(&self, peers: impl Iterator<Item = (T, Duration)>) -> Option<T> {
+        let usual = self.config.tick * (self.config.heartbeat_ticks + 1);
+        let heir = peers.min_by_key(|(_, silence)| usual.max(*silence));
+        heir.map(|(peer, _)| peer)
     }
 
     /// Puts the order off while entries are not committed, gives it when they are, and ends the lease with it.

@@ -300,13 +300,12 @@ impl Member {
         self.settle(now);
     }
 
-    /// Lets a member lead that is up, if there is one: the first that has missed no heartbeat, or else the least silent.
+    /// Lets a member lead that is up, if there is one.
     fn hand_over(&mut self, now: Now) {
-        let raft = self.node.config();
-        let usual = raft.tick * (raft.heartbeat_ticks + 1);
         let others = self.roster.voters().into_iter();
         let others = others.filter(|other| *other != self.config.member && self.is_up(*other, now));
-        let heir = others.min_by_key(|other| self.silence(*other, now).max(usual));
+        let silent = |other| (other, self.silence(other, now));
+        let heir = self.node.heir(others.map(silent));
         if let Some(heir) = heir.filter(|_| self.is_leader()) {
             // One under way goes on.
             let _ = self.node.transfer_leader(heir, now.moment);

@@ -72,7 +72,7 @@ impl Peer {
         self.node.follows(peer) && self.silence(peer, now) < SILENT_MAX
     }
 
-    /// Of the other voters that stay and could take over, the first that has missed no heartbeat, or else the least silent.
+    /// One of the other voters that stay and could take over.
     pub(super) fn heir(&self, now: Moment) -> Option<metapb::Peer> {
         let own = self.view.peer().id;
         let fits = |peer: &&metapb::Peer| {
@@ -80,10 +80,8 @@ impl Peer {
             stays && peer.id != own && self.could_take_over(PeerId(peer.id), now)
         };
         let peers = self.view.region().peers.iter().filter(fits).copied();
-        // Among those that answer, the one that was heard of last is the slowest.
-        let raft = self.node.config();
-        let usual = raft.tick * (raft.heartbeat_ticks + 1);
-        peers.min_by_key(|peer| self.silence(PeerId(peer.id), now).max(usual))
+        let silent = |peer: metapb::Peer| (peer, self.silence(PeerId(peer.id), now));
+        self.node.heir(peers.map(silent))
     }
 
     /// Hands leadership over, if it has to.
