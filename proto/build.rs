@@ -16,6 +16,12 @@ const BOXED: [&str; 8] = [
     ".yadkvpb.StateMessage",
     ".yadkvpb.CheckMessage",
 ];
+/// Likewise single fields: hardly any message between stores, or command of a log, has them.
+const BOXED_FIELDS: [&str; 3] = [
+    ".yadkvpb.Envelope.region",
+    ".yadkvpb.Command.operation.prepare_merge",
+    ".yadkvpb.Command.operation.commit_merge",
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("proto");
@@ -34,6 +40,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(&files, [&root])?;
     let services = std::env::var_os("CARGO_FEATURE_GRPC").is_some();
     let mut builder = tonic_prost_build::configure();
+    for path in BOXED_FIELDS {
+        builder = builder.boxed(path);
+    }
     for file in &descriptors.file {
         for message in &file.message_type {
             let fields = message.field.iter();

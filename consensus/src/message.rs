@@ -146,10 +146,9 @@ pub(crate) fn message_out(mut message: Message) -> RaftMessage {
     }
 }
 
-/// Cuts an append into several that follow each other, each of at most `bytes_max` bytes of entries or of one
+/// Adds a message to `parts`; an append as several that follow each other, each of at most `bytes_max` bytes of entries or of one
 /// entry. raft-rs joins all appends of one round into one message per peer, without a limit.
-pub(crate) fn split_append(mut message: RaftMessage, bytes_max: u64) -> Vec<RaftMessage> {
-    let mut parts = Vec::new();
+pub(crate) fn split_append(mut message: RaftMessage, bytes_max: u64, parts: &mut Vec<RaftMessage>) {
     if message.kind == MessageType::MsgAppend as u32 {
         let mut bytes = 0;
         let mut count = 0;
@@ -174,7 +173,6 @@ pub(crate) fn split_append(mut message: RaftMessage, bytes_max: u64) -> Vec<Raft
         }
     }
     parts.push(message);
-    parts
 }
 
 #[cfg(test)]
@@ -260,16 +258,21 @@ mod tests {
             ],
             ..RaftMessage::default()
         };
-        let parts = split_append(append.clone(), 10);
+        let split = |message: &RaftMessage, bytes_max| {
+            let mut parts = Vec::new();
+            split_append(message.clone(), bytes_max, &mut parts);
+            parts
+        };
+        let parts = split(&append, 10);
         let shape: Vec<(u64, u64, usize)> = parts
             .iter()
             .map(|m| (m.index, m.log_term, m.entries.len()))
             .collect();
         assert_eq!(shape, [(7, 5, 2), (9, 6, 1), (10, 6, 2)]);
         assert!(parts.iter().all(|part| part.commit == 6));
-        assert_eq!(split_append(append.clone(), 100), [append]);
+        assert_eq!(split(&append, 100), [append]);
         let empty = RaftMessage::default();
-        assert_eq!(split_append(empty.clone(), 1), [empty]);
+        assert_eq!(split(&empty, 1), [empty]);
     }
 
     #[test]

@@ -186,13 +186,13 @@ impl Node {
         let messages = light.take_messages();
         let snapshots = snapshots_wanted(&messages);
         let bytes_max = self.config.message_bytes_max;
-        let messages = messages.into_iter().filter(travels);
-        let messages = messages
-            .flat_map(|message| message::split_append(message::message_out(message), bytes_max));
         let mut send = ready.send;
-        match self.holds_back() {
-            true => self.held_messages.extend(messages),
-            false => send.extend(messages),
+        let list = match self.holds_back() {
+            true => &mut self.held_messages,
+            false => &mut send,
+        };
+        for message in messages.into_iter().filter(travels) {
+            message::split_append(message::message_out(message), bytes_max, list);
         }
         send.sort_by_key(|message| message.to);
         Persisted {
@@ -259,10 +259,7 @@ impl Node {
             };
             let list = if early { &mut now } else { &mut later };
             let bytes_max = self.config.message_bytes_max;
-            join(
-                list,
-                message::split_append(message::message_out(message), bytes_max),
-            );
+            message::split_append(message::message_out(message), bytes_max, list);
         }
         // raft-rs visits its peers in the order of a hash map.
         now.sort_by_key(|message: &RaftMessage| message.to);

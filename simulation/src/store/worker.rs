@@ -358,7 +358,7 @@ impl StoreHost {
         let orders = settled.chain(moves).chain(forgotten).collect();
         self.hand_over(scheduler, apply, orders);
         for call in merges {
-            self.input(scheduler, call.target, Input::CommitMerge(call));
+            self.input(scheduler, call.target, Input::CommitMerge(Box::new(call)));
         }
         for (region, replaced) in yields {
             self.input(scheduler, region, Input::Yield { region, replaced });

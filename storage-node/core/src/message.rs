@@ -183,7 +183,7 @@ pub enum Input {
     /// Let a region become part of its neighbour.
     Merge(RegionId, MergeTask),
     /// Take a neighbour in.
-    CommitMerge(MergeCall),
+    CommitMerge(Box<MergeCall>),
     /// Let go of a replica whose region has become part of another one.
     Yield {
         /// The region.

@@ -139,7 +139,7 @@ fn change_region(
             done.map(Outcome::Split)
         }
         Operation::PrepareMerge(merge) => {
-            let done = merge::prepare(staged, replica, merge)?;
+            let done = merge::prepare(staged, replica, *merge)?;
             done.map(|()| Outcome::Done)
         }
         Operation::RollbackMerge(rollback) => {

@@ -537,7 +537,7 @@ impl Prepared {
             let progress = &mut all[number].1;
             let at = (index, progress.applied.clock_ms);
             let view = self.engine.clone().hold();
-            progress.check = Some(Point::new(region, at, asked_by, view));
+            progress.check = Some(Box::new(Point::new(region, at, asked_by, view)));
         }
         for (view, progress) in all {
             view.advance_clock(progress.applied.clock_ms);

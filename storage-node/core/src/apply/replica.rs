@@ -50,7 +50,7 @@ pub struct Progress {
     /// Entries up to here may leave the log once they are durable in the data engine.
     pub truncate: Option<Index>,
     /// The data right after a check's entry, if the last entry is one.
-    pub check: Option<Point>,
+    pub check: Option<Box<Point>>,
 }
 
 /// A change of the descriptor that was applied.

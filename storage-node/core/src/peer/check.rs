@@ -36,8 +36,8 @@ const HOLD_MAX: Duration = Duration::from_secs(120);
 /// What is under way.
 #[derive(Default)]
 pub(super) struct Checks {
-    leads: Option<Comparison>,
-    held: Option<(Moment, Point)>,
+    leads: Option<Box<Comparison>>,
+    held: Option<(Moment, Box<Point>)>,
     /// When the next one is due, once that is known.
     due: Option<Moment>,
 }
@@ -73,7 +73,7 @@ impl Peer {
 
     /// Lets go of a view that nobody asks about any more.
     pub(super) fn expire_view(&mut self, now: Moment) {
-        let over = |(since, _): &mut (Moment, Point)| now.since(*since) >= HOLD_MAX;
+        let over = |(since, _): &mut (Moment, _)| now.since(*since) >= HOLD_MAX;
         self.checks.held.take_if(over);
     }
 
@@ -96,7 +96,7 @@ impl Peer {
         for stats in down {
             let peer = PeerId(stats.peer.unwrap_or_default().id);
             let reason = format!("nothing is heard of it for {} s", stats.down_seconds);
-            let leads = self.checks.leads.as_mut();
+            let leads = self.checks.leads.as_deref_mut();
             let Some(leads) = leads.filter(|leads| leads.has_started()) else {
                 return;
             };
@@ -131,7 +131,7 @@ impl Peer {
         match self.node.propose(entry.encode_to_vec().into(), now.moment) {
             Ok(proposal) => {
                 let comparison = Comparison::new(proposal.index, own, caller, now.moment);
-                self.checks.leads = Some(comparison);
+                self.checks.leads = Some(Box::new(comparison));
             }
             Err(error) => {
                 let error = refusal::busy(&error.to_string());
@@ -145,29 +145,29 @@ impl Peer {
     /// Entries were applied, the last of them perhaps a check's.
     pub(super) fn check_applied(
         &mut self,
-        point: Option<Point>,
+        point: Option<Box<Point>>,
         now: Moment,
         effects: &mut Effects,
     ) {
         if let Some(point) = point {
-            let leads = self.checks.leads.as_mut();
+            let leads = self.checks.leads.as_deref_mut();
             if let Some(leads) = leads.filter(|leads| leads.index() == point.index) {
                 leads.start(point.region.clone(), now);
                 self.node.announce_commit();
             }
             effects.digests.push(DigestTask {
-                point: point.clone(),
+                point: Point::clone(&point),
                 scope: None,
             });
             self.checks.held = Some((now, point));
         }
         let applied = self.applied.index;
-        let void = |leads: &mut Comparison| leads.index() <= applied && !leads.has_started();
+        let void = |leads: &mut Box<Comparison>| leads.index() <= applied && !leads.has_started();
         if let Some(caller) = self
             .checks
             .leads
             .take_if(void)
-            .and_then(Comparison::abandon)
+            .and_then(|leads| leads.abandon())
         {
             caller.refuse(refusal::epoch_not_match(self.view.current_regions()));
         }
@@ -215,7 +215,7 @@ impl Peer {
             Some(What::Whole(digests)) => (false, list(digests)),
             Some(What::Pairs(digests)) => (true, list(digests)),
             Some(What::Failed(reason)) => {
-                let leads = self.checks.leads.as_ref();
+                let leads = self.checks.leads.as_deref();
                 (leads.is_some_and(Comparison::lists_pairs), Err(reason))
             }
             None => return,
@@ -228,7 +228,7 @@ impl Peer {
         let held = held.filter(|(_, point)| point.index == index && point.asked_by == from);
         match (held, scope) {
             (Some((_, point)), Some(scope)) => effects.digests.push(DigestTask {
-                point: point.clone(),
+                point: Point::clone(point),
                 scope: Some(scope),
             }),
             _ => {
@@ -245,7 +245,7 @@ impl Peer {
         now: Moment,
         effects: &mut Effects,
     ) {
-        let leads = self.checks.leads.as_mut();
+        let leads = self.checks.leads.as_deref_mut();
         if let Some(leads) = leads.filter(|leads| leads.index() == index) {
             let next = leads.answer(from, is_pairs, answer, now);
             self.go_on_checking(next, effects);
@@ -267,7 +267,7 @@ impl Peer {
     }
 
     fn ask_for_pairs(&mut self, scope: &Scope, peers: &[metapb::Peer], effects: &mut Effects) {
-        let Some(index) = self.checks.leads.as_ref().map(Comparison::index) else {
+        let Some(index) = self.checks.leads.as_deref().map(Comparison::index) else {
             return;
         };
         let own = PeerId(self.view.peer().id);
@@ -302,7 +302,7 @@ impl Peer {
 
     /// This replica does not lead any more, or is over.
     pub(super) fn abandon_check(&mut self) {
-        if let Some(caller) = self.checks.leads.take().and_then(Comparison::abandon) {
+        if let Some(caller) = self.checks.leads.take().and_then(|leads| leads.abandon()) {
             caller.refuse(self.not_leader());
         }
     }

@@ -52,22 +52,22 @@ const ASK_MAX: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Merge {
     /// The placement driver wants it, since when.
-    asked: Option<(Moment, MergeTask)>,
+    asked: Option<Box<(Moment, MergeTask)>>,
     /// A step that this leader proposed and that is not applied, and whether it is a PrepareMerge.
     proposed: Option<(Index, bool)>,
     /// The region waits to become part of another one.
-    waits: Option<Merging>,
+    waits: Option<Box<Merging>>,
     /// It has become part of another one.
     over: bool,
     /// The region that waits to become part of this one, since which position of its log, and what the replica beside this
     /// one knows of its size.
-    beside: Option<((RegionId, Index), Size)>,
+    beside: Option<((RegionId, Index), Box<Size>)>,
 }
 
 impl Merge {
     pub(super) fn new(waits: Option<Merging>) -> Self {
         Self {
-            waits,
+            waits: waits.map(Box::new),
             ..Self::default()
         }
     }
@@ -101,13 +101,13 @@ impl Peer {
         if let Some(reason) = misfit(self.view.region(), &task.target) {
             return refuse(reason);
         }
-        self.merge.asked = Some((now.moment, task));
+        self.merge.asked = Some(Box::new((now.moment, task)));
         self.prepare_merge(now);
     }
 
     /// Proposes the merge that was asked for, once everything before it is everywhere.
     pub(super) fn prepare_merge(&mut self, now: Now) {
-        let Some((since, task)) = &self.merge.asked else {
+        let Some((since, task)) = self.merge.asked.as_deref() else {
             return;
         };
         let same = self.view.region().region_epoch == Some(task.epoch);
@@ -130,10 +130,10 @@ impl Peer {
         if !everywhere {
             return;
         }
-        let operation = Operation::PrepareMerge(PrepareMerge {
+        let operation = Operation::PrepareMerge(Box::new(PrepareMerge {
             conf_ver: task.epoch.conf_ver,
             target: Some(task.target.clone()),
-        });
+        }));
         self.merge.asked = None;
         self.propose_merge(operation, now);
     }
@@ -160,7 +160,7 @@ impl Peer {
     /// A replica beside this one waits to become part of this region: proposes it if this one leads, and is as it was.
     pub fn commit_merge(&mut self, call: MergeCall, log: &LogStore, now: Now, config: &Config) {
         // Here on every replica: each counts for itself.
-        self.merge.beside = Some(((call.source_id(), call.commit), call.size.clone()));
+        self.merge.beside = Some(((call.source_id(), call.commit), Box::new(call.size.clone())));
         let as_expected = self.view.region().region_epoch == Some(call.expected);
         if !as_expected || !self.is_leader() || self.holds_writes() || self.merge.holds_writes() {
             return;
@@ -175,17 +175,17 @@ impl Peer {
         };
         // What is queued was checked under this epoch, so it goes first.
         self.propose_queued(now, config);
-        let operation = Operation::CommitMerge(CommitMerge {
+        let operation = Operation::CommitMerge(Box::new(CommitMerge {
             conf_ver: call.expected.conf_ver,
             source: Some(call.source),
             prepared,
-        });
+        }));
         self.propose_merge(operation, now);
     }
 
     /// What the region waits for.
     pub fn waits_for(&self) -> Option<&Merging> {
-        self.merge.waits.as_ref()
+        self.merge.waits.as_deref()
     }
 
     /// The target of the merge prepared at `commit` is no longer what it was.
@@ -241,7 +241,7 @@ impl Peer {
             Change::MergePrepared(region, merging) => {
                 tracing::info!(region = self.id().0, "merge prepared");
                 self.merge.asked = None;
-                self.merge.waits = Some(merging);
+                self.merge.waits = Some(Box::new(merging));
                 self.take_view(region, effects);
                 let error = refusal::merging(self.id());
                 for responder in self.take_queued() {
@@ -290,7 +290,7 @@ impl Peer {
         self.view = Arc::new(next.having_merged(&done.merged));
         let source = self.merge.beside.take();
         let source = source.filter(|(source, _)| *source == (done.source, done.prepared));
-        let source = source.map_or_else(Size::default, |(_, size)| size);
+        let source = source.map_or_else(Size::default, |(_, size)| *size);
         self.size = self.size.joined(&source);
         let error = refusal::epoch_not_match(vec![done.region]);
         for responder in self.take_queued() {

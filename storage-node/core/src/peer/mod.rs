@@ -306,7 +306,7 @@ impl Peer {
                     false => 0,
                 },
                 message: Some(message),
-                region: unheard.then(|| region.clone()),
+                region: unheard.then(|| Box::new(region.clone())),
                 merged: match unheard {
                     true => self.view.merged().to_vec(),
                     false => Vec::new(),

@@ -95,7 +95,7 @@ impl Shared {
 pub struct Worker {
     shared: Shared,
     shard: Shard,
-    /// In the order of their ids, and found by a hash: a put looks for its region a dozen times. Boxed: a replica takes 4 KiB.
+    /// In the order of their ids, and found by a hash: a put looks for its region a dozen times. Boxed: a replica takes 3 KiB.
     peers: IndexMap<RegionId, Box<Peer>, FxBuildHasher>,
     /// Whom the next round looks at, once for each input.
     touched: Vec<RegionId>,
@@ -317,7 +317,7 @@ impl Worker {
             Input::Part(_, task) => peer.find_busy_parts(task, now.moment),
             Input::Merge(_, task) => peer.merge(task, now),
             Input::CommitMerge(call) => {
-                peer.commit_merge(call, &self.shared.log, now, &self.shared.config);
+                peer.commit_merge(*call, &self.shared.log, now, &self.shared.config);
             }
             Input::SnapshotSent { to, arrived, .. } => peer.snapshot_sent(to, arrived),
             Input::TransferLeader { to, .. } => peer.transfer_leader(&to, now.moment),

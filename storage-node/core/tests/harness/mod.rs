@@ -390,7 +390,7 @@ impl Cluster {
         }
         let calls = merges.into_iter().filter(|_| self.merges);
         for call in calls.collect::<Vec<_>>() {
-            self.input(id, Input::CommitMerge(call));
+            self.input(id, Input::CommitMerge(Box::new(call)));
         }
         for (region, replaced) in yields {
             self.input(id, Input::Yield { region, replaced });

@@ -329,7 +329,8 @@ impl WorkerThread {
         let orders = settled.chain(moves).chain(forgotten);
         self.apply.add(apply, orders);
         for call in merges {
-            self.router.offer_to(call.target, Input::CommitMerge(call));
+            self.router
+                .offer_to(call.target, Input::CommitMerge(Box::new(call)));
         }
         for (region, replaced) in yields {
             self.router
