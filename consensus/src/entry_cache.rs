@@ -23,6 +23,7 @@ use raft::eraftpb::Entry;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use yadkv_engine::prefetch;
 use yadkv_proto::id::Index;
 
 /// What an entry costs besides its bytes.
@@ -79,6 +80,12 @@ impl EntryCache {
     /// Whether all groups together hold three quarters of the budget.
     pub(crate) fn is_crowded(&self) -> bool {
         self.budget.used() >= self.budget.max / 4 * 3
+    }
+
+    /// See [`crate::Node::prefetch`].
+    pub(crate) fn prefetch(&self) {
+        prefetch::ends(&self.entries);
+        self.entries.back().into_iter().for_each(prefetch::own);
     }
 
     /// First index held; `None` if empty.

@@ -25,6 +25,7 @@
 
 use std::collections::VecDeque;
 use std::time::Duration;
+use yadkv_engine::prefetch;
 use yadkv_proto::id::{Index, Term};
 use yadkv_proto::time::Moment;
 
@@ -114,6 +115,13 @@ impl Lease {
     pub(crate) fn revoke(&mut self) {
         if let Some(office) = &mut self.office {
             office.revoked = true;
+        }
+    }
+
+    /// See [`crate::Node::prefetch`].
+    pub(crate) fn prefetch(&self) {
+        if let Some(office) = &self.office {
+            prefetch::ends(&office.marks);
         }
     }
 

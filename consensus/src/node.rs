@@ -50,6 +50,8 @@ use bytes::Bytes;
 use raft::RawNode;
 use raft::eraftpb::{Entry, Message, MessageType};
 use std::collections::{BTreeMap, VecDeque};
+use std::hint::black_box;
+use yadkv_engine::prefetch;
 use yadkv_proto::id::{Index, PeerId, Term};
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
@@ -380,6 +382,23 @@ impl Node {
     /// reports it and takes the replica away.
     pub fn damage(&self) -> Option<String> {
         self.raw.store().damage()
+    }
+
+    /// Has the processor fetch what an append or an acknowledgement needs behind pointers.
+    pub fn prefetch(&self) {
+        let raft = &self.raw.raft;
+        prefetch::ends(&self.unsynced);
+        prefetch::behind(&raft.raft_log.unstable.entries);
+        self.raw.store().prefetch();
+        self.lease.prefetch();
+        // raft-rs does not show where its tables lie: a look into them brings them.
+        let peers = raft.prs();
+        if raft.state == raft::StateRole::Leader {
+            peers.iter().for_each(|(_, peer)| prefetch::own(peer));
+            black_box(peers.conf().voters().contains(raft.id));
+        } else {
+            black_box(peers.get(raft.leader_id));
+        }
     }
 
     // Helpers.

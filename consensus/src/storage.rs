@@ -217,6 +217,11 @@ impl GroupLog {
         self.cache.is_crowded()
     }
 
+    /// See [`crate::Node::prefetch`].
+    pub(crate) fn prefetch(&self) {
+        self.cache.prefetch();
+    }
+
     /// Nobody will read entries up to `index` soon.
     pub(crate) fn release(&mut self, index: Index) {
         self.cache.release(index);

@@ -21,6 +21,7 @@ mod direct;
 pub mod intake;
 pub mod journal;
 pub mod memory;
+pub mod prefetch;
 #[cfg(feature = "rocks")]
 pub mod rocks;
 pub mod rows;

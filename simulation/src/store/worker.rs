@@ -288,7 +288,10 @@ impl StoreHost {
             let synced = disk.sync_up_to(written);
             synced.expect("memory engines fail only when told to");
         }
-        let effects = host.worker.sync_ended(now);
+        let effects = Effects {
+            send: host.worker.sync_ended(now),
+            ..Effects::default()
+        };
         self.carry_out(scheduler, effects);
         // A round that is being written goes on by itself.
         self.go_on(scheduler, number);

@@ -231,6 +231,15 @@ pub enum Input {
 }
 
 impl Input {
+    /// The region of a write or a message, which most inputs are.
+    pub fn usual_region(&self) -> Option<RegionId> {
+        match self {
+            Self::Raft(envelope) => Some(RegionId(envelope.region_id)),
+            Self::Write(task) => Some(RegionId(task.context.region_id)),
+            _ => None,
+        }
+    }
+
     /// Answers a request whose inbox is full.
     pub fn refuse_busy(self) {
         self.refuse(refusal::busy("the region's inbox is full"));

@@ -31,6 +31,7 @@ use imbl::OrdMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use yadkv_engine::prefetch;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::errorpb;
 use yadkv_proto::id::{RegionId, StoreId, Term};
@@ -411,6 +412,16 @@ impl RegionView {
             _ => self
                 .delegate
                 .store(Some(Arc::new(Delegate::new(term, until)))),
+        }
+    }
+
+    /// Has the processor fetch what a leader needs for a write: the borders, and where its lease is published.
+    pub(crate) fn prefetch_office(&self) {
+        prefetch::shared(&self.range.start[..]);
+        prefetch::shared(&self.range.end[..]);
+        prefetch::shared(&self.vitals.ready);
+        if let Some(delegate) = &*self.delegate.load() {
+            prefetch::shared::<Delegate>(delegate);
         }
     }
 

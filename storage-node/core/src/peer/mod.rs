@@ -52,6 +52,7 @@ use crate::view::RegionView;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use yadkv_consensus::{FIRST_INDEX, Node, Role, acts_as_leader, asks_for_index, is_vote_request};
+use yadkv_engine::prefetch;
 use yadkv_proto::errorpb;
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
 use yadkv_proto::kvrpcpb::Context;
@@ -60,7 +61,7 @@ use yadkv_proto::storagepb::Merging;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
 
-/// One replica.
+/// One replica. What is large and seldom there lies behind pointers: all of it is fetched for each message.
 pub struct Peer {
     view: Arc<RegionView>,
     node: Node,
@@ -170,6 +171,24 @@ impl Peer {
             || self.reads.wants_round()
             || self.lets_go()
             || self.may_truncate()
+    }
+
+    /// Has the processor fetch what it points to, as far as writes and their messages need that.
+    pub(crate) fn prefetch_near(&self) {
+        prefetch::shared(&*self.view);
+        self.heard.prefetch();
+        if self.is_leader() {
+            self.prefetch_writes();
+        }
+        self.node.prefetch();
+    }
+
+    /// And what that points to.
+    pub(crate) fn prefetch_far(&self) {
+        prefetch::shared(&self.view.region().peers[..]);
+        if self.has_published {
+            self.view.prefetch_office();
+        }
     }
 
     /// One tick of Raft time.

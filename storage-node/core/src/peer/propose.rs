@@ -25,6 +25,7 @@ use crate::respond::Responder;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
 use yadkv_consensus::{Proposal, ProposeError};
+use yadkv_engine::prefetch;
 use yadkv_proto::id::{Index, StoreId, Term};
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Command, LogEntry, RegionEntry};
@@ -263,6 +264,12 @@ impl Peer {
                 }
             }
         }
+    }
+
+    /// Has the processor fetch where writes wait.
+    pub(super) fn prefetch_writes(&self) {
+        prefetch::ends(&self.queue.commands);
+        prefetch::ends(&self.proposals.entries);
     }
 
     /// Whether writes may enter the log: not while apply is far behind, or the region changes.

@@ -19,7 +19,7 @@ use crate::refusal;
 use yadkv_consensus::{Ready, Role, RoleChange, RoundNumber};
 use yadkv_proto::id::{Index, StoreId, Term};
 use yadkv_proto::time::{Moment, Now};
-use yadkv_proto::yadkvpb::LogEntry;
+use yadkv_proto::yadkvpb::{Envelope, LogEntry};
 
 impl Peer {
     /// Before the log write. Whether it is done without one, and wants the next round.
@@ -72,10 +72,10 @@ impl Peer {
     }
 
     /// All rounds up to this one are on the disk. What is committed by that comes with the next one.
-    pub fn synced(&mut self, number: RoundNumber, now: Now, effects: &mut Effects) {
-        let send = self.node.synced(number, now.moment);
+    pub fn synced(&mut self, number: RoundNumber, now: Now, send: &mut Vec<Envelope>) {
+        let messages = self.node.synced(number, now.moment);
         self.publish_lease();
-        self.envelopes(send, &mut effects.send);
+        self.envelopes(messages, send);
     }
 
     /// Entries were applied.

@@ -14,6 +14,7 @@ use super::Peer;
 use crate::message::{Effects, Lookup};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use yadkv_engine::prefetch;
 use yadkv_proto::id::PeerId;
 use yadkv_proto::metapb::{self, Region};
 use yadkv_proto::time::Moment;
@@ -33,8 +34,8 @@ pub(super) struct Heard {
     vanished: Option<Moment>,
     /// Members of a newer region than the one known here.
     newer_members: Vec<metapb::Peer>,
-    /// Of each member, whatever it said.
-    members: BTreeMap<PeerId, Moment>,
+    /// Of each member, whatever it said. They are few, and every message looks here.
+    members: Vec<(PeerId, Moment)>,
     /// Since when this leader expects to hear of each member: it took office, or the member came. Empty on others.
     expected: BTreeMap<PeerId, Moment>,
 }
@@ -45,9 +46,18 @@ impl Heard {
             leader: now,
             vanished: None,
             newer_members: Vec::new(),
-            members: BTreeMap::new(),
+            members: Vec::new(),
             expected: BTreeMap::new(),
         }
+    }
+
+    fn of(&self, member: PeerId) -> Option<&Moment> {
+        let found = self.members.iter().find(|one| one.0 == member);
+        found.map(|(_, since)| since)
+    }
+
+    pub(super) fn prefetch(&self) {
+        prefetch::own(&self.members[..]);
     }
 }
 
@@ -60,19 +70,19 @@ impl Peer {
                 self.view.vanish(None);
             }
         }
-        if let Some(since) = self.heard.members.get_mut(&from) {
+        if let Some((_, since)) = self.heard.members.iter_mut().find(|one| one.0 == from) {
             *since = now;
         } else if self.address(from.0).is_some() {
             let members = &self.view.region().peers;
             let member = |peer: &PeerId| members.iter().any(|member| member.id == peer.0);
-            self.heard.members.retain(|peer, _| member(peer));
-            self.heard.members.insert(from, now);
+            self.heard.members.retain(|(peer, _)| member(peer));
+            self.heard.members.push((from, now));
         }
     }
 
     /// Whether a member was heard of lately. This replica hears itself.
     pub(super) fn hears(&self, peer: PeerId, now: Moment) -> bool {
-        let since = self.heard.members.get(&peer);
+        let since = self.heard.of(peer);
         let member = self.view.region().peers.iter().find(|one| one.id == peer.0);
         peer.0 == self.view.peer().id
             || since.is_some_and(|since| now.since(*since) < SILENT_MAX)
@@ -92,7 +102,7 @@ impl Peer {
         {
             return Duration::ZERO;
         }
-        let heard = self.heard.members.get(&peer).unwrap_or(expected);
+        let heard = self.heard.of(peer).unwrap_or(expected);
         now.since(*heard.max(expected))
     }
 

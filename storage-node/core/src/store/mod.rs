@@ -28,12 +28,14 @@ mod configure;
 mod inspect;
 mod merges;
 mod moves;
+mod prefetch;
 mod receive;
 mod recover;
 mod sleep;
 mod uninitialized;
 mod unsynced;
 
+pub use prefetch::PREFETCHED;
 pub use unsynced::SYNC_PATIENCE;
 
 use crate::apply::Adopted;
@@ -326,27 +328,34 @@ impl Worker {
     }
 
     fn applied(&mut self, results: Vec<Progress>, now: Now) -> Result<(), StoreError> {
-        for progress in results {
-            let region = progress.applied.region;
-            let Some(peer) = self.peers.get_mut(&region) else {
-                self.applied_unanswered(progress);
-                continue;
-            };
-            let changed = !progress.changes.is_empty();
-            peer.entries_applied(progress, now.moment, &mut self.effects);
-            if changed || peer.wants_round(&self.shared.config) {
-                self.touched.push(region);
-            }
-            if peer.is_over() {
-                self.destroy(region, now);
-            } else if changed {
-                self.shared.directory.publish(peer.view().clone());
-                self.watch_merge(region, now);
+        let mut results = results.into_iter();
+        while let next @ [_, ..] = results.as_slice() {
+            self.prefetch(next.iter().map(|progress| progress.applied.region));
+            for progress in results.by_ref().take(PREFETCHED) {
+                self.applied_in_region(progress, now);
             }
         }
         let owned = |new: &mut Adopted| self.shard.owns(RegionId(new.region.id));
         let owned: Vec<_> = self.effects.adopt.extract_if(.., owned).collect();
         self.adopt(owned, now)
+    }
+
+    fn applied_in_region(&mut self, progress: Progress, now: Now) {
+        let region = progress.applied.region;
+        let Some(peer) = self.peers.get_mut(&region) else {
+            return self.applied_unanswered(progress);
+        };
+        let changed = !progress.changes.is_empty();
+        peer.entries_applied(progress, now.moment, &mut self.effects);
+        if changed || peer.wants_round(&self.shared.config) {
+            self.touched.push(region);
+        }
+        if peer.is_over() {
+            self.destroy(region, now);
+        } else if changed {
+            self.shared.directory.publish(peer.view().clone());
+            self.watch_merge(region, now);
+        }
     }
 
     fn durable(&mut self, positions: Vec<(RegionId, Index)>) {

@@ -11,7 +11,7 @@
 //!
 //! *Next stop*: [`crate::beats`].
 
-use super::Worker;
+use super::{PREFETCHED, Worker};
 use crate::beats::{Beat, SILENT_MAX, TICKS};
 use crate::disk_space::DiskSpace;
 use crate::peer::Peer;
@@ -52,6 +52,11 @@ impl Sleepers {
     /// A replica gets ticks from now on.
     pub(super) fn wake(&mut self, region: RegionId) {
         self.awake.insert(region);
+    }
+
+    /// How many do; one that has gone counts until the next tick.
+    pub(super) fn awake(&self) -> usize {
+        self.awake.len()
     }
 }
 
@@ -103,7 +108,10 @@ impl Worker {
         self.watch_stores(now);
         self.ask_for_remains(now.moment);
         let awake: Vec<RegionId> = self.sleepers.awake.iter().copied().collect();
-        for region in awake {
+        for (at, &region) in awake.iter().enumerate() {
+            if at.is_multiple_of(PREFETCHED) {
+                self.prefetch(awake[at..].iter().copied());
+            }
             let Some(peer) = self.peers.get_mut(&region) else {
                 self.sleepers.awake.remove(&region);
                 continue;

@@ -10,14 +10,15 @@
 //!
 //! *Next stop*: `yadkv_consensus`'s `node::round`.
 
-use super::Worker;
-use crate::message::{Effects, Round};
+use super::{PREFETCHED, Worker};
+use crate::message::Round;
 use crate::planted::{self, Planted};
 use std::collections::VecDeque;
 use std::time::Duration;
 use yadkv_consensus::RoundNumber;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Now;
+use yadkv_proto::yadkvpb::Envelope;
 
 /// How long a sync may take before its host makes no more rounds until it has ended: others take over from a store that is silent,
 /// and not from one whose disk hangs.
@@ -73,8 +74,8 @@ impl Worker {
         self.unsynced.syncing.push_back(self.unsynced.rounds.len());
     }
 
-    /// One of them has ended.
-    pub fn sync_ended(&mut self, now: Now) -> Effects {
+    /// One of them has ended: what may leave now.
+    pub fn sync_ended(&mut self, now: Now) -> Vec<Envelope> {
         let Unsynced { rounds, syncing } = &mut self.unsynced;
         let mut durable = syncing.pop_front().unwrap_or(0);
         if planted::is(Planted::SyncCountsForLater) {
@@ -85,23 +86,27 @@ impl Worker {
         for count in syncing {
             *count = count.saturating_sub(durable);
         }
-        let mut effects = Effects::default();
-        effects.send.reserve(durable);
-        for Written {
-            region,
-            node,
-            number,
-        } in self.unsynced.rounds.drain(..durable)
-        {
+        let mut send = Vec::with_capacity(durable);
+        for at in 0..durable {
+            let next = &self.unsynced.rounds[at..durable];
+            if at.is_multiple_of(PREFETCHED) {
+                self.prefetch(next.iter().map(|round| round.region));
+            }
+            let Written {
+                region,
+                node,
+                number,
+            } = next[0];
             let peer = self.peers.get_mut(&region);
             let Some(peer) = peer.filter(|peer| peer.node().life() == node) else {
                 continue;
             };
-            peer.synced(number, now, &mut effects);
+            peer.synced(number, now, &mut send);
             if peer.wants_round(&self.shared.config) {
                 self.touched.push(region);
             }
         }
-        effects
+        self.unsynced.rounds.drain(..durable);
+        send
     }
 }

@@ -158,8 +158,7 @@ impl WorkerThread {
             Some(_) => self.front.writes.begin(self.number, clock::moment()),
             None => self.front.writes.end(self.number),
         }
-        let effects = self.worker.sync_ended(clock::now());
-        self.carry_out(effects);
+        self.outgoing.send(self.worker.sync_ended(clock::now()));
     }
 
     /// Has the disk take what is written, unless it has enough to do.
