@@ -134,11 +134,13 @@ impl Driver {
     }
 
     /// With a turn of their own: answers leave with one, and are not to wait for reports and schedulers.
+    ///
+    /// The clock is read for each, after it came. A follower promises not to vote from that moment on: counted from before the leader
+    /// sent its message, the promise would end before the lease that rests on it.
     fn take_inputs(&mut self, first: Input) -> Result<(), Fatal> {
-        let now = clock::now();
-        self.member.handle(first, now);
-        for input in self.inbox.inputs.try_iter().take(INPUTS_MAX) {
-            self.member.handle(input, now);
+        let rest = self.inbox.inputs.try_iter().take(INPUTS_MAX);
+        for input in std::iter::once(first).chain(rest) {
+            self.member.handle(input, clock::now());
         }
         self.turn()
     }

@@ -40,6 +40,14 @@ impl Message {
     fn of(input: Input) -> Self {
         Self::Input(Box::new(input))
     }
+
+    /// What it has for the core.
+    pub fn input(self) -> Option<Box<Input>> {
+        match self {
+            Self::Input(input) => Some(input),
+            Self::Wake => None,
+        }
+    }
 }
 
 /// What goes up to a worker and must not get lost.

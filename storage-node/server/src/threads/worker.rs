@@ -34,6 +34,7 @@ use tokio::sync::{mpsc, watch};
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
 use yadkv_metrics::level;
 use yadkv_proto::id::{Index, RegionId};
+use yadkv_proto::time::Now;
 use yadkv_storage_core::apply::queue::Order;
 use yadkv_storage_core::check::DigestTask;
 use yadkv_storage_core::front::Front;
@@ -41,7 +42,7 @@ use yadkv_storage_core::inspect::Waiting;
 use yadkv_storage_core::message::{Effects, Input, SizeTask};
 use yadkv_storage_core::records::StoreError;
 use yadkv_storage_core::refusal;
-use yadkv_storage_core::store::{SYNC_PATIENCE, Worker};
+use yadkv_storage_core::store::{PREFETCHED, SYNC_PATIENCE, Worker};
 
 /// Inputs taken in before a round is made.
 const DRAIN_MAX: usize = 4096;
@@ -234,9 +235,12 @@ impl WorkerThread {
 
     fn drain(&mut self, first: Option<Message>) -> Result<(), StoreError> {
         let rest = self.inbox.try_iter().take(DRAIN_MAX);
-        let now = clock::now();
-        for message in first.into_iter().chain(rest) {
-            if let Message::Input(input) = message {
+        let mut inputs = first.into_iter().chain(rest).filter_map(Message::input);
+        let mut taken = Vec::with_capacity(PREFETCHED);
+        while let Some(now) = take_some(&mut inputs, &mut taken) {
+            let regions = taken.iter().filter_map(|input| input.usual_region());
+            self.worker.prefetch(regions);
+            for input in taken.drain(..) {
                 self.mailbox.taken(&input);
                 self.worker.handle(*input, now)?;
             }
@@ -406,10 +410,33 @@ impl WorkerThread {
     }
 }
 
+/// Takes the next few inputs, if there are any, and reads the clock after that. A follower promises not to vote from that moment on:
+/// counted from before the leader sent its message, the promise would end before the lease that rests on it.
+fn take_some<T>(inputs: impl Iterator<Item = T>, taken: &mut Vec<T>) -> Option<Now> {
+    taken.extend(inputs.take(PREFETCHED));
+    (!taken.is_empty()).then(clock::now)
+}
+
 /// What the meters have of this worker.
 #[derive(Default)]
 struct Counted {
     dropped: BTreeMap<&'static str, u64>,
     waiting: Waiting,
     resting: usize,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_input_is_handled_at_a_time_before_it_came() {
+        let mut arrivals = std::iter::repeat_with(clock::moment).take(3 * PREFETCHED + 1);
+        let (mut taken, mut handled) = (Vec::new(), 0);
+        while let Some(now) = take_some(&mut arrivals, &mut taken) {
+            handled += taken.len();
+            assert!(taken.drain(..).all(|arrived| arrived <= now.moment));
+        }
+        assert_eq!(handled, 3 * PREFETCHED + 1);
+    }
 }
