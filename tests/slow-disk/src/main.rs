@@ -7,7 +7,9 @@
 //!
 //! *Why not strace, which can delay calls as well*: it slows down what it watches by a factor of two to three.
 //!
-//! *Limits*: writes that sync by themselves (`O_DSYNC`) are not seen. Linux from 5.5 on; what is run gets no new privileges.
+//! *Limits*: on busy cores a sync takes longer than is asked for, by the time until the threads here and its caller run again: 1.5 ms
+//! for 1 ms beside 256 clients on two. Writes that sync by themselves (`O_DSYNC`) are not seen.
+//! Linux from 5.5 on; what is run gets no new privileges.
 //!
 //! *Source*: seccomp_unotify(2).
 #![cfg(target_os = "linux")]
