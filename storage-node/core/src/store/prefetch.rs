@@ -13,9 +13,9 @@ use crate::peer::Peer;
 use yadkv_engine::prefetch;
 use yadkv_proto::id::RegionId;
 
-/// Replicas that are fetched at once. Fewer: a step is over before its memory has come; more: they push each other out again.
+/// Replicas that are fetched at once: enough for their misses to overlap. Six did about as well.
 pub const PREFETCHED: usize = 16;
-/// So few replicas that are awake stay in the caches.
+/// So few replicas that are awake are likely to stay in the caches. The number is an estimate.
 const FEW: usize = 32;
 
 impl Worker {
