@@ -14,7 +14,7 @@
 //! ```
 //!
 //! *Turns*: followers hand down much at once, many of them at the same heartbeat. So tasks with callers have a line of their own, and
-//! the two lines take turns.
+//! the two lines take turns. A task without callers that is larger than a portion is taken in parts, each behind all others.
 //!
 //! *Invariants*: tasks of a region keep their order, and so do orders behind what was handed down before them.
 //!
@@ -116,6 +116,23 @@ impl ApplyTask {
         }
         self.last = later.last;
         self.responders.append(&mut later.responders);
+    }
+
+    /// Of a task without callers keeps about so many bytes, and one entry at least; the rest, if it has more in memory.
+    fn cut(&mut self, bytes_max: usize) -> Option<Self> {
+        let mut bytes = 0;
+        let fills = |entry: &LogEntry| {
+            bytes += size(entry);
+            bytes >= bytes_max
+        };
+        let last = self.entries.iter().position(fills)?;
+        let is_cut = self.responders.is_empty() && last + 1 < self.entries.len();
+        is_cut.then(|| Self {
+            region: self.region,
+            last: std::mem::replace(&mut self.last, Index(self.entries[last].index)),
+            entries: self.entries.split_off(last + 1),
+            responders: BTreeMap::new(),
+        })
     }
 
     /// Whether all entries are in memory.
@@ -249,12 +266,16 @@ impl Queue {
         };
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while bytes < bytes_max {
-            let Some(task) = turn
+            let Some(mut task) = turn
                 .pop_front()
                 .and_then(|region| segment.tasks.remove(&region))
             else {
                 break;
             };
+            if let Some(rest) = task.cut(bytes_max) {
+                turn.push_back(rest.region);
+                segment.tasks.insert(rest.region, rest);
+            }
             bytes += task.bytes();
             taken.push(task);
         }
@@ -354,10 +375,35 @@ mod tests {
     }
 
     #[test]
+    fn what_nobody_waits_for_is_taken_in_portions() {
+        let spans = |queue: &mut Queue| match queue.next(usize::MAX) {
+            Some(Next::Apply(tasks)) => {
+                let span = |task: &ApplyTask| (task.region.0, task.entries[0].index, task.last.0);
+                tasks.iter().map(span).collect()
+            }
+            _ => Vec::new(),
+        };
+        let portion = UNAWAITED_BYTES.div_ceil(100) as u64;
+        let mut queue = Queue::new(usize::MAX);
+        queue.add([task(1, 1..3 * portion), task(2, 1..3)]);
+        assert_eq!(spans(&mut queue), [(1, 1, portion)]);
+        assert_eq!(
+            spans(&mut queue),
+            [(2, 1, 2), (1, portion + 1, 2 * portion)]
+        );
+        let mut awaited = task(1, 3 * portion..5 * portion);
+        awaited.responders.insert(Index(4 * portion), Vec::new());
+        queue.add([awaited]);
+        let whole = (1, 2 * portion + 1, 5 * portion - 1);
+        assert_eq!(spans(&mut queue), [whole], "somebody waits by now");
+        assert_eq!((queue.bytes(), queue.is_empty()), (0, true));
+    }
+
+    #[test]
     fn what_is_given_back_stays_before_what_came_later() {
         let mut queue = Queue::new(1000);
         queue.add([task(1, 6..9), task(2, 6..7)]);
-        let Some(Next::Apply(mut tasks)) = queue.next(100) else {
+        let Some(Next::Apply(mut tasks)) = queue.next(300) else {
             panic!("a task")
         };
         queue.add([task(1, 9..10)]);
@@ -365,7 +411,7 @@ mod tests {
         tasks[0].entries.remove(0);
         queue.give_back(tasks);
         assert_eq!(shown(queue.next(100)), "2: [6] to 6");
-        assert_eq!(shown(queue.next(100)), "1: [7, 8, 9] to 9");
+        assert_eq!(shown(queue.next(300)), "1: [7, 8, 9] to 9");
         assert_eq!(shown(queue.next(100)), "Forget(RegionId(1))");
         assert!(queue.is_empty());
     }

@@ -91,7 +91,13 @@ impl ApplyThread {
         loop {
             let next = self.queue.lock().next(self.bytes_max);
             match next {
-                Some(Next::Apply(tasks)) => self.apply(tasks)?,
+                Some(Next::Apply(tasks)) => {
+                    // No caller waits for these: threads that wait for this core go first.
+                    if tasks.iter().all(|task| task.responders.is_empty()) {
+                        std::thread::yield_now();
+                    }
+                    self.apply(tasks)?;
+                }
                 Some(Next::Carry(order)) => self.carry_out(order)?,
                 None if self.woken.recv().is_ok() => {}
                 None if self.queue.lock().is_empty() => return Ok(()),
