@@ -21,7 +21,7 @@ const FEW: usize = 32;
 impl Worker {
     /// The first [`PREFETCHED`] of these regions are handled next.
     pub fn prefetch(&self, mut regions: impl Iterator<Item = RegionId>) {
-        if self.sleepers.awake() <= FEW {
+        if self.sleepers.count_awake() <= FEW {
             return;
         }
         let peers: [_; PREFETCHED] = std::array::from_fn(|_| self.peer(regions.next()?));

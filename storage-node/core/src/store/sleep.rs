@@ -55,7 +55,7 @@ impl Sleepers {
     }
 
     /// How many do; one that has gone counts until the next tick.
-    pub(super) fn awake(&self) -> usize {
+    pub(super) fn count_awake(&self) -> usize {
         self.awake.len()
     }
 }
