@@ -14,6 +14,7 @@ use crate::{ClientAuth, PEERS, PEERS_FIRST, words};
 use parking_lot::Mutex;
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -126,6 +127,16 @@ impl Connection {
             silent: Some(dialled),
             ..self
         }
+    }
+
+    /// Has the caller's runtime watch the socket from now on. After an error all is as it was.
+    pub fn move_here(&mut self) -> Result<()> {
+        let socket = match &mut self.carrier {
+            Carrier::Plain(stream) => stream,
+            Carrier::Tls(stream) => stream.get_mut().0.get_mut(),
+        };
+        *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        Ok(())
     }
 
     fn socket(&self) -> &TcpStream {

@@ -209,3 +209,36 @@ async fn peers_and_clients_come_to_one_port() {
         }
     }
 }
+
+#[test]
+fn a_connection_that_has_moved_outlives_the_runtime_that_accepted_it() {
+    let (place, ca) = (Place::new(), authority());
+    let settings = place.settings("server", &ca.pem(), Some(&pair(&ca)));
+    let runtime = || tokio::runtime::Runtime::new().unwrap();
+    for is_on in [false, true] {
+        let (accepting, other) = (runtime(), runtime());
+        let (mut far, mut near) = accepting.block_on(async {
+            let tls = match is_on {
+                true => Tls::server(&settings).unwrap(),
+                false => Tls::off(),
+            };
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            let mut incoming = tls.incoming(listener, Speaks::Grpc);
+            let dialled = async {
+                let mut far = tls.peers().dial(&address).await.unwrap();
+                far.write_all(&[PEERS_FIRST, 1]).await.unwrap();
+                far
+            };
+            let (far, (mut near, _)) = tokio::join!(dialled, incoming.accept());
+            assert_eq!(near.read_u8().await.unwrap(), PEERS_FIRST);
+            (far, near)
+        });
+        other.block_on(async { far.move_here().and(near.move_here()).unwrap() });
+        drop(accepting);
+        other.block_on(async {
+            far.write_u8(2).await.unwrap();
+            assert_eq!(near.read_u16().await.unwrap(), 0x0102);
+        });
+    }
+}
