@@ -16,9 +16,11 @@ const CLIENTS: usize = 16;
 /// How long the faults of a test go on.
 const STORM: Duration = Duration::from_secs(12);
 
-async fn strikes(fault: Fault, clocks: bool) {
+/// A store's only worker reads what other stores send; for several the runtime does. By default the machine would choose.
+async fn strikes(fault: Fault, clocks: bool, workers: u8) {
     let settings = [
         &*borders(8),
+        &*format!("store.workers={workers}"),
         "schedule.interval=200ms",
         // Placement drivers shorten their logs, and send laggards their state.
         "log.keep_entries=16",
@@ -49,17 +51,22 @@ async fn strikes(fault: Fault, clocks: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_storm_of_kills() {
-    strikes(Fault::Kill, false).await;
+    strikes(Fault::Kill, false, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_storm_of_kills_among_several_workers() {
+    strikes(Fault::Kill, false, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn processes_that_stand_still() {
-    strikes(Fault::Stop, false).await;
+    strikes(Fault::Stop, false, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clocks_that_jump() {
-    strikes(Fault::Clock, true).await;
+    strikes(Fault::Clock, true, 1).await;
 }
 
 /// Every table file stays open, and shells often allow 1024 files.

@@ -23,6 +23,7 @@ use crate::pd::{Pd, register, splits};
 use crate::resources;
 use crate::router::Router;
 use crate::service::Door;
+use crate::threads::inbox::Spawner;
 use crate::threads::{Failure, reads};
 use crate::transport::Resolver;
 use crate::transport::snapshots::UnderWay;
@@ -156,6 +157,8 @@ struct Node {
     stores: Arc<dyn Resolver>,
     tls: Tls,
     router: Router,
+    /// None if there are several.
+    only_worker: Option<Spawner>,
     door: Door,
     meters: Meters,
     /// What they look at.

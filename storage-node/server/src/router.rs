@@ -13,6 +13,7 @@
 //!
 //! *Next stop*: [`crate::threads::worker`].
 
+use crate::threads::inbox::Wakeup;
 use crate::transport::size;
 use crossbeam::channel::{Sender, TrySendError};
 use parking_lot::Mutex;
@@ -115,15 +116,39 @@ impl Mailbox {
     }
 }
 
+/// The way to one worker.
+#[derive(Debug)]
+pub struct Line {
+    /// Into its inbox.
+    pub sender: Sender<Message>,
+    /// For what must not get lost.
+    pub mailbox: Arc<Mailbox>,
+    /// Used after each message.
+    pub wakeup: Wakeup,
+}
+
+impl Line {
+    fn try_send(&self, message: Message) -> Result<(), TrySendError<Message>> {
+        self.sender.try_send(message)?;
+        self.wakeup.wake();
+        Ok(())
+    }
+
+    fn wake(&self) {
+        // A full inbox wakes the worker as well.
+        let _ = self.try_send(Message::Wake);
+    }
+}
+
 /// Sends inputs to workers. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Router {
-    workers: Arc<[(Sender<Message>, Arc<Mailbox>)]>,
+    workers: Arc<[Line]>,
 }
 
 impl Router {
     /// A router to these workers, by their number.
-    pub fn new(workers: Vec<(Sender<Message>, Arc<Mailbox>)>) -> Self {
+    pub fn new(workers: Vec<Line>) -> Self {
         Self {
             workers: workers.into(),
         }
@@ -131,12 +156,12 @@ impl Router {
 
     /// Inputs that wait for workers.
     pub fn waiting(&self) -> usize {
-        self.workers.iter().map(|(inbox, _)| inbox.len()).sum()
+        self.workers.iter().map(|line| line.sender.len()).sum()
     }
 
     /// Bytes of entries in Raft messages that wait for workers.
     pub fn arriving_bytes(&self) -> usize {
-        let mailboxes = self.workers.iter().map(|(_, mailbox)| mailbox);
+        let mailboxes = self.workers.iter().map(|line| &line.mailbox);
         mailboxes
             .map(|mailbox| mailbox.entry_bytes.load(Ordering::Relaxed))
             .sum()
@@ -147,14 +172,14 @@ impl Router {
         usize::try_from(owner).unwrap_or(0)
     }
 
-    fn worker(&self, region: RegionId) -> &(Sender<Message>, Arc<Mailbox>) {
+    fn worker(&self, region: RegionId) -> &Line {
         &self.workers[self.owner(region)]
     }
 
     /// Sends an input to the owner of a region; a request that finds the inbox full is answered with
     /// ServerIsBusy. Returns whether it was taken.
     pub fn send(&self, region: RegionId, input: Input) -> bool {
-        match self.worker(region).0.try_send(Message::of(input)) {
+        match self.worker(region).try_send(Message::of(input)) {
             Ok(()) => true,
             Err(TrySendError::Full(Message::Input(input))) => {
                 input.refuse_busy();
@@ -170,13 +195,13 @@ impl Router {
 
     /// Sends a Raft message to the owner of its region; it is dropped if there is no room.
     pub fn receive(&self, envelope: Envelope) {
-        let (sender, mailbox) = self.worker(RegionId(envelope.region_id));
-        let bytes = size(&envelope);
+        let line = self.worker(RegionId(envelope.region_id));
+        let (mailbox, bytes) = (&line.mailbox, size(&envelope));
         if !mailbox.admit(bytes) {
             mailbox.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }
-        let sent = sender.try_send(Message::of(Input::Raft(envelope)));
+        let sent = line.try_send(Message::of(Input::Raft(envelope)));
         if sent.is_err() {
             mailbox.give_back(bytes);
             mailbox.dropped.fetch_add(1, Ordering::Relaxed);
@@ -185,22 +210,23 @@ impl Router {
 
     /// Sends an input to every worker; blocks while an inbox is full.
     pub fn broadcast(&self, mut input: impl FnMut() -> Input) {
-        for (sender, _) in self.workers.iter() {
+        for line in self.workers.iter() {
             // An error means that the node is stopping.
-            let _ = sender.send(Message::of(input()));
+            let _ = line.sender.send(Message::of(input()));
+            line.wakeup.wake();
         }
     }
 
     /// Tells every worker something that may get lost.
     pub fn offer(&self, mut input: impl FnMut() -> Input) {
-        for (sender, _) in self.workers.iter() {
-            let _ = sender.try_send(Message::of(input()));
+        for line in self.workers.iter() {
+            let _ = line.try_send(Message::of(input()));
         }
     }
 
     /// Tells the owner of a region something that may get lost.
     pub fn offer_to(&self, region: RegionId, input: Input) {
-        let _ = self.worker(region).0.try_send(Message::of(input));
+        let _ = self.worker(region).try_send(Message::of(input));
     }
 
     /// Hands apply results up.
@@ -209,7 +235,8 @@ impl Router {
         for progress in results {
             let region = progress.applied.region;
             let number = self.owner(region);
-            match self.workers[number].1.content.lock().applied.entry(region) {
+            let mut mail = self.workers[number].mailbox.content.lock();
+            match mail.applied.entry(region) {
                 Entry::Occupied(mut earlier) => earlier.get_mut().absorb(progress),
                 Entry::Vacant(vacant) => drop(vacant.insert(progress)),
             }
@@ -223,7 +250,8 @@ impl Router {
         let mut woken = vec![false; self.workers.len()];
         for new in adopted {
             let number = self.owner(RegionId(new.region.id));
-            self.workers[number].1.content.lock().adopted.push(new);
+            let mut mail = self.workers[number].mailbox.content.lock();
+            mail.adopted.push(new);
             woken[number] = true;
         }
         self.wake(woken);
@@ -231,17 +259,15 @@ impl Router {
 
     /// Tells a worker that a replica was installed or destroyed.
     pub fn moved(&self, moved: Moved) {
-        let (sender, mailbox) = self.worker(moved.region);
-        mailbox.content.lock().moved.push(moved);
-        // A full inbox wakes the worker as well.
-        let _ = sender.try_send(Message::Wake);
+        let line = self.worker(moved.region);
+        line.mailbox.content.lock().moved.push(moved);
+        line.wake();
     }
 
     fn wake(&self, woken: Vec<bool>) {
-        for ((sender, _), woken) in self.workers.iter().zip(woken) {
+        for (line, woken) in self.workers.iter().zip(woken) {
             if woken {
-                // A full inbox wakes the worker as well.
-                let _ = sender.try_send(Message::Wake);
+                line.wake();
             }
         }
     }
@@ -252,14 +278,12 @@ impl Router {
             let room = sender.capacity().unwrap_or(usize::MAX);
             sender.len() > room / 2
         };
-        self.workers.iter().any(|(sender, _)| half(sender))
+        self.workers.iter().any(|line| half(&line.sender))
     }
 
     /// Wakes all workers.
     pub fn wake_all(&self) {
-        for (sender, _) in self.workers.iter() {
-            let _ = sender.try_send(Message::Wake);
-        }
+        self.workers.iter().for_each(Line::wake);
     }
 }
 
@@ -289,7 +313,11 @@ mod tests {
     fn entries_before_a_worker_that_stands_still_are_bounded() {
         let (sender, inbox) = channel::bounded(100);
         let mailbox = Arc::new(Mailbox::new(1000));
-        let router = Router::new(vec![(sender, mailbox.clone())]);
+        let router = Router::new(vec![Line {
+            sender,
+            mailbox: mailbox.clone(),
+            wakeup: Wakeup::default(),
+        }]);
         for bytes in [800, 300, 200, 0, 1] {
             router.receive(message(bytes));
         }

@@ -44,6 +44,7 @@ impl Node {
         Peers {
             cluster: ClusterId(self.record.cluster_id),
             router: self.router.clone(),
+            worker: self.only_worker.clone(),
             stop: self.failure.stop.clone(),
         }
     }

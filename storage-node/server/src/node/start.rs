@@ -8,13 +8,14 @@ use crate::data::Data;
 use crate::life::Life;
 use crate::metrics::Metrics;
 use crate::pd::{Pd, StoreAddresses, questions, regions, splits};
-use crate::router::{Mailbox, Message, Router};
+use crate::router::{Line, Mailbox, Message, Router};
 use crate::service::Door;
 use crate::service::admission::Admission;
 use crate::service::answers::Answers;
 use crate::threads::apply::{ApplyThread, Handovers};
 use crate::threads::digests::DigestThread;
 use crate::threads::flush::FlushThread;
+use crate::threads::inbox::{Inbox, Wakeup};
 use crate::threads::moves::MoveThread;
 use crate::threads::reads::{JudgeQueue, ReadThread};
 use crate::threads::reports::Reports;
@@ -49,17 +50,24 @@ use yadkv_storage_core::view::Directory;
 use yadkv_tls::Tls;
 
 /// What a worker receives by.
-type Inbox = (Receiver<Message>, Arc<Mailbox>);
+type Receivers = (Inbox<Message>, Arc<Mailbox>);
 
-fn inboxes(config: &Config) -> (Router, Vec<Inbox>) {
+fn inboxes(config: &Config) -> Result<(Router, Vec<Receivers>), NodeError> {
     let (mut senders, mut receivers) = (Vec::new(), Vec::new());
     for _ in 0..config.store.workers {
         let (sender, receiver) = channel::bounded(config.store.inbox);
         let mailbox = Arc::new(Mailbox::new(config.arriving_bytes() / config.store.workers));
-        senders.push((sender, mailbox.clone()));
-        receivers.push((receiver, mailbox));
+        let wakeup = Wakeup::default();
+        let inbox = Inbox::new(receiver, wakeup.clone());
+        let inbox = inbox.map_err(|error| NodeError::Serve(format!("store worker: {error}")))?;
+        senders.push(Line {
+            sender,
+            mailbox: mailbox.clone(),
+            wakeup,
+        });
+        receivers.push((inbox, mailbox));
     }
-    (Router::new(senders), receivers)
+    Ok((Router::new(senders), receivers))
 }
 
 /// Where workers hand things on.
@@ -82,7 +90,7 @@ impl Node {
         let meters = Meters::new(metrics::PREFIX);
         let metrics = Metrics::new(&meters).map_err(unmeasured)?;
         let failure = Failure::default();
-        let (router, inboxes) = inboxes(config);
+        let (router, inboxes) = inboxes(config)?;
         let (reports, reported) = mpsc::channel(regions::QUEUE);
         let (splits, split_jobs) = mpsc::channel(splits::QUEUE);
         let (sizes, size_tasks) = channel::bounded(sizes::QUEUE);
@@ -132,6 +140,10 @@ impl Node {
             stores: Arc::new(stores),
             tls,
             router,
+            only_worker: match &inboxes[..] {
+                [(inbox, _)] => Some(inbox.spawner()),
+                _ => None,
+            },
             door,
             meters,
             sources: None,
@@ -164,7 +176,7 @@ impl Node {
     fn start_workers(
         &mut self,
         config: &Config,
-        inboxes: Vec<Inbox>,
+        inboxes: Vec<Receivers>,
         ends: Ends,
     ) -> Result<(), NodeError> {
         let shared = self.shared(config);

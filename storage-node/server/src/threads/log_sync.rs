@@ -10,6 +10,7 @@
 //! *Next stop*: `yadkv_engine::journal`.
 
 use super::Failure;
+use super::inbox::Wakeup;
 use crossbeam::channel::{Receiver, Select, bounded};
 use std::collections::VecDeque;
 use std::io;
@@ -26,6 +27,11 @@ use yadkv_metrics::Histogram;
 const QUICK: Duration = Duration::from_micros(700);
 /// Syncs that take as long overlap. Less: more of them cost more processor time than they spare waiting.
 const SLOW: Duration = Duration::from_millis(4);
+/// Rounds that a worker makes during a sync. More: rounds of few commands each; fewer: commands wait that could be on their way.
+const ROUNDS: u32 = 3;
+/// Between the beginnings of two of them, at least and at most.
+const PACE_MIN: Duration = Duration::from_micros(500);
+const PACE_MAX: Duration = Duration::from_millis(1);
 /// Of how many syncs the usual time is taken, about.
 const REMEMBERED: u32 = 16;
 
@@ -50,10 +56,11 @@ pub struct LogSync {
 }
 
 impl LogSync {
-    /// Starts the threads; they have ended when this is dropped, so that nobody holds the engine any more.
+    /// Starts the threads, which wake the worker at each end; they have ended when this is dropped, so that nobody holds the engine any more.
     pub fn start(
         engine: &Arc<dyn LogEngine>,
         seconds: &Histogram,
+        wakeup: &Wakeup,
         failure: &Failure,
     ) -> io::Result<Self> {
         let (tell, ends) = bounded(SYNCS_MAX);
@@ -68,7 +75,7 @@ impl LogSync {
         for thread in 0..SYNCS_MAX {
             let (orders, ordered) = sync_channel::<()>(1);
             let (engine, seconds) = (engine.clone(), seconds.clone());
-            let (tell, failure) = (tell.clone(), failure.clone());
+            let (tell, wakeup, failure) = (tell.clone(), wakeup.clone(), failure.clone());
             let builder = std::thread::Builder::new().name("log-sync".into());
             sync.threads.push(builder.spawn(move || {
                 for () in ordered {
@@ -81,6 +88,7 @@ impl LogSync {
                     if tell.send(End { thread, took }).is_err() {
                         return;
                     }
+                    wakeup.wake();
                 }
             })?);
             sync.orders.push(orders);
@@ -91,6 +99,11 @@ impl LogSync {
     /// Whether the disk is so quick that a worker had better wait for it.
     pub fn is_quick(&self) -> bool {
         self.usual < QUICK
+    }
+
+    /// Between the beginnings of two rounds while the disk works.
+    pub fn pace(&self) -> Duration {
+        (self.usual / ROUNDS).clamp(PACE_MIN, PACE_MAX)
     }
 
     /// When the oldest sync under way began.
@@ -169,7 +182,8 @@ mod tests {
         let engine: Arc<dyn LogEngine> = Arc::new(Memory::new(1));
         let metrics = Metrics::new(&Meters::new(PREFIX)).expect("names are fine");
         let seconds = metrics.raft.sync_seconds;
-        let mut sync = LogSync::start(&engine, &seconds, &Failure::default()).expect("threads");
+        let started = LogSync::start(&engine, &seconds, &Wakeup::default(), &Failure::default());
+        let mut sync = started.expect("threads");
         for (usual, expected) in [(3, &[0][..]), (4, &[0, 2, 4]), (30, &[0, 10, 20])] {
             assert_eq!(beginnings(&mut sync, usual), expected);
             for _ in expected {

@@ -14,6 +14,7 @@
 pub mod apply;
 pub mod digests;
 pub mod flush;
+pub mod inbox;
 pub mod log_sync;
 pub mod moves;
 pub mod reads;

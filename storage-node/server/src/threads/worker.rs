@@ -1,6 +1,6 @@
 //! The loop of a store worker thread: drain, round, one log write, the rest.
 //!
-//! *Place*: owns a `core::store::Worker` and the receiving end of its inbox.
+//! *Place*: owns a `core::store::Worker` and its [`Inbox`].
 //!
 //! *Life of a loop*: wait for an input or the next tick → drain up to [`DRAIN_MAX`] → round → messages that may
 //! leave → one write and one fsync for all touched regions → the rest. If the disk takes its time, further rounds are made
@@ -21,12 +21,13 @@ use crate::metrics::raft::WORKER_IS_BEHIND;
 use crate::pd::splits::Job;
 use crate::router::{Mailbox, Message, Router};
 use crate::threads::apply::Handovers;
+use crate::threads::inbox::Inbox;
 use crate::threads::log_sync::{End, LogSync};
 use crate::threads::reads::ReadJob;
 use crate::threads::reports::Reports;
 use crate::transport::Outgoing;
 use crate::transport::snapshots::Snapshots;
-use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, select};
+use crossbeam::channel::{Receiver, Sender, TrySendError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -47,16 +48,12 @@ use yadkv_storage_core::store::{PREFETCHED, SYNC_PATIENCE, Worker};
 /// Inputs taken in before a round is made.
 const DRAIN_MAX: usize = 4096;
 
-/// Between the beginnings of two rounds while the disk works. Less: rounds of few commands each; more: commands wait that could be on
-/// their way.
-const PACE: Duration = Duration::from_micros(500);
-
 /// A worker and everything it hands on to.
 pub struct WorkerThread {
     /// The core.
     pub worker: Worker,
     /// Its inbox.
-    pub inbox: Receiver<Message>,
+    pub inbox: Inbox<Message>,
     /// Apply results.
     pub mailbox: Arc<Mailbox>,
     /// The log engine.
@@ -98,7 +95,8 @@ pub struct WorkerThread {
 impl WorkerThread {
     /// Runs until the node stops.
     pub fn run(mut self) {
-        let sync = LogSync::start(&self.raft, &self.metrics.raft.sync_seconds, &self.failure);
+        let seconds = &self.metrics.raft.sync_seconds;
+        let sync = LogSync::start(&self.raft, seconds, self.inbox.wakeup(), &self.failure);
         let ended = match sync {
             Ok(sync) => self.run_until_stopped(sync),
             Err(error) => return self.failure.report("store worker", &error),
@@ -116,11 +114,9 @@ impl WorkerThread {
         let mut since = Instant::now();
         while !self.failure.stop.is_cancelled() {
             let began = Instant::now();
-            self.keep_pace(&mut sync, last_round + PACE);
-            let paced = began.elapsed();
-            let (waits, waited) = self.wait(&mut sync, next_tick);
-            let waited = waited + paced;
-            self.drain(waits)?;
+            self.keep_pace(&mut sync, last_round);
+            let waited = began.elapsed() + self.wait(&mut sync, next_tick);
+            self.drain()?;
             self.take_mail()?;
             let now = Instant::now();
             busy.inc_by((now - since).saturating_sub(waited).as_secs_f64());
@@ -138,14 +134,16 @@ impl WorkerThread {
 
     /// While the disk works, the next round begins when it is due; if the disk hangs, when it is done: others must not take this
     /// store for one that can lead.
-    fn keep_pace(&mut self, sync: &mut LogSync, due: Instant) {
+    fn keep_pace(&mut self, sync: &mut LogSync, last_round: Instant) {
         let Some(since) = sync.since() else { return };
-        let mut ended = sync.end_by(due);
+        let mut ended = sync.end_by(last_round + sync.pace());
         while ended.is_none() && since.elapsed() > SYNC_PATIENCE {
             if self.failure.stop.is_cancelled() {
                 return;
             }
-            ended = sync.ends.recv_timeout(self.tick).ok();
+            let until = Instant::now() + self.tick;
+            self.inbox.wait(until, |_| !sync.ends.is_empty());
+            ended = sync.ends.try_recv().ok();
         }
         if let Some(end) = ended {
             self.sync_ended(sync, &end);
@@ -203,39 +201,25 @@ impl WorkerThread {
         Ok(())
     }
 
-    /// The next message, if one comes before the tick, and how long it was waited for.
-    fn wait(&mut self, sync: &mut LogSync, next_tick: Instant) -> (Option<Message>, Duration) {
-        let began = Instant::now();
-        let next_sync = sync.next_at(began).filter(|_| self.worker.wants_sync());
-        let sync_is_due = next_sync.is_some_and(|at| at <= began);
-        if sync_is_due || self.worker.wants_round() || !self.inbox.is_empty() {
-            return (self.inbox.try_recv().ok(), Duration::ZERO);
+    /// Until there is something to do; for how long there was nothing.
+    fn wait(&mut self, sync: &mut LogSync, next_tick: Instant) -> Duration {
+        let now = Instant::now();
+        let next_sync = sync.next_at(now).filter(|_| self.worker.wants_sync());
+        let hangs = sync.since().map(|since| since + SYNC_PATIENCE);
+        let round = self.worker.wants_round().then_some(now);
+        let times = [next_sync, hangs, round].into_iter().flatten();
+        let until = times.fold(next_tick, Instant::min);
+        let has_work = |inputs: &Receiver<_>| !inputs.is_empty() || !sync.ends.is_empty();
+        let waited = self.inbox.wait(until, has_work);
+        if let Ok(end) = sync.ends.try_recv() {
+            self.sync_ended(sync, &end);
         }
-        if let Some(since) = sync.since() {
-            let until = next_tick.min(since + SYNC_PATIENCE);
-            let until = next_sync.map_or(until, |at| at.min(until));
-            let (mut message, mut ended) = (None, None);
-            select! {
-                recv(self.inbox) -> received => message = received.ok(),
-                recv(sync.ends) -> end => ended = end.ok(),
-                default(until.saturating_duration_since(began)) => {}
-            }
-            let waited = began.elapsed();
-            if let Some(end) = ended {
-                self.sync_ended(sync, &end);
-            }
-            return (message, waited);
-        }
-        let received = self.inbox.recv_deadline(next_tick);
-        if matches!(received, Err(RecvTimeoutError::Disconnected)) {
-            self.failure.stop.cancel();
-        }
-        (received.ok(), began.elapsed())
+        waited
     }
 
-    fn drain(&mut self, first: Option<Message>) -> Result<(), StoreError> {
-        let rest = self.inbox.try_iter().take(DRAIN_MAX);
-        let mut inputs = first.into_iter().chain(rest).filter_map(Message::input);
+    fn drain(&mut self) -> Result<(), StoreError> {
+        let messages = self.inbox.messages.try_iter().take(DRAIN_MAX);
+        let mut inputs = messages.filter_map(Message::input);
         let mut taken = Vec::with_capacity(PREFETCHED);
         while let Some(now) = take_some(&mut inputs, &mut taken) {
             let regions = taken.iter().filter_map(|input| input.usual_region());

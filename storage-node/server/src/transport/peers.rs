@@ -3,6 +3,9 @@
 //! *Life of a connection*: it begins as [`super::wire`] says → frames, each message to its worker → it ends, or the store
 //! stops, or something does not fit: the sender is told what.
 //!
+//! *Threads*: a store's only worker reads for itself ([`crate::threads::inbox`]). Of several none would have all that a frame holds, and
+//! there are cores to read beside them: then the runtime does.
+//!
 //! *Invariants*: a frame of another cluster or a later format ends the connection; whether the sender belongs to a region
 //! is checked by the region's worker.
 //!
@@ -14,6 +17,7 @@
 use super::FORMAT;
 use super::wire::{FRAME_BYTES_MAX, PREFACE, codec};
 use crate::router::Router;
+use crate::threads::inbox::Spawner;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use prost::Message;
@@ -33,6 +37,8 @@ const LINGER_MAX: Duration = Duration::from_secs(1);
 /// Bytes that are read at once, at least. With 8 KiB a frame of a busy store takes three system calls; more are held by whatever entry
 /// lives longest.
 const READ_BYTES: usize = 64 << 10;
+/// Bytes of frames after which others have their turn: a worker that went on reading would fill its own inbox until messages are dropped.
+const TURN_BYTES: usize = 1 << 20;
 /// Envelopes that a connection keeps room for between two frames.
 const ROOM_KEPT: usize = 256;
 
@@ -43,6 +49,8 @@ pub struct Peers {
     pub cluster: ClusterId,
     /// Where messages go.
     pub router: Router,
+    /// The store's worker, if it has only one.
+    pub worker: Option<Spawner>,
     /// Ends the connections when the node stops.
     pub stop: CancellationToken,
 }
@@ -56,7 +64,12 @@ impl Peers {
         connections.filter_map(move |connection| {
             let left = match connection {
                 Ok(connection) if connection.is_of_peer() => {
-                    tokio::spawn(self.clone().serve(connection));
+                    let peers = self.clone();
+                    let serve = |connection| peers.serve(connection);
+                    match &self.worker {
+                        Some(worker) => worker.serve(connection, serve),
+                        None => drop(tokio::spawn(serve(connection))),
+                    }
                     None
                 }
                 other => Some(other),
@@ -102,7 +115,7 @@ impl Peers {
             return Err("not how this release of yadkv begins: upgrade it".into());
         }
         let mut frames = FramedRead::with_capacity(reader, codec(FRAME_BYTES_MAX), READ_BYTES);
-        let mut decoded = Frame::default();
+        let (mut decoded, mut taken) = (Frame::default(), 0);
         loop {
             let Ok(read) = tokio::time::timeout(SILENT_MAX, frames.next()).await else {
                 return Err(format!("nothing came for {SILENT_MAX:?}"));
@@ -112,7 +125,12 @@ impl Peers {
                 Some(frame) => frame.map_err(|error| error.to_string())?,
             };
             if !frame.is_empty() {
+                taken += frame.len();
                 self.take(frame.freeze(), &mut decoded)?;
+                if taken >= TURN_BYTES {
+                    taken = 0;
+                    tokio::task::yield_now().await;
+                }
                 continue;
             }
             let answered = async {
@@ -146,5 +164,56 @@ impl Peers {
         }
         frame.envelopes.shrink_to(ROOM_KEPT);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::wire::encode;
+    use super::*;
+    use crate::router::{Line, Mailbox};
+    use bytes::BytesMut;
+    use yadkv_proto::yadkvpb::{Envelope, LogEntry, RaftMessage};
+
+    #[tokio::test]
+    async fn a_connection_that_always_has_more_lets_others_have_their_turn() {
+        let entry = LogEntry {
+            data: vec![0; TURN_BYTES / 2].into(),
+            ..LogEntry::default()
+        };
+        let envelope = Envelope {
+            message: Some(RaftMessage {
+                entries: vec![entry],
+                ..RaftMessage::default()
+            }),
+            ..Envelope::default()
+        };
+        let frame = Frame {
+            format: FORMAT,
+            cluster_id: 7,
+            envelopes: vec![envelope],
+        };
+        let mut one = BytesMut::new();
+        encode(&frame, &mut one);
+        let sent = [&PREFACE[..], &one.repeat(7)].concat();
+        let (sender, inbox) = crossbeam::channel::bounded(16);
+        let line = Line {
+            sender,
+            mailbox: Mailbox::new(usize::MAX).into(),
+            wakeup: Default::default(),
+        };
+        let peers = Peers {
+            cluster: ClusterId(7),
+            router: Router::new(vec![line]),
+            worker: None,
+            stop: CancellationToken::new(),
+        };
+        let (mut reader, mut writer) = (&sent[..], Vec::new());
+        let mut receiving = std::pin::pin!(peers.receive(&mut reader, &mut writer));
+        for taken in [2, 4, 6] {
+            assert!(futures::poll!(&mut receiving).is_pending());
+            assert_eq!(inbox.len(), taken);
+        }
+        assert_eq!((receiving.await, inbox.len()), (Ok(()), 7));
     }
 }

@@ -1,0 +1,274 @@
+//! Where a worker waits: for its inputs, for its disk, and on the connections of other stores.
+//!
+//! *Place*: [`crate::router`] fills it and wakes the worker ([`Wakeup`]); [`super::worker`] takes from it.
+//!
+//! *Why connections*: a put passes between stores four times. Read by the runtime, each frame wakes two threads, one after the other;
+//! read here, one, and none while the worker is about to come by anyway ([`Spawner`]).
+//!
+//! *Life of a wait*: what has come on its connections goes to the router → is there something to do? → the thread sleeps until it is woken,
+//! a connection has something, or it is time.
+//!
+//! *Invariants*: who has given the worker something wakes it afterwards; the worker looks once more after it has asked to be woken.
+//!
+//! *Limits*: times are rounded up to milliseconds. Connections are served only during waits: a worker that stands still answers no
+//! pings, and other stores take it for unreachable. [`ARRIVING_MAX`] of theirs wait for it.
+//!
+//! *Next stop*: [`super::worker`].
+
+use crossbeam::channel::Receiver;
+use futures::task::AtomicWaker;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::Semaphore;
+use tokio::time::{Sleep, sleep};
+use yadkv_tls::Connection;
+
+/// Connections that may wait for a worker to take them.
+const ARRIVING_MAX: usize = 64;
+
+/// Wakes a worker that waits. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Wakeup(Arc<AtomicWaker>);
+
+impl Wakeup {
+    /// Has the worker look whether there is something to do.
+    pub fn wake(&self) {
+        self.0.wake();
+    }
+}
+
+/// A worker's end.
+pub struct Inbox<T> {
+    /// What it is given.
+    pub messages: Receiver<T>,
+    wakeup: Wakeup,
+    /// Runs only while the worker waits.
+    runtime: Background,
+    /// Kept from wait to wait: to set a new one costs a system call.
+    alarm: Pin<Box<Sleep>>,
+    arriving: Arc<Semaphore>,
+}
+
+impl<T> Inbox<T> {
+    /// Whoever sends messages has to use `wakeup`.
+    pub fn new(messages: Receiver<T>, wakeup: Wakeup) -> io::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let alarm = {
+            let _runtime = runtime.enter();
+            Box::pin(sleep(Duration::MAX))
+        };
+        Ok(Self {
+            messages,
+            wakeup,
+            runtime: Background(Some(runtime)),
+            alarm,
+            arriving: Arc::new(Semaphore::new(ARRIVING_MAX)),
+        })
+    }
+
+    /// For others who have something to tell.
+    pub fn wakeup(&self) -> &Wakeup {
+        &self.wakeup
+    }
+
+    /// The way to have connections served here.
+    pub fn spawner(&self) -> Spawner {
+        Spawner {
+            runtime: self.runtime.get().handle().clone(),
+            arriving: self.arriving.clone(),
+        }
+    }
+
+    /// Serves the connections, at least once, until `is_over` or it is `until`; it may end sooner. For how long there was nothing to do.
+    pub fn wait(&mut self, until: Instant, is_over: impl Fn(&Receiver<T>) -> bool) -> Duration {
+        let began = Instant::now();
+        let (messages, wakeup, alarm) = (&self.messages, &self.wakeup.0, &mut self.alarm);
+        self.runtime.get().block_on(async {
+            if is_over(messages) || until <= began {
+                // The first finds the connections that have something, the second serves them.
+                tokio::task::yield_now().await;
+                tokio::task::yield_now().await;
+                return Duration::ZERO;
+            }
+            if alarm.is_elapsed() || until < alarm.deadline().into_std() {
+                alarm.as_mut().reset(until.into());
+            }
+            let woken = poll_fn(|context| {
+                wakeup.register(context.waker());
+                match is_over(messages) {
+                    true => Poll::Ready(()),
+                    false => alarm.as_mut().poll(context),
+                }
+            });
+            woken.await;
+            // Nobody has to wake who is awake.
+            wakeup.take();
+            began.elapsed()
+        })
+    }
+}
+
+/// Brings connections to a worker. Cheap to clone.
+#[derive(Clone)]
+pub struct Spawner {
+    runtime: Handle,
+    arriving: Arc<Semaphore>,
+}
+
+impl Spawner {
+    /// Has the worker serve a connection. If too many wait for it, the caller's runtime does.
+    pub fn serve<F>(
+        &self,
+        mut connection: Connection,
+        serve: impl FnOnce(Connection) -> F + Send + 'static,
+    ) where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let Ok(place) = self.arriving.clone().try_acquire_owned() else {
+            return drop(tokio::spawn(serve(connection)));
+        };
+        self.runtime.spawn(async move {
+            drop(place);
+            // If it cannot move, the runtime that accepted it tells when it has something.
+            let _ = connection.move_here();
+            serve(connection).await;
+        });
+    }
+}
+
+/// A runtime that may be dropped in a task of another one, as when a node does not start.
+struct Background(Option<Runtime>);
+
+impl Background {
+    fn get(&self) -> &Runtime {
+        self.0.as_ref().expect("invariant: there until the drop")
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crossbeam::channel::{Sender, bounded};
+    use std::io::{Read, Write};
+    use std::net::TcpStream;
+    use std::thread;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+    use yadkv_tls::{Speaks, Tls};
+
+    const PATIENCE: Duration = Duration::from_secs(20);
+
+    fn inbox() -> (Sender<u8>, Inbox<u8>) {
+        let (sender, messages) = bounded(8);
+        (sender, Inbox::new(messages, Wakeup::default()).unwrap())
+    }
+
+    /// Both ends of a connection, over which 0 was sent.
+    async fn connection() -> (TcpStream, Connection) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut far = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        far.set_read_timeout(Some(PATIENCE)).unwrap();
+        far.write_all(&[0]).unwrap();
+        let mut incoming = Tls::off().incoming(listener, Speaks::Grpc);
+        (far, incoming.accept().await.0)
+    }
+
+    /// The next message, by waits that end with `is_over`.
+    fn next(inbox: &mut Inbox<u8>, is_over: fn(&Receiver<u8>) -> bool) -> u8 {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            inbox.wait(until, is_over);
+            assert!(Instant::now() < until, "nothing has ended the wait");
+            if let Ok(message) = inbox.messages.try_recv() {
+                return message;
+            }
+        }
+    }
+
+    #[test]
+    fn no_wake_gets_lost() {
+        let (sender, mut inbox) = inbox();
+        let wakeup = inbox.wakeup().clone();
+        let numbers = || (0..=u8::MAX).cycle().take(2000);
+        thread::spawn(move || {
+            for number in numbers() {
+                // As soon as the one before is taken: while the next wait begins.
+                while !sender.is_empty() {
+                    thread::yield_now();
+                }
+                sender.send(number).unwrap();
+                wakeup.wake();
+            }
+        });
+        for number in numbers() {
+            assert_eq!(next(&mut inbox, |messages| !messages.is_empty()), number);
+        }
+    }
+
+    #[test]
+    fn a_wait_ends_at_its_time_whatever_the_one_before_had() {
+        let (_sender, mut inbox) = inbox();
+        let late = Instant::now() + PATIENCE;
+        let looked = std::cell::Cell::new(false);
+        inbox.wait(late, |_| looked.replace(true));
+        assert_eq!(inbox.alarm.deadline().into_std(), late);
+        for _ in 0..2 {
+            let soon = Instant::now() + Duration::from_millis(5);
+            inbox.wait(soon, |_| false);
+            assert!((soon..late).contains(&Instant::now()));
+        }
+    }
+
+    #[test]
+    fn a_worker_reads_by_itself_whether_it_sleeps_or_never_does() {
+        let (sender, mut inbox) = inbox();
+        let accepting = Builder::new_current_thread().enable_all().build().unwrap();
+        let (mut far, near) = accepting.block_on(connection());
+        let wakeup = inbox.wakeup().clone();
+        inbox.spawner().serve(near, async move |mut near| {
+            while let Ok(byte) = near.read_u8().await {
+                sender.send(byte).unwrap();
+                wakeup.wake();
+            }
+        });
+        assert_eq!(next(&mut inbox, |_| true), 0);
+        far.write_all(&[1]).unwrap();
+        assert_eq!(next(&mut inbox, |_| true), 1);
+        far.write_all(&[2]).unwrap();
+        assert_eq!(next(&mut inbox, |messages| !messages.is_empty()), 2);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn connections_do_not_pile_up_before_a_worker_that_stands_still() {
+        let (_sender, inbox) = inbox();
+        let mut ends = Vec::new();
+        for _ in 0..=ARRIVING_MAX {
+            let (far, near) = connection().await;
+            let answer = async |mut near: Connection| {
+                near.read_u8().await.unwrap();
+                near.write_u8(7).await.unwrap();
+            };
+            inbox.spawner().serve(near, answer);
+            ends.push(far);
+        }
+        let mut answer = [0];
+        ends[ARRIVING_MAX].read_exact(&mut answer).unwrap();
+        assert_eq!(answer, [7]);
+        drop(inbox);
+        assert!(ends[0].read_exact(&mut answer).is_err(), "it has waited");
+    }
+}
