@@ -120,14 +120,16 @@ impl ApplyTask {
 
     /// Of a task without callers keeps about so many bytes, and one entry at least; the rest, if it has more in memory.
     fn cut(&mut self, bytes_max: usize) -> Option<Self> {
+        if !self.responders.is_empty() {
+            return None;
+        }
         let mut bytes = 0;
         let fills = |entry: &LogEntry| {
             bytes += size(entry);
             bytes >= bytes_max
         };
         let last = self.entries.iter().position(fills)?;
-        let is_cut = self.responders.is_empty() && last + 1 < self.entries.len();
-        is_cut.then(|| Self {
+        (last + 1 < self.entries.len()).then(|| Self {
             region: self.region,
             last: std::mem::replace(&mut self.last, Index(self.entries[last].index)),
             entries: self.entries.split_off(last + 1),
