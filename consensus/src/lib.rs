@@ -58,7 +58,8 @@ pub use layout::FAMILIES;
 pub use log_store::{FIRST_INDEX, FIRST_TERM, LogStore};
 pub use members::{MemberChange, Members, MembersChange};
 pub use message::{
-    acts_as_leader, asks_for_index, grants_vote, is_heartbeat, is_vote_request, misses_leader,
+    acknowledges, acts_as_leader, asks_for_index, grants_vote, is_heartbeat, is_vote_request,
+    misses_leader,
 };
 pub use node::{Follower, MEMBERS_ENTRY, Node, Proposal, Replication, RoundNumber};
 pub use reads::{ReadReady, ReadToken};

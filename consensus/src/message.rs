@@ -30,6 +30,11 @@ pub fn asks_for_index(message: &RaftMessage) -> bool {
     kind.and_then(MessageType::from_i32) == Some(MessageType::MsgReadIndex)
 }
 
+/// Whether a follower says that it has the entries of an append.
+pub fn acknowledges(message: &RaftMessage) -> bool {
+    message.kind == MessageType::MsgAppendResponse as u32 && !message.reject
+}
+
 /// Whether a message is a heartbeat or the answer to one.
 pub fn is_heartbeat(message: &RaftMessage) -> bool {
     let kind = i32::try_from(message.kind).ok();

@@ -4,7 +4,7 @@
 //! [`crate::storage`]. It has no clock, thread, disk or socket of its own.
 //!
 //! *Types to know*: [`Node`]; [`Ready`](crate::Ready) and [`Persisted`](crate::Persisted) are its output.
-//! Inputs and state are here, `tick`, `rest` (without ticks), `round` (the output), `gather`, `held`, `members`,
+//! Inputs and state are here, `tick`, `rest` (without ticks), `round` (the output), `gather`, `thrift`, `held`, `members`,
 //! `transfer` and `catch_up` in files of their own.
 //!
 //! *Life of a proposal*:
@@ -62,6 +62,7 @@ mod held;
 mod members;
 mod rest;
 mod round;
+mod thrift;
 mod tick;
 mod transfer;
 
@@ -114,6 +115,7 @@ pub struct Node {
     /// Messages that tell others of it.
     held_messages: Vec<RaftMessage>,
     gathered: gather::Gathered,
+    thrift: thrift::Thrift,
 }
 
 impl Node {
@@ -167,6 +169,7 @@ impl Node {
             held: Vec::new(),
             held_messages: Vec::new(),
             gathered: gather::Gathered::default(),
+            thrift: thrift::Thrift::new(&members),
             config,
             raw,
         };
@@ -189,7 +192,7 @@ impl Node {
         if kind == MessageType::MsgAppend {
             self.gather(&mut message, now);
         }
-        let stepped = self.raw.step(message::message_in(message)?);
+        let stepped = self.step_message(message::message_in(message)?);
         let from_leader = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat)
             && term == self.raw.raft.term
             && from == self.raw.raft.leader_id;
@@ -223,9 +226,19 @@ impl Node {
         self.campaign(now);
     }
 
-    // ANCHOR: propose
     /// Appends `data` to the log, if this replica leads.
     pub fn propose(&mut self, data: Bytes, now: Moment) -> Result<Proposal, ProposeError> {
+        self.propose_without(None, data, now)
+    }
+
+    // ANCHOR: propose
+    /// Appends `data` to the log, if this replica leads. A follower that is named may be sent it as late as the next tick.
+    pub fn propose_without(
+        &mut self,
+        follower: Option<PeerId>,
+        data: Bytes,
+        now: Moment,
+    ) -> Result<Proposal, ProposeError> {
         self.assert_accepts_input();
         if self.is_damaged() {
             return Err(ProposeError::Damaged);
@@ -244,7 +257,8 @@ impl Node {
         }
         let mut message = carrying(MessageType::MsgPropose, data);
         message.from = self.config.peer.0;
-        self.raw.step(message).map_err(|_| ProposeError::Busy)?;
+        let stepped = self.step_proposal(message, follower);
+        stepped.map_err(|_| ProposeError::Busy)?;
         let proposal = Proposal {
             term: self.term(),
             index: self.last_index(),

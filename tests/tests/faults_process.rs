@@ -21,6 +21,8 @@ async fn strikes(fault: Fault, clocks: bool, workers: u8) {
     let settings = [
         &*borders(8),
         &*format!("store.workers={workers}"),
+        // With every other seed leaders put a follower off.
+        &*format!("region.thrifty_from={}", seed() % 2),
         "schedule.interval=200ms",
         // Placement drivers shorten their logs, and send laggards their state.
         "log.keep_entries=16",

@@ -14,6 +14,7 @@
 //!
 //! *Next stop*: [`crate::storage`].
 
+use super::thrift::Thrift;
 use super::{Node, Proposal};
 use crate::error::ProposeError;
 use crate::members::{Members, MembersChange};
@@ -81,6 +82,7 @@ impl Node {
                 .note_damage(format!("the change {change:?} does not fit: {reason}"));
         }
         self.raw.mut_store().set_members(members);
+        self.thrift = Thrift::new(members);
         self.adjust(now);
     }
 

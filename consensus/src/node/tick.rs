@@ -35,6 +35,7 @@ impl Node {
             self.tick_election(now);
             self.retry_reads();
         }
+        self.send_portion();
         self.ticked_at = self.last_index();
         self.release_cache();
         self.forget_arrived();
@@ -58,14 +59,15 @@ impl Node {
         }
     }
 
-    /// Whether everybody has acknowledged an entry that is younger than a tick. That has renewed the lease and put elections
-    /// off; only reads need heartbeats besides.
+    /// Whether everybody has acknowledged an entry that is younger than a tick, or all older ones if it is sent a portion now.
+    /// That has renewed the lease and put elections off; only reads need heartbeats besides.
     fn appends_suffice(&self) -> bool {
         let raft = &self.raw.raft;
-        let follows = |peer: &Progress| {
-            peer.state == ProgressState::Replicate && peer.matched > self.ticked_at.0
+        let follows = |(id, peer): (&u64, &Progress)| {
+            let least = self.ticked_at.0 + u64::from(!self.thrift.owes(*id));
+            peer.state == ProgressState::Replicate && peer.matched >= least
         };
-        raft.pending_read_count() == 0 && raft.prs().iter().all(|(_, peer)| follows(peer))
+        raft.pending_read_count() == 0 && raft.prs().iter().all(follows)
     }
 
     /// A heartbeat that is about to be sent carries a read context, whose confirmation renews the lease.

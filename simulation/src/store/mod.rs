@@ -303,7 +303,11 @@ impl StoreHost {
             store,
             boot_id: process.life,
             seed,
-            config: config(),
+            config: Config {
+                // Every other store puts followers off whenever it writes.
+                thrifty_from: usize::from(store.0 % 2 == 1),
+                ..config()
+            },
             kv: kv.clone(),
             intake: rows.clone(),
             log,

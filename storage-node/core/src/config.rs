@@ -79,6 +79,10 @@ pub struct Config {
     /// Default 10 s, 100 ms or more. Too small: a quiet moment costs the next reader a round of messages; too large:
     /// processor time for regions that nobody uses.
     pub rest_after: Duration,
+    /// Regions in one round of a worker from which on its leaders send to their slowest followers in portions; default 24, 0: never.
+    /// Too small: although there is time to spare, a follower that stands still holds writes up for a moment; too large: fewer
+    /// writes into many regions.
+    pub thrifty_from: usize,
     /// Raft tick; default 100 ms, 90 to 150: the lease (550 ms) must be well below 8 ticks, and above 3.
     pub tick: Duration,
 }
@@ -104,6 +108,7 @@ impl Default for Config {
             lag_bytes: 256 << 20,
             check_interval: Duration::from_secs(24 * 3600),
             rest_after: Duration::from_secs(10),
+            thrifty_from: 24,
             tick: Duration::from_millis(100),
         }
     }
@@ -137,7 +142,7 @@ impl Config {
     /// - `apply_queue_bytes`, `apply_bytes`: the queue of apply has its room since the start;
     /// - `tick`: leases are judged by it, on this store and on those that follow.
     ///
-    /// Everything that is taken only decides when a leader proposes something, how much waits, or what the placement driver
+    /// Everything that is taken only decides when a leader proposes or sends something, how much waits, or what the placement driver
     /// hears when: entries are applied without it, so stores may differ in it.
     pub fn take_changeable(&mut self, wanted: &Self) -> bool {
         let before = self.clone();
@@ -161,6 +166,7 @@ impl Config {
             lag_bytes: wanted.lag_bytes,
             check_interval: wanted.check_interval,
             rest_after: wanted.rest_after,
+            thrifty_from: wanted.thrifty_from,
         };
         *self != before
     }

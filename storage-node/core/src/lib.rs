@@ -56,6 +56,7 @@ pub mod snapshot;
 pub mod split;
 pub mod store;
 pub mod tally;
+pub mod thrift;
 pub mod txn;
 pub mod v1;
 pub mod view;

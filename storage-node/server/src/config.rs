@@ -131,6 +131,8 @@ pub struct RegionSection {
     /// Time without a request after which a region rests; default 10 s.
     #[serde(with = "humantime_serde")]
     pub rest_after: Duration,
+    /// Regions in one round of a worker from which on leaders send to their slowest followers in portions; default 24, 0: never.
+    pub thrifty_from: usize,
     /// Raft tick; default 100 ms.
     #[serde(with = "humantime_serde")]
     pub tick: Duration,
@@ -180,6 +182,7 @@ impl Default for RegionSection {
             lag_size: ByteSize::b(core.lag_bytes),
             check_interval: core.check_interval,
             rest_after: core.rest_after,
+            thrifty_from: core.thrifty_from,
             tick: core.tick,
         }
     }
@@ -272,6 +275,7 @@ impl Config {
             lag_bytes: self.region.lag_size.as_u64(),
             check_interval: self.region.check_interval,
             rest_after: self.region.rest_after,
+            thrifty_from: self.region.thrifty_from,
             tick: self.region.tick,
             ..yadkv_storage_core::config::Config::default()
         }

@@ -42,6 +42,7 @@ pub static CHANGEABLE: &[Changeable<Config>] = changeable![
     region.rest_after,
     region.split_keys,
     region.split_size,
+    region.thrifty_from,
     store.heartbeat_interval,
     store.log_size,
     store.snapshot_rate,

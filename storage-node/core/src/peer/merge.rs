@@ -174,7 +174,7 @@ impl Peer {
             }
         };
         // What is queued was checked under this epoch, so it goes first.
-        self.propose_queued(now, config);
+        self.propose_queued(now, config, None);
         let operation = Operation::CommitMerge(Box::new(CommitMerge {
             conf_ver: call.expected.conf_ver,
             source: Some(call.source),

@@ -22,6 +22,7 @@ use crate::raw::write;
 use crate::refusal;
 use crate::request::WriteTask;
 use crate::respond::Responder;
+use crate::thrift::Thrift;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
 use yadkv_consensus::{Proposal, ProposeError};
@@ -219,7 +220,7 @@ impl Peer {
     }
 
     /// Packs and proposes what is queued, as far as the log takes it.
-    pub(super) fn propose_queued(&mut self, now: Now, config: &Config) {
+    pub(super) fn propose_queued(&mut self, now: Now, config: &Config, thrift: Option<&Thrift>) {
         if !self.is_leader() {
             return self.refuse_queued();
         }
@@ -233,7 +234,9 @@ impl Peer {
                 now_ms: now.wall_ms,
                 commands: std::mem::take(&mut packed.commands),
             };
-            match self.node.propose(entry.encode_to_vec().into(), now.moment) {
+            let (data, own) = (entry.encode_to_vec().into(), self.node.config().peer);
+            let slowest = thrift.and_then(|thrift| thrift.slowest(self.view.region(), own));
+            match self.node.propose_without(slowest, data, now.moment) {
                 Ok(proposal) => {
                     self.tally.proposals += 1;
                     self.tally.commands += packed.responders.len() as u64;

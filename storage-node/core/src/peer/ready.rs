@@ -16,6 +16,7 @@ use crate::apply::{Change, Progress};
 use crate::config::Config;
 use crate::message::{Effects, Round};
 use crate::refusal;
+use crate::thrift::Thrift;
 use yadkv_consensus::{Ready, Role, RoleChange, RoundNumber};
 use yadkv_proto::id::{Index, StoreId, Term};
 use yadkv_proto::time::{Moment, Now};
@@ -23,9 +24,16 @@ use yadkv_proto::yadkvpb::{Envelope, LogEntry};
 
 impl Peer {
     /// Before the log write. Whether it is done without one, and wants the next round.
-    pub fn round(&mut self, now: Now, store: StoreId, config: &Config, round: &mut Round) -> bool {
+    pub fn round(
+        &mut self,
+        now: Now,
+        store: StoreId,
+        config: &Config,
+        thrift: &Thrift,
+        round: &mut Round,
+    ) -> bool {
         self.prepare_merge(now);
-        self.propose_queued(now, config);
+        self.propose_queued(now, config, Some(thrift));
         self.register_reads(now.moment);
         self.let_go(now.moment);
         self.truncate_log(&mut round.batch);

@@ -150,7 +150,7 @@ impl Peer {
             return Err(refusal::busy("another change of the region is under way"));
         }
         // What is queued was checked under this epoch, so it goes first.
-        self.propose_queued(now, config);
+        self.propose_queued(now, config, None);
         let command = Command {
             version: epoch.version,
             operation: Some(Operation::Split(Split {

@@ -50,6 +50,7 @@ use crate::refusal;
 use crate::request::{SplitTask, describe};
 use crate::snapshot::install::Places;
 use crate::split::look::Found;
+use crate::thrift::Thrift;
 use crate::view::Directory;
 use bytes::Bytes;
 use indexmap::IndexMap;
@@ -105,6 +106,7 @@ pub struct Worker {
     effects: Effects,
     early: adopt::Early,
     sleepers: sleep::Sleepers,
+    thrift: Thrift,
     /// When the placement driver was asked last about replicas that have let go.
     remains_asked: Moment,
     /// Replicas that are being installed or destroyed: nobody answers for them.
@@ -151,6 +153,7 @@ impl Worker {
             effects: Effects::default(),
             early: adopt::Early::default(),
             sleepers: sleep::Sleepers::default(),
+            thrift: Thrift::default(),
             remains_asked: now.moment,
             moving: BTreeSet::new(),
             disk_space: DiskSpace::default(),
@@ -268,7 +271,10 @@ impl Worker {
         };
         self.touched.push(peer.id());
         match input {
-            Input::Write(task) => peer.write(task, self.shared.store, &self.shared.config),
+            Input::Write(task) => {
+                self.thrift.write();
+                peer.write(task, self.shared.store, &self.shared.config);
+            }
             Input::Read(task) => peer.read(task, self.shared.store, &self.shared.config),
             Input::Cut(task) => peer.cut(task, self.shared.store, &mut self.effects),
             Input::Check(task) => peer.check_replicas(task, self.shared.store, now),
@@ -387,9 +393,10 @@ impl Worker {
             ..Default::default()
         };
         let Shared { store, config, .. } = &self.shared;
+        self.thrift.round(self.touched.len(), config);
         self.touched.retain(|region| {
             let peer = self.peers.get_mut(region);
-            peer.is_some_and(|peer| peer.round(now, *store, config, &mut round))
+            peer.is_some_and(|peer| peer.round(now, *store, config, &self.thrift, &mut round))
         });
         round
     }

@@ -23,7 +23,7 @@
 use super::Worker;
 use crate::disk_space::DiskSpace;
 use crate::records::StoreError;
-use yadkv_consensus::{acts_as_leader, is_heartbeat, is_vote_request};
+use yadkv_consensus::{acknowledges, acts_as_leader, is_heartbeat, is_vote_request};
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, RegionEpoch};
 use yadkv_proto::time::Now;
@@ -132,11 +132,17 @@ impl Worker {
             self.sleepers.wake(region);
         }
         self.touched.push(region);
+        let races = self.thrift.races() && is_member && acknowledges(&message);
         peer.step(message, envelope.reads_at, now.moment)
             .map_err(|error| {
                 tracing::debug!(region = region.0, %error, "message dropped");
                 error.reason()
-            })
+            })?;
+        if races {
+            let is_ahead = peer.node().is_ahead(PeerId(from.id));
+            self.thrift.count(StoreId(from.store_id), is_ahead);
+        }
+        Ok(())
     }
 }
 

@@ -100,6 +100,7 @@ impl Worker {
     /// One tick of Raft time.
     pub(super) fn tick(&mut self, now: Now) -> Result<(), StoreError> {
         self.sleepers.ticks += 1;
+        self.thrift.tick();
         self.beat(now.moment);
         let cramped = self.hangs || self.disk_space != DiskSpace::Plenty;
         if cramped || self.leaves {
