@@ -121,6 +121,8 @@ impl Data {
             family.table_bytes = STATES_TABLE_BYTES;
             family.table_growth = STATES_TABLE_GROWTH;
         }
+        // Each write has the applied positions of its regions.
+        families[usize::from(layout::META.0)].keeps_places = true;
         let mut options = Options::new(families.into(), cache).unlogged();
         options.write_buffer_bytes = config.data_memtable_bytes();
         options.background_rate = config.store.background_rate.as_u64();
