@@ -18,6 +18,8 @@ use yadkv_client::{Client, Options, RawClient};
 use yadkv_simulation::random::Random;
 use yadkv_tests::{Cluster, eventually};
 
+/// A store's default. With that of tests, flushes and merges take a third of the time, whatever the regions.
+const MEMORY: &str = "store.memory=1GiB";
 const KEYS: u64 = 50_000;
 const VALUE_BYTES: usize = 1 << 10;
 const FEW: u64 = 8;
@@ -32,7 +34,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) fn measure() -> Vec<Figure> {
     let runtime = Runtime::new().expect("a runtime");
-    let cluster = Cluster::start(&[]);
+    let cluster = Cluster::start(&[MEMORY]);
     for (name, regions) in [("few", FEW), ("many", MANY)] {
         let borders = (0..regions).map(|region| key(name, region * KEYS / regions));
         let borders: Vec<String> = borders.collect();
