@@ -192,7 +192,8 @@ impl Node {
         if kind == MessageType::MsgAppend {
             self.gather(&mut message, now);
         }
-        let stepped = self.step_message(message::message_in(message)?);
+        let acknowledges = message::acknowledges(&message);
+        let stepped = self.step_message(message::message_in(message)?, acknowledges);
         let from_leader = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat)
             && term == self.raw.raft.term
             && from == self.raw.raft.leader_id;
@@ -453,6 +454,7 @@ impl Node {
         if seen != self.seen {
             self.seen = seen;
             self.reads.fail_all();
+            self.thrift.forget();
             if seen.0 == Role::Leader {
                 // The last entry is the empty one that raft-rs begins every term with.
                 self.lease.take_office(term, self.last_index(), now);

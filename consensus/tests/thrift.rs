@@ -197,10 +197,12 @@ fn one_that_is_put_off_reads_and_takes_over_without_a_tick() {
     assert_eq!(lacking(&mut cluster), [0, 0]);
     assert_eq!(cluster.node(3).applied_index(), cluster.node(1).commit());
     assert_eq!(put(&mut cluster), [0, 1]);
+    assert!(cluster.node(1).has_put_off());
     cluster.node(1).transfer_leader(PeerId(3), now).unwrap();
     cluster.work(1);
     cluster.deliver_all();
     assert_eq!(cluster.leader(), Some(3));
+    assert!(!cluster.node(1).has_put_off());
 }
 
 #[test]

@@ -22,7 +22,7 @@
 use super::Node;
 use crate::members::Members;
 use crate::ready::Role;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::Message;
 use raft::{Inflights, Progress, ProgressState};
 use yadkv_proto::id::PeerId;
 
@@ -48,6 +48,11 @@ impl Thrift {
     pub(super) fn owes(&self, peer: u64) -> bool {
         self.owed.is_some_and(|(owed, _)| owed == peer)
     }
+
+    /// Role or term are others: a new leader finds out anew what its followers have.
+    pub(super) fn forget(&mut self) {
+        self.owed = None;
+    }
 }
 
 impl Node {
@@ -59,6 +64,11 @@ impl Node {
             other.matched < matched && *id != own && peers.conf().voters().contains(*id)
         };
         peers.iter().any(is_behind)
+    }
+
+    /// Whether a follower waits for a portion.
+    pub fn has_put_off(&self) -> bool {
+        self.thrift.owed.is_some()
     }
 
     /// Takes a proposal in, and puts a follower off if that can be.
@@ -75,11 +85,14 @@ impl Node {
     }
 
     /// Takes a message of a peer in. raft-rs would answer an acknowledgement with all that its sender lacks.
-    pub(super) fn step_message(&mut self, message: Message) -> raft::Result<()> {
+    pub(super) fn step_message(
+        &mut self,
+        message: Message,
+        acknowledges: bool,
+    ) -> raft::Result<()> {
         let waits = |(peer, _): &(u64, u64)| {
-            *peer == message.from
-                && message.get_msg_type() == MessageType::MsgAppendResponse
-                && !message.reject
+            acknowledges
+                && *peer == message.from
                 && message.term == self.raw.raft.term
                 && self.raw.raft.lead_transferee.is_none()
         };
