@@ -76,6 +76,8 @@ pub struct Report {
     pub rolled_back: usize,
     /// Checks that compared replicas.
     pub compared: usize,
+    /// Proposals for which a follower was put off.
+    pub put_off: u64,
     /// Snapshots that placement drivers installed.
     pub pd_snapshots: u64,
     /// Copies of writes that nobody answered.
@@ -202,6 +204,7 @@ impl Ended {
             merged: scheduler.merged.len(),
             rolled_back: scheduler.rolled_back.len(),
             compared: scheduler.compared,
+            put_off: scheduler.put_off,
             pd_snapshots: scheduler.pd_snapshots,
             copies: history.operations.iter().map(|one| one.copies.len()).sum(),
             transactions: history.bank.committed(),

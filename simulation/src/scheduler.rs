@@ -325,6 +325,8 @@ pub struct Scheduler {
     pub compared: usize,
     /// How often a replica of a region missed its leader, and asked others.
     pub missed_leaders: usize,
+    /// Proposals for which a follower was put off.
+    pub put_off: u64,
     /// Snapshots that placement drivers installed.
     pub pd_snapshots: u64,
     /// Calls under way.
@@ -375,6 +377,7 @@ impl Scheduler {
             rolled_back: BTreeSet::new(),
             compared: 0,
             missed_leaders: 0,
+            put_off: 0,
             pd_snapshots: 0,
             calls: Calls::default(),
             timers: BTreeMap::new(),

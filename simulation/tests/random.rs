@@ -18,7 +18,7 @@ fn number(name: &str) -> Option<u64> {
 fn seeds_keep_every_law() {
     let first = number("SEED").unwrap_or(0);
     let count = number("SEEDS").unwrap_or(if number("SEED").is_some() { 1 } else { 50 });
-    let (mut undecided, mut copies) = (0, 0);
+    let (mut undecided, mut copies, mut put_off) = (0, 0, 0);
     let (mut merged, mut compared, mut pd_snapshots) = (0, 0, 0);
     let reports = Mutex::new(Vec::new());
     run_many(first..first + count, processors(), run_untraced, |report| {
@@ -38,12 +38,14 @@ fn seeds_keep_every_law() {
         assert!(report.faults >= 5, "seed {seed} has too few faults");
         undecided += report.undecided;
         copies += report.copies;
+        put_off += report.put_off;
         merged += report.merged;
         compared += report.compared;
         pd_snapshots += report.pd_snapshots;
     }
     if count >= 10 {
         assert!(copies > 0, "no write was sent again");
+        assert!(put_off > 0, "no leader has put a follower off");
         assert!(merged > 0, "no region became part of another one");
         assert!(compared > 0, "no replicas were compared");
         assert!(pd_snapshots > 0, "no placement driver was sent the state");

@@ -511,6 +511,16 @@ impl Cluster {
         })
     }
 
+    /// The sum of a metric over all stores; none if one does not answer, or lacks it.
+    pub fn metric(&self, name: &str) -> Option<f64> {
+        let of = |address: &String| {
+            let (_, text) = http::page(address, "/metrics").ok()?;
+            let value = text.lines().find_map(|line| line.strip_prefix(name))?;
+            value.trim().parse::<f64>().ok()
+        };
+        self.status.iter().map(of).sum()
+    }
+
     /// The `--pd` list.
     pub fn pd(&self) -> String {
         self.endpoints.join(",")

@@ -9,27 +9,27 @@ use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options};
 use yadkv_tests::recorder::Recorder;
 use yadkv_tests::storm::{Fault, Storm};
-use yadkv_tests::{Cluster, Setup, borders, seed};
+use yadkv_tests::{Cluster, Setup, borders, eventually, seed};
 
 /// Clients at once.
 const CLIENTS: usize = 16;
 /// How long the faults of a test go on.
 const STORM: Duration = Duration::from_secs(12);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A store's only worker reads what other stores send; for several the runtime does. By default the machine would choose.
-async fn strikes(fault: Fault, clocks: bool, workers: u8) {
+async fn strikes(fault: Fault, workers: u8, puts_off: bool) {
     let settings = [
         &*borders(8),
         &*format!("store.workers={workers}"),
-        // With every other seed leaders put a follower off.
-        &*format!("region.thrifty_from={}", seed() % 2),
+        &*format!("region.thrifty_from={}", u8::from(puts_off)),
         "schedule.interval=200ms",
         // Placement drivers shorten their logs, and send laggards their state.
         "log.keep_entries=16",
     ];
     let mut cluster = Cluster::start_as(Setup {
         settings: &settings,
-        clocks,
+        clocks: matches!(fault, Fault::Clock),
         ..Setup::default()
     });
     let mut storm = Storm::new(seed());
@@ -48,27 +48,31 @@ async fn strikes(fault: Fault, clocks: bool, workers: u8) {
     }
     recorder.goes_on(1000, "afterwards");
     println!("{:?}", storm.done);
+    eventually("followers are put off, or not, as set", PATIENCE, || {
+        let put_off = cluster.metric("yadkv_store_raft_put_off_proposals_total")?;
+        ((put_off > 0.0) == puts_off).then_some(())
+    });
     recorder.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_storm_of_kills() {
-    strikes(Fault::Kill, false, 1).await;
+    strikes(Fault::Kill, 1, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_storm_of_kills_among_several_workers() {
-    strikes(Fault::Kill, false, 3).await;
+    strikes(Fault::Kill, 3, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn processes_that_stand_still() {
-    strikes(Fault::Stop, false, 1).await;
+    strikes(Fault::Stop, 1, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clocks_that_jump() {
-    strikes(Fault::Clock, true, 1).await;
+    strikes(Fault::Clock, 1, false).await;
 }
 
 /// Every table file stays open, and shells often allow 1024 files.

@@ -352,8 +352,11 @@ impl StoreHost {
             settled,
             lookups,
             reports,
-            tally: _,
+            tally,
         } = effects;
+        if tally.put_off > 0 {
+            scheduler.lock().put_off += tally.put_off;
+        }
         self.send(scheduler, send);
         let settled = settled.into_iter().map(Order::Settled);
         let moves = moves.into_iter().map(Order::Move);

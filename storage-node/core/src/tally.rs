@@ -1,7 +1,7 @@
 //! What the replicas of a store have done, for whoever counts it.
 //!
 //! *Place*: each [`crate::peer::Peer`] keeps one and gives it away with the effects of its round; the server adds it to its
-//! meters, the simulation does not look.
+//! meters, the simulation sees what its seeds have tried.
 //!
 //! *Next stop*: the server's `metrics`.
 
@@ -12,7 +12,9 @@ use std::time::Duration;
 pub struct Tally {
     /// Entries of commands that entered a leader's log.
     pub proposals: u64,
-    /// Commands in them.
+    /// Those of them that a follower is sent later than the others.
+    pub put_off: u64,
+    /// Commands in all.
     pub commands: u64,
     /// Entries committed, whoever proposed them.
     pub committed: u64,
@@ -28,6 +30,7 @@ impl Tally {
     /// Adds another one.
     pub fn add(&mut self, other: Self) {
         self.proposals += other.proposals;
+        self.put_off += other.put_off;
         self.commands += other.commands;
         self.committed += other.committed;
         self.elections += other.elections;

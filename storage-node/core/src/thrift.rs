@@ -40,9 +40,13 @@ struct Score {
 }
 
 impl Thrift {
-    /// Whether acknowledgements are counted.
-    pub(crate) fn races(&self) -> bool {
+    fn races(&self) -> bool {
         self.ticks_left == 0
+    }
+
+    /// Whether acknowledgements are counted: in a race that somebody may lose.
+    pub(crate) fn counts(&self) -> bool {
+        self.races() && self.crowding > 0
     }
 
     /// A store has acknowledged an append, before another one or not.

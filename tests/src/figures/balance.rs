@@ -13,7 +13,6 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
-use yadkv_tests::http::page;
 use yadkv_tests::{Cluster, NODES, borders, eventually};
 
 const REGIONS: u32 = 200;
@@ -208,11 +207,5 @@ fn sent(cluster: &Cluster) -> f64 {
 
 /// A counter of all stores.
 fn metric(cluster: &Cluster, name: &str) -> f64 {
-    let of = |address: &String| {
-        let (_, text) = page(address, "/metrics").expect("a store answers");
-        let mut lines = text.lines().filter_map(|line| line.strip_prefix(name));
-        let value = lines.next().expect("the metric is there");
-        value.trim().parse::<f64>().expect("a number")
-    };
-    cluster.status.iter().map(of).sum()
+    cluster.metric(name).expect("all stores show it")
 }

@@ -22,12 +22,11 @@ use crate::raw::write;
 use crate::refusal;
 use crate::request::WriteTask;
 use crate::respond::Responder;
-use crate::thrift::Thrift;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
 use yadkv_consensus::{Proposal, ProposeError};
 use yadkv_engine::prefetch;
-use yadkv_proto::id::{Index, StoreId, Term};
+use yadkv_proto::id::{Index, PeerId, StoreId, Term};
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Command, LogEntry, RegionEntry};
 
@@ -219,8 +218,8 @@ impl Peer {
         });
     }
 
-    /// Packs and proposes what is queued, as far as the log takes it.
-    pub(super) fn propose_queued(&mut self, now: Now, config: &Config, thrift: Option<&Thrift>) {
+    /// Packs and proposes what is queued, as far as the log takes it. A follower that is named may be put off.
+    pub(super) fn propose_queued(&mut self, now: Now, config: &Config, slowest: Option<PeerId>) {
         if !self.is_leader() {
             return self.refuse_queued();
         }
@@ -234,11 +233,11 @@ impl Peer {
                 now_ms: now.wall_ms,
                 commands: std::mem::take(&mut packed.commands),
             };
-            let (data, own) = (entry.encode_to_vec().into(), self.node.config().peer);
-            let slowest = thrift.and_then(|thrift| thrift.slowest(self.view.region(), own));
+            let data = entry.encode_to_vec().into();
             match self.node.propose_without(slowest, data, now.moment) {
                 Ok(proposal) => {
                     self.tally.proposals += 1;
+                    self.tally.put_off += u64::from(self.node.has_put_off());
                     self.tally.commands += packed.responders.len() as u64;
                     self.proposals.note(proposal, now.moment, packed.responders);
                 }
@@ -282,10 +281,6 @@ impl Peer {
 
     /// Nothing of the queue is in the log yet, so its callers may safely go to the new leader.
     pub(super) fn refuse_queued(&mut self) {
-        // Followers come by in every round.
-        if self.queue.is_empty() {
-            return;
-        }
         let error = self.not_leader();
         for responder in self.take_queued() {
             responder.refuse(error.clone());

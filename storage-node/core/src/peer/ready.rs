@@ -33,7 +33,10 @@ impl Peer {
         round: &mut Round,
     ) -> bool {
         self.prepare_merge(now);
-        self.propose_queued(now, config, Some(thrift));
+        if !self.queue.is_empty() {
+            let slowest = thrift.slowest(self.view.region(), self.node.config().peer);
+            self.propose_queued(now, config, slowest);
+        }
         self.register_reads(now.moment);
         self.let_go(now.moment);
         self.truncate_log(&mut round.batch);

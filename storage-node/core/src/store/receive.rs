@@ -27,7 +27,7 @@ use yadkv_consensus::{acknowledges, acts_as_leader, is_heartbeat, is_vote_reques
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, RegionEpoch};
 use yadkv_proto::time::Now;
-use yadkv_proto::yadkvpb::Envelope;
+use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
 
 /// Why a message was dropped; names a counter.
 pub(super) type Reason = &'static str;
@@ -124,21 +124,32 @@ impl Worker {
             }
             peer.meet(from);
         }
+        self.step(region, from, (message, envelope.reads_at), now)
+    }
+
+    /// Gives its node the message of a peer that may send it one, and at which timestamp the readers of that look.
+    fn step(
+        &mut self,
+        region: RegionId,
+        from: Peer,
+        (message, reads_at): (RaftMessage, u64),
+        now: Now,
+    ) -> Result<(), Reason> {
         if self.disk_space == DiskSpace::None && !message.entries.is_empty() {
             return Err("there is no room on the disk");
         }
+        let peer = self.peers.get_mut(&region).ok_or("unknown region")?;
         // The answers to its last heartbeats still come to a leader that rests.
         if !(peer.is_leader() && is_heartbeat(&message)) && peer.wake(now.moment) {
             self.sleepers.wake(region);
         }
         self.touched.push(region);
-        let races = self.thrift.races() && is_member && acknowledges(&message);
-        peer.step(message, envelope.reads_at, now.moment)
-            .map_err(|error| {
-                tracing::debug!(region = region.0, %error, "message dropped");
-                error.reason()
-            })?;
-        if races {
+        let counts = self.thrift.counts() && acknowledges(&message);
+        peer.step(message, reads_at, now.moment).map_err(|error| {
+            tracing::debug!(region = region.0, %error, "message dropped");
+            error.reason()
+        })?;
+        if counts {
             let is_ahead = peer.node().is_ahead(PeerId(from.id));
             self.thrift.count(StoreId(from.store_id), is_ahead);
         }

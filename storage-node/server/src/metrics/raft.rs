@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 use yadkv_metrics::{
-    Counter, CounterVec, Error, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
+    About, Counter, CounterVec, Error, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
     Meters, about, level,
 };
 use yadkv_storage_core::inspect::Waiting;
@@ -33,6 +33,7 @@ pub struct Raft {
     /// Messages that were dropped.
     pub dropped_messages: IntCounterVec,
     proposals: IntCounter,
+    put_off: IntCounter,
     commands: IntCounter,
     committed: IntCounter,
     commit_seconds: Histogram,
@@ -100,6 +101,7 @@ impl Raft {
             batch_regions: meters.amounts(batch)?,
             dropped_messages,
             proposals,
+            put_off: meters.counter(put_off())?,
             commands,
             committed,
             commit_seconds,
@@ -114,6 +116,7 @@ impl Raft {
     /// Adds what replicas have done.
     pub fn count(&self, tally: &Tally) {
         self.proposals.inc_by(tally.proposals);
+        self.put_off.inc_by(tally.put_off);
         self.commands.inc_by(tally.commands);
         self.committed.inc_by(tally.committed);
         self.elections.inc_by(tally.elections);
@@ -157,6 +160,14 @@ fn writes(meters: &Meters) -> Result<(Histogram, Histogram), Error> {
         "Is the disk slow?",
     );
     Ok((meters.times(write)?, meters.times(sync)?))
+}
+
+fn put_off() -> About {
+    about(
+        "raft_put_off_proposals_total",
+        "Proposals that the slowest follower is sent later than the others, because the worker is crowded (region.thrifty_from).",
+        "Would writes wait if another follower stood still?",
+    )
 }
 
 type Proposals = (IntCounter, IntCounter, IntCounter, Histogram);
