@@ -546,6 +546,17 @@ impl Directory {
         self.views.load().get(&region).cloned()
     }
 
+    /// Has the processor fetch the views of these regions, and what changes while they last.
+    pub(crate) fn prefetch(&self, regions: impl Iterator<Item = RegionId>) {
+        let views = self.views.load();
+        let found = regions.filter_map(|region| views.get(&region).map(Arc::as_ref));
+        let found: Vec<&RegionView> = found.collect();
+        found.iter().copied().for_each(prefetch::shared);
+        for view in found {
+            prefetch::shared(&*view.vitals);
+        }
+    }
+
     /// Which other stores are alive.
     pub fn beats(&self) -> &Arc<Beats> {
         &self.beats

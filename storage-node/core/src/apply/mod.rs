@@ -24,6 +24,7 @@ mod error;
 mod members;
 pub(crate) mod merge;
 mod parked;
+mod prefetch;
 pub mod queue;
 mod replica;
 mod split;
@@ -177,6 +178,7 @@ impl Applier {
             rest: Vec::new(),
             begun: None,
         };
+        self.prefetch(&tasks);
         for task in self.parked.resumed().into_iter().chain(tasks) {
             if let Some(task) = self.parked.join(task) {
                 self.carry_out(task, &mut work)?;

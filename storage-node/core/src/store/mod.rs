@@ -334,12 +334,8 @@ impl Worker {
     }
 
     fn applied(&mut self, results: Vec<Progress>, now: Now) -> Result<(), StoreError> {
-        let mut results = results.into_iter();
-        while let next @ [_, ..] = results.as_slice() {
-            self.prefetch(next.iter().map(|progress| progress.applied.region));
-            for progress in results.by_ref().take(PREFETCHED) {
-                self.applied_in_region(progress, now);
-            }
+        for progress in results {
+            self.applied_in_region(progress, now);
         }
         let owned = |new: &mut Adopted| self.shard.owns(RegionId(new.region.id));
         let owned: Vec<_> = self.effects.adopt.extract_if(.., owned).collect();
