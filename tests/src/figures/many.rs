@@ -1,11 +1,15 @@
 //! What puts cost that go to many regions, beside those that go to few.
 //!
-//! *Place*: both are in one cluster, and the same clients go from one to the other every few seconds: the rate of a machine, and of
-//! a disk, drifts by more within a minute than many regions cost.
+//! *Two ways*, both by many pairs, since the rate of a machine drifts by more within a minute than many regions cost:
+//! - each load has a new cluster of its own, as those of [`super::speed`];
+//! - both are in one cluster, and the same clients go from one to the other every few seconds. Its tables have had minutes to grow, but
+//!   each load also bears the flushes and merges of what the other has written.
 //!
 //! *Next stop*: `storage-node/core/src/store/mod.rs`, where a round is made.
 
+use super::bench;
 use super::records::value;
+use super::speed::median;
 use crate::Figure;
 use bytes::Bytes;
 use serde_json::Value;
@@ -33,6 +37,28 @@ const PAIRS: usize = 15;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) fn measure() -> Vec<Figure> {
+    let mut figures = vec![each_by_itself()];
+    figures.extend(in_one_cluster());
+    figures
+}
+
+fn each_by_itself() -> Figure {
+    let rate = |regions: u64| {
+        let load = "--workload=put --clients=256 --warm-up=1 --seconds=6";
+        let flags = format!("{load} --records={KEYS} --regions={regions}");
+        let flags: Vec<String> = flags.split(' ').map(String::from).collect();
+        bench::run(&flags).rate
+    };
+    let pair = |_| {
+        let (many, few) = (rate(MANY), rate(FEW));
+        eprintln!("  {many:.0} puts a second into {MANY} regions, {few:.0} into {FEW}");
+        many / few
+    };
+    let what = format!("puts into {MANY} regions, of those into {FEW}, 256 clients");
+    Figure::at_least(what, 0.7, median((0..PAIRS).map(pair).collect()), "×")
+}
+
+fn in_one_cluster() -> [Figure; 2] {
     let runtime = Runtime::new().expect("a runtime");
     let cluster = Cluster::start(&[MEMORY]);
     for (name, regions) in [("few", FEW), ("many", MANY)] {
@@ -48,13 +74,11 @@ pub(crate) fn measure() -> Vec<Figure> {
     spread_the_few(&cluster);
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = runtime.block_on(connecting).expect("the cluster serves");
-    [(256, 0.7), (2048, 0.8)]
-        .map(|(clients, target)| {
-            let reached = compare(&runtime, &raw.raw(), clients);
-            let what = format!("puts into {MANY} regions, of those into {FEW}, {clients} clients");
-            Figure::at_least(what, target, reached, "×")
-        })
-        .into()
+    [(256, 0.7), (2048, 0.8)].map(|(clients, target)| {
+        let reached = compare(&runtime, &raw.raw(), clients);
+        let what = format!("the same in one cluster, {clients} clients");
+        Figure::at_least(what, target, reached, "×")
+    })
 }
 
 /// Spread with the many, they may be led by one store: then they would be slow, not the many quick.
