@@ -291,7 +291,9 @@ impl Router {
 mod tests {
     use super::*;
     use crossbeam::channel;
+    use yadkv_proto::id::{Index, Term};
     use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
+    use yadkv_storage_core::records::Applied;
 
     fn message(bytes: usize) -> Envelope {
         let entry = LogEntry {
@@ -306,6 +308,60 @@ mod tests {
             region_id: 1,
             message: Some(message),
             ..Envelope::default()
+        }
+    }
+
+    /// Else it would notice at its next tick.
+    #[test]
+    fn what_a_worker_is_given_wakes_it() {
+        let (sender, _inbox) = channel::bounded(100);
+        let wakeup = Wakeup::default();
+        let router = Router::new(vec![Line {
+            sender,
+            mailbox: Mailbox::new(1000).into(),
+            wakeup: wakeup.clone(),
+        }]);
+        let wakes = |way: &dyn Fn()| {
+            let woken = wakeup.listen();
+            way();
+            woken.try_recv().is_ok()
+        };
+        let new = || Adopted {
+            region: Default::default(),
+            campaign: false,
+            size: Default::default(),
+        };
+        assert!(wakes(&|| assert!(router.send(RegionId(1), Input::Tick))));
+        assert!(wakes(&|| router.receive(message(1))));
+        assert!(wakes(&|| router.broadcast(|| Input::Tick)));
+        assert!(wakes(&|| router.offer(|| Input::Tick)));
+        assert!(wakes(&|| router.offer_to(RegionId(1), Input::Tick)));
+        assert!(wakes(&|| router.adopt(vec![new()])));
+        assert!(wakes(&|| router.moved(Moved {
+            region: RegionId(1)
+        })));
+        assert!(wakes(&|| router.wake_all()));
+        assert!(wakes(&|| router.applied(vec![progress()])));
+        assert!(!wakes(&|| router.applied(Vec::new())));
+    }
+
+    fn progress() -> Progress {
+        Progress {
+            applied: Applied {
+                region: RegionId(1),
+                index: Index(6),
+                term: Term(6),
+                clock_ms: 0,
+                latest_expiry_ms: 0,
+                safe_point: 0,
+                garbage: 0,
+            },
+            written: Default::default(),
+            deleted: Default::default(),
+            consumed: 0,
+            changes: Vec::new(),
+            truncate: None,
+            check: None,
         }
     }
 

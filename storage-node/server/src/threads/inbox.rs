@@ -42,6 +42,22 @@ impl Wakeup {
     }
 }
 
+#[cfg(test)]
+impl Wakeup {
+    /// Hears of the next wake, as a worker that waits does.
+    pub(crate) fn listen(&self) -> Receiver<()> {
+        struct Tells(crossbeam::channel::Sender<()>);
+        impl std::task::Wake for Tells {
+            fn wake(self: Arc<Self>) {
+                let _ = self.0.try_send(());
+            }
+        }
+        let (tell, told) = crossbeam::channel::bounded(1);
+        self.0.register(&Arc::new(Tells(tell)).into());
+        told
+    }
+}
+
 /// A worker's end.
 pub struct Inbox<T> {
     /// What it is given.

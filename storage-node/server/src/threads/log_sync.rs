@@ -177,13 +177,25 @@ mod tests {
         (0..100).filter(begins).collect()
     }
 
-    #[test]
-    fn syncs_overlap_on_a_slow_disk_alone_and_are_spread_over_their_time() {
+    fn started(wakeup: &Wakeup) -> LogSync {
         let engine: Arc<dyn LogEngine> = Arc::new(Memory::new(1));
         let metrics = Metrics::new(&Meters::new(PREFIX)).expect("names are fine");
         let seconds = metrics.raft.sync_seconds;
-        let started = LogSync::start(&engine, &seconds, &Wakeup::default(), &Failure::default());
-        let mut sync = started.expect("threads");
+        LogSync::start(&engine, &seconds, wakeup, &Failure::default()).expect("threads")
+    }
+
+    #[test]
+    fn the_worker_is_woken_when_an_end_is_there() {
+        let wakeup = Wakeup::default();
+        let (mut sync, woken) = (started(&wakeup), wakeup.listen());
+        assert!(sync.begin(Instant::now()));
+        assert_eq!(woken.recv_timeout(Duration::from_secs(20)), Ok(()));
+        assert_eq!(sync.ends.len(), 1);
+    }
+
+    #[test]
+    fn syncs_overlap_on_a_slow_disk_alone_and_are_spread_over_their_time() {
+        let mut sync = started(&Wakeup::default());
         for (usual, expected) in [(3, &[0][..]), (4, &[0, 2, 4]), (30, &[0, 10, 20])] {
             assert_eq!(beginnings(&mut sync, usual), expected);
             for _ in expected {
