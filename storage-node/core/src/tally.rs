@@ -14,7 +14,7 @@ pub struct Tally {
     pub proposals: u64,
     /// Those of them that a follower is sent later than the others.
     pub put_off: u64,
-    /// Commands in all.
+    /// Commands in all those entries.
     pub commands: u64,
     /// Entries committed, whoever proposed them.
     pub committed: u64,
