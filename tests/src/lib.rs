@@ -511,6 +511,19 @@ impl Cluster {
         })
     }
 
+    /// Has a store lead a region. An order is refused if the balance of leaders has just done the same, or is about to.
+    pub fn transfer_leader(&self, region: &str, store: &str) {
+        let what = format!("store {store} leads region {region}");
+        eventually(&what, Duration::from_secs(60), || {
+            let leader = self.rows(&["region", region])?[0]["leader"]["store_id"].as_u64()?;
+            let leads = store.parse() == Ok(leader);
+            if !leads {
+                self.rows(&["region", "transfer-leader", region, store]);
+            }
+            leads.then_some(())
+        });
+    }
+
     /// The sum of a metric over all stores; none if one does not answer, or lacks it.
     pub fn metric(&self, name: &str) -> Option<f64> {
         let of = |address: &String| {

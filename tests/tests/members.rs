@@ -82,14 +82,7 @@ async fn replicas_move_to_a_new_store_and_back_under_load() {
     leaves(&cluster, &old, PATIENCE);
     load.goes_on(500, "on the new store");
     let (region, _) = places(&cluster).swap_remove(0);
-    let leads = || {
-        let region = cluster.ctl(&["region", &region]).swap_remove(0);
-        (text(&region["leader"]["store_id"]) == new).then_some(())
-    };
-    if leads().is_none() {
-        cluster.ctl(&["region", "transfer-leader", &region, &new]);
-    }
-    eventually("the new replica leads", PATIENCE, leads);
+    cluster.transfer_leader(&region, &new);
 
     // One voter too many goes again, by itself.
     cluster.ctl(&["region", "add-peer", &region, &old]);

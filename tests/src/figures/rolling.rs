@@ -82,15 +82,14 @@ fn exchange_replicas(cluster: &mut Cluster) {
     };
     let (old, new) = (place(NODES - 1), place(new));
     let region = cluster.ctl(&["region"])[1]["id"].to_string();
-    let has = |store: &str, role: &str| {
+    let has = |store: &str| {
         let found = cluster.rows(&["region", &region])?;
         let peers = found[0]["peers"].as_array()?.clone();
         let store: Option<u64> = store.parse().ok();
-        let leads = found[0]["leader"]["store_id"].as_u64() == store;
         let here = peers
             .iter()
             .any(|peer| peer["store_id"].as_u64() == store && peer["role"] == "Voter");
-        (peers.len() == NODES && here && (role != "leads" || leads)).then_some(())
+        (peers.len() == NODES && here).then_some(())
     };
     let order = |args: &[&str]| {
         eventually(&format!("{args:?} is taken"), PATIENCE, || {
@@ -98,14 +97,11 @@ fn exchange_replicas(cluster: &mut Cluster) {
         });
     };
     order(&["move-peer", &region, &old, &new]);
-    eventually("the new store has it", PATIENCE, || has(&new, "votes"));
-    order(&["transfer-leader", &region, &new]);
-    eventually("the new store leads", PATIENCE, || has(&new, "leads"));
+    eventually("the new store has it", PATIENCE, || has(&new));
+    cluster.transfer_leader(&region, &new);
     let other = place(NODES - 2);
     order(&["move-peer", &region, &other, &old]);
-    eventually("the old store has it again", PATIENCE, || {
-        has(&old, "votes")
-    });
+    eventually("the old store has it again", PATIENCE, || has(&old));
 }
 
 /// Renews every server; `between` is told how many are done.
