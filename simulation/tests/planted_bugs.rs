@@ -75,14 +75,17 @@ fn an_answer_that_overtakes_what_was_written_before() {
     found(Planted::RoundOvertakes, &FORGETFUL);
 }
 
+/// Of a raw key, or by a transaction.
+const STALE_READ: [&str; 2] = ["not linearizable", "wrote it at"];
+
 #[test]
 fn a_clock_read_before_the_engine() {
-    found(Planted::ClockBeforeEngine, &["not linearizable"]);
+    found(Planted::ClockBeforeEngine, &STALE_READ);
 }
 
 #[test]
 fn an_engine_read_before_the_delegate() {
-    found(Planted::EngineBeforeDelegate, &["not linearizable"]);
+    found(Planted::EngineBeforeDelegate, &STALE_READ);
 }
 
 #[test]
