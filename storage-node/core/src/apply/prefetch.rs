@@ -15,6 +15,10 @@ const HEAD_BYTES: usize = 64;
 impl Applier {
     /// Each step needs what one before it has brought.
     pub(super) fn prefetch(&self, tasks: &[ApplyTask]) {
+        // The misses of one task have no others to overlap with.
+        if tasks.len() < 2 {
+            return;
+        }
         let known = |task: &ApplyTask| self.replicas.get(&task.region).map(Box::as_ref);
         let replicas: Vec<&Replica> = tasks.iter().filter_map(known).collect();
         let firsts = || tasks.iter().filter_map(|task| task.entries.first());
