@@ -89,15 +89,13 @@ impl ApplyThread {
 
     fn run_until_stopped(&mut self) -> Result<(), ApplyError> {
         loop {
+            // Threads that wait for this core go first; so do callers' entries that come meanwhile.
+            if self.queue.lock().can_wait() {
+                std::thread::yield_now();
+            }
             let next = self.queue.lock().next(self.bytes_max);
             match next {
-                Some(Next::Apply(tasks)) => {
-                    // No caller waits for these: threads that wait for this core go first.
-                    if tasks.iter().all(|task| task.responders.is_empty()) {
-                        std::thread::yield_now();
-                    }
-                    self.apply(tasks)?;
-                }
+                Some(Next::Apply(tasks)) => self.apply(tasks)?,
                 Some(Next::Carry(order)) => self.carry_out(order)?,
                 None if self.woken.recv().is_ok() => {}
                 None if self.queue.lock().is_empty() => return Ok(()),
