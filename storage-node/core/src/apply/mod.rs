@@ -519,6 +519,7 @@ fn unpack(region: RegionId, entry: &LogEntry) -> Result<(RegionEntry, bool), App
     if packed.is_empty() {
         return Ok((RegionEntry::default(), changes_members));
     }
+    prefetch::entry(packed);
     let packed = RegionEntry::decode(packed.clone()).map_err(|error| refuse(error.to_string()))?;
     if packed.format != FORMAT {
         return Err(refuse(format!(

@@ -1,4 +1,4 @@
-//! Has the processor fetch what the tasks of one write need first.
+//! Has the processor fetch what the tasks of one write need first, and each entry before it is decoded.
 //!
 //! *Why*: where many regions write little each, a task is one entry, and waiting for its replica takes as long as applying it.
 //!
@@ -11,6 +11,15 @@ use yadkv_engine::prefetch;
 
 /// Of an entry: its first command, up to the value.
 const HEAD_BYTES: usize = 64;
+
+/// Of an entry that is about to be decoded, at most: more would be gone from the nearest cache before it is read.
+const ENTRY_BYTES: usize = 32 << 10;
+
+/// Each command says where the next one begins: without this their misses come one after another, and those of their values
+/// once more when they are copied.
+pub(super) fn entry(packed: &[u8]) {
+    prefetch::shared(&packed[..packed.len().min(ENTRY_BYTES)]);
+}
 
 impl Applier {
     /// Each step needs what one before it has brought.
