@@ -134,13 +134,10 @@ impl Driver {
     }
 
     /// With a turn of their own: answers leave with one, and are not to wait for reports and schedulers.
-    ///
-    /// The clock is read for each, after it came. A follower promises not to vote from that moment on: counted from before the leader
-    /// sent its message, the promise would end before the lease that rests on it.
     fn take_inputs(&mut self, first: Input) -> Result<(), Fatal> {
         let rest = self.inbox.inputs.try_iter().take(INPUTS_MAX);
-        for input in std::iter::once(first).chain(rest) {
-            self.member.handle(input, clock::now());
+        for (input, now) in timed(std::iter::once(first).chain(rest)) {
+            self.member.handle(input, now);
         }
         self.turn()
     }
@@ -259,5 +256,23 @@ impl Driver {
             let counter = self.metrics.state_transfers.with_label_values(&[outcome]);
             counter.inc_by(count);
         }
+    }
+}
+
+/// Reads the clock for each input, after it came. A follower promises not to vote from that moment on: counted from before the leader
+/// sent its message, the promise would end before the lease that rests on it.
+fn timed<T>(inputs: impl Iterator<Item = T>) -> impl Iterator<Item = (T, Now)> {
+    inputs.map(|input| (input, clock::now()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_input_is_handled_at_a_time_before_it_came() {
+        let arrivals = std::iter::repeat_with(clock::now).take(1000);
+        let in_time = timed(arrivals).filter(|(came, now)| came.moment <= now.moment);
+        assert_eq!(in_time.count(), 1000);
     }
 }
