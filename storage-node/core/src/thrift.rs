@@ -94,3 +94,30 @@ impl Thrift {
         slowest.map(|peer| PeerId(peer.id))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether acknowledgements are counted after a write in a round of so many regions.
+    fn counts(thrift: &mut Thrift, regions: usize, thrifty_from: usize) -> bool {
+        let config = Config {
+            thrifty_from,
+            ..Config::default()
+        };
+        thrift.write();
+        thrift.round(regions, &config);
+        thrift.counts()
+    }
+
+    #[test]
+    fn acknowledgements_are_counted_only_in_the_race_of_a_crowded_worker() {
+        assert!(!counts(&mut Thrift::default(), 23, 24), "few regions");
+        assert!(!counts(&mut Thrift::default(), 24, 0), "turned off");
+        let mut thrift = Thrift::default();
+        assert!(counts(&mut thrift, 24, 24));
+        thrift.count(StoreId(2), true);
+        thrift.tick();
+        assert!(!counts(&mut thrift, 24, 24), "the race is over");
+    }
+}
