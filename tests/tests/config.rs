@@ -87,19 +87,10 @@ fn a_setting_of_placement_drivers_takes_effect_on_all_of_them() {
     let settings = ["schedule.balance_leaders=false", &borders(8)];
     let mut cluster = Cluster::start(&settings);
     // Whoever leads what: one store leads all of it, and nobody moves that.
-    let store = cluster.ctl(&["store"])[0]["id"].clone();
-    eventually("one store leads", PATIENCE, || {
-        let regions = cluster.ctl(&["region"]);
-        let elsewhere = |region: &&Value| region["leader"]["store_id"] != store;
-        let elsewhere: Vec<_> = regions.iter().filter(elsewhere).collect();
-        for region in &elsewhere {
-            let id = region["id"].to_string();
-            // Refused while one is under way.
-            let order = ["region", "transfer-leader", &id, &store.to_string()];
-            cluster.rows(&order);
-        }
-        elsewhere.is_empty().then_some(())
-    });
+    let store = cluster.store_id(0).to_string();
+    for region in cluster.ctl(&["region"]) {
+        cluster.transfer_leader(&region["id"].to_string(), &store);
+    }
     let rows = cluster.ctl(&["config", "set", "schedule.balance_leaders=true"]);
     let changed: Vec<_> = rows
         .iter()

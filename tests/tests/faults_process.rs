@@ -71,6 +71,11 @@ async fn processes_that_stand_still() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn processes_of_several_workers_that_stand_still() {
+    strikes(Fault::Stop, 3, true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn clocks_that_jump() {
     strikes(Fault::Clock, 1, false).await;
 }
