@@ -87,10 +87,14 @@ fn a_setting_of_placement_drivers_takes_effect_on_all_of_them() {
     let settings = ["schedule.balance_leaders=false", &borders(8)];
     let mut cluster = Cluster::start(&settings);
     // Whoever leads what: one store leads all of it, and nobody moves that.
-    let store = cluster.store_id(0).to_string();
+    let store = cluster.store_id(0);
     for region in cluster.ctl(&["region"]) {
-        cluster.transfer_leader(&region["id"].to_string(), &store);
+        cluster.transfer_leader(&region["id"].to_string(), &store.to_string());
     }
+    eventually("one store leads all at once", PATIENCE, || {
+        let is_there = |region: &Value| region["leader"]["store_id"] == store;
+        cluster.ctl(&["region"]).iter().all(is_there).then_some(())
+    });
     let rows = cluster.ctl(&["config", "set", "schedule.balance_leaders=true"]);
     let changed: Vec<_> = rows
         .iter()

@@ -14,7 +14,8 @@
 //! ```
 //!
 //! *Turns*: followers hand down much at once, many of them at the same heartbeat. So tasks with callers have a line of their own, which
-//! goes first, [`AWAITED_TURNS`] times in a row at most. A task without callers that is larger than a portion is taken in parts, each behind all others.
+//! goes first, [`AWAITED_TURNS`] times in a row at most. A task without callers that is larger than a portion is taken in parts, each
+//! behind all others.
 //!
 //! *Invariants*: tasks of a region keep their order, and so do orders behind what was handed down before them.
 //!
@@ -272,7 +273,8 @@ impl Queue {
         let segment = self.segments.front_mut()?;
         let is_roomy = self.bytes < self.bytes_max / ROOMY_PART;
         let turns = if is_roomy { AWAITED_TURNS } else { 1 };
-        let serves = !segment.awaited.is_empty() && self.overtaken < turns;
+        let is_theirs = self.overtaken < turns || segment.unawaited.is_empty();
+        let serves = is_theirs && !segment.awaited.is_empty();
         let overtakes = serves && !segment.unawaited.is_empty();
         self.overtaken = if overtakes { self.overtaken + 1 } else { 0 };
         let portion = UNAWAITED_BYTES.max(self.bytes / UNAWAITED_PART);
