@@ -13,9 +13,8 @@
 //! task of a region    entries 7 8 9 | in the log: 10 … 31    callers of 8, 12, 31
 //! ```
 //!
-//! *Turns*: followers hand down much at once, many of them at the same heartbeat. So tasks with callers have a line of their own, which
-//! goes first, [`AWAITED_TURNS`] times in a row at most. A task without callers that is larger than a portion is taken in parts, each
-//! behind all others.
+//! *Turns*: followers hand down much at once, many of them at the same heartbeat. So tasks with callers have a line of their own, and
+//! the two lines take turns. A task without callers that is larger than a portion is taken in parts, each behind all others.
 //!
 //! *Invariants*: tasks of a region keep their order, and so do orders behind what was handed down before them.
 //!
@@ -35,10 +34,6 @@ use yadkv_proto::yadkvpb::LogEntry;
 const UNAWAITED_BYTES: usize = 64 << 10;
 /// Or such a part of all that waits, so that they keep up.
 const UNAWAITED_PART: usize = 8;
-/// Turns in a row that tasks with callers get before one portion of the others.
-const AWAITED_TURNS: u8 = 3;
-/// Only one, once such a part of the queue's memory is taken: what finds no room has to be read from the log.
-const ROOMY_PART: usize = 4;
 
 /// Committed entries of one region, in order.
 #[derive(Debug)]
@@ -79,8 +74,8 @@ pub struct Queue {
     segments: VecDeque<Segment>,
     bytes: usize,
     bytes_max: usize,
-    /// Turns that tasks with callers have had while others waited.
-    overtaken: u8,
+    /// Whether the tasks that were taken last had callers.
+    served: bool,
 }
 
 /// Tasks, and the order that comes behind them.
@@ -175,7 +170,7 @@ impl Queue {
             segments: VecDeque::new(),
             bytes: 0,
             bytes_max,
-            overtaken: 0,
+            served: false,
         }
     }
 
@@ -271,14 +266,9 @@ impl Queue {
     /// Takes tasks with about `bytes_max` of entries in memory, at least one; or an order, if it is its turn.
     pub fn next(&mut self, bytes_max: usize) -> Option<Next> {
         let segment = self.segments.front_mut()?;
-        let is_roomy = self.bytes < self.bytes_max / ROOMY_PART;
-        let turns = if is_roomy { AWAITED_TURNS } else { 1 };
-        let is_theirs = self.overtaken < turns || segment.unawaited.is_empty();
-        let serves = is_theirs && !segment.awaited.is_empty();
-        let overtakes = serves && !segment.unawaited.is_empty();
-        self.overtaken = if overtakes { self.overtaken + 1 } else { 0 };
+        self.served = !segment.awaited.is_empty() && (!self.served || segment.unawaited.is_empty());
         let portion = UNAWAITED_BYTES.max(self.bytes / UNAWAITED_PART);
-        let (turn, bytes_max) = match serves {
+        let (turn, bytes_max) = match self.served {
             true => (&mut segment.awaited, bytes_max),
             false => (&mut segment.unawaited, bytes_max.min(portion)),
         };
@@ -366,32 +356,22 @@ mod tests {
         assert_eq!(shown(queue.next(100)), "2: [7] to 7");
     }
 
-    /// An entry of region 9 with a caller.
-    fn awaited(index: u64) -> ApplyTask {
-        ApplyTask {
-            responders: [(Index(index), Vec::new())].into(),
-            ..task(9, index..index + 1)
-        }
-    }
-
-    /// Those whose turn it is.
-    fn regions(queue: &mut Queue) -> Vec<u64> {
-        match queue.next(usize::MAX) {
+    #[test]
+    fn callers_wait_for_one_portion_of_what_nobody_waits_for() {
+        let awaited = |range: std::ops::Range<u64>| ApplyTask {
+            responders: [(Index(range.start), Vec::new())].into(),
+            ..task(9, range)
+        };
+        let regions = |queue: &mut Queue| match queue.next(usize::MAX) {
             Some(Next::Apply(tasks)) => tasks.iter().map(|task| task.region.0).collect(),
             _ => Vec::new(),
-        }
-    }
-
-    #[test]
-    fn callers_go_first_but_not_for_ever() {
+        };
         let mut queue = Queue::new(usize::MAX);
         queue.add((1..=4).map(|region| task(region, 6..406)));
         assert!(queue.can_wait());
-        for index in 6..9 {
-            queue.add([awaited(index)]);
-            assert_eq!(regions(&mut queue), [9]);
-        }
-        queue.add([awaited(9)]);
+        queue.add([awaited(6..7)]);
+        assert_eq!(regions(&mut queue), [9]);
+        queue.add([awaited(7..8)]);
         assert!(!queue.can_wait(), "a caller waits behind the portion");
         assert_eq!(regions(&mut queue), [1, 2]);
         assert_eq!(regions(&mut queue), [9]);
@@ -403,18 +383,6 @@ mod tests {
             10,
             "portions grow with what waits"
         );
-    }
-
-    #[test]
-    fn the_lines_take_turns_while_the_queue_fills() {
-        let mut queue = Queue::new(400_000);
-        queue.add((1..=4).map(|region| task(region, 6..406)));
-        let turns = (6..11).map(|index| {
-            queue.add([awaited(index)]);
-            regions(&mut queue)
-        });
-        let turns: Vec<_> = turns.collect();
-        assert_eq!(turns, [&[9][..], &[1, 2], &[9], &[9], &[9]]);
     }
 
     #[test]

@@ -89,7 +89,7 @@ impl ApplyThread {
 
     fn run_until_stopped(&mut self) -> Result<(), ApplyError> {
         loop {
-            // Threads that wait for this core go first; so do callers' entries that come meanwhile.
+            // Threads that wait for this core go first, unless a caller would wait for them too.
             if self.queue.lock().can_wait() {
                 std::thread::yield_now();
             }
