@@ -189,6 +189,12 @@ impl LogStore {
         Ok(state.map(|state| state.peer))
     }
 
+    /// The term of a group's replica and whom it has voted for in it, as the engine has them.
+    pub fn vote(&self, group: RegionId) -> Result<Option<(Term, PeerId)>, OpenError> {
+        let state = self.hard_state(group)?;
+        Ok(state.map(|state| (state.term, state.vote)))
+    }
+
     /// All entries `first..=last`, read piece by piece.
     pub fn all_entries(
         &self,

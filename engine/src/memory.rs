@@ -111,11 +111,15 @@ impl Disk {
 impl Memory {
     /// An empty disk with `families` column families, of unlimited capacity.
     pub fn new(families: usize) -> Self {
-        let empty = vec![Map::new(); families];
+        Self::with(vec![Map::new(); families])
+    }
+
+    /// What it begins with does not count against its capacity.
+    fn with(families: Vec<Map>) -> Self {
         Self {
             disk: Arc::new(Mutex::new(Disk {
-                visible: empty.clone(),
-                durable: empty,
+                visible: families.clone(),
+                durable: families,
                 unsynced: VecDeque::new(),
                 settled: 0,
                 poisoned: None,
@@ -164,6 +168,12 @@ impl Memory {
         disk.durable = disk.visible.clone();
         disk.bytes = disk.visible.iter().map(map_bytes).sum();
         disk.heal();
+    }
+
+    /// Another disk, with what a loss of power now would certainly leave of this one's pairs: to be read.
+    pub fn durable(&self) -> Self {
+        let durable = self.disk.lock().durable.clone();
+        Self::with(durable)
     }
 
     /// Ends the process and starts it again, the power staying on: nothing that was written is lost. An engine

@@ -18,7 +18,7 @@
 //! *Next stop*: [`crate::world`].
 
 use crate::calls::{Question, call};
-use crate::check::laws::Laws;
+use crate::check::{laws::Laws, promises};
 use crate::life::{self, Disks};
 use crate::nemesis::{Action, Step};
 use crate::scheduler::{Answer, Event, Machine, Message, PdEvent, Scheduler, Shared};
@@ -565,6 +565,9 @@ impl PdHost {
         let machine = self.machine();
         let mut scheduler = scheduler.lock();
         for envelope in envelopes {
+            if let Some(law) = promises::too_early(&self.raft, &envelope) {
+                scheduler.violated(law);
+            }
             let to = envelope.to.map_or(0, |peer| peer.id);
             let Some(to) = scheduler.members.get(&to).copied().map(Machine::Pd) else {
                 continue;

@@ -17,7 +17,7 @@
 //! | `split-not-synced` | a split is forgotten at a power loss, its parts' votes and logs at the next start | lost writes |
 //! | `log-truncated-before-flush` | entries leave the log whose effects the data engine may lose | a store cannot open |
 //! | `log-kept-on-resume` | an installation that a crash interrupted goes on without the reset of the log | a store cannot open |
-//! | `reset-not-synced` | the reset of a log for a snapshot is not synced | a store cannot open |
+//! | `reset-not-synced` | the reset of a log for a snapshot is not synced | a promise that is not on the disk |
 //! | `snapshot-ahead-of-data` | a snapshot's position is beyond its data | replicas differ |
 //! | `old-data-kept` | a snapshot is laid over what the replica held | replicas differ |
 //! | `members-under-old-epoch` | members change under the old epoch | replicas differ |
@@ -44,9 +44,9 @@
 //! | `coming-unseen` | a read does not see what is being committed | a read misses a commit |
 //! | `coming-dropped-early` | what is being committed is hidden before it is applied | a read misses a commit |
 //! | `mark-not-synced` | a new leader does not know how far others were read | a read misses a commit |
-//! | `sync-counts-for-later` | what was written while the disk worked counts as durable when it is done | lost writes after a power loss |
-//! | `sync-counts-for-younger` | the end of one sync counts for all that are under way | lost writes after a power loss |
-//! | `round-overtakes` | an answer leaves although what was written before it is not on the disk | lost writes after a power loss |
+//! | `sync-counts-for-later` | what was written while the disk worked counts as durable when it is done | a promise that is not on the disk |
+//! | `sync-counts-for-younger` | the end of one sync counts for all that are under way | a promise that is not on the disk |
+//! | `round-overtakes` | an answer leaves although what was written before it is not on the disk | a promise that is not on the disk |
 //! | `verdict-unconfirmed` | a leader of the past refuses by what it has | a key exists that was deleted |
 //! | `resolved-one-page` | a region says that a transaction has no locks there when the first ones are gone | one of them is met |
 //! | `rests-while-values-expire` | a region rests although its clock has to move on | a value does not end |

@@ -29,8 +29,7 @@ fn found_by(seeds: impl Iterator<Item = u64>, bug: Planted, signs: &[&str]) {
     set(Some(bug));
     let failed = seeds.map(run).find(|report| report.failure.is_some());
     set(None);
-    let report =
-        failed.unwrap_or_else(|| panic!("{} was not found in {SEEDS_MAX} seeds", bug.name()));
+    let report = failed.unwrap_or_else(|| panic!("no seed finds {}", bug.name()));
     let failure = report.failure.unwrap();
     println!("{} found by seed {}: {failure}", bug.name(), report.seed);
     assert!(
@@ -60,19 +59,24 @@ const FORGETFUL: [&str; 7] = [
     "finds a difference",
 ];
 
+/// By the promise itself, and by few seeds: no loss of power has to meet it.
+fn found_as_it_leaves(bug: Planted) {
+    found_by(0..SEEDS_MAX / 10, bug, &["before that is on its disk"]);
+}
+
 #[test]
 fn a_sync_that_counts_for_what_was_written_later() {
-    found(Planted::SyncCountsForLater, &FORGETFUL);
+    found_as_it_leaves(Planted::SyncCountsForLater);
 }
 
 #[test]
 fn a_sync_that_counts_for_those_that_began_after_it() {
-    found(Planted::SyncCountsForYounger, &FORGETFUL);
+    found_as_it_leaves(Planted::SyncCountsForYounger);
 }
 
 #[test]
 fn an_answer_that_overtakes_what_was_written_before() {
-    found(Planted::RoundOvertakes, &FORGETFUL);
+    found_as_it_leaves(Planted::RoundOvertakes);
 }
 
 /// Of a raw key, or by a transaction.
@@ -230,7 +234,7 @@ fn a_log_that_is_kept_when_an_installation_goes_on() {
 
 #[test]
 fn a_reset_of_a_log_that_is_not_synced() {
-    found(Planted::ResetNotSynced, &["cannot open"]);
+    found_as_it_leaves(Planted::ResetNotSynced);
 }
 
 #[test]
@@ -238,6 +242,7 @@ fn a_snapshot_ahead_of_its_data() {
     found(
         Planted::SnapshotAheadOfData,
         &[
+            "wrote it at",
             "become equal",
             "finds a difference",
             "not linearizable",

@@ -3,6 +3,7 @@
 //! | file | law |
 //! |---|---|
 //! | [`laws`] | after every step: one leader a term, one lease a region, identical entries, epochs, the map, equal placement drivers |
+//! | [`promises`] | as they leave: acknowledgements and votes are on the disk |
 //! | [`fates`] | as it is written: a transaction ends in one way at all of its keys |
 //! | [`linearizable`] | at the end: every key, over all clients |
 //! | [`snapshots`] | at the end: what transactions saw and did, by their timestamps |
@@ -22,6 +23,7 @@ pub mod cycles;
 pub mod fates;
 pub mod laws;
 pub mod linearizable;
+pub mod promises;
 pub mod replicas;
 pub mod rests;
 pub mod rules;

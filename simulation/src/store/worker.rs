@@ -15,7 +15,7 @@
 //! *Next stop*: [`super::apply`].
 
 use super::{StoreHost, Trap};
-use crate::check::replicas;
+use crate::check::{promises, replicas};
 use crate::nemesis::{Action, Step};
 use crate::planted::{self, Planted};
 use crate::scheduler::{Event, Machine, Message, Shared, StoreEvent};
@@ -418,6 +418,9 @@ impl StoreHost {
         let machine = self.machine();
         let mut scheduler = scheduler.lock();
         for envelope in envelopes {
+            if let Some(law) = promises::too_early(&self.raft, &envelope) {
+                scheduler.violated(law);
+            }
             let store = envelope.to.map_or(0, |peer| peer.store_id);
             let Some(to) = scheduler.stores.get(&store).copied().map(Machine::Store) else {
                 continue;

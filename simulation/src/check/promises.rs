@@ -1,0 +1,91 @@
+//! What a replica promises by a message is on its disk when the message leaves.
+//!
+//! *Place*: hosts ask for each message that they send. A promise that comes too early does harm only if the power goes just then, and
+//! few seeds have it go there; here it shows in every seed that makes one.
+//!
+//! *Limits*: an entry counts although the replica has replaced it since.
+//!
+//! *Next stop*: [`super::laws`].
+
+use crate::planted::{self, Planted};
+use std::sync::Arc;
+use yadkv_consensus::{LogStore, acknowledges, grants_vote};
+use yadkv_engine::memory::Memory;
+use yadkv_proto::id::{Index, RegionId};
+use yadkv_proto::yadkvpb::Envelope;
+
+/// These are left to their consequences: they prove that losses of power show what no law foresees.
+const UNWATCHED: [Planted; 2] = [Planted::FsyncSkipped, Planted::VoteBeforeHardState];
+
+/// The law that is broken if this leaves a machine whose logs are on `disk`.
+pub fn too_early(disk: &Memory, envelope: &Envelope) -> Option<String> {
+    let message = envelope.message.as_ref()?;
+    let votes = grants_vote(message);
+    if !(votes || acknowledges(message)) || UNWATCHED.into_iter().any(planted::is) {
+        return None;
+    }
+    let sound = "a simulated log is sound";
+    let log = LogStore::open(Arc::new(disk.durable()), 0).expect(sound);
+    let (region, index) = (RegionId(envelope.region_id), Index(message.index));
+    let (term, vote) = log.vote(region).expect(sound).unwrap_or_default();
+    let is_there = match votes {
+        true => vote.0 == message.to,
+        false => {
+            log.truncated_index(region).expect(sound) >= Some(index)
+                || log.entries(region, index, index).is_ok()
+        }
+    };
+    // A later term has a vote of its own, and its leader may have taken the entry away.
+    if term.0 > message.term || (term.0 == message.term && is_there) {
+        return None;
+    }
+    let promise = match votes {
+        true => format!("votes for {}", message.to),
+        false => format!("acknowledges index {}", message.index),
+    };
+    Some(format!(
+        "peer {} of region {region} {promise} in term {} before that is on its disk",
+        message.from, message.term
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use yadkv_consensus::{FAMILIES, FIRST_INDEX, FIRST_TERM};
+    use yadkv_engine::{Durability, LogEngine, WriteBatch};
+    use yadkv_proto::yadkvpb::RaftMessage;
+
+    /// raft-rs's `MsgRequestVote`.
+    const ASKS_FOR_VOTE: u32 = 5;
+
+    #[test]
+    fn a_vote_may_leave_once_it_is_synced_and_only_to_its_candidate() {
+        let disk = Memory::new(FAMILIES.len());
+        let log = LogStore::open(Arc::new(disk.clone()), 0).unwrap();
+        let request = RaftMessage {
+            kind: ASKS_FOR_VOTE,
+            from: 2,
+            to: 1,
+            term: FIRST_TERM.0 + 1,
+            log_term: FIRST_TERM.0,
+            index: FIRST_INDEX.0,
+            ..RaftMessage::default()
+        };
+        let mut batch = WriteBatch::new();
+        let vote = log.vote_uninitialized(RegionId(7), &request, &mut batch);
+        let mut envelope = Envelope {
+            region_id: 7,
+            message: vote.unwrap(),
+            ..Envelope::default()
+        };
+        disk.write(batch, Durability::Buffered).unwrap();
+        let law = "peer 1 of region 7 votes for 2 in term 6 before that is on its disk";
+        assert_eq!(too_early(&disk, &envelope).unwrap(), law);
+        disk.sync().unwrap();
+        assert_eq!(too_early(&disk, &envelope), None);
+        envelope.message.as_mut().unwrap().to = 3;
+        assert!(too_early(&disk, &envelope).is_some());
+    }
+}
