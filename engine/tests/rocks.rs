@@ -20,6 +20,7 @@ fn options() -> Options {
     let mut families: Vec<_> = ["a", "b"].map(FamilyOptions::new).into();
     // Offsets in messages are of the bytes on disk; without compression each flipped one matters.
     families[0].compression = Compression::None;
+    families[0].sorts_late = true;
     Options::new(families, BlockCache::new(1 << 20))
 }
 

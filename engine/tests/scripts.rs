@@ -48,7 +48,10 @@ impl Host for RocksHost {
             // The leaked engine goes on writing there.
             std::mem::forget(before);
         }
-        let families = (0..FAMILIES).map(|family| FamilyOptions::new(format!("f{family}")));
+        let families = (0..FAMILIES).map(|family| FamilyOptions {
+            sorts_late: family == 0,
+            ..FamilyOptions::new(format!("f{family}"))
+        });
         let options = Options::new(families.collect(), BlockCache::new(1 << 20)).verified();
         let engine = Rocks::open(directory.path().join("db"), &options).unwrap();
         self.0 = Some(directory);

@@ -27,6 +27,7 @@ mod damage;
 mod extent;
 mod held;
 mod intake;
+mod memtable;
 mod options;
 mod place;
 

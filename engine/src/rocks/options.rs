@@ -4,6 +4,7 @@
 //!
 //! *Next stop*: [`super::Rocks`].
 
+use super::memtable;
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
@@ -97,6 +98,9 @@ pub struct FamilyOptions {
     pub prefix_bytes: usize,
     /// Whether few short keys are written again and again: a memtable then remembers where each of them is, in about 300 bytes.
     pub keeps_places: bool,
+    /// Whether a memtable puts keys in order only when they are looked for, or many at a time: writes that no read follows take less
+    /// time, and each takes about 50 bytes more.
+    pub sorts_late: bool,
     /// Compression of its blocks.
     pub compression: Compression,
     /// Files of level 0 that start a compaction, 2 or more; three times as many slow writes down. Few: reads find
@@ -121,6 +125,7 @@ impl FamilyOptions {
             bloom_bits_per_key: 10.0,
             prefix_bytes: 0,
             keeps_places: false,
+            sorts_late: false,
             compression: Compression::Lz4,
             level0_files: LEVEL0_FILES,
             table_bytes: 64 << 20,
@@ -269,9 +274,13 @@ impl Options {
             table.set_bloom_filter(family.bloom_bits_per_key, false);
         }
         let mut options = rocksdb::Options::default();
-        if family.keeps_places {
-            let hinted = options.get_options_from_string(PLACES);
-            options = hinted.expect("invariant: RocksDB knows this option");
+        let places = family.keeps_places.then_some(PLACES);
+        for option in places
+            .into_iter()
+            .chain(family.sorts_late.then(memtable::option))
+        {
+            let with = options.get_options_from_string(option);
+            options = with.expect("invariant: RocksDB knows this option");
         }
         options.set_memtable_whole_key_filtering(true);
         options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);

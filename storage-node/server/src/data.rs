@@ -121,6 +121,10 @@ impl Data {
             family.table_bytes = STATES_TABLE_BYTES;
             family.table_growth = STATES_TABLE_GROWTH;
         }
+        // Not for transactions, which gain little: an index counts towards its own memtable's size, not towards that of all together.
+        for family in [layout::RAW, layout::RAW2] {
+            families[usize::from(family.0)].sorts_late = true;
+        }
         // Each write has the applied positions of its regions.
         families[usize::from(layout::META.0)].keeps_places = true;
         let mut options = Options::new(families.into(), cache).unlogged();

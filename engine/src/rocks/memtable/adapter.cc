@@ -1,0 +1,125 @@
+// The classes by which RocksDB takes another index for its memtables. They pass each call on to `mod.rs`.
+
+#include <atomic>
+
+#include "db/lookup_key.h"
+#include "memory/arena.h"
+#include "rocksdb/memtablerep.h"
+#include "rocksdb/utilities/object_registry.h"
+#include "util/coding.h"
+
+namespace yadkv {
+
+using namespace rocksdb;
+
+struct Index;
+struct Cursor;
+
+// As in `mod.rs`.
+struct Calls {
+  size_t entry_bytes;
+  Index* (*new_index)();
+  void (*drop_index)(Index*);
+  void (*insert)(const Index*, const char* entry, size_t length);
+  Cursor* (*new_cursor)();
+  void (*drop_cursor)(Cursor*);
+  const char* (*seek)(Cursor*, const Index*, const char* target, size_t length, bool forward);
+  const char* (*step)(Cursor*, bool forward);
+};
+
+static const Calls* calls;
+
+class Walk final : public MemTableRep::Iterator {
+ public:
+  explicit Walk(const Index* index) : index_(index) {}
+  ~Walk() override { calls->drop_cursor(cursor_); }
+
+  bool Valid() const override { return entry_ != nullptr; }
+  const char* key() const override { return entry_; }
+  void Next() override { entry_ = calls->step(cursor_, true); }
+  void Prev() override { entry_ = calls->step(cursor_, false); }
+  void Seek(const Slice& key, const char* encoded) override { Go(Target(key, encoded), true); }
+  void SeekForPrev(const Slice& key, const char* encoded) override { Go(Target(key, encoded), false); }
+  void SeekToFirst() override { Go(Slice(nullptr, 0), true); }
+  void SeekToLast() override { Go(Slice(nullptr, 0), false); }
+
+  void Go(Slice target, bool forward) { entry_ = calls->seek(cursor_, index_, target.data(), target.size(), forward); }
+
+ private:
+  // The key behind its length. RocksDB gives either that or the key alone.
+  Slice Target(const Slice& key, const char* encoded) {
+    target_.clear();
+    PutLengthPrefixedSlice(&target_, encoded ? GetLengthPrefixedSlice(encoded) : key);
+    return target_;
+  }
+
+  const Index* index_;
+  Cursor* cursor_ = calls->new_cursor();
+  const char* entry_ = nullptr;
+  std::string target_;
+};
+
+class Memtable final : public MemTableRep {
+ public:
+  Memtable(const KeyComparator& compare, Allocator* allocator) : MemTableRep(allocator), compare_(compare) {}
+  ~Memtable() override { calls->drop_index(index_); }
+
+  void Insert(KeyHandle handle) override {
+    auto entry = static_cast<const char*>(handle);
+    Slice key = GetLengthPrefixedSlice(entry);
+    Slice value = GetLengthPrefixedSlice(key.data() + key.size());
+    calls->insert(index_, entry, value.data() + value.size() - entry);
+    entries_.fetch_add(1, std::memory_order_relaxed);
+  }
+  void InsertConcurrently(KeyHandle handle) override { Insert(handle); }
+
+  // The one that is inherited never frees its iterator.
+  void Get(const LookupKey& key, void* context, bool (*wants_more)(void*, const char*)) override {
+    Walk walk(index_);
+    walk.Go(key.memtable_key(), true);
+    while (walk.Valid() && wants_more(context, walk.key())) walk.Next();
+  }
+
+  bool Contains(const char* entry) const override {
+    Walk walk(index_);
+    walk.Seek(Slice(), entry);
+    return walk.Valid() && compare_(entry, walk.key()) == 0;
+  }
+
+  // Counts towards the size at which the memtable is full.
+  size_t ApproximateMemoryUsage() override { return entries_.load(std::memory_order_relaxed) * calls->entry_bytes; }
+
+  Iterator* GetIterator(Arena* arena) override {
+    return arena ? new (arena->AllocateAligned(sizeof(Walk))) Walk(index_) : new Walk(index_);
+  }
+
+ private:
+  const KeyComparator& compare_;
+  Index* index_ = calls->new_index();
+  std::atomic<size_t> entries_ = 0;
+};
+
+class Factory final : public MemTableRepFactory {
+ public:
+  static constexpr const char* kName = "yadkv";
+
+  const char* Name() const override { return kName; }
+  bool IsInsertConcurrentlySupported() const override { return true; }
+
+  using MemTableRepFactory::CreateMemTableRep;
+  MemTableRep* CreateMemTableRep(const MemTableRep::KeyComparator& compare, Allocator* allocator, const SliceTransform*,
+                                 Logger*) override {
+    return new Memtable(compare, allocator);
+  }
+};
+
+extern "C" void yadkv_register_memtable(const Calls* given) {
+  calls = given;
+  auto make = [](const std::string&, std::unique_ptr<MemTableRepFactory>* made, std::string*) {
+    *made = std::make_unique<Factory>();
+    return made->get();
+  };
+  ObjectLibrary::Default()->AddFactory<MemTableRepFactory>(Factory::kName, make);
+}
+
+}  // namespace yadkv
