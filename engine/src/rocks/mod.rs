@@ -212,7 +212,7 @@ impl Rocks {
         let mut out = rocksdb::WriteBatch::with_capacity_bytes(bytes);
         // One place for all values that have a head: it stays in the processor's cache.
         let mut joined = Vec::new();
-        for operation in ordered(batch.operations()) {
+        for operation in batch.operations() {
             match operation {
                 Operation::Put(family, key, value) => {
                     let value = match value.parts() {
@@ -459,24 +459,6 @@ fn check_current(directory: &Path) -> Result<()> {
             reason: format!("the file is missing although {data} exists"),
         }),
         _ => Ok(()),
-    }
-}
-
-/// The operations by key, if their order does not matter but for those of one key: where keys follow each other, a
-/// memtable finds the place of one near that of the one before.
-fn ordered(operations: &[Operation]) -> Vec<&Operation> {
-    let mut ordered: Vec<_> = operations.iter().collect();
-    if ordered.iter().all(|operation| point(operation).is_some()) {
-        ordered.sort_by_key(|operation| point(operation));
-    }
-    ordered
-}
-
-/// Where an operation changes something, if that is one key.
-fn point(operation: &Operation) -> Option<(Family, &[u8])> {
-    match operation {
-        Operation::Put(family, key, _) | Operation::Delete(family, key) => Some((*family, key)),
-        Operation::DeleteRange(..) => None,
     }
 }
 
