@@ -13,25 +13,24 @@
 use std::cmp::{Ordering, Reverse};
 
 const TRAILER_BYTES: usize = 8;
+/// Bytes of a key in a head.
+const HEAD_BYTES: usize = 14;
+/// Bytes of a pivot that count: twice as many ranks fit into the rest of a head.
+const PIVOT_BYTES: usize = 0x7FFF;
 
-/// Ordered by key, bytewise, and of one key the newest first.
+/// Ordered by key, bytewise, and of one key the newest first; among those of one pivot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry<'a> {
-    /// The key's first 16 bytes, filled up with zeros: most comparisons need not go to `bytes`, which lie far apart.
+    /// See [`head`]: most comparisons need not go to `bytes`, which lie far apart. Not one number, which would be aligned to 16 bytes
+    /// and make nodes of the index larger.
     head: [u64; 2],
     pub(super) bytes: &'a [u8],
 }
 
 impl<'a> Entry<'a> {
-    pub(super) fn new(bytes: &'a [u8]) -> Self {
-        let (key, _) = parts(bytes);
-        let head = key.first_chunk().copied().unwrap_or_else(|| {
-            let mut head = [0; 16];
-            head[..key.len()].copy_from_slice(key);
-            head
-        });
-        let head = u128::from_be_bytes(head);
-        // Not as one number, which would be aligned to 16 bytes and make nodes of the index larger.
+    /// `pivot` is any entry.
+    pub(super) fn new(bytes: &'a [u8], pivot: &[u8]) -> Self {
+        let head = head(parts(bytes).0, parts(pivot).0);
         let head = [(head >> 64) as u64, head as u64];
         Self { head, bytes }
     }
@@ -42,7 +41,28 @@ impl<'a> Entry<'a> {
     }
 }
 
+/// A number that never falls from a key to a later one: where the key parts from `pivot`, and its bytes from there on. Its first bytes
+/// would tell little, since keys often begin alike.
+fn head(key: &[u8], pivot: &[u8]) -> u128 {
+    let pivot = &pivot[..pivot.len().min(PIVOT_BYTES)];
+    let alike = key
+        .iter()
+        .zip(pivot)
+        .take_while(|(one, other)| one == other);
+    let alike = alike.count();
+    // The longer alike, the nearer to it, from either side.
+    let rank = match key.get(alike) < pivot.get(alike) {
+        true => alike,
+        false => 2 * PIVOT_BYTES + 1 - alike,
+    };
+    let rest = &key[alike..key.len().min(alike + HEAD_BYTES)];
+    let mut head = [0; 16];
+    head[2..][..rest.len()].copy_from_slice(rest);
+    (rank as u128) << (8 * HEAD_BYTES) | u128::from_be_bytes(head)
+}
+
 /// The key, and its sequence number with its kind.
+#[inline]
 fn parts(bytes: &[u8]) -> (&[u8], Reverse<u64>) {
     let whole = "invariant: RocksDB has written an entry";
     let last = bytes.iter().position(|byte| *byte < 0x80).expect(whole);
@@ -59,11 +79,18 @@ impl Ord for Entry<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
         let head = |entry: &Self| u128::from(entry.head[0]) << 64 | u128::from(entry.head[1]);
         let heads = head(self).cmp(&head(other));
-        heads.then_with(|| parts(self.bytes).cmp(&parts(other.bytes)))
+        heads.then_with(|| compare_whole(self.bytes, other.bytes))
     }
 }
 
+/// Apart, so that the comparison of heads is small enough to be inlined.
+#[inline(never)]
+fn compare_whole(one: &[u8], other: &[u8]) -> Ordering {
+    parts(one).cmp(&parts(other))
+}
+
 impl PartialOrd for Entry<'_> {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }

@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ops::Bound::{Excluded, Unbounded};
 
-/// Entries that may wait for their place, which takes all of them about a millisecond. Fewer lie further apart in the tree, and less of
+/// Entries that may wait for their place, which takes all of them a millisecond or two. Fewer lie further apart in the tree, and less of
 /// the way to each is in the processor's cache.
-pub(super) const UNSORTED_MAX: usize = 4096;
+pub(super) const UNSORTED_MAX: usize = 2048;
 
 /// What an entry takes of memory here, on average: nodes are between half and wholly full.
 pub(super) const ENTRY_BYTES: usize = 64;
@@ -35,28 +35,34 @@ pub(super) struct Index<'a>(Mutex<Entries<'a>>);
 struct Entries<'a> {
     sorted: OrdSet<Entry<'a>>,
     unsorted: Vec<Entry<'a>>,
+    /// The first one that came: see [`Entry::new`].
+    pivot: Option<&'a [u8]>,
 }
 
 impl Entries<'_> {
     fn sort(&mut self) {
-        self.unsorted.sort_unstable();
+        // This one makes use of what is in order already.
+        self.unsorted.sort();
         self.sorted.extend(self.unsorted.drain(..));
     }
 }
 
 impl<'a> Index<'a> {
-    pub(super) fn insert(&self, entry: Entry<'a>) {
+    pub(super) fn insert(&self, bytes: &'a [u8]) {
         let mut entries = self.0.lock();
+        let entry = Entry::new(bytes, entries.pivot.get_or_insert(bytes));
         entries.unsorted.push(entry);
         if entries.unsorted.len() == UNSORTED_MAX {
             entries.sort();
         }
     }
 
-    fn sorted(&self) -> OrdSet<Entry<'a>> {
+    /// All entries and their pivot, if there are any.
+    fn sorted(&self) -> Option<(OrdSet<Entry<'a>>, &'a [u8])> {
         let mut entries = self.0.lock();
+        let pivot = entries.pivot?;
         entries.sort();
-        entries.sorted.clone()
+        Some((entries.sorted.clone(), pivot))
     }
 }
 
@@ -75,19 +81,21 @@ impl<'a> Cursor<'a> {
     pub(super) fn seek(
         &mut self,
         index: &Index<'a>,
-        target: Option<Entry<'a>>,
+        target: Option<&'a [u8]>,
         direction: Direction,
     ) -> Option<Entry<'a>> {
         // Nodes that are shared would be copied before they change.
-        self.sorted = None;
-        let sorted = self.sorted.insert(index.sorted());
+        (self.sorted, self.at) = (None, None);
+        self.ahead.clear();
+        let (sorted, pivot) = index.sorted()?;
+        let sorted = self.sorted.insert(sorted);
+        let target = target.map(|target| Entry::new(target, pivot));
         let found = match (target, direction) {
             (Some(target), Direction::Forward) => sorted.get_next(&target),
             (Some(target), Direction::Backward) => sorted.get_prev(&target),
             (None, Direction::Forward) => sorted.get_min(),
             (None, Direction::Backward) => sorted.get_max(),
         };
-        self.ahead.clear();
         self.at = found.copied();
         self.at
     }

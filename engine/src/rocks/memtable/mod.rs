@@ -25,6 +25,10 @@ use std::sync::Once;
 type Index = index::Index<'static>;
 type Cursor = index::Cursor<'static>;
 
+/// RocksDB's threads share an index, which the compiler does not see.
+const fn assert_shared<T: Send + Sync>() {}
+const _: () = assert_shared::<Index>();
+
 /// The option of a family that has such memtables.
 pub(super) fn option() -> &'static str {
     static REGISTERED: Once = Once::new();
@@ -73,7 +77,7 @@ extern "C" fn drop<T>(_: Box<T>) {}
 unsafe extern "C" fn insert(index: &Index, entry: *const u8, length: usize) {
     // SAFETY: they stay as they are for longer than the index is used.
     let bytes = unsafe { std::slice::from_raw_parts(entry, length) };
-    index.insert(Entry::new(bytes));
+    index.insert(bytes);
 }
 
 /// # Safety
@@ -87,7 +91,7 @@ unsafe extern "C" fn seek(
 ) -> *const u8 {
     // SAFETY: a seek does not keep its target.
     let target = (!target.is_null()).then(|| unsafe { std::slice::from_raw_parts(target, length) });
-    first_byte(cursor.seek(index, target.map(Entry::new), direction(forward)))
+    first_byte(cursor.seek(index, target, direction(forward)))
 }
 
 extern "C" fn step(cursor: &mut Cursor, forward: bool) -> *const u8 {

@@ -1,7 +1,6 @@
 //! The index beside a sorted list, and a family that has it beside one with RocksDB's skiplist.
 #![allow(clippy::unwrap_used)]
 
-use super::entry::Entry;
 use super::index::{Cursor, Index, UNSORTED_MAX};
 use crate::Direction::{self, Backward, Forward};
 use crate::rocks::{BlockCache, FamilyOptions, Options, Rocks};
@@ -17,7 +16,7 @@ const LATE: Family = Family(1);
 
 /// Few different ones: around the length of a head and that of a longer varint, and with zeros at the end.
 fn key() -> impl Strategy<Value = Vec<u8>> {
-    let shared = prop::sample::select(&[0, 7, 14, 15, 16, 118, 300][..]);
+    let shared = prop::sample::select(&[0, 7, 12, 14, 21, 118, 300][..]);
     let rest = vec(prop::sample::select(&[0, 1, 0xFF][..]), 0..4);
     (shared, rest).prop_map(|(shared, rest)| [vec![b'k'; shared], rest].concat())
 }
@@ -93,7 +92,7 @@ proptest! {
         let mut to_come = (0..).zip(&keys).zip(&encoded);
         for ((target, way, legs), sought) in walks.iter().zip(&targets) {
             for ((sequence, key), bytes) in to_come.by_ref().take(keys.len().div_ceil(walks.len())) {
-                index.insert(Entry::new(bytes));
+                index.insert(bytes);
                 list.push(((key, Reverse(sequence)), &bytes[..]));
             }
             list.sort();
@@ -102,7 +101,7 @@ proptest! {
                 Forward => list.iter().position(|(place, _)| target.is_none_or(|target| *place >= target)),
                 Backward => list.iter().rposition(|(place, _)| target.is_none_or(|target| *place <= target)),
             };
-            let found = cursor.seek(&index, sought.as_deref().map(Entry::new), *way);
+            let found = cursor.seek(&index, sought.as_deref(), *way);
             prop_assert_eq!(found.map(|entry| entry.bytes), at.map(|at| list[at].1));
             for way in legs.iter().flat_map(|(way, steps)| (0..*steps).map(move |_| *way)) {
                 let by = if way == Forward { 1 } else { -1 };
