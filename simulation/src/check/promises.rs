@@ -81,7 +81,7 @@ mod tests {
             ..Envelope::default()
         };
         disk.write(batch, Durability::Buffered).unwrap();
-        let law = "peer 1 of region 7 votes for 2 in term 6 before that is on its disk";
+        let law = "peer 1 of region r7 votes for 2 in term 6 before that is on its disk";
         assert_eq!(too_early(&disk, &envelope).unwrap(), law);
         disk.sync().unwrap();
         assert_eq!(too_early(&disk, &envelope), None);
