@@ -99,7 +99,7 @@ pub struct FamilyOptions {
     /// Whether few short keys are written again and again: a memtable then remembers where each of them is, in about 300 bytes.
     pub keeps_places: bool,
     /// Whether a memtable puts keys in order only when they are looked for, or many at a time: writes that no read follows take less
-    /// time, and each takes about 50 bytes more.
+    /// time, and each takes about 60 bytes more.
     pub sorts_late: bool,
     /// Compression of its blocks.
     pub compression: Compression,

@@ -1,5 +1,6 @@
 // The classes by which RocksDB takes another index for its memtables. They pass each call on to `mod.rs`.
 
+#include <algorithm>
 #include <atomic>
 
 #include "db/lookup_key.h"
@@ -24,7 +25,7 @@ struct Calls {
   Cursor* (*new_cursor)();
   void (*drop_cursor)(Cursor*);
   const char* (*seek)(Cursor*, const Index*, const char* target, size_t length, bool forward);
-  const char* (*step)(Cursor*, bool forward);
+  const char* (*step)(Cursor*, const Index*, bool forward);
 };
 
 static const Calls* calls;
@@ -36,8 +37,8 @@ class Walk final : public MemTableRep::Iterator {
 
   bool Valid() const override { return entry_ != nullptr; }
   const char* key() const override { return entry_; }
-  void Next() override { entry_ = calls->step(cursor_, true); }
-  void Prev() override { entry_ = calls->step(cursor_, false); }
+  void Next() override { entry_ = calls->step(cursor_, index_, true); }
+  void Prev() override { entry_ = calls->step(cursor_, index_, false); }
   void Seek(const Slice& key, const char* encoded) override { Go(Target(key, encoded), true); }
   void SeekForPrev(const Slice& key, const char* encoded) override { Go(Target(key, encoded), false); }
   void SeekToFirst() override { Go(Slice(nullptr, 0), true); }
@@ -63,6 +64,15 @@ class Memtable final : public MemTableRep {
  public:
   Memtable(const KeyComparator& compare, Allocator* allocator) : MemTableRep(allocator), compare_(compare) {}
   ~Memtable() override { calls->drop_index(index_); }
+
+  // What is not aligned the arena lays out downwards. Upwards the processor foresees the next entry, and is told of it besides.
+  KeyHandle Allocate(size_t length, char** entry) override {
+    *entry = allocator_->AllocateAligned(length);
+    for (size_t ahead = kLine; ahead < std::min(length, kAheadMax) + kLine; ahead += kLine) {
+      __builtin_prefetch(*entry + length + ahead, 1);
+    }
+    return *entry;
+  }
 
   void Insert(KeyHandle handle) override {
     auto entry = static_cast<const char*>(handle);
@@ -94,6 +104,8 @@ class Memtable final : public MemTableRep {
   }
 
  private:
+  static constexpr size_t kLine = 64, kAheadMax = 2048;
+
   const KeyComparator& compare_;
   Index* index_ = calls->new_index();
   std::atomic<size_t> entries_ = 0;

@@ -52,7 +52,7 @@ struct Calls {
     new_cursor: extern "C" fn() -> Box<Cursor>,
     drop_cursor: extern "C" fn(Box<Cursor>),
     seek: unsafe extern "C" fn(&mut Cursor, &Index, *const u8, usize, bool) -> *const u8,
-    step: extern "C" fn(&mut Cursor, bool) -> *const u8,
+    step: extern "C" fn(&mut Cursor, &Index, bool) -> *const u8,
 }
 
 static CALLS: Calls = Calls {
@@ -94,8 +94,8 @@ unsafe extern "C" fn seek(
     first_byte(cursor.seek(index, target, direction(forward)))
 }
 
-extern "C" fn step(cursor: &mut Cursor, forward: bool) -> *const u8 {
-    first_byte(cursor.step(direction(forward)))
+extern "C" fn step(cursor: &mut Cursor, index: &Index, forward: bool) -> *const u8 {
+    first_byte(cursor.step(index, direction(forward)))
 }
 
 fn direction(forward: bool) -> Direction {

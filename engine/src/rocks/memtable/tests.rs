@@ -70,7 +70,7 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         60 => key().prop_map(|key| Step::Put(key, 1)),
-        2 => (key(), 2..2 * UNSORTED_MAX).prop_map(|(key, times)| Step::Put(key, times)),
+        2 => (key(), 2..4096_usize).prop_map(|(key, times)| Step::Put(key, times)),
         12 => key().prop_map(Step::Delete),
         2 => (key(), key()).prop_map(|(start, end)| Step::DeleteRange(start, end)),
         3 => Just(Step::View),
@@ -106,7 +106,7 @@ proptest! {
             for way in legs.iter().flat_map(|(way, steps)| (0..*steps).map(move |_| *way)) {
                 let by = if way == Forward { 1 } else { -1 };
                 at = at.and_then(|at| at.checked_add_signed(by)).filter(|at| *at < list.len());
-                prop_assert_eq!(cursor.step(way).map(|entry| entry.bytes), at.map(|at| list[at].1));
+                prop_assert_eq!(cursor.step(&index, way).map(|entry| entry.bytes), at.map(|at| list[at].1));
             }
         }
     }
@@ -148,6 +148,38 @@ proptest! {
             }
         }
     }
+}
+
+#[test]
+fn a_cursor_misses_nothing_that_came_before_it_whatever_comes_meanwhile() {
+    const COUNT: u32 = 3 * UNSORTED_MAX as u32;
+    let entry = |number: u32| encode(&number.to_be_bytes(), 0);
+    let entries: Vec<_> = (0..COUNT).map(entry).collect();
+    // In order, against it, and all over the place: none has a factor in common with the count.
+    for (stride, way) in [1, COUNT - 1, 7919].into_iter().flat_map(both_ways) {
+        let nth = |number| &entries[(number * stride % COUNT) as usize][..];
+        let (index, mut cursor) = (Index::default(), Cursor::default());
+        let mut early: Vec<_> = (0..COUNT / 2).map(nth).collect();
+        early.iter().for_each(|bytes| index.insert(bytes));
+        let mut late = (COUNT / 2..COUNT).map(nth);
+        let (mut at, mut met) = (cursor.seek(&index, None, way), Vec::new());
+        while let Some(entry) = at {
+            met.push(entry.bytes);
+            late.by_ref().take(3).for_each(|bytes| index.insert(bytes));
+            Cursor::default().seek(&index, None, way);
+            at = cursor.step(&index, way);
+        }
+        if way == Backward {
+            met.reverse();
+        }
+        assert!(met.is_sorted_by(|one, next| one < next), "{stride} {way:?}");
+        early.retain(|bytes| met.binary_search(bytes).is_err());
+        assert_eq!(early.len(), 0, "missed: {stride} {way:?}");
+    }
+}
+
+fn both_ways(stride: u32) -> [(u32, Direction); 2] {
+    [(stride, Forward), (stride, Backward)]
 }
 
 #[test]
@@ -199,5 +231,6 @@ fn the_index_counts_as_memory_of_its_memtable() {
         engine.statistics().memory_bytes / KEYS
     };
     let more = taken(LATE) - taken(SKIPLIST);
-    assert!((40..=60).contains(&more), "{more} bytes more for each key");
+    // 14 of them align an entry of 18 bytes.
+    assert!((54..=74).contains(&more), "{more} bytes more for each key");
 }
