@@ -1,11 +1,16 @@
-//! Compiles `src/rocks/memtable/adapter.cc` against the sources of the RocksDB that is linked.
+//! Compiles what is written in C++ against the sources of the RocksDB that is linked.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     #[cfg(feature = "rocks")]
     {
-        const ADAPTER: &str = "src/rocks/memtable/adapter.cc";
-        println!("cargo::rerun-if-changed={ADAPTER}");
+        const ADAPTERS: [&str; 2] = [
+            "src/rocks/files/adapter.cc",
+            "src/rocks/memtable/adapter.cc",
+        ];
+        for adapter in ADAPTERS {
+            println!("cargo::rerun-if-changed={adapter}");
+        }
         let sys = std::env::var("DEP_ROCKSDB_CARGO_MANIFEST_DIR");
         let sys = sys.expect("librocksdb-sys tells where it lies");
         cc::Build::new()
@@ -17,7 +22,7 @@ fn main() {
             .flags(["-include", "cstdint"])
             .flags(["-isystem", &format!("{sys}/rocksdb")])
             .flags(["-isystem", &format!("{sys}/rocksdb/include")])
-            .file(ADAPTER)
-            .compile("yadkv-memtable");
+            .files(ADAPTERS)
+            .compile("yadkv-adapters");
     }
 }

@@ -189,7 +189,7 @@ impl Segment {
         let written = file.write_all_at(bytes, at);
         written.inspect_err(|error| *failure = Some(error.to_string()))?;
         self.written.store(blocks.end(), Ordering::Release);
-        self.tail.lock().written(blocks);
+        self.tail.lock().written();
         Ok(())
     }
 

@@ -17,15 +17,12 @@
 //!
 //! *Next stop*: [`crate::direct`].
 
-use crate::direct::{self, BLOCK};
+use crate::direct::{self, BLOCK, Buffer};
 use std::fs::File;
 use std::io::Result;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-
-/// Bytes of memory that are kept.
-const KEPT_MAX: usize = 1 << 20;
 
 /// Bytes that are gathered at most: whoever adds more writes them out.
 const GATHERED_MAX: usize = 4 << 20;
@@ -48,17 +45,13 @@ pub(super) struct Gathered {
     filling: Blocks,
     /// Is being written.
     writing: Option<Arc<Blocks>>,
-    /// Memory for the next ones.
-    spare: Option<Blocks>,
 }
 
 /// Whole blocks in memory, the first of which begins at a multiple of a block's size, there and in the file.
 #[derive(Default)]
 pub(super) struct Blocks {
-    memory: Vec<u8>,
-    /// Where they begin in it.
-    start: usize,
-    /// And in the file.
+    memory: Buffer,
+    /// Where they begin in the file.
     at: u64,
     /// Bytes that are there.
     filled: usize,
@@ -75,7 +68,6 @@ impl Tail {
             file: Arc::new(direct::open(path)?),
             filling: Blocks::default(),
             writing: None,
-            spare: None,
         }))
     }
 
@@ -87,7 +79,7 @@ impl Tail {
         let mut begun = vec![0; (end % BLOCK as u64) as usize];
         let at = end - begun.len() as u64;
         file.read_exact_at(&mut begun, at)?;
-        gathered.filling.begin(at, &begun);
+        gathered.filling = Blocks::new(at, &begun);
         Ok(end)
     }
 
@@ -112,19 +104,16 @@ impl Tail {
         }
         // The last block, if it is not full, is where the next bytes go.
         let last = full.filled - full.filled % BLOCK;
-        let mut next = gathered.spare.take().unwrap_or_default();
-        next.begin(full.at + last as u64, &full.bytes()[last..]);
+        let next = Blocks::new(full.at + last as u64, &full.bytes()[last..]);
         let full = Arc::new(std::mem::replace(&mut gathered.filling, next));
         gathered.writing = Some(full.clone());
         Some((gathered.file.clone(), full))
     }
 
     /// What was taken out is in the file.
-    pub(super) fn written(&mut self, blocks: Arc<Blocks>) {
+    pub(super) fn written(&mut self) {
         if let Self::Direct(gathered) = self {
             gathered.writing = None;
-            let free = Arc::into_inner(blocks);
-            gathered.spare = free.filter(|blocks| blocks.memory.len() <= KEPT_MAX);
         }
     }
 
@@ -143,8 +132,7 @@ impl Tail {
 /// `goes_on` at the place of the next ones: up to `bytes`, and to the end of a block.
 pub(super) fn fill(path: &Path, bytes: u64, mut goes_on: impl FnMut(u64) -> bool) -> Result<()> {
     let file = direct::open(path)?;
-    let mut zeros = Blocks::default();
-    zeros.begin(0, &[0; FILL_BYTES]);
+    let zeros = Blocks::new(0, &[0; FILL_BYTES]);
     for at in (0..bytes).step_by(FILL_BYTES) {
         if !goes_on(at) {
             break;
@@ -157,15 +145,25 @@ pub(super) fn fill(path: &Path, bytes: u64, mut goes_on: impl FnMut(u64) -> bool
 }
 
 impl Blocks {
+    /// Holds these bytes, which the file has, and goes on behind them.
+    fn new(at: u64, known: &[u8]) -> Self {
+        let mut blocks = Self {
+            at,
+            known: known.len(),
+            ..Self::default()
+        };
+        blocks.add(&[known]);
+        blocks
+    }
+
     /// The bytes that are there.
     fn bytes(&self) -> &[u8] {
-        &self.memory[self.start..self.start + self.filled]
+        &self.memory[..self.filled]
     }
 
     /// Those bytes, with zeros up to a whole block, and where they go.
     pub(super) fn whole(&self) -> (&[u8], u64) {
-        let end = self.start + self.filled.next_multiple_of(BLOCK);
-        (&self.memory[self.start..end], self.at)
+        (&self.memory[..self.filled.next_multiple_of(BLOCK)], self.at)
     }
 
     /// Where the bytes end in the file.
@@ -173,18 +171,11 @@ impl Blocks {
         self.at + self.filled as u64
     }
 
-    /// Holds these bytes alone, which the file has, and goes on behind them.
-    fn begin(&mut self, at: u64, known: &[u8]) {
-        (self.at, self.filled) = (at, 0);
-        self.add(&[known]);
-        self.known = known.len();
-    }
-
     fn add(&mut self, pieces: &[&[u8]]) {
         let bytes: usize = pieces.iter().map(|piece| piece.len()).sum();
         let whole = (self.filled + bytes).next_multiple_of(BLOCK);
         self.hold(whole);
-        let blocks = &mut self.memory[self.start..][..whole];
+        let blocks = &mut self.memory[..whole];
         for piece in pieces {
             blocks[self.filled..][..piece.len()].copy_from_slice(piece);
             self.filled += piece.len();
@@ -195,13 +186,12 @@ impl Blocks {
 
     /// Makes room for `length` bytes.
     fn hold(&mut self, length: usize) {
-        if self.memory.len() >= self.start + length {
+        if self.memory.len() >= length {
             return;
         }
-        let mut memory = vec![0; length.next_power_of_two() + BLOCK];
-        let start = memory.as_ptr().align_offset(BLOCK);
-        memory[start..start + self.filled].copy_from_slice(self.bytes());
-        (self.memory, self.start) = (memory, start);
+        let mut memory = Buffer::new(length.next_power_of_two());
+        memory[..self.filled].copy_from_slice(self.bytes());
+        self.memory = memory;
     }
 
     fn value(&self, at: u64, length: usize) -> Option<Vec<u8>> {
@@ -220,7 +210,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
         fn both_ways_leave_the_same(
-            sizes in prop::collection::vec(prop_oneof![0..64_usize, 0..9000_usize, Just(BLOCK), Just(2 * KEPT_MAX)], 1..12),
+            sizes in prop::collection::vec(prop_oneof![0..64_usize, 0..9000_usize, Just(BLOCK), Just(2 * direct::PIECE_BYTES)], 1..12),
             again in 0..12_usize,
         ) {
             let directory = tempfile::tempdir().expect("a directory");
@@ -253,7 +243,7 @@ mod tests {
                         prop_assert!(found.as_ref() == Some(&bytes));
                         out.write_all_at(whole, at).expect("a write");
                         prop_assert_eq!(blocks.end(), end + bytes.len() as u64);
-                        tail.written(blocks);
+                        tail.written();
                     }
                 }
                 expected.extend(bytes);

@@ -25,6 +25,7 @@ mod activity;
 mod at_once;
 mod damage;
 mod extent;
+mod files;
 mod held;
 mod intake;
 mod memtable;

@@ -4,7 +4,7 @@
 //!
 //! *Next stop*: [`super::Rocks`].
 
-use super::memtable;
+use super::{files, memtable};
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
@@ -208,7 +208,8 @@ impl Options {
 
     /// `direct`: whether tables can be written past the page cache.
     pub(super) fn database(&self, direct: bool) -> rocksdb::Options {
-        let mut options = rocksdb::Options::default();
+        let options = rocksdb::Options::default().get_options_from_string(files::option());
+        let mut options = options.expect("invariant: RocksDB knows this option");
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_paranoid_checks(true);

@@ -9,7 +9,13 @@
 //! *Limits*: some file systems (older tmpfs among them) know no direct writes; there everything goes through the page
 //! cache.
 //!
-//! *Next stop*: `rocks`, [`crate::journal`].
+//! *Next stop*: `buffer`, `rocks`, [`crate::journal`].
+
+mod buffer;
+
+pub(crate) use buffer::Buffer;
+#[cfg(test)]
+pub(crate) use buffer::PIECE_BYTES;
 
 use rustix::fs::OFlags;
 use std::fs::{self, File};
@@ -31,11 +37,8 @@ pub(crate) fn is_possible(directory: &Path) -> bool {
 }
 
 fn write_block(path: &Path) -> Result<()> {
-    #[repr(align(4096))]
-    struct Block([u8; BLOCK]);
-
     File::create(path)?;
-    open(path)?.write_all_at(&Block([0; BLOCK]).0, 0)
+    open(path)?.write_all_at(&Buffer::new(BLOCK)[..BLOCK], 0)
 }
 
 /// Opens a file for writing past the page cache: whole blocks, from memory that begins at a multiple of one.
