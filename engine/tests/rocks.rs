@@ -578,6 +578,8 @@ fn what_lies_in_a_range_is_known_about_without_reading_it() {
     let directory = tempfile::tempdir().unwrap();
     let mut options = unlogged();
     options.families[0].compression = Compression::Lz4;
+    // Room for all: no flush begins by itself.
+    options.write_buffer_bytes = 16 << 20;
     let engine = Rocks::open(directory.path(), &options).unwrap();
     let extent = |start: &str, end: &str| {
         let found = engine.extent(A, start.as_bytes(), end.as_bytes());
