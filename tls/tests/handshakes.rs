@@ -214,7 +214,11 @@ async fn peers_and_clients_come_to_one_port() {
 fn a_connection_that_has_moved_outlives_the_runtime_that_accepted_it() {
     let (place, ca) = (Place::new(), authority());
     let settings = place.settings("server", &ca.pem(), Some(&pair(&ca)));
-    let runtime = || tokio::runtime::Runtime::new().unwrap();
+    // Of one thread: nobody learns that the socket takes bytes before the first write after the move.
+    let runtime = || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        builder.enable_all().build().unwrap()
+    };
     for is_on in [false, true] {
         let (accepting, other) = (runtime(), runtime());
         let (mut far, mut near) = accepting.block_on(async {
@@ -228,6 +232,7 @@ fn a_connection_that_has_moved_outlives_the_runtime_that_accepted_it() {
             let dialled = async {
                 let mut far = tls.peers().dial(&address).await.unwrap();
                 far.write_all(&[PEERS_FIRST, 1]).await.unwrap();
+                far.flush().await.unwrap();
                 far
             };
             let (far, (mut near, _)) = tokio::join!(dialled, incoming.accept());
@@ -238,6 +243,7 @@ fn a_connection_that_has_moved_outlives_the_runtime_that_accepted_it() {
         drop(accepting);
         other.block_on(async {
             far.write_u8(2).await.unwrap();
+            far.flush().await.unwrap();
             assert_eq!(near.read_u16().await.unwrap(), 0x0102);
         });
     }

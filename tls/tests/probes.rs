@@ -57,6 +57,7 @@ async fn page(tls: &Tls, address: SocketAddr, path: &str) -> Result<String, Stri
     let asked = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     let mut answer = String::new();
     connection.write_all(asked.as_bytes()).await.unwrap();
+    connection.flush().await.unwrap();
     let read = connection.read_to_string(&mut answer).await;
     read.map_err(|error| error.to_string())?;
     Ok(answer)

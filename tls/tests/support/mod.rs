@@ -89,6 +89,7 @@ async fn echo(mut connection: Connection) -> std::io::Result<()> {
             return Ok(());
         }
         connection.write_all(&bytes[..read]).await?;
+        connection.flush().await?;
     }
 }
 
@@ -101,6 +102,7 @@ pub(crate) async fn talk(tls: &Tls, address: impl ToString) -> Result<(), String
     let saying = async {
         // What ends it is seen by who reads.
         let _ = writer.write_all(&said).await;
+        let _ = writer.flush().await;
     };
     let mut heard = vec![0; said.len()];
     let ((), read) = tokio::join!(saying, reader.read_exact(&mut heard));
