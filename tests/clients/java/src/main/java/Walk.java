@@ -17,9 +17,14 @@ import org.tikv.txn.TwoPhaseCommitter;
 
 /** Walks the raw keys of a cluster with the published Java client; see tests/tests/other_clients.rs. */
 public class Walk {
+  /** For a whole call. The client's own two seconds pass on a busy machine while regions are cut under a batch. */
+  private static final int PATIENCE_MS = 60_000;
+
   private static TiSession connect(String pd, String api) {
     TiConfiguration configuration = TiConfiguration.createRawDefault(pd);
     configuration.setApiVersion(api.equals("v2") ? ApiVersion.V2 : ApiVersion.V1);
+    configuration.setRawKVBatchWriteTimeoutInMS(PATIENCE_MS);
+    configuration.setRawKVScanTimeoutInMS(PATIENCE_MS);
     return TiSession.create(configuration);
   }
 
