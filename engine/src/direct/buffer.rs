@@ -20,7 +20,7 @@ use std::ops::{Deref, DerefMut};
 const PAGE_BYTES: usize = 2 << 20;
 /// Holds what a sync of the log writes, as a rule.
 pub(crate) const PIECE_BYTES: usize = PAGE_BYTES / 2;
-/// So few small pages do not matter; a server that writes no more at once needs no piece.
+/// So few small pages do not matter.
 const FEW_BYTES: usize = 4 * BLOCK;
 /// A log has two pieces at a time, and each thread that writes a table has one.
 const PAGES_MAX: usize = 4;
