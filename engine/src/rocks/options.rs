@@ -36,9 +36,6 @@ const RESTART_INTERVAL: c_int = 4;
 /// Part of a memtable that tells which keys are not in it: most look-ups need not search it then.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.02;
 
-/// See [`FamilyOptions::keeps_places`]: by the first 32 bytes of a key. RocksDB's C interface has no function for it.
-const PLACES: &str = "memtable_insert_with_hint_prefix_extractor=capped:32";
-
 /// Bytes that an entry of the cache takes, on average: between the blocks of metadata and those of data. Too many, and
 /// the cache runs out of places before it is full; too few, and places take memory that nothing uses.
 const ENTRY_BYTES: usize = 8 * 1024;
@@ -96,8 +93,6 @@ pub struct FamilyOptions {
     pub bloom_bits_per_key: f64,
     /// Keys that share this many first bytes share a filter entry as well; 0 = none.
     pub prefix_bytes: usize,
-    /// Whether few short keys are written again and again: a memtable then remembers where each of them is, in about 300 bytes.
-    pub keeps_places: bool,
     /// Whether a memtable puts keys in order only when they are looked for, or many at a time: writes that no read follows take less
     /// time, and each takes about 60 bytes more.
     pub sorts_late: bool,
@@ -124,7 +119,6 @@ impl FamilyOptions {
             block_bytes: 16 * 1024,
             bloom_bits_per_key: 10.0,
             prefix_bytes: 0,
-            keeps_places: false,
             sorts_late: false,
             compression: Compression::Lz4,
             level0_files: LEVEL0_FILES,
@@ -275,12 +269,8 @@ impl Options {
             table.set_bloom_filter(family.bloom_bits_per_key, false);
         }
         let mut options = rocksdb::Options::default();
-        let places = family.keeps_places.then_some(PLACES);
-        for option in places
-            .into_iter()
-            .chain(family.sorts_late.then(memtable::option))
-        {
-            let with = options.get_options_from_string(option);
+        if family.sorts_late {
+            let with = options.get_options_from_string(memtable::option());
             options = with.expect("invariant: RocksDB knows this option");
         }
         options.set_memtable_whole_key_filtering(true);

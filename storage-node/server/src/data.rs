@@ -122,11 +122,10 @@ impl Data {
             family.table_growth = STATES_TABLE_GROWTH;
         }
         // Not for transactions, which gain little: an index counts towards its own memtable's size, not towards that of all together.
-        for family in [layout::RAW, layout::RAW2] {
+        // Of the store's own records each write has the applied positions of its regions, which are seldom read.
+        for family in [layout::RAW, layout::RAW2, layout::META] {
             families[usize::from(family.0)].sorts_late = true;
         }
-        // Each write has the applied positions of its regions.
-        families[usize::from(layout::META.0)].keeps_places = true;
         let mut options = Options::new(families.into(), cache).unlogged();
         options.write_buffer_bytes = config.data_memtable_bytes();
         options.background_rate = config.store.background_rate.as_u64();
