@@ -187,7 +187,7 @@ impl Node {
             return Err(StepError::Damaged);
         }
         let (from, term) = (message.from, message.term);
-        let kind = sanitise::check(&message, &self.view(from))?;
+        let kind = sanitise::check(&message, &self.view(&message))?;
         self.election.admit(kind, &message, self.term(), now)?;
         if kind == MessageType::MsgAppend {
             self.gather(&mut message, now);
@@ -406,13 +406,11 @@ impl Node {
         prefetch::behind(&raft.raft_log.unstable.entries);
         self.raw.store().prefetch();
         self.lease.prefetch();
-        // raft-rs does not show where its tables lie: a look into them brings them.
-        let peers = raft.prs();
         if raft.state == raft::StateRole::Leader {
+            // raft-rs does not show where its tables lie: a look into them brings them.
+            let peers = raft.prs();
             peers.iter().for_each(|(_, peer)| prefetch::own(peer));
             black_box(peers.conf().voters().contains(raft.id));
-        } else {
-            black_box(peers.get(raft.leader_id));
         }
     }
 
@@ -431,8 +429,10 @@ impl Node {
         log.persisted == log.last_index()
     }
 
-    fn view(&self, from: u64) -> View {
+    fn view(&self, message: &RaftMessage) -> View {
         let raft = &self.raw.raft;
+        // A follower needs its table of peers for nothing else, and no cache holds those of many groups.
+        let is_asked = !message::acts_as_leader(message);
         View {
             peer: self.config.peer,
             role: raft.state.into(),
@@ -440,7 +440,7 @@ impl Node {
             leader: PeerId(raft.leader_id),
             last: self.last_index(),
             persisted: Index(raft.raft_log.persisted),
-            member: raft.prs().get(from).is_some(),
+            member: is_asked && raft.prs().get(message.from).is_some(),
             foreign_reads: raft.pending_read_count(),
         }
     }

@@ -45,7 +45,7 @@ pub(crate) struct View {
     pub(crate) last: Index,
     /// End of the durable log.
     pub(crate) persisted: Index,
-    /// Whether the sender is a member of the group.
+    /// Whether the sender is a member of the group; not told of appends and heartbeats, which a newer member may send.
     pub(crate) member: bool,
     /// Reads of followers that are pending here.
     pub(crate) foreign_reads: usize,

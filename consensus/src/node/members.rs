@@ -105,8 +105,7 @@ impl Node {
 
     /// Whether this leader has heard nothing of what a peer holds: it may not even exist.
     pub fn knows_nothing_of(&self, peer: PeerId) -> bool {
-        let progress = self.raw.raft.prs().get(peer.0);
-        self.role() == Role::Leader && progress.is_some_and(|peer| peer.matched == 0)
+        self.matched(peer) == Some(Index(0))
     }
 
     /// What this leader knows a peer to hold; `None` on other replicas and of strangers.

@@ -129,7 +129,8 @@ impl Node {
         let progress = owed.and_then(|(peer, _)| self.raw.raft.mut_prs().get_mut(peer));
         let streams = progress.filter(|peer| peer.state == ProgressState::Replicate);
         let window = streams.map(|peer| std::mem::replace(&mut peer.ins, Inflights::new(0)));
-        let stepped = self.raw.step(message);
+        // `RawNode::step` would refuse local messages and answers of strangers, as `sanitise` has.
+        let stepped = self.raw.raft.step(message);
         if let Some(((peer, _), window)) = owed.zip(window)
             && let Some(progress) = self.raw.raft.mut_prs().get_mut(peer)
         {
