@@ -107,6 +107,14 @@ impl WriteBatch {
         Self::default()
     }
 
+    /// An empty batch with room for so many changes.
+    pub fn with_capacity(operations: usize) -> Self {
+        Self {
+            operations: Vec::with_capacity(operations),
+            bytes: 0,
+        }
+    }
+
     /// Sets a key.
     pub fn put(&mut self, family: Family, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.put_value(family, key.into(), Value::from(value.into()));

@@ -169,10 +169,13 @@ impl Applier {
 
     /// Works out what the tasks change.
     pub fn prepare(&mut self, tasks: Vec<ApplyTask>) -> Result<Prepared, ApplyError> {
+        // At least a change for each entry, and the position of each region.
+        let changes = tasks.iter().map(|task| task.entries.len() + 1).sum();
+        let callers = tasks.iter().flat_map(|task| task.responders.values());
         let mut work = Work {
-            staged: Staged::new(self.engine.clone()),
+            staged: Staged::new(self.engine.clone(), changes),
             touched: BTreeSet::new(),
-            answers: Vec::new(),
+            answers: Vec::with_capacity(callers.map(Vec::len).sum()),
             entries: 0,
             bytes: 0,
             rest: Vec::new(),

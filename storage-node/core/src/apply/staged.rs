@@ -35,10 +35,11 @@ struct Index {
 }
 
 impl Staged {
-    pub(super) fn new(engine: Arc<dyn Engine>) -> Self {
+    /// With room for so many changes.
+    pub(super) fn new(engine: Arc<dyn Engine>, changes: usize) -> Self {
         Self {
             engine,
-            batch: WriteBatch::new(),
+            batch: WriteBatch::with_capacity(changes),
             index: None,
             durability: Durability::Buffered,
         }

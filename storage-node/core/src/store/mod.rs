@@ -58,7 +58,7 @@ use rustc_hash::FxBuildHasher;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use yadkv_consensus::LogStore;
-use yadkv_engine::{Engine, Intake};
+use yadkv_engine::{Engine, Intake, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, StoreId};
 use yadkv_proto::time::{Moment, Now};
 
@@ -383,6 +383,7 @@ impl Worker {
         self.touched.sort_unstable();
         self.touched.dedup();
         let mut round = Round {
+            batch: WriteBatch::with_capacity(self.touched.len()),
             effects: std::mem::take(&mut self.effects),
             send_now: Vec::with_capacity(self.touched.len()),
             readies: Vec::with_capacity(self.touched.len()),
