@@ -10,7 +10,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_consensus::{Config, FAMILIES, FIRST_INDEX, LogStore, Members, Node, Start};
+use yadkv_consensus::{Config, FAMILIES, FIRST_INDEX, LogStore, Members, Node, Start, StepError};
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
 use yadkv_proto::id::{Index, PeerId, RegionId};
@@ -321,4 +321,33 @@ proptest! {
         }
         victim.work();
     }
+}
+
+/// Nothing behind the sanitiser asks who is a member: the answer of anybody would end a term.
+#[test]
+fn a_stranger_may_lead_but_not_answer() {
+    let mut victim = Victim::new(3);
+    victim.elect();
+    victim.work();
+    let term = victim.node.term().0;
+    let mut hear = |kind, term| {
+        let message = RaftMessage {
+            kind,
+            to: 1,
+            from: 7,
+            term,
+            ..RaftMessage::default()
+        };
+        victim.node.step(message, victim.now)
+    };
+    // To an append, a request for a vote, a heartbeat, the question before an election.
+    for answer in [4, 6, 9, 18] {
+        let refused = Err(StepError::NotMember(PeerId(7)));
+        assert_eq!(hear(answer, term + 1), refused, "kind {answer}");
+    }
+    // An append and a heartbeat.
+    for order in [3, 8] {
+        assert_eq!(hear(order, term + 1), Ok(()), "kind {order}");
+    }
+    assert_eq!(victim.node.leader(), Some(PeerId(7)));
 }
