@@ -187,7 +187,8 @@ impl Node {
             return Err(StepError::Damaged);
         }
         let (from, term) = (message.from, message.term);
-        let kind = sanitise::check(&message, &self.view(&message))?;
+        let is_member = |peer: PeerId| self.raw.raft.prs().get(peer.0).is_some();
+        let kind = sanitise::check(&message, &self.view(), is_member)?;
         self.election.admit(kind, &message, self.term(), now)?;
         if kind == MessageType::MsgAppend {
             self.gather(&mut message, now);
@@ -429,10 +430,8 @@ impl Node {
         log.persisted == log.last_index()
     }
 
-    fn view(&self, message: &RaftMessage) -> View {
+    fn view(&self) -> View {
         let raft = &self.raw.raft;
-        // A follower needs its table of peers for nothing else, and no cache holds those of many groups.
-        let is_asked = !message::acts_as_leader(message);
         View {
             peer: self.config.peer,
             role: raft.state.into(),
@@ -440,7 +439,6 @@ impl Node {
             leader: PeerId(raft.leader_id),
             last: self.last_index(),
             persisted: Index(raft.raft_log.persisted),
-            member: is_asked && raft.prs().get(message.from).is_some(),
             foreign_reads: raft.pending_read_count(),
         }
     }

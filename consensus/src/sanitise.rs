@@ -45,14 +45,19 @@ pub(crate) struct View {
     pub(crate) last: Index,
     /// End of the durable log.
     pub(crate) persisted: Index,
-    /// Whether the sender is a member of the group; not told of appends and heartbeats, which a newer member may send.
-    pub(crate) member: bool,
     /// Reads of followers that are pending here.
     pub(crate) foreign_reads: usize,
 }
 
 /// Accepts a message that a correct peer could have sent and that can have an effect; returns its kind.
-pub(crate) fn check(message: &RaftMessage, view: &View) -> Result<MessageType, StepError> {
+///
+/// `is_member` is asked only where it matters: a follower needs its table of peers for nothing else, and no cache holds those of
+/// many groups.
+pub(crate) fn check(
+    message: &RaftMessage,
+    view: &View,
+    is_member: impl Fn(PeerId) -> bool,
+) -> Result<MessageType, StepError> {
     if message.to != view.peer.0 {
         return Err(StepError::NotForUs(PeerId(message.to)));
     }
@@ -62,14 +67,17 @@ pub(crate) fn check(message: &RaftMessage, view: &View) -> Result<MessageType, S
     let kind = message::kind(message)?;
     check_numbers(message)?;
     check_term(kind, message)?;
+    if needs_member(kind) && !is_member(PeerId(message.from)) {
+        return Err(StepError::NotMember(PeerId(message.from)));
+    }
     match kind {
         MessageType::MsgAppend => check_append(message)?,
         MessageType::MsgAppendResponse => check_append_response(message, view)?,
         MessageType::MsgHeartbeat => check_heartbeat(message, view)?,
-        MessageType::MsgHeartbeatResponse => member(message, view)?,
-        MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {}
+        MessageType::MsgHeartbeatResponse
+        | MessageType::MsgRequestVote
+        | MessageType::MsgRequestPreVote => {}
         MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
-            member(message, view)?;
             log_durable(view)?;
         }
         MessageType::MsgTimeoutNow => check_timeout_now(message, view)?,
@@ -135,7 +143,6 @@ fn check_append(message: &RaftMessage) -> Result<(), StepError> {
 }
 
 fn check_append_response(message: &RaftMessage, view: &View) -> Result<(), StepError> {
-    member(message, view)?;
     if view.role != Role::Leader || message.term != view.term.0 {
         return Ok(());
     }
@@ -164,7 +171,6 @@ fn check_timeout_now(message: &RaftMessage, view: &View) -> Result<(), StepError
 
 fn check_read_index(message: &RaftMessage, view: &View) -> Result<(), StepError> {
     check_context(message)?;
-    member(message, view)?;
     if view.role != Role::Leader {
         return Err(StepError::Stale(
             "read sent to a replica that does not lead",
@@ -183,12 +189,16 @@ fn check_context(message: &RaftMessage) -> Result<(), StepError> {
     }
 }
 
-fn member(message: &RaftMessage, view: &View) -> Result<(), StepError> {
-    if view.member {
-        Ok(())
-    } else {
-        Err(StepError::NotMember(PeerId(message.from)))
-    }
+/// A leader or a candidate may be a member of which this replica has not heard yet.
+fn needs_member(kind: MessageType) -> bool {
+    matches!(
+        kind,
+        MessageType::MsgAppendResponse
+            | MessageType::MsgHeartbeatResponse
+            | MessageType::MsgRequestVoteResponse
+            | MessageType::MsgRequestPreVoteResponse
+            | MessageType::MsgReadIndex
+    )
 }
 
 /// Votes are asked for only after everything before was persisted; raft-rs asserts it when the last vote comes.

@@ -11,9 +11,10 @@ const VIEW: View = View {
     leader: PeerId(2),
     last: Index(10),
     persisted: Index(10),
-    member: true,
     foreign_reads: 0,
 };
+
+const STRANGER: PeerId = PeerId(9);
 
 fn message(kind: MessageType) -> RaftMessage {
     RaftMessage {
@@ -43,7 +44,7 @@ fn append(index: u64, log_term: u64, entries: &[(u64, u64)]) -> RaftMessage {
 }
 
 fn refused(message: &RaftMessage, view: &View) -> &'static str {
-    match check(message, view) {
+    match check(message, view, |peer| peer != STRANGER) {
         Ok(_) => "accepted",
         Err(error) => error.reason(),
     }
@@ -162,16 +163,16 @@ fn answers_come_from_members_about_what_was_sent() {
         leader: PeerId(1),
         ..VIEW
     };
-    let stranger = View {
-        member: false,
-        ..leader
-    };
     let answer = RaftMessage {
         index: 10,
         ..message(MessageType::MsgAppendResponse)
     };
     assert_eq!(refused(&answer, &leader), "accepted");
-    assert_eq!(refused(&answer, &stranger), "not_member");
+    let strange = RaftMessage {
+        from: STRANGER.0,
+        ..answer.clone()
+    };
+    assert_eq!(refused(&strange, &leader), "not_member");
     let ahead = RaftMessage {
         index: 11,
         ..answer
@@ -235,6 +236,11 @@ fn reads_carry_one_context() {
     };
     assert_eq!(refused(&read, &leader), "accepted");
     assert_eq!(refused(&read, &VIEW), "stale");
+    let strange = RaftMessage {
+        from: STRANGER.0,
+        ..read.clone()
+    };
+    assert_eq!(refused(&strange, &leader), "not_member");
     let full = View {
         foreign_reads: FOREIGN_ROUNDS_MAX,
         ..leader
