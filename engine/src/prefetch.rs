@@ -1,7 +1,6 @@
 //! Hints to the processor that memory will be needed soon.
 //!
-//! *Place*: a store's workers and apply ask for the replicas that they handle next (`yadkv_storage_core`); the journal and
-//! memtables for places in their indexes.
+//! *Place*: a store's workers and apply ask for the replicas that they handle next (`yadkv_storage_core`).
 //!
 //! *Why*: a line that no cache holds takes 160 ns to come; of sixteen that are asked for together each takes a tenth of that.
 //!

@@ -9,7 +9,7 @@
 
 use super::Keys;
 use super::record::Span;
-use crate::{Direction, prefetch};
+use crate::Direction;
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,15 +79,6 @@ impl Index {
     /// Whether a key may be put here.
     pub(super) fn takes(&self, key: &[u8]) -> bool {
         matches!(self, Self::Kept { .. }) || key.len() == size_of::<u128>()
-    }
-
-    /// This key is about to be set.
-    pub(super) fn prefetch(&self, key: &[u8]) {
-        if let (Self::Numbered(chunks), Some(key)) = (self, exactly(key))
-            && let Some(chunk) = chunks.found.get(&(key >> CHUNK_BITS))
-        {
-            prefetch::own(&chunk.places[inside(key)]);
-        }
     }
 
     /// Sets a key; where the value lies that it had before.

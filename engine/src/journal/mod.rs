@@ -288,7 +288,6 @@ impl Shared {
         batch: &WriteBatch,
     ) -> Result<u64> {
         let spans = std::mem::take(&mut draft.spans);
-        state.prefetch(batch);
         let (segment, offset) = self.write(state, Kind::Batch, draft)?;
         state.apply(batch, &spans, segment, offset);
         // One call a mark: it looks again of its own accord while there is more.
@@ -457,15 +456,6 @@ impl State {
         let last = self.prepared.back().or(self.segments.back());
         let next = last.map_or(Some(NonZeroU32::MIN), |last| last.number.checked_add(1));
         next.expect("four thousand million segments are never written")
-    }
-
-    /// Has the processor fetch where a batch goes in the index, while its values are copied: each log has a piece of its own there.
-    fn prefetch(&self, batch: &WriteBatch) {
-        for operation in batch.operations() {
-            if let Operation::Put(family, key, _) = operation {
-                self.family(*family).prefetch(key);
-            }
-        }
     }
 
     /// Lets readers see what a record at a place of a segment has changed.
