@@ -12,6 +12,7 @@
 //! | append | follow without gaps, in rising terms, on a position that has a term |
 //! | append answer | come from a member and speak of entries that this leader has |
 //! | heartbeat | commit no more than this replica's log |
+//! | heartbeat answer | come from a member |
 //! | vote answers | come from a member while the whole log is durable, as it was when votes were asked for |
 //! | timeout now | come from the leader of this very term |
 //! | read index | come from a member to a leader, with one context, while not too many are pending |
