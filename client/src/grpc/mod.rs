@@ -22,6 +22,7 @@
 
 mod calls;
 mod link;
+mod links;
 mod pd;
 mod stream;
 
@@ -30,8 +31,7 @@ use crate::runtime::{CallError, Runtime};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use link::Link;
-use parking_lot::Mutex;
-use std::collections::HashMap;
+use links::Links;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,9 +42,6 @@ use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 use yadkv_proto::time::Moment;
 pub use yadkv_tls::Tls;
 use yadkv_tls::{ConnectError, Settings};
-
-/// Connections kept; a cluster has fewer servers. Beyond it the idle ones are dropped.
-const LINKS_MAX: usize = 1024;
 
 /// Time, tasks and connections of a process.
 ///
@@ -59,13 +56,15 @@ const LINKS_MAX: usize = 1024;
 /// # Ok(())
 /// # }
 /// ```
+// Each call counts a reference to it: that counter is not to share a line of the cache with what all of them read.
+#[repr(align(64))]
 pub struct GrpcRuntime {
     started: Instant,
     random: AtomicU64,
     handle: tokio::runtime::Handle,
     tls: Tls,
-    stores: Mutex<HashMap<String, Arc<StoreLink>>>,
-    pds: Mutex<HashMap<String, Arc<pd::PdLink>>>,
+    stores: Links<StoreLink>,
+    pds: Links<pd::PdLink>,
 }
 
 struct StoreLink {
@@ -84,35 +83,21 @@ impl GrpcRuntime {
             random: AtomicU64::new(RandomState::new().build_hasher().finish()),
             handle: tokio::runtime::Handle::current(),
             tls,
-            stores: Mutex::new(HashMap::new()),
-            pds: Mutex::new(HashMap::new()),
+            stores: Links::new(),
+            pds: Links::new(),
         }
     }
 
-    fn store_link(&self, address: &str) -> Arc<StoreLink> {
-        let mut stores = self.stores.lock();
-        if let Some(link) = stores.get(address) {
-            return link.clone();
-        }
-        make_room(&mut stores);
-        let link = Arc::new(Link::new(address, &self.tls));
-        let made = Arc::new(StoreLink {
+    fn link(&self, address: &str) -> Arc<Link> {
+        Arc::new(Link::new(address, &self.tls))
+    }
+
+    fn store_link(&self, address: &str) -> StoreLink {
+        let link = self.link(address);
+        StoreLink {
             frames: Frames::new(&self.handle, link.clone()),
             link,
-        });
-        stores.insert(address.to_owned(), made.clone());
-        made
-    }
-
-    fn pd_link(&self, address: &str) -> Arc<pd::PdLink> {
-        let mut pds = self.pds.lock();
-        if let Some(link) = pds.get(address) {
-            return link.clone();
         }
-        make_room(&mut pds);
-        let made = Arc::new(pd::PdLink::new(Arc::new(Link::new(address, &self.tls))));
-        pds.insert(address.to_owned(), made.clone());
-        made
     }
 }
 
@@ -131,13 +116,6 @@ pub(crate) fn tls(files: Option<&TlsFiles>) -> Result<Tls, String> {
     match settings.is_on() {
         true => Tls::client(&settings).map_err(|error| error.to_string()),
         false => Err("tls: no CA is named".into()),
-    }
-}
-
-/// Drops links that no call uses when there are too many.
-fn make_room<T>(links: &mut HashMap<String, Arc<T>>) {
-    if links.len() >= LINKS_MAX {
-        links.retain(|_, link| Arc::strong_count(link) > 1);
     }
 }
 
@@ -170,7 +148,8 @@ impl Runtime for GrpcRuntime {
         request: PdRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
-        let link = self.pd_link(address);
+        let make = || pd::PdLink::new(self.link(address));
+        let link = self.pds.with(address, make, Arc::clone);
         async move { within(timeout, link.call(request)).await }.boxed()
     }
 
@@ -180,16 +159,29 @@ impl Runtime for GrpcRuntime {
         request: StoreRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
-        let link = self.store_link(address);
-        match calls::framed(request) {
-            // Into the queue at once: what waits for the answer need not carry the command.
-            Ok(command) => match link.frames.enqueue(command) {
-                Ok(answer) => answer.within(timeout).boxed(),
-                Err(call) => async move { link.frames.call_late(call, timeout).await }.boxed(),
-            },
-            Err(request) => {
-                async move { within(timeout, calls::unary(&link.link, *request)).await }.boxed()
+        let make = || self.store_link(address);
+        self.stores
+            .with(address, make, |link| call_store(link, request, timeout))
+    }
+}
+
+fn call_store(
+    link: &Arc<StoreLink>,
+    request: StoreRequest,
+    timeout: Duration,
+) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
+    match calls::framed(request) {
+        // Into the queue at once: what waits for the answer need not carry the command.
+        Ok(command) => match link.frames.enqueue(command) {
+            Ok(answer) => answer.within(timeout).boxed(),
+            Err(call) => {
+                let link = link.clone();
+                async move { link.frames.call_late(call, timeout).await }.boxed()
             }
+        },
+        Err(request) => {
+            let link = link.clone();
+            async move { within(timeout, calls::unary(&link.link, *request)).await }.boxed()
         }
     }
 }

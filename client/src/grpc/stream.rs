@@ -21,7 +21,7 @@ use super::link::Link;
 use super::{call_error, calls, timed_out};
 use crate::runtime::CallError;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use rustc_hash::FxHashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::error::TrySendError;
@@ -108,7 +108,7 @@ impl Answer {
 }
 
 /// Who waits for which id; `None` when the stream has ended.
-type Pending = Arc<Mutex<Option<HashMap<u64, Reply>>>>;
+type Pending = Arc<Mutex<Option<FxHashMap<u64, Reply>>>>;
 
 /// An open stream.
 struct Stream {
@@ -164,7 +164,7 @@ fn fail(replies: impl Iterator<Item = Reply>, error: &CallError) {
 impl Stream {
     fn open(channel: Channel, link: Arc<Link>, generation: u64) -> Self {
         let (frames, outgoing) = mpsc::channel(FRAMES_MAX);
-        let pending: Pending = Arc::new(Mutex::new(Some(HashMap::new())));
+        let pending: Pending = Arc::new(Mutex::new(Some(FxHashMap::default())));
         let receiver = Receiver {
             link,
             generation,

@@ -83,7 +83,9 @@ impl RegionCache {
     pub(crate) fn locate(&self, key: &[u8]) -> Option<Arc<Route>> {
         let below = (Bound::Unbounded, Bound::Included(key));
         let (_, route) = self.routes.range::<[u8], _>(below).next_back()?;
-        route.range().contains(key).then(|| route.clone())
+        // Not by its range: copies of borders are counted, and every thread would write to the same counters.
+        let end = &route.region.end_key;
+        (end.is_empty() || key < &end[..]).then(|| route.clone())
     }
 
     /// The route of the keys right below a border (empty: below plus infinity).
