@@ -1,7 +1,7 @@
 //! Hints to the processor that memory will be needed soon.
 //!
 //! *Place*: a store's workers and apply ask for the replicas that they handle next (`yadkv_storage_core`); memtables for
-//! their entries.
+//! their entries, and the row cache for a value that it has found.
 //!
 //! *Why*: a line that no cache holds takes 160 ns to come; of sixteen that are asked for together each takes a tenth of that.
 //!

@@ -22,6 +22,7 @@
 //!
 //! *Next stop*: [`crate::journal`].
 
+use crate::prefetch;
 use crate::{
     Cached, DamagedFile, Direction, Durability, Engine, Extent, Family, Intake, LogEngine,
     Operation, Result, Snapshot, Stage, Statistics, Visitor, WriteBatch,
@@ -40,6 +41,8 @@ pub const SHARDS: usize = u64::BITS as usize;
 pub const VALUE_BYTES_MAX: usize = 16 << 10;
 /// Largest value that lies beside its key.
 const BESIDE_BYTES_MAX: usize = 4 << 10;
+/// Of a value that is found; the processor follows a longer copy by itself.
+const PREFETCHED_BYTES: usize = 1 << 10;
 /// What a row takes beside key and value, about.
 const ROW_BYTES: usize = 128;
 
@@ -231,6 +234,8 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         let shard = &self.shards[number];
         let rows = shard.rows.read();
         if let Some(value) = rows.kept.get(row) {
+            // It comes while the other gets of a frame are looked up; their answers are encoded together.
+            prefetch::shared(&value[..value.len().min(PREFETCHED_BYTES)]);
             shard.hits.fetch_add(1, Ordering::Relaxed);
             return Ok(value.clone());
         }
