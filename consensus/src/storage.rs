@@ -30,7 +30,7 @@ use crate::terms::Terms;
 use crate::{Members, config::Config};
 use raft::eraftpb::{ConfState, Entry, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
-use std::cell::RefCell;
+use std::cell::OnceCell;
 use std::ops::ControlFlow;
 use yadkv_engine::{Direction, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, Term};
@@ -49,7 +49,7 @@ pub(crate) struct GroupLog {
     terms: Terms,
     cache: EntryCache,
     /// First damage found while reading; never cleared.
-    damage: RefCell<Option<String>>,
+    damage: OnceCell<String>,
 }
 
 impl GroupLog {
@@ -80,7 +80,7 @@ impl GroupLog {
             hard_state,
             truncated,
             terms: Terms::new(truncated.index, truncated.term),
-            damage: RefCell::new(None),
+            damage: OnceCell::new(),
         };
         if let Some(last) = log.read_last()? {
             log.terms = Terms::new(Index(last.index), Term(last.term));
@@ -129,11 +129,11 @@ impl GroupLog {
 
     /// The first damage found while reading.
     pub(crate) fn damage(&self) -> Option<String> {
-        self.damage.borrow().clone()
+        self.damage.get().cloned()
     }
 
     pub(crate) fn is_damaged(&self) -> bool {
-        self.damage.borrow().is_some()
+        self.damage.get().is_some()
     }
 
     pub(crate) fn hard_state(&self) -> HardState {
@@ -313,8 +313,7 @@ impl GroupLog {
     /// Notes the first damage: nothing of this log is believed any more.
     pub(crate) fn note_damage(&self, reason: String) {
         self.damage
-            .borrow_mut()
-            .get_or_insert_with(|| format!("log of {}: {reason}", self.group));
+            .get_or_init(|| format!("log of {}: {reason}", self.group));
     }
 }
 
