@@ -95,7 +95,8 @@ type Answers = Vec<(Responder, Result<Outcome, Rejection>)>;
 /// What is being prepared.
 struct Work {
     staged: Staged,
-    touched: BTreeSet<RegionId>,
+    /// Some more than once.
+    touched: Vec<RegionId>,
     answers: Answers,
     entries: u64,
     /// Of all entries.
@@ -171,11 +172,11 @@ impl Applier {
     pub fn prepare(&mut self, tasks: Vec<ApplyTask>) -> Result<Prepared, ApplyError> {
         // At least a change for each entry, and the position of each region.
         let changes = tasks.iter().map(|task| task.entries.len() + 1).sum();
-        let callers = tasks.iter().flat_map(|task| task.responders.values());
+        let callers = tasks.iter().flat_map(|task| &task.responders);
         let mut work = Work {
             staged: Staged::new(self.engine.clone(), changes),
-            touched: BTreeSet::new(),
-            answers: Vec::with_capacity(callers.map(Vec::len).sum()),
+            touched: Vec::with_capacity(tasks.len()),
+            answers: Vec::with_capacity(callers.map(|(_, callers)| callers.len()).sum()),
             entries: 0,
             bytes: 0,
             rest: Vec::new(),
@@ -188,6 +189,8 @@ impl Applier {
             }
         }
         work.rest.extend(work.begun.take());
+        work.touched.sort_unstable();
+        work.touched.dedup();
         let mut progress = Vec::with_capacity(work.touched.len());
         let mut checks = Vec::new();
         for region in work.touched {
@@ -241,7 +244,7 @@ impl Applier {
             self.replicas.insert(region, replica);
             return Ok(());
         }
-        work.touched.insert(region);
+        work.touched.push(region);
         let done = self.entries(&mut replica, task, work);
         self.replicas.insert(region, replica);
         done
@@ -282,7 +285,7 @@ impl Applier {
             {
                 continue;
             }
-            let waiting = task.responders.remove(&index).unwrap_or_default();
+            let waiting = task.take_callers(index);
             match self.apply_entry(replica, &entry, waiting, work)? {
                 Step::Done => {}
                 Step::Halts => return Ok(()),
@@ -463,7 +466,7 @@ impl Applier {
             Err(ApplyError::Unknown(_)) => return Err(missing),
             taken => taken?,
         };
-        work.touched.insert(source);
+        work.touched.push(source);
         let before = replica.clone();
         // A region that ends is not compared.
         replica.check = None;

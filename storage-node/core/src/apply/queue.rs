@@ -35,6 +35,9 @@ const UNAWAITED_BYTES: usize = 64 << 10;
 /// Or such a part of all that waits, so that they keep up.
 const UNAWAITED_PART: usize = 8;
 
+/// Who waits for which entry, in the order of the log. No tree: most tasks have one entry, and joining two would go through both.
+pub type Callers = VecDeque<(Index, Vec<Responder>)>;
+
 /// Committed entries of one region, in order.
 #[derive(Debug)]
 pub struct ApplyTask {
@@ -45,7 +48,7 @@ pub struct ApplyTask {
     /// The last one. Those behind [`Self::entries`] are read from the log.
     pub last: Index,
     /// Callers of commands proposed here, by the entry that carries them: one per command, in order.
-    pub responders: BTreeMap<Index, Vec<Responder>>,
+    pub responders: Callers,
 }
 
 /// What comes behind everything that was handed down before.
@@ -95,11 +98,7 @@ pub fn size(entry: &LogEntry) -> usize {
 
 impl ApplyTask {
     /// All of these entries; none if there are none.
-    pub fn new(
-        region: RegionId,
-        entries: Vec<LogEntry>,
-        responders: BTreeMap<Index, Vec<Responder>>,
-    ) -> Option<Self> {
+    pub fn new(region: RegionId, entries: Vec<LogEntry>, responders: Callers) -> Option<Self> {
         let last = Index(entries.last()?.index);
         Some(Self {
             region,
@@ -107,6 +106,13 @@ impl ApplyTask {
             last,
             responders,
         })
+    }
+
+    /// Takes out who waits for an entry. Callers of earlier ones may be left, if a merge has applied those.
+    pub(super) fn take_callers(&mut self, index: Index) -> Vec<Responder> {
+        let found = self.responders.binary_search_by_key(&index, |one| one.0);
+        let taken = found.ok().and_then(|at| self.responders.remove(at));
+        taken.map(|(_, callers)| callers).unwrap_or_default()
     }
 
     /// Adds what comes right behind it; its entries stay in the log if some before them do.
@@ -133,7 +139,7 @@ impl ApplyTask {
             region: self.region,
             last: std::mem::replace(&mut self.last, Index(self.entries[last].index)),
             entries: self.entries.split_off(last + 1),
-            responders: BTreeMap::new(),
+            responders: Callers::new(),
         })
     }
 
@@ -302,7 +308,9 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::respond::Kind;
     use proptest::prelude::*;
+    use yadkv_proto::api::StoreResponse;
 
     fn entries(range: std::ops::Range<u64>) -> Vec<LogEntry> {
         range
@@ -315,7 +323,7 @@ mod tests {
     }
 
     fn task(region: u64, range: std::ops::Range<u64>) -> ApplyTask {
-        ApplyTask::new(RegionId(region), entries(range), BTreeMap::new()).expect("entries")
+        ApplyTask::new(RegionId(region), entries(range), Callers::new()).expect("entries")
     }
 
     fn shown(next: Option<Next>) -> String {
@@ -354,6 +362,20 @@ mod tests {
         queue.add([task(2, 7..8)]);
         assert_eq!(shown(queue.next(100)), "1: [6] to 6");
         assert_eq!(shown(queue.next(100)), "2: [7] to 7");
+    }
+
+    #[test]
+    fn callers_are_found_by_their_entry_behind_those_that_are_left() {
+        let caller = || Responder::new(Kind::RawPut, Box::new(|_: StoreResponse| ()));
+        let awaited = |index: u64| ApplyTask {
+            responders: [(Index(index), (0..index).map(|_| caller()).collect())].into(),
+            ..task(1, index..index + 2)
+        };
+        let mut all = awaited(1);
+        all.join(awaited(3));
+        all.join(awaited(5));
+        let taken = [2, 3, 3, 4, 5, 6].map(|index| all.take_callers(Index(index)).len());
+        assert_eq!((taken, all.responders.len()), ([0, 3, 0, 0, 5, 0], 1));
     }
 
     #[test]
@@ -403,7 +425,9 @@ mod tests {
             [(2, 1, 2), (1, portion + 1, 2 * portion)]
         );
         let mut awaited = task(1, 3 * portion..5 * portion);
-        awaited.responders.insert(Index(4 * portion), Vec::new());
+        awaited
+            .responders
+            .push_back((Index(4 * portion), Vec::new()));
         queue.add([awaited]);
         let whole = (1, 2 * portion + 1, 5 * portion - 1);
         assert_eq!(spans(&mut queue), [whole], "somebody waits by now");
@@ -458,7 +482,7 @@ mod tests {
                             region: task.region,
                             entries: task.entries.split_off(2),
                             last: task.last,
-                            responders: BTreeMap::new(),
+                            responders: Callers::new(),
                         });
                         task.last = Index(task.entries[1].index);
                     }
@@ -479,7 +503,7 @@ mod tests {
                 let first = given[region as usize] + 1;
                 let mut task = task(region, first..first + count);
                 if batch % 2 == 0 {
-                    task.responders.insert(Index(first), Vec::new());
+                    task.responders.push_back((Index(first), Vec::new()));
                 }
                 queue.add([task]);
                 given[region as usize] += count;

@@ -15,6 +15,7 @@
 //! *Next stop*: [`super::ready`](super).
 
 use super::Peer;
+use crate::apply::queue::Callers;
 use crate::config::Config;
 use crate::layout::FORMAT;
 use crate::planted::{self, Planted};
@@ -23,7 +24,7 @@ use crate::refusal;
 use crate::request::WriteTask;
 use crate::respond::Responder;
 use prost::Message;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use yadkv_consensus::{Proposal, ProposeError};
 use yadkv_engine::prefetch;
 use yadkv_proto::id::{Index, PeerId, StoreId, Term};
@@ -146,8 +147,8 @@ impl Proposals {
         committed: &[LogEntry],
         refuse: impl Fn() -> yadkv_proto::errorpb::Error,
         mut took: impl FnMut(Moment),
-    ) -> BTreeMap<Index, Vec<Responder>> {
-        let mut matched = BTreeMap::new();
+    ) -> Callers {
+        let mut matched = Callers::new();
         for entry in committed {
             while self
                 .entries
@@ -159,7 +160,7 @@ impl Proposals {
                 };
                 if (proposed.index.0, proposed.term.0) == (entry.index, entry.term) {
                     took(proposed.at);
-                    matched.insert(proposed.index, proposed.responders);
+                    matched.push_back((proposed.index, proposed.responders));
                 } else {
                     let responders = proposed.responders.into_iter();
                     responders.for_each(|responder| responder.refuse(refuse()));
