@@ -21,6 +21,7 @@ pub mod load;
 pub mod machine;
 mod pace;
 pub mod plot;
+pub mod ports;
 mod processor;
 pub mod report;
 pub mod results;

@@ -9,9 +9,8 @@
 //!
 //! *Next stop*: [`crate::serve`].
 
-use crate::Error;
+use crate::{Error, ports};
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 
 /// Of Debian's util-linux.
@@ -87,16 +86,9 @@ pub(super) fn failed(target: &str, reason: impl std::fmt::Display) -> Error {
     }
 }
 
-/// Ports that were free a moment ago.
+/// Ports that are kept for a server.
 pub(super) fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
-    let listeners: std::io::Result<Vec<_>> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0"))
-        .collect();
-    let listeners = listeners?;
-    let ports = listeners
-        .iter()
-        .map(|listener| Ok(listener.local_addr()?.port()));
-    ports.collect()
+    (0..count).map(|_| Ok(ports::reserve()?.port())).collect()
 }
 
 #[cfg(test)]

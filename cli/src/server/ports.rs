@@ -3,13 +3,13 @@
 //! PD `i` listens at `P + 2i`, store `i` at `S + 2i` with its status port at `S + 2i + 1`; `P` = 2379 and `S` =
 //! 20160, or `P` = N and `S` = N + 100 with `--port-base N`, or whatever the system gives with N = 0.
 //!
-//! *Limits*: ports that the system chose are released before the child binds them; another process could take
-//! one in between, then the child says so.
+//! *Limits*: ports that the system chose are kept from others for a minute (`yadkv_benches::ports`); a child that finds its
+//! port taken says so.
 //!
 //! *Next stop*: [`super::playground`].
 
 use crate::failure::{Context, Failure, Outcome};
-use std::net::TcpListener;
+use yadkv_benches::ports::reserve;
 
 const HOST: &str = "127.0.0.1";
 const PD_BASE: u16 = 2379;
@@ -50,13 +50,7 @@ impl Ports {
     }
 
     fn from_system(pds: u16, stores: u16) -> Outcome<Self> {
-        let mut held = Vec::new();
-        let mut next = || -> Outcome<String> {
-            let listener = TcpListener::bind((HOST, 0)).context("no free port")?;
-            let address = listener.local_addr().context("no free port")?.to_string();
-            held.push(listener);
-            Ok(address)
-        };
+        let next = || -> Outcome<String> { Ok(reserve().context("no free port")?.to_string()) };
         let pds = (0..pds).map(|_| next()).collect::<Outcome<_>>()?;
         let stores = (0..stores)
             .map(|_| Ok((next()?, next()?)))
