@@ -20,7 +20,7 @@
 //! 2. After a start of the process it does neither for the same time, transfers included: the process before it
 //!    may have acknowledged a heartbeat. Only the very first start is exempt, and a group that never had another member.
 //!
-//! *Invariants*: the election timeout is a function of (seed, peer, term, attempt) alone, set after every input;
+//! *Invariants*: the election timeout is a function of (seed, peer, term, attempt) alone, set before every tick;
 //! raft-rs's own random draw never takes effect.
 //!
 //! *Source*: Raft paper §5.2, §9.6 of the thesis (pre-vote), §6.4.1 (leases and clocks).

@@ -446,8 +446,6 @@ impl Node {
     /// Brings everything that depends on role, term, commit or transfer up to date after an input.
     fn adjust(&mut self, now: Moment) {
         let term = self.term();
-        let timeout = self.election.timeout_ticks(term);
-        self.raw.raft.set_randomized_election_timeout(timeout);
         let seen = (Role::from(self.raw.raft.state), term);
         if seen != self.seen {
             self.seen = seen;

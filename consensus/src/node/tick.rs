@@ -91,7 +91,9 @@ impl Node {
 
     /// A tick of a replica that does not lead; stays one tick short of a campaign while it must not campaign.
     fn tick_election(&mut self, now: Moment) {
-        let timeout = self.raw.raft.randomized_election_timeout();
+        // raft-rs has drawn one by chance.
+        let timeout = self.election.timeout_ticks(self.term());
+        self.raw.raft.set_randomized_election_timeout(timeout);
         let elapsed = self.raw.raft.election_elapsed;
         if self.election.must_wait(now) || !self.log_is_durable() {
             self.raw.raft.election_elapsed = elapsed.min(timeout.saturating_sub(2));
