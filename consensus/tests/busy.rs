@@ -38,7 +38,7 @@ fn a_follower_applies_when_bytes_or_time_are_up() {
     let mut cluster = led(40);
     let behind = [10; 6].map(|bytes| put(&mut cluster, bytes));
     assert_eq!(behind, [1, 2, 3, 1, 2, 3]);
-    cluster.advance(199);
+    cluster.advance(999);
     assert_eq!(put(&mut cluster, 1), 4);
     cluster.advance(1);
     assert_eq!(put(&mut cluster, 1), 1);

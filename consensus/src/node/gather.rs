@@ -24,7 +24,7 @@ use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::RaftMessage;
 
 /// For how long entries are gathered. Shorter: fewer at once; longer: more memory, and more to apply for one that takes office.
-const TICKS_MAX: u32 = 2;
+const TICKS_MAX: u32 = 10;
 
 /// What has come while the commit position stayed where it is.
 #[derive(Default)]
