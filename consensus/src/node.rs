@@ -104,6 +104,8 @@ pub struct Node {
     quiet_ticks: u32,
     /// Where the log ended at the last tick.
     ticked_at: Index,
+    /// For how many more ticks appends stand in for a heartbeat.
+    spared_ticks: u32,
     /// One that was due has been put off.
     owes_heartbeat: bool,
     /// So has the order to take over.
@@ -163,6 +165,7 @@ impl Node {
             ticks_since_retry: 0,
             quiet_ticks: 0,
             ticked_at: Index(raw.raft.raft_log.last_index()),
+            spared_ticks: 0,
             owes_heartbeat: false,
             owes_order: false,
             arrived: BTreeMap::new(),
@@ -234,7 +237,7 @@ impl Node {
     }
 
     // ANCHOR: propose
-    /// Appends `data` to the log, if this replica leads. A follower that is named may be sent it as late as the next tick.
+    /// Appends `data` to the log, if this replica leads. A follower that is named may be sent it as late as the next heartbeat.
     pub fn propose_without(
         &mut self,
         follower: Option<PeerId>,

@@ -93,11 +93,12 @@ fn appends_stand_in_for_heartbeats_and_the_lease_has_no_gap() {
     let mut cluster = led(40);
     assert!(!beats(&mut cluster, 30));
     cluster.hold_kinds.clear();
-    for _ in 0..30 {
+    for quiet in 1..30 {
         let until = cluster.node(1).lease().unwrap();
         cluster.tick_all();
         assert!(until > cluster.now);
-        assert_eq!(behind(&mut cluster), 0, "the first quiet tick tells all");
+        let is_told = behind(&mut cluster) == 0;
+        assert_eq!(is_told, quiet > 1, "three ticks after the last put");
     }
 }
 

@@ -4,7 +4,8 @@
 mod harness;
 
 use harness::{Cluster, kind_number, parse_change};
-use yadkv_consensus::config::INFLIGHT_MESSAGES_MAX;
+use yadkv_consensus::config::{HEARTBEAT_TICKS, INFLIGHT_MESSAGES_MAX};
+use yadkv_consensus::node::FOLLOWS_ENTRIES_MAX;
 use yadkv_proto::id::PeerId;
 
 /// Node 1 leads.
@@ -47,18 +48,34 @@ fn hold_heartbeats(cluster: &mut Cluster) {
     cluster.hold_kinds.extend(kind_number("Heartbeat"));
 }
 
+/// What is lacking after each tick up to the next heartbeat, with a put before each.
+fn put_until_heartbeat(cluster: &mut Cluster) -> [[u64; 2]; HEARTBEAT_TICKS as usize] {
+    std::array::from_fn(|_| {
+        put(cluster);
+        assert_eq!(uncommitted(cluster), 0);
+        cluster.tick_all();
+        lacking(cluster)
+    })
+}
+
 #[test]
-fn a_portion_comes_with_each_tick_and_stands_in_for_heartbeats() {
+fn a_portion_comes_when_a_heartbeat_is_due_and_stands_in_for_it() {
     let mut cluster = led(3, 0);
     hold_heartbeats(&mut cluster);
     for _ in 0..30 {
-        let lacks = [(); 3].map(|()| put(&mut cluster));
-        assert_eq!(lacks, [[0, 1], [0, 2], [0, 3]]);
-        assert_eq!(uncommitted(&mut cluster), 0);
-        cluster.tick_all();
-        assert_eq!(lacking(&mut cluster), [0, 0]);
+        assert_eq!(put_until_heartbeat(&mut cluster), [[0, 1], [0, 2], [0, 0]]);
     }
     assert_eq!(cluster.held, []);
+}
+
+#[test]
+fn an_entry_that_is_on_its_way_at_a_tick_brings_no_portion() {
+    let mut cluster = led(3, 0);
+    cluster.hold_kinds.extend(kind_number("AppendResponse"));
+    put(&mut cluster);
+    cluster.tick_all();
+    assert_eq!(uncommitted(&mut cluster), 1);
+    assert_eq!(lacking(&mut cluster), [0, 1]);
 }
 
 #[test]
@@ -68,9 +85,11 @@ fn its_acknowledgement_frees_the_window_and_fetches_nothing() {
     // More portions than may be unacknowledged; each is on its way when the next entry is proposed.
     for _ in 0..100 {
         assert_eq!(put(&mut cluster), [0, 1]);
-        cluster.advance(100);
-        let now = cluster.now;
-        cluster.node(1).tick(now);
+        for _ in 0..HEARTBEAT_TICKS {
+            cluster.advance(100);
+            let now = cluster.now;
+            cluster.node(1).tick(now);
+        }
     }
 }
 
@@ -79,10 +98,9 @@ fn one_that_is_put_off_and_silent_is_sent_heartbeats() {
     let mut cluster = led(3, 0);
     hold_heartbeats(&mut cluster);
     cluster.cuts.insert((3, 1));
-    for _ in 0..3 {
-        put(&mut cluster);
-        cluster.tick_all();
-    }
+    put_until_heartbeat(&mut cluster);
+    assert_eq!(cluster.held, []);
+    put_until_heartbeat(&mut cluster);
     assert_ne!(cluster.held, []);
 }
 
@@ -99,13 +117,23 @@ fn a_portion_is_bounded_and_any_other_proposal_takes_it_along() {
 }
 
 #[test]
-fn another_follower_that_falls_silent_is_waited_for_until_the_next_tick_and_not_again() {
+fn one_that_is_put_off_in_a_busy_group_does_not_count_as_lagging() {
+    let mut cluster = led(3, 0);
+    for _ in 0..2 * FOLLOWS_ENTRIES_MAX {
+        put(&mut cluster);
+        assert!(cluster.node(1).follows(PeerId(3)));
+    }
+    assert!(cluster.node(1).has_put_off());
+}
+
+#[test]
+fn another_follower_that_falls_silent_is_waited_for_two_ticks_and_not_again() {
     let mut cluster = led(3, 0);
     hold_heartbeats(&mut cluster);
     cluster.cuts.insert((2, 1));
     put(&mut cluster);
     assert_eq!(uncommitted(&mut cluster), 1);
-    cluster.tick_all();
+    (0..2).for_each(|_| cluster.tick_all());
     for _ in 0..3 {
         assert_eq!(uncommitted(&mut cluster), 0);
         assert_eq!(put(&mut cluster), [0, 0]);
@@ -151,7 +179,7 @@ fn a_portion_that_was_lost_is_sent_again_when_the_next_is_refused() {
     hold_heartbeats(&mut cluster);
     put(&mut cluster);
     cluster.cuts.insert((1, 3));
-    cluster.tick_all();
+    (0..HEARTBEAT_TICKS).for_each(|_| cluster.tick_all());
     cluster.cuts.clear();
     cluster.propose(1, "is refused").unwrap();
     assert_eq!(put(&mut cluster), [0, 0]);
@@ -212,6 +240,6 @@ fn ahead_is_who_has_more_than_another_voter() {
     cluster.cuts.insert((4, 1));
     put(&mut cluster);
     assert_eq!(ahead(&mut cluster), [true, false]);
-    cluster.tick_all();
+    (0..HEARTBEAT_TICKS).for_each(|_| cluster.tick_all());
     assert_eq!(ahead(&mut cluster), [false, false]);
 }

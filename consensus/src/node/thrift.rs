@@ -4,14 +4,15 @@
 //!
 //! *Why*: a majority commits without it, and several entries in one append cost it, and the leader, little more than one.
 //!
-//! *Life of an entry*: [`Node::propose_without`] → to all but one at once → to that one at the next tick, with the next other proposal,
-//! or when it answers a heartbeat.
+//! *Life of an entry*: [`Node::propose_without`] → to all but one at once → to that one when the next heartbeat is due, with the
+//! next other proposal, or when it answers a heartbeat.
 //!
 //! *Invariants*: nothing but the time of an append changes. Only a follower that was sent everything is put off, and only while the
 //! others take entries as they come and have all that is committed.
 //!
-//! *Limits and failure*: a follower is owed [`OWED_BYTES_MAX`] at most. If one of the others stands still, what is proposed meanwhile
-//! waits for the next tick; from then on nobody is put off in its favour.
+//! *Limits and failure*: a follower is owed [`OWED_BYTES_MAX`] and [`OWED_ENTRIES_MAX`] at most. If one of the others stands still,
+//! what is proposed meanwhile waits for up to two ticks: the portion leaves once an entry has not been committed for a whole one. From
+//! then on nobody is put off in its favour.
 //!
 //! *Source*: "thrifty" in Moraru, Andersen and Kaminsky, *There is more consensus in egalitarian parliaments* (SOSP 2013).
 //!
@@ -19,7 +20,7 @@
 //!
 //! *Next stop*: [`super::gather`].
 
-use super::Node;
+use super::{FOLLOWS_ENTRIES_MAX, Node};
 use crate::members::Members;
 use crate::ready::Role;
 use raft::eraftpb::Message;
@@ -28,6 +29,8 @@ use yadkv_proto::id::PeerId;
 
 /// Of one portion; it fits into one append.
 const OWED_BYTES_MAX: u64 = 256 << 10;
+/// Of one portion: whoever is put off does not count as lagging for it, even with others on their way.
+const OWED_ENTRIES_MAX: u64 = FOLLOWS_ENTRIES_MAX / 4;
 
 /// Whom a leader has put off.
 pub(super) struct Thrift {
@@ -99,7 +102,7 @@ impl Node {
         self.step_without(self.thrift.owed.filter(waits), message)
     }
 
-    /// At a tick: sends what is owed.
+    /// Sends what is owed, unless the tick that asks for it has ended the office.
     pub(super) fn send_portion(&mut self) {
         if let Some((peer, _)) = self.thrift.owed.take()
             && self.role() == Role::Leader
@@ -111,9 +114,10 @@ impl Node {
     /// What a peer is owed with so many bytes more; none if it is not to be put off.
     fn owed_with(&self, peer: u64, bytes: u64) -> Option<(u64, u64)> {
         let peers = self.raw.raft.prs();
+        let unsent = (self.last_index().0 + 1).saturating_sub(peers.get(peer)?.next_idx);
         let before = match self.thrift.owed {
-            Some((owed, bytes)) if owed == peer => bytes,
-            _ if peers.get(peer)?.next_idx > self.last_index().0 => 0,
+            Some((owed, bytes)) if owed == peer && unsent < OWED_ENTRIES_MAX => bytes,
+            _ if unsent == 0 => 0,
             _ => return None,
         };
         let keeps_up = |(id, one): (&u64, &Progress)| {

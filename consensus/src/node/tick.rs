@@ -5,7 +5,8 @@
 //! *Life of a tick*: a leader whose heartbeat is due attaches a read context to it, so that the acknowledgements
 //! renew its lease, and raft-rs sends it or steps down if too few peers were heard of lately → anyone else counts
 //! towards its next campaign, unless a promise of [`crate::election`] forbids one, and asks again for the
-//! answers to its reads. While a group is being written to, its heartbeat is put off from tick to tick.
+//! answers to its reads. While a group is being written to, its heartbeat is put off: it comes as long after the last
+//! append as it would after another heartbeat.
 //!
 //! *Limits*: one tick is one tick however late it comes; real time is compared with real time only.
 //!
@@ -35,7 +36,6 @@ impl Node {
             self.tick_election(now);
             self.retry_reads();
         }
-        self.send_portion();
         self.ticked_at = self.last_index();
         self.release_cache();
         self.forget_arrived();
@@ -46,7 +46,12 @@ impl Node {
         let raft = &self.raw.raft;
         let regular = raft.heartbeat_elapsed() + 1 >= raft.heartbeat_timeout();
         let (due, before) = (regular || self.owes_heartbeat, raft.msgs.len());
-        self.owes_heartbeat = due && self.appends_suffice();
+        // Appends that suffice may be a tick old.
+        self.spared_ticks = match self.appends_suffice() {
+            true => self.config.heartbeat_ticks - 1,
+            false => self.spared_ticks.saturating_sub(1),
+        };
+        self.owes_heartbeat = due && self.spared_ticks > 0;
         if due && !self.owes_heartbeat {
             self.renew_lease_with_heartbeat(now);
         }
@@ -57,15 +62,21 @@ impl Node {
         } else if due && !regular {
             self.raw.ping();
         }
+        if regular || self.commit() < self.ticked_at {
+            self.send_portion();
+        }
     }
 
-    /// Whether everybody has acknowledged an entry that is younger than a tick, or all older ones if it is sent a portion now.
+    /// Whether everybody has acknowledged an entry that is younger than a tick, or all that it was sent if it waits for a portion.
     /// That has renewed the lease and put elections off; only reads need heartbeats besides.
     fn appends_suffice(&self) -> bool {
         let raft = &self.raw.raft;
         let follows = |(id, peer): (&u64, &Progress)| {
-            let least = self.ticked_at.0 + u64::from(!self.thrift.owes(*id));
-            peer.state == ProgressState::Replicate && peer.matched >= least
+            let has_acknowledged = match self.thrift.owes(*id) {
+                true => peer.matched + 1 >= peer.next_idx,
+                false => peer.matched > self.ticked_at.0,
+            };
+            peer.state == ProgressState::Replicate && has_acknowledged
         };
         raft.pending_read_count() == 0 && raft.prs().iter().all(follows)
     }
