@@ -203,6 +203,7 @@ fn an_epoch_that_is_not_checked_when_applied() {
         "become equal",
         "finds a difference",
         "panic",
+        "although it was committed at",
     ];
     found(Planted::EpochUncheckedAtApply, &signs);
 }
