@@ -68,7 +68,15 @@ impl Work {
                 let pause = self.random.between(LEFT_TTL_MS, 2 * LEFT_TTL_MS);
                 self.sleep(pause).await;
                 let key = self.random.pick(&LEFT);
-                let _ = self.clean(stored(key), true).await;
+                match locked {
+                    // Stores settle such locks before they show them: one that was seen earlier is ended without a second look.
+                    Some((start, _)) if self.random.chance(250) => {
+                        let _ = self.roll_back(&left[0], start).await;
+                    }
+                    _ => {
+                        let _ = self.clean(stored(key), true).await;
+                    }
+                }
                 if let Some((start, _)) = locked {
                     self.find_left(&client, key, start).await;
                 }
@@ -187,18 +195,8 @@ impl Work {
             let commit_version = match scans && lock.use_async_commit {
                 true => self.misjudge(&header, &lock, now).await?,
                 false => {
-                    let request = |context| CleanupRequest {
-                        context,
-                        key: lock.primary_lock.clone(),
-                        start_version: lock.lock_version,
-                        current_ts: 0,
-                    };
-                    let done: CleanupResponse =
-                        self.store(&header, &lock.primary_lock, request).await?;
-                    if done.region_error.is_some() || done.error.is_some() {
-                        return None;
-                    }
-                    done.commit_version
+                    self.roll_back(&lock.primary_lock, lock.lock_version)
+                        .await?
                 }
             };
             let request = |context| ResolveLockRequest {
@@ -212,6 +210,19 @@ impl Work {
                 self.store(&header, &lock.key, request).await?;
         }
         Some(())
+    }
+
+    /// Asks that a primary be rolled back, however young it is. When its transaction was committed; 0: never.
+    async fn roll_back(&self, primary: &Bytes, start_version: u64) -> Option<u64> {
+        let request = |context| CleanupRequest {
+            context,
+            key: primary.clone(),
+            start_version,
+            current_ts: 0,
+        };
+        let header = self.header().await?;
+        let done: CleanupResponse = self.store(&header, primary, request).await?;
+        (done.region_error.is_none() && done.error.is_none()).then_some(done.commit_version)
     }
 
     /// When a transaction was committed, by the locks of all keys but the primary; 0: never.
