@@ -38,7 +38,7 @@ pub const SAFETY: Duration = Duration::from_secs(24);
 /// How long clients work on after the last fault.
 pub const QUIET: Duration = Duration::from_secs(6);
 /// How long a healed cluster may take to become equal.
-pub const CONVERGE: Duration = Duration::from_secs(60);
+const CONVERGE: Duration = Duration::from_secs(60);
 /// One of twelve seeds has a long quiet moment at its end, and no old states that go, for which regions would be woken.
 pub fn is_idle(seed: u64) -> bool {
     seed % 12 == 6

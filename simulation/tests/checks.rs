@@ -7,15 +7,16 @@ use std::time::Duration;
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, Family, LogEngine, WriteBatch};
 use yadkv_simulation::check::replicas::differences;
-use yadkv_simulation::run::{CONVERGE, settle, start};
+use yadkv_simulation::run::{settle, start};
 use yadkv_simulation::world::World;
 
 fn settled() -> World {
     let mut world = World::new(1, 3);
     start(&mut world).unwrap();
     settle(&mut world).unwrap();
-    // Placement drivers write several times a second here, and are equal only in the pauses.
-    assert!(world.run_until(CONVERGE, |world| differences(world).is_empty()));
+    assert!(world.run_until(Duration::from_secs(5), |world| {
+        differences(world).is_empty()
+    }));
     world
 }
 

@@ -190,6 +190,8 @@ pub struct Member {
     retry: bool,
     /// Likewise by reports, which come in thousands: the calls are looked at once for all of them.
     retry_in_round: bool,
+    /// How far the log was committed at the last tick.
+    ticked_commit: Index,
     reading: Reading,
     truncation: Truncation,
     lives: Lives,
@@ -257,6 +259,7 @@ impl Member {
             parked: VecDeque::new(),
             retry: false,
             retry_in_round: false,
+            ticked_commit: Index(0),
             reading: Reading::default(),
             truncation,
             lives,
@@ -394,6 +397,11 @@ impl Member {
     fn tick(&mut self, now: Now) {
         if self.arrival.is_none() && self.may_campaign() {
             self.node.tick(now.moment);
+            // A few writes a second keep heartbeats away, and the others would always be an entry behind.
+            let commit = self.node.commit();
+            if std::mem::replace(&mut self.ticked_commit, commit) < commit {
+                self.node.announce_commit();
+            }
         }
         self.tick_sending(now.moment);
         self.expire_receiving(now.moment);
