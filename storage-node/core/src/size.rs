@@ -189,9 +189,9 @@ impl Size {
         }
     }
 
-    /// That of a region which has taken in a neighbour of size `source`.
-    pub(crate) fn joined(&self, source: &Self) -> Self {
-        let measured = match (self.known(), source.known()) {
+    /// That of a region which has taken in a neighbour of size `source`, if its replica here has told that in time.
+    pub(crate) fn joined(&self, source: Option<&Self>) -> Self {
+        let measured = match (self.known(), source.and_then(Self::known)) {
             (Some(mut size), Some(other)) => {
                 size += other;
                 Measured::About(size)
@@ -199,7 +199,8 @@ impl Size {
             _ => Measured::Never,
         };
         let mut deleted = self.deleted;
-        deleted += source.deleted;
+        // The engine's estimate counts what was deleted, and regions that are merged have often been emptied.
+        deleted += source.map_or(Deleted { keys: 0, ranges: 1 }, |source| source.deleted);
         Self {
             measured,
             deleted,
@@ -449,11 +450,25 @@ mod tests {
     fn a_merge_adds_what_is_known_of_both() {
         let mut size = Size::nothing();
         size.changed(bytes(30), keys(1), seconds(0));
-        let both = size.joined(&size);
+        let both = size.joined(Some(&size));
         assert_eq!((both.known(), both.deleted), (Some(bytes(60)), keys(2)));
-        for unknown in [size.joined(&Size::default()), Size::default().joined(&size)] {
+        for unknown in [
+            size.joined(Some(&Size::default())),
+            Size::default().joined(Some(&size)),
+        ] {
             assert_eq!((unknown.known(), unknown.estimate()), (None, bytes(0)));
         }
+    }
+
+    #[test]
+    fn who_took_in_a_neighbour_unheard_of_is_read_and_so_is_who_takes_it_in() {
+        let mut size = Size::nothing().joined(None);
+        let estimate = Amount { bytes: 5, keys: 5 };
+        look(&mut size, &Look::About(None), Found::About(estimate));
+        assert!(reads(&size));
+        assert!(reads(&Size::nothing().joined(Some(&size))));
+        look(&mut size, &Look::Exactly(LIMITS), exactly(estimate));
+        assert_eq!(size.due(true, &LIMITS, seconds(1000)), None, "once");
     }
 
     #[test]

@@ -290,8 +290,7 @@ impl Peer {
         self.view = Arc::new(next.having_merged(&done.merged));
         let source = self.merge.beside.take();
         let source = source.filter(|(source, _)| *source == (done.source, done.prepared));
-        let source = source.map_or_else(Size::default, |(_, size)| *size);
-        self.size = self.size.joined(&source);
+        self.size = self.size.joined(source.as_ref().map(|(_, size)| &**size));
         let error = refusal::epoch_not_match(vec![done.region]);
         for responder in self.take_queued() {
             responder.refuse(error.clone());
