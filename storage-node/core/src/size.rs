@@ -21,7 +21,8 @@
 //!
 //! *Limits*: one look at a time; one that brings no answer within
 //! [`LOOK_MAX`], or [`GLANCE_MAX`] if it reads no data, is forgotten. Deletions have a region read once in
-//! [`DELETED_PACE`], or in [`DELETING_PACE`] while they go on. What has expired counts until the next exact look.
+//! [`DELETED_PACE`], or in [`DELETING_PACE`] while they go on; a split that did not happen, once in [`UNCUT_PACE`]. What has expired
+//! counts until the next exact look.
 //!
 //! *Next stop*: [`crate::split::look`].
 
@@ -43,7 +44,10 @@ const STEPS: u64 = 8;
 const DELETED_PACE: Duration = Duration::from_secs(30);
 /// The same while deletions go on, as in a sweep: what a look finds is soon outdated, and it walks over all of them.
 const DELETING_PACE: Duration = Duration::from_secs(300);
-/// After so long without one they have ended.
+/// From a look that found borders to the next, if the region is still whole: a split is not proposed while the office is handed
+/// over, for example, and no further write need come.
+const UNCUT_PACE: Duration = Duration::from_secs(20);
+/// After so long without a deletion they have ended.
 const CALM: Duration = Duration::from_secs(3);
 
 /// What entries deleted.
@@ -88,6 +92,8 @@ pub struct Size {
     looking: Option<Looking>,
     /// When the last exact look began.
     read: Option<Moment>,
+    /// It found where to cut.
+    has_borders: bool,
     /// The limits have changed since the last exact look began: the next one comes however little was written.
     limits_changed: bool,
 }
@@ -223,7 +229,8 @@ impl Size {
             true => over && worth,
             false => over || worth,
         };
-        (leads && (grown || self.has_shrunk(now))).then_some(Look::Exactly(*limits))
+        let uncut = self.has_borders && self.read.is_some_and(|at| now.since(at) >= UNCUT_PACE);
+        (leads && (grown || uncut || self.has_shrunk(now))).then_some(Look::Exactly(*limits))
     }
 
     /// Whether much of it may be gone.
@@ -274,6 +281,7 @@ impl Size {
             }
             Found::Exactly(found) => {
                 self.measured = Measured::Exactly(found.size);
+                self.has_borders = !found.borders.is_empty();
                 self.written = self.written - before.written;
                 self.deleted = self.deleted - before.deleted;
                 Some(found)
@@ -469,6 +477,22 @@ mod tests {
         assert!(reads(&Size::nothing().joined(Some(&size))));
         look(&mut size, &Look::Exactly(LIMITS), exactly(estimate));
         assert_eq!(size.due(true, &LIMITS, seconds(1000)), None, "once");
+    }
+
+    #[test]
+    fn a_region_that_was_not_cut_at_its_borders_is_read_again() {
+        let (mut size, read) = (Size::nothing(), Look::Exactly(LIMITS));
+        let contents = Contents {
+            size: bytes(5000),
+            borders: vec!["m".into()],
+            ..Contents::default()
+        };
+        look(&mut size, &read, Found::Exactly(contents));
+        assert_eq!(size.due(true, &LIMITS, seconds(19)), None);
+        assert_eq!(size.due(true, &LIMITS, seconds(20)), Some(read.clone()));
+        assert_eq!(size.due(false, &LIMITS, seconds(20)), None);
+        look(&mut size, &read, exactly(bytes(5000)));
+        assert_eq!(size.due(true, &LIMITS, seconds(1000)), None, "no borders");
     }
 
     #[test]
