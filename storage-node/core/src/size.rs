@@ -44,11 +44,11 @@ const STEPS: u64 = 8;
 const DELETED_PACE: Duration = Duration::from_secs(30);
 /// The same while deletions go on, as in a sweep: what a look finds is soon outdated, and it walks over all of them.
 const DELETING_PACE: Duration = Duration::from_secs(300);
+/// After so long without one they have ended.
+const CALM: Duration = Duration::from_secs(3);
 /// From a look that found borders to the next, if the region is still whole: a split is not proposed while the office is handed
 /// over, for example, and no further write need come.
 const UNCUT_PACE: Duration = Duration::from_secs(20);
-/// After so long without a deletion they have ended.
-const CALM: Duration = Duration::from_secs(3);
 
 /// What entries deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
