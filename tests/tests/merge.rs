@@ -1,10 +1,13 @@
 //! Regions of real processes become one, while clients go on and a store is killed.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+use rustix::process::Signal;
+use serde_json::Value;
 use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options};
+use yadkv_tests::http::page;
 use yadkv_tests::load::Load;
-use yadkv_tests::{Cluster, borders, eventually};
+use yadkv_tests::{Cluster, Process, borders, eventually};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Regions of keyspace DEFAULT.
@@ -134,4 +137,67 @@ async fn small_regions_become_one_by_themselves() {
         raw.get(key(19_950)).await.unwrap().as_deref(),
         Some(&b"1"[..])
     );
+}
+
+/// The replicas of all stores.
+fn replicas(cluster: &Cluster) -> Option<Vec<Value>> {
+    let mut all = Vec::new();
+    for address in &cluster.status {
+        let mut list: Value = serde_json::from_str(&page(address, "/regions").ok()?.1).ok()?;
+        all.append(list["regions"].as_array_mut()?);
+    }
+    Some(all)
+}
+
+/// Stops all stores, which puts what they hold into tables, and starts them.
+fn restart(cluster: &mut Cluster) {
+    // One that applies a write after its start knows of it.
+    eventually("all replicas have applied their logs", PATIENCE, || {
+        let all = replicas(cluster)?;
+        let agree = |one: &Value, other: &Value| {
+            one["region_id"] != other["region_id"]
+                || one["applied_index"].as_u64().unwrap() == other["last_index"]
+        };
+        let done = |one| all.iter().all(|other| agree(one, other));
+        all.iter().all(done).then_some(())
+    });
+    for store in &cluster.stores {
+        store.signal(Signal::TERM);
+    }
+    for store in &mut cluster.stores {
+        assert!(store.wait(PATIENCE));
+    }
+    cluster.stores.iter_mut().for_each(Process::start);
+}
+
+/// The pairs of all regions, once their leaders know.
+fn pairs_by_leaders(cluster: &Cluster) -> u64 {
+    let count = regions(cluster).len();
+    eventually("leaders know their sizes", PATIENCE, || {
+        let pairs = |replica: &Value| replica["approximate_keys"].as_u64();
+        let known: Vec<u64> = replicas(cluster)?.iter().filter_map(pairs).collect();
+        (known.len() == count).then(|| known.iter().sum())
+    })
+}
+
+/// Tables hold deleted pairs until they are merged, and a store that starts does not know what was deleted.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_region_is_small_after_a_restart() {
+    let mut cluster = Cluster::start(&[]);
+    let client = Client::connect(cluster.endpoints.clone(), Options::default());
+    let raw = client.await.unwrap().raw();
+    let key = |number: u64| format!("user{number:08}");
+    for first in (0..20_000).step_by(1000) {
+        let pairs = (first..first + 1000).map(|number| (key(number), "1"));
+        raw.batch_put(pairs).await.unwrap();
+    }
+    restart(&mut cluster);
+    eventually("the pairs count", PATIENCE, || {
+        (pairs_by_leaders(&cluster) > 10_000).then_some(())
+    });
+    raw.delete_range("", key(19_900)).await.unwrap();
+    restart(&mut cluster);
+    eventually("what is left counts", PATIENCE, || {
+        (pairs_by_leaders(&cluster) == 100).then_some(())
+    });
 }

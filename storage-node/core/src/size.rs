@@ -4,7 +4,7 @@
 //!
 //! *Life of a size*:
 //! ```text
-//! the replica is opened         unknown  → looked at soon, without reading the data → known, about
+//! the replica is opened         unknown  → looked at soon, reading next to nothing → known, about
 //! the region begins empty       known exactly
 //! is cut                        each part gets its share, and is looked at as part of the whole → known, about
 //! takes a neighbour in          both together, if both are known
@@ -20,7 +20,7 @@
 //! deleted ones until then.
 //!
 //! *Limits*: one look at a time; one that brings no answer within
-//! [`LOOK_MAX`], or [`GLANCE_MAX`] if it reads no data, is forgotten. Deletions have a region read once in
+//! [`LOOK_MAX`], or [`GLANCE_MAX`] if it is not exact, is forgotten. Deletions have a region read once in
 //! [`DELETED_PACE`], or in [`DELETING_PACE`] while they go on; a split that did not happen, once in [`UNCUT_PACE`]. What has expired
 //! counts until the next exact look.
 //!

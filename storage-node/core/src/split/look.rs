@@ -1,22 +1,30 @@
-//! How somebody finds out how large a region is: about, without reading its data, or exactly.
+//! How somebody finds out how large a region is: about, reading next to nothing, or exactly.
 //!
 //! *Place*: [`crate::peer`] says what it wants to know; the servers' thread that measures regions and the simulation call
 //! [`Look::carry_out`], off the threads that serve requests.
 //!
-//! *Life of a look of the first kind*: the engine says about what lies in the range, family by family. A region that was cut
+//! *Life of a look of the first kind*: the engine says about what lies in the range, family by family → where that is more than
+//! [`FEW`], so many pairs are read to see that they are there. A region that was cut
 //! off another one, whose size was known better, is given its share of that instead: as much of it as it has of what the
 //! engine finds in the whole range.
 //!
 //! *Limits and failure*: what the engine says of itself ([`Engine::extent`]) leaves out what is not in tables yet, and counts
-//! what was deleted lately. Its errors are passed on.
+//! what was deleted lately: a region of which more than [`FEW`] is left may seem as large as it was. Its errors are passed on.
 //!
 //! *Next stop*: [`super::measure`].
 
 use super::measure::{Amount, Contents, Limits, measure};
 use crate::layout::DATA;
+use std::ops::ControlFlow;
 use std::sync::Arc;
-use yadkv_engine::Engine;
+use yadkv_engine::{Direction, Engine, Extent, Family};
 use yadkv_proto::key::KeyRange;
+
+/// What is read of a family to see that the region was not emptied. All replicas of a store do so when it starts.
+const FEW: Limits = Limits {
+    bytes: 32 << 10,
+    keys: 256,
+};
 
 /// What is to be found out of a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +66,7 @@ impl Look {
             Self::Exactly(limits) => {
                 Found::Exactly(measure(&*engine.clone().hold(), range, limits)?)
             }
-            Self::About(None) => Found::About(extent(&**engine, range)?),
+            Self::About(None) => Found::About(about(engine, range)?),
             Self::About(Some(whole)) => {
                 let (part, all) = (extent(&**engine, range)?, extent(&**engine, &whole.range)?);
                 Found::About(whole.share(part, all))
@@ -95,13 +103,53 @@ impl Whole {
 fn extent(engine: &dyn Engine, range: &KeyRange) -> yadkv_engine::Result<Amount> {
     let mut amount = Amount::default();
     for family in DATA {
-        let extent = engine.extent(family, &range.start, &range.end)?;
-        amount += Amount {
-            bytes: extent.bytes,
-            keys: extent.keys,
+        amount += in_tables(engine, family, range)?;
+    }
+    Ok(amount)
+}
+
+fn in_tables(
+    engine: &dyn Engine,
+    family: Family,
+    range: &KeyRange,
+) -> yadkv_engine::Result<Amount> {
+    let Extent { bytes, keys } = engine.extent(family, &range.start, &range.end)?;
+    Ok(Amount { bytes, keys })
+}
+
+/// The same without what is gone from a range that was emptied: a replica that starts knows of no deletions, and its region
+/// would never be read again, nor merged.
+fn about(engine: &Arc<dyn Engine>, range: &KeyRange) -> yadkv_engine::Result<Amount> {
+    let mut amount = Amount::default();
+    for family in DATA {
+        let told = in_tables(&**engine, family, range)?;
+        amount += match FEW.are_reached(told) {
+            true => count_if_few(engine, family, range)?.unwrap_or(told),
+            false => told,
         };
     }
     Ok(amount)
+}
+
+fn count_if_few(
+    engine: &Arc<dyn Engine>,
+    family: Family,
+    range: &KeyRange,
+) -> yadkv_engine::Result<Option<Amount>> {
+    let mut found = Amount::default();
+    let mut visit = |key: &[u8], value: &[u8]| {
+        let bytes = (key.len() + value.len()) as u64;
+        found += Amount { bytes, keys: 1 };
+        match FEW.are_reached(found) {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    };
+    let (start, end) = (&range.start, &range.end);
+    // What a held view reads stays out of the cache.
+    let view = engine.clone().hold();
+    view.scan(family, start, end, Direction::Forward, &mut visit)?;
+    Ok((!FEW.are_reached(found)).then_some(found))
 }
 
 #[cfg(test)]
@@ -165,5 +213,25 @@ mod tests {
         };
         let part = look(Look::About(Some(whole)), range);
         assert_eq!(part, Found::About(amount(200, 20)));
+    }
+
+    #[test]
+    fn few_pairs_are_counted_and_more_are_not() {
+        let count = |keys: u64, value: usize| {
+            let engine = Memory::new(crate::layout::FAMILIES.len());
+            let mut batch = WriteBatch::new();
+            for key in 0..keys {
+                batch.put(RAW, format!("{key:04}"), vec![0; value]);
+            }
+            let written = engine.write(batch, Durability::Synced);
+            written.expect("no failure is injected");
+            let engine: Arc<dyn Engine> = Arc::new(engine);
+            count_if_few(&engine, RAW, &KeyRange::default()).expect("no failure is injected")
+        };
+        assert_eq!(count(0, 6), Some(amount(0, 0)));
+        assert_eq!(count(255, 6), Some(amount(2550, 255)));
+        assert_eq!(count(256, 6), None);
+        assert_eq!(count(31, 1020), Some(amount(31 << 10, 31)));
+        assert_eq!(count(32, 1020), None);
     }
 }
