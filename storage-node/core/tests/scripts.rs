@@ -12,7 +12,7 @@
 //! | `apply_queue BYTES` · `unapplied BYTES` | before `cluster`: entries that wait for apply in memory, and that it writes at once · that it may be behind before writes wait |
 //! | `leader R` · `same R` | who leads · whether all running replicas hold the same data |
 //! | `split S K…` · `fill PREFIX N` | a call to store S · puts N keys where they belong |
-//! | `split_size KEYS` · `regions` · `driver BOOL` | before `cluster`: pairs that make a part · what clients know · whether the placement driver takes reports |
+//! | `split_size KEYS` · `regions` · `driver BOOL` · `ids BOOL` | before `cluster`: pairs that make a part · what clients know · whether the placement driver takes reports · gives ids |
 //! | `change R CHANGE…` · `members R` | the placement driver's order: `learnS`, `voteS`, `demoteS`, `removeS`; none leaves a joint state · who belongs to it as its leader knows |
 //! | `snapshots BOOL` · `sent` · `crash_in N` · `holds S` | whether snapshots get through · how many did · a store that takes steps of moves crashes after N of them · what lives on a store |
 //! | `lag_entries N` · `discarded S` | before `cluster`: entries after which a peer is left behind · staged sets that are left |
@@ -162,6 +162,7 @@ impl Runner for Script {
             }
             "configure" => self.configure(&mut args)?,
             "driver" => self.cluster.driver = args.next_pos().ok_or("true or false?")?.parse()?,
+            "ids" => self.cluster.ids = args.next_pos().ok_or("true or false?")?.parse()?,
             "regions" => out = regions(&self.cluster.regions) + "\n",
             "heal" => self.cluster.cut.clear(),
             "crash" | "power_loss" | "start" | "stall" | "unstall" => {

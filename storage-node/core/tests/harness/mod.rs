@@ -82,6 +82,8 @@ pub struct Cluster {
     pub flushes: bool,
     /// Whether the placement driver takes reports of splits.
     pub driver: bool,
+    /// Whether it gives ids for splits.
+    pub ids: bool,
     /// Whether a replica that waits for a merge gets through to the one beside it.
     pub merges: bool,
     /// Whether snapshots get through.
@@ -154,6 +156,7 @@ impl Cluster {
             config,
             flushes: true,
             driver: true,
+            ids: true,
             merges: true,
             snapshots: true,
             snapshots_sent: 0,
@@ -359,8 +362,10 @@ impl Cluster {
         }
         self.compared += checks.len();
         assert!(adopt.is_empty(), "one worker owns all regions");
-        for request in ids {
-            self.give_ids(id, request);
+        if self.ids {
+            for request in ids {
+                self.give_ids(id, request);
+            }
         }
         for (region, regions) in split_reports {
             if !self.is_stale(&regions) {
