@@ -76,11 +76,11 @@ pub(crate) async fn run(args: PlaygroundArgs) -> Outcome {
     let mut playground = Playground::start(&args)?;
     tokio::select! {
         ready = playground.wait_until_ready() => if let Err(failure) = ready {
-            playground.stop().await;
+            playground.stop(STOP_MAX).await;
             return Err(failure);
         },
         () = token.cancelled() => {
-            playground.stop().await;
+            playground.stop(STOP_MAX).await;
             return Ok(());
         }
     }
@@ -95,7 +95,7 @@ pub(crate) async fn run(args: PlaygroundArgs) -> Outcome {
             () = tokio::time::sleep(POLL) => playground.report_ended(),
         }
     }
-    playground.stop().await;
+    playground.stop(STOP_MAX).await;
     Ok(())
 }
 
@@ -260,12 +260,12 @@ impl Playground {
         }
     }
 
-    /// Stops all children, by the end of their standard input; kills what does not stop.
-    pub(crate) async fn stop(&mut self) {
+    /// Stops all children, by the end of their standard input; kills what does not stop in time.
+    pub(crate) async fn stop(&mut self, patience: Duration) {
         for (_, child) in &mut self.children {
             drop(child.stdin.take());
         }
-        let deadline = Instant::now() + STOP_MAX;
+        let deadline = Instant::now() + patience;
         for (name, child) in &mut self.children {
             let left = deadline.saturating_duration_since(Instant::now());
             if tokio::time::timeout(left, child.wait()).await.is_err() {

@@ -26,6 +26,8 @@ const LET_GO_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(10);
 /// How long a store may take for its page of metrics.
 const METRICS_MAX: Duration = Duration::from_secs(3);
+/// How long servers may take to stop. Those that `scripts/optimise` trains write a profile then, for seconds each.
+const STOP_MAX: Duration = Duration::from_secs(60);
 
 /// Targets by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -154,7 +156,7 @@ impl Running {
     /// Stops what was started.
     pub(super) async fn stop(mut self) {
         if let Some(playground) = &mut self.playground {
-            playground.stop().await;
+            playground.stop(STOP_MAX).await;
         }
     }
 }
