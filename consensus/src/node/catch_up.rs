@@ -5,7 +5,7 @@
 //! *Life of a snapshot*: a peer needs an entry that was taken out → raft-rs asks [`crate::storage`] for a snapshot and
 //! gets the applied position → [`crate::Ready::snapshots`] names the peer → the caller sends its state, of that
 //! position or a later one, and everything Raft has to know of it → [`Node::report_snapshot`], whatever became of it.
-//! Until then the peer is sent no entries.
+//! Until then the peer is sent no entries; then it is asked how far it is, before it is sent another snapshot.
 //!
 //! The receiving replica is replaced as a whole ([`crate::LogStore::reset`]); its node never sees the snapshot, and
 //! answers the next append from its new position.
@@ -15,7 +15,7 @@
 //!
 //! *Source*: Raft paper section 7; Raft thesis section 5.1.
 //!
-//! *Scenario*: `consensus/tests/scripts/snapshot`.
+//! *Scenario*: `consensus/tests/scripts/snapshot`, `consensus/tests/scripts/snapshot_of_another_leader`.
 //!
 //! *Next stop*: [`crate::storage`].
 
@@ -171,10 +171,8 @@ impl Node {
             };
             self.arrived.insert(peer, one);
         }
-        let status = match arrived {
-            true => SnapshotStatus::Finish,
-            false => SnapshotStatus::Failure,
-        };
-        self.raw.report_snapshot(peer.0, status);
+        // After a failure too. Told of that, raft-rs sends the next snapshot unasked, though the peer may have refused this
+        // one for that of an earlier leader; this way it offers entries first, and a peer that lacks their start says so.
+        self.raw.report_snapshot(peer.0, SnapshotStatus::Finish);
     }
 }
