@@ -12,6 +12,13 @@ use yadkv_tests::{Cluster, eventually};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const KEYS: u64 = 2000;
+/// The new store gets the region by order and from one leader, not by a balance that was quicker and is cut short.
+const SETTINGS: &[&str] = &[
+    "schedule.interval=200ms",
+    "store.heartbeat_interval=1s",
+    "schedule.balance_data=false",
+    "schedule.balance_load=false",
+];
 
 fn key(number: u64) -> String {
     format!("key{number:06}")
@@ -64,14 +71,16 @@ fn order(cluster: &Cluster, args: &[&str]) {
     });
 }
 
-/// The table that a snapshot has brought: the largest one.
+/// The table that a snapshot has brought. Of two, nobody would read the first, and the second would lie in level 0, from
+/// where no table can be taken away.
 fn table(data: &Path) -> PathBuf {
     let entries = std::fs::read_dir(data.join("kv")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let tables = paths.filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
-    tables
-        .max_by_key(|path| path.metadata().unwrap().len())
-        .unwrap()
+    let is_large = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > KEYS * 512);
+    let mut large: Vec<_> = tables.filter(is_large).collect();
+    assert_eq!(large.len(), 1, "the region came once: {large:?}");
+    large.remove(0)
 }
 
 fn flip(path: &Path) {
@@ -92,7 +101,6 @@ fn damage(cluster: &Cluster, place: usize) -> PathBuf {
         cluster.store_id(place).to_string(),
     );
     let table = table(cluster.stores[place].data());
-    assert!(table.metadata().unwrap().len() > KEYS * 512, "{table:?}");
     flip(&table);
     // It may lead for a moment only; a check reads all of it in any case.
     order(cluster, &["transfer-leader", &id, &store]);
@@ -130,12 +138,7 @@ fn check(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_replica_is_replaced_on_another_store() {
-    // The new store gets the region by order, not by a balance that was quicker.
-    let mut cluster = Cluster::start(&[
-        "schedule.interval=200ms",
-        "store.heartbeat_interval=1s",
-        "schedule.balance_data=false",
-    ]);
+    let mut cluster = Cluster::start(SETTINGS);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = client.await.unwrap().raw();
     fill(&raw).await;
@@ -173,7 +176,7 @@ async fn a_damaged_replica_is_replaced_on_another_store() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_replica_is_made_anew_where_there_is_no_other_store() {
-    let mut cluster = Cluster::start(&["schedule.interval=200ms", "store.heartbeat_interval=1s"]);
+    let mut cluster = Cluster::start(SETTINGS);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = client.await.unwrap().raw();
     fill(&raw).await;
