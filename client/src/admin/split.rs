@@ -57,7 +57,8 @@ impl AdminClient {
             if lost > 0 && route.region.start_key == *first {
                 let before = Place::Below(first.clone());
                 let below = self.router.route(&mut budget, &before).await?;
-                add(&mut regions, [below.region.clone(), route.region.clone()]);
+                let parts = [below.region.clone(), route.region.clone()];
+                add(&mut regions, first, parts);
                 (rest, lost) = (&rest[1..], lost - 1);
                 budget.renew(&self.options);
                 continue;
@@ -75,9 +76,7 @@ impl AdminClient {
             let answer = self.router.attempt(&mut budget, &route, request.into());
             match answer.await {
                 Ok(response) => {
-                    // What is left of a region that was cut before may have been cut again.
-                    regions.pop_if(|last: &mut Region| last.id == route.region.id);
-                    add(&mut regions, parts(response)?);
+                    add(&mut regions, first, parts(response)?);
                     (rest, lost) = (&rest[inside..], lost.saturating_sub(inside));
                     budget.renew(&self.options);
                 }
@@ -121,8 +120,9 @@ fn refused(reason: String) -> Error {
     Error::Refused { call: CALL, reason }
 }
 
-/// Adds regions that follow each other; the last one known may come again.
-fn add(regions: &mut Vec<Region>, more: impl IntoIterator<Item = Region>) {
+/// Adds the parts of a cut at `key`, which follow each other; the last region known may come again, or be what was cut.
+fn add(regions: &mut Vec<Region>, key: &[u8], more: impl IntoIterator<Item = Region>) {
+    regions.pop_if(|last| KeyRange::of(last).contains(key));
     for region in more {
         if regions.last().is_some_and(|last| last.id == region.id) {
             regions.pop();

@@ -7,6 +7,7 @@ use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use yadkv_proto::api::CUTS_MAX;
 use yadkv_proto::{codec, metapb};
 
 fn v1() -> Options {
@@ -268,6 +269,21 @@ fn a_split_whose_answer_is_lost_is_looked_for() {
             let truth = fake.with(|cluster| cluster.regions.len());
             assert_eq!(truth, 5);
         }
+    }
+}
+
+#[test]
+fn a_region_that_is_cut_by_several_commands_is_given_back_once() {
+    let keys = (0..CUTS_MAX + 2).map(|number| Bytes::from(format!("k{number:04}")));
+    let keys: Vec<_> = keys.collect();
+    for lost in 0..8 {
+        let fake = Fake::new(&[], 1);
+        fake.with(|cluster| cluster.faults = vec![Fault::LoseAnswer; lost]);
+        let admin = fake.client(v1()).admin();
+        let parts = ok(fake.run(admin.split_regions(keys.clone(), None)));
+        assert_eq!(parts.len(), keys.len() + 1, "{lost} answers lost");
+        let ends = parts.iter().map(|part| &part.end_key);
+        assert!(ends.take(keys.len()).eq(&keys), "{lost} answers lost");
     }
 }
 
