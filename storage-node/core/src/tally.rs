@@ -24,6 +24,8 @@ pub struct Tally {
     pub elections: u64,
     /// Times that a replica became leader.
     pub leaders: u64,
+    /// Regions that were cut while they were led here.
+    pub splits: u64,
 }
 
 impl Tally {
@@ -35,6 +37,7 @@ impl Tally {
         self.committed += other.committed;
         self.elections += other.elections;
         self.leaders += other.leaders;
+        self.splits += other.splits;
         self.commit_times.extend(other.commit_times);
     }
 }

@@ -4,8 +4,9 @@
 mod harness;
 
 use harness::Cluster;
-use yadkv_proto::api::StoreResponse;
+use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::errorpb::Error;
+use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::{ApiVersion, RawPutRequest, SplitRegionRequest};
 use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
 use yadkv_storage_core::message::Input;
@@ -53,26 +54,67 @@ fn depose(cluster: &mut Cluster, leads: u64) {
     cluster.input(leads, Input::Raft(heartbeat));
 }
 
-/// Told that nothing has happened, its caller asks again, and hears that the key is a border already.
-#[test]
-fn a_split_that_is_applied_just_after_is_no_refusal() {
-    let (mut cluster, leads) = led();
-    cluster.stalled.insert(leads);
+fn split(cluster: &Cluster, leads: u64) -> StoreRequest {
     let split = SplitRegionRequest {
         context: Some(Box::new(cluster.context(leads, b"m", ApiVersion::V1))),
         split_keys: vec!["m".into()],
         is_raw_kv: true,
         ..Default::default()
     };
-    let answer = cluster.call(leads, split.into());
+    split.into()
+}
+
+/// Its report is under way whoever leads, and a caller who is answered before finds the old borders in the map.
+#[test]
+fn a_split_that_was_applied_just_before_waits_for_the_placement_driver() {
+    for is_reported in [true, false] {
+        let (mut cluster, leads) = led();
+        cluster.driver = false;
+        let answer = cluster.call(leads, split(&cluster, leads));
+        depose(&mut cluster, leads);
+        cluster.settle();
+        assert_eq!(answer.take(), None);
+        match is_reported {
+            true => cluster.input(leads, Input::SplitReported(RegionId(1))),
+            false => (0..3).for_each(|_| cluster.tick()),
+        }
+        let Some(StoreResponse::SplitRegion(answer)) = answer.take() else {
+            panic!("no answer");
+        };
+        assert_eq!(answer.regions.len(), 2);
+    }
+}
+
+/// Told that nothing has happened, its caller asks again, and hears that the key is a border already.
+#[test]
+fn a_split_that_is_applied_just_after_is_no_refusal() {
+    let (mut cluster, leads) = led();
+    cluster.stalled.insert(leads);
+    let answer = cluster.call(leads, split(&cluster, leads));
     assert_eq!(answer.take(), None, "it is committed, and not applied");
     depose(&mut cluster, leads);
+    cluster.driver = false;
     cluster.unstall(leads);
+    assert_eq!(answer.take(), None, "the placement driver is told first");
+    cluster.input(leads, Input::SplitReported(RegionId(1)));
     let Some(StoreResponse::SplitRegion(answer)) = answer.take() else {
         panic!("no answer");
     };
     assert_eq!(answer.region_error, None);
     assert_eq!(answer.regions.len(), 2);
+}
+
+/// The next leader reports it once more.
+#[test]
+fn a_split_is_counted_once() {
+    let (mut cluster, leads) = led();
+    cluster.call(leads, split(&cluster, leads));
+    cluster.tick();
+    cluster.crash(leads);
+    while cluster.leader(1).is_none() {
+        cluster.tick();
+    }
+    assert_eq!(cluster.splits, 1);
 }
 
 /// What a put is told whose leader is deposed after so many ways over the network.

@@ -341,6 +341,7 @@ impl Peer {
         self.view.set_office(Term(0));
         self.proposals.abandon_after(Index(0));
         self.abandon_split();
+        self.split_announced();
         self.abandon_merge();
         self.abandon_check();
         self.refuse_all();

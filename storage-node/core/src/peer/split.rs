@@ -219,15 +219,14 @@ impl Peer {
         let own = |split: &mut Proposed| split.index == index;
         let caller = self.splitting.proposed.take_if(own);
         let caller = caller.and_then(|split| split.caller);
-        if !campaign {
-            // It has lost its office since the last round: what it proposed has happened all the same.
-            if let Some(caller) = caller {
-                caller.done(Outcome::Split(regions));
-            }
+        if campaign {
+            // The new replicas can elect this one only where they exist.
+            self.node.announce_commit();
+            effects.tally.splits += 1;
+        } else if caller.is_none() {
             return;
         }
-        // The new replicas can elect this one only where they exist.
-        self.node.announce_commit();
+        // With a caller also if it has lost its office since the last round: what it proposed has happened all the same.
         let error = refusal::epoch_not_match(regions.clone());
         let queued = self.take_queued().into_iter();
         let announcing = self.splitting.announcing.get_or_insert(Announcing {
@@ -300,13 +299,12 @@ impl Peer {
             || self.load.is_watched()
     }
 
-    /// This replica does not lead any more.
+    /// This replica does not lead any more. A report that is under way is still waited for.
     pub(super) fn abandon_split(&mut self) {
         let proposed = self.splitting.proposed.take();
         if let Some(caller) = proposed.and_then(|split| split.caller) {
             caller.refuse(refusal::outcome_unknown());
         }
         self.splitting.asked = None;
-        self.split_announced();
     }
 }

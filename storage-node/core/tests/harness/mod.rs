@@ -78,6 +78,8 @@ pub struct Cluster {
     pub reported: BTreeMap<u64, RegionHeartbeatRequest>,
     /// Comparisons of replicas that are over.
     pub compared: usize,
+    /// Splits that stores have counted.
+    pub splits: u64,
     /// Whether data engines flush when they are asked to.
     pub flushes: bool,
     /// Whether the placement driver takes reports of splits.
@@ -155,6 +157,7 @@ impl Cluster {
             compared: 0,
             config,
             flushes: true,
+            splits: 0,
             driver: true,
             ids: true,
             merges: true,
@@ -352,8 +355,9 @@ impl Cluster {
             settled,
             lookups,
             reports,
-            tally: _,
+            tally,
         } = effects;
+        self.splits += tally.splits;
         self.network.extend(send);
         for report in reports {
             let region = report.region.clone().unwrap();

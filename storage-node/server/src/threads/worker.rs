@@ -350,7 +350,7 @@ impl WorkerThread {
         for report in &checks {
             self.metrics.moves.checked(report);
         }
-        self.metrics.moves.splits.inc_by(split_reports.len() as u64);
+        self.metrics.moves.splits.inc_by(tally.splits);
         let ids = ids.into_iter().map(Job::Ids);
         let splits = split_reports.into_iter();
         let splits = splits.map(|(region, regions)| Job::Report(region, regions));
