@@ -93,7 +93,12 @@ impl Load {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cuts_by_hand_go_unnoticed_under_load() {
-    let cluster = Cluster::start(&["store.memory=256MiB"]);
+    // A caller whose leader goes before the split is committed learns of it from any store, at any time.
+    let cluster = Cluster::start(&[
+        "store.memory=256MiB",
+        "schedule.balance_leaders=false",
+        "schedule.balance_load=false",
+    ]);
     let client = client(&cluster, Api::V1).await;
     let load = Arc::new(Load {
         stop: AtomicBool::new(false),
