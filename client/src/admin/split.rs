@@ -85,7 +85,6 @@ impl AdminClient {
                     // A border that was there before is none that this has made.
                     if trouble.maybe_done && route.region.start_key != *first {
                         lost = lost.max(inside);
-                        self.router.forget(&route);
                     }
                     budget.pause(trouble).await?;
                 }
