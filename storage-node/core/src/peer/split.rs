@@ -224,9 +224,9 @@ impl Peer {
             self.node.announce_commit();
             effects.tally.splits += 1;
         } else if caller.is_none() {
+            // One that has a caller has lost its office since the last round, and goes on: the split has happened all the same.
             return;
         }
-        // With a caller also if it has lost its office since the last round: what it proposed has happened all the same.
         let error = refusal::epoch_not_match(regions.clone());
         let queued = self.take_queued().into_iter();
         let announcing = self.splitting.announcing.get_or_insert(Announcing {
