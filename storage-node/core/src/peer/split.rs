@@ -219,12 +219,12 @@ impl Peer {
         let own = |split: &mut Proposed| split.index == index;
         let caller = self.splitting.proposed.take_if(own);
         let caller = caller.and_then(|split| split.caller);
+        // A leader reports it, and so does one that was deposed since the last round if its caller still waits.
         if campaign {
             // The new replicas can elect this one only where they exist.
             self.node.announce_commit();
             effects.tally.splits += 1;
         } else if caller.is_none() {
-            // One that has a caller has lost its office since the last round, and goes on: the split has happened all the same.
             return;
         }
         let error = refusal::epoch_not_match(regions.clone());
