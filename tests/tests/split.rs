@@ -93,7 +93,7 @@ impl Load {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cuts_by_hand_go_unnoticed_under_load() {
-    // A caller whose leader goes before the split is committed learns of it from any store, at any time.
+    // A caller whose leader goes a round or more before it applies the split learns of it from any store, at any time.
     let cluster = Cluster::start(&[
         "store.memory=256MiB",
         "schedule.balance_leaders=false",
