@@ -416,7 +416,7 @@ impl State {
     fn segment_of(&self, found: &Found) -> Option<Arc<Segment>> {
         match found {
             Found::Value(_) => None,
-            Found::At(place) => Some(segment_of(&self.segments, *place).clone()),
+            Found::At(place) => Some(segment_of(&self.segments, place.segment).clone()),
         }
     }
 
@@ -460,6 +460,9 @@ impl State {
 
     /// Lets readers see what a record at a place of a segment has changed.
     fn apply(&mut self, batch: &WriteBatch, spans: &[Span], segment: NonZeroU32, offset: u32) {
+        // Once for all: no look-up in the index could begin before such an addition has ended.
+        let live = &segment_of(&self.segments, segment).live;
+        live.fetch_add(spans.iter().copied().map(cost).sum(), Ordering::Relaxed);
         let mut spans = spans.iter();
         for operation in batch.operations() {
             let (Operation::Put(family, ..)
@@ -477,11 +480,7 @@ impl State {
                         ..span
                     };
                     let place = Place { segment, span };
-                    count(
-                        &self.segments,
-                        index.put(key, value.parts(), place),
-                        Some(place),
-                    );
+                    count(&self.segments, index.put(key, value.parts(), place), None);
                 }
                 Operation::Delete(_, key) => count(&self.segments, index.delete(key), None),
                 Operation::DeleteRange(_, start, end) => {
@@ -502,22 +501,26 @@ fn value(found: Found, segment: Option<Arc<Segment>>) -> Result<Bytes> {
     }
 }
 
-fn segment_of(segments: &VecDeque<Arc<Segment>>, place: Place) -> &Arc<Segment> {
+fn segment_of(segments: &VecDeque<Arc<Segment>>, number: NonZeroU32) -> &Arc<Segment> {
     let oldest = segments.front().map_or(0, |first| first.number.get());
-    let at = place.segment.get().checked_sub(oldest);
+    let at = number.get().checked_sub(oldest);
     at.and_then(|at| segments.get(at as usize))
         .expect("a segment stays while the index knows of it")
 }
 
 /// What is alive in the segments after a change.
 fn count(segments: &VecDeque<Arc<Segment>>, old: Option<Place>, new: Option<Place>) {
-    let bytes = |place: Place| PAIR_BYTES + u64::from(place.span.length);
     if let Some(new) = new {
-        let live = &segment_of(segments, new).live;
-        live.fetch_add(bytes(new), Ordering::Relaxed);
+        let live = &segment_of(segments, new.segment).live;
+        live.fetch_add(cost(new.span), Ordering::Relaxed);
     }
     if let Some(old) = old {
-        let live = &segment_of(segments, old).live;
-        live.fetch_sub(bytes(old), Ordering::Relaxed);
+        let live = &segment_of(segments, old.segment).live;
+        live.fetch_sub(cost(old.span), Ordering::Relaxed);
     }
+}
+
+/// Bytes of its segment that a pair with such a value keeps alive.
+fn cost(value: Span) -> u64 {
+    PAIR_BYTES + u64::from(value.length)
 }
