@@ -20,6 +20,7 @@
 //! *Next stop*: [`super::pd`].
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -63,9 +64,12 @@ impl Route {
     }
 }
 
+/// A start key. As a rule it lies in the tree itself: behind a pointer, each that a search passes would be a miss of the cache.
+type Start = SmallVec<[u8; 64]>;
+
 /// Non-overlapping routes by start key.
 pub(crate) struct RegionCache {
-    routes: BTreeMap<Bytes, Arc<Route>>,
+    routes: BTreeMap<Start, Arc<Route>>,
     generation: u64,
     regions_max: usize,
 }
@@ -117,7 +121,7 @@ impl RegionCache {
             return false;
         }
         for known in &overlapped {
-            self.routes.remove(&known.region.start_key);
+            self.routes.remove(&known.region.start_key[..]);
         }
         self.put(region, leader, first);
         true
@@ -165,7 +169,7 @@ impl RegionCache {
         self.generation += 1;
         let leader = leader.map_or(0, |leader| leader.id);
         let route = Route::new(region, leader, otherwise, self.generation);
-        self.routes.insert(start.clone(), Arc::new(route));
+        self.routes.insert(start[..].into(), Arc::new(route));
         self.assert_apart(&start);
     }
 
@@ -205,13 +209,13 @@ impl RegionCache {
     /// Drops a route, unless it changed since.
     pub(crate) fn forget(&mut self, route: &Route) {
         if self.current(route) {
-            self.routes.remove(&route.region.start_key);
+            self.routes.remove(&route.region.start_key[..]);
         }
     }
 
     fn current(&self, route: &Route) -> bool {
         self.routes
-            .get(&route.region.start_key)
+            .get(&route.region.start_key[..])
             .is_some_and(|known| known.generation == route.generation)
     }
 
@@ -224,7 +228,7 @@ impl RegionCache {
         change(&mut changed);
         changed.generation = self.generation;
         self.routes
-            .insert(route.region.start_key.clone(), Arc::new(changed));
+            .insert(route.region.start_key[..].into(), Arc::new(changed));
     }
 
     fn overlapped(&self, range: &KeyRange) -> Vec<Arc<Route>> {
@@ -264,8 +268,11 @@ impl RegionCache {
         }
         let after = (Bound::Excluded(&start[..]), Bound::Unbounded);
         if let Some((after, _)) = self.routes.range::<[u8], _>(after).next() {
-            let end = &self.routes[start].region.end_key;
-            assert!(!end.is_empty() && end <= after, "cached regions overlap");
+            let end = &self.routes[&start[..]].region.end_key;
+            assert!(
+                !end.is_empty() && end[..] <= after[..],
+                "cached regions overlap"
+            );
         }
     }
 
