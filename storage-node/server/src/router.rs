@@ -85,9 +85,11 @@ impl Mailbox {
 
     /// Whether a message finds room: one may be of any size.
     fn admit(&self, bytes: usize) -> bool {
+        if bytes == 0 {
+            return true;
+        }
         let before = self.entry_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let fits =
-            bytes == 0 || before == 0 || before.saturating_add(bytes) <= self.entry_bytes_max;
+        let fits = before == 0 || before.saturating_add(bytes) <= self.entry_bytes_max;
         if !fits {
             self.give_back(bytes);
         }
@@ -95,7 +97,9 @@ impl Mailbox {
     }
 
     fn give_back(&self, bytes: usize) {
-        self.entry_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        if bytes > 0 {
+            self.entry_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        }
     }
 
     /// An input was taken out of the inbox.
