@@ -405,10 +405,15 @@ impl Node {
 
     /// Has the processor fetch what an append or an acknowledgement needs behind pointers.
     pub fn prefetch(&self) {
+        prefetch::behind(&self.raw.raft.raft_log.unstable.entries);
+        self.raw.store().prefetch();
+        self.prefetch_synced();
+    }
+
+    /// As much of that as [`Self::synced`] needs.
+    pub fn prefetch_synced(&self) {
         let raft = &self.raw.raft;
         prefetch::ends(&self.unsynced);
-        prefetch::behind(&raft.raft_log.unstable.entries);
-        self.raw.store().prefetch();
         self.lease.prefetch();
         if raft.state == raft::StateRole::Leader {
             // raft-rs does not show where its tables lie: a look into them brings them.

@@ -25,6 +25,17 @@ pub fn own<T: ?Sized>(value: &T) {
     to_write(std::ptr::from_ref(value).cast(), size_of_val(value));
 }
 
+/// The same of several, a line of each in turn: then the ways to their pages are looked up side by side too.
+#[inline]
+pub fn own_all<T>(values: &[&T]) {
+    for offset in offsets(size_of::<T>()) {
+        for value in values {
+            let start = std::ptr::from_ref(*value).cast::<u8>();
+            branches::prefetch_write_data::<u8, 0>(start.wrapping_add(offset));
+        }
+    }
+}
+
 /// The place of the next item of a list.
 #[inline]
 pub fn behind<T>(list: &[T]) {
@@ -54,6 +65,12 @@ fn lines(start: *const u8, length: usize) -> impl Iterator<Item = *const u8> {
     (0..count).map(move |line| start.wrapping_sub(before).wrapping_add(line * LINE))
 }
 
+/// A byte in each line of so many, wherever they begin.
+#[inline]
+fn offsets(length: usize) -> impl Iterator<Item = usize> {
+    (0..length).step_by(LINE).chain(length.checked_sub(1))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,5 +84,16 @@ mod tests {
         assert_eq!(named(64, 64), [64]);
         assert_eq!(named(127, 2), [64, 128]);
         assert_eq!(named(100, 128), [64, 128, 192]);
+    }
+
+    #[test]
+    fn offsets_reach_every_line_wherever_a_value_begins() {
+        for (start, length) in [(64, 64), (127, 2), (100, 128), (64, 130)] {
+            let reached = offsets(length).map(|offset| (start + offset) / LINE * LINE);
+            let mut reached: Vec<_> = reached.collect();
+            reached.dedup();
+            let all = lines(std::ptr::without_provenance(start), length);
+            assert_eq!(reached, all.map(<*const u8>::addr).collect::<Vec<_>>());
+        }
     }
 }

@@ -59,7 +59,10 @@ impl Delegate {
 
     /// Moves the end of the lease on; an earlier end is ignored.
     pub fn extend(&self, until: Moment) {
-        self.lease_until.fetch_max(until.0, Ordering::SeqCst);
+        // Most rounds move nothing, and a write would wait for all that the thread has written before.
+        if self.lease_until() < until {
+            self.lease_until.fetch_max(until.0, Ordering::SeqCst);
+        }
     }
 
     /// Whether the lease covers `now`.
@@ -415,10 +418,25 @@ impl RegionView {
         }
     }
 
-    /// Has the processor fetch what a leader needs for a write: the borders, and where its lease is published.
-    pub(crate) fn prefetch_office(&self) {
+    /// Has the processor fetch as much of it as raw writes and their messages read.
+    pub(crate) fn prefetch(&self) {
+        prefetch::shared(&self.region.id);
+        prefetch::shared(&self.region.region_epoch);
+        prefetch::shared(&self.region.peers);
+        prefetch::shared(&self.range);
+        prefetch::shared(&self.peer);
+        prefetch::shared(&self.vitals);
+        prefetch::shared(&self.delegate);
+    }
+
+    /// And what the keys of a write are compared with.
+    pub(crate) fn prefetch_borders(&self) {
         prefetch::shared(&self.range.start[..]);
         prefetch::shared(&self.range.end[..]);
+    }
+
+    /// And where a leader's lease is published.
+    pub(crate) fn prefetch_office(&self) {
         prefetch::shared(&self.vitals.ready);
         if let Some(delegate) = &*self.delegate.load() {
             prefetch::shared::<Delegate>(delegate);
@@ -546,12 +564,17 @@ impl Directory {
         self.views.load().get(&region).cloned()
     }
 
+    /// Whether a region has a view.
+    pub(crate) fn has(&self, region: RegionId) -> bool {
+        self.views.load().contains_key(&region)
+    }
+
     /// Has the processor fetch the views of these regions, and what changes while they last.
     pub(crate) fn prefetch(&self, regions: impl Iterator<Item = RegionId>) {
         let views = self.views.load();
         let found = regions.filter_map(|region| views.get(&region).map(Arc::as_ref));
         let found: Vec<&RegionView> = found.collect();
-        found.iter().copied().for_each(prefetch::shared);
+        found.iter().for_each(|view| view.prefetch());
         for view in found {
             prefetch::shared(&*view.vitals);
         }

@@ -232,7 +232,7 @@ impl Applier {
 
     fn carry_out(&mut self, task: ApplyTask, work: &mut Work) -> Result<(), ApplyError> {
         let region = task.region;
-        if self.directory.get(region).is_none() {
+        if !self.directory.has(region) {
             return Err(ApplyError::Unknown(region));
         }
         if work.bytes >= self.bytes_max {

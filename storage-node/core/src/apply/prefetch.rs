@@ -31,7 +31,7 @@ impl Applier {
         let known = |task: &ApplyTask| self.replicas.get(&task.region).map(Box::as_ref);
         let replicas: Vec<&Replica> = tasks.iter().filter_map(known).collect();
         let firsts = || tasks.iter().filter_map(|task| task.entries.first());
-        replicas.iter().copied().for_each(prefetch::own);
+        prefetch::own_all(&replicas);
         firsts().for_each(prefetch::shared);
         self.directory
             .prefetch(tasks.iter().map(|task| task.region));

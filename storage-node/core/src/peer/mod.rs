@@ -8,7 +8,7 @@
 //! placement driver), `load` (how much there is to do), `size` and `split`, `truncate` (the log),
 //! `members` (who belongs to it), `merge` (with a neighbour), `sending` (snapshots), `lonely` (a replica that hears of nobody),
 //! `check` (whether all replicas are the same), `handover` (one that should not lead), `sleep` (nothing to do), [`inspect`]
-//! (what people see).
+//! (what people see), `prefetch` (before its turn).
 //!
 //! *Life of a write here*: `write` (checked: leadership, epoch, keys) → queued → `propose_queued` packs and
 //! proposes → the committed entry takes its callers along to apply.
@@ -28,6 +28,7 @@ mod load;
 mod members;
 mod merge;
 mod park;
+mod prefetch;
 mod propose;
 mod read_index;
 mod ready;
@@ -52,7 +53,6 @@ use crate::view::RegionView;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use yadkv_consensus::{FIRST_INDEX, Node, Role, acts_as_leader, asks_for_index, is_vote_request};
-use yadkv_engine::prefetch;
 use yadkv_proto::errorpb;
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
 use yadkv_proto::kvrpcpb::Context;
@@ -171,24 +171,6 @@ impl Peer {
             || self.reads.wants_round()
             || self.lets_go()
             || self.may_truncate()
-    }
-
-    /// Has the processor fetch what it points to, as far as writes and their messages need that.
-    pub(crate) fn prefetch_near(&self) {
-        prefetch::shared(&*self.view);
-        self.heard.prefetch();
-        if self.is_leader() {
-            self.prefetch_writes();
-        }
-        self.node.prefetch();
-    }
-
-    /// And what that points to.
-    pub(crate) fn prefetch_far(&self) {
-        prefetch::shared(&self.view.region().peers[..]);
-        if self.has_published {
-            self.view.prefetch_office();
-        }
     }
 
     /// One tick of Raft time.

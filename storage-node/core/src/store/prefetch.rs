@@ -10,6 +10,7 @@
 
 use super::Worker;
 use crate::peer::Peer;
+use smallvec::SmallVec;
 use yadkv_engine::prefetch;
 use yadkv_proto::id::RegionId;
 
@@ -20,14 +21,29 @@ const FEW: usize = 32;
 
 impl Worker {
     /// The first [`PREFETCHED`] of these regions are handled next.
-    pub fn prefetch(&self, mut regions: impl Iterator<Item = RegionId>) {
+    pub fn prefetch(&self, regions: impl Iterator<Item = RegionId>) {
+        let peers = self.prefetch_peers(regions);
+        peers.iter().for_each(|peer| peer.prefetch_near());
+        peers.iter().for_each(|peer| peer.prefetch_far());
+    }
+
+    /// They only hear that a sync has ended, which needs less.
+    pub(super) fn prefetch_synced(&self, regions: impl Iterator<Item = RegionId>) {
+        let peers = self.prefetch_peers(regions);
+        peers.iter().for_each(|peer| peer.prefetch_synced_near());
+        peers.iter().for_each(|peer| peer.prefetch_synced_far());
+    }
+
+    fn prefetch_peers(
+        &self,
+        regions: impl Iterator<Item = RegionId>,
+    ) -> SmallVec<[&Peer; PREFETCHED]> {
         if self.sleepers.count_awake() <= FEW {
-            return;
+            return SmallVec::new();
         }
-        let peers: [_; PREFETCHED] = std::array::from_fn(|_| self.peer(regions.next()?));
-        let peers = || peers.iter().copied().flatten();
-        peers().for_each(prefetch::own);
-        peers().for_each(Peer::prefetch_near);
-        peers().for_each(Peer::prefetch_far);
+        let regions = regions.take(PREFETCHED);
+        let peers: SmallVec<_> = regions.filter_map(|region| self.peer(region)).collect();
+        prefetch::own_all(&peers);
+        peers
     }
 }

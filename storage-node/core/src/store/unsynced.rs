@@ -90,7 +90,7 @@ impl Worker {
         for at in 0..durable {
             let next = &self.unsynced.rounds[at..durable];
             if at.is_multiple_of(PREFETCHED) {
-                self.prefetch(next.iter().map(|round| round.region));
+                self.prefetch_synced(next.iter().map(|round| round.region));
             }
             let Written {
                 region,
