@@ -460,9 +460,8 @@ impl State {
 
     /// Lets readers see what a record at a place of a segment has changed.
     fn apply(&mut self, batch: &WriteBatch, spans: &[Span], segment: NonZeroU32, offset: u32) {
-        // Once for all: no look-up in the index could begin before such an addition has ended.
-        let live = &segment_of(&self.segments, segment).live;
-        live.fetch_add(spans.iter().copied().map(cost).sum(), Ordering::Relaxed);
+        // Once for all: no look-up in the index could begin before an atomic addition has ended.
+        count_live(&self.segments, segment, spans);
         let mut spans = spans.iter();
         for operation in batch.operations() {
             let (Operation::Put(family, ..)
@@ -480,12 +479,12 @@ impl State {
                         ..span
                     };
                     let place = Place { segment, span };
-                    count(&self.segments, index.put(key, value.parts(), place), None);
+                    count_dead(&self.segments, index.put(key, value.parts(), place));
                 }
-                Operation::Delete(_, key) => count(&self.segments, index.delete(key), None),
+                Operation::Delete(_, key) => count_dead(&self.segments, index.delete(key)),
                 Operation::DeleteRange(_, start, end) => {
                     for old in index.delete_range(start, end) {
-                        count(&self.segments, Some(old), None);
+                        count_dead(&self.segments, Some(old));
                     }
                 }
             }
@@ -508,12 +507,14 @@ fn segment_of(segments: &VecDeque<Arc<Segment>>, number: NonZeroU32) -> &Arc<Seg
         .expect("a segment stays while the index knows of it")
 }
 
-/// What is alive in the segments after a change.
-fn count(segments: &VecDeque<Arc<Segment>>, old: Option<Place>, new: Option<Place>) {
-    if let Some(new) = new {
-        let live = &segment_of(segments, new.segment).live;
-        live.fetch_add(cost(new.span), Ordering::Relaxed);
-    }
+/// Pairs with these values have come to lie in a segment.
+fn count_live(segments: &VecDeque<Arc<Segment>>, number: NonZeroU32, values: &[Span]) {
+    let live = &segment_of(segments, number).live;
+    live.fetch_add(values.iter().copied().map(cost).sum(), Ordering::Relaxed);
+}
+
+/// The pair that lay there, if one did, was replaced or deleted.
+fn count_dead(segments: &VecDeque<Arc<Segment>>, old: Option<Place>) {
     if let Some(old) = old {
         let live = &segment_of(segments, old.segment).live;
         live.fetch_sub(cost(old.span), Ordering::Relaxed);

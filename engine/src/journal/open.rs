@@ -15,7 +15,7 @@
 use super::index::{Index, Place};
 use super::record::{ALIGNMENT, Change, Draft, Kind, Record, Span, Stamp};
 use super::segment::{self, Header, START, Segment, damage};
-use super::{Options, State, count};
+use super::{Options, State, count_dead, count_live};
 use crate::{Error, Result, direct};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -186,12 +186,13 @@ impl Reading {
                     span,
                 };
                 let old = index.put(&key, [&[], bytes.get(value).unwrap_or_default()], place);
-                count(&self.segments, old, Some(place));
+                count_live(&self.segments, segment.number, &[span]);
+                count_dead(&self.segments, old);
             }
-            Change::Delete(_, key) => count(&self.segments, index.delete(&key), None),
+            Change::Delete(_, key) => count_dead(&self.segments, index.delete(&key)),
             Change::DeleteRange(_, start, end) => {
                 for old in index.delete_range(&start, &end) {
-                    count(&self.segments, Some(old), None);
+                    count_dead(&self.segments, Some(old));
                 }
             }
         }
