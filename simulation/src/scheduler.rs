@@ -181,8 +181,8 @@ pub enum StoreEvent {
     Cut(u64, Bytes),
     /// Ids for that.
     Split(Box<SplitTask>),
-    /// The placement driver was told of a split, or could not be.
-    SplitReported(u64),
+    /// The placement driver was told of the split that gave a region this version, or could not be.
+    SplitReported(RegionId, u64),
     /// The data engine makes applied positions durable.
     Flushed(Vec<(RegionId, Index)>),
     /// A region is measured.

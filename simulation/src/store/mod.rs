@@ -222,9 +222,8 @@ impl StoreHost {
             StoreEvent::Split(task) => {
                 self.input(scheduler, RegionId(task.region.id), Input::Split(*task));
             }
-            StoreEvent::SplitReported(region) => {
-                let region = RegionId(region);
-                self.input(scheduler, region, Input::SplitReported(region));
+            StoreEvent::SplitReported(region, version) => {
+                self.input(scheduler, region, Input::SplitReported(region, version));
             }
             StoreEvent::Look(task) => self.look(scheduler, &task),
             StoreEvent::Digest(task) => self.digest(scheduler, *task),

@@ -14,13 +14,12 @@ use std::time::Duration;
 use yadkv_engine::Engine;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::Context;
-use yadkv_proto::metapb::Region;
 use yadkv_proto::pdpb::{
     AskBatchSplitRequest, AskBatchSplitResponse, ReportBatchSplitRequest, ReportBatchSplitResponse,
     RequestHeader,
 };
 use yadkv_storage_core::check::DigestTask;
-use yadkv_storage_core::message::{Input, SizeTask};
+use yadkv_storage_core::message::{Input, SizeTask, SplitReport};
 use yadkv_storage_core::records;
 use yadkv_storage_core::request::{CutTask, IdRequest};
 use yadkv_storage_core::respond::{Kind, Responder};
@@ -57,7 +56,7 @@ impl StoreHost {
         &mut self,
         scheduler: &Shared,
         ids: Vec<IdRequest>,
-        reports: Vec<(RegionId, Vec<Region>)>,
+        reports: Vec<SplitReport>,
     ) {
         if ids.is_empty() && reports.is_empty() {
             return;
@@ -75,8 +74,8 @@ impl StoreHost {
             let task = give_ids(pd.clone(), header.clone(), request);
             scheduler.spawned.push((machine, Box::pin(task)));
         }
-        for (region, regions) in reports {
-            let task = report(pd.clone(), header.clone(), region, regions);
+        for split in reports {
+            let task = report(pd.clone(), header.clone(), split);
             scheduler.spawned.push((machine, Box::pin(task)));
         }
     }
@@ -111,7 +110,8 @@ async fn give_ids(pd: Pd, header: Option<RequestHeader>, request: IdRequest) {
     }
 }
 
-async fn report(pd: Pd, header: Option<RequestHeader>, region: RegionId, regions: Vec<Region>) {
+async fn report(pd: Pd, header: Option<RequestHeader>, split: SplitReport) {
+    let regions = split.regions;
     let report = ReportBatchSplitRequest { header, regions };
     for _ in 0..REPORT_TRIES {
         let answer: Option<ReportBatchSplitResponse> = pd.ask_any(report.clone()).await;
@@ -120,5 +120,5 @@ async fn report(pd: Pd, header: Option<RequestHeader>, region: RegionId, regions
         }
         sleep(&pd.scheduler, pd.machine, RETRY).await;
     }
-    pd.tell(StoreEvent::SplitReported(region.0));
+    pd.tell(StoreEvent::SplitReported(split.region, split.version));
 }

@@ -37,6 +37,17 @@ use yadkv_proto::pdpb::{ChangePeer, RegionHeartbeatRequest, RegionHeartbeatRespo
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::Envelope;
 
+/// The placement driver shall hear of a split; [`Input::SplitReported`] follows.
+#[derive(Debug)]
+pub struct SplitReport {
+    /// What was cut.
+    pub region: RegionId,
+    /// Its version now.
+    pub version: u64,
+    /// All descriptors that took its place.
+    pub regions: Vec<Region>,
+}
+
 /// Somebody shall look how large a region is; [`Input::Looked`] follows.
 #[derive(Debug)]
 pub struct SizeTask {
@@ -157,8 +168,8 @@ pub enum Input {
     Part(RegionId, PartTask),
     /// Ids for that.
     Split(SplitTask),
-    /// The placement driver knows of a split, or could not be told.
-    SplitReported(RegionId),
+    /// The placement driver knows of the split that gave a region this version, or could not be told.
+    SplitReported(RegionId, u64),
     /// The data engine holds everything up to these positions durably.
     Durable(Vec<(RegionId, Index)>),
     /// Somebody looked how large a region is, as it was at this version of its epoch.
@@ -322,9 +333,8 @@ pub struct Effects {
     pub reads: Vec<ConfirmedRead>,
     /// Ids wanted from the placement driver.
     pub ids: Vec<IdRequest>,
-    /// Splits to tell the placement driver of, by region, with all descriptors that took its place;
-    /// [`Input::SplitReported`] follows.
-    pub split_reports: Vec<(RegionId, Vec<Region>)>,
+    /// Splits to tell the placement driver of.
+    pub split_reports: Vec<SplitReport>,
     /// The data engine shall be durable up to here: applied positions by region; [`Input::Durable`] follows.
     pub flush: Vec<(RegionId, Index)>,
     /// Regions whose size is wanted.

@@ -3,16 +3,19 @@
 
 mod harness;
 
-use harness::Cluster;
-use yadkv_proto::api::{StoreRequest, StoreResponse};
+use harness::{Answer, Cluster};
+use yadkv_proto::api::StoreResponse;
 use yadkv_proto::errorpb::Error;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::{ApiVersion, RawPutRequest, SplitRegionRequest};
-use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
+use yadkv_proto::yadkvpb::{Envelope, LogEntry, RaftMessage};
 use yadkv_storage_core::message::Input;
 
-/// raft-rs's number.
+/// raft-rs's numbers.
+const APPEND: u32 = 3;
 const HEARTBEAT: u32 = 8;
+/// That of the next leader.
+const LATER_TERM: u64 = 99;
 
 /// A cluster of one region, and the store that leads it.
 fn led() -> (Cluster, u64) {
@@ -25,8 +28,8 @@ fn led() -> (Cluster, u64) {
     (cluster, leads)
 }
 
-/// The leader hears of a later term, and has made no round since.
-fn depose(cluster: &mut Cluster, leads: u64) {
+/// A message of the next leader to the one that was.
+fn from_the_next(cluster: &Cluster, leads: u64, mut message: RaftMessage) -> Envelope {
     let region = cluster.region(1).unwrap();
     let peer = |store| {
         region
@@ -36,32 +39,66 @@ fn depose(cluster: &mut Cluster, leads: u64) {
             .copied()
     };
     let (from, to) = (peer(leads % 3 + 1), peer(leads));
-    let message = RaftMessage {
-        kind: HEARTBEAT,
-        from: from.unwrap().id,
-        to: to.unwrap().id,
-        term: 99,
-        ..Default::default()
-    };
-    let heartbeat = Envelope {
+    (message.from, message.to) = (from.unwrap().id, to.unwrap().id);
+    message.term = LATER_TERM;
+    Envelope {
         region_id: 1,
         from,
         to,
         epoch: region.region_epoch,
         message: Some(message),
         ..Default::default()
-    };
-    cluster.input(leads, Input::Raft(heartbeat));
+    }
 }
 
-fn split(cluster: &Cluster, leads: u64) -> StoreRequest {
+/// The leader hears of a later term, and has made no round since.
+fn depose(cluster: &mut Cluster, leads: u64) {
+    let heartbeat = RaftMessage {
+        kind: HEARTBEAT,
+        ..Default::default()
+    };
+    cluster.input(leads, Input::Raft(from_the_next(cluster, leads, heartbeat)));
+}
+
+/// Its replica hears that it is no member any more.
+fn remove(cluster: &mut Cluster, leads: u64) {
+    let mut gone = from_the_next(cluster, leads, RaftMessage::default());
+    (gone.message, gone.gone) = (None, true);
+    gone.epoch.as_mut().unwrap().conf_ver += 1;
+    cluster.input(leads, Input::Raft(gone));
+}
+
+/// Asks for a cut, and settles.
+fn split(cluster: &mut Cluster, leads: u64, key: &'static str) -> Answer {
+    let context = cluster.context(leads, key.as_bytes(), ApiVersion::V1);
     let split = SplitRegionRequest {
-        context: Some(Box::new(cluster.context(leads, b"m", ApiVersion::V1))),
-        split_keys: vec!["m".into()],
+        context: Some(Box::new(context)),
+        split_keys: vec![key.into()],
         is_raw_kv: true,
         ..Default::default()
     };
-    split.into()
+    cluster.call(leads, split.into())
+}
+
+/// What tells that the placement driver has taken the report of the last split.
+fn reported(cluster: &Cluster) -> Input {
+    let epoch = cluster.region(1).unwrap().region_epoch.unwrap();
+    Input::SplitReported(RegionId(1), epoch.version)
+}
+
+#[track_caller]
+fn assert_is_cut(answer: &Answer) {
+    let Some(StoreResponse::SplitRegion(answer)) = answer.take() else {
+        panic!("no answer");
+    };
+    assert_eq!(answer.region_error, None);
+    assert_eq!(answer.regions.len(), 2);
+}
+
+#[track_caller]
+fn assert_is_unknown(answer: &Answer) {
+    let error = answer.take().unwrap().take_region_error().unwrap();
+    assert!(error.stale_command.is_some(), "{error:?}");
 }
 
 /// Its report is under way whoever leads, and a caller who is answered before finds the old borders in the map.
@@ -70,45 +107,106 @@ fn a_split_that_was_applied_just_before_waits_for_the_placement_driver() {
     for is_reported in [true, false] {
         let (mut cluster, leads) = led();
         cluster.driver = false;
-        let answer = cluster.call(leads, split(&cluster, leads));
+        let answer = split(&mut cluster, leads, "m");
         depose(&mut cluster, leads);
         cluster.settle();
         assert_eq!(answer.take(), None);
         match is_reported {
-            true => cluster.input(leads, Input::SplitReported(RegionId(1))),
+            true => cluster.input(leads, reported(&cluster)),
             false => (0..3).for_each(|_| cluster.tick()),
         }
-        let Some(StoreResponse::SplitRegion(answer)) = answer.take() else {
-            panic!("no answer");
-        };
-        assert_eq!(answer.regions.len(), 2);
+        assert_is_cut(&answer);
     }
 }
 
-/// Told that nothing has happened, its caller asks again, and hears that the key is a border already.
+/// Told that nothing has happened, or that nobody knows, its caller asks again, and hears that the key is a border already.
 #[test]
-fn a_split_that_is_applied_just_after_is_no_refusal() {
+fn a_split_that_is_committed_and_applied_after_is_no_refusal() {
+    for has_made_a_round in [false, true] {
+        let (mut cluster, leads) = led();
+        cluster.stalled.insert(leads);
+        let answer = split(&mut cluster, leads, "m");
+        depose(&mut cluster, leads);
+        if has_made_a_round {
+            cluster.settle();
+        }
+        assert_eq!(answer.take(), None, "it is committed, and not applied");
+        cluster.driver = false;
+        cluster.unstall(leads);
+        assert_eq!(answer.take(), None, "the placement driver is told first");
+        cluster.input(leads, reported(&cluster));
+        assert_is_cut(&answer);
+    }
+}
+
+/// The position is committed, and what lies there could be another caller's split.
+#[test]
+fn a_split_whose_place_the_next_leader_has_taken_is_unknown() {
     let (mut cluster, leads) = led();
-    cluster.stalled.insert(leads);
-    let answer = cluster.call(leads, split(&cluster, leads));
-    assert_eq!(answer.take(), None, "it is committed, and not applied");
-    depose(&mut cluster, leads);
-    cluster.driver = false;
-    cluster.unstall(leads);
-    assert_eq!(answer.take(), None, "the placement driver is told first");
-    cluster.input(leads, Input::SplitReported(RegionId(1)));
-    let Some(StoreResponse::SplitRegion(answer)) = answer.take() else {
-        panic!("no answer");
+    let worker = &cluster.stores[&leads].running.as_ref().unwrap().worker;
+    let node = worker.peer(RegionId(1)).unwrap().node();
+    let (last, term) = (node.last_index().0, node.term().0);
+    cluster.cut.insert(leads);
+    let answer = split(&mut cluster, leads, "m");
+    assert_eq!(answer.take(), None);
+    let append = RaftMessage {
+        kind: APPEND,
+        index: last,
+        log_term: term,
+        entries: vec![LogEntry {
+            index: last + 1,
+            term: LATER_TERM,
+            ..Default::default()
+        }],
+        ..Default::default()
     };
-    assert_eq!(answer.region_error, None);
-    assert_eq!(answer.regions.len(), 2);
+    let heartbeat = RaftMessage {
+        kind: HEARTBEAT,
+        commit: last + 1,
+        ..Default::default()
+    };
+    for message in [append, heartbeat] {
+        cluster.input(leads, Input::Raft(from_the_next(&cluster, leads, message)));
+    }
+    cluster.settle();
+    assert_is_unknown(&answer);
+}
+
+/// A report has only the regions that its own split made.
+#[test]
+fn each_split_waits_for_its_own_report() {
+    for first in [0, 1] {
+        let (mut cluster, leads) = led();
+        cluster.driver = false;
+        let cuts = ["m", "t"].map(|key| (split(&mut cluster, leads, key), reported(&cluster)));
+        let mut cuts = Vec::from(cuts);
+        cuts.rotate_left(first);
+        for (answer, reported) in cuts {
+            assert_eq!(answer.take(), None);
+            cluster.input(leads, reported);
+            assert_is_cut(&answer);
+        }
+    }
+}
+
+#[test]
+fn a_replica_that_ends_says_what_it_knows_of_its_splits() {
+    let (mut cluster, leads) = led();
+    cluster.driver = false;
+    let applied = split(&mut cluster, leads, "m");
+    cluster.stalled.insert(leads);
+    let committed = split(&mut cluster, leads, "t");
+    assert_eq!((applied.take(), committed.take()), (None, None));
+    remove(&mut cluster, leads);
+    assert_is_cut(&applied);
+    assert_is_unknown(&committed);
 }
 
 /// The next leader reports it once more.
 #[test]
 fn a_split_is_counted_once() {
     let (mut cluster, leads) = led();
-    cluster.call(leads, split(&cluster, leads));
+    split(&mut cluster, leads, "m");
     cluster.tick();
     cluster.crash(leads);
     while cluster.leader(1).is_none() {

@@ -179,7 +179,7 @@ impl Peer {
         self.expire_parked(now.moment, config);
         self.expire_reads(now.moment, config);
         self.view.latches().expire(now.moment);
-        self.expire_announcement(now.moment);
+        self.expire_announcements(now.moment);
         self.look_if_due(now.moment, config, effects);
         self.cut_if_busy(now.moment, effects);
         self.propose_truncation(now, config);
@@ -322,8 +322,7 @@ impl Peer {
         self.view.end();
         self.view.set_office(Term(0));
         self.proposals.abandon_after(Index(0));
-        self.abandon_split();
-        self.split_announced();
+        self.end_splits();
         self.abandon_merge();
         self.abandon_check();
         self.refuse_all();

@@ -12,7 +12,8 @@
 //! the new regions as soon as the lease that was is over. One split at a time.
 //!
 //! *Limits and failure*: ids that do not come within [`ASK_MAX`] are asked for again at the next occasion. A split
-//! whose region changed meanwhile is refused with the present epoch; nothing is half done.
+//! whose region changed meanwhile is refused with the present epoch; nothing is half done. A caller is told "unknown" only if
+//! the office ends before the split is committed, or the replica before it is applied.
 //!
 //! *Source*: Raft thesis 6.4.1 (leases); `ARCHITECTURE.md`, How data would be lost.
 //!
@@ -22,7 +23,7 @@ use super::Peer;
 use crate::apply::SplitDone;
 use crate::config::Config;
 use crate::layout::FORMAT;
-use crate::message::Effects;
+use crate::message::{Effects, SplitReport};
 use crate::planted::{self, Planted};
 use crate::refusal;
 use crate::request::{CutTask, IdRequest, SplitTask};
@@ -50,7 +51,8 @@ pub(super) struct Splitting {
     /// Ids were asked for, for a split that no caller waits for.
     asked: Option<Moment>,
     proposed: Option<Proposed>,
-    announcing: Option<Announcing>,
+    /// Oldest first: those of the last [`ANNOUNCE_MAX`], and a tick, at most.
+    announcing: Vec<Announcing>,
     /// The last one was applied here while this replica did not lead: perhaps nobody has told the placement driver.
     untold: bool,
 }
@@ -63,11 +65,39 @@ struct Proposed {
 
 /// The placement driver is being told.
 struct Announcing {
+    /// Of the region after the split. Reports overtake each other, and each has only its own new regions.
+    version: u64,
     since: Moment,
     /// Who asked for the split.
-    callers: Vec<(Responder, Vec<Region>)>,
+    caller: Option<(Responder, Vec<Region>)>,
     /// Who came with the old borders.
     refused: Vec<(Responder, errorpb::Error)>,
+}
+
+impl Announcing {
+    fn answer(self) {
+        if let Some((caller, regions)) = self.caller {
+            caller.done(Outcome::Split(regions));
+        }
+        for (responder, error) in self.refused {
+            responder.refuse(error);
+        }
+    }
+}
+
+impl Splitting {
+    /// Ends the wait for these reports.
+    fn answer(&mut self, is_over: impl Fn(&Announcing) -> bool) {
+        let over = self.announcing.extract_if(.., |told| is_over(told));
+        over.for_each(Announcing::answer);
+    }
+
+    /// Nobody here will learn what becomes of the proposal.
+    fn give_up(&mut self) {
+        if let Some(caller) = self.proposed.take().and_then(|split| split.caller) {
+            caller.refuse(refusal::outcome_unknown());
+        }
+    }
 }
 
 impl Peer {
@@ -219,7 +249,7 @@ impl Peer {
         let own = |split: &mut Proposed| split.index == index;
         let caller = self.splitting.proposed.take_if(own);
         let caller = caller.and_then(|split| split.caller);
-        // A leader reports it, and so does one that was deposed since the last round if its caller still waits.
+        // A leader reports it, and so does one that was deposed since the commit if its caller still waits.
         if campaign {
             // The new replicas can elect this one only where they exist.
             self.node.announce_commit();
@@ -229,64 +259,60 @@ impl Peer {
         }
         let error = refusal::epoch_not_match(regions.clone());
         let queued = self.take_queued().into_iter();
-        let announcing = self.splitting.announcing.get_or_insert(Announcing {
-            since: now,
-            callers: Vec::new(),
-            refused: Vec::new(),
-        });
-        let answered = caller.map(|caller| (caller, regions.clone()));
-        announcing.callers.extend(answered);
         let refused = queued.map(|responder| (responder, error.clone()));
-        announcing.refused.extend(refused);
-        effects.split_reports.push((self.id(), regions));
+        let report = self.split_report(regions.clone());
+        self.splitting.announcing.push(Announcing {
+            version: report.version,
+            since: now,
+            caller: caller.map(|caller| (caller, regions)),
+            refused: refused.collect(),
+        });
+        effects.split_reports.push(report);
         self.report(effects);
     }
 
-    /// Keeps a refusal until the placement driver knows the split; gives it back if there is no reason to.
+    fn split_report(&self, regions: Vec<Region>) -> SplitReport {
+        SplitReport {
+            region: self.id(),
+            version: self.view.region().region_epoch.unwrap_or_default().version,
+            regions,
+        }
+    }
+
+    /// Keeps a refusal until the placement driver knows the last split; gives it back if there is no reason to.
     pub(super) fn hold_refusal(
         &mut self,
         responder: Responder,
         error: errorpb::Error,
         config: &Config,
     ) -> Option<(Responder, errorpb::Error)> {
-        match &mut self.splitting.announcing {
-            Some(announcing)
-                if error.epoch_not_match.is_some()
-                    && announcing.refused.len() < config.parked_max =>
-            {
-                announcing.refused.push((responder, error));
+        let announcing = &mut self.splitting.announcing;
+        let held: usize = announcing.iter().map(|told| told.refused.len()).sum();
+        match announcing.last_mut() {
+            Some(last) if error.epoch_not_match.is_some() && held < config.parked_max => {
+                last.refused.push((responder, error));
                 None
             }
             _ => Some((responder, error)),
         }
     }
 
-    /// The placement driver knows the split, or nobody waits for that any more.
-    pub fn split_announced(&mut self) {
-        let Some(announcing) = self.splitting.announcing.take() else {
-            return;
-        };
-        for (caller, regions) in announcing.callers {
-            caller.done(Outcome::Split(regions));
-        }
-        for (responder, error) in announcing.refused {
-            responder.refuse(error);
-        }
+    /// The placement driver knows the split that gave the region this version, or could not be told.
+    pub fn split_announced(&mut self, version: u64) {
+        self.splitting.answer(|told| told.version == version);
     }
 
-    pub(super) fn expire_announcement(&mut self, now: Moment) {
-        let over = |told: &Announcing| now.since(told.since) >= ANNOUNCE_MAX;
-        if self.splitting.announcing.as_ref().is_some_and(over) {
-            self.split_announced();
-        }
+    pub(super) fn expire_announcements(&mut self, now: Moment) {
+        self.splitting
+            .answer(|told| now.since(told.since) >= ANNOUNCE_MAX);
     }
 
     /// This replica leads: tells the placement driver of the last split, if it applied that as a follower. Whoever led
     /// then may have lost its office, or its life, before it did.
     pub(super) fn tell_split(&mut self, effects: &mut Effects) {
         if std::mem::take(&mut self.splitting.untold) {
-            let regions = self.view.current_regions();
-            effects.split_reports.push((self.id(), regions));
+            let report = self.split_report(self.view.current_regions());
+            effects.split_reports.push(report);
         }
     }
 
@@ -295,16 +321,23 @@ impl Peer {
         let splitting = &self.splitting;
         splitting.asked.is_some()
             || splitting.proposed.is_some()
-            || splitting.announcing.is_some()
+            || !splitting.announcing.is_empty()
             || self.load.is_watched()
     }
 
-    /// This replica does not lead any more. A report that is under way is still waited for.
+    /// This replica does not lead any more. A split that is committed is still waited for, and so are reports.
     pub(super) fn abandon_split(&mut self) {
-        let proposed = self.splitting.proposed.take();
-        if let Some(caller) = proposed.and_then(|split| split.caller) {
-            caller.refuse(refusal::outcome_unknown());
+        // An entry of the next leader that has taken its place may be committed, but is not on this disk yet.
+        let is_unsure = |split: &Proposed| split.index > self.node.durable_commit();
+        if self.splitting.proposed.as_ref().is_some_and(is_unsure) {
+            self.splitting.give_up();
         }
         self.splitting.asked = None;
+    }
+
+    /// This replica is over: nothing more comes to it.
+    pub(super) fn end_splits(&mut self) {
+        self.splitting.give_up();
+        self.splitting.answer(|_| true);
     }
 }

@@ -210,9 +210,9 @@ impl Worker {
                 }
             }
             Input::Split(task) => self.split(task, now),
-            Input::SplitReported(region) => {
+            Input::SplitReported(region, version) => {
                 if let Some(peer) = self.peers.get_mut(&region) {
-                    peer.split_announced();
+                    peer.split_announced(version);
                 }
             }
             Input::Create(regions) => self.create(regions, now)?,

@@ -371,12 +371,12 @@ impl Cluster {
                 self.give_ids(id, request);
             }
         }
-        for (region, regions) in split_reports {
-            if !self.is_stale(&regions) {
-                self.routes(&regions);
+        for split in split_reports {
+            if !self.is_stale(&split.regions) {
+                self.routes(&split.regions);
             }
             if self.driver {
-                self.input(id, Input::SplitReported(region));
+                self.input(id, Input::SplitReported(split.region, split.version));
             }
         }
         if !flush.is_empty() && self.flushes {

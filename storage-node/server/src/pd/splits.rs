@@ -27,7 +27,7 @@ use yadkv_proto::pdpb::{
     AskBatchSplitRequest, GetRegionByIdRequest, GetRegionRequest, ReportBatchSplitRequest, SplitId,
     SplitReason,
 };
-use yadkv_storage_core::message::{Input, Lookup};
+use yadkv_storage_core::message::{Input, Lookup, SplitReport};
 use yadkv_storage_core::refusal;
 use yadkv_storage_core::request::IdRequest;
 
@@ -43,8 +43,8 @@ const RETRY: Duration = Duration::from_millis(100);
 pub enum Job {
     /// Ids for cutting a region.
     Ids(IdRequest),
-    /// A region was cut into these.
-    Report(RegionId, Vec<Region>),
+    /// A region was cut.
+    Report(SplitReport),
     /// Where a region is.
     Locate(Lookup),
 }
@@ -82,9 +82,10 @@ impl Splits {
             .for_each_concurrent(UNDER_WAY_MAX, |job| async move {
                 match job {
                     Job::Ids(request) => this.give_ids(request).await,
-                    Job::Report(region, regions) => {
-                        this.report(regions).await;
-                        this.router.send(region, Input::SplitReported(region));
+                    Job::Report(split) => {
+                        this.report(split.regions).await;
+                        let reported = Input::SplitReported(split.region, split.version);
+                        this.router.send(split.region, reported);
                     }
                     Job::Locate(lookup) => this.locate(lookup).await,
                 }

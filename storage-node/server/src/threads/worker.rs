@@ -352,8 +352,7 @@ impl WorkerThread {
         }
         self.metrics.moves.splits.inc_by(tally.splits);
         let ids = ids.into_iter().map(Job::Ids);
-        let splits = split_reports.into_iter();
-        let splits = splits.map(|(region, regions)| Job::Report(region, regions));
+        let splits = split_reports.into_iter().map(Job::Report);
         let lookups = lookups.into_iter();
         let lookups = lookups.map(Job::Locate);
         for job in ids.chain(splits).chain(lookups) {
