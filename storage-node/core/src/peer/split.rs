@@ -13,7 +13,7 @@
 //!
 //! *Limits and failure*: ids that do not come within [`ASK_MAX`] are asked for again at the next occasion. A split
 //! whose region changed meanwhile is refused with the present epoch; nothing is half done. A caller is told "unknown" only if
-//! the office ends before the split is committed, or the replica before it is applied.
+//! the office ends before the split is committed and on this disk, or the replica before it is applied.
 //!
 //! *Source*: Raft thesis 6.4.1 (leases); `ARCHITECTURE.md`, How data would be lost.
 //!
