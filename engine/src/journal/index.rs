@@ -25,6 +25,9 @@ const CHUNK_OVERHEAD: usize = 64;
 /// Bytes that a pair of a family that is kept in memory costs beside key and value, about.
 const KEPT_OVERHEAD: usize = 128;
 
+/// A key of a numbered family.
+pub(super) type Number = [u8; size_of::<u128>()];
+
 /// Where a value lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place {
@@ -81,8 +84,14 @@ impl Index {
         matches!(self, Self::Kept { .. }) || key.len() == size_of::<u128>()
     }
 
+    /// The key, if this is a numbered family: then its value is not needed to put it.
+    pub(super) fn number(&self, key: &[u8]) -> Option<Number> {
+        let is_numbered = matches!(self, Self::Numbered(_));
+        key.try_into().ok().filter(|_| is_numbered)
+    }
+
     /// Sets a key; where the value lies that it had before.
-    pub(super) fn put(&mut self, key: &Bytes, value: [&[u8]; 2], place: Place) -> Option<Place> {
+    pub(super) fn put(&mut self, key: &[u8], value: [&[u8]; 2], place: Place) -> Option<Place> {
         match self {
             Self::Numbered(chunks) => {
                 let key = exactly(key).expect("whoever puts has asked whether the key is taken");
@@ -91,7 +100,7 @@ impl Index {
             Self::Kept { pairs, bytes } => {
                 let value = Bytes::from(value.concat());
                 *bytes += key.len() + value.len() + KEPT_OVERHEAD;
-                let (old, place) = pairs.insert(key.clone(), (value, place))?;
+                let (old, place) = pairs.insert(Bytes::copy_from_slice(key), (value, place))?;
                 *bytes -= key.len() + old.len() + KEPT_OVERHEAD;
                 Some(place)
             }

@@ -165,6 +165,8 @@ impl Shared {
         }
         self.write(&mut state, Kind::Mark, Draft::sign())?;
         state.marked = state.sequence;
+        // The next look is the last one before it sleeps.
+        state.complete_index();
         let mark = state.sequence;
         drop(state);
         self.sync(mark)
@@ -340,6 +342,8 @@ impl Shared {
         let again = {
             let mut state = self.state.lock();
             state.healthy()?;
+            // What was written again takes the place of what lay there.
+            state.complete_index();
             state.segments.pop_front();
             // Nobody can find it any more; who has found it before may still read.
             let read = Arc::strong_count(&oldest) > 1;

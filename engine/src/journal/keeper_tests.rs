@@ -1,6 +1,6 @@
 //! What the thread keeps, cleans and gives back.
 
-use super::super::{Journal, Keys, QUIET};
+use super::super::{Journal, Keys, QUIET, UNINDEXED_MAX};
 use super::*;
 use crate::{Durability, LogEngine};
 use parking_lot::MutexGuard;
@@ -312,4 +312,50 @@ fn sizes_are_told_while_a_writer_waits_for_the_disk() {
     let told = journal.recent_statistics();
     let _ends_a_segment = journal.shared.state.lock();
     assert_eq!(journal.recent_statistics(), told);
+}
+
+fn open_numbered(directory: &Path, quiet: Duration) -> Journal {
+    let options = Options {
+        families: vec![Keys::Numbered],
+        segment_bytes: SMALL,
+        kept_bytes: KEPT,
+        quiet,
+    };
+    Journal::open(directory, options).expect("opens")
+}
+
+/// The last pair waits for the index until its segment ends, or its record gets a mark.
+#[test]
+fn segments_of_replaced_pairs_go_although_nobody_reads() {
+    for (quiet, left) in [(Duration::from_secs(3600), 2), (QUIET, 1)] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let journal = open_numbered(directory.path(), quiet);
+        for _ in 0..4 {
+            let written = journal.write(put(5000), Durability::Synced);
+            written.expect("a record");
+        }
+        wait(&journal, &mut journal.shared.state.lock(), |state| {
+            // It may have been busy when it was told.
+            journal.shared.wake.notify_one();
+            state.segments.len() <= left
+        });
+    }
+}
+
+#[test]
+fn few_pairs_wait_for_the_index_and_readers_see_them() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let journal = open_numbered(directory.path(), Duration::from_secs(3600));
+    let key = |number: usize| (number as u128).to_be_bytes().to_vec();
+    let mut batch = WriteBatch::new();
+    for number in 0..UNINDEXED_MAX + 2 {
+        batch.put(Family(0), key(number), vec![1]);
+    }
+    let last = key(UNINDEXED_MAX + 1);
+    batch.put(Family(0), last.clone(), vec![2]);
+    let written = journal.write(batch, Durability::Buffered);
+    written.expect("a record");
+    assert_eq!(journal.shared.state.lock().unindexed.len(), 3);
+    let found = journal.get(Family(0), &last).expect("readable");
+    assert_eq!(found.as_deref(), Some(&[2][..]));
 }

@@ -6,9 +6,10 @@
 //! *Types to know*: [`Journal`]; `index` (what there is), `segment` (one file), `record` (one batch), `syncs`
 //! (whose turn it is).
 //!
-//! *Life of a batch*: a record at the end of the newest segment, in memory → index → a sync writes all there are, in one piece;
-//! whoever waits for one sync is served by the same one. *Life of a segment* (`keeper`): full → the next one → nothing of it
-//! is in the index any more, or the little that is was written again at the end → used again under a later number.
+//! *Life of a batch*: a record at the end of the newest segment, in memory → index (numbered pairs many at once, at the latest when
+//! somebody looks) → a sync writes all there are, in one piece; whoever waits for one sync is served by the same one.
+//! *Life of a segment* (`keeper`): full → the next one → nothing of it is in the index any more, or the little that is was
+//! written again at the end → used again under a later number.
 //!
 //! ```text
 //!   oldest ──▶ newest            prepared
@@ -42,7 +43,7 @@ use crate::{
     WriteBatch,
 };
 use bytes::Bytes;
-use index::{Found, Index, Place};
+use index::{Found, Index, Number, Place};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use record::{Draft, Kind, Span, Stamp};
 use segment::{Handles, Segment};
@@ -60,6 +61,9 @@ use syncs::Syncs;
 pub const SLACK: u64 = 4;
 /// Pairs that a scan looks up at once.
 const SCAN_STEP: usize = 128;
+/// Pairs that wait for the index at most. Where hundreds of logs grow, each one alone would meet a part of it that no cache of the
+/// processor has; of so many, several meet the same.
+const UNINDEXED_MAX: usize = 4096;
 /// What a pair costs in its segment beside its value, about.
 const PAIR_BYTES: u64 = 32;
 /// Who holds the state for longer waits for the disk, as at the end of a segment.
@@ -119,7 +123,10 @@ struct Shared {
 }
 
 struct State {
+    /// Read through [`State::family`].
     index: Vec<Index>,
+    /// Pairs of numbered families in the newest segment that are not in it yet, oldest first. What they replace counts as alive.
+    unindexed: Vec<(Family, Number, Place)>,
     /// Oldest first; the last one is written to.
     segments: VecDeque<Arc<Segment>>,
     /// Of that one.
@@ -147,7 +154,7 @@ impl Journal {
     /// something that was durable is damaged or missing.
     pub fn open(directory: impl AsRef<Path>, options: Options) -> Result<Self> {
         let directory = directory.as_ref().to_path_buf();
-        let (state, direct) = open::open(&directory, &options)?;
+        let (mut state, direct) = open::open(&directory, &options)?;
         let syncs = Syncs::new(state.sequence, SYNC_GAP);
         let told = Mutex::new(state.statistics());
         let shared = Arc::new(Shared {
@@ -245,7 +252,7 @@ impl LogEngine for Journal {
     fn recent_statistics(&self) -> Statistics {
         let state = self.shared.state.try_lock_for(LOOK_MAX);
         let mut told = self.told.lock();
-        if let Some(state) = state {
+        if let Some(mut state) = state {
             *told = state.statistics();
         }
         *told
@@ -263,9 +270,8 @@ impl Shared {
         (start, end): (&[u8], &[u8]),
         direction: Direction,
     ) -> Vec<Pair> {
-        let state = self.state.lock();
-        let index = state.family(family);
-        let pairs = index.range(start, end, direction, SCAN_STEP);
+        let mut state = self.state.lock();
+        let pairs = state.family(family).range(start, end, direction, SCAN_STEP);
         let with_segment = |(key, found)| {
             let segment = state.segment_of(&found);
             (key, found, segment)
@@ -338,6 +344,7 @@ impl Shared {
         if state.current().number != last.number {
             return Ok(());
         }
+        state.complete_index();
         let ended = last
             .append(&Draft::sign().seal(self.stamp(state, Kind::End)))
             .and_then(|()| last.sync());
@@ -401,13 +408,22 @@ impl State {
         }
     }
 
-    fn family(&self, family: Family) -> &Index {
+    fn family(&mut self, family: Family) -> &Index {
+        self.complete_index();
         self.index
             .get(usize::from(family.0))
             .expect("the family is one of those the engine was opened with")
     }
 
-    fn look(&self, family: Family, key: &[u8]) -> Option<(Found, Option<Arc<Segment>>)> {
+    /// Puts into the index what waits for it.
+    fn complete_index(&mut self) {
+        for (family, key, place) in self.unindexed.drain(..) {
+            let old = self.index[usize::from(family.0)].put(&key, [&[], &[]], place);
+            count_dead(&self.segments, old);
+        }
+    }
+
+    fn look(&mut self, family: Family, key: &[u8]) -> Option<(Found, Option<Arc<Segment>>)> {
         let found = self.family(family).get(key)?;
         let segment = self.segment_of(&found);
         Some((found, segment))
@@ -420,7 +436,8 @@ impl State {
         }
     }
 
-    fn statistics(&self) -> Statistics {
+    fn statistics(&mut self) -> Statistics {
+        self.complete_index();
         let files = self.segments.iter().chain(&self.prepared);
         Statistics {
             disk_bytes: files.map(|file| file.bytes_on_disk()).sum(),
@@ -460,17 +477,12 @@ impl State {
 
     /// Lets readers see what a record at a place of a segment has changed.
     fn apply(&mut self, batch: &WriteBatch, spans: &[Span], segment: NonZeroU32, offset: u32) {
-        // Once for all: no look-up in the index could begin before an atomic addition has ended.
         count_live(&self.segments, segment, spans);
         let mut spans = spans.iter();
         for operation in batch.operations() {
-            let (Operation::Put(family, ..)
-            | Operation::Delete(family, ..)
-            | Operation::DeleteRange(family, ..)) = operation;
-            let index = self
-                .index
-                .get_mut(usize::from(family.0))
-                .expect("the family is one of those the engine was opened with");
+            let family = usize::from(operation.family().0);
+            let index = self.index.get(family);
+            let index = index.expect("the family is one of those the engine was opened with");
             match operation {
                 Operation::Put(_, key, value) => {
                     let span = *spans.next().expect("every put has a span");
@@ -479,14 +491,26 @@ impl State {
                         ..span
                     };
                     let place = Place { segment, span };
-                    count_dead(&self.segments, index.put(key, value.parts(), place));
+                    if let Some(number) = index.number(key) {
+                        self.unindexed.push((operation.family(), number, place));
+                    } else {
+                        let old = self.index[family].put(key, value.parts(), place);
+                        count_dead(&self.segments, old);
+                    }
                 }
-                Operation::Delete(_, key) => count_dead(&self.segments, index.delete(key)),
+                Operation::Delete(_, key) => {
+                    self.complete_index();
+                    count_dead(&self.segments, self.index[family].delete(key));
+                }
                 Operation::DeleteRange(_, start, end) => {
-                    for old in index.delete_range(start, end) {
+                    self.complete_index();
+                    for old in self.index[family].delete_range(start, end) {
                         count_dead(&self.segments, Some(old));
                     }
                 }
+            }
+            if self.unindexed.len() >= UNINDEXED_MAX {
+                self.complete_index();
             }
         }
     }

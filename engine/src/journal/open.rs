@@ -220,6 +220,7 @@ impl Reading {
         }
         let mut state = State {
             index: self.index,
+            unindexed: Vec::new(),
             segments: self.segments,
             handles: Arc::new([]),
             prepared: VecDeque::new(),
