@@ -13,8 +13,8 @@
 //! written); it is empty or ends with the last entry of the log.
 //!
 //! *Limits and failure*: when the budget is used up, a group gives up its own oldest entries first and then
-//! caches nothing; readers fall back to the engine. Entries that nobody will ask for again (applied here and
-//! held by every peer) are given back by [`EntryCache::release`]. An entry may share the buffer of the frame
+//! caches nothing; readers fall back to the engine. Entries that nobody will ask for again (handed out by a
+//! follower; applied by a leader and held by every peer) are given back by [`EntryCache::release`]. An entry may share the buffer of the frame
 //! it came in; only its own bytes are counted.
 //!
 //! *Next stop*: [`crate::storage`].
@@ -33,6 +33,8 @@ const ENTRY_OVERHEAD_BYTES: usize = 96;
 #[derive(Debug)]
 pub(crate) struct Budget {
     used: AtomicUsize,
+    /// Of entries that have come and are not written yet.
+    expected: AtomicUsize,
     max: usize,
 }
 
@@ -40,6 +42,7 @@ impl Budget {
     pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
             used: AtomicUsize::new(0),
+            expected: AtomicUsize::new(0),
             max: bytes_max,
         })
     }
@@ -67,6 +70,8 @@ impl Budget {
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
     budget: Arc<Budget>,
+    /// Its part of [`Budget::expected`].
+    expected: usize,
 }
 
 impl EntryCache {
@@ -74,12 +79,27 @@ impl EntryCache {
         Self {
             entries: VecDeque::new(),
             budget,
+            expected: 0,
         }
     }
 
-    /// Whether all groups together hold three quarters of the budget.
+    /// Whether all groups together hold, or expect, three quarters of the budget.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.budget.used() >= self.budget.max / 4 * 3
+        let expected = self.budget.expected.load(Ordering::Relaxed);
+        self.budget.used() + expected >= self.budget.max / 4 * 3
+    }
+
+    /// So many bytes are likely to come with the next [`Self::append`]: one round may bring megabytes for hundreds of groups.
+    pub(crate) fn expect(&mut self, bytes: usize) {
+        self.expected += bytes;
+        self.budget.expected.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn expect_nothing(&mut self) {
+        if self.expected > 0 {
+            let bytes = std::mem::take(&mut self.expected);
+            self.budget.expected.fetch_sub(bytes, Ordering::Relaxed);
+        }
     }
 
     /// See [`crate::Node::prefetch`].
@@ -111,6 +131,7 @@ impl EntryCache {
 
     /// Takes entries that have just become the durable end of the log.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
+        self.expect_nothing();
         let Some(start) = entries.first().map(|entry| entry.index) else {
             return;
         };
@@ -169,6 +190,7 @@ impl EntryCache {
 
 impl Drop for EntryCache {
     fn drop(&mut self) {
+        self.expect_nothing();
         self.clear();
     }
 }

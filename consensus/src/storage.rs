@@ -217,6 +217,11 @@ impl GroupLog {
         self.cache.is_crowded()
     }
 
+    /// So many bytes of entries have come, and count for that until the round is written.
+    pub(crate) fn expect(&mut self, bytes: usize) {
+        self.cache.expect(bytes);
+    }
+
     /// See [`crate::Node::prefetch`].
     pub(crate) fn prefetch(&self) {
         self.cache.prefetch();

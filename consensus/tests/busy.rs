@@ -4,6 +4,13 @@
 mod harness;
 
 use harness::{Cluster, kind_number, parse_change};
+use std::sync::Arc;
+use yadkv_consensus::{Config, FAMILIES, FIRST_INDEX, FIRST_TERM, LogStore, Members, Node, Start};
+use yadkv_engine::memory::Memory;
+use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
+use yadkv_proto::id::{PeerId, RegionId};
+use yadkv_proto::time::Moment;
+use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 
 /// Node 1 leads; node 3 gathers so many bytes, and has applied everything.
 fn led(gathered_bytes_max: u64) -> Cluster {
@@ -49,6 +56,71 @@ fn a_follower_applies_before_its_cache_is_full() {
     let mut cluster = led(u64::MAX);
     let behind = [200 << 10; 6].map(|bytes| put(&mut cluster, bytes));
     assert_eq!(behind, [1, 2, 3, 4, 1, 2]);
+}
+
+/// Peer 1 of a new group, which gathers whatever it can.
+fn follower(disk: &Memory, log: &LogStore, group: RegionId) -> Node {
+    let mut batch = WriteBatch::new();
+    log.bootstrap(group, PeerId(1), &mut batch).unwrap();
+    disk.write(batch, Durability::Synced).unwrap();
+    let mut config = Config::new(group, PeerId(1), 1, 1);
+    config.gathered_bytes_max = u64::MAX;
+    let members = Members {
+        voters: vec![PeerId(1), PeerId(2)],
+        ..Members::default()
+    };
+    let (log, start) = (log.clone(), Start::Bootstrap);
+    Node::open(config, log, members, FIRST_INDEX, start, Moment(1)).unwrap()
+}
+
+/// Peer 2 sends the entry behind an index, which is committed.
+fn append_behind(index: u64, bytes: usize) -> RaftMessage {
+    let entry = LogEntry {
+        term: FIRST_TERM.0,
+        index: index + 1,
+        data: vec![0; bytes].into(),
+        ..LogEntry::default()
+    };
+    RaftMessage {
+        kind: kind_number("Append").unwrap(),
+        to: 1,
+        from: 2,
+        term: FIRST_TERM.0,
+        log_term: FIRST_TERM.0,
+        index,
+        commit: index,
+        entries: vec![entry],
+        ..RaftMessage::default()
+    }
+}
+
+/// Else they are read from the disk, one by one, while all groups wait.
+#[test]
+fn what_many_groups_gather_in_one_round_stays_in_the_cache_however_slow_apply_is() {
+    const COST: usize = 1000;
+    let disk = Memory::new(FAMILIES.len());
+    let log = LogStore::open(Arc::new(disk.clone()), 20 * COST).unwrap();
+    let open = |group| follower(&disk, &log, RegionId(group));
+    let mut nodes: Vec<Node> = (1..=7).map(open).collect();
+    let (now, mut waiting, mut seen) = (Moment(2), 0, Vec::new());
+    for index in FIRST_INDEX.0..FIRST_INDEX.0 + 6 {
+        let (mut batch, mut readies) = (WriteBatch::new(), Vec::new());
+        for node in &mut nodes {
+            node.step(append_behind(index, COST - 96), now).unwrap();
+            waiting += 1;
+        }
+        for node in &mut nodes {
+            readies.push(node.ready(&mut batch, now).unwrap());
+        }
+        disk.write(batch, Durability::Synced).unwrap();
+        for (node, ready) in nodes.iter_mut().zip(readies) {
+            waiting -= ready.committed.len();
+            waiting -= node.persisted(ready, now).committed.len();
+        }
+        assert_eq!(log.cached_bytes(), waiting * COST, "after entry {index}");
+        seen.push(waiting);
+    }
+    assert_eq!(seen, [7, 14, 11, 16, 7, 14], "gathered while there is room");
 }
 
 #[test]

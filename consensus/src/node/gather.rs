@@ -12,7 +12,8 @@
 //! *Invariants*: what raft-rs sees, a leader could have sent before it heard the acknowledgements. That is not so of an append
 //! that changes members, which is left as it is: whoever has a change in its log must know that the one before is committed.
 //!
-//! *Limits*: nothing is gathered while the store's cache of entries is crowded: they would be read from the disk.
+//! *Limits*: nothing is gathered while the store's cache of entries is crowded, or will be by what was gathered in this round:
+//! they would be read from the disk.
 //!
 //! *Source*: Raft thesis §4.1 (one change of members at a time).
 //!
@@ -46,8 +47,8 @@ impl Node {
             };
         }
         let entries = &append.entries;
-        let sizes = entries.iter().map(|entry| entry.data.len() as u64);
-        self.gathered.bytes += sizes.sum::<u64>();
+        let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
+        self.gathered.bytes += bytes as u64;
         let can_wait = self.gathered.bytes < self.config.gathered_bytes_max
             && now.since(self.gathered.since) < self.config.tick * TICKS_MAX
             && !entries.is_empty()
@@ -55,6 +56,7 @@ impl Node {
             && !self.raw.store().is_cache_crowded();
         if can_wait {
             append.commit = append.commit.min(commit.0);
+            self.raw.mut_store().expect(bytes);
         }
     }
 }

@@ -24,12 +24,12 @@ use crate::layout::HardState;
 use crate::message::{self, entries_out};
 use crate::planted::{self, Planted};
 use crate::reads::ReadReady;
-use crate::ready::{Persisted, Ready, RoleChange};
+use crate::ready::{Persisted, Ready, Role, RoleChange};
 use raft::eraftpb::{Entry, Message, MessageType};
 use yadkv_engine::WriteBatch;
 use yadkv_proto::id::{Index, PeerId, Term};
 use yadkv_proto::time::Moment;
-use yadkv_proto::yadkvpb::RaftMessage;
+use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 
 /// Entries after which the commit position is worth a record beside the next ones. After a restart about so many, and what
 /// was committed since the last entries were written, are applied only once a leader tells that they are committed. With
@@ -71,7 +71,7 @@ impl Node {
             return None;
         }
         let mut raft = self.raw.ready();
-        let committed = entries_out(raft.take_committed_entries());
+        let committed = self.hand_out(raft.take_committed_entries());
         if self.is_damaged() {
             return None;
         }
@@ -177,7 +177,7 @@ impl Node {
             log.hard_state_written(state);
         }
         let mut light = self.raw.advance_append(ready.raft);
-        let committed = entries_out(light.take_committed_entries());
+        let committed = self.hand_out(light.take_committed_entries());
         self.adjust(now);
         if self.is_damaged() {
             return Persisted::default();
@@ -200,6 +200,17 @@ impl Node {
             committed,
             snapshots,
         }
+    }
+
+    /// A follower's cache lets go of committed entries at once: what it has gathered makes room for the append that ends the gathering,
+    /// however long apply takes. A leader may have to send them again: its tick decides.
+    fn hand_out(&mut self, committed: Vec<Entry>) -> Vec<LogEntry> {
+        if let Some(last) = committed.last()
+            && self.role() != Role::Leader
+        {
+            self.raw.mut_store().release(Index(last.index));
+        }
+        entries_out(committed)
     }
 
     fn answer_reads(&mut self, states: Vec<raft::ReadState>) -> Vec<ReadReady> {
