@@ -129,10 +129,13 @@ impl Outgoing {
 
     /// Sends; drops what finds a full queue.
     pub fn send(&self, envelopes: Vec<Envelope>) {
-        if envelopes.is_empty() {
-            return;
-        }
         let to = |envelope: &Envelope| StoreId(envelope.to.map_or(0, |peer| peer.store_id));
+        let Some(first) = envelopes.first().map(to) else {
+            return;
+        };
+        if envelopes.iter().all(|envelope| to(envelope) == first) {
+            return self.send_to(first, envelopes);
+        }
         // Envelopes are large: a bundle that grew would move them again and again.
         let mut counts: BTreeMap<StoreId, usize> = BTreeMap::new();
         for envelope in &envelopes {

@@ -10,8 +10,8 @@
 //! *Next stop*: [`super::peers`].
 
 use super::budget::Share;
-use super::wire::{KEEP_ALIVE, PREFACE, REASON_BYTES_MAX, codec, encode};
-use super::{FORMAT, Shared, size};
+use super::wire::{FrameWriter, KEEP_ALIVE, PREFACE, REASON_BYTES_MAX, codec};
+use super::{Shared, size};
 use bytes::{BufMut, BytesMut};
 use futures::StreamExt;
 use std::collections::VecDeque;
@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant as TokioInstant, MissedTickBehavior, timeout};
 use tokio_util::codec::FramedRead;
 use yadkv_proto::id::StoreId;
-use yadkv_proto::yadkvpb::{Envelope, Frame};
+use yadkv_proto::yadkvpb::Envelope;
 use yadkv_tls::{Connection, Pace};
 
 /// Messages packed into one frame.
@@ -85,7 +85,7 @@ pub(super) async fn run(
             () = shared.stop.cancelled() => return,
             () = tokio::time::sleep(backoff) => {}
         }
-        while waiting.try_next().is_some() {}
+        waiting.clear();
     }
 }
 
@@ -98,20 +98,35 @@ struct Waiting {
 }
 
 impl Waiting {
-    async fn next(&mut self) -> Option<Envelope> {
+    /// Until there are messages; none if there will be no more.
+    async fn any(&mut self) -> Option<()> {
         while self.opened.is_empty() {
             self.opened = self.queue.recv().await?.into();
         }
-        self.try_next()
+        Some(())
     }
 
-    fn try_next(&mut self) -> Option<Envelope> {
-        while self.opened.is_empty() {
-            self.opened = self.queue.try_recv().ok()?.into();
+    /// Takes out those of one frame. They are shown where they lie: envelopes are large.
+    fn take_frame(&mut self, mut visit: impl FnMut(&Envelope)) {
+        let (mut bytes, mut count) = (0, 0);
+        while bytes < FRAME_BYTES_MAX && count < ENVELOPES_MAX {
+            if let Some(envelope) = self.opened.front() {
+                visit(envelope);
+                (bytes, count) = (bytes + size(envelope), count + 1);
+                self.opened.drain(..1);
+            } else if let Ok(bundle) = self.queue.try_recv() {
+                self.opened = bundle.into();
+            } else {
+                break;
+            }
         }
-        let envelope = self.opened.pop_front()?;
-        self.share.give_back(size(&envelope));
-        Some(envelope)
+        self.share.give_back(bytes);
+    }
+
+    fn clear(&mut self) {
+        while !self.opened.is_empty() || !self.queue.is_empty() {
+            self.take_frame(|_| ());
+        }
     }
 }
 
@@ -176,8 +191,11 @@ async fn speak(shared: &Shared, connection: Connection, waiting: &mut Waiting) -
                 buffer.clear();
                 buffer.put_u32(0);
             }
-            envelope = waiting.next() => {
-                encode(&pack(shared, envelope?, waiting), &mut buffer);
+            any = waiting.any() => {
+                any?;
+                let mut frame = FrameWriter::begin(shared.cluster, &mut buffer);
+                waiting.take_frame(|envelope| frame.add(envelope));
+                frame.end();
                 silence.since += buffer.len();
             }
         }
@@ -245,27 +263,61 @@ async fn send(writer: &mut WriteHalf<Connection>, mut bytes: &[u8]) -> io::Resul
     timeout(STALL_MAX, writer.flush()).await.map_err(stalled)?
 }
 
-fn pack(shared: &Shared, first: Envelope, waiting: &mut Waiting) -> Frame {
-    let mut packed = size(&first);
-    let mut envelopes = Vec::with_capacity(ENVELOPES_MAX.min(1 + waiting.opened.len()));
-    envelopes.push(first);
-    while packed < FRAME_BYTES_MAX && envelopes.len() < ENVELOPES_MAX {
-        let Some(envelope) = waiting.try_next() else {
-            break;
-        };
-        packed += size(&envelope);
-        envelopes.push(envelope);
-    }
-    Frame {
-        format: FORMAT,
-        cluster_id: shared.cluster.0,
-        envelopes,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::budget::Budget;
     use super::*;
+    use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
+
+    /// Bundles of so many messages, each with so many bytes; they are numbered in place of a region.
+    fn waiting(bundles: &[(usize, usize)]) -> Waiting {
+        let (sender, queue) = mpsc::channel(bundles.len());
+        let (share, mut numbers) = (Budget::new(usize::MAX).share(), 0..);
+        for &(count, bytes) in bundles {
+            let entry = LogEntry {
+                data: vec![0; bytes].into(),
+                ..LogEntry::default()
+            };
+            let envelope = |region_id| Envelope {
+                region_id,
+                message: Some(RaftMessage {
+                    entries: vec![entry.clone()],
+                    ..RaftMessage::default()
+                }),
+                ..Envelope::default()
+            };
+            assert!(share.take(count * bytes));
+            let bundle = numbers.by_ref().take(count).map(envelope).collect();
+            sender.try_send(bundle).expect("there is room");
+        }
+        Waiting {
+            queue,
+            share,
+            opened: VecDeque::new(),
+        }
+    }
+
+    #[test]
+    fn frames_are_filled_in_order_up_to_their_limits_and_give_their_bytes_back() {
+        let half = FRAME_BYTES_MAX / 2;
+        let mut waiting = waiting(&[(1, 1), (3, half), (ENVELOPES_MAX, 0)]);
+        let mut numbers = 0..;
+        for expected in [(3, half), (ENVELOPES_MAX, 0), (1, 0), (0, 0)] {
+            let mut count = 0;
+            waiting.take_frame(|envelope| {
+                assert_eq!(Some(envelope.region_id), numbers.next());
+                count += 1;
+            });
+            assert_eq!((count, waiting.share.used()), expected);
+        }
+    }
+
+    #[test]
+    fn what_is_dropped_gives_its_bytes_back() {
+        let mut waiting = waiting(&[(2, FRAME_BYTES_MAX), (2, FRAME_BYTES_MAX)]);
+        waiting.clear();
+        assert_eq!(waiting.share.used(), 0);
+    }
 
     #[test]
     fn nothing_excuses_silence_but_what_was_sent_before_the_ping() {

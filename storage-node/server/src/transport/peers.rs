@@ -169,7 +169,7 @@ impl Peers {
 
 #[cfg(test)]
 mod tests {
-    use super::super::wire::encode;
+    use super::super::wire::FrameWriter;
     use super::*;
     use crate::router::{Line, Mailbox};
     use bytes::BytesMut;
@@ -188,13 +188,10 @@ mod tests {
             }),
             ..Envelope::default()
         };
-        let frame = Frame {
-            format: FORMAT,
-            cluster_id: 7,
-            envelopes: vec![envelope],
-        };
         let mut one = BytesMut::new();
-        encode(&frame, &mut one);
+        let mut frame = FrameWriter::begin(ClusterId(7), &mut one);
+        frame.add(&envelope);
+        frame.end();
         let sent = [&PREFACE[..], &one.repeat(7)].concat();
         let (sender, inbox) = crossbeam::channel::bounded(16);
         let line = Line {

@@ -17,16 +17,20 @@
 //!
 //! *Next stop*: [`super::peers`].
 
+use super::FORMAT;
 use bytes::{BufMut, BytesMut};
 use prost::Message;
 use std::time::Duration;
 use tokio_util::codec::LengthDelimitedCodec;
-use yadkv_proto::yadkvpb::Frame;
+use yadkv_proto::id::ClusterId;
+use yadkv_proto::yadkvpb::{Envelope, Frame};
 
 /// How a connection begins.
 pub(super) const PREFACE: &[u8; 6] = b"YADKV\x01";
 /// Largest frame: several times what a sender packs into one, with the largest entry.
 pub(super) const FRAME_BYTES_MAX: usize = 64 << 20;
+/// How protobuf announces one of `Frame::envelopes`: field 3, with a length.
+const ENVELOPE_FIELD: u8 = 3 << 3 | 2;
 /// Longest reason.
 pub(super) const REASON_BYTES_MAX: usize = 4 << 10;
 /// Time between two pings. Who does not answer them is given up (`outgoing`): TCP alone would wait for minutes.
@@ -39,13 +43,31 @@ pub(super) fn codec(bytes_max: usize) -> LengthDelimitedCodec {
 }
 
 /// Replaces what is in a buffer by a frame, with its length.
-pub(super) fn encode(frame: &Frame, into: &mut BytesMut) {
-    into.clear();
-    into.put_u32(0);
-    let encoded = frame.encode(into);
-    encoded.expect("invariant: a buffer that grows");
-    let length = u32::try_from(into.len() - 4).unwrap_or(u32::MAX);
-    into[..4].copy_from_slice(&length.to_be_bytes());
+pub(super) struct FrameWriter<'a>(&'a mut BytesMut);
+
+impl<'a> FrameWriter<'a> {
+    pub(super) fn begin(cluster: ClusterId, into: &'a mut BytesMut) -> Self {
+        into.clear();
+        into.put_u32(0);
+        let head = Frame {
+            format: FORMAT,
+            cluster_id: cluster.0,
+            envelopes: Vec::new(),
+        };
+        head.encode_raw(into);
+        Self(into)
+    }
+
+    pub(super) fn add(&mut self, envelope: &Envelope) {
+        self.0.put_u8(ENVELOPE_FIELD);
+        let encoded = envelope.encode_length_delimited(self.0);
+        encoded.expect("invariant: a buffer that grows");
+    }
+
+    pub(super) fn end(self) {
+        let length = u32::try_from(self.0.len() - 4).unwrap_or(u32::MAX);
+        self.0[..4].copy_from_slice(&length.to_be_bytes());
+    }
 }
 
 #[cfg(test)]
@@ -53,23 +75,30 @@ pub(super) fn encode(frame: &Frame, into: &mut BytesMut) {
 mod tests {
     use super::*;
     use tokio_util::codec::Decoder;
-    use yadkv_proto::yadkvpb::Envelope;
     use yadkv_tls::PEERS_FIRST;
 
     #[test]
     fn what_is_encoded_is_cut_out_again() {
         assert_eq!(PREFACE[0], PEERS_FIRST);
+        let of_region = |region_id| Envelope {
+            region_id,
+            ..Envelope::default()
+        };
         let frame = Frame {
+            format: FORMAT,
             cluster_id: 7,
-            envelopes: vec![Envelope {
-                region_id: 3,
-                ..Envelope::default()
-            }],
-            ..Frame::default()
+            envelopes: [3, 0, 300].map(of_region).into(),
         };
         let (mut one, mut all) = (BytesMut::new(), BytesMut::new());
         for _ in 0..2 {
-            encode(&frame, &mut one);
+            let mut writer = FrameWriter::begin(ClusterId(7), &mut one);
+            frame.envelopes.iter().for_each(|one| writer.add(one));
+            writer.end();
+            assert_eq!(
+                one[4..],
+                frame.encode_to_vec(),
+                "as earlier releases write it"
+            );
             all.extend_from_slice(&one);
             all.put_u32(0);
         }
