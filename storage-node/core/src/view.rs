@@ -27,7 +27,9 @@ use crate::txn::latch::Latches;
 use crate::txn::met::Met;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
-use imbl::OrdMap;
+use imbl::GenericHashMap;
+use imbl::shared_ptr::DefaultSharedPtr;
+use rustc_hash::FxBuildHasher;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -553,7 +555,8 @@ pub fn check_store(store: StoreId, context: &Context) -> Result<(), errorpb::Err
 /// All replicas on a store, and the other stores.
 #[derive(Debug, Default)]
 pub struct Directory {
-    views: ArcSwap<OrdMap<RegionId, Arc<RegionView>>>,
+    /// By a hash: a search among hundreds of ids would miss the processor's cache at most of its steps.
+    views: ArcSwap<GenericHashMap<RegionId, Arc<RegionView>, FxBuildHasher, DefaultSharedPtr>>,
     beats: Arc<Beats>,
     contended: Arc<Contended>,
 }
@@ -613,7 +616,9 @@ impl Directory {
 
     /// All views, in the order of their ids.
     pub fn all(&self) -> Vec<Arc<RegionView>> {
-        self.views.load().values().cloned().collect()
+        let mut views: Vec<_> = self.views.load().values().cloned().collect();
+        views.sort_by_cached_key(|view| view.id());
+        views
     }
 
     /// Regions whose replica here applies nothing any more.
@@ -621,5 +626,24 @@ impl Directory {
         let views = self.views.load();
         let halted = views.values().filter(|view| view.is_halted());
         halted.cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_views_come_in_the_order_of_their_ids() {
+        let directory = Directory::default();
+        for id in (1..100).rev() {
+            let region = Region {
+                id,
+                ..Region::default()
+            };
+            let view = RegionView::new(region, Peer::default(), 0, Arc::default());
+            directory.publish(Arc::new(view));
+        }
+        assert!(directory.all().iter().map(|view| view.id().0).eq(1..100));
     }
 }

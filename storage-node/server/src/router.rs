@@ -16,9 +16,10 @@
 use crate::threads::inbox::Wakeup;
 use crate::transport::size;
 use crossbeam::channel::{Sender, TrySendError};
+use indexmap::IndexMap;
+use indexmap::map::Entry;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use rustc_hash::FxBuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use yadkv_proto::id::RegionId;
@@ -55,7 +56,7 @@ impl Message {
 #[derive(Debug, Default)]
 pub struct Mail {
     /// Apply results, joined by region.
-    pub applied: BTreeMap<RegionId, Progress>,
+    pub applied: IndexMap<RegionId, Progress, FxBuildHasher>,
     /// New replicas.
     pub adopted: Vec<Adopted>,
     /// Replicas that were installed or destroyed.
@@ -236,10 +237,15 @@ impl Router {
     /// Hands apply results up.
     pub fn applied(&self, results: Vec<Progress>) {
         let mut woken = vec![false; self.workers.len()];
+        let share = results.len().div_ceil(self.workers.len());
         for progress in results {
             let region = progress.applied.region;
             let number = self.owner(region);
             let mut mail = self.workers[number].mailbox.content.lock();
+            // Results are large: a list that grew would move them again and again.
+            if mail.applied.is_empty() {
+                mail.applied.reserve(share);
+            }
             match mail.applied.entry(region) {
                 Entry::Occupied(mut earlier) => earlier.get_mut().absorb(progress),
                 Entry::Vacant(vacant) => drop(vacant.insert(progress)),

@@ -61,8 +61,8 @@ pub struct Applier {
     engine: Arc<dyn Engine>,
     log: LogStore,
     directory: Arc<Directory>,
-    /// Found by a hash, in no order: every task takes its region out and puts it back.
-    replicas: IndexMap<RegionId, Box<Replica>, FxBuildHasher>,
+    /// Found by a hash, in no order. Every task takes its replica out and puts it back: its place stays meanwhile.
+    replicas: IndexMap<RegionId, Option<Box<Replica>>, FxBuildHasher>,
     /// Being installed or destroyed.
     moving: BTreeSet<RegionId>,
     /// Entries up to here were applied for a merge, ahead of the region's own tasks.
@@ -194,7 +194,7 @@ impl Applier {
         let mut progress = Vec::with_capacity(work.touched.len());
         let mut checks = Vec::new();
         for region in work.touched {
-            let Some(replica) = self.replicas.get_mut(&region) else {
+            let Some(Some(replica)) = self.replicas.get_mut(&region) else {
                 continue;
             };
             let over = replica.is_over();
@@ -241,12 +241,12 @@ impl Applier {
         }
         let mut replica = self.take(region)?;
         if replica.halted {
-            self.replicas.insert(region, replica);
+            self.replicas.insert(region, Some(replica));
             return Ok(());
         }
         work.touched.push(region);
         let done = self.entries(&mut replica, task, work);
-        self.replicas.insert(region, replica);
+        self.replicas.insert(region, Some(replica));
         done
     }
 
@@ -351,7 +351,7 @@ impl Applier {
 
     /// The replica of a region, to be put back.
     fn take(&mut self, region: RegionId) -> Result<Box<Replica>, ApplyError> {
-        match self.replicas.swap_remove(&region) {
+        match self.replicas.get_mut(&region).and_then(Option::take) {
             Some(replica) => Ok(replica),
             None => Ok(Box::new(Replica::load(&*self.engine, region)?)),
         }
@@ -443,7 +443,7 @@ impl Applier {
                 // What its own worker has handed over, or will, is done.
                 self.parked.forget(source);
             }
-            self.replicas.insert(source, brought);
+            self.replicas.insert(source, Some(brought));
         }
         Ok(step)
     }
@@ -494,7 +494,7 @@ impl Applier {
                     }
                     Ok(_) => {}
                     Err(error) => {
-                        self.replicas.insert(source, before);
+                        self.replicas.insert(source, Some(before));
                         return Err(error);
                     }
                 }
@@ -502,7 +502,7 @@ impl Applier {
         }
         // Its own worker has handed these over as well, or will.
         self.brought.insert(source, replica.applied.index);
-        self.replicas.insert(source, replica);
+        self.replicas.insert(source, Some(replica));
         Ok(stops)
     }
 }

@@ -28,7 +28,7 @@ impl Applier {
         if tasks.len() < 2 {
             return;
         }
-        let known = |task: &ApplyTask| self.replicas.get(&task.region).map(Box::as_ref);
+        let known = |task: &ApplyTask| self.replicas.get(&task.region)?.as_deref();
         let replicas: Vec<&Replica> = tasks.iter().filter_map(known).collect();
         let firsts = || tasks.iter().filter_map(|task| task.entries.first());
         prefetch::own_all(&replicas);

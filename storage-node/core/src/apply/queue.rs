@@ -26,7 +26,9 @@
 
 use crate::respond::Responder;
 use crate::snapshot::install::Move;
-use std::collections::{BTreeMap, VecDeque};
+use indexmap::IndexMap;
+use rustc_hash::FxBuildHasher;
+use std::collections::VecDeque;
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::yadkvpb::LogEntry;
 
@@ -87,7 +89,7 @@ struct Segment {
     /// Regions whose task came with callers, and the others.
     awaited: VecDeque<RegionId>,
     unawaited: VecDeque<RegionId>,
-    tasks: BTreeMap<RegionId, ApplyTask>,
+    tasks: IndexMap<RegionId, ApplyTask, FxBuildHasher>,
     order: Option<Order>,
 }
 
@@ -242,7 +244,7 @@ impl Queue {
                 .segments
                 .front_mut()
                 .expect("invariant: one was pushed if there was none");
-            match segment.tasks.remove(&task.region) {
+            match segment.tasks.swap_remove(&task.region) {
                 Some(later) => {
                     self.bytes -= later.bytes();
                     task.join(later);
@@ -282,7 +284,7 @@ impl Queue {
         while bytes < bytes_max {
             let Some(mut task) = turn
                 .pop_front()
-                .and_then(|region| segment.tasks.remove(&region))
+                .and_then(|region| segment.tasks.swap_remove(&region))
             else {
                 break;
             };
