@@ -13,8 +13,8 @@
 //! written); it is empty or ends with the last entry of the log.
 //!
 //! *Limits and failure*: when the budget is used up, a group gives up its own oldest entries first and then
-//! caches nothing; readers fall back to the engine. Entries that nobody will ask for again (handed out by a
-//! follower; applied by a leader and held by every peer) are given back by [`EntryCache::release`]. An entry may share the buffer of the frame
+//! caches nothing; readers fall back to the engine. Entries that nobody will ask for again (applied here and
+//! held by every peer) are given back by [`EntryCache::release`]. An entry may share the buffer of the frame
 //! it came in; only its own bytes are counted.
 //!
 //! *Next stop*: [`crate::storage`].

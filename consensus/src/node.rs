@@ -314,6 +314,10 @@ impl Node {
             assert!(index <= self.commit(), "only what was committed is applied");
             self.raw.advance_apply_to(index.0);
             self.raw.mut_store().applied(index);
+            // A leader may have to send them again: its tick decides.
+            if self.role() != Role::Leader {
+                self.raw.mut_store().release(index);
+            }
         }
     }
 

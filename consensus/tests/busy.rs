@@ -5,6 +5,7 @@ mod harness;
 
 use harness::{Cluster, kind_number, parse_change};
 use std::sync::Arc;
+use std::time::Duration;
 use yadkv_consensus::{Config, FAMILIES, FIRST_INDEX, FIRST_TERM, LogStore, Members, Node, Start};
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
@@ -94,33 +95,61 @@ fn append_behind(index: u64, bytes: usize) -> RaftMessage {
     }
 }
 
-/// Else they are read from the disk, one by one, while all groups wait.
+/// Followers of one store, each of which is sent an entry in each round, and apply that stands still.
+struct Followers {
+    log: LogStore,
+    nodes: Vec<Node>,
+    last: u64,
+}
+
+impl Followers {
+    /// What an entry costs in the cache.
+    const COST: usize = 1000;
+
+    fn new(groups: u64, cached_entries: usize) -> Self {
+        let disk = Memory::new(FAMILIES.len());
+        let log = LogStore::open(Arc::new(disk.clone()), cached_entries * Self::COST).unwrap();
+        let open = |group| follower(&disk, &log, RegionId(group));
+        let (nodes, last) = ((1..=groups).map(open).collect(), FIRST_INDEX.0);
+        Self { log, nodes, last }
+    }
+
+    /// How many entries are handed out. The disk is given none: who asks it finds his log damaged.
+    fn round(&mut self, now: Moment) -> usize {
+        for node in &mut self.nodes {
+            let append = append_behind(self.last, Self::COST - 96);
+            node.step(append, now).unwrap();
+        }
+        self.last += 1;
+        let ready = |node: &mut Node| node.ready(&mut WriteBatch::new(), now);
+        let readies: Vec<_> = self.nodes.iter_mut().map(ready).collect();
+        let mut handed = 0;
+        for (node, ready) in self.nodes.iter_mut().zip(readies) {
+            assert_eq!(node.damage(), None, "the disk was read");
+            let ready = ready.unwrap();
+            handed += ready.committed.len();
+            handed += node.persisted(ready, now).committed.len();
+        }
+        handed
+    }
+}
+
 #[test]
 fn what_many_groups_gather_in_one_round_stays_in_the_cache_however_slow_apply_is() {
-    const COST: usize = 1000;
-    let disk = Memory::new(FAMILIES.len());
-    let log = LogStore::open(Arc::new(disk.clone()), 20 * COST).unwrap();
-    let open = |group| follower(&disk, &log, RegionId(group));
-    let mut nodes: Vec<Node> = (1..=7).map(open).collect();
-    let (now, mut waiting, mut seen) = (Moment(2), 0, Vec::new());
-    for index in FIRST_INDEX.0..FIRST_INDEX.0 + 6 {
-        let (mut batch, mut readies) = (WriteBatch::new(), Vec::new());
-        for node in &mut nodes {
-            node.step(append_behind(index, COST - 96), now).unwrap();
-            waiting += 1;
-        }
-        for node in &mut nodes {
-            readies.push(node.ready(&mut batch, now).unwrap());
-        }
-        disk.write(batch, Durability::Synced).unwrap();
-        for (node, ready) in nodes.iter_mut().zip(readies) {
-            waiting -= ready.committed.len();
-            waiting -= node.persisted(ready, now).committed.len();
-        }
-        assert_eq!(log.cached_bytes(), waiting * COST, "after entry {index}");
-        seen.push(waiting);
-    }
-    assert_eq!(seen, [7, 14, 11, 16, 7, 14], "gathered while there is room");
+    let mut followers = Followers::new(14, 40);
+    let handed = [(); 12].map(|()| followers.round(Moment(2)));
+    assert_eq!(handed[..2], [0, 0], "gathered while there is room");
+    let waiting = 14 * handed.len() - handed.iter().sum::<usize>();
+    assert!(waiting <= 40, "{handed:?}");
+}
+
+#[test]
+fn what_is_handed_out_stays_for_a_campaign_while_there_is_room() {
+    let mut followers = Followers::new(1, 40);
+    let later = Moment(2).after(Duration::from_secs(1));
+    let handed = [Moment(2), Moment(2), later].map(|now| followers.round(now));
+    assert_eq!(handed, [0, 0, 2]);
+    assert_eq!(followers.log.cached_bytes(), 3 * Followers::COST);
 }
 
 #[test]

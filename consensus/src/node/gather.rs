@@ -12,7 +12,7 @@
 //! *Invariants*: what raft-rs sees, a leader could have sent before it heard the acknowledgements. That is not so of an append
 //! that changes members, which is left as it is: whoever has a change in its log must know that the one before is committed.
 //!
-//! *Limits*: nothing is gathered while the store's cache of entries is crowded, or will be by what was gathered in this round:
+//! *Limits*: nothing is gathered while the store's cache of entries is crowded, or will be by what has come in this round:
 //! they would be read from the disk.
 //!
 //! *Source*: Raft thesis §4.1 (one change of members at a time).
@@ -54,9 +54,9 @@ impl Node {
             && !entries.is_empty()
             && entries.iter().all(|entry| entry.kind != MEMBERS_ENTRY)
             && !self.raw.store().is_cache_crowded();
+        self.raw.mut_store().expect(bytes);
         if can_wait {
             append.commit = append.commit.min(commit.0);
-            self.raw.mut_store().expect(bytes);
         }
     }
 }

@@ -202,11 +202,12 @@ impl Node {
         }
     }
 
-    /// A follower's cache lets go of committed entries at once: what it has gathered makes room for the append that ends the gathering,
-    /// however long apply takes. A leader may have to send them again: its tick decides.
+    /// In a crowded cache, what a follower has gathered makes room for the append that ends the gathering, however long apply takes.
+    /// Else it stays until it is applied: a campaign reads it.
     fn hand_out(&mut self, committed: Vec<Entry>) -> Vec<LogEntry> {
         if let Some(last) = committed.last()
             && self.role() != Role::Leader
+            && self.raw.store().is_cache_crowded()
         {
             self.raw.mut_store().release(Index(last.index));
         }
