@@ -4,6 +4,7 @@
 mod harness;
 
 use harness::{Cluster, kind_number, parse_change};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_consensus::{Config, FAMILIES, FIRST_INDEX, FIRST_TERM, LogStore, Members, Node, Start};
@@ -95,11 +96,10 @@ fn append_behind(index: u64, bytes: usize) -> RaftMessage {
     }
 }
 
-/// Followers of one store, each of which is sent an entry in each round, and apply that stands still.
+/// Followers of one store, and apply that stands still.
 struct Followers {
     log: LogStore,
     nodes: Vec<Node>,
-    last: u64,
 }
 
 impl Followers {
@@ -110,21 +110,21 @@ impl Followers {
         let disk = Memory::new(FAMILIES.len());
         let log = LogStore::open(Arc::new(disk.clone()), cached_entries * Self::COST).unwrap();
         let open = |group| follower(&disk, &log, RegionId(group));
-        let (nodes, last) = ((1..=groups).map(open).collect(), FIRST_INDEX.0);
-        Self { log, nodes, last }
+        let nodes = (1..=groups).map(open).collect();
+        Self { log, nodes }
     }
 
-    /// How many entries are handed out. The disk is given none: who asks it finds his log damaged.
-    fn round(&mut self, now: Moment) -> usize {
-        for node in &mut self.nodes {
-            let append = append_behind(self.last, Self::COST - 96);
+    /// Some of them are sent an entry each; how many entries they hand out. The disk is given none: who asks it finds his log damaged.
+    fn round(&mut self, groups: Range<usize>, now: Moment) -> usize {
+        let nodes = &mut self.nodes[groups];
+        for node in &mut *nodes {
+            let append = append_behind(node.last_index().0, Self::COST - 96);
             node.step(append, now).unwrap();
         }
-        self.last += 1;
         let ready = |node: &mut Node| node.ready(&mut WriteBatch::new(), now);
-        let readies: Vec<_> = self.nodes.iter_mut().map(ready).collect();
+        let readies: Vec<_> = nodes.iter_mut().map(ready).collect();
         let mut handed = 0;
-        for (node, ready) in self.nodes.iter_mut().zip(readies) {
+        for (node, ready) in nodes.iter_mut().zip(readies) {
             assert_eq!(node.damage(), None, "the disk was read");
             let ready = ready.unwrap();
             handed += ready.committed.len();
@@ -135,19 +135,29 @@ impl Followers {
 }
 
 #[test]
-fn what_many_groups_gather_in_one_round_stays_in_the_cache_however_slow_apply_is() {
+fn what_many_groups_gather_in_one_round_stays_in_the_cache() {
     let mut followers = Followers::new(14, 40);
-    let handed = [(); 12].map(|()| followers.round(Moment(2)));
+    let handed = [(); 12].map(|()| followers.round(0..14, Moment(2)));
     assert_eq!(handed[..2], [0, 0], "gathered while there is room");
     let waiting = 14 * handed.len() - handed.iter().sum::<usize>();
     assert!(waiting <= 40, "{handed:?}");
 }
 
 #[test]
+fn what_waits_for_apply_leaves_other_groups_room_in_the_cache() {
+    let mut followers = Followers::new(21, 40);
+    for _ in 0..3 {
+        followers.round(0..14, Moment(2));
+    }
+    let handed = [(); 2].map(|()| followers.round(14..21, Moment(2)));
+    assert_eq!(handed, [0, 7]);
+}
+
+#[test]
 fn what_is_handed_out_stays_for_a_campaign_while_there_is_room() {
     let mut followers = Followers::new(1, 40);
     let later = Moment(2).after(Duration::from_secs(1));
-    let handed = [Moment(2), Moment(2), later].map(|now| followers.round(now));
+    let handed = [Moment(2), Moment(2), later].map(|now| followers.round(0..1, now));
     assert_eq!(handed, [0, 0, 2]);
     assert_eq!(followers.log.cached_bytes(), 3 * Followers::COST);
 }
