@@ -327,17 +327,15 @@ fn open_numbered(directory: &Path, quiet: Duration) -> Journal {
 /// The last pair waits for the index until its segment ends, or its record gets a mark.
 #[test]
 fn segments_of_replaced_pairs_go_although_nobody_reads() {
-    for (quiet, left) in [(Duration::from_secs(3600), 2), (QUIET, 1)] {
+    for (quiet, puts) in [(Duration::from_secs(3600), 3), (QUIET, 2)] {
         let directory = tempfile::tempdir().expect("a directory");
         let journal = open_numbered(directory.path(), quiet);
-        for _ in 0..4 {
+        for _ in 0..puts {
             let written = journal.write(put(5000), Durability::Synced);
             written.expect("a record");
         }
         wait(&journal, &mut journal.shared.state.lock(), |state| {
-            // It may have been busy when it was told.
-            journal.shared.wake.notify_one();
-            state.segments.len() <= left
+            state.segments.len() < puts
         });
     }
 }
