@@ -82,7 +82,9 @@ fn a_killed_store_shows_until_it_is_back() {
         "schedule.store_disconnect_time=3s",
         "store.heartbeat_interval=200ms",
     ];
-    let mut cluster = Cluster::start(&[&parts, quick[0], quick[1]]);
+    // Replicas are asked one after the other: in a transfer they would not agree on who leads.
+    let steady = "schedule.balance_leaders=false";
+    let mut cluster = Cluster::start(&[&parts, quick[0], quick[1], steady]);
     write_everywhere(&cluster);
     let all = cluster.ctl(&["region"]);
     let fine = json!({
