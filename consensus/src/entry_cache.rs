@@ -5,12 +5,11 @@
 //! Each group keeps its own run of entries; all groups of a store draw on one [`Budget`] of bytes:
 //!
 //! ```text
-//! log     6 7 8 9 10 11 12     (12 is the last durable entry)
+//! log     6 7 8 9 10 11 12     (12 is the last entry)
 //! cache         9 10 11 12     always a suffix of the log, without holes
 //! ```
 //!
-//! *Invariants*: the cache holds durable entries only ([`EntryCache::append`] is called after the batch was
-//! written); it is empty or ends with the last entry of the log.
+//! *Invariants*: the cache is empty or ends with the last entry of the log.
 //!
 //! *Limits and failure*: when the budget is used up, a group gives up its own oldest entries first and then
 //! caches nothing; readers fall back to the engine. Entries that nobody will ask for again (applied here and
@@ -33,7 +32,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 96;
 #[derive(Debug)]
 pub(crate) struct Budget {
     used: AtomicUsize,
-    /// Of entries that have come and are not written yet.
+    /// Of entries that have come and wait for their round.
     expected: AtomicUsize,
     max: usize,
 }
@@ -69,6 +68,8 @@ impl Budget {
 #[derive(Debug)]
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
+    /// Index of the first one, if there is one: to look at it would miss the processor's cache.
+    first: u64,
     budget: Arc<Budget>,
     /// Its part of [`Budget::expected`].
     expected: usize,
@@ -78,6 +79,7 @@ impl EntryCache {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
         Self {
             entries: VecDeque::new(),
+            first: 0,
             budget,
             expected: 0,
         }
@@ -102,15 +104,17 @@ impl EntryCache {
         }
     }
 
-    /// See [`crate::Node::prefetch`].
-    pub(crate) fn prefetch(&self) {
-        prefetch::ends(&self.entries);
-        self.entries.back().into_iter().for_each(prefetch::own);
+    /// See [`crate::Node::prefetch`]. A leader reads its last entry when that is committed.
+    pub(crate) fn prefetch(&self, leads: bool) {
+        prefetch::next(&self.entries);
+        if let Some(last) = self.entries.back().filter(|_| leads) {
+            prefetch::own(last);
+        }
     }
 
     /// First index held; `None` if empty.
     pub(crate) fn first(&self) -> Option<Index> {
-        self.entries.front().map(|entry| Index(entry.index))
+        (!self.entries.is_empty()).then_some(Index(self.first))
     }
 
     /// The entry at `index`, if held.
@@ -129,20 +133,16 @@ impl EntryCache {
             .skip(usize::try_from(offset).unwrap_or(usize::MAX))
     }
 
-    /// Takes entries that have just become the durable end of the log.
+    /// Takes entries that have just become the end of the log.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
         self.expect_nothing();
         let Some(start) = entries.first().map(|entry| entry.index) else {
             return;
         };
-        while self.entries.back().is_some_and(|last| last.index >= start) {
+        while !self.entries.is_empty() && self.end() > start {
             self.drop_back();
         }
-        if self
-            .entries
-            .back()
-            .is_some_and(|last| last.index + 1 != start)
-        {
+        if self.end() != start {
             self.clear();
         }
         for entry in entries {
@@ -164,6 +164,11 @@ impl EntryCache {
         }
     }
 
+    /// The index behind the last entry.
+    fn end(&self) -> u64 {
+        self.first + self.entries.len() as u64
+    }
+
     fn push(&mut self, entry: Entry) {
         let bytes = cost(&entry);
         while !self.budget.take(bytes) {
@@ -172,11 +177,15 @@ impl EntryCache {
             }
             self.drop_front();
         }
+        if self.entries.is_empty() {
+            self.first = entry.index;
+        }
         self.entries.push_back(entry);
     }
 
     fn drop_front(&mut self) {
         if let Some(entry) = self.entries.pop_front() {
+            self.first += 1;
             self.budget.give_back(cost(&entry));
         }
     }

@@ -92,7 +92,7 @@ pub struct Node {
     reported: RoleChange,
     /// Between `ready` and what follows it.
     writing: bool,
-    /// Rounds that are in the log and not on the disk yet, oldest first.
+    /// Rounds that are not on the disk yet, oldest first; the last one may not even be in the log.
     unsynced: VecDeque<round::Unsynced>,
     /// What was written last, durable or not.
     hard_state: HardState,
@@ -406,7 +406,7 @@ impl Node {
     /// Has the processor fetch what an append or an acknowledgement needs behind pointers.
     pub fn prefetch(&self) {
         prefetch::behind(&self.raw.raft.raft_log.unstable.entries);
-        self.raw.store().prefetch();
+        self.raw.store().prefetch(self.role() == Role::Leader);
         self.prefetch_synced();
     }
 

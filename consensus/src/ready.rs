@@ -22,9 +22,8 @@
 //!
 //! *Next stop*: [`crate::node`].
 
-use crate::layout::HardState;
+use crate::node::RoundNumber;
 use crate::reads::{ReadReady, ReadToken};
-use raft::eraftpb::Entry;
 use yadkv_proto::id::{PeerId, Term};
 use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 
@@ -82,10 +81,9 @@ pub struct Ready {
     pub role: Option<RoleChange>,
     /// The batch must be on disk before [`crate::Node::persisted`].
     pub must_sync: bool,
-    pub(crate) raft: raft::Ready,
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) hard_state: Option<HardState>,
-    pub(crate) send: Vec<RaftMessage>,
+    pub(crate) number: RoundNumber,
+    /// It writes, or the node keeps messages of it back until rounds before it are durable.
+    pub(crate) is_pending: bool,
 }
 // ANCHOR_END: ready
 

@@ -6,8 +6,8 @@
 //! *Types to know*: [`GroupLog`].
 //!
 //! *Life of an append*: [`GroupLog::append`] puts entries, and deletions of a conflicting suffix, into the
-//! caller's batch and changes nothing here → the batch is written → [`GroupLog::appended`] lets readers see it.
-//! Between the two, raft-rs answers from its own unstable part and never asks this log about those positions.
+//! caller's batch, and takes them for the end of the log → the batch is written. Between the two the node takes no input, so
+//! nobody looks for them in the engine.
 //!
 //! *Invariants*: positions `first..=last` are readable, without holes; an entry read from disk has the index of
 //! its key, or the log is damaged.
@@ -34,6 +34,9 @@ use std::cell::OnceCell;
 use std::ops::ControlFlow;
 use yadkv_engine::{Direction, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, Term};
+
+/// Entries that a read makes room for at once; it may end early by their bytes.
+const ROOM_MAX: u64 = 64;
 
 /// The log, hard state and members of one group.
 pub(crate) struct GroupLog {
@@ -141,23 +144,24 @@ impl GroupLog {
     }
 
     /// Puts `entries` into `batch`, and takes out of the log what they replace.
-    pub(crate) fn append(&self, entries: &[Entry], batch: &mut WriteBatch) {
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
-            return;
-        };
+    pub(crate) fn append(&mut self, entries: Vec<Entry>, batch: &mut WriteBatch) {
         let old_last = self.terms.last().0;
+        let fits =
+            |first: &Entry| first.index > self.truncated.index.0 && first.index <= old_last + 1;
         assert!(
-            first.index > self.truncated.index.0 && first.index <= old_last + 1,
+            entries.first().is_none_or(fits),
             "an append continues or overwrites the log"
         );
-        for entry in entries {
+        for entry in &entries {
             let key = layout::entry_key(self.group, Index(entry.index));
             let value = layout::encode_entry(message::entry_out(entry.clone()));
             batch.put_value(layout::LOG, key, value);
+            self.terms.append(Index(entry.index), Term(entry.term));
         }
-        for index in last.index + 1..=old_last {
+        for index in self.terms.last().0 + 1..=old_last {
             batch.delete(layout::LOG, layout::entry_key(self.group, Index(index)));
         }
+        self.cache.append(entries);
     }
 
     /// Puts the hard state into `batch`.
@@ -167,14 +171,6 @@ impl GroupLog {
             layout::hard_state_key(self.group),
             layout::encode_hard_state(state),
         );
-    }
-
-    /// What [`Self::append`] put into a batch is durable now.
-    pub(crate) fn appended(&mut self, entries: Vec<Entry>) {
-        for entry in &entries {
-            self.terms.append(Index(entry.index), Term(entry.term));
-        }
-        self.cache.append(entries);
     }
 
     /// What [`Self::put_hard_state`] put into a batch is durable now.
@@ -217,14 +213,14 @@ impl GroupLog {
         self.cache.is_crowded()
     }
 
-    /// So many bytes of entries have come, and count for that until the round is written.
+    /// So many bytes of entries have come, and count for that until their round.
     pub(crate) fn expect(&mut self, bytes: usize) {
         self.cache.expect(bytes);
     }
 
     /// See [`crate::Node::prefetch`].
-    pub(crate) fn prefetch(&self) {
-        self.cache.prefetch();
+    pub(crate) fn prefetch(&self, leads: bool) {
+        self.cache.prefetch(leads);
     }
 
     /// Nobody will read entries up to `index` soon.
@@ -345,7 +341,7 @@ impl Storage for GroupLog {
         }
         assert!(
             high <= self.terms.last().0 + 1,
-            "raft-rs asks for durable entries only"
+            "raft-rs asks only for entries that it has handed over"
         );
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         let cached = self.cache.first().map_or(high, |first| first.0.min(high));
@@ -358,6 +354,7 @@ impl Storage for GroupLog {
         }
         let mut bytes: u64 = entries.iter().map(size).sum();
         let start = low.max(cached);
+        entries.reserve_exact(high.saturating_sub(start).min(ROOM_MAX) as usize);
         for entry in self.cache.from(Index(start)) {
             bytes += size(entry);
             if entry.index >= high || (bytes > bytes_max && !entries.is_empty()) {

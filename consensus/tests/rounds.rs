@@ -98,6 +98,36 @@ fn a_leader_goes_on_and_applies_what_its_own_disk_has() {
     assert_eq!(committed.collect::<Vec<_>>(), ["a", "b"]);
 }
 
+#[test]
+fn a_round_that_only_commits_neither_waits_for_a_later_entry_nor_makes_it_durable() {
+    let mut cluster = proposed();
+    let now = cluster.now;
+    let (first, appends) = go_on(&mut cluster, 1);
+    cluster.node(1).synced(first, now);
+    cluster.node(1).propose("b".into(), now).unwrap();
+    let (second, next) = go_on(&mut cluster, 1);
+    for append in [appends, next].concat() {
+        let to = append.to;
+        cluster.node(to).step(append, now).unwrap();
+        cluster.work(to);
+    }
+    for answer in std::mem::take(&mut cluster.network) {
+        cluster.node(1).step(answer, now).unwrap();
+    }
+    let commit = |cluster: &mut Cluster| {
+        let (mut ready, _) = write(cluster, 1);
+        assert!(!cluster.node(1).waits_for_disk(&ready));
+        let mut committed = std::mem::take(&mut ready.committed);
+        committed.extend(cluster.node(1).persisted(ready, now).committed);
+        assert!(!cluster.node(1).has_ready());
+        let data = committed.into_iter().map(|entry| entry.data);
+        data.collect::<Vec<_>>()
+    };
+    assert_eq!(commit(&mut cluster), ["a"]);
+    cluster.node(1).synced(second, now);
+    assert_eq!(commit(&mut cluster), ["b"]);
+}
+
 /// Else it would lose its office without knowing whether the entry is committed.
 #[test]
 fn a_leader_hands_over_when_all_is_committed() {

@@ -45,10 +45,16 @@ pub fn behind<T>(list: &[T]) {
 /// The first item of a queue, and the place of the next one.
 #[inline]
 pub fn ends<T>(queue: &VecDeque<T>) {
-    let (first, second) = queue.as_slices();
-    if let Some(front) = first.first() {
+    if let Some(front) = queue.front() {
         own(front);
     }
+    next(queue);
+}
+
+/// The place of the next item of a queue.
+#[inline]
+pub fn next<T>(queue: &VecDeque<T>) {
+    let (first, second) = queue.as_slices();
     behind(if second.is_empty() { first } else { second });
 }
 

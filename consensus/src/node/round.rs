@@ -2,9 +2,9 @@
 //!
 //! *Place*: part of [`Node`]; the caller's loop in [`crate`] carries a round out.
 //!
-//! *Life of a round*: [`Node::ready`] starts a round of heartbeats if reads wait, takes raft-rs's own ready apart,
-//! and adds entries and hard state to the caller's batch → the caller writes it → [`Node::persisted`] lets the log
-//! view see the entries, then raft-rs, which may commit more.
+//! *Life of a round*: [`Node::ready`] starts a round of heartbeats if reads wait, takes raft-rs's own ready apart and gives it
+//! back, adds entries and hard state to the caller's batch, and keeps what has to wait for them → the caller writes the batch →
+//! [`Node::persisted`] tells raft-rs, which may commit more.
 //!
 //! *Rounds in a row*: a caller that does not wait for its disk says [`Node::written`] instead, goes on, and later [`Node::synced`].
 //! What has to wait then leaves in the order of the rounds; what is committed comes out of the next one.
@@ -36,7 +36,7 @@ use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 /// each batch of entries, the record took a fourteenth of all puts where many regions write little each.
 const COMMIT_STEP: u64 = 64;
 
-/// A round that is in the log and not on the disk yet.
+/// A round that is not on the disk yet.
 pub(super) struct Unsynced {
     number: RoundNumber,
     hard_state: Option<HardState>,
@@ -79,8 +79,12 @@ impl Node {
         let reads = self.answer_reads(raft.take_read_states());
         let entries = raft.take_entries();
         let hard_state = self.hard_state_to_write(raft.hs().is_some(), &entries);
-        let log = self.raw.store();
-        log.append(&entries, batch);
+        let writes = hard_state.is_some() || !entries.is_empty();
+        if !entries.is_empty() {
+            self.quiet_ticks = 0;
+        }
+        let log = self.raw.mut_store();
+        log.append(entries, batch);
         if let Some(state) = &hard_state {
             log.put_hard_state(state, batch);
         }
@@ -93,7 +97,6 @@ impl Node {
         let early = office_durable && !self.holds_back();
         let (mut send_now, later) = self.split_messages(messages, early);
         let mut send = std::mem::take(&mut self.held_messages);
-        let writes = hard_state.is_some() || !entries.is_empty();
         match planted::is(Planted::RoundOvertakes) && !writes {
             true => send_now.extend(later),
             false => join(&mut send, later),
@@ -102,6 +105,20 @@ impl Node {
         self.reported = role.unwrap_or(self.reported);
         let must_sync = raft.must_sync() || self.must_write_commit();
         self.hard_state = hard_state.unwrap_or(self.hard_state);
+        let number = RoundNumber(raft.number());
+        // Here and not after the write, when the replica has left the processor's nearest cache.
+        self.raw.advance_append_async(raft);
+        let is_pending = writes || !send.is_empty();
+        if is_pending {
+            self.unsynced.push_back(Unsynced {
+                number,
+                hard_state,
+                send,
+            });
+        } else if self.unsynced.is_empty() {
+            // Else a later round tells raft-rs: it takes this for all rounds up to the one that is named.
+            self.raw.on_persist_ready(number.0);
+        }
         self.writing = true;
         Some(Ready {
             send_now,
@@ -111,35 +128,23 @@ impl Node {
             snapshots,
             role,
             must_sync,
-            raft,
-            entries,
-            hard_state,
-            send,
+            number,
+            is_pending,
         })
     }
 
-    /// Whether `ready` or a round before it has something for the disk. If not, it is [`Self::persisted`] as it is.
+    /// Whether `ready` has something for the disk, or something to say after a round that has. If not, it is [`Self::persisted`] as
+    /// it is.
     pub fn waits_for_disk(&self, ready: &Ready) -> bool {
-        ready.must_sync || !self.unsynced.is_empty()
+        ready.must_sync || (ready.is_pending && self.unsynced.len() > 1)
     }
 
-    /// The batch of `ready` is in the log, and will be durable later: [`Self::synced`] with this number. Until then further rounds
-    /// may be made.
+    /// The batch of `ready` is in the log before the next input, and will be durable later: [`Self::synced`] with this number. Until
+    /// then further rounds may be made.
     pub fn written(&mut self, ready: Ready) -> RoundNumber {
-        assert!(self.writing, "written follows ready");
+        assert!(self.writing, "a write follows ready");
         self.writing = false;
-        if !ready.entries.is_empty() {
-            self.quiet_ticks = 0;
-        }
-        let number = RoundNumber(ready.raft.number());
-        self.raw.mut_store().appended(ready.entries);
-        self.raw.advance_append_async(ready.raft);
-        self.unsynced.push_back(Unsynced {
-            number,
-            hard_state: ready.hard_state,
-            send: ready.send,
-        });
-        number
+        ready.number
     }
 
     /// All rounds up to this one are durable. What is committed by that comes out of the next [`Self::ready`].
@@ -162,31 +167,21 @@ impl Node {
 
     /// The batch of `ready` was written, and synced if it had to be, as all before it were. Never call it before.
     pub fn persisted(&mut self, ready: Ready, now: Moment) -> Persisted {
-        assert!(self.writing, "persisted follows ready");
-        assert!(
-            self.unsynced.is_empty(),
-            "rounds are durable in their order"
-        );
-        self.writing = false;
-        if !ready.entries.is_empty() {
-            self.quiet_ticks = 0;
+        let is_pending = ready.is_pending;
+        let number = self.written(ready);
+        if !is_pending {
+            return Persisted::default();
         }
-        let log = self.raw.mut_store();
-        log.appended(ready.entries);
-        if let Some(state) = ready.hard_state {
-            log.hard_state_written(state);
-        }
-        let mut light = self.raw.advance_append(ready.raft);
-        let committed = self.hand_out(light.take_committed_entries());
-        self.adjust(now);
+        assert_eq!(self.unsynced.len(), 1, "rounds are durable in their order");
+        let mut send = self.synced(number, now);
+        let (committed, messages) = self.take_consequences();
+        let committed = self.hand_out(committed);
         if self.is_damaged() {
             return Persisted::default();
         }
         let committed = self.hold(committed);
-        let messages = light.take_messages();
         let snapshots = snapshots_wanted(&messages);
         let bytes_max = self.config.message_bytes_max;
-        let mut send = ready.send;
         let list = match self.holds_back() {
             true => &mut self.held_messages,
             false => &mut send,
@@ -200,6 +195,25 @@ impl Node {
             committed,
             snapshots,
         }
+    }
+
+    /// What raft-rs has committed, and has to say, because a round is durable.
+    fn take_consequences(&mut self) -> (Vec<Entry>, Vec<Message>) {
+        if !self.raw.has_ready() {
+            return Default::default();
+        }
+        let mut raft = self.raw.ready();
+        assert!(
+            !raft.must_sync()
+                && raft.persisted_messages().is_empty()
+                && raft.read_states().is_empty(),
+            "all else takes an input"
+        );
+        let consequences = (raft.take_committed_entries(), raft.take_messages());
+        let number = raft.number();
+        self.raw.advance_append_async(raft);
+        self.raw.on_persist_ready(number);
+        consequences
     }
 
     /// In a crowded cache, what a follower has gathered makes room for the append that ends the gathering, however long apply takes.
