@@ -1,4 +1,4 @@
-//! What a group spares itself while it is being written to: applies of single entries, and heartbeats.
+//! What a group spares itself while it is being written to: applies of single entries, heartbeats, and ticks.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -7,7 +7,9 @@ use harness::{Cluster, kind_number, parse_change};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_consensus::{Config, FAMILIES, FIRST_INDEX, FIRST_TERM, LogStore, Members, Node, Start};
+use yadkv_consensus::{
+    Config, FAMILIES, FIRST_INDEX, FIRST_TERM, LogStore, Members, Node, Role, Start,
+};
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
 use yadkv_proto::id::{PeerId, RegionId};
@@ -228,4 +230,43 @@ fn a_read_whose_heartbeats_were_lost_gets_others() {
     cluster.work(1);
     cluster.network.clear();
     assert!(beats(&mut cluster, 3));
+}
+
+/// Of the ticks that node 3 gets without a word from its leader: how many are only counted, and at which one it campaigns.
+fn ticks_alone(may_count: bool) -> (usize, usize) {
+    let mut cluster = led(0);
+    put(&mut cluster, 1);
+    let mut counted = 0;
+    let campaigns = |_| {
+        cluster.advance(100);
+        let now = cluster.now;
+        let node = cluster.node(3);
+        match may_count && node.count_tick() {
+            true => counted += 1,
+            false => node.tick(now),
+        }
+        node.role() != Role::Follower
+    };
+    let at = (0..100).position(campaigns).expect("it campaigns");
+    (counted, at)
+}
+
+#[test]
+fn ticks_that_are_only_counted_bring_an_election_as_soon() {
+    let (_, at) = ticks_alone(false);
+    assert_eq!(ticks_alone(true), (3, at));
+}
+
+#[test]
+fn a_leader_needs_its_ticks_and_so_does_a_follower_that_waits_for_an_answer() {
+    let mut cluster = led(0);
+    put(&mut cluster, 1);
+    let now = cluster.now;
+    cluster.node(3).read_index(now).unwrap();
+    let counts = [2, 3].map(|id| cluster.node(id).count_tick());
+    assert_eq!(counts, [true, false]);
+    for _ in 0..20 {
+        assert!(!cluster.node(1).count_tick());
+        cluster.tick_all();
+    }
 }

@@ -8,6 +8,8 @@
 //! answers to its reads. While a group is being written to, its heartbeat is put off: it comes as long after the last
 //! append as it would after another heartbeat.
 //!
+//! *Why [`Node::count_tick`]*: it needs a few lines of the processor's cache, and a tick with what its caller does beside it dozens.
+//!
 //! *Limits*: one tick is one tick however late it comes; real time is compared with real time only.
 //!
 //! *Scenario*: `consensus/tests/scripts/lease`.
@@ -40,6 +42,19 @@ impl Node {
         self.release_cache();
         self.forget_arrived();
         self.adjust(now);
+    }
+
+    /// Instead of a tick, if all that it would do is count: in a follower that has heard its leader within a heartbeat's time, and
+    /// asks it nothing. Whether that is so.
+    pub fn count_tick(&mut self) -> bool {
+        self.assert_accepts_input();
+        let raft = &mut self.raw.raft;
+        let follows = raft.state == raft::StateRole::Follower && raft.leader_id != raft::INVALID_ID;
+        let only_counts = follows
+            && raft.election_elapsed < raft.heartbeat_timeout()
+            && !self.reads.has_pending();
+        raft.election_elapsed += usize::from(only_counts);
+        only_counts
     }
 
     fn tick_leader(&mut self, now: Moment) {
