@@ -327,7 +327,10 @@ impl StoreHost {
         if round.must_sync && !planted::is(Planted::FsyncSkipped) {
             disk.sync().expect("memory engines fail only when told to");
         }
-        let effects = host.worker.persisted(*round, now);
+        let effects = Effects {
+            send: host.worker.persisted(*round, now),
+            ..Effects::default()
+        };
         self.carry_out(scheduler, effects);
         self.go_on(scheduler, number);
     }

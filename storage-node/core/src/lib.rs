@@ -11,7 +11,7 @@
 //! ```text
 //! request → front (validate, build a command) → worker.handle (check, queue)
 //!   → worker.round (pack, propose, one batch for all touched regions) → [log write + fsync]
-//!   → worker.persisted (messages, committed entries) → applier.prepare → [kv write]
+//!   → worker.persisted (messages) → worker.round (committed entries) → applier.prepare → [kv write]
 //!   → prepared.finish (clock, replies) → worker.handle(Applied)
 //! ```
 //! The steps in brackets are done by the caller, between the calls.

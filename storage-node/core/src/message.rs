@@ -288,15 +288,23 @@ pub struct Round {
     pub must_sync: bool,
     /// Messages that may leave before the write.
     pub send_now: Vec<Envelope>,
-    pub(crate) readies: Vec<(RegionId, yadkv_consensus::Ready)>,
+    pub(crate) unsynced: Vec<RegionRound>,
     /// What became possible without waiting for the write.
     pub effects: Effects,
+}
+
+/// A region's part of a round, by the node that made it: the region may have another one when the disk is done.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RegionRound {
+    pub(crate) region: RegionId,
+    pub(crate) node: u64,
+    pub(crate) number: yadkv_consensus::RoundNumber,
 }
 
 impl Round {
     /// Regions that have something to be written.
     pub fn regions(&self) -> usize {
-        self.readies.len()
+        self.unsynced.len()
     }
 }
 

@@ -22,7 +22,6 @@ use crate::layout::FORMAT;
 use crate::members::{self, Unfit};
 use crate::message::{ChangeTask, Effects};
 use prost::Message;
-use std::sync::Arc;
 use yadkv_consensus::{MemberChange, MembersChange};
 use yadkv_proto::id::PeerId;
 use yadkv_proto::metapb::{PeerRole, Region};
@@ -137,9 +136,7 @@ impl Peer {
             "members changed"
         );
         let members = members::of(&done.region);
-        let next = self.view.with_members(done.region);
-        self.view.withdraw();
-        self.view = Arc::new(next);
+        self.replace_view(self.view.with_members(done.region));
         if self.is_over() {
             // The others may lead on only if they know that it is committed.
             return self.node.announce_commit();

@@ -32,7 +32,6 @@ use crate::planted::{self, Planted};
 use crate::refusal;
 use crate::size::Size;
 use prost::Message;
-use std::sync::Arc;
 use std::time::Duration;
 use yadkv_consensus::LogStore;
 use yadkv_proto::errorpb;
@@ -270,8 +269,7 @@ impl Peer {
 
     /// The same range under another epoch.
     fn take_view(&mut self, region: Region, effects: &mut Effects) {
-        self.view.withdraw();
-        self.view = Arc::new(self.view.with_members(region));
+        self.replace_view(self.view.with_members(region));
         if self.is_leader() {
             self.node.announce_commit();
             self.report(effects);
@@ -287,7 +285,7 @@ impl Peer {
         );
         let next = self.view.followed_by(done.region.clone(), Vec::new());
         self.view.retire(vec![done.region.clone()]);
-        self.view = Arc::new(next.having_merged(&done.merged));
+        self.replace_view(next.having_merged(&done.merged));
         let source = self.merge.beside.take();
         let source = source.filter(|(source, _)| *source == (done.source, done.prepared));
         self.size = self.size.joined(source.as_ref().map(|(_, size)| &**size));

@@ -72,8 +72,8 @@ pub struct Peer {
     inherited: Index,
     /// Bytes of committed entries that were handed to apply and are not applied, as far as this replica knows.
     unapplied_bytes: u64,
-    /// Whether there may be a right to read to be withdrawn: followers need not look.
-    has_published: bool,
+    /// The right to read that its view has: most rounds change nothing of it, and need not look there.
+    published: Option<(Term, Moment)>,
     queue: propose::Queue,
     proposals: propose::Proposals,
     reads: read_index::Reads,
@@ -112,7 +112,7 @@ impl Peer {
             handed: applied.index,
             inherited: Index(0),
             unapplied_bytes: 0,
-            has_published: false,
+            published: None,
             queue: propose::Queue::default(),
             proposals: propose::Proposals::default(),
             reads: read_index::Reads::default(),
@@ -194,6 +194,11 @@ impl Peer {
         self.report_if_due(now, config, effects);
         self.rest_if_due(now.moment, config, effects);
         self.rest_if_asked(now.moment, effects);
+    }
+
+    /// Instead of a tick, in a follower that hears its leader: what else is due waits for a later one. Whether it is such a one.
+    pub fn count_tick(&mut self) -> bool {
+        self.node.count_tick()
     }
 
     /// Starts an election at once (first regions, and parts of a split).

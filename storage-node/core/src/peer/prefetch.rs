@@ -20,7 +20,7 @@ impl Peer {
 
     pub(crate) fn prefetch_far(&self) {
         prefetch::shared(&self.view.region().peers[..]);
-        if self.has_published {
+        if self.published.is_some() {
             self.view.prefetch_borders();
             self.view.prefetch_office();
         }
@@ -28,15 +28,16 @@ impl Peer {
 
     /// For [`Self::synced`].
     pub(crate) fn prefetch_synced_near(&self) {
-        self.view.prefetch();
+        if self.published.is_none() {
+            self.view.prefetch();
+        }
         self.node.prefetch_synced();
     }
 
-    /// A leader publishes its lease then, anybody else acknowledges.
+    /// A follower acknowledges then.
     pub(crate) fn prefetch_synced_far(&self) {
-        match self.has_published {
-            true => self.view.prefetch_office(),
-            false => prefetch::shared(&self.view.region().peers[..]),
+        if self.published.is_none() {
+            prefetch::shared(&self.view.region().peers[..]);
         }
     }
 }

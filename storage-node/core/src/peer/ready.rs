@@ -2,8 +2,8 @@
 //!
 //! *Life of a round*: `round` proposes what is queued, takes the node's Ready (entries and hard state into the
 //! shared batch; messages that may leave first; entries that were durable before) → the caller writes →
-//! `persisted` (messages that had to wait, entries that are durable now), or `written`, and `synced` some rounds later. A replica that has
-//! nothing for the disk does not wait for what others have.
+//! `synced`, at once or some rounds later (messages that had to wait). A replica that has nothing for the disk does not wait for what
+//! others have.
 //!
 //! *Invariants*: the delegate is withdrawn before any message of the same round leaves, so a transfer's
 //! MsgTimeoutNow never overtakes it.
@@ -14,16 +14,18 @@ use super::Peer;
 use crate::apply::queue::ApplyTask;
 use crate::apply::{Change, Progress};
 use crate::config::Config;
-use crate::message::{Effects, Round};
+use crate::message::{Effects, RegionRound, Round};
 use crate::refusal;
 use crate::thrift::Thrift;
+use crate::view::RegionView;
+use std::sync::Arc;
 use yadkv_consensus::{Ready, Role, RoleChange, RoundNumber};
 use yadkv_proto::id::{Index, StoreId, Term};
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, LogEntry};
 
 impl Peer {
-    /// Before the log write. Whether it is done without one, and wants the next round.
+    /// Before the log write, until which it takes no input. Whether it wants the next round.
     pub fn round(
         &mut self,
         now: Now,
@@ -57,29 +59,27 @@ impl Peer {
         self.envelopes(std::mem::take(&mut ready.send_now), &mut round.send_now);
         let snapshots = std::mem::take(&mut ready.snapshots);
         self.send_snapshots(snapshots, now.moment, &mut round.effects);
-        if !self.node.waits_for_disk(&ready) {
-            self.persisted(ready, now, &mut round.effects);
-            return self.wants_round(config);
+        if self.node.waits_for_disk(&ready) {
+            round.must_sync |= ready.must_sync;
+            round.unsynced.push(RegionRound {
+                region: self.id(),
+                node: self.node.life(),
+                number: self.node.written(ready),
+            });
+        } else {
+            self.end_round(ready, now, &mut round.effects);
         }
-        round.must_sync |= ready.must_sync;
         round.effects.tally.add(std::mem::take(&mut self.tally));
-        round.readies.push((self.id(), ready));
-        false
+        self.wants_round(config)
     }
 
-    /// After it.
-    pub fn persisted(&mut self, ready: Ready, now: Now, effects: &mut Effects) {
+    /// Ends a round that waits for no write.
+    fn end_round(&mut self, ready: Ready, now: Now, effects: &mut Effects) {
         let persisted = self.node.persisted(ready, now.moment);
         self.commit(persisted.committed, now.moment, effects);
         self.publish_lease();
         self.envelopes(persisted.send, &mut effects.send);
         self.send_snapshots(persisted.snapshots, now.moment, effects);
-        effects.tally.add(std::mem::take(&mut self.tally));
-    }
-
-    /// The write is in the log, and not on the disk yet.
-    pub fn written(&mut self, ready: Ready) -> RoundNumber {
-        self.node.written(ready)
     }
 
     /// All rounds up to this one are on the disk. What is committed by that comes with the next one.
@@ -166,7 +166,7 @@ impl Peer {
             self.report(effects);
             self.tell_split(effects);
         } else {
-            self.view.withdraw();
+            self.withdraw();
             self.view.set_office(Term(0));
             self.proposals.abandon_after(self.node.durable_commit());
             self.abandon_split();
@@ -187,20 +187,33 @@ impl Peer {
     // ANCHOR: publish-lease
     /// Publishes or withdraws the right to read under the lease.
     pub(super) fn publish_lease(&mut self) {
-        let applied_own_term = self.applied.term == self.node.term();
-        if applied_own_term && self.is_leader() {
-            self.view.set_ready(self.node.term());
+        let term = self.node.term();
+        let applied_own_term = self.applied.term == term;
+        if applied_own_term && self.is_leader() && self.published.is_none_or(|(of, _)| of != term) {
+            self.view.set_ready(term);
         }
         let lease = self.node.lease();
         match lease.filter(|_| applied_own_term && !self.has_merge_committed()) {
+            Some(until) if self.published == Some((term, until)) => {}
             Some(_) if self.has_unapplied_split() => {}
             Some(until) => {
-                self.view.publish(self.node.term(), until);
-                self.has_published = true;
+                self.view.publish(term, until);
+                self.published = Some((term, until));
             }
-            None if std::mem::take(&mut self.has_published) => self.view.withdraw(),
+            None if self.published.is_some() => self.withdraw(),
             None => {}
         }
     }
     // ANCHOR_END: publish-lease
+
+    fn withdraw(&mut self) {
+        self.view.withdraw();
+        self.published = None;
+    }
+
+    /// The descriptor has changed. The right to read is published anew.
+    pub(super) fn replace_view(&mut self, next: RegionView) {
+        self.withdraw();
+        self.view = Arc::new(next);
+    }
 }

@@ -30,7 +30,6 @@ use crate::request::{CutTask, IdRequest, SplitTask};
 use crate::respond::{Outcome, Responder};
 use crate::split::border;
 use prost::Message;
-use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::errorpb;
 use yadkv_proto::id::{Index, StoreId};
@@ -240,7 +239,7 @@ impl Peer {
             .followed_by(done.region.clone(), done.parts.clone());
         self.view.retire(regions.clone());
         self.size = self.size.cut(self.view.range(), regions.len() as u64);
-        self.view = Arc::new(next);
+        self.replace_view(next);
         let (campaign, index) = (self.is_leader(), done.index);
         effects
             .adopt

@@ -8,8 +8,8 @@
 //! handle(input)…            drain the inbox up to a limit, step each touched peer
 //! round(now)                propose, collect one batch and the messages that may leave at once
 //! [send send_now] [write batch, one fsync] [carry out effects]
-//! persisted(round, now)     the messages that had to wait, what is committed now
-//! [carry out effects]
+//! persisted(round, now)     the messages that had to wait; what is committed now comes with the next round
+//! [send them]
 //! ```
 //! Or further rounds are made while the disk works: [`unsynced`].
 //!
@@ -193,6 +193,7 @@ impl Worker {
 
     /// Takes one input. Nothing leaves before the next [`Worker::round`].
     pub fn handle(&mut self, input: Input, now: Now) -> Result<(), StoreError> {
+        self.unsynced.assert_written();
         match input {
             Input::Tick => self.tick(now)?,
             Input::Raft(envelope) => self.receive(envelope, now)?,
@@ -262,13 +263,12 @@ impl Worker {
             Input::Check(task) => task.context.region_id,
             _ => return,
         };
-        let peer = self.peers.get(&RegionId(region));
-        if peer.is_some_and(|peer| peer.is_wanted(&input, now.moment)) {
-            self.rouse(RegionId(region), now);
-        }
         let Some(peer) = self.peers.get_mut(&RegionId(region)) else {
             return input.refuse(refusal::region_not_found(region));
         };
+        if peer.is_wanted(&input, now.moment) && peer.wake(now.moment) {
+            self.sleepers.wake(peer.id());
+        }
         self.touched.push(peer.id());
         match input {
             Input::Write(task) => {
@@ -380,13 +380,14 @@ impl Worker {
 
     /// Collects what the touched regions want written and sent.
     pub fn round(&mut self, now: Now) -> Round {
+        self.unsynced.round_begins();
         self.touched.sort_unstable();
         self.touched.dedup();
         let mut round = Round {
             batch: WriteBatch::with_capacity(self.touched.len()),
             effects: std::mem::take(&mut self.effects),
             send_now: Vec::with_capacity(self.touched.len()),
-            readies: Vec::with_capacity(self.touched.len()),
+            unsynced: Vec::with_capacity(self.touched.len()),
             ..Default::default()
         };
         let Shared { store, config, .. } = &self.shared;
@@ -396,19 +397,5 @@ impl Worker {
             peer.is_some_and(|peer| peer.round(now, *store, config, &self.thrift, &mut round))
         });
         round
-    }
-
-    /// After the round's batch was written (and synced if it had to be).
-    pub fn persisted(&mut self, round: Round, now: Now) -> Effects {
-        let mut effects = Effects::default();
-        for (region, ready) in round.readies {
-            if let Some(peer) = self.peers.get_mut(&region) {
-                peer.persisted(ready, now, &mut effects);
-                if peer.wants_round(&self.shared.config) {
-                    self.touched.push(region);
-                }
-            }
-        }
-        effects
     }
 }

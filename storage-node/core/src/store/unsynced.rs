@@ -1,22 +1,20 @@
 //! Rounds that are in the log and not on the disk yet.
 //!
-//! *Place*: for hosts that go on while the disk works. Others sync each round and say [`Worker::persisted`].
+//! *Place*: hosts go on while the disk works, or wait for it and say [`Worker::persisted`].
 //!
 //! *Life of a round*: its batch is written → [`Worker::written`] → [`Worker::sync_begins`] → [`Worker::sync_ended`]: what had to wait
 //! leaves. Rounds that are written meanwhile need the next sync, which may begin before this one has ended.
 //!
-//! *Invariants*: an end counts for what was written before the oldest sync under way began: whichever has ended, it began no earlier.
-//! Of each region rounds become durable in their order.
+//! *Invariants*: no input comes between a round and its write (asserted). An end counts for what was written before the oldest sync
+//! under way began: whichever has ended, it began no earlier. Of each region rounds become durable in their order.
 //!
 //! *Next stop*: `yadkv_consensus`'s `node::round`.
 
 use super::{PREFETCHED, Worker};
-use crate::message::Round;
+use crate::message::{RegionRound, Round};
 use crate::planted::{self, Planted};
 use std::collections::VecDeque;
 use std::time::Duration;
-use yadkv_consensus::RoundNumber;
-use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Now;
 use yadkv_proto::yadkvpb::Envelope;
 
@@ -24,19 +22,25 @@ use yadkv_proto::yadkvpb::Envelope;
 /// and not from one whose disk hangs.
 pub const SYNC_PATIENCE: Duration = Duration::from_millis(50);
 
-/// A region's round, by the node that made it: the region may have another one when the disk is done.
-struct Written {
-    region: RegionId,
-    node: u64,
-    number: RoundNumber,
-}
-
-/// All of them, oldest first.
+/// Those of all regions, oldest first.
 #[derive(Default)]
 pub(super) struct Unsynced {
-    rounds: Vec<Written>,
+    rounds: Vec<RegionRound>,
     /// How many of them each sync under way is for.
     syncing: VecDeque<usize>,
+    /// A round was made and its batch is not in the log yet: replicas would look for its entries in vain.
+    writing: bool,
+}
+
+impl Unsynced {
+    pub(super) fn assert_written(&self) {
+        assert!(!self.writing, "no input before a round is written");
+    }
+
+    pub(super) fn round_begins(&mut self) {
+        self.assert_written();
+        self.writing = true;
+    }
 }
 
 impl Worker {
@@ -51,22 +55,16 @@ impl Worker {
     }
 
     /// The round's batch is in the log: a sync that begins after this is for it.
-    pub fn written(&mut self, round: Round) {
-        for (region, ready) in round.readies {
-            let Some(peer) = self.peers.get_mut(&region) else {
-                continue;
-            };
-            let node = peer.node().life();
-            let number = peer.written(ready);
-            self.unsynced.rounds.push(Written {
-                region,
-                node,
-                number,
-            });
-            if peer.wants_round(&self.shared.config) {
-                self.touched.push(region);
-            }
-        }
+    pub fn written(&mut self, mut round: Round) {
+        self.unsynced.writing = false;
+        self.unsynced.rounds.append(&mut round.unsynced);
+    }
+
+    /// Instead of [`Self::written`], if the batch was synced too where it had to be, as all before it were: what may leave now.
+    pub fn persisted(&mut self, round: Round, now: Now) -> Vec<Envelope> {
+        assert!(self.is_synced(), "rounds are durable in their order");
+        self.written(round);
+        self.release(self.unsynced.rounds.len(), now)
     }
 
     /// Somebody is about to sync the log.
@@ -76,7 +74,10 @@ impl Worker {
 
     /// One of them has ended: what may leave now.
     pub fn sync_ended(&mut self, now: Now) -> Vec<Envelope> {
-        let Unsynced { rounds, syncing } = &mut self.unsynced;
+        self.unsynced.assert_written();
+        let Unsynced {
+            rounds, syncing, ..
+        } = &mut self.unsynced;
         let mut durable = syncing.pop_front().unwrap_or(0);
         if planted::is(Planted::SyncCountsForLater) {
             durable = rounds.len();
@@ -86,13 +87,18 @@ impl Worker {
         for count in syncing {
             *count = count.saturating_sub(durable);
         }
+        self.release(durable, now)
+    }
+
+    /// So many of the oldest rounds are on the disk.
+    fn release(&mut self, durable: usize, now: Now) -> Vec<Envelope> {
         let mut send = Vec::with_capacity(durable);
         for at in 0..durable {
             let next = &self.unsynced.rounds[at..durable];
             if at.is_multiple_of(PREFETCHED) {
                 self.prefetch_synced(next.iter().map(|round| round.region));
             }
-            let Written {
+            let RegionRound {
                 region,
                 node,
                 number,

@@ -332,7 +332,7 @@ impl Cluster {
         }
         let later = running.worker.persisted(round, now);
         self.carry_out(id, effects);
-        self.carry_out(id, later);
+        self.network.extend(later);
     }
 
     fn carry_out(&mut self, id: u64, effects: Effects) {

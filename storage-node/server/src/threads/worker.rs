@@ -253,8 +253,8 @@ impl WorkerThread {
         if round.must_sync {
             self.sync_log(sync)?;
         }
-        let effects = self.worker.persisted(round, clock::now());
-        self.carry_out(effects);
+        self.outgoing
+            .send(self.worker.persisted(round, clock::now()));
         Ok(())
     }
 

@@ -1,0 +1,40 @@
+//! The right to read, as readers see it.
+#![allow(clippy::unwrap_used, missing_docs)]
+
+mod harness;
+
+use harness::Cluster;
+use yadkv_proto::eraftpb::ConfChangeType;
+use yadkv_proto::id::RegionId;
+use yadkv_proto::metapb::Peer;
+use yadkv_proto::pdpb::ChangePeer;
+use yadkv_storage_core::message::{ChangeTask, Input};
+
+#[test]
+fn a_leader_reads_on_under_its_lease_when_the_members_have_changed() {
+    let mut cluster = Cluster::new(&[""]);
+    while cluster.leader(1).is_none() {
+        cluster.tick();
+    }
+    cluster.tick();
+    let leads = cluster.leader(1).unwrap();
+    let learner = ChangePeer {
+        peer: Some(Peer {
+            id: 1001,
+            store_id: 4,
+            ..Peer::default()
+        }),
+        change_type: ConfChangeType::AddLearnerNode as i32,
+    };
+    let task = ChangeTask {
+        epoch: cluster.region(1).unwrap().region_epoch.unwrap(),
+        changes: vec![learner],
+    };
+    cluster.input(leads, Input::ChangePeers(RegionId(1), task));
+    cluster.settle();
+    let worker = &cluster.stores[&leads].running.as_ref().unwrap().worker;
+    let view = worker.peer(RegionId(1)).unwrap().view();
+    assert_eq!(view.region().peers.len(), 4);
+    let delegate = view.delegate().expect("it need not wait for a renewal");
+    assert!(delegate.covers(cluster.now.moment));
+}
