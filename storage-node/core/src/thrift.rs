@@ -44,6 +44,11 @@ impl Thrift {
         self.ticks_left == 0
     }
 
+    /// Whether most writes before the last tick were proposed in crowded rounds, and no race is run.
+    pub(crate) fn is_crowded(&self) -> bool {
+        !self.races()
+    }
+
     /// Whether acknowledgements are counted: in a race that somebody may lose.
     pub(crate) fn counts(&self) -> bool {
         self.races() && self.crowding > 0

@@ -1,9 +1,9 @@
-//! Which follower the leaders of a crowded worker put off, and when.
+//! What a crowded worker puts off, and when: a follower of its leaders, and what its own followers have to do.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod harness;
 
-use harness::Cluster;
+use harness::{Answer, Cluster};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::{ApiVersion, RawPutRequest};
 use yadkv_storage_core::config::Config;
@@ -12,16 +12,20 @@ use yadkv_storage_core::message::Input;
 /// One of each region.
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
-/// Store 1 leads all regions. Of the others store 2 is the first to answer.
+/// Store 1 leads their regions, store 2 one more. Of the others store 2 is the first to answer.
 fn led(thrifty_from: usize) -> Cluster {
-    let config = Config {
+    led_with(Config {
         thrifty_from,
         ..Config::default()
-    };
-    let mut cluster = Cluster::with_config(&["", "b", "c"], config);
-    for id in 1..=3 {
-        while cluster.leader(id) != Some(1) {
-            let (region, to) = (RegionId(id), cluster.region(id).unwrap().peers[0]);
+    })
+}
+
+fn led_with(config: Config) -> Cluster {
+    let mut cluster = Cluster::with_config(&["", "b", "c", "d"], config);
+    for (id, store) in [(1, 1), (2, 1), (3, 1), (4, 2)] {
+        while cluster.leader(id) != Some(store) {
+            let to = cluster.region(id).unwrap().peers[store as usize - 1];
+            let region = RegionId(id);
             let leads = cluster.leader(id).unwrap_or(1);
             cluster.input(leads, Input::TransferLeader { region, to });
             cluster.tick();
@@ -31,17 +35,23 @@ fn led(thrifty_from: usize) -> Cluster {
     cluster
 }
 
+fn put(cluster: &mut Cluster, store: u64, key: &'static str) -> Answer {
+    let put = RawPutRequest {
+        context: Some(Box::new(cluster.context(
+            store,
+            key.as_bytes(),
+            ApiVersion::V1,
+        ))),
+        key: key.into(),
+        value: "v".into(),
+        ..Default::default()
+    };
+    cluster.submit(store, put.into())
+}
+
 /// A tick with one round of puts into so many regions; the store that was not sent them at once.
 fn put_off(cluster: &mut Cluster, regions: usize) -> Option<u64> {
-    let submit = |key: &&'static str| {
-        let put = RawPutRequest {
-            context: Some(Box::new(cluster.context(1, key.as_bytes(), ApiVersion::V1))),
-            key: (*key).into(),
-            value: "v".into(),
-            ..Default::default()
-        };
-        cluster.submit(1, put.into())
-    };
+    let submit = |key: &&'static str| put(cluster, 1, key);
     let answers: Vec<_> = KEYS[..regions].iter().map(submit).collect();
     cluster.settle();
     let last = |store: u64| {
@@ -83,4 +93,37 @@ fn who_was_silent_in_a_race_is_put_off_until_the_next() {
     assert_eq!(seen[29], Some(2));
     seen.dedup();
     assert!(seen.ends_with(&[Some(2), None, Some(3)]), "{seen:?}");
+}
+
+/// Ticks until store 1 has shortened the log of the region that it does not lead.
+fn ticks_to_shorten(thrifty_from: usize, ticks_before: usize) -> usize {
+    let mut cluster = led_with(Config {
+        thrifty_from,
+        log_entries: 8,
+        ..Config::default()
+    });
+    let start = |cluster: &Cluster| {
+        let worker = &cluster.stores[&1].running.as_ref().unwrap().worker;
+        worker.peer(RegionId(4)).unwrap().node().truncated_index()
+    };
+    for _ in 0..ticks_before {
+        put_off(&mut cluster, 3);
+    }
+    let before = start(&cluster);
+    for _ in 0..8 {
+        put(&mut cluster, 2, "d");
+        cluster.settle();
+    }
+    let is_shorter = |_| {
+        put_off(&mut cluster, 3);
+        start(&cluster) > before
+    };
+    (0..20).position(is_shorter).expect("it is shortened")
+}
+
+#[test]
+fn its_own_followers_wait_for_three_ticks_at_most() {
+    let delay = |before| ticks_to_shorten(3, before) - ticks_to_shorten(0, before);
+    let delays: Vec<_> = (2..14).map(delay).collect();
+    assert_eq!(delays.iter().max(), Some(&3), "{delays:?}");
 }

@@ -7,7 +7,8 @@
 //! need not have been woken when it is over; and all elections together would be the next reason for silence. Whom somebody
 //! asks for goes first.
 //!
-//! *Limits*: [`WAKE_MIN`] a tick, and so many that all are awake within [`WAKE_TICKS`].
+//! *Limits*: [`WAKE_MIN`] a tick, and so many that all are awake within [`WAKE_TICKS`]. In a crowded worker ([`crate::thrift`]) whatever
+//! is due in a follower that hears its leader waits for up to three ticks; an election does not.
 //!
 //! *Next stop*: [`crate::beats`].
 
@@ -27,6 +28,9 @@ use yadkv_proto::yadkvpb::{self, Envelope};
 const WAKE_MIN: usize = 100;
 /// Ticks until the last one is.
 const WAKE_TICKS: usize = 50;
+/// A crowded worker looks after followers that hear their leaders once in so many ticks. Fewer: less is spared; more: what is
+/// due in them waits longer.
+const CROWDED_TICKS: u64 = 4;
 /// Ticks between two looks at which stores have replicas of the same regions.
 const NEIGHBOUR_TICKS: u64 = 50;
 
@@ -108,7 +112,13 @@ impl Worker {
         }
         self.watch_stores(now);
         self.ask_for_remains(now.moment);
-        let awake: Vec<RegionId> = self.sleepers.awake.iter().copied().collect();
+        let mut awake: Vec<RegionId> = self.sleepers.awake.iter().copied().collect();
+        if self.thrift.is_crowded() && !self.sleepers.ticks.is_multiple_of(CROWDED_TICKS) {
+            awake.retain(|region| {
+                let peer = self.peers.get_mut(region);
+                !peer.is_some_and(|peer| peer.count_tick())
+            });
+        }
         for (at, &region) in awake.iter().enumerate() {
             if at.is_multiple_of(PREFETCHED) {
                 self.prefetch(awake[at..].iter().copied());
