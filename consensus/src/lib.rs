@@ -61,9 +61,9 @@ pub use message::{
     acknowledges, acts_as_leader, asks_for_index, grants_vote, is_heartbeat, is_vote_request,
     misses_leader,
 };
-pub use node::{Follower, MEMBERS_ENTRY, Node, Proposal, Replication, RoundNumber};
+pub use node::{Follower, MEMBERS_ENTRY, Node, Proposal, Replication};
 pub use reads::{ReadReady, ReadToken};
-pub use ready::{Persisted, Ready, Role, RoleChange};
+pub use ready::{Persisted, Ready, Role, RoleChange, RoundNumber};
 pub use uninitialized::says_nothing_is_here;
 
 /// A node moves between threads with the worker that owns it.

@@ -68,7 +68,6 @@ mod transfer;
 
 pub use catch_up::{FOLLOWS_ENTRIES_MAX, Follower, Replication};
 pub use members::MEMBERS_ENTRY;
-pub use round::RoundNumber;
 
 /// Where a proposal will be in the log, if it gets there: compare both when it is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -22,7 +22,6 @@
 //!
 //! *Next stop*: [`crate::node`].
 
-use crate::node::RoundNumber;
 use crate::reads::{ReadReady, ReadToken};
 use yadkv_proto::id::{PeerId, Term};
 use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
@@ -61,6 +60,10 @@ pub struct RoleChange {
     /// Whom this replica takes for the leader.
     pub leader: Option<PeerId>,
 }
+
+/// A round of one node; later ones have larger numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RoundNumber(pub(crate) u64);
 
 // ANCHOR: ready
 /// One round of work. Take the public lists out, write the batch, hand the rest to [`crate::Node::persisted`].

@@ -24,7 +24,7 @@ use crate::layout::HardState;
 use crate::message::{self, entries_out};
 use crate::planted::{self, Planted};
 use crate::reads::ReadReady;
-use crate::ready::{Persisted, Ready, Role, RoleChange};
+use crate::ready::{Persisted, Ready, Role, RoleChange, RoundNumber};
 use raft::eraftpb::{Entry, Message, MessageType};
 use yadkv_engine::WriteBatch;
 use yadkv_proto::id::{Index, PeerId, Term};
@@ -42,10 +42,6 @@ pub(super) struct Unsynced {
     hard_state: Option<HardState>,
     send: Vec<RaftMessage>,
 }
-
-/// A round of one node; later ones have larger numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RoundNumber(u64);
 
 impl Node {
     /// Whether [`Self::ready`] has something to say.
@@ -80,14 +76,7 @@ impl Node {
         let entries = raft.take_entries();
         let hard_state = self.hard_state_to_write(raft.hs().is_some(), &entries);
         let writes = hard_state.is_some() || !entries.is_empty();
-        if !entries.is_empty() {
-            self.quiet_ticks = 0;
-        }
-        let log = self.raw.mut_store();
-        log.append(entries, batch);
-        if let Some(state) = &hard_state {
-            log.put_hard_state(state, batch);
-        }
+        self.write(entries, hard_state, batch);
         let mut messages = raft.take_messages();
         join(&mut messages, raft.take_persisted_messages());
         let durable = self.raw.store().hard_state();
@@ -194,6 +183,22 @@ impl Node {
             send,
             committed,
             snapshots,
+        }
+    }
+
+    fn write(
+        &mut self,
+        entries: Vec<Entry>,
+        hard_state: Option<HardState>,
+        batch: &mut WriteBatch,
+    ) {
+        if !entries.is_empty() {
+            self.quiet_ticks = 0;
+        }
+        let log = self.raw.mut_store();
+        log.append(entries, batch);
+        if let Some(state) = &hard_state {
+            log.put_hard_state(state, batch);
         }
     }
 
