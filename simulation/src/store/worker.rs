@@ -208,7 +208,9 @@ impl StoreHost {
             return;
         };
         let (round, batch) = *writing;
-        let (sync, is_synced) = (round.must_sync, host.worker.is_synced());
+        // The second follows from the first, but for a planted mistake.
+        let is_synced = host.worker.is_synced() && host.syncing.is_empty();
+        let sync = round.must_sync;
         let votes = has_vote(&batch);
         if !batch.is_empty() {
             let written = self.raft.write(batch, Durability::Buffered);
