@@ -55,6 +55,20 @@ impl World {
         self.later(start, Action::Isolate(Machine::Store(from), time));
     }
 
+    /// A leader hands over and hears no other store any more: for about a second it takes itself for the leader beside the next one.
+    pub(super) fn ambush_deaf_leader(&mut self) {
+        let [from, to, _] = self.three();
+        let (deaf, time) = (Machine::Store(from), self.millis(800, 1500));
+        for other in (0..self.stores.len()).filter(|other| *other != from) {
+            self.at_once(Action::CutOneWay(Machine::Store(other), deaf, time));
+        }
+        for region in self.regions() {
+            if self.leader(region) == Some(from) {
+                self.at_once(Action::Transfer(region, to));
+            }
+        }
+    }
+
     /// What a leader has judged of transactions is held back while another one leads; then it leads again.
     pub(super) fn ambush_verdicts(&mut self) {
         let [store, other, _] = self.three();

@@ -379,6 +379,7 @@ impl World {
             _ if wish::has_rules(self.plan.seed) && choice.is_multiple_of(12) => self.strike_rule(),
             _ if has_doubts(self.plan.seed) && choice % 8 == 1 => self.ambush_quiet_merge(),
             _ if has_doubts(self.plan.seed) && choice % 8 == 2 => self.ambush_verdicts(),
+            _ if has_doubts(self.plan.seed) && choice % 8 == 3 => self.ambush_deaf_leader(),
             0..=11 => self.strike_process(),
             12..=13 => self.strike_power_of_all(),
             14..=15 | 120..=124 => self.ambush_logs(),
