@@ -35,6 +35,19 @@ fn go_on(cluster: &mut Cluster, id: u64) -> (RoundNumber, Vec<RaftMessage>) {
     (cluster.node(id).written(ready), sent)
 }
 
+/// The followers have these appends on their disks, and node 1 hears of it.
+fn acknowledge(cluster: &mut Cluster, appends: Vec<RaftMessage>) {
+    let now = cluster.now;
+    for append in appends {
+        let to = append.to;
+        cluster.node(to).step(append, now).unwrap();
+        cluster.work(to);
+    }
+    for answer in std::mem::take(&mut cluster.network) {
+        cluster.node(1).step(answer, now).unwrap();
+    }
+}
+
 #[test]
 fn a_follower_answers_for_each_round_when_the_disk_has_it() {
     let mut cluster = proposed();
@@ -80,15 +93,7 @@ fn a_leader_goes_on_and_applies_what_its_own_disk_has() {
     let (_, first) = go_on(&mut cluster, 1);
     cluster.node(1).propose("b".into(), now).unwrap();
     let (second, next) = go_on(&mut cluster, 1);
-    for append in [first, next].concat() {
-        let to = append.to;
-        cluster.node(to).step(append, now).unwrap();
-        cluster.work(to);
-    }
-    // Both followers have both.
-    for answer in std::mem::take(&mut cluster.network) {
-        cluster.node(1).step(answer, now).unwrap();
-    }
+    acknowledge(&mut cluster, [first, next].concat());
     let (ready, _) = write(&mut cluster, 1);
     assert_eq!(ready.committed, []);
     cluster.node(1).written(ready);
@@ -106,14 +111,7 @@ fn a_round_that_only_commits_neither_waits_for_a_later_entry_nor_makes_it_durabl
     cluster.node(1).synced(first, now);
     cluster.node(1).propose("b".into(), now).unwrap();
     let (second, next) = go_on(&mut cluster, 1);
-    for append in [appends, next].concat() {
-        let to = append.to;
-        cluster.node(to).step(append, now).unwrap();
-        cluster.work(to);
-    }
-    for answer in std::mem::take(&mut cluster.network) {
-        cluster.node(1).step(answer, now).unwrap();
-    }
+    acknowledge(&mut cluster, [appends, next].concat());
     let commit = |cluster: &mut Cluster| {
         let (mut ready, _) = write(cluster, 1);
         assert!(!cluster.node(1).waits_for_disk(&ready));
