@@ -46,11 +46,7 @@ impl World {
     pub(super) fn ambush_transfer(&mut self) {
         let [from, to, _] = self.three();
         self.at_once(Action::HoldTransfers(Duration::from_millis(30)));
-        for region in self.regions() {
-            if self.leader(region) == Some(from) {
-                self.at_once(Action::Transfer(region, to));
-            }
-        }
+        self.transfer_all(from, to);
         let (start, time) = (self.millis(850, 1500), self.millis(400, 1500));
         self.later(start, Action::Isolate(Machine::Store(from), time));
     }
@@ -62,6 +58,11 @@ impl World {
         for other in (0..self.stores.len()).filter(|other| *other != from) {
             self.at_once(Action::CutOneWay(Machine::Store(other), deaf, time));
         }
+        self.transfer_all(from, to);
+    }
+
+    /// A store is to hand over all that it leads.
+    fn transfer_all(&mut self, from: usize, to: usize) {
         for region in self.regions() {
             if self.leader(region) == Some(from) {
                 self.at_once(Action::Transfer(region, to));
