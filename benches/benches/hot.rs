@@ -100,13 +100,13 @@ impl Leader {
             let Some(mut ready) = self.node.ready(&mut batch, self.now) else {
                 break;
             };
-            let early = std::mem::take(&mut ready.committed);
+            let entries = std::mem::take(&mut ready.committed);
             self.disk.write(batch, Durability::Synced).unwrap();
-            let late = self.node.persisted(ready, self.now).committed;
-            for entry in early.iter().chain(&late) {
+            self.node.persisted(ready, self.now);
+            for entry in &entries {
                 self.node.applied(yadkv_proto::id::Index(entry.index));
             }
-            committed += early.len() + late.len();
+            committed += entries.len();
         }
         committed
     }

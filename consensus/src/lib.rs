@@ -13,8 +13,7 @@
 //!                          show readers node.term(), node.lease(), …   before anything is sent
 //!                          send ready.send_now, hand ready.committed to apply
 //! once:                    raft engine .write(batch, Synced if any ready.must_sync)
-//! for each ready:          node.persisted(ready, now)
-//!                          send .send, hand .committed to apply
+//! for each ready:          send node.persisted(ready, now)          what that commits is in the next ready
 //! ```
 //!
 //! Who does not wait for the disk writes without a sync, says `node.written(ready)`, and `node.synced(number, now)` when a sync that
@@ -63,7 +62,7 @@ pub use message::{
 };
 pub use node::{Follower, MEMBERS_ENTRY, Node, Proposal, Replication};
 pub use reads::{ReadReady, ReadToken};
-pub use ready::{Persisted, Ready, Role, RoleChange, RoundNumber};
+pub use ready::{Ready, Role, RoleChange, RoundNumber};
 pub use uninitialized::says_nothing_is_here;
 
 /// A node moves between threads with the worker that owns it.

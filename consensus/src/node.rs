@@ -3,7 +3,7 @@
 //! *Place*: a storage node's region peers and the placement driver's members drive it; it drives raft-rs over
 //! [`crate::storage`]. It has no clock, thread, disk or socket of its own.
 //!
-//! *Types to know*: [`Node`]; [`Ready`](crate::Ready) and [`Persisted`](crate::Persisted) are its output.
+//! *Types to know*: [`Node`]; [`Ready`](crate::Ready) is its output.
 //! Inputs and state are here, `tick`, `rest` (without ticks), `round` (the output), `gather`, `thrift`, `held`, `members`,
 //! `transfer` and `catch_up` in files of their own.
 //!
@@ -16,7 +16,7 @@
 //! 6. The caller applies it and says so with [`Node::applied`].
 //!
 //! ```text
-//! tick step propose read_index … ─▶ raft-rs ─▶ ready ─▶ (write) ─▶ persisted ─▶ send, apply
+//! tick step propose read_index … ─▶ raft-rs ─▶ ready ─▶ (write) ─▶ persisted ─▶ send
 //!            ▲ sanitise, election                         │
 //!            └──────────── lease, reads ◀─────────────────┘
 //! ```
@@ -113,8 +113,6 @@ pub struct Node {
     arrived: BTreeMap<PeerId, catch_up::Arrived>,
     /// Committed entries from the first one on that waits for the commit position.
     held: Vec<LogEntry>,
-    /// Messages that tell others of it.
-    held_messages: Vec<RaftMessage>,
     gathered: gather::Gathered,
     thrift: thrift::Thrift,
 }
@@ -169,7 +167,6 @@ impl Node {
             owes_order: false,
             arrived: BTreeMap::new(),
             held: Vec::new(),
-            held_messages: Vec::new(),
             gathered: gather::Gathered::default(),
             thrift: thrift::Thrift::new(&members),
             config,

@@ -1,6 +1,6 @@
 //! What a node wants done, and in which order it may be done.
 //!
-//! *Place*: made by [`crate::Node::ready`] and [`crate::Node::persisted`], carried out by the caller's loop.
+//! *Place*: made by [`crate::Node::ready`], carried out by the caller's loop.
 //!
 //! ```text
 //! ready(batch) ──▶ Ready ──▶ send_now          before, during or after the write
@@ -8,7 +8,7 @@
 //!                    ▼
 //!              write the batch, with a sync if must_sync
 //!                    ▼
-//!              persisted(Ready) ──▶ Persisted ──▶ send, committed
+//!              persisted(Ready) ──▶ messages that had to wait
 //! ```
 //!
 //! *Invariants*: what must not leave before the disk has it is not visible to the caller before
@@ -89,14 +89,3 @@ pub struct Ready {
     pub(crate) is_pending: bool,
 }
 // ANCHOR_END: ready
-
-/// What may happen now that the batch is written.
-#[derive(Debug, Default)]
-pub struct Persisted {
-    /// Messages that had to wait.
-    pub send: Vec<RaftMessage>,
-    /// Entries that are committed and durable now; they follow those of the [`Ready`].
-    pub committed: Vec<LogEntry>,
-    /// As [`Ready::snapshots`].
-    pub snapshots: Vec<PeerId>,
-}

@@ -130,7 +130,7 @@ impl Followers {
             assert_eq!(node.damage(), None, "the disk was read");
             let ready = ready.unwrap();
             handed += ready.committed.len();
-            handed += node.persisted(ready, now).committed.len();
+            node.persisted(ready, now);
         }
         handed
     }

@@ -132,8 +132,7 @@ impl Victim {
                 Durability::Buffered
             };
             self.disk.write(batch, durability).unwrap();
-            let persisted = self.node.persisted(ready, self.now);
-            self.apply(persisted.committed);
+            self.node.persisted(ready, self.now);
         }
         panic!("never comes to rest");
     }

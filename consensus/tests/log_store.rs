@@ -273,7 +273,7 @@ fn a_small_cache_changes_nothing_but_speed() {
         let mut history = Vec::new();
         while let Some(mut ready) = node.ready(&mut WriteBatch::new(), Moment(2)) {
             history.append(&mut ready.committed);
-            history.append(&mut node.persisted(ready, Moment(2)).committed);
+            node.persisted(ready, Moment(2));
         }
         assert_eq!(
             history.iter().map(|entry| entry.index).collect::<Vec<_>>(),

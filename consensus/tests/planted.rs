@@ -116,7 +116,7 @@ fn a_vote_waits_for_the_disk() {
         let ready = cluster.node(1).ready(&mut batch, now).unwrap();
         assert!(ready.must_sync && !batch.is_empty());
         assert_eq!(ready.send_now.len(), early);
-        let sent = cluster.node(1).persisted(ready, now).send;
+        let sent = cluster.node(1).persisted(ready, now);
         assert_eq!(sent.len(), 1 - early);
         planted::set(None);
     }

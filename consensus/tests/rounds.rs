@@ -115,8 +115,8 @@ fn a_round_that_only_commits_neither_waits_for_a_later_entry_nor_makes_it_durabl
     let commit = |cluster: &mut Cluster| {
         let (mut ready, _) = write(cluster, 1);
         assert!(!cluster.node(1).waits_for_disk(&ready));
-        let mut committed = std::mem::take(&mut ready.committed);
-        committed.extend(cluster.node(1).persisted(ready, now).committed);
+        let committed = std::mem::take(&mut ready.committed);
+        cluster.node(1).persisted(ready, now);
         assert!(!cluster.node(1).has_ready());
         let data = committed.into_iter().map(|entry| entry.data);
         data.collect::<Vec<_>>()

@@ -94,7 +94,7 @@ impl Machine {
         let ready = node.ready(&mut batch, now).unwrap();
         self.0.write(batch, Durability::Synced).unwrap();
         let mut sent = ready.send_now.clone();
-        sent.extend(node.persisted(ready, now).send);
+        sent.extend(node.persisted(ready, now));
         let answer = sent.iter().find(|sent| sent.kind == VOTE_ANSWER).unwrap();
         Ok(!answer.reject)
     }

@@ -4,12 +4,12 @@
 //!
 //! *Life of a round*: [`Node::ready`] starts a round of heartbeats if reads wait, takes raft-rs's own ready apart and gives it
 //! back, adds entries and hard state to the caller's batch, and keeps what has to wait for them → the caller writes the batch →
-//! [`Node::persisted`] tells raft-rs, which may commit more.
+//! [`Node::persisted`] tells raft-rs and lets that go → what is committed by it comes out of the next round.
 //!
 //! *Rounds in a row*: a caller that does not wait for its disk says [`Node::written`] instead, goes on, and later [`Node::synced`].
-//! What has to wait then leaves in the order of the rounds; what is committed comes out of the next one.
+//! What has to wait then leaves in the order of the rounds.
 //!
-//! *Invariants*: what depends on the write is in [`Persisted`] only. A term or vote is written in the very batch
+//! *Invariants*: what depends on the write leaves only after it. A term or vote is written in the very batch
 //! of the round that made it. Appends carry at most [`crate::Config::message_bytes_max`] of entries each
 //! (raft-rs joins all appends of a round into one message per peer), or a single entry.
 //!
@@ -24,7 +24,7 @@ use crate::layout::HardState;
 use crate::message::{self, entries_out};
 use crate::planted::{self, Planted};
 use crate::reads::ReadReady;
-use crate::ready::{Persisted, Ready, Role, RoleChange, RoundNumber};
+use crate::ready::{Ready, Role, RoleChange, RoundNumber};
 use raft::eraftpb::{Entry, Message, MessageType};
 use yadkv_engine::WriteBatch;
 use yadkv_proto::id::{Index, PeerId, Term};
@@ -84,11 +84,9 @@ impl Node {
         let office_durable = (durable.term.0, durable.vote.0) == office;
         let snapshots = snapshots_wanted(&messages);
         let early = office_durable && !self.holds_back();
-        let (mut send_now, later) = self.split_messages(messages, early);
-        let mut send = std::mem::take(&mut self.held_messages);
-        match planted::is(Planted::RoundOvertakes) && !writes {
-            true => send_now.extend(later),
-            false => join(&mut send, later),
+        let (mut send_now, mut send) = self.split_messages(messages, early);
+        if planted::is(Planted::RoundOvertakes) && !writes {
+            send_now.append(&mut send);
         }
         let role = self.role_change();
         self.reported = role.unwrap_or(self.reported);
@@ -154,36 +152,15 @@ impl Node {
         }
     }
 
-    /// The batch of `ready` was written, and synced if it had to be, as all before it were. Never call it before.
-    pub fn persisted(&mut self, ready: Ready, now: Moment) -> Persisted {
+    /// Both at once: the batch of `ready` was written, and synced if it had to be, as all before it were. Never call it before.
+    pub fn persisted(&mut self, ready: Ready, now: Moment) -> Vec<RaftMessage> {
         let is_pending = ready.is_pending;
         let number = self.written(ready);
         if !is_pending {
-            return Persisted::default();
+            return Vec::new();
         }
         assert_eq!(self.unsynced.len(), 1, "rounds are durable in their order");
-        let mut send = self.synced(number, now);
-        let (committed, messages) = self.take_consequences();
-        let committed = self.hand_out(committed);
-        if self.is_damaged() {
-            return Persisted::default();
-        }
-        let committed = self.hold(committed);
-        let snapshots = snapshots_wanted(&messages);
-        let bytes_max = self.config.message_bytes_max;
-        let list = match self.holds_back() {
-            true => &mut self.held_messages,
-            false => &mut send,
-        };
-        for message in messages.into_iter().filter(travels) {
-            message::split_append(message::message_out(message), bytes_max, list);
-        }
-        send.sort_by_key(|message| message.to);
-        Persisted {
-            send,
-            committed,
-            snapshots,
-        }
+        self.synced(number, now)
     }
 
     fn write(
@@ -200,25 +177,6 @@ impl Node {
         if let Some(state) = &hard_state {
             log.put_hard_state(state, batch);
         }
-    }
-
-    /// What raft-rs has committed, and has to say, because a round is durable.
-    fn take_consequences(&mut self) -> (Vec<Entry>, Vec<Message>) {
-        if !self.raw.has_ready() {
-            return Default::default();
-        }
-        let mut raft = self.raw.ready();
-        assert!(
-            !raft.must_sync()
-                && raft.persisted_messages().is_empty()
-                && raft.read_states().is_empty(),
-            "all else takes an input"
-        );
-        let consequences = (raft.take_committed_entries(), raft.take_messages());
-        let number = raft.number();
-        self.raw.advance_append_async(raft);
-        self.raw.on_persist_ready(number);
-        consequences
     }
 
     /// In a crowded cache, what a follower has gathered makes room for the append that ends the gathering, however long apply takes.

@@ -215,7 +215,7 @@ impl Cluster {
         // A change of members is an input, which has to wait until the write is over.
         let committed = std::mem::take(&mut ready.committed);
         let changes = committed.iter().any(|entry| entry.kind == MEMBERS_ENTRY);
-        let (early, mut late) = match changes {
+        let (early, late) = match changes {
             true => (Vec::new(), committed),
             false => (committed, Vec::new()),
         };
@@ -235,11 +235,9 @@ impl Cluster {
         if !batch.is_empty() {
             self.machines[&id].disk.write(batch, durability).unwrap();
         }
-        let persisted = self.node(id).persisted(ready, now);
-        self.send(persisted.send);
+        let messages = self.node(id).persisted(ready, now);
+        self.send(messages);
         // ANCHOR_END: write-then-send
-        self.take_snapshots(id, persisted.snapshots);
-        late.extend(persisted.committed);
         self.apply(id, late);
     }
 

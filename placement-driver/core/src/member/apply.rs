@@ -1,6 +1,6 @@
 //! Committed entries: into the state, onto disk, back to their callers.
 //!
-//! *Place*: `round` and `persisted` bring entries in the order of the log.
+//! *Place*: `round` brings entries in the order of the log.
 //!
 //! *Life of an entry*: decode → each command is judged and changes memory and the batch → one batch for all
 //! entries, with the applied position, unsynced (the log replays, and keeps what is not flushed: [`super::truncate`]) →

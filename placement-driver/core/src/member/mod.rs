@@ -362,16 +362,14 @@ impl Member {
         let mut send = Vec::new();
         match round.work {
             Work::Raft(ready) => {
-                let persisted = self.node.persisted(*ready, now.moment);
-                self.apply(persisted.committed, now)?;
+                let messages = self.node.persisted(*ready, now.moment);
                 for (change, members) in std::mem::take(&mut self.steps) {
                     self.node.change_members(&change, &members, now.moment);
                     // Nobody can lead before he knows of it.
                     self.node.announce_commit();
                 }
                 self.node.applied(self.cluster.applied().0);
-                self.send_state(persisted.snapshots, now);
-                send = self.envelopes(persisted.send);
+                send = self.envelopes(messages);
             }
             Work::Nothing => {}
             Work::Install(arrival) => self.installed(*arrival, now)?,

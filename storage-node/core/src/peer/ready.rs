@@ -19,7 +19,7 @@ use crate::refusal;
 use crate::thrift::Thrift;
 use crate::view::RegionView;
 use std::sync::Arc;
-use yadkv_consensus::{Ready, Role, RoleChange, RoundNumber};
+use yadkv_consensus::{Role, RoleChange, RoundNumber};
 use yadkv_proto::id::{Index, StoreId, Term};
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, LogEntry};
@@ -67,19 +67,12 @@ impl Peer {
                 number: self.node.written(ready),
             });
         } else {
-            self.end_round(ready, now, &mut round.effects);
+            let messages = self.node.persisted(ready, now.moment);
+            self.publish_lease();
+            self.envelopes(messages, &mut round.effects.send);
         }
         round.effects.tally.add(std::mem::take(&mut self.tally));
         self.wants_round(config)
-    }
-
-    /// Ends a round that waits for no write.
-    fn end_round(&mut self, ready: Ready, now: Now, effects: &mut Effects) {
-        let persisted = self.node.persisted(ready, now.moment);
-        self.commit(persisted.committed, now.moment, effects);
-        self.publish_lease();
-        self.envelopes(persisted.send, &mut effects.send);
-        self.send_snapshots(persisted.snapshots, now.moment, effects);
     }
 
     /// All rounds up to this one are on the disk. What is committed by that comes with the next one.
