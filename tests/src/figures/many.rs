@@ -138,18 +138,20 @@ fn compare(runtime: &Runtime, raw: &RawClient, clients: u32) -> f64 {
     rate(false, WARM_UP);
     rate(true, WARM_UP);
     let mut few = rate(false, SLICE);
-    let mut ratios = Vec::new();
+    let (mut ratios, mut rates) = (Vec::new(), Vec::new());
     for _ in 0..PAIRS {
         let many = rate(true, SLICE);
         let after = rate(false, SLICE);
         ratios.push(2.0 * many / (few + after));
+        rates.push(after);
         few = after;
     }
     shared.stop.store(true, Ordering::Relaxed);
     runtime.block_on(writers.join_all());
     ratios.sort_by(f64::total_cmp);
     eprintln!(
-        "  {clients} clients: {few:.0} puts a second into {FEW} regions; of them into {MANY} from {:.2} to {:.2}",
+        "  {clients} clients: {:.0} puts a second into {FEW} regions; of them into {MANY} from {:.2} to {:.2}",
+        median(rates),
         ratios[0],
         ratios[PAIRS - 1]
     );
