@@ -117,6 +117,22 @@ fn a_portion_is_bounded_and_any_other_proposal_takes_it_along() {
 }
 
 #[test]
+fn nobody_is_put_off_while_the_cache_is_crowded() {
+    let mut cluster = led(3, 0);
+    // What is not acknowledged stays in the cache, which has 1 MiB.
+    cluster.hold_kinds.extend(kind_number("AppendResponse"));
+    cluster.propose(1, &"x".repeat(700 << 10)).unwrap();
+    assert_eq!(lacking(&mut cluster), [0, 0]);
+    assert_eq!(put_without(&mut cluster, 3, 100 << 10), [0, 1]);
+    assert_eq!([(); 2].map(|()| put(&mut cluster)), [[0, 0]; 2]);
+    cluster.hold_kinds.clear();
+    cluster.propose(1, "for all").unwrap();
+    assert_eq!(lacking(&mut cluster), [0, 0]);
+    cluster.tick_all();
+    assert_eq!(put(&mut cluster), [0, 1], "a leader makes room at its tick");
+}
+
+#[test]
 fn one_that_is_put_off_in_a_busy_group_does_not_count_as_lagging() {
     let mut cluster = led(3, 0);
     for _ in 0..2 * FOLLOWS_ENTRIES_MAX {

@@ -12,7 +12,8 @@
 //!
 //! *Limits and failure*: a follower is owed [`OWED_BYTES_MAX`] and [`OWED_ENTRIES_MAX`] at most. If one of the others stands still,
 //! what is proposed meanwhile waits for up to two ticks: the portion leaves once an entry has not been committed for a whole one. From
-//! then on nobody is put off in its favour.
+//! then on nobody is put off in its favour. Nor is anybody while the store's cache of entries is crowded: portions would be read from
+//! the disk.
 //!
 //! *Source*: "thrifty" in Moraru, Andersen and Kaminsky, *There is more consensus in egalitarian parliaments* (SOSP 2013).
 //!
@@ -124,7 +125,9 @@ impl Node {
             let is_needed = ![peer, self.config.peer.0].contains(id);
             one.state == ProgressState::Replicate && (!is_needed || one.matched >= self.commit().0)
         };
-        let may = self.thrift.is_possible && peers.iter().all(keeps_up);
+        let may = self.thrift.is_possible
+            && !self.raw.store().is_cache_crowded()
+            && peers.iter().all(keeps_up);
         (may && before + bytes <= OWED_BYTES_MAX).then_some((peer, before + bytes))
     }
 
