@@ -16,7 +16,7 @@
 //! to reads are in [`Ready::send_now`].
 //!
 //! *Limits*: [`crate::Config::committed_bytes_per_ready_max`] bounds the committed entries of a round, and
-//! those of two earlier ones may have waited for it.
+//! those of earlier ones may have waited for it, behind a change of members.
 //!
 //! *Source*: Raft thesis §10.2.1 (writing to the leader's disk in parallel).
 //!

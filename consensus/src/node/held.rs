@@ -10,7 +10,8 @@
 //! in need of the vote of a peer that was removed on its own word. The data itself need not be synced for that. One that
 //! a merge applies ahead of the log's own round is not held: the merge is synced, and a region that ends has no votes.
 //!
-//! *Limits*: what is held is at most what two rounds commit ([`crate::Config::committed_bytes_per_ready_max`] each).
+//! *Limits*: what is held is what rounds commit until that position is synced ([`crate::Config::committed_bytes_per_ready_max`]
+//! each). A caller that does not wait for its disk has to bound those rounds.
 //!
 //! *Source*: Raft thesis §4.1 (members are those of the latest change); raft-rs, `Raft::hup`.
 //!
