@@ -4,7 +4,7 @@
 //!
 //! *Life of a round*: [`Node::ready`] starts a round of heartbeats if reads wait, takes raft-rs's own ready apart and gives it
 //! back, adds entries and hard state to the caller's batch, and keeps what has to wait for them → the caller writes the batch →
-//! [`Node::persisted`] tells raft-rs and lets that go → what is committed by it comes out of the next round.
+//! [`Node::persisted`] tells raft-rs and gives out what was kept → what the write has committed comes out of the next round.
 //!
 //! *Rounds in a row*: a caller that does not wait for its disk says [`Node::written`] instead, goes on, and later [`Node::synced`].
 //! What has to wait then leaves in the order of the rounds.
@@ -152,7 +152,8 @@ impl Node {
         }
     }
 
-    /// Both at once: the batch of `ready` was written, and synced if it had to be, as all before it were. Never call it before.
+    /// [`Self::written`] and [`Self::synced`] at once: the batch of `ready` was written, and synced if it had to be, as all before it
+    /// were. Never call it before.
     pub fn persisted(&mut self, ready: Ready, now: Moment) -> Vec<RaftMessage> {
         let is_pending = ready.is_pending;
         let number = self.written(ready);
