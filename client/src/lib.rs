@@ -48,6 +48,7 @@ pub use options::{Api, DEFAULT_KEYSPACE, Options, TlsFiles};
 pub use raw::{Checksum, Pair, RawClient, ScanOptions, Swap, Ttl};
 pub use tso::Timestamp;
 pub use txn::{
-    Savepoint, Snapshot, Transaction, TransactionClient, TransactionError, TransactionResult,
+    BackgroundError, Savepoint, Snapshot, Transaction, TransactionClient, TransactionError,
+    TransactionResult,
 };
 pub use yadkv_proto as proto;

@@ -33,7 +33,6 @@ use crate::raw::expect;
 use crate::routing::budget::{Budget, Effect};
 use crate::tso::Timestamp;
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::{Either, select};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -73,6 +72,9 @@ struct Ending {
 
 impl Transaction {
     /// Makes everything happen that it has written, or nothing; when that was.
+    ///
+    /// The call returns as soon as the outcome is decided, and a background task removes the remaining locks. Before the
+    /// process exits, wait for it with [`TransactionClient::wait_for_background`](super::TransactionClient::wait_for_background).
     ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
@@ -430,10 +432,9 @@ impl Ending {
                     }
                     .into(),
                 });
-            // Whoever meets a lock that is left ends it.
-            let _ = sent.await;
+            sent.await
         };
-        self.shared.router.runtime.spawn(follow.boxed());
+        self.shared.in_background(follow);
     }
 }
 

@@ -182,10 +182,9 @@ impl Inner {
                 .into()
             };
             let router = &shared.router;
-            // Whoever meets a lock that is left ends it.
-            let _ = router.send_sharded(call, Effect::Checked, keys, make).await;
+            router.send_sharded(call, Effect::Checked, keys, make).await
         };
-        self.shared.router.runtime.spawn(give_back.boxed());
+        self.shared.in_background(give_back);
     }
 }
 

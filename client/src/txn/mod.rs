@@ -14,12 +14,14 @@
 //! *Invariants*: it happens whole or not at all, whoever dies. No two that change the same key both happen if they ran at the
 //! same time. Two that only read what the other one writes may: what has to stay as it was read is written as well.
 //!
-//! *Limits and failure*: see [`TransactionError`]. All that is written waits in memory.
+//! *Limits and failure*: see [`TransactionError`]. All that is written waits in memory. A process that is about to exit should
+//! call [`TransactionClient::wait_for_background`], so that it leaves no locks behind.
 //!
 //! *Source*: Peng and Dabek, "Large-scale incremental processing using distributed transactions and notifications", 2010.
 //!
 //! *Next stop*: [`commit`](self).
 
+mod background;
 mod change;
 mod commit;
 mod error;
@@ -30,6 +32,7 @@ mod settle;
 mod snapshot;
 mod transaction;
 
+pub use background::BackgroundError;
 pub use error::{TransactionError, TransactionResult};
 pub use snapshot::Snapshot;
 pub use transaction::{Savepoint, Transaction};
@@ -39,6 +42,7 @@ use crate::raw::expect;
 use crate::routing::budget::{Budget, Effect, Trouble, Wait};
 use crate::routing::{Place, Router};
 use crate::tso::{Timestamp, Tso};
+use background::Background;
 use bytes::Bytes;
 use resolve::Fates;
 use std::sync::Arc;
@@ -71,6 +75,7 @@ struct Shared {
     router: Router,
     tso: Arc<Tso>,
     fates: Fates,
+    background: Background,
 }
 
 impl TransactionClient {
@@ -79,6 +84,7 @@ impl TransactionClient {
             router,
             tso,
             fates: Fates::default(),
+            background: Background::default(),
         };
         Self {
             shared: Arc::new(shared),
