@@ -33,6 +33,8 @@ mod keyspace;
 pub mod metrics;
 pub mod observer;
 mod options;
+#[doc(hidden)]
+pub mod planted;
 pub mod raw;
 mod routing;
 pub mod runtime;

@@ -35,7 +35,7 @@ pub(super) fn start(config: &Config) -> mpsc::Sender<Unsettled> {
         async move {
             let start = met.lock.lock_version;
             match settle(&clients, (pd, tls), met).await {
-                Ok(()) => tracing::info!(start, "settled the transaction of a client that is gone"),
+                Ok(()) => tracing::debug!(start, "checked the status of a transaction"),
                 Err(error) => tracing::warn!(start, %error, "a transaction cannot be settled yet"),
             }
         }

@@ -161,6 +161,11 @@ impl Budget {
         self
     }
 
+    /// The time since the call began.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.runtime.now().since(self.started)
+    }
+
     fn left(&self) -> Duration {
         self.deadline.since(self.runtime.now())
     }

@@ -55,6 +55,10 @@ const KEYS_MAX: usize = 256;
 /// Bytes of these names.
 const KEYS_BYTES_MAX: usize = 8 << 10;
 
+/// How long a prewrite waits for a live lock while its transaction holds pessimistic locks. The holder may be waiting for one of
+/// those, and the deadlock detector does not see a client that backs off.
+const WAIT_WITH_LOCKS_MAX: Duration = Duration::from_secs(1);
+
 const PREWRITE: &str = "transaction prewrite";
 const COMMIT: &str = "transaction commit";
 
@@ -239,7 +243,7 @@ impl Ending {
                     },
                 ));
             }
-            self.pass_all(&mut others, response.errors).await?;
+            self.pass_all(budget, &mut others, response.errors).await?;
         }
     }
 
@@ -257,7 +261,12 @@ impl Ending {
     }
 
     /// Deals with the locks that keep a prewrite from its keys, or says what else does.
-    async fn pass_all(&self, budget: &mut Budget, errors: Vec<KeyError>) -> TransactionResult<()> {
+    async fn pass_all(
+        &self,
+        prewrites: &Budget,
+        budget: &mut Budget,
+        errors: Vec<KeyError>,
+    ) -> TransactionResult<()> {
         let mut dealt_with = BTreeSet::new();
         for error in errors {
             let Some(lock) = &error.locked else {
@@ -268,6 +277,12 @@ impl Ending {
                 continue;
             }
             let met = self.shared.pass(budget, lock, 0).await.map_err(harmless)?;
+            // An earlier prewrite without a response could still commit the transaction, which a conflict would deny.
+            let may_yield = !self.held.is_empty() && !prewrites.is_maybe_done();
+            if met == Met::Lives && may_yield && budget.elapsed() >= WAIT_WITH_LOCKS_MAX {
+                let key = self.shared.shown(lock.key.clone());
+                return Err(TransactionError::Conflict { key });
+            }
             // All of them come from one region: it has no lock of a large transaction then. One that lives was waited for.
             if met != Met::Gone || lock.txn_size > SMALL {
                 dealt_with.insert(lock.lock_version);
@@ -343,7 +358,7 @@ impl Ending {
                 match response.errors.is_empty() {
                     true => times.push(response.min_commit_ts),
                     false => {
-                        self.pass_all(&mut others, response.errors).await?;
+                        self.pass_all(budget, &mut others, response.errors).await?;
                         again.extend(sent);
                     }
                 }

@@ -141,6 +141,7 @@ impl Inner {
             };
             let sent = shared.point(&mut budget, key, |context| request(context).into());
             let response: PessimisticLockResponse = sent.await.map_err(harmless)?;
+            let is_granted = response.errors.is_empty();
             for error in response.errors {
                 let Some(lock) = &error.locked else {
                     return Err(TransactionError::of(CALL, error, key, |key| {
@@ -149,7 +150,7 @@ impl Inner {
                 };
                 shared.pass(&mut budget, lock, 0).await.map_err(harmless)?;
             }
-            if let Some(result) = response.results.into_iter().next() {
+            if let Some(result) = response.results.into_iter().find(|_| is_granted) {
                 let since = result.locked_with_conflict_ts.max(start);
                 self.locks.lock().keys.insert(key.clone(), since);
                 return Ok(result.existence.then_some(result.value));

@@ -1,16 +1,15 @@
-//! Locks of others: whoever meets one asks its primary what has become of the transaction, and ends it if its client is gone.
+//! The lock resolver: looks up the status of the transaction that holds a lock, and removes the lock if that transaction has ended.
 //!
-//! *Life of a lock that was met*: the fate is known from before? → else the primary is asked → committed or rolled back: the
-//! lock is ended likewise → still alive: a reader lets it be committed later than it reads, and looks past it; a writer waits.
-//! Of one that its locks may have committed all of them are asked ([`super::settle`]).
+//! The status comes from the transaction's primary key. If the transaction is alive, a reader pushes its `min_commit_ts` and reads
+//! past the lock, and a writer waits. An async-commit primary lock is handled by [`super::settle`].
 //!
-//! *Limits*: [`FATES_MAX`] fates are remembered.
-//!
-//! *Next stop*: [`super::commit`](super).
+//! A pessimistic lock proves nothing about its transaction, because client-go may have chosen another primary since it took the lock.
+//! Such a lock is rolled back alone, and the status of the key that it names is never cached.
 
 use super::Shared;
 use super::settle::Settled;
 use crate::error::Result;
+use crate::planted::{self, Planted};
 use crate::routing::budget::{Budget, Trouble, Wait};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,19 +17,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::kvrpcpb::{
-    Action, CheckTxnStatusRequest, CheckTxnStatusResponse, Context, LockInfo, ResolveLockRequest,
+    Action, CheckTxnStatusRequest, CheckTxnStatusResponse, Context, LockInfo, Op,
+    PessimisticRollbackRequest, PessimisticRollbackResponse, ResolveLockRequest,
     ResolveLockResponse,
 };
 
-/// Transactions whose fate is remembered. Fewer: the same primary is asked for each lock; more: memory.
+/// Transactions whose status is cached. A smaller cache asks the same primary again for each of its locks.
 const FATES_MAX: usize = 4096;
 /// Transactions with more keys than that have all their locks in a region ended at once.
 pub(super) const SMALL: u64 = 16;
 const LOGICAL_BITS: u32 = 18;
-/// Transactions with locks live an hour at most: old states that they may ask for are kept so long.
+/// A transaction with locks lives an hour at most, because it holds back GC.
 const LIFE_MAX_MS: u64 = 3_600_000;
 
-/// When transactions were committed that others have met; 0: never.
+/// Commit timestamps of ended transactions by `start_ts`; 0 means rolled back.
 #[derive(Default)]
 pub(super) struct Fates(Mutex<BTreeMap<u64, u64>>);
 
@@ -45,6 +45,16 @@ impl Fates {
     }
 }
 
+/// The party on whose behalf a lock is resolved.
+#[derive(Clone, Copy)]
+pub(super) enum Caller {
+    /// A transaction that reads at this timestamp, or writes (0).
+    Transaction(u64),
+    /// A store, which wants all of the transaction's locks in the region resolved. A TTL of 0 in its lock means that a client has
+    /// declared the transaction expired.
+    Store,
+}
+
 /// What the primary of a transaction says.
 enum Status {
     /// It was committed then; 0: never.
@@ -56,8 +66,13 @@ enum Status {
 }
 
 /// Whether the time of a lock is over.
-pub(super) fn is_over(lock: &LockInfo, now: u64) -> bool {
-    (lock.lock_version >> LOGICAL_BITS).saturating_add(lock.lock_ttl) < now >> LOGICAL_BITS
+fn is_over(lock: &LockInfo, now: u64) -> bool {
+    now == u64::MAX
+        || (lock.lock_version >> LOGICAL_BITS).saturating_add(lock.lock_ttl) < now >> LOGICAL_BITS
+}
+
+fn is_pessimistic(lock: &LockInfo) -> bool {
+    lock.lock_type() == Op::PessimisticLock && !planted::is(Planted::PessimisticLockDecides)
 }
 
 /// What has become of a lock.
@@ -72,30 +87,54 @@ pub(super) enum Met {
 }
 
 impl Shared {
-    /// Deals with a lock that somebody met who reads at `reads`; writers read nothing (0).
+    /// Makes one attempt to resolve a lock.
     pub(super) async fn meet(
         self: &Arc<Self>,
         budget: &mut Budget,
         lock: &LockInfo,
-        reads: u64,
+        caller: Caller,
     ) -> Result<Met> {
         let known = self.fates.0.lock().get(&lock.lock_version).copied();
         let commit = match known {
             Some(commit) => commit,
-            None => match self.ask(budget, lock, reads).await? {
+            None => match self.ask(budget, lock, caller).await? {
                 Ok(commit) => commit,
                 Err(met) => return Ok(met),
             },
         };
-        let whole = lock.txn_size > SMALL;
-        let keys = if whole {
-            Vec::new()
-        } else {
-            vec![lock.key.clone()]
+        let keys = match lock.txn_size > SMALL || matches!(caller, Caller::Store) {
+            true => Vec::new(),
+            false => vec![lock.key.clone()],
         };
-        // One that somebody has ended otherwise is gone as well.
-        self.end(budget, lock, keys, commit).await?;
+        if is_pessimistic(lock) {
+            self.roll_back_pessimistic(budget, lock, keys).await?;
+        } else {
+            self.fates.note(lock.lock_version, commit);
+            // A lock that another resolver has ended is gone as well.
+            self.end(budget, lock, keys, commit).await?;
+        }
         Ok(Met::Gone)
+    }
+
+    /// Removes a pessimistic lock, or without keys all such locks in its region. Locks that the transaction has taken since stay.
+    async fn roll_back_pessimistic(
+        &self,
+        budget: &mut Budget,
+        lock: &LockInfo,
+        keys: Vec<Bytes>,
+    ) -> Result<()> {
+        let request = |context| PessimisticRollbackRequest {
+            context: Some(context),
+            start_version: lock.lock_version,
+            for_update_ts: lock.lock_for_update_ts,
+            keys: keys.clone(),
+        };
+        let sent = self.point(budget, &lock.key, |context| request(context).into());
+        let response: PessimisticRollbackResponse = sent.await?;
+        match response.errors.first() {
+            Some(error) => Err(budget.refused(format!("a lock cannot be rolled back: {error:?}"))),
+            None => Ok(()),
+        }
     }
 
     /// Whether a lock is still there.
@@ -130,27 +169,32 @@ impl Shared {
         self: &Arc<Self>,
         budget: &mut Budget,
         lock: &LockInfo,
-        reads: u64,
+        caller: Caller,
     ) -> Result<std::result::Result<u64, Met>> {
         let mut now = self.tso.timestamp().await?.version();
         if (now - lock.lock_version.min(now)) >> LOGICAL_BITS > LIFE_MAX_MS {
             // Its time is over, however often its client says that it lives.
             now = u64::MAX;
         }
-        let status = self.status(budget, lock, (reads, now), false).await?;
-        let status = match status {
-            Status::ByLocks(primary) => match self.settle(budget, &primary, now).await? {
-                Settled::Ended(commit) => Status::Ended(commit),
-                Settled::Open => Status::Lives(Met::Lives),
-                Settled::InTwo => self.status(budget, lock, (reads, now), true).await?,
-            },
+        let (reads, is_declared_expired) = match caller {
+            Caller::Transaction(reads) => (reads, false),
+            Caller::Store => (0, lock.lock_ttl == 0),
+        };
+        let status = match self.status(budget, lock, (reads, now), false).await? {
+            Status::ByLocks(primary) => {
+                let has_expired = is_declared_expired
+                    || is_over(&primary, now)
+                    || planted::is(Planted::AsyncCommitDecidedEarly);
+                match self.settle(budget, &primary, has_expired).await? {
+                    Settled::Ended(commit) => Status::Ended(commit),
+                    Settled::Open => Status::Lives(Met::Lives),
+                    Settled::InTwo => self.status(budget, lock, (reads, now), true).await?,
+                }
+            }
             status => status,
         };
         Ok(match status {
-            Status::Ended(commit) => {
-                self.fates.note(lock.lock_version, commit);
-                Ok(commit)
-            }
+            Status::Ended(commit) => Ok(commit),
             Status::Lives(met) => Err(met),
             Status::ByLocks(_) => Err(Met::Lives),
         })
@@ -173,6 +217,8 @@ impl Shared {
             // Its client may just be about to lock the primary.
             rollback_if_not_exist: is_over(lock, now),
             force_sync_commit: in_two,
+            resolving_pessimistic_lock: is_pessimistic(lock),
+            verify_is_primary: true,
             ..Default::default()
         };
         let response: CheckTxnStatusResponse = self
@@ -184,6 +230,10 @@ impl Shared {
         if let Some(error) = response.error {
             return match error.txn_not_found {
                 Some(_) => Ok(Status::Lives(Met::Lives)),
+                // The transaction has another primary by now, so it has abandoned this lock.
+                None if error.primary_mismatch.is_some() && is_pessimistic(lock) => {
+                    Ok(Status::Ended(0))
+                }
                 None => Err(budget.refused(format!("a transaction cannot be judged: {error:?}"))),
             };
         }
@@ -204,7 +254,7 @@ impl Shared {
         lock: &LockInfo,
         reads: u64,
     ) -> Result<Met> {
-        let met = self.meet(budget, lock, reads).await?;
+        let met = self.meet(budget, lock, Caller::Transaction(reads)).await?;
         if met == Met::Lives {
             let text = format!(
                 "transaction {} of another client holds key {:?}",
@@ -219,11 +269,13 @@ impl Shared {
 
 /// Has keys share the fate of their transaction.
 pub(super) fn resolving(
-    context: Box<Context>,
+    mut context: Box<Context>,
     keys: Vec<Bytes>,
     start_version: u64,
     commit_version: u64,
 ) -> StoreRequest {
+    // Tells the store that the status is verified, so that it does not look it up again.
+    context.resolved_locks = vec![start_version];
     ResolveLockRequest {
         context: Some(context),
         start_version,

@@ -1,16 +1,14 @@
-//! Transactions that are committed once all their keys are locked: whether that is so, found out by somebody else than their
-//! client.
+//! Async-commit recovery: decides a transaction whose primary lock uses async commit.
 //!
-//! *Life*: all other keys are looked at → all are locked: it is committed, at the latest time that a lock names → one is not: its
-//! history tells if it was ended there, when the client died between two keys → else, and if the client's time is over, the keys are
-//! asked in a way that nobody can lock them any more. Then the primary is ended, and the
-//! others after it, so that the next one has nothing to find out.
+//! Once the primary's TTL is over, `CheckSecondaryLocks` decides. If all secondary keys are locked, the transaction is committed at
+//! the greatest `min_commit_ts`. Otherwise the missing key gets a rollback record, and the transaction is rolled back.
 //!
-//! *Invariants*: whoever looks, and however often, finds the same time: locks of such transactions are not changed.
+//! Before that, a complete set of locks proves nothing: client-go also checks keys that it does not list as secondaries, and reports a
+//! failure if such a check fails. Only a secondary key that is already committed or rolled back decides early.
 //!
-//! *Next stop*: `storage-node/core/src/txn/judge/secondaries.rs`.
+//! The primary is resolved first and the other keys in the background, so that the next resolver finds the status at once.
 
-use super::resolve::{Met, is_over, resolving};
+use super::resolve::{Caller, resolving};
 use super::{Shared, TransactionClient, harmless};
 use crate::error::Result;
 use crate::routing::budget::{Budget, Effect};
@@ -23,6 +21,8 @@ use yadkv_proto::kvrpcpb::{
 };
 
 const CALL: &str = "transaction settlement";
+/// Secondary keys that a waiting caller reads in each attempt. If the transaction has ended only at others, it waits for the TTL.
+const LOOKS_MAX: usize = 256;
 
 /// What has become of such a transaction.
 pub(super) enum Settled {
@@ -34,39 +34,22 @@ pub(super) enum Settled {
     InTwo,
 }
 
-/// What the locks of some keys say.
-enum Locks {
-    /// All are there; the latest time that they name.
-    All(u64),
-    /// One has been ended: the transaction was committed then; 0: never.
-    Ended(u64),
-    /// One is missing.
-    Missing,
-    /// One is of another kind.
-    InTwo,
-}
-
 impl Shared {
     /// Finds out what has become of a transaction by its primary's lock, and ends it.
     pub(super) async fn settle(
         self: &Arc<Self>,
         budget: &mut Budget,
         primary: &LockInfo,
-        now: u64,
+        has_expired: bool,
     ) -> Result<Settled> {
-        let is_over = is_over(primary, now);
-        // A client that lives has ended it in a moment.
-        if !is_over && !budget.has_waited() {
-            return Ok(Settled::Open);
-        }
-        let commit = match self.look(budget, primary).await? {
-            Locks::All(latest) | Locks::Ended(latest) => latest,
-            Locks::InTwo => return Ok(Settled::InTwo),
-            Locks::Missing if !is_over => return Ok(Settled::Open),
-            Locks::Missing => match self.close(primary).await? {
-                Some(commit) => commit,
-                None => return Ok(Settled::InTwo),
-            },
+        let status = match has_expired {
+            true => self.check_secondaries(primary).await?,
+            // A client that lives has ended it in a moment.
+            false if !budget.has_waited() => Settled::Open,
+            false => self.look(budget, primary).await?,
+        };
+        let Settled::Ended(commit) = status else {
+            return Ok(status);
         };
         let first = vec![primary.key.clone()];
         if !self.end(budget, primary, first, commit).await? {
@@ -87,28 +70,28 @@ impl Shared {
         Ok(Settled::Ended(commit))
     }
 
-    /// Looks at the other keys, and leaves them as they are.
-    async fn look(&self, budget: &Budget, primary: &LockInfo) -> Result<Locks> {
+    /// Looks for a secondary key at which the transaction has ended, and changes nothing.
+    async fn look(&self, budget: &Budget, primary: &LockInfo) -> Result<Settled> {
         let start = primary.lock_version;
-        let looks = stream::iter(primary.secondaries.clone()).map(async |key: Bytes| {
+        let keys: Vec<Bytes> = primary
+            .secondaries
+            .iter()
+            .take(LOOKS_MAX)
+            .cloned()
+            .collect();
+        let looks = stream::iter(keys).map(async |key: Bytes| {
             let mut budget = budget.clone();
-            let own = |lock: &LockInfo| {
-                lock.lock_version == start && lock.lock_type() != Op::PessimisticLock
-            };
-            match self.lock_at(&mut budget, &key).await?.filter(own) {
-                Some(lock) => Ok::<_, crate::Error>(Ok(lock)),
-                None => Ok(Err(self.ended_at(&mut budget, &key, start).await?)),
+            match self.lock_at(&mut budget, &key).await? {
+                Some(lock) if lock.lock_version == start => Ok(None),
+                _ => self.ended_at(&mut budget, &key, start).await,
             }
         });
-        let looks: Vec<_> = looks
+        let looks: Vec<Option<u64>> = looks
             .buffered(self.router.options.concurrency.max(1))
             .try_collect()
             .await?;
-        if let Some(commit) = looks.iter().find_map(|look| look.as_ref().err()?.as_ref()) {
-            return Ok(Locks::Ended(*commit));
-        }
-        let locks: std::result::Result<Vec<LockInfo>, _> = looks.into_iter().collect();
-        Ok(locks.map_or(Locks::Missing, |locks| all(primary, &locks)))
+        let ended = looks.into_iter().flatten().next();
+        Ok(ended.map_or(Settled::Open, Settled::Ended))
     }
 
     /// The lock of a key, if it has one.
@@ -119,7 +102,7 @@ impl Shared {
     ) -> Result<Option<LockInfo>> {
         let request = |context| ScanLockRequest {
             context: Some(context),
-            // No time: whoever names one is shown no such locks.
+            // Stores of release 0.1 refuse any other version while the key has an async-commit lock.
             max_version: u64::MAX,
             end_key: [&key[..], &[0]].concat().into(),
             start_key: key.clone(),
@@ -149,9 +132,8 @@ impl Shared {
         }))
     }
 
-    /// Asks the other keys in a way that none can be locked any more that is not. When the transaction was committed; 0: never;
-    /// none if the primary alone decides.
-    async fn close(&self, primary: &LockInfo) -> Result<Option<u64>> {
+    /// Decides by `CheckSecondaryLocks`, after which a key that is not locked can never be.
+    async fn check_secondaries(&self, primary: &LockInfo) -> Result<Settled> {
         let make = |context, keys| {
             CheckSecondaryLocksRequest {
                 context: Some(context),
@@ -174,30 +156,21 @@ impl Shared {
             }
             locks.extend(response.locks);
         }
-        Ok(match (ended, all(primary, &locks)) {
-            (Some(commit), _) => Some(commit),
-            (None, Locks::All(latest)) => Some(latest),
-            (None, _) => None,
+        let times = locks.iter().map(|lock| lock.min_commit_ts);
+        Ok(match ended {
+            Some(commit) => Settled::Ended(commit),
+            None if locks.iter().any(|lock| !lock.use_async_commit) => Settled::InTwo,
+            None => Settled::Ended(times.fold(primary.min_commit_ts, u64::max)),
         })
     }
 }
 
-/// What the locks of all keys say.
-fn all(primary: &LockInfo, others: &[LockInfo]) -> Locks {
-    if others.iter().any(|lock| !lock.use_async_commit) {
-        return Locks::InTwo;
-    }
-    let times = others.iter().map(|lock| lock.min_commit_ts);
-    Locks::All(times.fold(primary.min_commit_ts, u64::max))
-}
-
 impl TransactionClient {
-    /// Ends a transaction whose client is gone, as everybody does who meets a lock of it. For stores, whose other clients may not
-    /// know how.
+    /// Makes one attempt to resolve a lock for a store, whose other clients may not know how. A live transaction is left alone.
     #[doc(hidden)]
     pub async fn settle(&self, lock: LockInfo) -> Result<()> {
         let mut budget = self.shared.router.budget(CALL, Effect::Checked);
-        while self.shared.pass(&mut budget, &lock, 0).await? != Met::Gone {}
-        Ok(())
+        let attempt = self.shared.meet(&mut budget, &lock, Caller::Store);
+        attempt.await.map(drop)
     }
 }

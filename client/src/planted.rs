@@ -1,0 +1,31 @@
+//! Bugs that the simulation must be able to find, injected per thread. Without the feature `planted-bugs` none can be injected.
+
+/// A bug to inject.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Planted {
+    /// The status of the primary that a pessimistic lock names is taken for that of its transaction.
+    PessimisticLockDecides,
+    /// An async-commit transaction is decided by its secondary locks before the primary's TTL is over.
+    AsyncCommitDecidedEarly,
+}
+
+#[cfg(feature = "planted-bugs")]
+thread_local! {
+    static ACTIVE: std::cell::Cell<Option<Planted>> = const { std::cell::Cell::new(None) };
+}
+
+/// Injects a bug into every client that this thread runs from now on; `None` removes it.
+#[cfg(feature = "planted-bugs")]
+pub fn set(bug: Option<Planted>) {
+    ACTIVE.set(bug);
+}
+
+#[cfg(feature = "planted-bugs")]
+pub(crate) fn is(bug: Planted) -> bool {
+    ACTIVE.get() == Some(bug)
+}
+
+#[cfg(not(feature = "planted-bugs"))]
+pub(crate) const fn is(_bug: Planted) -> bool {
+    false
+}
