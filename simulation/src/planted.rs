@@ -56,6 +56,11 @@
 //! | `rests-cut-off` | a leader rests on although it is cut off | it leads still |
 //! | `restart-unnoticed` | a store that starts anew while its regions rest is taken for the one that led them | nobody leads them for long |
 //! | `async-primary-rolled-back` | a transaction that its locks have committed is rolled back when its time is over | a read misses a commit |
+//! | `resolver-trusted` | `ResolveLock` applies whatever status a client claims | a committed key is rolled back |
+//! | `pessimistic-lock-decides` | the SDK takes the status of a stale lock's primary for the transaction's | a committed key is rolled back |
+//! | `async-commit-decided-early` | the SDK decides by the secondaries before the primary's TTL is over | a failed commit is visible |
+//! | `status-keeps-max-ts` | `CheckTxnStatus` does not raise `max_ts` | a read misses a commit |
+//! | `wait-outlives-hibernation` | lock waits expire only while their region is awake | a request is left unanswered |
 //!
 //! *Next stop*: [`crate::run`].
 
@@ -163,7 +168,15 @@ pub enum Planted {
     /// In the storage core.
     CleanupOfAsyncPrimary,
     /// In the storage core.
-    AsyncLockShownUnsettled,
+    ResolverTrusted,
+    /// In the SDK.
+    PessimisticLockDecides,
+    /// In the SDK.
+    AsyncCommitDecidedEarly,
+    /// In the storage core.
+    StatusKeepsMaxTs,
+    /// In the storage core.
+    WaitOutlivesHibernation,
     /// In the storage core.
     StateBeforeLock,
     /// In the storage core.
@@ -206,7 +219,7 @@ pub enum Planted {
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Self; 62] = [
+    pub const ALL: [Self; 66] = [
         Self::FsyncSkipped,
         Self::ClockBeforeEngine,
         Self::EngineBeforeDelegate,
@@ -249,7 +262,11 @@ impl Planted {
         Self::AsyncPrimaryRolledBack,
         Self::VerdictKeptOverTerms,
         Self::CleanupOfAsyncPrimary,
-        Self::AsyncLockShownUnsettled,
+        Self::ResolverTrusted,
+        Self::PessimisticLockDecides,
+        Self::AsyncCommitDecidedEarly,
+        Self::StatusKeepsMaxTs,
+        Self::WaitOutlivesHibernation,
         Self::StateBeforeLock,
         Self::SecondaryUnmarked,
         Self::StaleLockDecides,
@@ -316,7 +333,11 @@ impl Planted {
             Self::AsyncPrimaryRolledBack => "async-primary-rolled-back",
             Self::VerdictKeptOverTerms => "verdict-kept-over-terms",
             Self::CleanupOfAsyncPrimary => "cleanup-of-async-primary",
-            Self::AsyncLockShownUnsettled => "async-lock-shown-unsettled",
+            Self::ResolverTrusted => "resolver-trusted",
+            Self::PessimisticLockDecides => "pessimistic-lock-decides",
+            Self::AsyncCommitDecidedEarly => "async-commit-decided-early",
+            Self::StatusKeepsMaxTs => "status-keeps-max-ts",
+            Self::WaitOutlivesHibernation => "wait-outlives-hibernation",
             Self::StateBeforeLock => "state-before-lock",
             Self::SecondaryUnmarked => "secondary-unmarked",
             Self::StaleLockDecides => "stale-lock-decides",
@@ -349,6 +370,7 @@ impl Planted {
 mod switch {
     use super::Planted;
     use std::cell::Cell;
+    use yadkv_client::planted::{self as client, Planted as Client};
     use yadkv_consensus::planted::{self as consensus, Planted as Consensus};
     use yadkv_placement_core::planted::{self as placement, Planted as Placement};
     use yadkv_storage_core::planted::{self as storage, Planted as Storage};
@@ -396,7 +418,9 @@ mod switch {
             Some(Planted::AsyncPrimaryRolledBack) => Some(Storage::AsyncPrimaryRolledBack),
             Some(Planted::VerdictKeptOverTerms) => Some(Storage::VerdictKeptOverTerms),
             Some(Planted::CleanupOfAsyncPrimary) => Some(Storage::CleanupOfAsyncPrimary),
-            Some(Planted::AsyncLockShownUnsettled) => Some(Storage::AsyncLockShownUnsettled),
+            Some(Planted::ResolverTrusted) => Some(Storage::ResolverTrusted),
+            Some(Planted::StatusKeepsMaxTs) => Some(Storage::StatusKeepsMaxTs),
+            Some(Planted::WaitOutlivesHibernation) => Some(Storage::WaitOutlivesHibernation),
             Some(Planted::StateBeforeLock) => Some(Storage::StateBeforeLock),
             Some(Planted::SecondaryUnmarked) => Some(Storage::SecondaryUnmarked),
             Some(Planted::StaleLockDecides) => Some(Storage::StaleLockDecides),
@@ -415,6 +439,11 @@ mod switch {
             Some(Planted::RestsWithAllOnly) => Some(Storage::RestsWithAllOnly),
             Some(Planted::RestsCutOff) => Some(Storage::RestsCutOff),
             Some(Planted::RestartUnnoticed) => Some(Storage::RestartUnnoticed),
+            _ => None,
+        });
+        client::set(match bug {
+            Some(Planted::PessimisticLockDecides) => Some(Client::PessimisticLockDecides),
+            Some(Planted::AsyncCommitDecidedEarly) => Some(Client::AsyncCommitDecidedEarly),
             _ => None,
         });
         placement::set(match bug {

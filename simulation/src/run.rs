@@ -16,7 +16,7 @@
 //! *Next stop*: the tests in `simulation/tests`.
 
 use crate::check::linearizable::{self, Verdict};
-use crate::check::{cycles, replicas, rests, seats, snapshots};
+use crate::check::{cycles, replicas, responses, rests, seats, snapshots};
 use crate::chronicle::Happening;
 use crate::client::work::{KEYS, Work};
 use crate::history::Kind;
@@ -149,6 +149,11 @@ pub fn has_doubts(seed: u64) -> bool {
     seed % PERIOD as u64 == DOUBTS
 }
 
+/// Whether a seed has clients that act like client-go.
+pub fn has_client_go(seed: u64) -> bool {
+    seed % 4 == 1
+}
+
 /// Runs a seed.
 pub fn run(seed: u64) -> Report {
     run_plan(&Plan::of(seed)).report()
@@ -250,6 +255,10 @@ fn phases(world: &mut World, undecided: &mut usize) -> Result<(), String> {
                 if world.plan.seed % PERIOD as u64 == PHASES {
                     let late = world.work(client);
                     world.spawn(client, late.commits_late());
+                }
+                if has_client_go(world.plan.seed) {
+                    let go = world.work(client);
+                    world.spawn(client, go.acts_like_client_go());
                 }
                 if has_doubts(world.plan.seed) {
                     let doubts = world.work(client);
@@ -365,6 +374,7 @@ pub fn settle(world: &mut World) -> Result<(), String> {
             None => return Err("a quiet cluster does not answer".into()),
         }
         rests::quiet(world)?;
+        responses::lock_wait_ends(world)?;
         lawful(world, |_| true)?;
     }
     // Whoever has died has left locks: nobody waits for them for long.
@@ -380,7 +390,7 @@ pub fn settle(world: &mut World) -> Result<(), String> {
         lawful(world, |_| true)?;
         done.ok_or("a quiet cluster does not show the accounts")?;
     }
-    Ok(())
+    responses::all_answered(world)
 }
 
 /// What is to live for a moment, and is there still after a long one in which nobody wanted anything.

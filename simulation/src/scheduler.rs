@@ -325,6 +325,8 @@ pub struct Scheduler {
     pub compared: usize,
     /// How often a replica of a region missed its leader, and asked others.
     pub missed_leaders: usize,
+    /// Requests that stores have accepted and not answered, in order of arrival: the store, its life, and the request's name.
+    pub unanswered: BTreeMap<u64, (Machine, u64, &'static str)>,
     /// Proposals for which a follower was put off.
     pub put_off: u64,
     /// Snapshots that placement drivers installed.
@@ -377,6 +379,7 @@ impl Scheduler {
             rolled_back: BTreeSet::new(),
             compared: 0,
             missed_leaders: 0,
+            unanswered: BTreeMap::new(),
             put_off: 0,
             pd_snapshots: 0,
             calls: Calls::default(),

@@ -7,7 +7,7 @@
 use yadkv_simulation::nemesis::plan::Plan;
 use yadkv_simulation::nemesis::wish::has_rules;
 use yadkv_simulation::planted::{Planted, set};
-use yadkv_simulation::run::{DOUBTS, PERIOD, is_idle, run, run_plan};
+use yadkv_simulation::run::{DOUBTS, PERIOD, has_client_go, is_idle, run, run_plan};
 use yadkv_simulation::shrink::{law, shrink};
 use yadkv_simulation::story;
 
@@ -512,6 +512,35 @@ fn a_cleanup_of_what_its_locks_have_committed() {
 }
 
 #[test]
-fn locks_for_a_client_that_reads_them_wrongly() {
-    found(Planted::AsyncLockShownUnsettled, &HALF);
+fn a_store_that_trusts_every_resolver() {
+    found(Planted::ResolverTrusted, &HALF);
+}
+
+fn found_by_client_go(bug: Planted, signs: &[&str]) {
+    found_by(
+        (0..SEEDS_MAX).filter(|seed| has_client_go(*seed)),
+        bug,
+        signs,
+    );
+}
+
+#[test]
+fn a_resolver_that_trusts_a_pessimistic_lock() {
+    found_by_client_go(Planted::PessimisticLockDecides, &["although"]);
+}
+
+#[test]
+fn an_async_commit_that_is_decided_before_its_ttl() {
+    found_by_client_go(Planted::AsyncCommitDecidedEarly, &["although"]);
+}
+
+#[test]
+fn a_status_check_that_does_not_raise_max_ts() {
+    found_by_client_go(Planted::StatusKeepsMaxTs, &["had passed its lock"]);
+}
+
+#[test]
+fn a_lock_wait_that_hibernation_makes_endless() {
+    let seeds = (0..SEEDS_MAX).filter(|seed| is_idle(*seed));
+    found_by(seeds, Planted::WaitOutlivesHibernation, &["unanswered"]);
 }

@@ -3,6 +3,7 @@
 //! *Next stop*: [`work`].
 
 pub mod bank;
+pub mod client_go;
 pub mod counters;
 pub mod doubts;
 pub mod foreign;

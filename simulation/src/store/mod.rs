@@ -41,7 +41,7 @@ use yadkv_engine::memory::Memory;
 use yadkv_engine::rows::RowCache;
 use yadkv_engine::{Engine, LogEngine};
 use yadkv_proto::api::StoreRequest;
-use yadkv_proto::id::{RegionId, StoreId};
+use yadkv_proto::id::{ClusterId, RegionId, StoreId};
 use yadkv_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
 use yadkv_proto::release;
 use yadkv_proto::storagepb::V1Owner;
@@ -328,6 +328,7 @@ impl StoreHost {
         let present = Present::default();
         present.learn(u64::MAX, Moment(0));
         let front = Front {
+            cluster: ClusterId(record.cluster_id),
             store,
             directory: directory.clone(),
             config: config.clone(),
@@ -436,8 +437,16 @@ impl StoreHost {
         let machine = self.machine();
         let Some(process) = &self.process else { return };
         let (life, shared) = (process.life, scheduler.clone());
+        let number = {
+            let mut scheduler = scheduler.lock();
+            let number = scheduler.id();
+            let open = (machine, life, request.name());
+            scheduler.unanswered.insert(number, open);
+            number
+        };
         let reply: Reply = Box::new(move |response| {
             let mut scheduler = shared.lock();
+            scheduler.unanswered.remove(&number);
             if scheduler.life(machine) == life {
                 scheduler.answer(machine, call, Answer::Store(Box::new(response)));
             }

@@ -13,6 +13,7 @@
 
 use crate::config::Config;
 use crate::message::Input;
+use crate::options;
 use crate::present::{self, Present};
 use crate::raw::write;
 use crate::read::{ConfirmedRead, LeaseRead, Policy, policy};
@@ -31,7 +32,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::codec;
 use yadkv_proto::errorpb;
-use yadkv_proto::id::{RegionId, StoreId, Term};
+use yadkv_proto::id::{ClusterId, RegionId, StoreId, Term};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{
     ApiVersion, Context, DeleteRangeRequest, DeleteRangeResponse, GetHealthFeedbackResponse,
@@ -48,6 +49,8 @@ const SLOW_SCORE_HEALTHY: i32 = 1;
 /// What every service thread shares.
 #[derive(Debug)]
 pub struct Front {
+    /// The cluster that this store belongs to.
+    pub cluster: ClusterId,
     /// This store.
     pub store: StoreId,
     /// Its replicas.
@@ -137,6 +140,10 @@ impl Front {
             reply.answer(self.answer(&request));
             return Next::Answered;
         };
+        if let Err(invalid) = options::check(&request, context, self.cluster) {
+            reply.answer(kind.invalid(invalid.to_string()));
+            return Next::Answered;
+        }
         let latest = present::named(&request);
         let about = match self.v1.access(kind, &request, context) {
             Access::Granted if self.present.covers(latest, now.moment) => {

@@ -1,4 +1,4 @@
-//! The deterministic part of a storage node: many Raft groups over two engines, and the raw commands.
+//! The deterministic part of a storage node: many Raft groups over two engines, and the raw and transactional commands.
 //!
 //! *Place*: `storage-node/server` wraps it with threads, sockets and clocks; the simulation wraps it with an
 //! event queue. Both call the same functions in the same order.
@@ -41,6 +41,7 @@ pub mod layout;
 pub mod load;
 pub mod members;
 pub mod message;
+mod options;
 pub mod peer;
 pub mod planted;
 pub mod present;

@@ -79,8 +79,12 @@ pub enum Planted {
     ResolvedOnePage,
     /// A transaction that may be committed by its locks is rolled back by a client that does not know of such.
     CleanupOfAsyncPrimary,
-    /// Such clients are shown its locks before it is settled.
-    AsyncLockShownUnsettled,
+    /// `ResolveLock` applies whatever status a client claims for a lock.
+    ResolverTrusted,
+    /// `CheckTxnStatus` does not raise `max_ts`.
+    StatusKeepsMaxTs,
+    /// Lock waits expire only while their region is awake.
+    WaitOutlivesHibernation,
     /// A read looks at the state of a key before it looks for a lock.
     StateBeforeLock,
     /// Whoever learns that a key is not locked does not see to it that it never will be.

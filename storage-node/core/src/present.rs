@@ -50,14 +50,15 @@ pub fn named(request: &StoreRequest) -> u64 {
             let least = prewrite.min_commit_ts.max(prewrite.for_update_ts);
             prewrite.start_version.max(least)
         }
-        StoreRequest::KvPessimisticLock(lock) => lock.start_version.max(lock.for_update_ts),
+        StoreRequest::KvPessimisticLock(lock) => {
+            let least = lock.min_commit_ts.max(lock.for_update_ts);
+            lock.start_version.max(least)
+        }
         StoreRequest::KvCommit(commit) => commit.start_version.max(commit.commit_version),
         StoreRequest::KvBatchRollback(rollback) => rollback.start_version,
         StoreRequest::KvCleanup(cleanup) => cleanup.start_version,
         StoreRequest::KvCheckSecondaryLocks(check) => check.start_version,
-        // A reader of the latest state has no timestamp.
-        StoreRequest::KvCheckTxnStatus(check) if check.caller_start_ts == u64::MAX => check.lock_ts,
-        StoreRequest::KvCheckTxnStatus(check) => check.lock_ts.max(check.caller_start_ts),
+        StoreRequest::KvCheckTxnStatus(check) => txn::judge::status::latest_timestamp(check),
         StoreRequest::KvResolveLock(resolve) => {
             let fates = resolve.txn_infos.iter();
             let latest = fates.map(|fate| fate.txn.max(fate.status)).max();

@@ -170,7 +170,7 @@ fn evaluate(
 ) -> StoreResponse {
     let kind = responder.kind();
     let Some(caller) = responder.caller() else {
-        return kind.refused(refusal::outcome_unknown());
+        return kind.refused(refusal::stale_command());
     };
     // Before the engine is looked at: whatever is committed from here on is later than the read.
     let horizon = region.horizon();
@@ -234,7 +234,7 @@ pub(crate) fn failed(kind: Kind, error: ReadError) -> StoreResponse {
             tracing::error!(%error, "a read meets damaged data");
             kind.refused(refusal::damaged(&error.to_string()))
         }
-        ReadError::TooLarge(_) => kind.refused(refusal::answer_too_large(error.to_string())),
+        ReadError::TooLarge(_) => kind.refused(refusal::not_retried(error.to_string())),
         ReadError::NoRoomNow => kind.refused(refusal::busy(&error.to_string())),
         other => kind.invalid(other.to_string()),
     }

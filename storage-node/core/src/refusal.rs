@@ -115,12 +115,33 @@ pub fn key_not_in_region(key: &[u8], region: &Region) -> Error {
     }
 }
 
-/// The write was dropped or its leader changed: it may or may not take effect.
-pub fn outcome_unknown() -> Error {
+/// Leadership or the region changed before the command was proposed. Clients send it again.
+pub fn stale_command() -> Error {
     Error {
-        message: "leadership changed while the write was under way: its outcome is unknown".into(),
+        message: "the region's leader changed before the command was proposed: retry".into(),
         stale_command: Some(StaleCommand {}),
         ..Default::default()
+    }
+}
+
+/// The write may or may not take effect. Most clients read only `stale_command`, and send the write again.
+pub fn outcome_unknown() -> Error {
+    let message = "leadership changed while the write was under way: its outcome is unknown";
+    Error {
+        message: message.into(),
+        undetermined_result: Some(UndeterminedResult {
+            message: message.into(),
+        }),
+        ..stale_command()
+    }
+}
+
+/// The store's lock resolver has not finished within the command's wait. Every client retries this error, whereas the Rust client
+/// would hand `server_is_busy` to its caller.
+pub fn lock_being_resolved(start_ts: u64) -> Error {
+    Error {
+        message: format!("the store is still resolving the locks of transaction {start_ts}: retry"),
+        ..stale_command()
     }
 }
 
@@ -169,9 +190,9 @@ pub fn entry_too_large(region: u64, bytes: u64, bytes_max: u64) -> Error {
     }
 }
 
-/// The answer is larger than one may be. There is no field for it; this one is the only "too large" that every
-/// client takes as final.
-pub fn answer_too_large(message: String) -> Error {
+/// A refusal that the client must not retry, such as of a response that is too large. `raft_entry_too_large` is the only region
+/// error that every client hands to its caller.
+pub fn not_retried(message: String) -> Error {
     Error {
         message,
         raft_entry_too_large: Some(RaftEntryTooLarge::default()),

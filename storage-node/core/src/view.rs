@@ -23,10 +23,10 @@ use crate::refusal;
 use crate::respond::Held;
 use crate::txn::contended::Contended;
 use crate::txn::horizon::Horizon;
+use crate::txn::judge::Deferred;
 use crate::txn::latch::Latches;
 use crate::txn::met::Met;
 use arc_swap::{ArcSwap, ArcSwapOption};
-use bytes::Bytes;
 use imbl::GenericHashMap;
 use imbl::shared_ptr::DefaultSharedPtr;
 use rustc_hash::FxBuildHasher;
@@ -38,7 +38,7 @@ use yadkv_proto::api::StoreResponse;
 use yadkv_proto::errorpb;
 use yadkv_proto::id::{RegionId, StoreId, Term};
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::kvrpcpb::{Context, LockInfo};
+use yadkv_proto::kvrpcpb::Context;
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::time::Moment;
 
@@ -386,13 +386,15 @@ impl RegionView {
         &self.met
     }
 
-    /// Somebody has met a lock at a stored key ([`Met::note`]).
-    pub fn meet(&self, key: Bytes, lock: &LockInfo) {
-        self.met.note(key, lock);
-        self.contend();
+    /// Queues locks that commands leave to the store's lock resolver.
+    pub fn defer(&self, locks: &[Deferred]) {
+        if !locks.is_empty() {
+            self.met.note_deferred(locks);
+            self.contend();
+        }
     }
 
-    /// Likewise the locks that an answer tells of.
+    /// Queues the async-commit locks that a response shows.
     pub fn meet_all(&self, context: Option<&Context>, answer: &StoreResponse) {
         self.met.note_all(context, answer);
         if self.met.any() {

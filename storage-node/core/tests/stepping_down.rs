@@ -231,6 +231,9 @@ fn put_deposed_after(ways: usize) -> Option<Error> {
     assert_eq!(answer.take(), None);
     depose(&mut cluster, leads);
     cluster.settle();
+    // It waits this long to learn the outcome from the next leader.
+    cluster.cut.insert(leads);
+    (0..15).for_each(|_| cluster.tick());
     let error = answer.take().unwrap().take_region_error();
     error.map(|error| *error)
 }

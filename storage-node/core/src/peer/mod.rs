@@ -16,8 +16,8 @@
 //! *Invariants*: a delegate is published only while the node has a lease and an entry of its term is applied;
 //! every caller is in exactly one of: queue, proposals, waiting reads, parked.
 //!
-//! *Limits and failure*: queues are bounded in bytes or number; beyond, ServerIsBusy. When the role changes,
-//! callers of proposals are told that the outcome is unknown.
+//! *Limits and failure*: queues are bounded in bytes or number; beyond, ServerIsBusy. A leader that steps down
+//! answers its proposals when it learns their outcome, and after a limit that the outcome is unknown.
 //!
 //! *Next stop*: `consensus::Node`.
 
@@ -178,7 +178,7 @@ impl Peer {
         self.node.tick(now.moment);
         self.expire_parked(now.moment, config);
         self.expire_reads(now.moment, config);
-        self.view.latches().expire(now.moment);
+        self.proposals.expire(now.moment);
         self.expire_announcements(now.moment);
         self.look_if_due(now.moment, config, effects);
         self.cut_if_busy(now.moment, effects);
@@ -270,7 +270,7 @@ impl Peer {
             return Err(self.not_leader());
         }
         if context.term != 0 && self.node.term().0 > context.term.saturating_add(1) {
-            return Err(refusal::outcome_unknown());
+            return Err(refusal::stale_command());
         }
         self.view.check(store, context)?;
         self.refused_by_merge().map_or(Ok(()), Err)
@@ -326,7 +326,7 @@ impl Peer {
     pub fn end(mut self) {
         self.view.end();
         self.view.set_office(Term(0));
-        self.proposals.abandon_after(Index(0));
+        self.proposals.abandon();
         self.end_splits();
         self.abandon_merge();
         self.abandon_check();

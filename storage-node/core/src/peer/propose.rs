@@ -1,11 +1,11 @@
 //! Writes: checked, queued, packed into few entries, proposed, and matched with what was committed.
 //!
 //! *Life of a write*: `write` → queue → one entry together with its neighbours → proposal table, by
-//! (index, term) → its committed entry (callers go along to apply), or another entry at that index (it was
-//! not carried out: NotLeader), or a change of role before either (its outcome is unknown).
+//! (term, index) → its committed entry (callers go along to apply), or a committed entry of a later term (it was
+//! not carried out: NotLeader), or neither within [`OUTCOME_WAIT`] after the leader stepped down (its outcome is unknown).
 //!
 //! *Invariants*: commands of one region enter the log in the order they were queued; the table is ordered by
-//! index.
+//! term, then index.
 //!
 //! *Limits*: the queue holds at most `queued_bytes_max`; the log's own limit of uncommitted bytes makes the
 //! queue wait, not fail, and so do `unapplied_bytes_max` of entries that apply has not reached.
@@ -25,6 +25,7 @@ use crate::request::WriteTask;
 use crate::respond::Responder;
 use prost::Message;
 use std::collections::VecDeque;
+use std::time::Duration;
 use yadkv_consensus::{Proposal, ProposeError};
 use yadkv_engine::prefetch;
 use yadkv_proto::id::{Index, PeerId, StoreId, Term};
@@ -33,6 +34,9 @@ use yadkv_proto::yadkvpb::{Command, LogEntry, RegionEntry};
 
 /// Shortest time between two clock entries of a region.
 const CLOCK_ENTRY_INTERVAL_MS: u64 = 1000;
+/// How long a former leader waits to learn the outcome of its proposals. A follower may take a second to commit an entry, and
+/// some clients give a call up after two.
+const OUTCOME_WAIT: Duration = Duration::from_millis(1500);
 
 /// A checked command that waits to be proposed.
 struct Queued {
@@ -84,7 +88,7 @@ impl Queue {
             self.bytes -= next.bytes;
             let kept = planted::is(Planted::VerdictKeptOverTerms);
             if next.term.is_some_and(|judged| judged != term) && !kept {
-                next.responder.refuse(refusal::outcome_unknown());
+                next.responder.refuse(refusal::stale_command());
                 continue;
             }
             bytes += next.bytes;
@@ -115,6 +119,8 @@ struct Proposed {
     index: Index,
     term: Term,
     at: Moment,
+    /// Set when the leader steps down: the end of the wait for the outcome.
+    deadline: Option<Moment>,
     responders: Vec<Responder>,
 }
 
@@ -135,6 +141,7 @@ impl Proposals {
             index: proposal.index,
             term: proposal.term,
             at,
+            deadline: None,
             responders,
         });
     }
@@ -150,14 +157,10 @@ impl Proposals {
     ) -> Callers {
         let mut matched = Callers::new();
         for entry in committed {
-            while self
-                .entries
-                .front()
-                .is_some_and(|first| first.index.0 <= entry.index)
-            {
-                let Some(proposed) = self.entries.pop_front() else {
-                    break;
-                };
+            // Terms never fall along the log, so no proposal of an earlier term can follow this entry.
+            let is_decided =
+                |first: &mut Proposed| (first.term.0, first.index.0) <= (entry.term, entry.index);
+            while let Some(proposed) = self.entries.pop_front_if(is_decided) {
                 if (proposed.index.0, proposed.term.0) == (entry.index, entry.term) {
                     took(proposed.at);
                     matched.push_back((proposed.index, proposed.responders));
@@ -171,12 +174,31 @@ impl Proposals {
     }
     // ANCHOR_END: resolve
 
-    /// Leadership is over: nobody here will learn what became of entries after `decided`.
-    pub(super) fn abandon_after(&mut self, decided: Index) {
-        let kept = self.entries.partition_point(|one| one.index <= decided);
-        for proposed in self.entries.drain(kept..) {
-            let responders = proposed.responders.into_iter();
-            responders.for_each(|responder| responder.refuse(refusal::outcome_unknown()));
+    /// Starts the limited wait for the outcome of all proposals. The next leader may still commit them.
+    pub(super) fn step_down(&mut self, now: Moment) {
+        for proposed in &mut self.entries {
+            proposed.deadline.get_or_insert(now.after(OUTCOME_WAIT));
+        }
+    }
+
+    /// Gives up the proposals whose wait is over.
+    pub(super) fn expire(&mut self, now: Moment) {
+        let is_over = |first: &mut Proposed| first.deadline.is_some_and(|end| end <= now);
+        while let Some(proposed) = self.entries.pop_front_if(is_over) {
+            proposed.give_up();
+        }
+    }
+
+    /// Gives up all proposals, because this replica will commit no more entries.
+    pub(super) fn abandon(&mut self) {
+        self.entries.drain(..).for_each(Proposed::give_up);
+    }
+}
+
+impl Proposed {
+    fn give_up(self) {
+        for responder in self.responders {
+            responder.refuse(refusal::outcome_unknown());
         }
     }
 }
@@ -192,7 +214,7 @@ impl Peer {
         }
         let kept = planted::is(Planted::VerdictKeptOverTerms);
         if task.judged.is_some() && task.judged != self.view.may_judge() && !kept {
-            return task.responder.refuse(refusal::outcome_unknown());
+            return task.responder.refuse(refusal::stale_command());
         }
         let outside =
             write::point_keys(&task.operation).find(|key| !self.view.range().contains(key));

@@ -48,7 +48,7 @@ impl Peer {
             return false;
         };
         if let Some(change) = ready.role.take() {
-            self.role_changed(change, store, config, &mut round.effects);
+            self.role_changed(change, now.moment, store, config, &mut round.effects);
         }
         let reads = std::mem::take(&mut ready.reads);
         let lost = std::mem::take(&mut ready.lost_reads);
@@ -137,6 +137,7 @@ impl Peer {
     fn role_changed(
         &mut self,
         change: RoleChange,
+        now: Moment,
         store: StoreId,
         config: &Config,
         effects: &mut Effects,
@@ -161,7 +162,7 @@ impl Peer {
         } else {
             self.withdraw();
             self.view.set_office(Term(0));
-            self.proposals.abandon_after(self.node.durable_commit());
+            self.proposals.step_down(now);
             self.abandon_split();
             self.abandon_merge();
             self.abandon_check();

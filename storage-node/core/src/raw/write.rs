@@ -62,6 +62,7 @@ pub fn operation(request: StoreRequest, context: &Context) -> Result<Option<Oper
     }
 }
 
+#[allow(deprecated, reason = "older clients send `ttl` and no `ttls`")]
 fn batch_put(batch: RawBatchPutRequest, context: &Context) -> Result<Option<Operation>, Invalid> {
     let keys = KeySpace::of(context, &batch.cf)?;
     let (pairs, ttls) = (batch.pairs.len(), batch.ttls.len());
@@ -75,7 +76,7 @@ fn batch_put(batch: RawBatchPutRequest, context: &Context) -> Result<Option<Oper
             .ttls
             .get(if ttls == 1 { 0 } else { position })
             .copied()
-            .unwrap_or(0)
+            .unwrap_or(batch.ttl)
     };
     let mutations = batch
         .pairs

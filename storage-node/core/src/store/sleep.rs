@@ -142,11 +142,24 @@ impl Worker {
             self.note_rest(region);
         }
         self.look_after_sleepers(now);
+        self.expire_lock_waits(now.moment);
         if planted::is(Planted::BeatsRenewLeases) {
             let resting = self.peers.values().filter(|peer| peer.rests());
             resting.for_each(|peer| peer.renew_by_beats(now.moment));
         }
         Ok(())
+    }
+
+    /// A command joins a lock's wait queue without passing through the worker, so its region may be hibernating.
+    fn expire_lock_waits(&self, now: Moment) {
+        let is_skipped = |region| {
+            planted::is(Planted::WaitOutlivesHibernation) && !self.sleepers.awake.contains(&region)
+        };
+        for view in self.shared.directory.contended() {
+            if self.shard.owns(view.id()) && !is_skipped(view.id()) {
+                view.latches().expire(now);
+            }
+        }
     }
 
     /// A replica may have begun to rest.

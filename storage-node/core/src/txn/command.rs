@@ -15,12 +15,13 @@
 //!
 //! *Next stop*: [`super::judge`].
 
+use super::blocked::{Blocked, blocked};
+use super::errors;
 use super::horizon::Entered;
-use super::judge::{self, Verdict, pessimistic, prewrite, region, rollback, sweep};
+use super::judge::{self, Verdict, prewrite, region, sweep};
 use super::known::Known;
 use super::latch::{Guard, Turn, Waiter};
-use super::wait::{self, Wait, Waiting};
-use super::{errors, keys};
+use super::wait::{self, Waiting};
 use crate::message::Input;
 use crate::planted::{self, Planted};
 use crate::raw::write;
@@ -250,7 +251,7 @@ impl Judging {
 
     /// What it was to be judged by may be true no more.
     fn refuse_lost(self) -> Judged {
-        self.responder.refuse(refusal::outcome_unknown());
+        self.responder.refuse(refusal::stale_command());
         Judged::Over
     }
 
@@ -270,9 +271,10 @@ impl Judging {
             }
         };
         let time = entered.as_ref().map(|entered| entered.commit_ts);
+        let range = self.view.range();
         let verdict = match &known {
-            Some(known) => judge::judge(&self.request, known, time),
-            None => judge::judge(&self.request, &*engine.snapshot(), time),
+            Some(known) => judge::judge(&self.request, known, range, time),
+            None => judge::judge(&self.request, &*engine.snapshot(), range, time),
         };
         if known.is_some_and(|known| known.misses()) {
             return Err(self);
@@ -331,14 +333,17 @@ impl Judging {
         (verdict, mut entered): (Verdict, Option<Entered>),
     ) -> Judged {
         let (frees, locks) = (verdict.frees(), verdict.locks());
-        let Verdict { rows, answer } = verdict;
+        let context = describe(&self.request).map(|(_, context)| context);
+        self.view.meet_all(context, &verdict.answer);
+        self.view.defer(&verdict.deferred);
+        if verdict.rows.is_empty()
+            && let Some(blocked) = blocked(&self.request, self.responder.kind(), &verdict)
+        {
+            return self.wait(right, blocked);
+        }
+        let Verdict { rows, answer, .. } = verdict;
         let transact = transact(&self.request, rows, &answer);
         let unchanged = transact.rows.is_empty() && transact.end.is_none();
-        let context = describe(&self.request).map(|(_, context)| context);
-        self.view.meet_all(context, &answer);
-        if unchanged && let Some((wait, until)) = self.blocked(&answer) {
-            return self.wait(right, (wait, until), answer);
-        }
         if planted::is(Planted::ComingDroppedEarly) {
             entered = None;
         }
@@ -375,58 +380,18 @@ impl Judging {
         }))
     }
 
-    /// What others have locked, if the command may wait for it, and until when.
-    fn blocked(&self, answer: &StoreResponse) -> Option<(Wait, Moment)> {
-        let (lock, waiter, patience) = match (&self.request, answer) {
-            (
-                StoreRequest::KvPessimisticLock(request),
-                StoreResponse::KvPessimisticLock(answer),
-            ) => {
-                let lock = answer.errors.first()?.locked.as_ref()?;
-                (lock, request.start_version, pessimistic::waits(request)?)
-            }
-            (StoreRequest::KvCleanup(request), StoreResponse::KvCleanup(answer)) => {
-                let lock = answer.error.as_ref()?.locked.as_ref()?;
-                if !rollback::may_end(request, lock.lock_ttl) {
-                    return None;
-                }
-                (lock, 0, pessimistic::WAIT_MAX)
-            }
-            _ => return None,
-        };
-        let (_, context) = describe(&self.request)?;
-        let wait = Wait {
-            waiter,
-            holder: lock.lock_version,
-            key: keys::stored(Some(context), &lock.key).ok()?,
-        };
-        Some((wait, self.arrived.after(patience)))
-    }
-
     /// Comes again once the key is free.
-    fn wait(
-        mut self: Box<Self>,
-        right: JudgedIn,
-        (wait, until): (Wait, Moment),
-        locked: StoreResponse,
-    ) -> Judged {
+    fn wait(mut self: Box<Self>, right: JudgedIn, blocked: Blocked) -> Judged {
         let Some(latches) = self.latches.take() else {
-            self.responder.answer(locked);
+            self.responder.answer(blocked.response);
             return Judged::Over;
         };
-        self.locked = Some(match &locked {
-            // Its client would take the transaction for one that lives.
-            StoreResponse::KvCleanup(_) => {
-                let reason = "the transaction is being settled: ask again";
-                self.responder.kind().refused(refusal::busy(reason))
-            }
-            _ => locked,
-        });
+        self.locked = Some(blocked.response);
         let view = self.view.clone();
         let waiting = Waiting {
-            wait,
+            wait: blocked.wait,
             since: self.arrived,
-            until,
+            until: self.arrived.after(blocked.timeout),
             waiter: self,
         };
         if let Some(one_too_many) = latches.wait(waiting) {
@@ -444,7 +409,7 @@ impl Judging {
     fn ask_worker(self: Box<Self>) -> Judged {
         if self.was_asked {
             // It led a moment ago, or a range is being deleted.
-            self.responder.refuse(refusal::outcome_unknown());
+            self.responder.refuse(refusal::stale_command());
             return Judged::Over;
         }
         let task = ReadTask {
@@ -465,13 +430,7 @@ impl Judging {
         let lease = LeaseRead::begin(self.view.clone());
         let page = match region::next(&self.request, self.view.range(), &*engine.snapshot()) {
             Ok(Some(page)) => page,
-            Ok(None) => {
-                let verdict = Verdict {
-                    rows: Vec::new(),
-                    answer: clean,
-                };
-                return self.conclude(right, lease, (verdict, None));
-            }
+            Ok(None) => return self.conclude(right, lease, (Verdict::unchanged(clean), None)),
             Err(error) => {
                 let answer = failed(self.responder.kind(), error);
                 self.responder.answer(answer);
@@ -556,7 +515,7 @@ impl wait::Waiter for Judging {
     fn give_up(mut self: Box<Self>) {
         match self.locked.take() {
             Some(locked) => self.responder.answer(locked),
-            None => self.responder.refuse(refusal::outcome_unknown()),
+            None => self.responder.refuse(refusal::stale_command()),
         }
     }
 

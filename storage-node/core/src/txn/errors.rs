@@ -86,6 +86,11 @@ pub fn conflict(
     }
 }
 
+/// A read at isolation level `RCCheckTS` has found a newer version, or a lock (`commit_ts` 0). The client repeats it at a new timestamp.
+pub fn newer_than_read(key: &Bytes, version: u64, other: Commit) -> KeyError {
+    conflict(key, &Bytes::new(), version, other, Reason::RcCheckTs)
+}
+
 /// An insert found a value.
 pub fn already_exists(key: &Bytes) -> KeyError {
     KeyError {

@@ -20,9 +20,7 @@
 //!
 //! *Next stop*: `placement-driver/core/src/gc.rs`.
 
-use super::errors::lock_info;
 use super::history::damaged;
-use super::keys;
 use super::met::Unsettled;
 use super::record;
 use crate::layout::{DEFAULT, LOCK, WRITE};
@@ -34,7 +32,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_engine::{Direction, Engine, Error};
-use yadkv_proto::codec;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::{ApiVersion, Context};
 use yadkv_proto::time::Moment;
@@ -99,19 +96,18 @@ pub fn resolved(
     let visit = &mut |key: &[u8], stored: &[u8]| {
         looks += 1;
         let lock = record::lock(Bytes::copy_from_slice(stored));
-        match (lock, codec::decode(key)) {
-            (Ok(lock), Ok(shown)) if lock.start_ts <= target => {
+        match lock {
+            Ok(lock) if lock.start_ts <= target => {
                 ts = ts.min(lock.start_ts.saturating_sub(1));
                 if left.len() < LOCKS_MAX && seen.insert(lock.start_ts) {
-                    let mut lock = lock_info(&shown, &lock);
-                    lock.secondaries.clear();
-                    let v2 = keys::is_in_keyspace(key);
-                    left.push(Unsettled { lock, v2 });
+                    match Unsettled::new(key, &lock) {
+                        Ok(lock) => left.push(lock),
+                        Err(error) => failure = Some(error),
+                    }
                 }
             }
-            (Ok(_), Ok(_)) => {}
-            (Err(error), _) => failure = Some(damaged(key, &error)),
-            (_, Err(_)) => failure = Some(damaged(key, &record::malformed("key", "no encoding"))),
+            Ok(_) => {}
+            Err(error) => failure = Some(damaged(key, &error)),
         }
         match failure.is_some() || looks >= LOOKS_MAX {
             true => ControlFlow::Break(()),

@@ -11,6 +11,7 @@ use crate::layout::{DEFAULT, LOCK, RecordError, WRITE};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Error, Snapshot};
+use yadkv_proto::codec;
 use yadkv_proto::storagepb::LockRecord;
 
 /// How a transaction has ended at a key.
@@ -36,6 +37,11 @@ pub(super) fn damaged(key: &[u8], error: &RecordError) -> Error {
         place: format!("transactional key {key:02x?}"),
         reason: error.to_string(),
     }
+}
+
+/// Decodes a stored key into the form in which clients send it.
+pub(super) fn shown(key: &[u8]) -> Result<Bytes, Error> {
+    codec::decode(key).map_err(|_| damaged(key, &record::malformed("key", "no encoding")))
 }
 
 impl<'a> History<'a> {

@@ -1,17 +1,14 @@
-//! Transactions that are committed once all their keys are locked, and that somebody has met before they were ended: their
-//! clients may be gone.
+//! The locks of one region that wait for the store's own lock resolver.
 //!
-//! *Why*: they may be committed, so nobody who knows less than all of their locks may roll them back. Some clients cannot find
-//! out, or do it wrongly: the cluster does it for them.
+//! A lock is queued in two cases. A response has shown an async-commit lock, which some clients never resolve. Or a command has
+//! deferred a lock that the client would resolve wrongly ([`super::judge::resolve`]). The server polls [`Met::left`] and makes one
+//! attempt for each lock. A lock that survives the attempt is queued again when the next response shows it.
 //!
-//! *Place*: a region's view has the list. [`super::command`] and [`super::read`] note whom they have met; the server asks every
-//! now and then who is left ([`Met::left`]) and has them settled.
-//!
-//! *Limits*: [`MET_MAX`] are remembered; others are noted when they are met again.
-//!
-//! *Next stop*: [`super::judge::secondaries`].
+//! At most [`MET_MAX`] transactions are queued; further ones are ignored until there is room.
 
-use super::history::History;
+use super::errors::lock_info;
+use super::history::{History, shown};
+use super::judge::Deferred;
 use super::keys;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -23,25 +20,37 @@ use yadkv_engine::{Engine, Error};
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::key_error;
 use yadkv_proto::kvrpcpb::{Context, LockInfo};
+use yadkv_proto::storagepb::LockRecord;
 use yadkv_proto::time::Moment;
 
 const MET_MAX: usize = 256;
-/// A client that lives has ended its transaction by then.
+/// How long a lock that was only shown stays queued. Its own client usually commits it meanwhile.
 const PATIENCE: Duration = Duration::from_millis(300);
 
 /// A lock of a transaction to be settled.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Unsettled {
-    /// As callers see it, without the other keys.
+    /// The lock without its secondaries. Its TTL is 0 if a client has declared it expired.
     pub lock: LockInfo,
     /// Whether its key is one of API V2.
     pub v2: bool,
 }
 
+impl Unsettled {
+    /// Describes the lock on a stored key.
+    pub(super) fn new(key: &[u8], lock: &LockRecord) -> Result<Self, Error> {
+        let mut lock = lock_info(&shown(key)?, lock);
+        lock.secondaries.clear();
+        let v2 = keys::is_in_keyspace(key);
+        Ok(Self { lock, v2 })
+    }
+}
+
 struct Seen {
     /// The key that is locked, as it is stored.
     key: Bytes,
-    lock: LockInfo,
+    /// Whether a command waits for the lock to be resolved.
+    is_deferred: bool,
     /// Since the first look at the list.
     since: Option<Moment>,
 }
@@ -70,7 +79,7 @@ impl Met {
             if lock.use_async_commit
                 && let Ok(key) = keys::stored(context, &lock.key)
             {
-                self.note(key, lock);
+                self.note(key, lock.lock_version, false);
             }
         };
         if let StoreResponse::KvCheckTxnStatus(answer) = answer {
@@ -81,23 +90,31 @@ impl Met {
         });
     }
 
-    /// Somebody has met a lock at a stored key.
-    pub fn note(&self, key: Bytes, lock: &LockInfo) {
+    /// Queues locks that are due at the next poll, whatever their TTL.
+    pub fn note_deferred(&self, locks: &[Deferred]) {
+        for lock in locks {
+            self.note(lock.key.clone(), lock.start_ts, true);
+        }
+    }
+
+    fn note(&self, key: Bytes, start_ts: u64, is_deferred: bool) {
         let mut seen = self.seen();
-        if seen.len() < MET_MAX {
-            seen.entry(lock.lock_version).or_insert_with(|| Seen {
+        let is_wanted = match seen.get(&start_ts) {
+            Some(queued) => is_deferred && !queued.is_deferred,
+            None => seen.len() < MET_MAX,
+        };
+        if is_wanted {
+            let queued = Seen {
                 key,
-                lock: LockInfo {
-                    secondaries: Vec::new(),
-                    ..lock.clone()
-                },
+                is_deferred,
                 since: None,
-            });
+            };
+            seen.insert(start_ts, queued);
             self.any.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Those whose locks are there still after a while. They are forgotten here: who meets them again notes them again.
+    /// Takes the due locks out of the queue, and returns those that still exist.
     pub fn left(&self, now: Moment, engine: &dyn Engine) -> Result<Vec<Unsettled>, Error> {
         if !self.any() {
             return Ok(Vec::new());
@@ -105,7 +122,7 @@ impl Met {
         let mut seen = self.seen();
         let is_due = |_: &u64, one: &mut Seen| {
             let since = *one.since.get_or_insert(now);
-            since.after(PATIENCE) <= now
+            one.is_deferred || since.after(PATIENCE) <= now
         };
         let due: Vec<_> = seen.extract_if(.., is_due).collect();
         self.any.store(!seen.is_empty(), Ordering::Relaxed);
@@ -113,11 +130,14 @@ impl Met {
         let mut left = Vec::new();
         if !due.is_empty() {
             let snapshot = engine.snapshot();
-            for (start_ts, Seen { key, lock, .. }) in due {
-                let stored = History::new(&*snapshot, &key).lock()?;
-                let v2 = keys::is_in_keyspace(&key);
-                let own = stored.filter(|stored| stored.start_ts == start_ts);
-                left.extend(own.map(|_| Unsettled { lock, v2 }));
+            for (start_ts, one) in due {
+                let stored = History::new(&*snapshot, &one.key).lock()?;
+                if let Some(mut lock) = stored.filter(|lock| lock.start_ts == start_ts) {
+                    if one.is_deferred {
+                        lock.ttl_ms = 0;
+                    }
+                    left.push(Unsettled::new(&one.key, &lock)?);
+                }
             }
         }
         Ok(left)

@@ -33,6 +33,7 @@
 //!
 //! *Next stop*: [`record`], what is stored.
 
+mod blocked;
 pub mod command;
 pub mod contended;
 pub mod deadlock;
@@ -47,6 +48,7 @@ pub mod latch;
 pub mod met;
 pub mod read;
 pub mod record;
+mod scan;
 pub mod show;
 pub mod wait;
 

@@ -6,16 +6,15 @@
 //! counts where each is looked up by itself: a lock goes in the same batch in which its state comes, so whoever finds no lock
 //! finds the state.
 //!
-//! *Invariants*: a lock that may belong to the past of the read is told instead of a value: its owner decides. Pages of scans
-//! are cut by `limit` alone.
+//! *Invariants*: a lock that may belong to the past of the read is told instead of a value: its owner decides.
 //!
 //! *Next stop*: [`super::judge`].
 
-use super::errors::{self, lock_info, locked};
+use super::errors::{self, locked, newer_than_read};
 use super::history::{History, damaged};
 use super::horizon::Coming;
 use super::keys::{self, check_api};
-use super::record::{self, Content, State, part};
+use super::record::{self, Commit, Content, State};
 use crate::answer::{Answer, Invalid, ReadError};
 use crate::layout::{DEFAULT, LOCK, WRITE};
 use crate::planted::{self, Planted};
@@ -23,21 +22,15 @@ use crate::refusal;
 use crate::request::NO_CONTEXT;
 use crate::respond::Caller;
 use crate::view::RegionView;
-use bytes::{Bytes, BytesMut};
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
-use yadkv_engine::{Cached, Direction, Error, Family, Snapshot};
+use bytes::Bytes;
+use yadkv_engine::{Cached, Error, Family, Snapshot};
 use yadkv_proto::api::StoreRequest;
-use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{
     BatchGetRequest, BatchGetResponse, Context, GetRequest, GetResponse, IsolationLevel, KeyError,
-    KvPair, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
+    KvPair,
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
-
-/// Keys after which a scan looks whether somebody waits for it.
-const WATCH_KEYS: usize = 4096;
 
 /// When a read looks; none if it wants the latest state, or is no read of the past.
 pub fn reads_at(request: &StoreRequest) -> Option<u64> {
@@ -79,9 +72,50 @@ pub struct View<'a> {
     pub caller: &'a dyn Caller,
 }
 
+/// The options that all kinds of read share.
+#[derive(Clone, Copy)]
+pub(super) struct ReadOptions<'a> {
+    pub(super) version: u64,
+    pub(super) context: &'a Context,
+    pub(super) need_commit_ts: bool,
+}
+
+impl<'a> ReadOptions<'a> {
+    pub(super) fn new(
+        context: Option<&'a Context>,
+        version: u64,
+        need_commit_ts: bool,
+    ) -> Result<Self, Invalid> {
+        let context = context.unwrap_or(&NO_CONTEXT);
+        check_api(context)?;
+        Ok(Self {
+            version,
+            context,
+            need_commit_ts,
+        })
+    }
+
+    /// Whether the read fails on anything newer than its timestamp.
+    pub(super) fn checks_ts(self) -> bool {
+        self.context.isolation_level() == IsolationLevel::RcCheckTs
+    }
+
+    /// The error for a lock that the read cannot pass.
+    pub(super) fn blocked_by(self, key: &Bytes, lock: &LockRecord) -> KeyError {
+        let uncommitted = Commit {
+            start_ts: lock.start_ts,
+            commit_ts: 0,
+        };
+        match self.checks_ts() {
+            true => newer_than_read(key, self.version, uncommitted),
+            false => locked(key, lock),
+        }
+    }
+}
+
 // ANCHOR: sees
 /// What a read makes of a lock.
-enum Sees {
+pub(super) enum Sees {
     /// Nothing: it looks behind it.
     Past,
     /// What the lock puts: its transaction is known to be committed.
@@ -90,19 +124,20 @@ enum Sees {
     Locked,
 }
 
-fn sees(lock: &LockRecord, key: &Bytes, version: u64, context: &Context) -> Sees {
+pub(super) fn sees(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) -> Sees {
+    let (version, context) = (read.version, read.context);
     let changes = matches!(lock.kind(), LockKind::Put | LockKind::Delete);
     let latest = version == u64::MAX && lock.primary == key && !lock.async_commit;
-    if !changes
-        || latest
-        || lock.start_ts > version
-        || lock.min_commit_ts > version
-        || context.isolation_level() == IsolationLevel::Rc
-        || context.resolved_locks.contains(&lock.start_ts)
-    {
+    let is_invisible = match context.isolation_level() {
+        IsolationLevel::Si => latest || lock.start_ts > version || lock.min_commit_ts > version,
+        IsolationLevel::Rc => true,
+        IsolationLevel::RcCheckTs => false,
+    };
+    if !changes || is_invisible || context.resolved_locks.contains(&lock.start_ts) {
         return Sees::Past;
     }
-    match context.committed_locks.contains(&lock.start_ts) {
+    // A lock has no commit timestamp to return.
+    match context.committed_locks.contains(&lock.start_ts) && !read.need_commit_ts {
         true => Sees::Through,
         false => Sees::Locked,
     }
@@ -110,7 +145,7 @@ fn sees(lock: &LockRecord, key: &Bytes, version: u64, context: &Context) -> Sees
 // ANCHOR_END: sees
 
 /// The value of a key, when it was committed, or why nobody can tell.
-type Found = Result<Option<(Bytes, u64)>, KeyError>;
+pub(super) type Found = Result<Option<(Bytes, u64)>, KeyError>;
 
 /// A point read that may not touch the disk; `None` if the disk must be asked, or there is a lock. `look` finds what is known of
 /// a key now: what is written between two looks must not be missed.
@@ -187,34 +222,41 @@ pub(super) fn inside(region: &RegionView, key: &[u8]) -> Result<(), ReadError> {
 
 impl View<'_> {
     /// Who is committing a key by then. In a moment it is applied.
-    fn comes(&self, key: &Bytes, context: &Context) -> Option<&LockRecord> {
+    pub(super) fn comes(&self, key: &Bytes, context: &Context) -> Option<&LockRecord> {
         let lock = self.coming.get(key)?;
         (context.isolation_level() != IsolationLevel::Rc).then_some(lock)
     }
 
-    fn point(&self, shown: &Bytes, version: u64, context: &Context) -> Result<Found, ReadError> {
-        let key = keys::stored(Some(context), shown)?;
+    fn point(&self, shown: &Bytes, read: ReadOptions<'_>) -> Result<Found, ReadError> {
+        let key = keys::stored(Some(read.context), shown)?;
         inside(self.region, &key)?;
-        if let Some(lock) = self.comes(&key, context) {
-            return Ok(Err(locked(shown, lock)));
+        if let Some(lock) = self.comes(&key, read.context) {
+            return Ok(Err(read.blocked_by(shown, lock)));
         }
         let history = History::new(self.snapshot, &key);
         if let Some(lock) = history.lock()? {
-            match sees(&lock, shown, version, context) {
+            match sees(&lock, shown, read) {
                 Sees::Past => {}
                 Sees::Through => return Ok(Ok(self.through(&history, lock)?)),
-                Sees::Locked => return Ok(Err(locked(shown, &lock))),
+                Sees::Locked => return Ok(Err(read.blocked_by(shown, &lock))),
             }
         }
-        let Some(state) = history.state_at(version)? else {
+        let state = match read.checks_ts() {
+            true => history.newest()?,
+            false => history.state_at(read.version)?,
+        };
+        let Some(state) = state else {
             return Ok(Ok(None));
         };
         let commit_ts = state.commit.commit_ts;
+        if commit_ts > read.version {
+            return Ok(Err(newer_than_read(shown, read.version, state.commit)));
+        }
         Ok(Ok(history.value(state)?.map(|value| (value, commit_ts))))
     }
 
     /// What a lock puts.
-    fn through(
+    pub(super) fn through(
         &self,
         history: &History<'_>,
         lock: LockRecord,
@@ -230,9 +272,9 @@ impl View<'_> {
 
     /// KvGet.
     pub fn get(&self, request: &GetRequest) -> Result<GetResponse, ReadError> {
-        let context = request.context.as_deref().unwrap_or(&NO_CONTEXT);
-        check_api(context)?;
-        Ok(match self.point(&request.key, request.version, context)? {
+        let context = request.context.as_deref();
+        let read = ReadOptions::new(context, request.version, request.need_commit_ts)?;
+        Ok(match self.point(&request.key, read)? {
             Ok(found) => response(found),
             Err(error) => GetResponse {
                 error: Some(Box::new(error)),
@@ -243,11 +285,11 @@ impl View<'_> {
 
     /// KvBatchGet: existing keys only, and those that are locked, in request order.
     pub fn batch_get(&self, request: &BatchGetRequest) -> Result<BatchGetResponse, ReadError> {
-        let context = request.context.as_deref().unwrap_or(&NO_CONTEXT);
-        check_api(context)?;
+        let context = request.context.as_deref();
+        let read = ReadOptions::new(context, request.version, request.need_commit_ts)?;
         let mut answer = Answer::new(self.caller);
         for key in &request.keys {
-            let found = self.point(key, request.version, context)?;
+            let found = self.point(key, read)?;
             if let Some(pair) = pair(key.clone(), found) {
                 answer.push_pair(pair)?;
             }
@@ -257,240 +299,9 @@ impl View<'_> {
             ..Default::default()
         })
     }
-
-    /// KvScan: `start <= key < end` ascending; reversed, `start` is the exclusive upper bound.
-    pub fn scan(&self, request: &ScanRequest) -> Result<ScanResponse, ReadError> {
-        let context = request.context.as_deref().unwrap_or(&NO_CONTEXT);
-        check_api(context)?;
-        let (direction, range) = match request.reverse {
-            true => (
-                Direction::Backward,
-                keys::stored_range(&request.end_key, &request.start_key),
-            ),
-            false => (
-                Direction::Forward,
-                keys::stored_range(&request.start_key, &request.end_key),
-            ),
-        };
-        let range = range.intersect(self.region.range());
-        let mut parts = keys::reached(!keys::is_v1(Some(context)), &range);
-        if request.reverse {
-            parts.reverse();
-        }
-        let mut answer = Answer::new(self.caller);
-        for part in parts {
-            if (answer.pairs.len() as u64) < u64::from(request.limit) {
-                self.scan_part(&part, direction, request, context, &mut answer)?;
-            }
-        }
-        Ok(ScanResponse {
-            pairs: answer.pairs,
-            ..Default::default()
-        })
-    }
-
-    fn scan_part(
-        &self,
-        range: &KeyRange,
-        direction: Direction,
-        request: &ScanRequest,
-        context: &Context,
-        answer: &mut Answer<'_>,
-    ) -> Result<(), ReadError> {
-        let states = self.states(range, direction, request)?;
-        let mut locks = self.locks(range, direction, request, context, &states)?;
-        let mut states: BTreeMap<Bytes, State> = states.into_iter().collect();
-        // Both in one order: keys that are only locked lie between the others.
-        let all: BTreeSet<Bytes> = states.keys().chain(locks.keys()).cloned().collect();
-        let ordered: Box<dyn Iterator<Item = Bytes>> = match direction {
-            Direction::Forward => Box::new(all.into_iter()),
-            Direction::Backward => Box::new(all.into_iter().rev()),
-        };
-        for key in ordered {
-            if answer.pairs.len() as u64 >= u64::from(request.limit) {
-                break;
-            }
-            let history = History::new(self.snapshot, &key);
-            let shown = shown(&key)?;
-            let found = match (locks.remove(&key), states.remove(&key)) {
-                // A deletion would make the page short, which says that the region has no more.
-                (Some((lock, Sees::Through)), _) if lock.kind() == LockKind::Put => {
-                    Ok(self.through(&history, lock)?)
-                }
-                (Some((lock, _)), _) => Err(locked(&shown, &lock)),
-                (None, Some(state)) => {
-                    let commit_ts = state.commit.commit_ts;
-                    let value = match request.key_only {
-                        true => Some(Bytes::new()),
-                        false => history.value(state)?,
-                    };
-                    Ok(value.map(|value| (value, commit_ts)))
-                }
-                (None, None) => Ok(None),
-            };
-            let found = match request.key_only {
-                true => found.map(|found| found.map(|(_, commit_ts)| (Bytes::new(), commit_ts))),
-                false => found,
-            };
-            if let Some(pair) = pair(shown, found) {
-                answer.push_pair(pair)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// What the first `limit` keys of a range that existed then were.
-    fn states(
-        &self,
-        range: &KeyRange,
-        direction: Direction,
-        request: &ScanRequest,
-    ) -> Result<Vec<(Bytes, State)>, ReadError> {
-        let (mut found, mut failure): (Vec<(Bytes, State)>, Option<ReadError>) = (Vec::new(), None);
-        let mut walk = Walk {
-            version: request.version,
-            key: BytesMut::new(),
-            candidate: None,
-        };
-        let (limit, mut seen) = (u64::from(request.limit), 0);
-        let visit = &mut |stored_key: &[u8], stored: &[u8]| {
-            seen += 1;
-            if seen % WATCH_KEYS == 0 && !self.caller.waits() {
-                failure = Some(ReadError::Abandoned);
-                return ControlFlow::Break(());
-            }
-            let state = match State::decode(Bytes::copy_from_slice(stored)) {
-                Ok(state) => state,
-                Err(error) => {
-                    failure = Some(damaged(stored_key, &error).into());
-                    return ControlFlow::Break(());
-                }
-            };
-            let (key, _) = part(stored_key);
-            found.extend(walk.take(key, state, direction));
-            match found.len() as u64 >= limit {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
-            }
-        };
-        self.snapshot
-            .scan(WRITE, &range.start, &range.end, direction, visit)?;
-        found.extend(walk.end());
-        found.truncate(request.limit as usize);
-        failure.map_or(Ok(found), Err)
-    }
-
-    /// The locks between the keys that were found, and behind them if they are all, that the read does not look behind.
-    fn locks(
-        &self,
-        range: &KeyRange,
-        direction: Direction,
-        request: &ScanRequest,
-        context: &Context,
-        states: &[(Bytes, State)],
-    ) -> Result<BTreeMap<Bytes, (LockRecord, Sees)>, ReadError> {
-        let mut range = range.clone();
-        if let Some((last, _)) = states
-            .last()
-            .filter(|_| states.len() >= request.limit as usize)
-        {
-            match direction {
-                Direction::Forward => range.end = [&last[..], &[0]].concat().into(),
-                Direction::Backward => range.start = last.clone(),
-            }
-        }
-        let mut found = BTreeMap::new();
-        self.each_lock(&range, direction, &mut |key, shown, lock| {
-            match sees(&lock, &shown, request.version, context) {
-                Sees::Past => {}
-                other => drop(found.insert(key, (lock, other))),
-            }
-            found.len() < request.limit as usize
-        })?;
-        let coming = self.coming.keys().filter(|key| range.contains(key));
-        for key in coming {
-            if let Some(lock) = self.comes(key, context) {
-                found.insert(key.clone(), (lock.clone(), Sees::Locked));
-            }
-        }
-        Ok(found)
-    }
-
-    /// Visits the locks of a range until that is enough.
-    fn each_lock(
-        &self,
-        range: &KeyRange,
-        direction: Direction,
-        wants_more: &mut dyn FnMut(Bytes, Bytes, LockRecord) -> bool,
-    ) -> Result<(), ReadError> {
-        let (mut failure, mut seen) = (None, 0);
-        let visit = &mut |key: &[u8], stored: &[u8]| {
-            seen += 1;
-            if seen % WATCH_KEYS == 0 && !self.caller.waits() {
-                failure = Some(ReadError::Abandoned);
-                return ControlFlow::Break(());
-            }
-            let lock = record::lock(Bytes::copy_from_slice(stored));
-            let more = match (lock, shown(key)) {
-                (Ok(lock), Ok(shown)) => wants_more(Bytes::copy_from_slice(key), shown, lock),
-                (Err(error), _) => {
-                    failure = Some(damaged(key, &error).into());
-                    false
-                }
-                (_, Err(error)) => {
-                    failure = Some(error);
-                    false
-                }
-            };
-            match more {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
-            }
-        };
-        self.snapshot
-            .scan(LOCK, &range.start, &range.end, direction, visit)?;
-        failure.map_or(Ok(()), Err)
-    }
-
-    /// KvScanLock: the locks of transactions that began by then. Some clients that name a time roll back what is committed by its
-    /// locks: they see the others once those are settled.
-    pub fn scan_lock(&self, request: &ScanLockRequest) -> Result<ScanLockResponse, ReadError> {
-        let range = keys::stored_range(&request.start_key, &request.end_key);
-        let range = range.intersect(self.region.range());
-        let mut locks = Vec::new();
-        if !range.end.is_empty() && range.start >= range.end {
-            return Ok(ScanLockResponse::default());
-        }
-        let (looks, mut unsettled) = (request.max_version == u64::MAX, false);
-        self.each_lock(&range, Direction::Forward, &mut |key, shown, lock| {
-            if lock.start_ts <= request.max_version {
-                let info = lock_info(&shown, &lock);
-                let shown = looks || planted::is(Planted::AsyncLockShownUnsettled);
-                if lock.async_commit && !shown {
-                    unsettled = true;
-                    self.region.meet(key, &info);
-                }
-                locks.push(info);
-            }
-            request.limit == 0 || locks.len() < request.limit as usize
-        })?;
-        if unsettled {
-            let reason = "transactions whose clients may be gone are being settled: ask again";
-            return Err(ReadError::Region(refusal::busy(reason)));
-        }
-        Ok(ScanLockResponse {
-            locks,
-            ..Default::default()
-        })
-    }
 }
 
-/// A key as callers write it.
-fn shown(key: &[u8]) -> Result<Bytes, ReadError> {
-    codec::decode(key).map_err(|_| damaged(key, &record::malformed("key", "no encoding")).into())
-}
-
-fn pair(key: Bytes, found: Found) -> Option<KvPair> {
+pub(super) fn pair(key: Bytes, found: Found) -> Option<KvPair> {
     match found {
         Ok(None) => None,
         Ok(Some((value, commit_ts))) => Some(KvPair {
@@ -504,43 +315,6 @@ fn pair(key: Bytes, found: Found) -> Option<KvPair> {
             error: Some(Box::new(error)),
             ..KvPair::default()
         }),
-    }
-}
-
-/// Finds the state of each key at a timestamp among all its states, which come in the order of the `write` family: the
-/// newest, then older ones; or the other way round.
-struct Walk {
-    version: u64,
-    key: BytesMut,
-    /// What the present key was then, as far as it is known.
-    candidate: Option<State>,
-}
-
-impl Walk {
-    /// Takes the next state; the key before it, if that is known now and existed.
-    fn take(&mut self, key: &[u8], state: State, direction: Direction) -> Option<(Bytes, State)> {
-        let before = match self.key[..] == *key {
-            true => None,
-            false => {
-                let before = self.end();
-                self.key.clear();
-                self.key.extend_from_slice(key);
-                before
-            }
-        };
-        // Of those at or before the timestamp the youngest counts: the first one forward, the last one backward.
-        let counts = state.commit.commit_ts <= self.version;
-        if counts && (direction == Direction::Backward || self.candidate.is_none()) {
-            self.candidate = Some(state);
-        }
-        before
-    }
-
-    /// The last key, if it existed.
-    fn end(&mut self) -> Option<(Bytes, State)> {
-        let state = self.candidate.take()?;
-        let exists = state.content != Content::Deleted;
-        exists.then(|| (Bytes::copy_from_slice(&self.key), state))
     }
 }
 

@@ -212,6 +212,7 @@ impl Cluster {
         let present = Present::default();
         present.learn(u64::MAX, Moment(0));
         let front = Front {
+            cluster: ClusterId(1),
             store: StoreId(id),
             directory,
             config: self.config.clone(),

@@ -102,6 +102,7 @@ impl Node {
         let (wake, woken) = std::sync::mpsc::sync_channel(1);
         let apply = Handovers::new(queue.clone(), wake);
         let front = Front {
+            cluster: ClusterId(record.cluster_id),
             store: StoreId(record.store_id),
             directory: Arc::new(Directory::default()),
             config: config.core(),

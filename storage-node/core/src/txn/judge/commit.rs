@@ -53,11 +53,11 @@ pub(super) fn judge(
             },
         }
     }
-    Ok(Verdict {
-        rows: rows.0,
-        answer: StoreResponse::KvCommit(CommitResponse {
+    Ok(Verdict::new(
+        rows,
+        StoreResponse::KvCommit(CommitResponse {
             commit_version,
             ..Default::default()
         }),
-    })
+    ))
 }

@@ -14,6 +14,7 @@
 //! *Next stop*: [`prewrite`].
 
 pub mod commit;
+mod local_status;
 pub mod pessimistic;
 pub mod prewrite;
 pub mod region;
@@ -34,6 +35,7 @@ use bytes::Bytes;
 use prost::Message;
 use yadkv_engine::{Error, Snapshot};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{Context, KeyError, Mutation};
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 use yadkv_proto::yadkvpb::{TransactFamily, TransactRow};
@@ -45,6 +47,17 @@ pub struct Verdict {
     pub rows: Vec<TransactRow>,
     /// The answer.
     pub answer: StoreResponse,
+    /// Locks that the command leaves to the store's lock resolver. A command that changes nothing else waits for them.
+    pub deferred: Vec<Deferred>,
+}
+
+/// A lock that a client wants resolved, and that cannot safely be resolved as the client says.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Deferred {
+    /// The stored key.
+    pub key: Bytes,
+    /// The lock's transaction.
+    pub start_ts: u64,
 }
 
 impl Verdict {
@@ -62,10 +75,23 @@ impl Verdict {
         self.rows.iter().any(is_lock)
     }
 
-    fn unchanged(answer: StoreResponse) -> Self {
+    fn new(rows: Rows, answer: StoreResponse) -> Self {
         Self {
-            rows: Vec::new(),
+            rows: rows.0,
             answer,
+            deferred: Vec::new(),
+        }
+    }
+
+    pub(super) fn unchanged(answer: StoreResponse) -> Self {
+        Self::new(Rows::default(), answer)
+    }
+
+    /// Leaves one lock to the store's lock resolver. The command waits for it, so `answer` is not sent.
+    fn deferring(key: Bytes, start_ts: u64, answer: StoreResponse) -> Self {
+        Self {
+            deferred: vec![Deferred { key, start_ts }],
+            ..Self::unchanged(answer)
         }
     }
 }
@@ -116,7 +142,7 @@ fn each_once(context: Option<&Context>, mutations: &[Mutation]) -> Result<Vec<By
     }
 }
 
-/// Up to when a command looks at what keys were, if it tells.
+/// The timestamp to which a command raises `max_ts`, because its response tells a client what is committed up to then.
 pub fn looks_at(request: &StoreRequest) -> Option<u64> {
     match request {
         StoreRequest::KvPrewrite(request) if prewrite::looks(request) => {
@@ -124,6 +150,9 @@ pub fn looks_at(request: &StoreRequest) -> Option<u64> {
         }
         StoreRequest::KvPessimisticLock(request) if pessimistic::looks(request) => {
             Some(request.for_update_ts)
+        }
+        StoreRequest::KvCheckTxnStatus(request) if !planted::is(Planted::StatusKeepsMaxTs) => {
+            Some(status::latest_timestamp(request))
         }
         _ => None,
     }
@@ -134,6 +163,7 @@ pub fn looks_at(request: &StoreRequest) -> Option<u64> {
 pub fn judge(
     request: &StoreRequest,
     snapshot: &dyn Snapshot,
+    region: &KeyRange,
     time: Option<u64>,
 ) -> Result<Verdict, ReadError> {
     match request {
@@ -144,7 +174,7 @@ pub fn judge(
         StoreRequest::KvCheckTxnStatus(request) => status::judge(request, snapshot),
         StoreRequest::KvCheckSecondaryLocks(request) => secondaries::judge(request, snapshot),
         StoreRequest::KvTxnHeartBeat(request) => status::heart_beat(request, snapshot),
-        StoreRequest::KvResolveLock(request) => resolve::judge(request, snapshot),
+        StoreRequest::KvResolveLock(request) => resolve::judge(request, snapshot, region),
         StoreRequest::KvPessimisticLock(request) => pessimistic::judge(request, snapshot),
         StoreRequest::KvPessimisticRollback(request) => pessimistic::roll_back(request, snapshot),
         StoreRequest::Sweep(request) => sweep::judge(request, snapshot),

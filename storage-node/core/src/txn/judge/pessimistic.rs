@@ -83,37 +83,38 @@ pub(super) fn judge(
     request: &PessimisticLockRequest,
     snapshot: &dyn Snapshot,
 ) -> Result<Verdict, ReadError> {
-    let (mut rows, mut errors) = (Rows::default(), Vec::new());
-    let mut response = PessimisticLockResponse::default();
+    let (mut rows, mut response) = (Rows::default(), PessimisticLockResponse::default());
     for mutation in &request.mutations {
         let key = keys::stored(request.context.as_deref(), &mutation.key)?;
-        let history = History::new(snapshot, &key);
-        match lock(request, mutation, &history)? {
-            Ok(granted) => {
-                if let Some(lock) = &granted.lock {
-                    rows.lock(&key, lock);
-                }
-                granted.tell(request, &mut response);
-            }
-            Err(error) if error.locked.is_some() => errors.push(error),
-            Err(error) => {
-                errors = vec![error];
-                break;
-            }
-        }
-    }
-    if !errors.is_empty() {
-        let refused = PessimisticLockResponse {
-            errors,
-            ..Default::default()
+        let granted = match lock(request, mutation, &History::new(snapshot, &key))? {
+            Ok(granted) => granted,
+            Err(error) => return Ok(Verdict::unchanged(failure(request, error))),
         };
-        return Ok(Verdict::unchanged(StoreResponse::KvPessimisticLock(
-            refused,
-        )));
+        if let Some(lock) = &granted.lock {
+            rows.lock(&key, lock);
+        }
+        granted.tell(request, &mut response);
     }
-    Ok(Verdict {
-        rows: rows.0,
-        answer: StoreResponse::KvPessimisticLock(response),
+    Ok(Verdict::new(
+        rows,
+        StoreResponse::KvPessimisticLock(response),
+    ))
+}
+
+/// The response to a request that locks nothing.
+///
+/// In force-lock mode, client-go requires a `Failed` result beside a `locked` error. The SDK of release 0.1 would take any result for
+/// a granted lock. It leaves `wait_timeout` at 0, which client-go never does.
+fn failure(request: &PessimisticLockRequest, error: KeyError) -> StoreResponse {
+    let has_result = in_any_case(request) && error.locked.is_some() && request.wait_timeout != 0;
+    let failed = has_result.then(|| PessimisticLockKeyResult {
+        r#type: PessimisticLockKeyResultType::LockResultFailed as i32,
+        ..Default::default()
+    });
+    StoreResponse::KvPessimisticLock(PessimisticLockResponse {
+        errors: vec![error],
+        results: failed.into_iter().collect(),
+        ..Default::default()
     })
 }
 
@@ -184,7 +185,9 @@ fn lock(
     let newest = newest.filter(|newest| newest.content != Content::Deleted);
     let exists = newest.is_some();
     let must_not_exist = exists && mutation.assertion == Assertion::NotExist as i32;
-    if let Some(last) = later.filter(|_| must_not_exist || !in_any_case(request)) {
+    let wanted = exists || !request.lock_only_if_exists || own.is_some();
+    // Only a lock that is really taken may be reported as taken in spite of a conflict.
+    if let Some(last) = later.filter(|_| must_not_exist || !wanted || !in_any_case(request)) {
         let reason = Reason::PessimisticRetry;
         let error = conflict(&mutation.key, &request.primary_lock, start_ts, last, reason);
         return Ok(Err(error));
@@ -201,7 +204,6 @@ fn lock(
         None => exists.then(Bytes::new),
     };
     let for_update_ts = changed.unwrap_or(request.for_update_ts);
-    let wanted = exists || !request.lock_only_if_exists;
     let is_newer = own.is_none_or(|lock| lock.for_update_ts < for_update_ts);
     let lock = (wanted && is_newer).then(|| LockRecord {
         format: FORMAT,
@@ -241,10 +243,10 @@ pub(super) fn roll_back(
             rows.unlock(&key);
         }
     }
-    Ok(Verdict {
-        rows: rows.0,
-        answer: StoreResponse::KvPessimisticRollback(PessimisticRollbackResponse::default()),
-    })
+    Ok(Verdict::new(
+        rows,
+        StoreResponse::KvPessimisticRollback(PessimisticRollbackResponse::default()),
+    ))
 }
 
 /// Whether a lock is among those.

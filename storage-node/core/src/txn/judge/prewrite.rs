@@ -21,7 +21,7 @@ use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use yadkv_proto::kvrpcpb::write_conflict::Reason;
 use yadkv_proto::kvrpcpb::{
-    Assertion, AssertionLevel, KeyError, Mutation, Op, PrewriteRequest, PrewriteResponse,
+    Assertion, AssertionLevel, Context, KeyError, Mutation, Op, PrewriteRequest, PrewriteResponse,
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 
@@ -159,10 +159,11 @@ pub(super) fn judge(
         Step::Done(commit_ts) => Some(*commit_ts),
         _ => None,
     });
-    if let Some(commit_ts) = ended.filter(|_| request.try_one_pc || request.use_async_commit) {
+    if let Some(commit_ts) = ended {
         let (one_pc_commit_ts, min_commit_ts) = match request.try_one_pc {
             true => (commit_ts, 0),
-            false => (0, commit_ts),
+            false if request.use_async_commit => (0, commit_ts),
+            false => (0, 0),
         };
         return Ok(Verdict::unchanged(answer(PrewriteResponse {
             one_pc_commit_ts,
@@ -177,6 +178,10 @@ pub(super) fn judge(
             Step::Changes(kind, held) => (kind, held),
             Step::Held(lock) => {
                 latest = latest.max(Some(lock.min_commit_ts));
+                continue;
+            }
+            Step::Looked if matches!(way, Way::WhenLocked(_)) && is_listed(request, mutation) => {
+                rows.lock(&key, &existence_lock(request, mutation));
                 continue;
             }
             Step::Looked | Step::Done(_) => continue,
@@ -202,16 +207,32 @@ pub(super) fn judge(
         // Whoever ends the transaction for its client knows the locks and nothing else: what only looked adds no more than
         // every lock has.
         Way::WhenLocked(_) => PrewriteResponse {
-            min_commit_ts: latest
-                .unwrap_or_else(|| lock(request).min_commit_ts.max(request.start_version + 1)),
+            min_commit_ts: latest.unwrap_or_else(|| earliest_commit(request)),
             ..Default::default()
         },
         Way::InTwo => PrewriteResponse::default(),
     };
-    Ok(Verdict {
-        rows: rows.0,
-        answer: answer(response),
-    })
+    Ok(Verdict::new(rows, answer(response)))
+}
+
+/// The lower bound on the commit timestamp that every lock of the transaction has.
+fn earliest_commit(request: &PrewriteRequest) -> u64 {
+    lock(request).min_commit_ts.max(request.start_version + 1)
+}
+
+/// Whether the primary lock lists a `CheckNotExists` key. The Rust client lists and commits such a key, so without a lock its
+/// transaction would be rolled back after the acknowledgement. client-go does neither.
+///
+/// Only the primary's request is sure to carry the list. The Rust client 0.4 is the one that sets no bound on the commit timestamp.
+fn is_listed(request: &PrewriteRequest, mutation: &Mutation) -> bool {
+    (is_bound(request) && request.min_commit_ts == 0) || request.secondaries.contains(&mutation.key)
+}
+
+/// The lock for a listed `CheckNotExists` key. It does not raise the commit timestamp, so a resolver reaches the same timestamp
+/// whether or not it looks at the key.
+fn existence_lock(request: &PrewriteRequest, mutation: &Mutation) -> LockRecord {
+    let way = Way::WhenLocked(earliest_commit(request));
+    taking(request, mutation, LockKind::OnlyLock, None, way)
 }
 
 /// What becomes of each change, or why of none.
@@ -219,19 +240,31 @@ fn steps<'a>(
     request: &'a PrewriteRequest,
     snapshot: &dyn Snapshot,
 ) -> Result<Result<Vec<Changing<'a>>, Vec<KeyError>>, ReadError> {
-    let (mut steps, mut errors) = (Vec::with_capacity(request.mutations.len()), Vec::new());
+    let (mut steps, mut locks) = (Vec::with_capacity(request.mutations.len()), Vec::new());
+    let (mut failed_check, mut failed_assertion) = (None, None);
     for (number, mutation) in request.mutations.iter().enumerate() {
         let key = keys::stored(request.context.as_deref(), &mutation.key)?;
         match judge_one(request, number, &History::new(snapshot, &key))? {
+            // The request is repeated after its transaction was committed, so what has happened to other keys since is irrelevant.
+            Ok(done @ Step::Done(_)) => return Ok(Ok(vec![(key, mutation, done)])),
             Ok(step) => steps.push((key, mutation, step)),
             // Locks are told together, so that their owners are asked together.
-            Err(error) if error.locked.is_some() => errors.push(error),
-            Err(error) => return Ok(Err(vec![error])),
+            Err(error) if error.locked.is_some() => locks.push(error),
+            // Clients report a failed assertion as corrupt data. A conflict on another key may be the real cause.
+            Err(error) if error.assertion_failed.is_some() => {
+                failed_assertion.get_or_insert(error);
+            }
+            // A key that is only checked keeps no commit record. One of the following keys may still show the commit.
+            Err(error) if kind(mutation)?.is_none() => {
+                failed_check.get_or_insert(error);
+            }
+            Err(error) => return Ok(Err(vec![failed_check.unwrap_or(error)])),
         }
     }
-    Ok(match errors.is_empty() {
-        true => Ok(steps),
-        false => Err(errors),
+    Ok(match failed_check.or(failed_assertion) {
+        Some(error) => Err(vec![error]),
+        None if locks.is_empty() => Ok(steps),
+        None => Err(locks),
     })
 }
 
@@ -260,7 +293,9 @@ fn way(
     let adds = steps
         .iter()
         .any(|(_, _, step)| matches!(step, Step::Changes(..)));
-    if request.use_async_commit && !adds && held.clone().all(|when_locked| when_locked) {
+    let may_commit_at_once = commits_at_once(request) && held.clone().next().is_none();
+    let is_repeated = !adds && !may_commit_at_once && held.clone().all(|when_locked| when_locked);
+    if request.use_async_commit && is_repeated {
         // The transaction may be committed by these locks: whatever is known of the time now, it is told theirs.
         return Ok(Way::WhenLocked(0));
     }
@@ -268,9 +303,7 @@ fn way(
         .map(|time| time.max(told))
         .filter(|time| *time <= latest)
     {
-        Some(time) if commits_at_once(request) && held.clone().next().is_none() => {
-            Ok(Way::AtOnce(time))
-        }
+        Some(time) if may_commit_at_once => Ok(Way::AtOnce(time)),
         Some(time) if request.use_async_commit && held.all(|when_locked| when_locked) => {
             Ok(Way::WhenLocked(time))
         }
@@ -289,6 +322,10 @@ fn taking(
 ) -> LockRecord {
     let mut lock = lock(request);
     lock.set_kind(kind);
+    if matches!(way, Way::InTwo) && request.min_commit_ts == 0 {
+        // Readers push only a lock with a bound. A client that sets none may be unable to repeat its commit at a later timestamp.
+        lock.min_commit_ts = 0;
+    }
     if let Some(held) = held {
         lock.ttl_ms = lock.ttl_ms.max(held.ttl_ms);
         lock.min_commit_ts = lock.min_commit_ts.max(held.min_commit_ts);
@@ -366,7 +403,10 @@ fn judge_one(
     if let Some(lock) = other {
         return Ok(Err(match checks(request, number) {
             Some(PessimisticAction::DoPessimisticCheck) => lock_lost(start_ts),
-            _ => locked(&mutation.key, &lock),
+            // The holder may be waiting for one of this transaction's locks, and the deadlock detector does not see a client that
+            // backs off. A TTL of 0 tells the client to abort the holder.
+            Some(_) => locked(&mutation.key, &LockRecord { ttl_ms: 0, ..lock }),
+            None => locked(&mutation.key, &lock),
         }));
     }
     let newest = history.newest()?;
@@ -375,7 +415,8 @@ fn judge_one(
         Some(own) => is_expected(request, number, own),
         None => may_lock(request, number, last),
     };
-    if let Err(error) = fits.and_then(|()| is_asserted(request, mutation, newest)) {
+    let asserts = checks_assertion(request, number, own.is_some());
+    if let Err(error) = fits.and_then(|()| is_asserted(request, mutation, newest, asserts)) {
         return Ok(Err(error));
     }
     Ok(Ok(match kind(mutation)? {
@@ -416,9 +457,25 @@ fn may_lock(
         }
         Some(PessimisticAction::SkipPessimisticCheck) => Err(lock_lost(start_ts)),
         _ if last.commit_ts <= start_ts => Ok(()),
-        _ => {
+        action => {
             let (key, primary) = (&request.mutations[number].key, &request.primary_lock);
-            Err(conflict(key, primary, start_ts, last, Reason::Optimistic))
+            let reason = action.map_or(Reason::Optimistic, |_| Reason::LazyUniquenessCheck);
+            Err(conflict(key, primary, start_ts, last, reason))
+        }
+    }
+}
+
+/// Whether a mutation's assertion is checked. Level `Fast` leaves out the keys whose conflict check the client has waived.
+fn checks_assertion(request: &PrewriteRequest, number: usize, is_locked: bool) -> bool {
+    let is_retry = |context: &Context| context.is_retry_request;
+    match (request.assertion_level(), checks(request, number)) {
+        (AssertionLevel::Off, _) => false,
+        (AssertionLevel::Strict, _) => true,
+        (AssertionLevel::Fast, None) => !request.skip_constraint_check,
+        (AssertionLevel::Fast, Some(PessimisticAction::DoConstraintCheck)) => true,
+        (AssertionLevel::Fast, Some(PessimisticAction::DoPessimisticCheck)) => !is_locked,
+        (AssertionLevel::Fast, Some(PessimisticAction::SkipPessimisticCheck)) => {
+            request.context.as_deref().is_some_and(is_retry)
         }
     }
 }
@@ -428,6 +485,7 @@ fn is_asserted(
     request: &PrewriteRequest,
     mutation: &Mutation,
     newest: Option<State>,
+    asserts: bool,
 ) -> Result<(), KeyError> {
     let exists = newest
         .as_ref()
@@ -444,7 +502,7 @@ fn is_asserted(
         Ok(Assertion::NotExist) => exists,
         _ => false,
     };
-    if wrong && request.assertion_level != AssertionLevel::Off as i32 {
+    if wrong && asserts {
         let found = newest.map(|newest| newest.commit);
         return Err(assertion_failed(mutation, request.start_version, found));
     }

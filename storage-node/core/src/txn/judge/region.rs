@@ -16,7 +16,7 @@ use yadkv_engine::{Direction, Snapshot};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::kvrpcpb::{PessimisticRollbackRequest, ResolveLockRequest};
+use yadkv_proto::kvrpcpb::{PessimisticRollbackRequest, ResolveLockRequest, TxnInfo};
 use yadkv_proto::storagepb::LockRecord;
 
 /// Locks that are ended together. Where mistakes are planted a few make several pages.
@@ -52,9 +52,17 @@ pub fn next(
             if keys.is_empty() {
                 return Ok(None);
             }
+            // In this form a key whose lock is resolved meanwhile is skipped.
+            let status = |(txn, status)| TxnInfo {
+                txn,
+                status,
+                ..TxnInfo::default()
+            };
             ResolveLockRequest {
+                context: resolve.context.clone(),
+                txn_infos: fates.into_iter().map(status).collect(),
                 keys,
-                ..resolve.clone()
+                ..ResolveLockRequest::default()
             }
             .into()
         }

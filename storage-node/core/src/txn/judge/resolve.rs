@@ -1,18 +1,33 @@
-//! Ends the locks of transactions whose fate is known.
+//! `ResolveLock`: commits or rolls back the locks of transactions whose status a lock resolver has looked up.
 //!
-//! *Next stop*: [`super::region`], all locks of a region.
+//! The store does not take every resolver's word, because some clients reach a wrong status in two cases:
+//!
+//! - The lock uses async commit. The Rust client 0.4 leaves the primary's `min_commit_ts` out of the commit timestamp, which rolls
+//!   back a single-key transaction, and it commits a transaction of which a secondary key was never prewritten.
+//! - The lock is a prewritten secondary of a pessimistic transaction, and the resolver wants it rolled back. client-go changes a
+//!   transaction's primary when its first lock request fails, and leaves pessimistic locks that name the old one. Most other
+//!   clients take the old primary's status for that of the transaction.
+//!
+//! For such a lock the store uses the status that the region's own keys prove ([`super::local_status`]). If they prove none, the
+//! lock is left to the store's lock resolver and the request waits. A resolver that handles both cases correctly, as the SDK does,
+//! says so by listing the transaction in `Context.resolved_locks`.
 
-use super::{Rows, Verdict, committed, end};
+use super::local_status::local_status;
+use super::{Deferred, Rows, Verdict, committed, end};
 use crate::answer::{Invalid, ReadError};
+use crate::planted::{self, Planted};
 use crate::txn::errors::lock_not_found;
 use crate::txn::history::{Fate, History};
 use crate::txn::keys;
+use bytes::Bytes;
 use std::collections::BTreeMap;
 use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreResponse;
-use yadkv_proto::kvrpcpb::{ResolveLockRequest, ResolveLockResponse};
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::kvrpcpb::{KeyError, ResolveLockRequest, ResolveLockResponse};
+use yadkv_proto::storagepb::{LockKind, LockRecord};
 
-/// When each transaction was committed; 0: never.
+/// The commit timestamp that the request gives for each `start_ts`; 0 means rolled back.
 pub(super) fn fates(request: &ResolveLockRequest) -> BTreeMap<u64, u64> {
     let listed = request.txn_infos.iter().map(|info| (info.txn, info.status));
     let one = (request.start_version, request.commit_version);
@@ -22,10 +37,11 @@ pub(super) fn fates(request: &ResolveLockRequest) -> BTreeMap<u64, u64> {
         .collect()
 }
 
-/// Judges the command for its keys.
+/// Evaluates the command for its keys.
 pub(super) fn judge(
     request: &ResolveLockRequest,
     snapshot: &dyn Snapshot,
+    region: &KeyRange,
 ) -> Result<Verdict, ReadError> {
     let fates = fates(request);
     if let Some((start_ts, commit_ts)) =
@@ -36,43 +52,77 @@ pub(super) fn judge(
         ))
         .into());
     }
-    let mut rows = Rows::default();
-    let refused = |error| {
-        Ok(Verdict::unchanged(StoreResponse::KvResolveLock(
-            ResolveLockResponse {
-                error: Some(Box::new(error)),
-                ..Default::default()
-            },
-        )))
-    };
+    let (mut rows, mut deferred, mut proven) = (Rows::default(), Vec::new(), BTreeMap::new());
     for shown in &request.keys {
         let key = keys::stored(request.context.as_deref(), shown)?;
         let history = History::new(snapshot, &key);
-        let lock = history
-            .lock()?
-            .filter(|lock| fates.contains_key(&lock.start_ts));
-        let start_ts = lock
-            .as_ref()
-            .map_or(request.start_version, |lock| lock.start_ts);
-        let commit_ts = fates.get(&start_ts).copied().unwrap_or(0);
-        match lock {
-            Some(lock) if commit_ts != 0 => rows.commit(&key, &history, lock, commit_ts)?,
-            // Of a page: it was ended meanwhile.
-            None if start_ts == 0 => {}
-            _ if commit_ts == 0 => {
-                if let Some(commit_ts) = end(&mut rows, &key, start_ts, snapshot)? {
-                    return refused(committed(start_ts, commit_ts));
-                }
+        let claimed = |lock: LockRecord| Some((*fates.get(&lock.start_ts)?, lock));
+        let Some((claimed, lock)) = history.lock()?.and_then(claimed) else {
+            match without_lock(request, shown, &key, snapshot, &mut rows)? {
+                Some(error) => return Ok(Verdict::unchanged(response(Some(error)))),
+                None => continue,
             }
-            _ => {
-                if let Fate::RolledBack = history.fate(start_ts)? {
-                    return refused(lock_not_found(shown, start_ts));
-                }
+        };
+        let start_ts = lock.start_ts;
+        let status = match needs_proof(request, shown, &lock, claimed) {
+            false => Some(claimed),
+            true if let Some(status) = proven.get(&start_ts) => *status,
+            true => {
+                let status = local_status(&lock, snapshot, region)?;
+                *proven.entry(start_ts).or_insert(status)
             }
+        };
+        match status {
+            None => deferred.push(Deferred { key, start_ts }),
+            // A rollback record on an abandoned primary would tell other resolvers that the transaction is rolled back.
+            Some(_) if lock.kind() == LockKind::Pessimistic => rows.unlock(&key),
+            Some(0) => rows.roll_back(&key, start_ts, true),
+            Some(commit_ts) => rows.commit(&key, &history, lock, commit_ts)?,
         }
     }
     Ok(Verdict {
-        rows: rows.0,
-        answer: StoreResponse::KvResolveLock(ResolveLockResponse::default()),
+        deferred,
+        ..Verdict::new(rows, response(None))
+    })
+}
+
+fn response(error: Option<KeyError>) -> StoreResponse {
+    StoreResponse::KvResolveLock(ResolveLockResponse {
+        error: error.map(Box::new),
+        ..Default::default()
+    })
+}
+
+/// Whether the status that the request claims for a lock may come from one of the mistakes in the module's documentation.
+fn needs_proof(request: &ResolveLockRequest, key: &Bytes, lock: &LockRecord, claimed: u64) -> bool {
+    let context = request.context.as_deref();
+    if context.is_some_and(|context| context.resolved_locks.contains(&lock.start_ts))
+        || planted::is(Planted::ResolverTrusted)
+    {
+        return false;
+    }
+    let is_prewritten_secondary = lock.kind() != LockKind::Pessimistic && lock.primary != key;
+    lock.async_commit || (claimed == 0 && lock.for_update_ts != 0 && is_prewritten_secondary)
+}
+
+/// Handles a key that the transaction has not locked. Returns an error if the key's history contradicts the request.
+fn without_lock(
+    request: &ResolveLockRequest,
+    shown: &Bytes,
+    key: &Bytes,
+    snapshot: &dyn Snapshot,
+    rows: &mut Rows,
+) -> Result<Option<KeyError>, ReadError> {
+    Ok(match (request.start_version, request.commit_version) {
+        // The request is about whichever locks its transactions still have.
+        (0, _) => None,
+        (start_ts, 0) => {
+            let commit_ts = end(rows, key, start_ts, snapshot)?;
+            commit_ts.map(|commit_ts| committed(start_ts, commit_ts))
+        }
+        (start_ts, _) => {
+            let rolled_back = History::new(snapshot, key).fate(start_ts)? == Fate::RolledBack;
+            rolled_back.then(|| lock_not_found(shown, start_ts))
+        }
     })
 }

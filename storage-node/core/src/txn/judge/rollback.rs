@@ -14,7 +14,7 @@ use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{
     BatchRollbackRequest, BatchRollbackResponse, CleanupRequest, CleanupResponse,
 };
-use yadkv_proto::storagepb::LockRecord;
+use yadkv_proto::storagepb::{LockKind, LockRecord};
 
 /// Judges a rollback by the transaction's own client.
 pub(super) fn judge(
@@ -36,18 +36,14 @@ pub(super) fn judge(
         error,
         ..Default::default()
     });
-    Ok(Verdict {
-        rows: rows.0,
-        answer,
-    })
+    Ok(Verdict::new(rows, answer))
 }
 
-/// Whether a lock may be ended by somebody who has met it; without a present time, however young it is.
-pub(in crate::txn) fn may_end(request: &CleanupRequest, ttl_ms: u64) -> bool {
-    request.current_ts == 0 || has_expired(request.start_version, ttl_ms, request.current_ts)
-}
-
-/// Judges a rollback by somebody who has met the lock. If the transaction may be committed by its locks, they decide.
+/// `Cleanup`: the older form of `CheckTxnStatus`, which rolls back an expired primary lock. Without `current_ts`, every lock counts as
+/// expired.
+///
+/// Two kinds of lock may belong to a committed transaction, and are left to the store's lock resolver: an async-commit lock, and
+/// a prewrite lock that names another primary ([`super::resolve`]).
 pub(super) fn cleanup(
     request: &CleanupRequest,
     snapshot: &dyn Snapshot,
@@ -57,18 +53,23 @@ pub(super) fn cleanup(
     let key = keys::stored(request.context.as_deref(), &request.key)?;
     let (mut rows, mut response) = (Rows::default(), CleanupResponse::default());
     let own = History::new(snapshot, &key).lock()?;
-    let by_locks =
-        |lock: &LockRecord| lock.async_commit && !planted::is(Planted::CleanupOfAsyncPrimary);
-    let stays = |lock: &LockRecord| by_locks(lock) || !may_end(request, lock.ttl_ms);
-    match own.filter(|lock| lock.start_ts == start_ts && stays(lock)) {
-        Some(lock) => response.error = Some(Box::new(locked(&request.key, &lock))),
-        None => {
-            let committed = end(&mut rows, &key, start_ts, snapshot)?;
-            response.commit_version = committed.unwrap_or(0);
+    let is_alive = |lock: &LockRecord| {
+        request.current_ts != 0 && !has_expired(start_ts, lock.ttl_ms, request.current_ts)
+    };
+    let may_be_committed = |lock: &LockRecord| {
+        (lock.async_commit && !planted::is(Planted::CleanupOfAsyncPrimary))
+            || (lock.kind() != LockKind::Pessimistic && lock.primary != request.key)
+    };
+    match own.filter(|lock| lock.start_ts == start_ts) {
+        Some(lock) if is_alive(&lock) => {
+            response.error = Some(Box::new(locked(&request.key, &lock)));
         }
+        Some(lock) if may_be_committed(&lock) => {
+            response.error = Some(Box::new(locked(&request.key, &lock)));
+            let answer = StoreResponse::KvCleanup(response);
+            return Ok(Verdict::deferring(key, start_ts, answer));
+        }
+        _ => response.commit_version = end(&mut rows, &key, start_ts, snapshot)?.unwrap_or(0),
     }
-    Ok(Verdict {
-        rows: rows.0,
-        answer: StoreResponse::KvCleanup(response),
-    })
+    Ok(Verdict::new(rows, StoreResponse::KvCleanup(response)))
 }

@@ -66,8 +66,8 @@ pub(super) fn judge(
             }
         }
     }
-    Ok(Verdict {
-        rows: rows.0,
-        answer: StoreResponse::KvCheckSecondaryLocks(response),
-    })
+    Ok(Verdict::new(
+        rows,
+        StoreResponse::KvCheckSecondaryLocks(response),
+    ))
 }

@@ -22,9 +22,24 @@ use yadkv_proto::storagepb::{LockKind, LockRecord};
 /// Bits of a timestamp below its milliseconds.
 const LOGICAL_BITS: u32 = 18;
 
-/// Whether a lock may be ended by others: by timestamps alone, never by a clock here.
+/// Clients send the largest integer of their language in place of a timestamp. In Java that is the signed one.
+const INFINITY: u64 = i64::MAX as u64;
+
+/// Whether a lock's TTL is over, by timestamps alone and never by the store's clock.
 pub(super) fn has_expired(start_ts: u64, ttl_ms: u64, current_ts: u64) -> bool {
-    (start_ts >> LOGICAL_BITS).saturating_add(ttl_ms) < current_ts >> LOGICAL_BITS
+    current_ts >= INFINITY
+        || (start_ts >> LOGICAL_BITS).saturating_add(ttl_ms) < current_ts >> LOGICAL_BITS
+}
+
+/// The latest real timestamp in the request.
+///
+/// `max_ts` is raised to it. A reader that has pushed a pessimistic primary lock reads past the transaction's other locks, and the
+/// pushed `min_commit_ts` is lost if that lock expires. `max_ts` then keeps a late async-commit prewrite above the reader.
+pub fn latest_timestamp(request: &CheckTxnStatusRequest) -> u64 {
+    let caller = Some(request.caller_start_ts).filter(|ts| *ts != u64::MAX);
+    let current = Some(request.current_ts).filter(|ts| *ts < INFINITY);
+    let given = caller.into_iter().chain(current);
+    given.fold(request.lock_ts, u64::max)
 }
 
 /// Judges the question.
@@ -37,24 +52,23 @@ pub(super) fn judge(
     let key = keys::stored(request.context.as_deref(), &request.primary_key)?;
     let history = History::new(snapshot, &key);
     let (mut rows, mut response) = (Rows::default(), CheckTxnStatusResponse::default());
-    let is_other =
-        |lock: &LockRecord| request.verify_is_primary && lock.primary != request.primary_key;
     let mut own = history.lock()?.filter(|lock| lock.start_ts == start_ts);
-    let held = own
-        .as_ref()
-        .filter(|lock| lock.kind() == LockKind::Pessimistic);
-    if let Some(lock) = held {
-        // One that came late, or that was taken when another key was the primary, decides nothing.
-        let is_left = is_other(lock) && !request.resolving_pessimistic_lock;
-        let decides = planted::is(Planted::StaleLockDecides);
-        if !decides && (is_left || history.fate(start_ts)? != Fate::Unknown) {
-            rows.unlock(&key);
-            own = None;
-        }
+    if let Some(lock) = &own
+        && is_stale(request, lock, &history)?
+    {
+        rows.unlock(&key);
+        own = None;
     }
+    let is_secondary = |lock: &LockRecord| lock.primary != request.primary_key;
     match own {
-        Some(lock) if is_other(&lock) => {
+        Some(lock) if is_secondary(&lock) && request.verify_is_primary => {
             response.error = Some(Box::new(not_primary(&request.primary_key, &lock)));
+        }
+        // The caller has followed a stale pessimistic lock, and would not understand the error. The real primary may be committed.
+        Some(lock) if is_secondary(&lock) && lock.kind() != LockKind::Pessimistic => {
+            response.error = Some(Box::new(not_primary(&request.primary_key, &lock)));
+            let answer = StoreResponse::KvCheckTxnStatus(response);
+            return Ok(Verdict::deferring(key, start_ts, answer));
         }
         // Its secondaries decide: it may be committed by now.
         Some(lock)
@@ -107,10 +121,26 @@ pub(super) fn judge(
             }
         },
     }
-    Ok(Verdict {
-        rows: rows.0,
-        answer: StoreResponse::KvCheckTxnStatus(response),
-    })
+    Ok(Verdict::new(
+        rows,
+        StoreResponse::KvCheckTxnStatus(response),
+    ))
+}
+
+/// Whether the lock is a pessimistic one that decides nothing: it arrived after its transaction ended, or was taken while another
+/// key was the primary.
+fn is_stale(
+    request: &CheckTxnStatusRequest,
+    lock: &LockRecord,
+    history: &History<'_>,
+) -> Result<bool, ReadError> {
+    if lock.kind() != LockKind::Pessimistic || planted::is(Planted::StaleLockDecides) {
+        return Ok(false);
+    }
+    let is_superseded = request.verify_is_primary
+        && lock.primary != request.primary_key
+        && !request.resolving_pessimistic_lock;
+    Ok(is_superseded || history.fate(lock.start_ts)? != Fate::Unknown)
 }
 
 /// Judges a sign of life: nobody ends the transaction before the new time is over.
@@ -136,8 +166,5 @@ pub(super) fn heart_beat(
             response.error = Some(Box::new(error));
         }
     }
-    Ok(Verdict {
-        rows: rows.0,
-        answer: StoreResponse::KvTxnHeartBeat(response),
-    })
+    Ok(Verdict::new(rows, StoreResponse::KvTxnHeartBeat(response)))
 }

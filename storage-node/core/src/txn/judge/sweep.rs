@@ -202,15 +202,15 @@ pub(super) fn judge(request: &SweepRequest, snapshot: &dyn Snapshot) -> Result<V
         }
     }
     let deleted = (rows.0.len() - values) as u64;
-    Ok(Verdict {
-        rows: rows.0,
-        answer: StoreResponse::Sweep(SweepResponse {
+    Ok(Verdict::new(
+        rows,
+        StoreResponse::Sweep(SweepResponse {
             next,
             kept: request.kept,
             deleted,
             ..Default::default()
         }),
-    })
+    ))
 }
 
 /// Deletes what no reader may ask for of a key; whether that is all.

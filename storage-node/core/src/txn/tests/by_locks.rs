@@ -122,22 +122,12 @@ fn what_is_declined_goes_on_in_two_phases_as_a_whole() {
     assert_eq!(bench.check(START, b'a').lock_info, None);
 }
 
-/// Some clients roll back what they find there, though its locks have committed it.
 #[test]
-fn who_cleans_up_sees_no_lock_that_may_have_committed() {
+fn an_async_commit_lock_that_a_response_shows_is_queued_for_the_stores_resolver() {
     let bench = Bench::new();
     part(&bench, b"abc", 20);
-    let scan = |max_version| {
-        let request = ScanLockRequest {
-            max_version,
-            ..Default::default()
-        };
-        bench.view(|view| view.scan_lock(&request))
-    };
-    let looked = scan(u64::MAX).expect("whoever names no time looks");
-    assert_eq!(looked.locks.len(), 3);
-    assert!(matches!(scan(50), Err(ReadError::Region(error)) if error.server_is_busy.is_some()));
-    assert!(scan(5).expect("it began later").locks.is_empty());
+    let shown = StoreResponse::KvGet(bench.get(b'b', 50));
+    bench.region.meet_all(context().as_deref(), &shown);
     let now = yadkv_proto::time::Moment;
     let left = |at| {
         bench

@@ -59,7 +59,12 @@ impl Bench {
     ) -> Result<StoreResponse, String> {
         let request = request.into();
         judge::keys_of(&request).map_err(|invalid| invalid.0)?;
-        let verdict = judge::judge(&request, &*self.engine.snapshot(), time);
+        let verdict = judge::judge(
+            &request,
+            &*self.engine.snapshot(),
+            self.region.range(),
+            time,
+        );
         let verdict = verdict.map_err(|error| error.to_string())?;
         let mut batch = WriteBatch::new();
         for row in verdict.rows {
