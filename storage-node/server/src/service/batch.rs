@@ -3,7 +3,7 @@
 //! *Life of a frame*: each command gets a place in the answer channel, then goes its own way → answers come in
 //! any order → whatever is there when the connection can take it becomes one frame.
 //!
-//! *Invariants*: each id is answered once, while the stream lasts; an unknown command is answered `Empty`. A command
+//! *Invariants*: each id is answered once, while the stream lasts; an unknown command is answered without a body. A command
 //! that waits for room holds up no other of its frame, and the frames behind it no longer than one
 //! [`admission::WAIT_MAX`], counted from when its frame was read.
 //!
@@ -16,8 +16,9 @@
 
 use super::admission;
 use super::answers::{Backlog, Held, tie};
+use super::client_go::FromClientGo;
 use super::waiting::Deliver;
-use super::{Arrived, Door};
+use super::{Arrived, Door, unsupported};
 use crate::clock;
 use crate::grpc::Messages;
 use crate::grpc::call::Sending;
@@ -34,9 +35,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use yadkv_proto::tikvpb::batch_commands_response::Response;
 use yadkv_proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
-use yadkv_proto::tikvpb::{
-    BatchCommandsEmptyResponse, BatchCommandsRequest, BatchCommandsResponse,
-};
+use yadkv_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 
 /// Commands of one stream that may be under way.
 const IN_FLIGHT_MAX: usize = 16_384;
@@ -49,7 +48,8 @@ const FRAME_BYTES_MAX: usize = 64 << 10;
 /// An answer, the id of its command, and the bytes it holds.
 struct Answer {
     id: u64,
-    cmd: ResponseCmd,
+    /// `None` fails the command, as a transport error would.
+    cmd: Option<ResponseCmd>,
     held: Held,
 }
 
@@ -119,9 +119,7 @@ fn frame(waiting: &mut VecDeque<Answer>) -> (BatchCommandsResponse, Vec<Held>) {
     {
         bytes += answer.held.content();
         frame.request_ids.push(answer.id);
-        frame.responses.push(Response {
-            cmd: Some(answer.cmd),
-        });
+        frame.responses.push(Response { cmd: answer.cmd });
         held.push(answer.held);
     }
     (frame, held)
@@ -167,17 +165,18 @@ impl Frames {
                     self.answers.clone().reserve_owned().await.ok()?
                 }
             };
-            match request.cmd.map_or(Err(0), decode) {
+            match request.cmd.map_or(Err(None), decode) {
                 Ok(request) => {
-                    let backlog = self.backlog.clone();
+                    let (backlog, client) = (self.backlog.clone(), FromClientGo::of(&request));
                     let deliver = move |response: StoreResponse, held: Held| {
-                        let (cmd, held) = (encode(response), held.on(backlog));
+                        let cmd = client.adapt(response).ok().and_then(encode);
+                        let held = held.on(backlog);
                         place.send(Answer { id, cmd, held });
                     };
                     waiting.extend(self.door.take(Arrived::new(request, deliver, now)));
                 }
-                Err(test_id) => {
-                    let cmd = ResponseCmd::Empty(BatchCommandsEmptyResponse { test_id });
+                Err(unserved) => {
+                    let cmd = unserved.and_then(|command| unsupported::batch_response(*command));
                     let held = self.door.answers.empty().on(self.backlog.clone());
                     place.send(Answer { id, cmd, held });
                 }
@@ -193,8 +192,8 @@ impl Frames {
     }
 }
 
-/// The request of a command; `Err` for those that are answered `Empty`.
-fn decode(cmd: RequestCmd) -> Result<StoreRequest, u64> {
+/// The request of a command; one that the core does not serve is given back.
+fn decode(cmd: RequestCmd) -> Result<StoreRequest, Option<Box<RequestCmd>>> {
     Ok(match cmd {
         RequestCmd::RawGet(request) => request.into(),
         RequestCmd::RawBatchGet(request) => request.into(),
@@ -221,13 +220,12 @@ fn decode(cmd: RequestCmd) -> Result<StoreRequest, u64> {
         RequestCmd::CheckSecondaryLocks(request) => request.into(),
         RequestCmd::TxnHeartBeat(request) => request.into(),
         RequestCmd::GetHealthFeedback(request) => request.into(),
-        RequestCmd::Empty(request) => return Err(request.test_id),
-        _ => return Err(0),
+        other => return Err(Some(Box::new(other))),
     })
 }
 
-fn encode(response: StoreResponse) -> ResponseCmd {
-    match response {
+fn encode(response: StoreResponse) -> Option<ResponseCmd> {
+    Some(match response {
         StoreResponse::RawGet(response) => ResponseCmd::RawGet(response),
         StoreResponse::RawBatchGet(response) => ResponseCmd::RawBatchGet(response),
         StoreResponse::RawPut(response) => ResponseCmd::RawPut(response),
@@ -267,10 +265,8 @@ fn encode(response: StoreResponse) -> ResponseCmd {
         | StoreResponse::MvccGetByKey(_)
         | StoreResponse::MvccGetByStartTs(_)
         | StoreResponse::UnsafeDestroyRange(_)
-        | StoreResponse::GetStoreSafeTs(_) => {
-            ResponseCmd::Empty(BatchCommandsEmptyResponse::default())
-        }
-    }
+        | StoreResponse::GetStoreSafeTs(_) => return None,
+    })
 }
 
 #[cfg(test)]

@@ -16,8 +16,10 @@
 pub mod admission;
 pub mod answers;
 pub mod batch;
+mod client_go;
 pub mod destroy;
 pub mod tikv;
+mod unsupported;
 pub mod waiting;
 
 use crate::clock;

@@ -5,8 +5,9 @@
 //! *Next stop*: [`super::batch`].
 
 use super::answers::tie;
+use super::client_go::FromClientGo;
 use super::destroy::Destroyer;
-use super::{Door, batch};
+use super::{Door, batch, unsupported};
 use crate::grpc::messages::{Room, framed};
 use crate::grpc::{self, Call};
 use bytes::Bytes;
@@ -18,7 +19,6 @@ use yadkv_proto::kvrpcpb as kv;
 use yadkv_proto::yadkvpb::CheckRegionRequest;
 
 const FRAMES: &str = "/tikvpb.Tikv/BatchCommands";
-const COPROCESSOR: &str = "/tikvpb.Tikv/RawCoprocessor";
 
 /// The service. Cheap to clone.
 #[derive(Clone)]
@@ -35,9 +35,8 @@ pub struct Service {
 
 impl grpc::Service for Service {
     fn take(&self, call: Call) -> Option<impl Future<Output = ()> + Send> {
-        let decode = decoder(call.path());
-        if decode.is_some() || call.path() == COPROCESSOR {
-            return Some(call.unary(&self.room, move |message| self.answer(decode, message)));
+        if let Some(method) = Unary::at(call.path()) {
+            return Some(call.unary(&self.room, move |message| self.answer(method, message)));
         }
         if call.path() == FRAMES {
             let (messages, sending) = call.stream(&self.room)?;
@@ -50,34 +49,42 @@ impl grpc::Service for Service {
 }
 
 impl Service {
-    async fn answer(&self, decode: Option<Decode>, message: Bytes) -> Result<Bytes, Status> {
-        let Some(decode) = decode else {
-            return Ok(no_coprocessor());
+    async fn answer(&self, method: Unary, message: Bytes) -> Result<Bytes, Status> {
+        let decode = match method {
+            Unary::Served(decode) => decode,
+            Unary::Refused(response) => {
+                return Ok(framed(response.len(), |bytes| bytes.extend(&response)).into());
+            }
         };
         let encoded = |response: StoreResponse| {
             framed(response.encoded_len(), |bytes| response.encode(bytes))
         };
         // ANCHOR: unary
-        let asked = match decode(message)? {
+        let (client, asked) = match decode(message)? {
             StoreRequest::UnsafeDestroyRange(request) => {
                 let done = Box::pin(self.destroyer.destroy(request)).await;
                 return Ok(encoded(StoreResponse::UnsafeDestroyRange(done)).into());
             }
-            request => self.door.ask(request),
+            request => (FromClientGo::of(&request), self.door.ask(request)),
         };
         let (response, held) = asked.await?;
-        Ok(tie(encoded(response), held))
+        Ok(tie(encoded(client.adapt(response)?), held))
         // ANCHOR_END: unary
     }
 }
 
-/// Callers get the error that the call has a field for.
-fn no_coprocessor() -> Bytes {
-    let response = kv::RawCoprocessorResponse {
-        error: "raw coprocessors are not supported".into(),
-        ..Default::default()
-    };
-    framed(response.encoded_len(), |bytes| response.encode_raw(bytes)).into()
+/// How a unary call is answered.
+enum Unary {
+    Served(Decode),
+    /// The encoded response to a call that is not implemented.
+    Refused(Vec<u8>),
+}
+
+impl Unary {
+    fn at(path: &str) -> Option<Self> {
+        let served = decoder(path).map(Self::Served);
+        served.or_else(|| unsupported::unary_response(path).map(Self::Refused))
+    }
 }
 
 type Decode = fn(Bytes) -> Result<StoreRequest, Status>;
@@ -152,11 +159,11 @@ mod tests {
                     let name = request.expect("all fields may be absent").name();
                     assert!(name.eq_ignore_ascii_case(method), "{method} is {name}");
                 }
-                None if [FRAMES, COPROCESSOR].contains(&path.as_str()) => {}
+                None if path == FRAMES || unsupported::unary_response(&path).is_some() => {}
                 None => others.push(method),
             }
         }
-        let unserved = "KvGC KvFlush KvBufferBatchGet PhysicalScanLock ReadIndex";
+        let unserved = "PhysicalScanLock ReadIndex";
         assert_eq!(others.join(" "), unserved);
     }
 }
