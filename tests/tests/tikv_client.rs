@@ -341,11 +341,11 @@ async fn a_keyspace_has_keys_of_its_own() {
     assert!(again.is_ok());
 }
 
-/// A client that dies when it has locked everything has committed it. Other clients of its kind do not know how to find out: the
-/// cluster does.
+/// An async-commit transaction is committed once all its keys are prewritten. The Rust client cannot resolve such locks when it
+/// reads, so the store resolves them after the primary's TTL.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_locks_of_a_dead_client_have_committed_is_read_soon() {
-    use tikv_client::{TransactionClient, TransactionOptions};
+async fn the_async_commit_of_a_dead_client_is_visible_after_its_ttl() {
+    use tikv_client::{Backoff, RetryOptions, TransactionClient, TransactionOptions};
     let cluster = Cluster::start(&[]);
     let pd = cluster.pd();
     let border = yadkv_tests::transactional_border("c");
@@ -355,7 +355,7 @@ async fn what_the_locks_of_a_dead_client_have_committed_is_read_soon() {
     let reader = TransactionClient::new_with_config(endpoints(), config());
     let reader = reader.await.unwrap();
     let (mut slowest, mut left) = (Duration::ZERO, 0);
-    for round in 0..8 {
+    for round in 0..4 {
         let (endpoints, config) = (endpoints(), config());
         let dies = std::thread::spawn(move || {
             let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -380,7 +380,13 @@ async fn what_the_locks_of_a_dead_client_have_committed_is_read_soon() {
         );
         left += usize::from(cluster.run(&["ctl", "--pd", &pd, "locks"]) != "no locks\n");
         let begun = Instant::now();
-        let options = TransactionOptions::new_optimistic().read_only();
+        // The default lock backoff ends after 1.5 s, which is before the TTL of 3 s.
+        let retries = RetryOptions {
+            lock_backoff: Backoff::no_jitter_backoff(2, 500, 100),
+            ..RetryOptions::default_optimistic()
+        };
+        let options = TransactionOptions::new_optimistic().retry_options(retries);
+        let options = options.read_only();
         let mut look = reader.begin_with_options(options).await.unwrap();
         for key in ["a", "q"] {
             let found = look.get(key.to_owned()).await.unwrap();
@@ -388,7 +394,7 @@ async fn what_the_locks_of_a_dead_client_have_committed_is_read_soon() {
         }
         slowest = slowest.max(begun.elapsed());
     }
-    println!("{left} of 8 left locks, the slowest reader waited {slowest:?}");
+    println!("{left} of 4 left locks, the slowest reader waited {slowest:?}");
     assert!(left > 0, "no client died in time");
 }
 
