@@ -48,9 +48,10 @@ fn main() {
         };
         let name = format!("example_{number}");
         writeln!(modules, "mod {name} {{ pub(super) {code} }}").expect("it is memory");
+        // Each example gets its own boxed future. Inlined into one function, all of them together overflow the stack.
         writeln!(
             calls,
-            "{{ const PLACE: &str = {place:?}; println!(\"{{PLACE}}\"); super::begin_anew(client).await; {name}::run({argument}){awaited}{checked}; count += 1; }}"
+            "Box::pin(async {{ const PLACE: &str = {place:?}; println!(\"{{PLACE}}\"); super::begin_anew(client).await; {name}::run({argument}){awaited}{checked}; }}).await; count += 1;"
         )
         .expect("it is memory");
     }
