@@ -16,7 +16,7 @@
 //! *Next stop*: the tests in `simulation/tests`.
 
 use crate::check::linearizable::{self, Verdict};
-use crate::check::{cycles, replicas, responses, rests, seats, snapshots};
+use crate::check::{cycles, replicas, rests, seats, snapshots};
 use crate::chronicle::Happening;
 use crate::client::work::{KEYS, Work};
 use crate::history::Kind;
@@ -374,7 +374,7 @@ pub fn settle(world: &mut World) -> Result<(), String> {
             None => return Err("a quiet cluster does not answer".into()),
         }
         rests::quiet(world)?;
-        responses::lock_wait_ends(world)?;
+        rests::lock_wait_ends(world)?;
         lawful(world, |_| true)?;
     }
     // Whoever has died has left locks: nobody waits for them for long.
@@ -390,7 +390,7 @@ pub fn settle(world: &mut World) -> Result<(), String> {
         lawful(world, |_| true)?;
         done.ok_or("a quiet cluster does not show the accounts")?;
     }
-    responses::all_answered(world)
+    rests::all_answered(world)
 }
 
 /// What is to live for a moment, and is there still after a long one in which nobody wanted anything.

@@ -12,8 +12,7 @@
 //! | [`seats`] | at the end: what may be inserted only once |
 //! | [`replicas`] | after the quiet phase: all replicas of a region, and all placement drivers, hold the same |
 //! | [`rules`] | what [`replicas`] are to be like where people ask for something |
-//! | [`responses`] | after the quiet phase: no store leaves a request unanswered |
-//! | [`rests`] | at the end of some seeds: regions that nobody uses rest, and a store that falls silent wakes few |
+//! | [`rests`] | at the end of some seeds: regions that nobody uses rest, and a store that falls silent wakes few; in all: no request stays unanswered |
 //!
 //! Timestamps are checked as they are given: [`crate::history::History::timestamp`].
 //!
@@ -26,7 +25,6 @@ pub mod laws;
 pub mod linearizable;
 pub mod promises;
 pub mod replicas;
-pub mod responses;
 pub mod rests;
 pub mod rules;
 pub mod seats;

@@ -1,5 +1,5 @@
 //! What becomes of regions that nobody uses: each rests, and keeps its leader; a store that falls silent wakes those that it
-//! leads, no others; one that starts anew is missed at once.
+//! leads, no others; one that starts anew is missed at once. No store leaves a request unanswered meanwhile.
 //!
 //! *Place*: [`crate::run`] ends the seeds with a long quiet moment by it.
 //!
@@ -25,6 +25,34 @@ const NOTICED: Duration = Duration::from_secs(6);
 const AWAY: Duration = Duration::from_millis(200);
 /// Others have heard its first beats by then, and it has not missed a leader.
 const BEATEN: Duration = Duration::from_millis(800);
+/// Longer than any wait in a store.
+const RESPONSE_MAX: Duration = Duration::from_secs(3);
+/// Longer than a region takes to hibernate after a write.
+const HIBERNATED_MS: u64 = 3000;
+
+/// Checks that the requests that are open now get their responses in time.
+pub fn all_answered(world: &mut World) -> Result<(), String> {
+    let last = world.scheduler.lock().id();
+    let oldest = |world: &World| {
+        let scheduler = world.scheduler.lock();
+        let mut open = scheduler.unanswered.range(..last).map(|(_, open)| *open);
+        open.find(|(store, life, _)| scheduler.life(*store) == *life)
+    };
+    world.run_until(RESPONSE_MAX, |world| oldest(world).is_none());
+    match oldest(world) {
+        Some((store, _, name)) => Err(format!(
+            "{store} leaves a {name} request unanswered in a quiet cluster"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The same after a lock wait has begun in a hibernating region.
+pub fn lock_wait_ends(world: &mut World) -> Result<(), String> {
+    let waits = world.work(1).waits_for_an_abandoned_lock(HIBERNATED_MS);
+    world.finish(Duration::from_secs(30), waits);
+    all_answered(world)
+}
 
 /// Goes through a quiet time in which a store falls silent.
 pub fn quiet(world: &mut World) -> Result<(), String> {

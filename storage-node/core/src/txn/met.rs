@@ -8,7 +8,6 @@
 
 use super::errors::lock_info;
 use super::history::{History, shown};
-use super::judge::Deferred;
 use super::keys;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -26,6 +25,15 @@ use yadkv_proto::time::Moment;
 const MET_MAX: usize = 256;
 /// How long a lock that was only shown stays queued. Its own client usually commits it meanwhile.
 const PATIENCE: Duration = Duration::from_millis(300);
+
+/// A lock that a client wants resolved, and that cannot safely be resolved as the client says.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Deferred {
+    /// The stored key.
+    pub key: Bytes,
+    /// The lock's transaction.
+    pub start_ts: u64,
+}
 
 /// A lock of a transaction to be settled.
 #[derive(Clone, Debug, PartialEq)]

@@ -27,6 +27,7 @@ pub mod sweep;
 use super::errors::abort;
 use super::history::{Fate, History};
 use super::keys;
+use super::met::Deferred;
 use super::record::{Commit, Content, SHORT_VALUE_MAX, State, Trace, versioned};
 use crate::answer::{Invalid, ReadError};
 use crate::planted::{self, Planted};
@@ -49,15 +50,6 @@ pub struct Verdict {
     pub answer: StoreResponse,
     /// Locks that the command leaves to the store's lock resolver. A command that changes nothing else waits for them.
     pub deferred: Vec<Deferred>,
-}
-
-/// A lock that a client wants resolved, and that cannot safely be resolved as the client says.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Deferred {
-    /// The stored key.
-    pub key: Bytes,
-    /// The lock's transaction.
-    pub start_ts: u64,
 }
 
 impl Verdict {
