@@ -1,17 +1,25 @@
-//! What an earlier release has written opens whole: the data directories in `data/`.
+//! Data directories of earlier releases, kept in `data/`, open with all their contents.
 //!
-//! `format-1.tar.gz` was written by release 0.1 (commit `bb7802f`), before there were transactions: `yadkv playground --data-dir D
-//! --port-base 27379 --set region.split_keys=1000`, two loads, Ctrl-C. Its members know each other by these ports, so the test needs
-//! them free.
+//! - `format-1.tar.gz` was written by commit `bb7802f`, before there were transactions, and stopped with Ctrl-C.
+//! - `format-2.tar.gz` was written by commit `7f13a8e` and ended with SIGKILL. Its last writes are only in the Raft log, and a
+//!   committed transaction still has locks on about 1,460 secondary keys.
+//!
+//! Both come from `yadkv playground --data-dir D --port-base 27379`. Their members know each other by these ports, so the tests
+//! need them free and run one at a time.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, PoisonError};
+use tempfile::TempDir;
 use yadkv_tests::binary;
 
 const PD: &str = "127.0.0.1:27379,127.0.0.1:27381,127.0.0.1:27383";
+
+/// Held by the test that uses the ports.
+static PORTS: Mutex<()> = Mutex::new(());
 
 struct Playground(Child);
 
@@ -50,13 +58,63 @@ fn start(folder: &Path) -> Playground {
     playground
 }
 
-#[test]
-fn data_of_release_0_1_opens_whole_and_goes_on() {
+fn unpack(name: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/format-1.tar.gz");
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("data")
+        .join(name);
     let mut unpack = Command::new("tar");
     unpack.arg("-xzSf").arg(packed).arg("-C").arg(folder.path());
     assert!(unpack.status().unwrap().success());
+    folder
+}
+
+/// Returns the number of lines that `txn scan` prints and the start of their SHA-256.
+fn scanned(flags: &[&str]) -> String {
+    let pairs = yadkv(&[&["txn", "--pd", PD], flags, &["scan"]].concat());
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    file.write_all(pairs.as_bytes()).unwrap();
+    let sum = Command::new("sha256sum").arg(file.path()).output().unwrap();
+    let sum = String::from_utf8(sum.stdout).unwrap();
+    format!("{} {}", pairs.lines().count(), &sum[..16])
+}
+
+#[test]
+fn a_killed_cluster_with_transactions_opens_whole_and_goes_on() {
+    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let folder = unpack("format-2.tar.gz");
+    let contents = || {
+        [
+            yadkv(&["raw", "--pd", PD, "checksum"]),
+            yadkv(&["raw", "--pd", PD, "--keyspace", "shop", "checksum"]),
+            scanned(&[]),
+            scanned(&["--api", "v1"]),
+            scanned(&["--keyspace", "shop"]),
+        ]
+    };
+    let written = [
+        "4bd9289acf2c02d1\t3002\t85922\n",
+        "367004d63d6009a6\t1\t9\n",
+        "5000 03a47bc46c220dfc",
+        "500 e36ad88562f732c8",
+        "1 62af40d7a67f4a6f",
+    ];
+    let first = start(folder.path());
+    assert_eq!(contents(), written);
+    assert!(yadkv(&["ctl", "--pd", PD, "rule"]).contains("near"));
+    yadkv(&["txn", "--pd", PD, "put", "new", "1"]);
+    // The second start reads segments of both journal formats.
+    drop(first);
+    let _second = start(folder.path());
+    assert_eq!(yadkv(&["txn", "--pd", PD, "get", "new"]), "1\n");
+    yadkv(&["txn", "--pd", PD, "delete", "new"]);
+    assert_eq!(contents(), written);
+}
+
+#[test]
+fn data_of_release_0_1_opens_whole_and_goes_on() {
+    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let folder = unpack("format-1.tar.gz");
     let sums = |pd: &str| {
         let sum = |api| yadkv(&["raw", "--pd", pd, "--api", api, "checksum"]);
         [sum("v2"), sum("v1")]

@@ -61,6 +61,17 @@ pub(crate) fn stay_in_place(directory: &Path) -> bool {
     })
 }
 
+/// Returns a temporary directory for a test of direct I/O, and fails the test if its file system has none.
+#[cfg(test)]
+pub(crate) fn test_directory() -> tempfile::TempDir {
+    let directory = tempfile::tempdir().expect("a directory");
+    assert!(
+        is_possible(directory.path()),
+        "this test needs direct I/O: set TMPDIR to a directory on ext4 or XFS"
+    );
+    directory
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -297,7 +297,7 @@ impl Shared {
     /// Writes again what the index has in a segment.
     fn carry(&self, segment: &Segment) -> Result<()> {
         let bytes = Bytes::from(segment.bytes()?);
-        let Some(puts) = open::puts(&bytes, segment.number) else {
+        let Some(puts) = open::puts(&bytes, segment.salt) else {
             return Err(damage(segment.path(), 0, "a record is damaged"));
         };
         let mut some = Vec::new();

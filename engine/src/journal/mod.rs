@@ -28,13 +28,16 @@
 //!
 //! *Next stop*: `open`, then `keeper`.
 
+mod header;
 mod index;
 mod keeper;
 mod open;
 mod record;
+mod salt;
 mod segment;
 mod syncs;
 mod tail;
+mod torn_tail;
 
 pub use syncs::{SYNC_GAP, SYNCS_MAX};
 
@@ -317,7 +320,7 @@ impl Shared {
         let segment = state.current().clone();
         let offset = u32::try_from(segment.end.load(Ordering::Relaxed));
         let offset = offset.expect("a segment is full before 4 GiB");
-        let written = segment.append(&draft.seal(self.stamp(state, kind)));
+        let written = segment.append(&draft.seal(self.stamp(state, kind), segment.salt));
         written.map_err(|error| self.poison(state, &error))?;
         Ok((segment.number, offset))
     }
@@ -327,7 +330,6 @@ impl Shared {
         state.sequence += 1;
         Stamp {
             kind,
-            segment: state.current().number.get(),
             sequence: state.sequence,
             durable: self.syncs.durable(),
         }
@@ -346,7 +348,7 @@ impl Shared {
         }
         state.complete_index();
         let ended = last
-            .append(&Draft::sign().seal(self.stamp(state, Kind::End)))
+            .append(&Draft::sign().seal(self.stamp(state, Kind::End), last.salt))
             .and_then(|()| last.sync());
         ended.map_err(|error| self.poison(state, &error))?;
         self.syncs.reached(state.sequence);

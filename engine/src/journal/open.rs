@@ -3,18 +3,19 @@
 //! *Life of a start*: segments in the order of their numbers → records one after another, each checked → the end of the
 //! last segment with records is written down → what comes next goes to the segment after it.
 //!
-//! *Why the end is looked at twice*: a power loss leaves a torn end, and a flipped byte looks like one. They are told
-//! apart by what comes behind: each record says how far all before it was durable. One behind the torn place that says
-//! so of the torn one makes it damage; nobody waited for anything else there. The last record of all has a mark behind it
-//! soon ([`super::keeper`]).
+//! [`super::torn_tail`] decides whether a segment that ends without an end record is torn or corrupt. Segments without records
+//! get a new header and salt, so that the remains of a torn write cannot become part of their next use.
 //!
 //! *Limits and failure*: one segment in memory at a time. Damage is refused with file and offset.
 //!
 //! *Next stop*: [`super::record`].
 
+use super::header::{self, FORMAT, Header, START};
 use super::index::{Index, Place};
-use super::record::{ALIGNMENT, Change, Draft, Kind, Record, Span, Stamp};
-use super::segment::{self, Header, START, Segment, damage};
+use super::record::{Change, Draft, Kind, Record, Span, Stamp};
+use super::salt::Salt;
+use super::segment::{self, Segment, damage};
+use super::torn_tail::Gap;
 use super::{Options, State, count_dead, count_live};
 use crate::{Error, Result, direct};
 use bytes::Bytes;
@@ -26,6 +27,11 @@ use std::sync::atomic::Ordering;
 
 /// Zeros in the first file: who opens a journal waits for them.
 const FILLED_AT_OPEN: u64 = 8 << 20;
+
+/// The reason given for a format 1 segment, where a stored value can imitate the evidence of corruption.
+const CORRUPT_OR_IMITATED: &str = "a record is damaged or missing, and later ones say that it was durable. In this \
+    format 1 segment a stored value can imitate such records: if several servers report this, do not empty their \
+    directories, and read \"Raft log format\" in the upgrade guide";
 
 /// How far the reading has come.
 struct Reading {
@@ -69,35 +75,48 @@ pub(super) fn open(directory: &Path, options: &Options) -> Result<(State, bool)>
         }
     }
     for number in &numbers {
-        reading.take_in(Segment::open(directory, *number, direct).map_err(failed)?)?;
+        let path = directory.join(segment::name(*number));
+        let bytes = segment::read(&path)?;
+        match header::decode(&bytes, *number) {
+            Header::Own(salt) => {
+                let segment = Segment::open(directory, *number, salt, direct).map_err(failed)?;
+                reading.take_in(segment, &bytes)?;
+            }
+            // A header is durable before the next file is named, so a crash can leave only the last file without one.
+            Header::Unwritten if numbers.last() == Some(number) => reading.unused.push(*number),
+            Header::Unwritten => return Err(damage(&path, 0, "the segment's header is missing")),
+            Header::Corrupt(reason) => return Err(damage(&path, 0, reason)),
+            Header::LaterFormat(format) => return Err(later_format(directory, format)),
+        }
     }
     let finished = reading.finish(directory, options, direct);
     Ok((finished.map_err(failed)?, direct))
 }
 
+fn later_format(directory: &Path, format: u32) -> Error {
+    Error::Open {
+        directory: directory.display().to_string(),
+        reason: format!(
+            "a later release wrote this Raft log in format {format}, and this release reads formats up to {FORMAT}. \
+             The data is intact: start the later release again"
+        ),
+    }
+}
+
 impl Reading {
-    fn take_in(&mut self, segment: Segment) -> Result<()> {
-        let (number, bytes) = (segment.number, segment.bytes()?);
+    fn take_in(&mut self, segment: Segment, bytes: &[u8]) -> Result<()> {
+        let (number, salt) = (segment.number, segment.salt);
         let segment = Arc::new(segment);
-        let bad = |offset: u64, reason: &str| Err(damage(segment.path(), offset, reason));
-        let own = match segment::header(&bytes, number) {
-            Header::Own => true,
-            Header::Unused => false,
-            Header::Bad(reason) => return bad(0, reason),
-        };
         let first_of_all = number == NonZeroU32::MIN;
         if first_of_all && self.sequence.is_none() {
             self.sequence = Some(0);
         }
         let (mut at, mut ended) = (START as usize, false);
-        while let Some(record) = self.next(&bytes, at, number) {
+        while let Some(record) = self.next(bytes, at, salt) {
             let Some(changes) = record.changes() else {
                 break;
             };
             if at == START as usize {
-                if !own {
-                    return bad(0, "the header is not of this segment, its records are");
-                }
                 if !self.unused.is_empty() || self.open_end.is_some() {
                     return Err(self.damage(&segment, at));
                 }
@@ -105,7 +124,7 @@ impl Reading {
             }
             self.sequence = Some(record.stamp.sequence);
             for change in changes {
-                self.apply(change, &bytes, &segment)?;
+                self.apply(change, bytes, &segment)?;
             }
             at = record.end();
             if record.stamp.kind == Kind::End {
@@ -117,9 +136,7 @@ impl Reading {
         if ended {
             return Ok(());
         }
-        if self.is_damage(&bytes, at, number) {
-            return Err(self.damage(&segment, at));
-        }
+        self.check_tail(&segment, bytes, at)?;
         match at == START as usize {
             true => self.unused.push(number),
             false => self.open_end = Some(at as u64),
@@ -128,26 +145,30 @@ impl Reading {
     }
 
     /// The record at a place, if it is the one that comes next.
-    fn next<'a>(&self, bytes: &'a [u8], at: usize, number: NonZeroU32) -> Option<Record<'a>> {
-        let record = Record::read(bytes, at, number.get())?;
+    fn next<'a>(&self, bytes: &'a [u8], at: usize, salt: Salt) -> Option<Record<'a>> {
+        let record = Record::read(bytes, at, salt)?;
         let follows = |last: u64| last.checked_add(1) == Some(record.stamp.sequence);
         self.sequence.is_none_or(follows).then_some(record)
     }
 
-    /// Whether the record that should be at a place, and is not, was durable once.
-    fn is_damage(&self, bytes: &[u8], at: usize, number: NonZeroU32) -> bool {
-        let (mut durable, mut first) = (0, u64::MAX);
-        for place in (at..bytes.len()).step_by(ALIGNMENT) {
-            if let Some(record) = Record::read(bytes, place, number.get()) {
-                durable = durable.max(record.stamp.durable);
-                first = first.min(record.stamp.sequence);
-            }
-        }
-        let missing = match self.sequence {
-            Some(last) => last.saturating_add(1),
-            None => first.saturating_sub(1),
+    /// Fails if the segment's records end at offset `at` because of corruption.
+    fn check_tail(&self, segment: &Segment, bytes: &[u8], at: usize) -> Result<()> {
+        let gap = Gap {
+            bytes,
+            at,
+            missing: self.sequence.map(|last| last.saturating_add(1)),
+            salt: segment.salt,
+            is_format_1: segment.salt == Salt::of_format_1(segment.number),
         };
-        durable >= missing && first != u64::MAX
+        if !gap.is_corruption() {
+            return Ok(());
+        }
+        let begins_with_record =
+            at == START as usize && Record::read(bytes, at, segment.salt).is_some();
+        match gap.is_format_1 && !begins_with_record {
+            true => Err(damage(segment.path(), at as u64, CORRUPT_OR_IMITATED)),
+            false => Err(self.damage(segment, at)),
+        }
     }
 
     /// Damage that is known by what comes behind it: where the records before end.
@@ -210,11 +231,10 @@ impl Reading {
             last.resume(end)?;
             let stamp = Stamp {
                 kind: Kind::End,
-                segment: last.number.get(),
                 sequence: sequence + 1,
                 durable: sequence,
             };
-            last.append(&Draft::sign().seal(stamp))?;
+            last.append(&Draft::sign().seal(stamp, last.salt))?;
             last.sync()?;
             sequence += 1;
         }
@@ -252,11 +272,11 @@ impl Reading {
 }
 
 /// The puts of a segment that is read again, with the bytes of their values.
-pub(super) fn puts(bytes: &[u8], segment: NonZeroU32) -> Option<Vec<(crate::Family, Bytes, Span)>> {
+pub(super) fn puts(bytes: &[u8], salt: Salt) -> Option<Vec<(crate::Family, Bytes, Span)>> {
     let mut puts = Vec::new();
     let mut at = START as usize;
     loop {
-        let record = Record::read(bytes, at, segment.get())?;
+        let record = Record::read(bytes, at, salt)?;
         for change in record.changes()? {
             if let Change::Put(family, key, span) = change {
                 puts.push((family, key, span));

@@ -6,9 +6,9 @@
 //!
 //! | at | bytes | content |
 //! |---|---|---|
-//! | 0 | 4 | CRC-32 of everything up to the values |
+//! | 0 | 4 | CRC-32 of everything up to the values, starting from the seed of the segment's [`Salt`] |
 //! | 4 | 4 | kind: 1 batch, 2 mark, 3 end of the segment |
-//! | 8 | 4 | number of the segment: what an earlier use of the file left is no record of this one |
+//! | 8 | 4 | tag of the salt, which excludes records and values that an earlier use of the file left behind |
 //! | 12 | 4 | length of the changes |
 //! | 16 | 8 | sequence number: each record has the one after the record before |
 //! | 24 | 8 | records up to this sequence number were durable before this one was written |
@@ -22,6 +22,7 @@
 //!
 //! *Next stop*: [`super::segment`].
 
+use super::salt::Salt;
 use crate::{Family, Operation, WriteBatch};
 use bytes::Bytes;
 
@@ -50,7 +51,6 @@ pub(super) enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub(super) kind: Kind,
-    pub(super) segment: u32,
     pub(super) sequence: u64,
     pub(super) durable: u64,
 }
@@ -129,17 +129,17 @@ impl<'a> Draft<'a> {
     }
 
     /// The bytes of the record at its place, in pieces.
-    pub(super) fn seal(&mut self, stamp: Stamp) -> Vec<&[u8]> {
+    pub(super) fn seal(&mut self, stamp: Stamp, salt: Salt) -> Vec<&[u8]> {
         let changes = self.bytes.len() - HEADER;
         let mut header = [0; HEADER];
         header[4..8].copy_from_slice(&(stamp.kind as u32).to_le_bytes());
-        header[8..12].copy_from_slice(&stamp.segment.to_le_bytes());
+        header[8..12].copy_from_slice(&salt.tag.to_le_bytes());
         header[12..16].copy_from_slice(&(changes as u32).to_le_bytes());
         header[16..24].copy_from_slice(&stamp.sequence.to_le_bytes());
         header[24..32].copy_from_slice(&stamp.durable.to_le_bytes());
         header[32..40].copy_from_slice(&(self.values as u64).to_le_bytes());
         self.bytes[..HEADER].copy_from_slice(&header);
-        let crc = crc32fast::hash(&self.bytes[COVERED..]);
+        let crc = salt.checksum(&self.bytes[COVERED..]);
         self.bytes[..COVERED].copy_from_slice(&crc.to_le_bytes());
         let mut pieces = Vec::with_capacity(2 * self.operations.len() + 2);
         pieces.push(&self.bytes[..]);
@@ -177,6 +177,43 @@ pub(super) enum Change {
     DeleteRange(Family, Bytes, Bytes),
 }
 
+/// The fields of a record header whose checksum has not been verified.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Unverified {
+    pub(super) tag: u32,
+    pub(super) stamp: Stamp,
+    /// The offset at which the next record would begin.
+    pub(super) end: usize,
+    changes_end: usize,
+    values_end: usize,
+}
+
+impl Unverified {
+    /// Reads the header at offset `at`, if it names a known kind and a length that fits into `bytes`.
+    pub(super) fn read(bytes: &[u8], at: usize) -> Option<Self> {
+        let header = bytes.get(at..)?.first_chunk::<HEADER>()?;
+        let kind = match number(header, 4) {
+            1 => Kind::Batch,
+            2 => Kind::Mark,
+            3 => Kind::End,
+            _ => return None,
+        };
+        let changes_end = (at + HEADER).checked_add(number(header, 12) as usize)?;
+        let values_end = changes_end.checked_add(usize::try_from(long(header, 32)).ok()?)?;
+        (values_end <= bytes.len()).then(|| Self {
+            tag: number(header, 8),
+            stamp: Stamp {
+                kind,
+                sequence: long(header, 16),
+                durable: long(header, 24),
+            },
+            end: values_end.next_multiple_of(ALIGNMENT),
+            changes_end,
+            values_end,
+        })
+    }
+}
+
 /// A record that matches its checksum.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record<'a> {
@@ -189,35 +226,15 @@ pub(super) struct Record<'a> {
 
 impl<'a> Record<'a> {
     /// The record that begins `at` a place of a segment's bytes; nothing if none does.
-    pub(super) fn read(bytes: &'a [u8], at: usize, segment: u32) -> Option<Self> {
-        let rest = bytes.get(at..)?;
-        let header = rest.first_chunk::<HEADER>()?;
-        // First what is cheap: this runs over every place behind the end.
-        if number(header, 8) != segment {
-            return None;
-        }
-        let kind = match number(header, 4) {
-            1 => Kind::Batch,
-            2 => Kind::Mark,
-            3 => Kind::End,
-            _ => return None,
-        };
-        let changes_end = HEADER.checked_add(number(header, 12) as usize)?;
-        let covered = rest.get(COVERED..changes_end)?;
-        if crc32fast::hash(covered) != number(header, 0) {
-            return None;
-        }
-        let values_end = changes_end.checked_add(usize::try_from(long(header, 32)).ok()?)?;
-        Some(Self {
-            stamp: Stamp {
-                kind,
-                segment,
-                sequence: long(header, 16),
-                durable: long(header, 24),
-            },
+    pub(super) fn read(bytes: &'a [u8], at: usize, salt: Salt) -> Option<Self> {
+        // The tag is compared first because recovery calls this for every offset after the last record.
+        let header = Unverified::read(bytes, at).filter(|header| header.tag == salt.tag)?;
+        let covered = &bytes[at + COVERED..header.changes_end];
+        (salt.checksum(covered) == number(bytes, at)).then(|| Self {
+            stamp: header.stamp,
             at,
-            changes: &rest[HEADER..changes_end],
-            values: rest.get(changes_end..values_end)?,
+            changes: &bytes[at + HEADER..header.changes_end],
+            values: &bytes[header.changes_end..header.values_end],
         })
     }
 
@@ -288,9 +305,13 @@ mod tests {
 
     const STAMP: Stamp = Stamp {
         kind: Kind::Batch,
-        segment: 7,
         sequence: 0x0102,
         durable: 0x0101,
+    };
+
+    const SALT: Salt = Salt {
+        tag: 0x1122_3344,
+        seed: 0x5566_7788,
     };
 
     fn batch() -> WriteBatch {
@@ -304,11 +325,7 @@ mod tests {
     #[test]
     fn the_bytes_are_pinned() {
         let batch = batch();
-        let mut draft = Draft::new(&batch);
-        let bytes = draft.seal(STAMP).concat();
-        let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        let expected = concat!(
-            "d94861d8010000000700000022000000",
+        let rest = concat!(
             "020100000000000001010000000000000500000000000000",
             "0101020000006162050000003458771d",
             "02000100000063",
@@ -316,7 +333,26 @@ mod tests {
             "76616c7565",
             "00",
         );
-        assert_eq!(text, expected);
+        for (salt, start) in [
+            (
+                Salt::of_format_1(7.try_into().unwrap()),
+                "d94861d8010000000700000022000000",
+            ),
+            (SALT, "8370ad23010000004433221122000000"),
+        ] {
+            let bytes = Draft::new(&batch).seal(STAMP, salt).concat();
+            let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            assert_eq!(text, format!("{start}{rest}"));
+        }
+    }
+
+    #[test]
+    fn a_record_needs_both_halves_of_the_salt() {
+        let bytes = Draft::sign().seal(STAMP, SALT).concat();
+        assert!(Record::read(&bytes, 0, SALT).is_some());
+        for other in [Salt { tag: 7, ..SALT }, Salt { seed: 0, ..SALT }] {
+            assert!(Record::read(&bytes, 0, other).is_none(), "{other:?}");
+        }
     }
 
     #[test]
@@ -324,8 +360,8 @@ mod tests {
         let batch = batch();
         let mut draft = Draft::new(&batch);
         let mut bytes = vec![0; 16];
-        bytes.extend(draft.seal(STAMP).concat());
-        let record = Record::read(&bytes, 16, 7).unwrap();
+        bytes.extend(draft.seal(STAMP, SALT).concat());
+        let record = Record::read(&bytes, 16, SALT).unwrap();
         assert_eq!(record.stamp, STAMP);
         assert_eq!(record.end(), bytes.len());
         let changes = record.changes().unwrap();
@@ -348,12 +384,12 @@ mod tests {
         let batch = batch();
         let mut draft = Draft::new(&batch);
         let padding = 1;
-        let bytes = draft.seal(STAMP).concat();
+        let bytes = draft.seal(STAMP, SALT).concat();
         for at in 0..bytes.len() - padding {
             for bit in 0..8 {
                 let mut flipped = bytes.clone();
                 flipped[at] ^= 1 << bit;
-                let record = Record::read(&flipped, 0, 7);
+                let record = Record::read(&flipped, 0, SALT);
                 let changes = record.and_then(|record| record.changes());
                 assert_eq!(changes, None, "byte {at} bit {bit}");
             }

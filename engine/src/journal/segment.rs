@@ -1,12 +1,4 @@
-//! One file of records.
-//!
-//! | at | bytes | content |
-//! |---|---|---|
-//! | 0 | 8 | `yadkvlog` |
-//! | 8 | 4 | format: 1 |
-//! | 12 | 4 | number of the segment, as in the file's name |
-//! | 16 | 4 | CRC-32 of the bytes before |
-//! | 64 | | records |
+//! One segment file: a [`header`] followed by records.
 //!
 //! *Life of a file*: made with room for a segment → zeros, if they pay and there is time → records → nobody needs them →
 //! renamed to a later number and written over: a sync of data need not wait for the file system's own records there, if it
@@ -16,7 +8,9 @@
 //!
 //! *Next stop*: [`super::tail`].
 
+use super::header::{self, START};
 use super::record::Span;
+use super::salt::Salt;
 use super::syncs::SYNCS_MAX;
 use super::tail::{self, Tail};
 use crate::direct::stay_in_place;
@@ -32,12 +26,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Where the first record begins.
-pub(super) const START: u64 = 64;
-const MAGIC: &[u8; 8] = b"yadkvlog";
-const FORMAT: u32 = 1;
-const HEADER: usize = 20;
-
 /// A segment's file, opened once more for each sync that may be under way. Linux tells of a failure once to each opening: of two syncs
 /// by the same one, that whose records are lost may succeed.
 pub(super) type Handles = [File];
@@ -45,6 +33,7 @@ pub(super) type Handles = [File];
 /// A file that is open.
 pub(super) struct Segment {
     pub(super) number: NonZeroU32,
+    pub(super) salt: Salt,
     path: PathBuf,
     file: File,
     tail: Mutex<Tail>,
@@ -60,17 +49,6 @@ pub(super) struct Segment {
     pub(super) end: AtomicU64,
     /// Bytes of values that the index knows here, and something for each.
     pub(super) live: AtomicU64,
-}
-
-/// What the first bytes of a file say.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Header {
-    /// It is the segment that its name says.
-    Own,
-    /// It was made, or is to be used again, and nothing was written to it yet.
-    Unused,
-    /// Damaged, or of a later release.
-    Bad(&'static str),
 }
 
 impl Segment {
@@ -113,30 +91,37 @@ impl Segment {
     }
 
     fn begin(path: PathBuf, file: File, number: NonZeroU32, direct: bool) -> io::Result<Self> {
-        let mut header = [0; START as usize];
-        header[..8].copy_from_slice(MAGIC);
-        header[8..12].copy_from_slice(&FORMAT.to_le_bytes());
-        header[12..16].copy_from_slice(&number.get().to_le_bytes());
-        let crc = crc32fast::hash(&header[..16]);
-        header[16..HEADER].copy_from_slice(&crc.to_le_bytes());
-        let segment = Self::of(path, file, direct, number)?;
+        let salt = Salt::random();
+        let segment = Self::of(path, file, direct, number, salt)?;
         segment.resume(0)?;
-        segment.append(&[&header])?;
+        segment.append(&[&header::encode(number, salt)])?;
         segment.write_out()?;
         segment.file.sync_all()?;
         Ok(segment)
     }
 
     /// A file that was there before.
-    pub(super) fn open(directory: &Path, number: NonZeroU32, direct: bool) -> io::Result<Self> {
+    pub(super) fn open(
+        directory: &Path,
+        number: NonZeroU32,
+        salt: Salt,
+        direct: bool,
+    ) -> io::Result<Self> {
         let path = directory.join(name(number));
         let file = File::options().read(true).write(true).open(&path)?;
-        Self::of(path, file, direct, number)
+        Self::of(path, file, direct, number, salt)
     }
 
-    fn of(path: PathBuf, file: File, direct: bool, number: NonZeroU32) -> io::Result<Self> {
+    fn of(
+        path: PathBuf,
+        file: File,
+        direct: bool,
+        number: NonZeroU32,
+        salt: Salt,
+    ) -> io::Result<Self> {
         Ok(Self {
             number,
+            salt,
             tail: Mutex::new(Tail::open(&path, direct)?),
             path,
             room: file.metadata()?.len(),
@@ -258,31 +243,6 @@ impl Segment {
     }
 }
 
-/// What a file of this number says of itself.
-pub(super) fn header(bytes: &[u8], number: NonZeroU32) -> Header {
-    let start = &bytes[..bytes.len().min(START as usize)];
-    if start.iter().all(|byte| *byte == 0) {
-        return Header::Unused;
-    }
-    let Some(header) = start.first_chunk::<HEADER>() else {
-        return Header::Bad("the file ends within its header");
-    };
-    let long = |at: usize| {
-        u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
-    };
-    if header[..8] != *MAGIC || crc32fast::hash(&header[..16]) != long(16) {
-        return Header::Bad("the header does not match its checksum");
-    }
-    if long(8) != FORMAT {
-        return Header::Bad("the format is of a later release");
-    }
-    match long(12).cmp(&number.get()) {
-        std::cmp::Ordering::Equal => Header::Own,
-        std::cmp::Ordering::Less => Header::Unused,
-        std::cmp::Ordering::Greater => Header::Bad("the header is of a later segment"),
-    }
-}
-
 /// The numbers of all segments of a directory, ascending.
 pub(super) fn numbers(directory: &Path) -> Result<Vec<NonZeroU32>> {
     let entries = fs::read_dir(directory).map_err(|error| read_error(directory, &error))?;
@@ -325,15 +285,13 @@ pub(super) fn damage(path: &Path, offset: u64, reason: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::journal::header::Header;
     use rustix::fs::{SeekFrom, seek};
 
     /// Who has met the failure may not have poisoned the journal yet.
     #[test]
     fn no_sync_succeeds_after_a_write_that_failed() {
-        let directory = tempfile::tempdir().expect("a directory");
-        if !crate::direct::is_possible(directory.path()) {
-            return;
-        }
+        let directory = crate::direct::test_directory();
         let made = Segment::create(directory.path(), NonZeroU32::MIN, 1 << 20, true, |_| false);
         let segment = made.expect("a segment");
         // No file goes on there.
@@ -347,21 +305,21 @@ mod tests {
     /// File systems that know which blocks were never written call them a hole.
     #[test]
     fn zeros_are_written_until_somebody_waits() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let direct = crate::direct::is_possible(directory.path());
-        if !direct || !stay_in_place(directory.path()) {
-            return;
-        }
+        let directory = crate::direct::test_directory();
+        assert!(
+            stay_in_place(directory.path()),
+            "this test needs a file system that overwrites in place: set TMPDIR to a directory on ext4 or XFS"
+        );
         let bytes = (1 << 20) + 5000;
         for (number, end) in [(1, bytes), (2, 1 << 19)] {
             let number = NonZeroU32::new(number).expect("a number");
-            let made = Segment::create(directory.path(), number, bytes, direct, |at| at < end);
+            let made = Segment::create(directory.path(), number, bytes, true, |at| at < end);
             let segment = made.expect("a segment");
             let hole = seek(&segment.file, SeekFrom::Hole(0)).expect("how far it is written");
             assert!(hole >= end, "written up to {hole} instead of {end}");
             let content = segment.bytes().expect("readable");
             assert!(content.len() as u64 >= bytes);
-            assert_eq!(header(&content, number), Header::Own);
+            assert_eq!(header::decode(&content, number), Header::Own(segment.salt));
             assert!(content[START as usize..].iter().all(|byte| *byte == 0));
         }
     }

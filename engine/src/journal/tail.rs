@@ -213,10 +213,7 @@ mod tests {
             sizes in prop::collection::vec(prop_oneof![0..64_usize, 0..9000_usize, Just(BLOCK), Just(2 * direct::PIECE_BYTES)], 1..12),
             again in 0..12_usize,
         ) {
-            let directory = tempfile::tempdir().expect("a directory");
-            if !direct::is_possible(directory.path()) {
-                return Ok(());
-            }
+            let directory = direct::test_directory();
             let mut expected = Vec::new();
             let path = |direct: bool| directory.path().join(direct.to_string());
             let files = [false, true].map(|direct| {

@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn a_table_is_written_whole_out_of_buffers() {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = crate::direct::test_directory();
         let families = vec![FamilyOptions::new("data")];
         let options = Options::new(families, BlockCache::new(1 << 20)).unlogged();
         let open = || Rocks::open(directory.path(), &options).expect("it opens");
@@ -60,7 +60,7 @@ mod tests {
         let before = LENT.load(Ordering::Relaxed);
         open().write(batch, Durability::Synced).expect("a table");
         let lent = LENT.load(Ordering::Relaxed) - before;
-        assert!(lent >= value.len() || !crate::direct::is_possible(directory.path()));
+        assert!(lent >= value.len());
         assert!(open().get(Family(0), b"key").expect("a read") == Some(value.into()));
     }
 }

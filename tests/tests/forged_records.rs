@@ -1,0 +1,90 @@
+//! A value that consists of well-formed Raft log records must not keep the stores from restarting.
+#![allow(clippy::unwrap_used)]
+
+use rustix::process::Signal;
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::time::Duration;
+use yadkv_client::{Client, Options};
+use yadkv_tests::{Cluster, Process, eventually};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const FILLER_BYTES: usize = 500_000;
+
+/// Encodes a format 1 sync marker that says that a very late record was durable.
+fn record(segment: u32) -> Vec<u8> {
+    let mut covered = [2, segment, 0].map(u32::to_le_bytes).concat();
+    covered.extend([1 << 40, (1 << 40) - 1, 0].map(u64::to_le_bytes).concat());
+    // The extra byte shifts each copy to another alignment.
+    [&crc32fast::hash(&covered).to_le_bytes()[..], &covered, &[0]].concat()
+}
+
+/// The first segment file of a store, which holds the value. The open handle follows the file when it is renamed.
+struct FirstSegment {
+    path: PathBuf,
+    file: File,
+}
+
+impl FirstSegment {
+    fn of(store: &Process) -> Self {
+        let path = store.data().join("raft/0000000001.log");
+        let file = File::open(&path).unwrap();
+        Self { path, file }
+    }
+
+    fn is_recycled(&self) -> bool {
+        !self.path.exists() && self.file.metadata().unwrap().nlink() > 0
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stores_restart_after_a_value_of_forged_records() {
+    // Small segments and short logs make the stores recycle files within 40 MB.
+    let mut cluster = Cluster::start(&["store.memory=64MiB", "region.log_size=1MiB"]);
+    let first_segments: Vec<_> = cluster.stores.iter().map(FirstSegment::of).collect();
+    let client = Client::connect(cluster.endpoints.clone(), Options::default());
+    let raw = client.await.unwrap().raw();
+    let value: Vec<u8> = (1..=1000)
+        .flat_map(|segment| record(segment).repeat(8))
+        .collect();
+    assert_eq!(value.len(), 328_000);
+    // Recycling overwrites the first block of the file, so the value has to lie after it.
+    raw.put("padding", vec![0; 4096]).await.unwrap();
+    raw.put("forged", value).await.unwrap();
+    raw.delete("forged").await.unwrap();
+
+    // Further writes overwrite the recycled file, so the stores also restart while it still holds the value.
+    let mut restarted_with_value = false;
+    for number in 0..80_u8 {
+        raw.put("filler", vec![number; FILLER_BYTES]).await.unwrap();
+        if !restarted_with_value && first_segments.iter().any(FirstSegment::is_recycled) {
+            restart(&mut cluster);
+            restarted_with_value = true;
+        }
+    }
+    assert!(restarted_with_value, "no store recycled its first segment");
+    restart(&mut cluster);
+    assert_eq!(raw.get("forged").await.unwrap(), None);
+    assert!(raw.get("filler").await.unwrap().unwrap() == vec![79; FILLER_BYTES]);
+}
+
+/// Stops all stores cleanly, starts them, and waits until they are ready.
+fn restart(cluster: &mut Cluster) {
+    cluster
+        .stores
+        .iter()
+        .for_each(|store| store.signal(Signal::TERM));
+    for store in &mut cluster.stores {
+        assert!(store.wait(PATIENCE), "{}", store.log());
+    }
+    cluster.stores.iter_mut().for_each(Process::start);
+    for (store, status) in cluster.stores.iter_mut().zip(&cluster.status) {
+        eventually("the store is ready", PATIENCE, || {
+            assert!(!store.has_ended(), "{} refuses to start", store.name());
+            yadkv_tests::http::page(status, "/ready")
+                .ok()
+                .filter(|(code, _)| *code == 200)
+        });
+    }
+}
