@@ -35,6 +35,8 @@ use std::path::{Path, PathBuf};
 
 const BLOCK: usize = 32 * 1024;
 const HEADER: usize = 7;
+/// The smallest unit that a disk writes atomically.
+const SECTOR: usize = 512;
 const BATCH_HEADER: usize = 12;
 const CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
@@ -308,37 +310,49 @@ fn look(block: &[u8], position: usize) -> Look<'_> {
     Look::Piece { kind, payload }
 }
 
-/// A record that is longer than what is left: cut short, or its length is wrong.
+/// Decides whether a record that extends past the end of the file was cut short or has a corrupt header.
+///
+/// The bytes after the header contain client data, even in a manifest, which lists the first and last key of every SST
+/// file. A well-formed record among them therefore proves nothing by itself.
 fn look_cut(block: &[u8], position: usize, stored: u32, length: usize) -> Look<'static> {
-    let rest = &block[position..];
     if block.len() == BLOCK || position + HEADER + length > BLOCK {
         return Look::Bad("the record is longer than its block");
     }
-    // Were it the true length, the checksum of what is there would not match, and nothing would follow.
-    if checksum(rest[6], &rest[HEADER..]) == stored {
-        return Look::Bad("the length of the last record is wrong");
+    let (kind, rest) = (block[position + HEADER - 1], &block[position + HEADER..]);
+    let is_blank = kind == 0 && rest.iter().all(|byte| *byte == 0);
+    if !(WHOLE..=LAST).contains(&kind) && !is_blank {
+        return Look::Bad("the record has an unknown type");
     }
-    let follows = (position + 1..block.len()).any(|later| intact(block, later));
-    if follows {
+    if matches_a_prefix(kind, rest, stored) {
+        return Look::Bad("the record matches its checksum at another length");
+    }
+    // The checksum may be corrupt as well. A torn write ends at a sector boundary, so a file that ends elsewhere, and
+    // exactly with an intact record, was written completely.
+    let ends_file = |later: usize| is_one_record(&block[later..]);
+    if !block.len().is_multiple_of(SECTOR) && (position + HEADER..block.len()).any(ends_file) {
         return Look::Bad("the record does not match its length, and an intact one follows");
     }
     Look::Short
 }
 
-/// Whether a record that matches its checksum starts at `position`.
-fn intact(block: &[u8], position: usize) -> bool {
-    let rest = &block[position..];
-    let Some(header) = rest.first_chunk::<HEADER>() else {
+/// Returns whether `stored` is the checksum of a record whose payload is a prefix of `bytes`.
+fn matches_a_prefix(kind: u8, bytes: &[u8], stored: u32) -> bool {
+    let mut digest = CRC.digest();
+    std::iter::once(&kind).chain(bytes).any(|byte| {
+        digest.update(&[*byte]);
+        mask(digest.clone().finalize()) == stored
+    })
+}
+
+/// Returns whether `bytes` are exactly one record that matches its checksum.
+fn is_one_record(bytes: &[u8]) -> bool {
+    let Some((header, payload)) = bytes.split_first_chunk::<HEADER>() else {
         return false;
     };
-    let kind = header[6];
-    if !(WHOLE..=LAST).contains(&kind) {
-        return false;
-    }
-    let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
     let stored = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
-    rest.get(HEADER..HEADER + length)
-        .is_some_and(|payload| checksum(kind, payload) == stored)
+    let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
+    let kind = header[6];
+    (WHOLE..=LAST).contains(&kind) && length == payload.len() && checksum(kind, payload) == stored
 }
 
 /// CRC-32C over type and payload, rotated and shifted so that checksums of checksums stay useful.
@@ -346,7 +360,11 @@ fn checksum(kind: u8, payload: &[u8]) -> u32 {
     let mut digest = CRC.digest();
     digest.update(&[kind]);
     digest.update(payload);
-    digest.finalize().rotate_right(15).wrapping_add(0xA282_EAD8)
+    mask(digest.finalize())
+}
+
+fn mask(crc: u32) -> u32 {
+    crc.rotate_right(15).wrapping_add(0xA282_EAD8)
 }
 
 #[cfg(test)]

@@ -124,6 +124,40 @@ fn a_manifest_is_checked_as_a_log_is() {
     }
 }
 
+/// A manifest lists keys and a log holds values, so a client chooses some of the bytes of a torn record.
+#[test]
+fn records_inside_a_torn_record_are_not_taken_for_corruption() {
+    let (forged, _) = log(1, &[13]);
+    for padding in 0..forged.bytes.len() {
+        let mut writer = Writer::default();
+        writer.batch(1, 1, b"first");
+        writer.batch(2, 1, &[vec![9; padding], forged.bytes.repeat(300)].concat());
+        for cut in [SECTOR, 4096, 8192] {
+            let torn = &writer.bytes[..cut];
+            assert_eq!(check_manifest(torn), None, "padding {padding}, cut {cut}");
+            assert_eq!(check(&[torn]), None, "padding {padding}, cut {cut}");
+        }
+    }
+}
+
+#[test]
+fn a_corrupt_header_that_points_past_the_end_is_not_taken_for_a_torn_record() {
+    // The second file ends at a sector boundary, as a torn one would.
+    for last in [100, SECTOR - 3 * (HEADER + BATCH_HEADER) - 200] {
+        let (writer, _) = log(1, &[100, 100, last]);
+        let overwritten = |at: usize, with: &[u8]| {
+            let mut bytes = writer.bytes.clone();
+            bytes[writer.pieces[1] + at..][..with.len()].copy_from_slice(with);
+            check_manifest(&bytes)
+        };
+        assert!(overwritten(4, &[0x20; 2]).is_some(), "the length");
+        assert!(overwritten(0, &[0x20; HEADER]).is_some(), "the header");
+        if last == 100 {
+            assert!(overwritten(0, &[0x20; 6]).is_some(), "checksum and length");
+        }
+    }
+}
+
 #[test]
 fn a_log_cut_short_inside_the_last_batch_passes() {
     let (writer, _) = log(1, &[100, 200, 300]);
