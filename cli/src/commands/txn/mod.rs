@@ -1,24 +1,32 @@
 //! `yadkv txn`: read and write keys in transactions.
 //!
-//! *Invariants*: keys and values are typed and printed as by `yadkv raw`. Transactional keys are others than raw ones.
+//! *Invariants*: keys and values use the escapes of `yadkv raw`. `scan` also escapes spaces and a leading quote in keys, so
+//! that the shell can read its output. Transactional keys are separate from raw keys. Every command waits for its background
+//! commits and rollbacks before it exits.
 //!
 //! *Next stop*: [`shell`].
 
 mod shell;
+mod statement;
 
 use super::raw::value::{self, Typed};
-use super::{Servers, SpaceArgs};
+use super::{Servers, SpaceArgs, waiting};
 use crate::failure::{Context, Failure, Outcome};
 use crate::output::still_read;
 use crate::text::{show, unescape};
 use crate::tls::TlsArgs;
 use clap::{Args, Subcommand};
 use futures::StreamExt;
+use statement::show_key;
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;
+use std::time::Duration;
 use yadkv_client::raw::ScanOptions;
-use yadkv_client::{Pair, TransactionResult};
+use yadkv_client::{Pair, TransactionClient, TransactionResult};
+
+/// How long a command waits for its background commits and rollbacks. The SDK gives up on each of them after 20 s.
+const BACKGROUND_WAIT_MAX: Duration = Duration::from_secs(25);
 
 /// Flags of every transactional command.
 #[derive(Args, Debug)]
@@ -61,7 +69,7 @@ enum TxnCommand {
     },
     /// Remove a key.
     Delete { key: String },
-    /// Print the pairs with START <= key < END, all of one moment.
+    /// Print the pairs with START <= key < END from one snapshot. A space in a key is printed as \x20.
     Scan {
         #[arg(default_value = "")]
         start: String,
@@ -77,7 +85,8 @@ enum TxnCommand {
         #[arg(long)]
         keys_only: bool,
     },
-    /// Take statements, one a line: begin, get, put, delete, scan, commit, rollback.
+    /// Run statements from standard input, one per line: begin, get, put, delete, scan, commit, rollback.
+    #[command(after_help = shell::HELP)]
     Shell,
 }
 
@@ -85,8 +94,20 @@ enum TxnCommand {
 pub(crate) async fn run(args: TxnArgs) -> Outcome {
     let pd = Servers::new(&args.pd, args.tls.files()?)?;
     let client = pd.connect(args.space.api()?).await?.transactions();
+    let outcome = execute(&client, args.command).await;
+    let background = client.wait_for_background(BACKGROUND_WAIT_MAX);
+    // The exit code stays that of the command, because the remaining locks do not change whether it committed.
+    if let Err(error) = waiting::told("the remaining locks to be removed", background).await {
+        eprintln!(
+            "yadkv: some keys may still be locked, and the next client that uses them will resolve the locks: {error}"
+        );
+    }
+    outcome
+}
+
+async fn execute(client: &TransactionClient, command: TxnCommand) -> Outcome {
     let begin = async || client.begin().await.context("begin");
-    match args.command {
+    match command {
         TxnCommand::Get { key, raw } => {
             let value = begin().await?.get(unescape(&key)?).await.context(&key)?;
             let value = value.ok_or_else(|| Failure(format!("{key}: not found")))?;
@@ -125,7 +146,7 @@ pub(crate) async fn run(args: TxnArgs) -> Outcome {
                 .scan(unescape(&start)?, unescape(&end)?, options);
             print(pairs, keys_only).await?;
         }
-        TxnCommand::Shell => shell::run(&client).await?,
+        TxnCommand::Shell => shell::run(client).await?,
     }
     Ok(())
 }
@@ -140,8 +161,8 @@ async fn print(
     while let Some(pair) = pairs.next().await {
         let pair = pair.context("scan")?;
         let written = match keys_only {
-            true => writeln!(out, "{}", show(&pair.key)),
-            false => writeln!(out, "{}\t{}", show(&pair.key), show(&pair.value)),
+            true => writeln!(out, "{}", show_key(&pair.key)),
+            false => writeln!(out, "{}\t{}", show_key(&pair.key), show(&pair.value)),
         };
         if !still_read(written)? {
             return Ok(());

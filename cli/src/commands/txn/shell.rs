@@ -1,142 +1,125 @@
-//! `yadkv txn shell`: statements, one a line; several between `begin` and `commit` are one transaction.
+//! `yadkv txn shell` runs one [`Statement`] per line. The statements between `begin` and `commit` are one transaction.
 //!
-//! *Invariants*: from a terminal a statement that fails is told and the next one taken; from a file or pipe it ends the
-//! command with exit code 1, and what was not committed has not happened.
-//!
-//! *Next stop*: the SDK's `txn`.
+//! On a terminal the shell reports a failed statement and continues. With input from a file or pipe, a failed statement
+//! ends the command with exit code 1 and its line number, and the open transaction is rolled back.
 
 use super::print;
+use super::statement::{self, Access, Statement, show_key};
 use crate::failure::{Context, Failure, Outcome};
 use crate::output::say;
-use crate::text::{show, unescape};
-use std::io::{BufRead, IsTerminal, Write};
+use crate::text::show;
+use std::io::{BufRead, IsTerminal, Read, Write};
+use std::ops::ControlFlow;
 use yadkv_client::raw::ScanOptions;
 use yadkv_client::{Transaction, TransactionClient};
 
-const HELP: &str = "begin                      the statements up to commit are one transaction
-get KEY                    its value
-put KEY VALUE              the rest of the line is the value, with escapes
-delete KEY
-scan [START [END [LIMIT]]] pairs with START <= key < END
-commit                     all of it happens, or nothing
-rollback                   nothing of it happens
-exit                       an open transaction is rolled back";
+/// The shell refuses a longer line. The largest value that a store can accept fits even if every byte is escaped.
+const LINE_BYTES_MAX: u64 = 257 << 20;
 
-/// Takes statements until the input ends.
+pub(super) const HELP: &str = r#"begin                      Start a transaction; without one, each statement commits by itself.
+get KEY                    Print the value of a key.
+put KEY VALUE              Set a key to the rest of the line after one space or tab.
+delete KEY                 Delete a key.
+scan [START [END [LIMIT]]] Print the pairs with START <= key < END.
+commit                     Commit the transaction atomically.
+rollback                   Discard the transaction.
+exit                       Leave the shell and roll back an open transaction.
+
+Quote a key that contains spaces or is empty: put "New York" 10. Quotes in a value are stored.
+Keys and values take the escapes \t \n \r \\ and \xNN. Any line that scan prints can follow "put "."#;
+
+/// Runs statements until the input ends.
 pub(super) async fn run(client: &TransactionClient) -> Outcome {
     let is_terminal = std::io::stdin().is_terminal();
     let mut open: Option<Transaction> = None;
-    loop {
+    for number in 1_u64.. {
         if is_terminal {
             let prompt = if open.is_some() { "txn* " } else { "txn> " };
             eprint!("{prompt}");
             let _ = std::io::stderr().flush();
         }
-        let mut line = String::new();
-        let read = std::io::stdin().lock().read_line(&mut line);
-        if read.context("standard input")? == 0 {
+        let Some(line) = read_line().context(format_args!("line {number}"))? else {
             break;
-        }
-        match statement(client, &mut open, line.trim_end_matches(['\r', '\n'])).await {
-            Ok(true) => {}
-            Ok(false) => break,
+        };
+        match execute(client, &mut open, &line).await {
+            Ok(ControlFlow::Continue(())) => {}
+            Ok(ControlFlow::Break(())) => break,
             Err(failure) if is_terminal => eprintln!("{failure}"),
-            Err(failure) => return Err(failure),
+            Err(failure) => return Err(failure).context(format_args!("line {number}")),
         }
     }
     match open {
         Some(_) if !is_terminal => Err(Failure(
-            "the input ended before commit: nothing of the open transaction has happened".into(),
+            "the input ended before commit, so the open transaction was rolled back".into(),
         )),
         _ => Ok(()),
     }
 }
 
-/// Carries out one line; whether to go on.
-async fn statement(
+/// Returns the next line, or `None` at the end of the input.
+fn read_line() -> Outcome<Option<Vec<u8>>> {
+    let mut line = Vec::new();
+    let mut input = std::io::stdin().lock().take(LINE_BYTES_MAX);
+    let length = input.read_until(b'\n', &mut line);
+    match length.context("standard input")? as u64 {
+        0 => Ok(None),
+        LINE_BYTES_MAX => Err(Failure(format!(
+            "the line is longer than {} MiB: write one statement per line",
+            LINE_BYTES_MAX >> 20
+        ))),
+        _ => Ok(Some(line)),
+    }
+}
+
+async fn execute(
     client: &TransactionClient,
     open: &mut Option<Transaction>,
-    line: &str,
-) -> Outcome<bool> {
-    let (verb, rest) = line
-        .trim_start()
-        .split_once(' ')
-        .unwrap_or((line.trim(), ""));
-    let words: Vec<&str> = rest.split_whitespace().collect();
-    match (verb, &words[..]) {
-        ("", _) => {}
-        ("exit" | "quit", []) => return Ok(false),
-        ("help", _) => say(HELP)?,
-        ("begin", []) if open.is_some() => {
+    line: &[u8],
+) -> Outcome<ControlFlow<()>> {
+    let none_open = || Failure("no transaction is open: begin one".into());
+    match statement::parse(line)? {
+        Statement::Blank => {}
+        Statement::Exit => return Ok(ControlFlow::Break(())),
+        Statement::Help => say(HELP)?,
+        Statement::Begin if open.is_some() => {
             return Err(Failure(
                 "a transaction is open: commit or rollback it first".into(),
             ));
         }
-        ("begin", []) => *open = Some(client.begin().await.context("begin")?),
-        ("commit" | "rollback", []) => {
-            let transaction = open.take();
-            let transaction =
-                transaction.ok_or_else(|| Failure("no transaction is open: begin one".into()))?;
-            if verb == "commit" {
-                let done = transaction.commit().await.context("commit")?;
-                say(format_args!("committed at {}", done.version()))?;
-            }
+        Statement::Begin => *open = Some(client.begin().await.context("begin")?),
+        Statement::Commit => {
+            let transaction = open.take().ok_or_else(none_open)?;
+            let timestamp = transaction.commit().await.context("commit")?;
+            say(format_args!("committed at {}", timestamp.version()))?;
         }
-        ("get" | "scan" | "put" | "delete", _) => {
-            let alone = open.is_none();
-            let transaction = match open.take() {
-                Some(transaction) => transaction,
-                None => client.begin().await.context("begin")?,
+        Statement::Rollback => drop(open.take().ok_or_else(none_open)?),
+        Statement::Access(access) => match open {
+            Some(transaction) => apply(transaction, access).await?,
+            None => {
+                let transaction = client.begin().await.context("begin")?;
+                apply(&transaction, access).await?;
+                transaction.commit().await.context("commit")?;
+            }
+        },
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+async fn apply(transaction: &Transaction, access: Access) -> Outcome {
+    match access {
+        Access::Get(key) => {
+            let name = show_key(&key);
+            let value = transaction.get(key).await.context(&name)?;
+            say(value.map_or_else(|| format!("{name}: not found"), |value| show(&value)))
+        }
+        Access::Put(key, value) => transaction.put(key, value).context("put"),
+        Access::Delete(key) => transaction.delete(key).context("delete"),
+        Access::Scan { start, end, limit } => {
+            let options = ScanOptions {
+                limit,
+                ..ScanOptions::default()
             };
-            let done = act(&transaction, verb, rest, &words).await;
-            if !alone {
-                *open = Some(transaction);
-                done?;
-            } else {
-                done?;
-                transaction.commit().await.context(verb)?;
-            }
-        }
-        _ => {
-            return Err(Failure(format!(
-                "{line:?} is no statement: try begin, get KEY, put KEY VALUE, delete KEY, scan, commit, rollback or help"
-            )));
+            print(transaction.scan(start, end, options), false).await
         }
     }
-    Ok(true)
-}
-
-async fn act(transaction: &Transaction, verb: &str, rest: &str, words: &[&str]) -> Outcome {
-    match (verb, words) {
-        ("get", [key]) => {
-            let value = transaction.get(unescape(key)?).await.context(key)?;
-            say(value.map_or_else(|| format!("{key}: not found"), |value| show(&value)))
-        }
-        ("put", [key, _, ..]) => {
-            // Of the spaces only the one behind the key is none of the value.
-            let value = rest.trim_start().strip_prefix(key).unwrap_or_default();
-            let value = value.strip_prefix(' ').unwrap_or_default();
-            transaction
-                .put(unescape(key)?, unescape(value)?)
-                .context(key)
-        }
-        ("delete", [key]) => transaction.delete(unescape(key)?).context(key),
-        ("scan", []) => scan(transaction, "", "", None).await,
-        ("scan", [start]) => scan(transaction, start, "", None).await,
-        ("scan", [start, end]) => scan(transaction, start, end, None).await,
-        ("scan", [start, end, limit]) => {
-            let limit = limit.parse().context(format!("limit {limit}"))?;
-            scan(transaction, start, end, Some(limit)).await
-        }
-        _ => Err(Failure(format!("{verb} takes other words: try help"))),
-    }
-}
-
-async fn scan(transaction: &Transaction, start: &str, end: &str, limit: Option<usize>) -> Outcome {
-    let options = ScanOptions {
-        limit,
-        ..ScanOptions::default()
-    };
-    let pairs = transaction.scan(unescape(start)?, unescape(end)?, options);
-    print(pairs, false).await
 }
