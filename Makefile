@@ -10,10 +10,13 @@ MDBOOK_VERSION := 0.5.4
 # What `make bench` measures; after `make optimised`: `make bench PROGRAM=target/optimised/yadkv`.
 PROGRAM := target/release/yadkv
 
-# Where rustup puts Rust.
-export PATH := $(HOME)/.cargo/bin:$(PATH)
+# Parts of the names of tests to leave out. Without root, use `make test SKIP=a_disk_that`.
+SKIP :=
 
-.PHONY: playground test lint setup rocksdb setup-test setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
+# scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
+export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)
+
+.PHONY: playground test test-long lint setup rocksdb setup-test setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
 
 # For the first look: optimised where puts and gets come by, and without the published client that `yadkv bench` compares
 # with. Any other `cargo build --release` has everything.
@@ -25,10 +28,19 @@ playground: rocksdb
 # compiled, and kept, twice.
 test: setup-test
 	cargo build --workspace --lib --bins --tests
-	cargo test --workspace --no-fail-fast
+	cargo test --workspace --no-fail-fast -- $(addprefix --skip ,$(SKIP))
 	cargo xtask tidy
 
+# Ten minutes of mixed clients under faults, then the injected bugs of the simulation.
+test-long: setup-test
+	cargo build --workspace --lib --bins --tests
+	cargo test --package yadkv-tests --test mixed_clients -- --ignored
+	$(MAKE) planted-bugs
+
 lint: rocksdb
+	@scripts/test-tools go
+	@files=$$(gofmt -l tests/clients/go) && [ -z "$$files" ] || { echo "Format the Go code with: gofmt -w" $$files >&2; exit 1; }
+	cd tests/clients/go && go vet ./...
 	cargo clippy --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
@@ -41,6 +53,7 @@ rocksdb: setup
 
 setup-test: rocksdb
 	@scripts/package-lists
+	@scripts/test-tools
 
 setup-bench: rocksdb
 	@scripts/install-packages $(BENCH_PACKAGES)
@@ -50,6 +63,7 @@ bench: setup-bench
 	./$(PROGRAM) bench --suite benches --seconds 6 --records 50000
 
 figures: setup-bench
+	@scripts/test-tools debian
 	cargo build --release --package yadkv --package yadkv-simulation --package yadkv-slow-disk --package yadkv-tests
 	./target/release/figures
 
@@ -74,7 +88,8 @@ programs: rocksdb
 	cargo build --package yadkv
 	cargo test --package yadkv-tests --test programs -- --ignored
 
-demo-data: setup-test
+demo-data: rocksdb
+	@scripts/package-lists
 	cargo build --package yadkv
 	cargo test --package yadkv-tests --test demo_data -- --nocapture
 

@@ -1,4 +1,4 @@
-//! Headless Chromium, where it is installed.
+//! Headless Chromium, which `make setup-test` installs.
 //!
 //! *Place*: tests and figures look at the console as people do.
 //!
@@ -12,7 +12,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 use tonic::codegen::http::Request;
 
@@ -26,25 +26,26 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// None where the program is missing.
-    pub fn start() -> Option<Self> {
-        let found = Command::new("chromedriver")
+    /// Starts `chromedriver`, and panics if it is missing.
+    pub fn start() -> Self {
+        let found = crate::tools::command("chromedriver")
             .arg("--port=0")
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn();
-        let mut child = found.ok()?;
-        let words = BufReader::new(child.stdout.take()?);
+        let mut child = found.expect("chromedriver starts");
+        let words = BufReader::new(child.stdout.take().expect("the output is piped"));
         // "… was started successfully on port 12345."
         let mut ports = words.lines().map_while(Result::ok).filter_map(|line| {
             let (_, port) = line.rsplit_once("on port ")?;
             Some(port.trim_end_matches('.').to_owned())
         });
-        let port = ports.find(|port| port.parse::<u16>().is_ok_and(|port| port > 0))?;
+        let port = ports.find(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
+        let port = port.expect("chromedriver prints its port");
         // It goes on talking.
         std::thread::spawn(move || ports.for_each(drop));
         let address = format!("127.0.0.1:{port}");
-        Some(Self { child, address })
+        Self { child, address }
     }
 
     /// A window of its own, without what other windows know.

@@ -28,6 +28,7 @@ pub mod recorder;
 pub mod repair;
 pub mod scatter;
 pub mod storm;
+pub mod tools;
 
 use certificates::Certificates;
 use clocks::Clocks;

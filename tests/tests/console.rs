@@ -1,5 +1,5 @@
-//! The console in a real browser, over a cluster whose store dies and whose keys are not friendly. Without Chromium and its driver
-//! the test says so and does nothing.
+//! The console in a real browser, over a cluster whose store dies and whose keys are not friendly. `make setup-test` installs Chromium
+//! and its driver.
 #![allow(clippy::unwrap_used)]
 
 use fantoccini::key::Key;
@@ -41,10 +41,7 @@ async fn turns(browser: &Client) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn people_see_the_cluster() {
-    let Some(driver) = Driver::start() else {
-        eprintln!("SKIPPED: there is no chromedriver");
-        return;
-    };
+    let driver = Driver::start();
     let settings = [&borders(24)[..], "schedule.store_disconnect_time=5s"];
     let mut cluster = Cluster::start(&settings);
     let client = yadkv_client::Client::connect(cluster.endpoints.clone(), Options::default());

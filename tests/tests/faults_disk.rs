@@ -2,8 +2,8 @@
 //! linearizable. A store whose disk was full or hung is back when its disk is, without a restart by anybody; one with other
 //! bytes mends itself or asks to begin anew.
 //!
-//! Those that fill, hang and crawl need the right to mount; without it they say so and try nothing.
-#![allow(clippy::unwrap_used, clippy::print_stdout)]
+//! The tests whose names start with `a_disk_that` mount file systems, so they fail unless root runs them.
+#![allow(clippy::unwrap_used)]
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,11 +27,11 @@ const FLIPS: usize = 2;
 const STORE: usize = 1;
 
 /// A cluster, one of whose stores has this disk.
-fn cluster(disk: impl FnOnce(&Path) -> Disk) -> Option<Cluster> {
-    if !Disk::may_mount() {
-        println!("NOT TRIED: this needs the right to mount");
-        return None;
-    }
+fn cluster(disk: impl FnOnce(&Path) -> Disk) -> Cluster {
+    assert!(
+        Disk::may_mount(),
+        "this test mounts a file system: run it as root, or leave it out with `make test SKIP=a_disk_that`"
+    );
     let settings = [
         &*borders(8),
         "schedule.interval=200ms",
@@ -44,7 +44,7 @@ fn cluster(disk: impl FnOnce(&Path) -> Disk) -> Option<Cluster> {
         ..Setup::default()
     });
     cluster.wait_until_leaders_are_spread();
-    Some(cluster)
+    cluster
 }
 
 /// Regions that each store leads, by its address.
@@ -79,7 +79,7 @@ fn keeps_up_again(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_fills() {
     let disk = |place: &Path| Disk::in_memory(place.into(), 1200);
-    let Some(cluster) = cluster(disk) else { return };
+    let cluster = cluster(disk);
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
     recorder.goes_on(500, "before");
     cluster.disks[0].fill(220);
@@ -101,7 +101,7 @@ async fn a_disk_that_fills() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_is_full_at_once() {
     let disk = |place: &Path| Disk::in_memory(place.into(), 1200);
-    let Some(cluster) = cluster(disk) else { return };
+    let cluster = cluster(disk);
     let process = cluster.stores[STORE].id();
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
     recorder.goes_on(500, "before");
@@ -130,7 +130,7 @@ async fn a_disk_that_is_full_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_hangs() {
     let disk = |place: &Path| Disk::in_file(place.into(), 1200);
-    let Some(cluster) = cluster(disk) else { return };
+    let cluster = cluster(disk);
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
     recorder.goes_on(500, "before");
     cluster.disks[0].freeze();
@@ -161,7 +161,7 @@ async fn a_disk_that_hangs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_crawls() {
     let disk = |place: &Path| Disk::in_file(place.into(), 1200);
-    let Some(cluster) = cluster(disk) else { return };
+    let cluster = cluster(disk);
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
     recorder.goes_on(500, "before");
     let disk = &cluster.disks[0];

@@ -3,7 +3,7 @@
 //!
 //! Their programs are in `tests/clients`; each takes steps from its standard input and answers each with a line of JSON.
 //! The first client has put the keys when there were few regions; a fresh one knows nothing yet, and then has all in its
-//! cache. Where Go, Maven and a JDK, or pip are not installed, their test says so and does nothing.
+//! cache. `make setup-test` installs Go, Maven, a JDK and Python; without them the tests fail.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
-use yadkv_tests::{Cluster, eventually};
+use yadkv_tests::{Cluster, eventually, tools};
 
 const APIS: [&str; 2] = ["v1", "v2"];
 const KEYS: u64 = 6000;
@@ -49,18 +49,6 @@ impl Drop for Walker {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
-}
-
-/// Whether these programs are there.
-fn has(programs: &[&str]) -> bool {
-    let missing = programs.iter().find(|program| {
-        let found = Command::new(program).arg("version").output();
-        found.is_err()
-    });
-    if let Some(missing) = missing {
-        eprintln!("SKIPPED: there is no {missing}");
-    }
-    missing.is_none()
 }
 
 fn sources(name: &str) -> PathBuf {
@@ -123,11 +111,8 @@ fn walk(start: impl Fn(&str, &str) -> Walker, apis: &[&str], counts: &[&str], cu
 
 #[test]
 fn go() {
-    if !has(&["go"]) {
-        return;
-    }
     let program = built("go").join("walk");
-    let mut build = Command::new("go");
+    let mut build = tools::command("go");
     let build = build.args(["build", "-o"]).arg(&program).arg(".");
     run(build.current_dir(sources("go")));
     let start = |kind| {
@@ -204,12 +189,9 @@ fn a_learner_answers(cluster: &mut Cluster, client: impl Fn() -> Walker) {
 
 #[test]
 fn java() {
-    if !has(&["mvn", "javac"]) {
-        return;
-    }
     let out = built("java");
     let classpath = out.join("classpath");
-    let mut build = Command::new("mvn");
+    let mut build = tools::command("mvn");
     build
         .args(["--quiet", "--batch-mode", "compile"])
         .arg("org.apache.maven.plugins:maven-dependency-plugin:build-classpath")
@@ -219,7 +201,7 @@ fn java() {
     let libraries = std::fs::read_to_string(classpath).unwrap();
     let classes = format!("{}:{libraries}", out.join("classes").display());
     walk(
-        |pd, api| Walker::start(Command::new("java").args(["-cp", &classes, "Walk", pd, api])),
+        |pd, api| Walker::start(tools::command("java").args(["-cp", &classes, "Walk", pd, api])),
         &APIS,
         &["first", "fresh", "cached"],
         true,
@@ -228,7 +210,7 @@ fn java() {
     let border = yadkv_tests::transactional_border("b");
     cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &border]);
     for api in APIS {
-        let mut java = Command::new("java");
+        let mut java = tools::command("java");
         let mut walker = Walker::start(java.args(["-cp", &classes, "Walk", &cluster.pd(), api]));
         let changed = json!({ "before": "", "after": "12" });
         assert_eq!(walker.ask("transact"), changed, "{api}");
@@ -237,23 +219,21 @@ fn java() {
 
 #[test]
 fn python() {
-    if !has(&["python3", "pip3"]) {
-        return;
-    }
     let (packages, sources) = (built("python"), sources("python"));
-    let mut install = Command::new("python3");
+    let mut install = tools::command("python3");
     install.args("-m pip install --quiet --upgrade -r requirements.txt --target".split(' '));
     run(install.arg(&packages).current_dir(&sources));
     let start = |pd: &str, kind: &str| {
-        let mut python = Command::new("python3");
+        let mut python = tools::command("python3");
         python.arg(sources.join("walk.py")).args([pd, kind]);
         Walker::start(python.env("PYTHONPATH", &packages))
     };
     let counts = ["first", "fresh", "cached"];
     walk(|pd, _| start(pd, "raw"), &APIS[..1], &counts, false);
-    if !packages.join("tikv_client").exists() {
-        return eprintln!("SKIPPED: tikv-client is not built for this Python");
-    }
+    assert!(
+        packages.join("tikv_client").exists(),
+        "tikv-client is published only for Python 3.11 on x86-64: run `make setup-test` on such a machine"
+    );
     walk(
         |pd, _| start(pd, "transactions"),
         &APIS[..1],

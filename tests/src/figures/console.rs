@@ -38,10 +38,7 @@ const USE: &str = "const map = document.getElementById('map');
     if (turn % 100 === 0) press('Escape');";
 
 pub(crate) fn measure() -> Vec<Figure> {
-    let Some(driver) = Driver::start() else {
-        eprintln!("SKIPPED: there is no chromedriver");
-        return Vec::new();
-    };
+    let driver = Driver::start();
     let runtime = Runtime::new().expect("a runtime");
     let mut figures = vec![cost(&driver, &runtime)];
     let fleet = MadeUp::start(STORES, MANY_REGIONS);

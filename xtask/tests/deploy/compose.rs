@@ -1,11 +1,11 @@
 //! The cluster of `deploy/compose.yaml`.
 //!
 //! *Types to know*: [`File`] and [`Service`] have the fields of the Compose specification that the file uses; any
-//! other name is refused. Where Docker's Compose is installed it judges the file too, by the published schema.
+//! other name is refused. The specification's reference loader, which Docker Compose uses, validates the file too.
 //!
 //! *Next stop*: [`crate::settings`].
 
-use crate::files::{below, one_yaml, root, run, said, skipped, string, strings, version};
+use crate::files::{below, one_yaml, root, run, said, string, strings, text, version};
 use crate::settings::{Start, given};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -136,26 +136,14 @@ fn the_file_is_sound() {
 }
 
 #[test]
-fn docker_takes_the_file_if_it_is_there() {
-    let commands: [&[&str]; 2] = [
-        &["docker", "compose", "--file", PATH, "config", "--quiet"],
-        &["docker-compose", "--file", PATH, "config", "--quiet"],
-    ];
-    for command in commands {
-        let known = std::process::Command::new(command[0])
-            .args(&command[1..command.len() - 4])
-            .arg("version")
-            .output();
-        if known.is_ok_and(|output| output.status.success()) {
-            let output = run(command[0], &command[1..], "compose").unwrap();
-            assert!(output.status.success(), "{}", said(&output));
-            return;
-        }
-    }
-    skipped(
-        "the published schema of compose files",
-        "Docker's Compose is not installed",
-    );
+fn the_reference_loader_accepts_the_file() {
+    let output = run("compose-spec", &[PATH]);
+    assert!(output.status.success(), "{}", said(&output));
+    let broken = format!("{}/compose.yaml", env!("CARGO_TARGET_TMPDIR"));
+    std::fs::write(&broken, text(PATH).replace("read_only", "readonly")).unwrap();
+    let output = run("compose-spec", &[&broken]);
+    assert!(!output.status.success());
+    assert!(said(&output).contains("readonly"), "{}", said(&output));
 }
 
 #[test]

@@ -1,11 +1,10 @@
-//! Reads the files under test, and runs programs that judge them if they are installed.
+//! Reads the files under test, and runs the programs that check them.
 //!
 //! *Limits and failure*: YAML with a key twice in one mapping is refused, as Kubernetes would take the last.
 //!
 //! *Next stop*: [`crate::kubernetes`].
 
 use serde_json::Value;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -87,26 +86,15 @@ pub(crate) fn version() -> String {
         .to_string()
 }
 
-/// Runs a program from the root. None, said loudly, if it is not installed.
-pub(crate) fn run(program: &str, arguments: &[&str], what: &str) -> Option<Output> {
-    let output = Command::new(program)
-        .args(arguments)
-        .current_dir(root())
-        .output();
-    match output {
-        Ok(output) => Some(output),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            skipped(what, &format!("{program} is not installed"));
-            None
-        }
-        Err(error) => panic!("{program}: {error}"),
-    }
-}
-
-/// Says that something was not judged; past the test harness, which would hide it.
-pub(crate) fn skipped(what: &str, why: &str) {
-    let line = format!("SKIPPED: {what}: {why}\n");
-    std::io::stderr().write_all(line.as_bytes()).unwrap();
+/// Runs a program from the root of the repository, and fails the test if the program is missing.
+pub(crate) fn run(program: &str, arguments: &[&str]) -> Output {
+    let installed = root().join("target/tools/bin").join(program);
+    let mut command = match installed.is_file() {
+        true => Command::new(installed),
+        false => Command::new(program),
+    };
+    let output = command.args(arguments).current_dir(root()).output();
+    output.unwrap_or_else(|error| panic!("cannot run {program} ({error}): run `make setup-test`"))
 }
 
 /// Everything that a program said.
@@ -130,6 +118,12 @@ fn every_yaml_file_can_be_read() {
         }
     }
     assert!(read >= 9, "{read} files: some are not found");
+}
+
+#[test]
+#[should_panic(expected = "run `make setup-test`")]
+fn a_missing_program_fails_the_test() {
+    run("no-such-program", &[]);
 }
 
 #[test]

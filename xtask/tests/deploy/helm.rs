@@ -1,7 +1,7 @@
 //! The chart: what its values, their schema and its templates say of each other; rendered, the plain manifests.
 //!
-//! *Life of a check*: without Helm, every value that a template names is there, every value that is there is named,
-//! and the schema has just these. With Helm, the chart is linted and rendered: with default values it gives the plain
+//! *Life of a check*: every value that a template names is there, every value that is there is named,
+//! and the schema has just these. Helm then lints and renders the chart: with default values it gives the plain
 //! manifests, but for the labels in [`OWN_LABELS`]; with others it still gives what Kubernetes takes.
 //!
 //! *Next stop*: [`crate::compose`].
@@ -131,8 +131,8 @@ fn the_chart_is_of_this_version() {
     assert_eq!(chart["appVersion"], version());
 }
 
-/// The chart's objects with other values, if Helm is there.
-fn rendered(arguments: &[&str]) -> Option<Result<Vec<Value>, String>> {
+/// Renders the chart with other values, and returns its objects or Helm's error.
+fn rendered(arguments: &[&str]) -> Result<Vec<Value>, String> {
     // Not the version that Helm was built for.
     let first = [
         "template",
@@ -142,17 +142,16 @@ fn rendered(arguments: &[&str]) -> Option<Result<Vec<Value>, String>> {
         "--kube-version=1.33.0",
     ];
     let all: Vec<_> = first.iter().chain(arguments).copied().collect();
-    let output = run("helm", &all, "what the chart gives when it is rendered")?;
-    Some(match output.status.success() {
+    let output = run("helm", &all);
+    match output.status.success() {
         true => Ok(documents(CHART, &String::from_utf8_lossy(&output.stdout))),
         false => Err(said(&output)),
-    })
+    }
 }
 
 #[test]
 fn the_chart_gives_the_plain_manifests() {
-    let Some(objects) = rendered(&[]) else { return };
-    let mut objects = objects.unwrap();
+    let mut objects = rendered(&[]).unwrap();
     for object in &mut objects {
         let labels = object["metadata"]["labels"].as_object_mut().unwrap();
         labels.retain(|label, _| !OWN_LABELS.contains(&label.as_str()));
@@ -166,17 +165,14 @@ fn the_chart_gives_the_plain_manifests() {
     let mut found = Vec::new();
     differences("", &Value::from(plain), &Value::from(objects), &mut found);
     assert_eq!(found, [""; 0]);
-    let output = run("helm", &["lint", "--strict", CHART], "the chart").unwrap();
+    let output = run("helm", &["lint", "--strict", CHART]);
     assert!(output.status.success(), "{}", said(&output));
 }
 
 /// Everything that a pod needs for them, or nothing: what is left out is found only where it runs.
 #[test]
 fn a_secret_turns_certificates_on_everywhere() {
-    let Some(objects) = rendered(&["--set", "tls.secret=certificates"]) else {
-        return;
-    };
-    let objects = objects.unwrap();
+    let objects = rendered(&["--set", "tls.secret=certificates"]).unwrap();
     let sets: Vec<_> = objects
         .iter()
         .filter(|object| object["kind"] == "StatefulSet")
@@ -241,10 +237,7 @@ fn the_chart_takes_other_values() {
         ],
     ];
     for arguments in others {
-        let Some(objects) = rendered(arguments) else {
-            return;
-        };
-        let objects = objects.unwrap();
+        let objects = rendered(arguments).unwrap();
         let found: Vec<_> = objects.iter().flat_map(complaints).collect();
         assert_eq!(found, [""; 0], "{arguments:?}");
         assert_eq!(fit(&objects), [""; 0], "{arguments:?}");
@@ -259,7 +252,7 @@ fn the_chart_takes_other_values() {
         "antiAffinity=no",
         "store.settings.memory=1GiB",
     ] {
-        let refused = rendered(&["--set", wrong]).unwrap();
+        let refused = rendered(&["--set", wrong]);
         assert!(refused.is_err(), "{wrong}");
     }
 }

@@ -5,7 +5,7 @@
 use crate::files::{below, manifest, root, run, said, text, version};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::Command;
+use std::process::{Command, Output};
 
 const DOCKERFILE: &str = "deploy/docker/Dockerfile";
 const HEALTHCHECK: &str = "deploy/docker/healthcheck";
@@ -60,9 +60,31 @@ fn complaints(dockerfile: &str) -> Vec<String> {
 #[test]
 fn the_image_is_sound() {
     assert_eq!(complaints(&text(DOCKERFILE)), [""; 0]);
-    if let Some(output) = run("hadolint", &[DOCKERFILE], "hadolint's rules") {
-        assert!(output.status.success(), "{}", said(&output));
-    }
+}
+
+/// Runs shellcheck on the commands of all `RUN` instructions.
+fn check_commands(dockerfile: &str) -> Output {
+    let joined = dockerfile.replace("\\\n", " ");
+    let commands = joined.lines().filter_map(|line| line.strip_prefix("RUN "));
+    let without_flags = |command: &str| {
+        let words = command.split_whitespace();
+        let words: Vec<_> = words.skip_while(|word| word.starts_with("--")).collect();
+        words.join(" ")
+    };
+    let commands: Vec<_> = commands.map(without_flags).collect();
+    assert!(!commands.is_empty(), "{DOCKERFILE} has no RUN instruction");
+    let script = format!("{}/dockerfile.sh", env!("CARGO_TARGET_TMPDIR"));
+    std::fs::write(&script, commands.join("\n")).unwrap();
+    run("shellcheck", &["--shell=sh", &script])
+}
+
+#[test]
+fn the_commands_of_the_image_are_clean() {
+    let dockerfile = text(DOCKERFILE);
+    let output = check_commands(&dockerfile);
+    assert!(output.status.success(), "{}", said(&output));
+    let output = check_commands(&format!("{dockerfile}\nRUN cd /nowhere; rm -r ./*\n"));
+    assert!(said(&output).contains("SC2164"), "{}", said(&output));
 }
 
 #[test]
@@ -130,12 +152,10 @@ fn shell_scripts_are_clean() {
     scripts.extend(below("scripts"));
     scripts.extend([HEALTHCHECK.into(), ".ci/run".into()]);
     let arguments: Vec<_> = scripts.iter().map(String::as_str).collect();
-    let Some(output) = run("shellcheck", &arguments, "shell scripts") else {
-        return;
-    };
+    let output = run("shellcheck", &arguments);
     assert!(output.status.success(), "{}", said(&output));
     let broken = format!("{}/broken.sh", env!("CARGO_TARGET_TMPDIR"));
     std::fs::write(&broken, "#!/bin/sh\ncd /nowhere\nrm -r ./*\n").unwrap();
-    let output = run("shellcheck", &[&broken], "shell scripts").unwrap();
+    let output = run("shellcheck", &[&broken]);
     assert!(said(&output).contains("SC2164"), "{}", said(&output));
 }

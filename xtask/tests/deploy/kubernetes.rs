@@ -268,9 +268,8 @@ fn the_kustomization_names_every_file_and_this_version() {
             name(set)
         );
     }
-    if let Some(output) = run("kubectl", &["kustomize", FOLDER], "kustomization") {
-        assert!(output.status.success(), "{}", said(&output));
-    }
+    let output = run("kubectl", &["kustomize", FOLDER]);
+    assert!(output.status.success(), "{}", said(&output));
 }
 
 /// An object of the manifests with one change.

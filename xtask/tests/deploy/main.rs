@@ -9,7 +9,7 @@
 //! | [`image`] | the Dockerfile, the health check in the image, all shell scripts |
 //! | [`settings`] | every flag and setting that any of them names, against the sources of the servers |
 //!
-//! *Place*: `make test` runs it. What needs a program that is not there says SKIPPED on standard error.
+//! *Place*: `make test` runs it. `make setup-test` installs the programs that it needs, and a missing one fails its test.
 //!
 //! *Invariants*: each check has a test beside it that plants a mistake and sees it found.
 //!

@@ -1,6 +1,6 @@
 //! The systemd units, and the Debian package that carries them.
 //!
-//! *Limits*: no unit is started here. `systemd-analyze`, where it is installed, reads them as systemd would and weighs
+//! *Limits*: no unit is started here. `systemd-analyze` reads them as systemd would and weighs
 //! what a server can still reach; the package's lists are compared with the files, not built.
 //!
 //! *Next stop*: [`crate::image`].
@@ -103,7 +103,7 @@ fn units_are_hardened_and_stop_in_time() {
 }
 
 #[test]
-fn systemd_takes_the_units_if_it_is_there() {
+fn systemd_accepts_the_units() {
     let (folder, copies) = startable();
     let verify = |paths: &[&str]| {
         let arguments: Vec<_> = ["verify", "--man=no"]
@@ -111,10 +111,10 @@ fn systemd_takes_the_units_if_it_is_there() {
             .chain(paths)
             .copied()
             .collect();
-        run("systemd-analyze", &arguments, "systemd units")
+        run("systemd-analyze", &arguments)
     };
     let paths: Vec<_> = copies.iter().map(String::as_str).collect();
-    let Some(output) = verify(&paths) else { return };
+    let output = verify(&paths);
     // It names unknown keys, and succeeds; what it says of other units is not ours.
     let ours = |output: &Output| {
         let said = said(output);
@@ -125,13 +125,13 @@ fn systemd_takes_the_units_if_it_is_there() {
     assert!(output.status.success(), "{}", said(&output));
     for path in &paths {
         let arguments = ["security", "--offline=true", EXPOSURE_MAX, path];
-        let output = run("systemd-analyze", &arguments, "exposure of units").unwrap();
+        let output = run("systemd-analyze", &arguments);
         assert!(output.status.success(), "{path}: {}", said(&output));
     }
     let broken = folder.join("yadkv-broken.service");
     let unit = std::fs::read_to_string(paths[0]).unwrap();
     std::fs::write(&broken, unit.replace("NoNewPrivileges", "NoPrivileges")).unwrap();
-    let found = ours(&verify(&[broken.to_str().unwrap()]).unwrap());
+    let found = ours(&verify(&[broken.to_str().unwrap()]));
     assert!(
         found.len() == 1 && found[0].contains("NoPrivileges"),
         "{found:?}"
