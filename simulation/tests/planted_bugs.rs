@@ -468,7 +468,7 @@ fn a_key_that_is_locked_after_all() {
 
 #[test]
 fn a_lock_for_a_transaction_that_has_ended() {
-    found(Planted::StaleLockDecides, &HALF);
+    found_by_client_go(Planted::StaleLockDecides, &HALF);
 }
 
 #[test]

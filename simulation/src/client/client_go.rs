@@ -1,5 +1,6 @@
 //! A workload that sends what client-go sends and the SDK does not: it changes a transaction's primary and leaves pessimistic locks
-//! behind, checks a key that it does not list as a secondary, and prewrites after its primary lock was lost.
+//! behind, checks a key that it does not list as a secondary, prewrites after its primary lock was lost, and has a lock request arrive
+//! after the commit.
 //!
 //! Each client has keys of its own. The SDK, the stores' resolvers and the other workloads' scans resolve its locks. A scenario that
 //! meets a fault is abandoned, which leaves further locks behind.
@@ -13,8 +14,8 @@ use yadkv_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use yadkv_proto::kvrpcpb::{
     Action, BatchRollbackRequest, BatchRollbackResponse, CheckTxnStatusRequest,
     CheckTxnStatusResponse, CommitRequest, CommitResponse, Mutation, Op, PessimisticLockRequest,
-    PessimisticLockResponse, PrewriteRequest, PrewriteResponse, ResolveLockRequest,
-    ResolveLockResponse,
+    PessimisticLockResponse, PessimisticLockWakeUpMode, PrewriteRequest, PrewriteResponse,
+    ResolveLockRequest, ResolveLockResponse,
 };
 use yadkv_proto::pdpb::RequestHeader;
 
@@ -40,7 +41,7 @@ impl Work {
         while !self.history.lock().stop {
             let pause = self.random.between(50, 500);
             self.sleep(pause).await;
-            let (scenario, variant) = (self.random.below(3), self.random.below(4));
+            let (scenario, variant) = (self.random.below(4), self.random.below(4));
             if self
                 .overwrite(&client, &["a", "b", "c", "z"])
                 .await
@@ -51,6 +52,7 @@ impl Work {
             let _ = match scenario {
                 0 => self.changes_primary(&client, variant).await,
                 1 => self.fails_an_unlisted_check(&client).await,
+                2 => self.locks_after_the_commit(&client).await,
                 _ => self.prewrites_after_losing_the_primary().await,
             };
         }
@@ -112,20 +114,39 @@ impl Work {
         let (old_primary, stale, primary) = (self.key("a"), self.key("b"), self.key("z"));
         let transaction = self.begin(SHORT_TTL_MS).await?;
         transaction.lock(&old_primary, &stale, -1).await?;
-        for key in [&primary, &self.key(secondary)] {
-            transaction.lock(&primary, key, -1).await?;
-            let prewrite = transaction.pessimistic(transaction.two_phase(&primary, key));
-            transaction.prewrite(prewrite).await?;
-        }
-        let commit_ts = self.now(&transaction.header).await?;
-        transaction.commit(&primary, commit_ts).await?;
+        transaction
+            .commit_primary(&primary, &self.key(secondary))
+            .await?;
         self.sleep(SHORT_TTL_MS).await;
         if meets_rust_client {
             transaction.rolled_back_on_a_stale_status(&stale).await;
         }
         self.overwrite(client, &["b"]).await?;
-        if !self.shows(client, secondary, transaction.start_ts).await? {
-            let (name, start_ts) = (self.name(secondary), transaction.start_ts);
+        self.expect_committed(client, secondary, transaction.start_ts)
+            .await
+    }
+
+    /// A delayed copy of a fair-locking request reaches the primary after its commit, while the secondary is still locked.
+    async fn locks_after_the_commit(&self, client: &TransactionClient) -> Option<()> {
+        let (primary, secondary) = (self.key("a"), self.key("c"));
+        let transaction = self.begin(SHORT_TTL_MS).await?;
+        transaction.commit_primary(&primary, &secondary).await?;
+        let mut delayed = transaction.lock_request(&primary, &primary, -1);
+        delayed.set_wake_up_mode(PessimisticLockWakeUpMode::WakeUpModeForceLock);
+        transaction.send_lock(delayed).await;
+        self.sleep(SHORT_TTL_MS).await;
+        self.expect_committed(client, "c", transaction.start_ts)
+            .await
+    }
+
+    async fn expect_committed(
+        &self,
+        client: &TransactionClient,
+        suffix: &str,
+        start_ts: u64,
+    ) -> Option<()> {
+        if !self.shows(client, suffix, start_ts).await? {
+            let name = self.name(suffix);
             let violation = format!("{name} is old, although transaction {start_ts} committed it");
             self.scheduler.lock().violated(violation);
         }
@@ -194,8 +215,17 @@ impl Work {
 
 impl Transaction<'_> {
     async fn lock(&self, primary: &Bytes, key: &Bytes, wait_timeout: i64) -> Option<()> {
-        let request = |context| PessimisticLockRequest {
-            context,
+        self.send_lock(self.lock_request(primary, key, wait_timeout))
+            .await
+    }
+
+    fn lock_request(
+        &self,
+        primary: &Bytes,
+        key: &Bytes,
+        wait_timeout: i64,
+    ) -> PessimisticLockRequest {
+        PessimisticLockRequest {
             mutations: vec![Mutation {
                 op: Op::PessimisticLock as i32,
                 key: key.clone(),
@@ -208,9 +238,28 @@ impl Transaction<'_> {
             lock_ttl: self.ttl_ms,
             wait_timeout,
             ..Default::default()
+        }
+    }
+
+    async fn send_lock(&self, lock: PessimisticLockRequest) -> Option<()> {
+        let request = |context| PessimisticLockRequest {
+            context,
+            ..lock.clone()
         };
+        let key = &lock.mutations[0].key;
         let done: PessimisticLockResponse = self.work.store(&self.header, key, request).await?;
         (done.region_error.is_none() && done.errors.is_empty()).then_some(())
+    }
+
+    /// Locks and prewrites both keys, and commits only the primary.
+    async fn commit_primary(&self, primary: &Bytes, secondary: &Bytes) -> Option<()> {
+        for key in [primary, secondary] {
+            self.lock(primary, key, -1).await?;
+            self.prewrite(self.pessimistic(self.two_phase(primary, key)))
+                .await?;
+        }
+        let commit_ts = self.work.now(&self.header).await?;
+        self.commit(primary, commit_ts).await
     }
 
     fn two_phase(&self, primary: &Bytes, key: &Bytes) -> PrewriteRequest {
