@@ -34,7 +34,7 @@ test: setup-test
 # Ten minutes of mixed clients under faults, then the injected bugs of the simulation.
 test-long: setup-test
 	cargo build --workspace --lib --bins --tests
-	cargo test --package yadkv-tests --test mixed_clients -- --ignored
+	cargo test --workspace --test mixed_clients -- --ignored
 	$(MAKE) planted-bugs
 
 lint: rocksdb
