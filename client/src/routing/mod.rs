@@ -22,6 +22,8 @@
 
 pub(crate) mod budget;
 pub(crate) mod cache;
+#[cfg(test)]
+mod merge_tests;
 pub(crate) mod pd;
 mod region_error;
 mod shard;
@@ -257,6 +259,9 @@ impl Router {
     }
 
     /// The region of the keys right below a border: the one around it, unless that begins there.
+    ///
+    /// A merge between the two requests makes TiKV's PD return a region that lies further down. That is harmless, because
+    /// `find_route` uses only a route that covers the place, and otherwise looks it up again.
     async fn look_up_below(
         &self,
         budget: &mut Budget,

@@ -208,14 +208,11 @@ impl RegionMap {
             .map(|(_, region)| region)
     }
 
-    /// The regions before the one that contains `key`, nearest first.
-    pub fn before(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Region>> {
-        let upto = (Bound::Unbounded, Bound::Included(key));
-        self.by_start
-            .range::<[u8], _>(upto)
-            .rev()
-            .skip(1)
-            .map(|(_, region)| region)
+    /// Returns the region that holds the keys immediately below `key`, or `None` for the empty key.
+    pub fn below(&self, key: &[u8]) -> Option<&Arc<Region>> {
+        let starts = (Bound::Unbounded, Bound::Excluded(key));
+        let (_, region) = self.by_start.range::<[u8], _>(starts).next_back()?;
+        Some(region)
     }
 
     /// The regions that hold keys of `range`, in key order.

@@ -224,8 +224,14 @@ async fn check_regions(pd: &mut PdClient<Channel>, id: u64, stores: &[u64]) {
             .id,
         found.id
     );
+    let inside = pd.get_prev_region(get.clone()).await.unwrap();
+    assert_eq!(inside.into_inner().region.unwrap().id, found.id);
+    let boundary = GetRegionRequest {
+        region_key: found.start_key,
+        ..get
+    };
     let before = pd
-        .get_prev_region(get)
+        .get_prev_region(boundary)
         .await
         .unwrap()
         .into_inner()

@@ -26,10 +26,14 @@ pub fn by_key(known: &Known<'_>, request: &pdpb::GetRegionRequest) -> pdpb::GetR
     one(known, known.cluster.regions().by_key(&request.region_key))
 }
 
-/// The region before the one that contains a key.
+/// Returns the region that holds the keys immediately below a key.
+///
+/// At a region boundary this is the previous region. For any other key it is the region that contains the key, where TiKV's PD
+/// skips to the one before. client-go sends this request only for a key that `GetRegion` has just shown to be a boundary, and
+/// does not check the response. If a merge removes the boundary in between, its reverse scan must continue in the merged region.
 pub fn previous(known: &Known<'_>, request: &GetPrevRegion) -> GetPrevRegionResponse {
-    let mut before = known.cluster.regions().before(&request.0.region_key);
-    GetPrevRegionResponse(one(known, before.next()))
+    let region = known.cluster.regions().below(&request.0.region_key);
+    GetPrevRegionResponse(one(known, region))
 }
 
 /// The region with an id.
@@ -98,7 +102,7 @@ pub fn query(known: &Known<'_>, request: &pdpb::QueryRegionRequest) -> pdpb::Que
         found.extend(region);
     }
     for key in &request.prev_keys {
-        let region = map.before(key).next();
+        let region = map.below(key);
         response
             .prev_key_id_map
             .push(region.map_or(0, |region| region.id));

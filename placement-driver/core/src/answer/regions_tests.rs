@@ -132,6 +132,25 @@ fn the_walk_from_border_to_border_leaves_nothing_out() {
     });
 }
 
+/// client-go continues a reverse scan in whichever region `GetPrevRegion` returns, and a merge may just have removed the boundary.
+#[test]
+fn the_previous_region_of_a_key_that_is_no_boundary_contains_it() {
+    with_known(|known| {
+        let previous_id = |region_key: Bytes| {
+            let request = pdpb::GetRegionRequest {
+                region_key,
+                ..Default::default()
+            };
+            let response = previous(known, &GetPrevRegion(request)).0;
+            response.region.map(|region| region.id)
+        };
+        assert_eq!(previous_id(encode(b"e")), Some(5));
+        assert_eq!(previous_id(encode(b"d")), Some(4));
+        assert_eq!(previous_id(encode(b"a")), Some(1));
+        assert_eq!(previous_id(Bytes::new()), None);
+    });
+}
+
 #[test]
 fn batches_and_queries_answer_in_order() {
     with_known(|known| {
@@ -152,16 +171,16 @@ fn batches_and_queries_answer_in_order() {
         assert_eq!(ids, [1, 2, 5]);
         let request = pdpb::QueryRegionRequest {
             keys: vec![encode(b"a"), encode(b"e")],
-            prev_keys: vec![encode(b"a"), encode(b"c0000000")],
+            prev_keys: vec![Bytes::new(), encode(b"b"), encode(b"c0000000")],
             ids: vec![2, 99],
             ..Default::default()
         };
         let response = query(known, &request);
         assert_eq!(response.key_id_map, [1, 5]);
-        assert_eq!(response.prev_key_id_map, [0, 3]);
+        assert_eq!(response.prev_key_id_map, [0, 1, 4]);
         let mut ids: Vec<_> = response.regions_by_id.keys().copied().collect();
         ids.sort_unstable();
-        assert_eq!(ids, [1, 2, 3, 5]);
+        assert_eq!(ids, [1, 2, 4, 5]);
     });
 }
 
