@@ -351,7 +351,13 @@ impl AdminClient {
         Ok(response.safe_point)
     }
 
-    /// Raises the safe point; what holds afterwards, which may be more.
+    /// Tells PD that versions replaced before `safe_point` are no longer needed, as TiKV's clients do after their own GC.
+    ///
+    /// On yadkv this neither starts GC nor holds it back: the safe point advances by itself, `gc.life` behind the present.
+    /// [`gc_safe_point`](Self::gc_safe_point) returns it. To keep history for longer, raise `gc.life` or set a GC barrier.
+    ///
+    /// Returns the highest timestamp that any client has sent, capped at the present, if that lies within `gc.life` of the
+    /// present. Otherwise it returns the real safe point, so a result above `safe_point` means that versions may already be gone.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {

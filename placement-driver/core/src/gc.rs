@@ -84,7 +84,8 @@ impl Gc {
 
     /// Rows that may be deleted, now or later, in all regions.
     pub fn garbage(&self) -> u64 {
-        self.garbage.values().sum()
+        let rows = self.garbage.values();
+        rows.fold(0, |sum, rows| sum.saturating_add(*rows))
     }
 }
 

@@ -314,26 +314,17 @@ async fn check_refusals(pd: &mut PdClient<Channel>, id: u64) {
         .error
         .unwrap();
     assert!(error.message.contains("invalid store ID") && error.message.contains("not found"));
-    let raise = |safe_point| UpdateGcSafePointRequest {
-        header: header(id),
-        safe_point,
-    };
-    assert_eq!(
-        pd.update_gc_safe_point(raise(9))
-            .await
-            .unwrap()
-            .into_inner()
-            .new_safe_point,
-        9
-    );
-    assert_eq!(
-        pd.update_gc_safe_point(raise(5))
-            .await
-            .unwrap()
-            .into_inner()
-            .new_safe_point,
-        9
-    );
+    let request = GetMinTsRequest { header: header(id) };
+    let now = pd.get_min_ts(request).await.unwrap().into_inner();
+    let now = (now.timestamp.unwrap().physical as u64) << 18;
+    for safe_point in [now, now - 4] {
+        let request = UpdateGcSafePointRequest {
+            header: header(id),
+            safe_point,
+        };
+        let response = pd.update_gc_safe_point(request).await.unwrap();
+        assert_eq!(response.into_inner().new_safe_point, now);
+    }
 }
 
 async fn check_http(address: std::net::SocketAddr) {

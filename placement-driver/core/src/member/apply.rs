@@ -109,13 +109,7 @@ impl Member {
                 self.answer_put_store(reply, bootstrap, outcome);
                 self.bootstrap_soon(now);
             }
-            Purpose::GcSafePoint(reply) => {
-                let response = pdpb::UpdateGcSafePointResponse {
-                    header: header(self.cluster_id_on_wire()),
-                    new_safe_point: self.cluster.named_safe_point(),
-                };
-                reply(Ok(PdResponse::UpdateGcSafePoint(response)));
-            }
+            Purpose::GcSafePoint(ts, reply) => self.answer_gc_safe_point(ts, reply, now),
             Purpose::Settings(reply) => {
                 let refused = |reject: Reject| Refusal::Invalid(reject.to_string());
                 reply(outcome.map(|()| shared(true)).map_err(refused));

@@ -6,6 +6,7 @@
 //! *Life of a barrier*: set by a client for what it is about to read, with a time to live → renewed, or deleted, or over.
 //!
 //! *Invariants*: the safe point never falls. A barrier is set at or above it, or refused: both are judged in the order of the log.
+//! No request can raise the safe point above the GC target, which is the current time less `gc.life`, or store a future timestamp.
 //!
 //! *Limits*: one safe point for all keyspaces.
 //!
@@ -23,18 +24,22 @@ use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::pdpb::{
     DeleteGcBarrierResponse, ErrorType, SetGcBarrierRequest, SetGcBarrierResponse,
-    UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse,
+    UpdateGcSafePointResponse, UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse,
 };
 use yadkv_proto::placementpb::command::Operation;
-use yadkv_proto::placementpb::{DeleteBarrier, GcBarrier, RaiseSafePoint, SetBarrier};
+use yadkv_proto::placementpb::{
+    DeleteBarrier, GcBarrier, RaiseGcSafePoint, RaiseSafePoint, SetBarrier,
+};
 use yadkv_proto::time::Now;
-use yadkv_proto::yadkvpb::{ReportResolvedRequest, ReportResolvedResponse};
+use yadkv_proto::yadkvpb::{ReportResolvedRequest, ReportResolvedResponse, ResolvedRange};
 
 const LOGICAL_BITS: u32 = 18;
 /// How often the safe point rises while old states live once.
 const STEPS: u32 = 10;
 /// Bytes of a barrier's name.
 const NAME_BYTES_MAX: usize = 256;
+/// How far a barrier may lie in the future, for clients that derive its timestamp from their own clocks.
+const BARRIER_AHEAD_MAX_MS: u64 = 60_000;
 /// As what TiDB's own collector sets a safe point: it is no reader, and would stand in the way for ever.
 const COLLECTOR: &[u8] = b"gc_worker";
 
@@ -69,7 +74,9 @@ impl BarrierReply {
                     _ => header,
                 };
                 let barriers = cluster.barriers().iter().map(|barrier| barrier.ts);
-                let lowest = barriers.min().unwrap_or(request.safe_point);
+                // TiDB's GC worker has no barrier, and collects up to the value that it gets back.
+                let own = (request.service_id == COLLECTOR).then_some(request.safe_point);
+                let lowest = barriers.chain(own).min().unwrap_or(0);
                 let answer = UpdateServiceGcSafePointResponse {
                     header,
                     service_id: request.service_id,
@@ -112,11 +119,34 @@ fn expires_ms(ttl_s: i64, now: Now) -> u64 {
     now.wall_ms.saturating_add(ttl_ms)
 }
 
+/// Returns the last timestamp of a millisecond.
+fn last_timestamp(physical_ms: u64) -> u64 {
+    physical_ms << LOGICAL_BITS | ((1 << LOGICAL_BITS) - 1)
+}
+
+/// Returns the GC target: the highest safe point that `gc.life` allows.
+fn target(present_ms: u64, life: Duration) -> u64 {
+    present_ms.saturating_sub(life.as_millis() as u64) << LOGICAL_BITS
+}
+
+/// Removes the ranges that are reported as resolved up to a future timestamp, which no store can know.
+fn drop_future_ranges(ranges: &mut Vec<ResolvedRange>, store: StoreId, present_ms: u64) {
+    let reported = ranges.len();
+    ranges.retain(|range| range.ts <= last_timestamp(present_ms));
+    if ranges.len() < reported {
+        tracing::warn!(
+            store = store.0,
+            ranges = reported - ranges.len(),
+            "ignored a report that locks are resolved up to a future timestamp"
+        );
+    }
+}
+
 impl Member {
     /// A store says how far it is, and is told what is next.
     pub(super) fn report_resolved(
         &mut self,
-        request: ReportResolvedRequest,
+        mut request: ReportResolvedRequest,
         reply: Reply,
         now: Now,
     ) {
@@ -126,7 +156,12 @@ impl Member {
         let Some(office) = self.office() else { return };
         // Not by the clock: stores commit nothing before what they are told, so it must not be in the future of timestamps.
         let present_ms = office.oracle.present_ms(now);
-        let target_ms = present_ms.saturating_sub(life.as_millis() as u64);
+        let target = target(present_ms, life);
+        drop_future_ranges(&mut request.ranges, store, present_ms);
+        // The cap applies to what is recorded, or an excessive report would keep raising the safe point as the target advances.
+        for range in &mut request.ranges {
+            range.ts = range.ts.min(target);
+        }
         let gc = &mut office.gc;
         gc.report(store, request.ranges, request.garbage);
         if request.split_bytes > 0 {
@@ -135,7 +170,8 @@ impl Member {
             limits.insert(store, Amount { bytes, keys });
         }
         let step = (life / STEPS).as_millis() as u64;
-        let reached = gc.resolved().1;
+        // Earlier reports lie above the target if `gc.life` has been raised since.
+        let reached = gc.resolved().1.min(target);
         let last = safe_point.max(gc.proposed);
         if knows && reached >> LOGICAL_BITS >= (last >> LOGICAL_BITS) + step.max(1) {
             gc.proposed = reached;
@@ -150,11 +186,40 @@ impl Member {
         }
         let again = (life / STEPS / 2).clamp(Duration::from_millis(100), Duration::from_secs(10));
         reply(Ok(PdResponse::ReportResolved(ReportResolvedResponse {
-            target: target_ms << LOGICAL_BITS,
+            target,
             safe_point,
             again_ms: again.as_millis() as u64,
             life_ms: life.as_millis() as u64,
         })));
+    }
+
+    /// `UpdateGCSafePoint`: records the client's request, capped at the current timestamp. GC does not depend on it.
+    pub(super) fn update_gc_safe_point(&mut self, requested: u64, reply: Reply, now: Now) {
+        let Some(office) = self.office() else { return };
+        let present = last_timestamp(office.oracle.present_ms(now));
+        let raise = Operation::RaiseGcSafePoint(RaiseGcSafePoint {
+            safe_point: requested.min(present),
+        });
+        self.write(raise, Purpose::GcSafePoint(requested.min(present), reply));
+    }
+
+    /// Responds to `UpdateGCSafePoint` once the request has been applied.
+    ///
+    /// A request within `gc.life` of the present allows more than GC removes, so PD confirms it; the Rust client's `gc` reports
+    /// anything else as a failure. An older request expects history that GC does not keep, so PD returns the real safe point.
+    pub(super) fn answer_gc_safe_point(&mut self, requested: u64, reply: Reply, now: Now) {
+        let life = self.config.gc.life;
+        let Some(office) = self.office() else { return };
+        let present_ms = office.oracle.present_ms(now);
+        let confirmed = target(present_ms, life)..=last_timestamp(present_ms);
+        // An older release may have recorded a future timestamp, which must not be returned for ever.
+        let requests = [self.cluster.named_safe_point(), requested];
+        let highest = requests.into_iter().find(|ts| confirmed.contains(ts));
+        let response = UpdateGcSafePointResponse {
+            header: header(self.cluster_id_on_wire()),
+            new_safe_point: highest.unwrap_or(0).max(self.cluster.safe_point()),
+        };
+        reply(Ok(PdResponse::UpdateGcSafePoint(response)));
     }
 
     /// UpdateServiceGCSafePoint: a barrier of an earlier time.
@@ -174,7 +239,7 @@ impl Member {
             expires_ms: expires_ms(request.ttl, now),
         };
         match request.ttl > 0 {
-            true => self.set_barrier(barrier, |_| BarrierReply::Service(request, reply)),
+            true => self.set_barrier(barrier, now, |_| BarrierReply::Service(request, reply)),
             false => self.delete_barrier(&barrier.name, now, |_| {
                 BarrierReply::Service(request, reply)
             }),
@@ -192,13 +257,27 @@ impl Member {
             ts: request.barrier_ts,
             expires_ms: expires_ms(request.ttl_seconds, now),
         };
-        self.set_barrier(barrier, |barrier| BarrierReply::Set(barrier, reply));
+        self.set_barrier(barrier, now, |barrier| BarrierReply::Set(barrier, reply));
     }
 
-    fn set_barrier(&mut self, barrier: GcBarrier, reply: impl FnOnce(GcBarrier) -> BarrierReply) {
+    fn set_barrier(
+        &mut self,
+        barrier: GcBarrier,
+        now: Now,
+        reply: impl FnOnce(GcBarrier) -> BarrierReply,
+    ) {
         let reply = reply(barrier.clone());
         if barrier.name.len() > NAME_BYTES_MAX {
             let reason = format!("the name of a GC barrier has at most {NAME_BYTES_MAX} bytes");
+            return reply.refuse(Refusal::Invalid(reason));
+        }
+        // Capping it instead would stop GC at a timestamp that the client did not ask for.
+        let latest_ms = now.wall_ms.max(self.cluster.tso_bound_ms());
+        if barrier.ts >> LOGICAL_BITS > latest_ms.saturating_add(BARRIER_AHEAD_MAX_MS) {
+            let reason = format!(
+                "GC barrier timestamp {} is in the future: use a timestamp that PD has issued",
+                barrier.ts
+            );
             return reply.refuse(Refusal::Invalid(reason));
         }
         if !self.all_collect() {

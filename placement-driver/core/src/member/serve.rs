@@ -29,7 +29,7 @@ use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::metapb::Store;
 use yadkv_proto::pdpb;
 use yadkv_proto::placementpb::command::Operation;
-use yadkv_proto::placementpb::{ClaimV1, PutStore, RaiseGcSafePoint};
+use yadkv_proto::placementpb::{ClaimV1, PutStore};
 use yadkv_proto::release;
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::time::{Moment, Now};
@@ -111,13 +111,7 @@ impl Member {
             PdRequest::PutStore(request) => self.put_store(request.store, reply, false),
             PdRequest::Bootstrap(request) => self.put_store(request.store, reply, true),
             PdRequest::UpdateGcSafePoint(request) => {
-                let raise = RaiseGcSafePoint {
-                    safe_point: request.safe_point,
-                };
-                self.write(
-                    Operation::RaiseGcSafePoint(raise),
-                    Purpose::GcSafePoint(reply),
-                );
+                self.update_gc_safe_point(request.safe_point, reply, now);
             }
             PdRequest::StoreHeartbeat(request) => self.store_heartbeat(request, reply, now),
             PdRequest::RegionHeartbeat(request) => {

@@ -67,8 +67,8 @@ pub(super) enum Purpose {
     Join(Reply, PeerId),
     /// Somebody wants other members.
     Members(OrderReply),
-    /// A caller raised the safe point.
-    GcSafePoint(Reply),
+    /// A client sent `UpdateGCSafePoint` with this timestamp.
+    GcSafePoint(u64, Reply),
     /// A store wants the V1 key space for its callers.
     V1(Reply),
     /// A caller needs old states, or does so no more.
@@ -109,7 +109,7 @@ impl Purpose {
     pub(super) fn refuse(self, refusal: Refusal) {
         match self {
             Self::PutStore(reply, _)
-            | Self::GcSafePoint(reply)
+            | Self::GcSafePoint(_, reply)
             | Self::Settings(reply)
             | Self::Rule(reply, _)
             | Self::Join(reply, _)

@@ -18,13 +18,15 @@ use yadkv_placement_core::{
 };
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::PeerId;
-use yadkv_proto::metapb::{Peer, Region};
-use yadkv_proto::pdpb::RequestHeader;
+use yadkv_proto::metapb::{Peer, Region, Store, StoreLabel};
+use yadkv_proto::pdpb::{AllocIdRequest, PutStoreRequest, RequestHeader, TsoRequest};
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, JoinMemberRequest, MemberPlace};
 
 /// Wall clock at the start, milliseconds since the epoch.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
+/// The timestamp of the start. Scenarios give safe points relative to it.
+pub const FIRST_TIMESTAMP: u64 = EPOCH_MS << 18;
 const LATENCY_MS: u64 = 2;
 const TICK_MS: u64 = 100;
 
@@ -344,6 +346,49 @@ impl Rig {
             }
         }
         panic!("no leader within 10 s");
+    }
+
+    /// Registers one store in each of these zones, waits for the first regions, and returns the store ids.
+    pub fn register_stores(&mut self, zones: &[&str]) -> Vec<u64> {
+        let leader = self.await_leader();
+        let mut ids = Vec::new();
+        for zone in zones {
+            let (header, count) = (self.header(), 1);
+            let Ok(PdResponse::AllocId(id)) = self.ask(leader, AllocIdRequest { header, count })
+            else {
+                panic!("the leader allocates an id");
+            };
+            let store = Some(Store {
+                id: id.id,
+                address: format!("store{}:20160", id.id),
+                labels: vec![StoreLabel {
+                    key: "zone".into(),
+                    value: (*zone).into(),
+                }],
+                ..Store::default()
+            });
+            let header = self.header();
+            let registered = self.ask(leader, PutStoreRequest { header, store });
+            registered.expect("the leader registers the store");
+            ids.push(id.id);
+        }
+        self.run(1000);
+        ids
+    }
+
+    /// Fetches one timestamp from the leader.
+    pub fn timestamp(&mut self) -> u64 {
+        let leader = self.await_leader();
+        let request = TsoRequest {
+            header: self.header(),
+            count: 1,
+            ..TsoRequest::default()
+        };
+        let Ok(PdResponse::Tso(response)) = self.ask(leader, request) else {
+            panic!("the leader issues a timestamp");
+        };
+        let timestamp = response.timestamp.expect("the response has a timestamp");
+        (timestamp.physical << 18 | timestamp.logical) as u64
     }
 
     pub fn cluster_id(&self) -> u64 {

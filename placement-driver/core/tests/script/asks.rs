@@ -1,6 +1,7 @@
 //! Calls of clients and stores.
 
 use super::Script;
+use crate::rig::FIRST_TIMESTAMP;
 use goldenscript::{ArgumentConsumer, Command};
 use std::error::Error;
 use yadkv_placement_core::border;
@@ -116,7 +117,7 @@ impl Script {
             }
             "gc" => pdpb::UpdateGcSafePointRequest {
                 header,
-                safe_point: number(args)?,
+                safe_point: FIRST_TIMESTAMP + number(args)?,
             }
             .into(),
             "region" => self.region_heartbeat(header, args)?,

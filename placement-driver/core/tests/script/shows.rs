@@ -1,7 +1,7 @@
 //! What is seen of a placement driver: its answers, and what its members hold.
 
 use super::{Output, Script};
-use crate::rig::{Answer, EPOCH_MS, show_region};
+use crate::rig::{Answer, EPOCH_MS, FIRST_TIMESTAMP, show_region};
 use std::fmt::Write as _;
 use yadkv_placement_core::Standing;
 use yadkv_placement_core::schedule::operator::{Operator, Status};
@@ -246,7 +246,7 @@ impl Script {
                 shown.collect::<Vec<_>>().join(", ")
             }
             PdResponse::UpdateGcSafePoint(response) => {
-                format!("safe point {}", response.new_safe_point)
+                format!("safe point {}", response.new_safe_point - FIRST_TIMESTAMP)
             }
             PdResponse::RegionHeartbeat(response) => show_asked(response),
             _ => "ok".to_owned(),
