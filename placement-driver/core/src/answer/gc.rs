@@ -56,7 +56,7 @@ pub(super) fn state(known: &Known<'_>, request: &GetGcStateRequest) -> GetGcStat
     GetGcStateResponse {
         header: known.header(),
         gc_state: Some(scoped(known, scope, request.exclude_gc_barriers)),
-        global_gc_barriers: None,
+        global_gc_barriers: request.include_global_gc_barriers.then(Default::default),
     }
 }
 

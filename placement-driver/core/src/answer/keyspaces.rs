@@ -71,11 +71,12 @@ pub(super) fn look_up(
 pub(super) fn by_id(known: &Known<'_>, request: &LoadKeyspaceByIdRequest) -> LoadKeyspaceById {
     let id = match &request.keyspace {
         Some(Wanted::Id(id)) => Some(*id),
-        _ => None,
+        Some(Wanted::KeyspaceIdentity(identity)) => Some(identity.keyspace_id),
+        None => None,
     };
     let mut all = known.cluster.keyspaces();
     let record = all.find(|record| Some(record.id) == id);
-    let wanted = id.map_or("of another kind".to_owned(), |id| id.to_string());
+    let wanted = id.map_or("without an id".to_owned(), |id| id.to_string());
     LoadKeyspaceById(found(known, record, &wanted))
 }
 
@@ -83,7 +84,8 @@ pub(super) fn by_id(known: &Known<'_>, request: &LoadKeyspaceByIdRequest) -> Loa
 pub(super) fn all(known: &Known<'_>, request: &GetAllKeyspacesRequest) -> GetAllKeyspacesResponse {
     let start = match &request.start_keyspace {
         Some(StartKeyspace::StartId(id)) => *id,
-        _ => 0,
+        Some(StartKeyspace::StartKeyspaceIdentity(identity)) => identity.keyspace_id,
+        None => 0,
     };
     let limit = match request.limit {
         0 => usize::MAX,

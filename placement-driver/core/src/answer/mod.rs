@@ -19,6 +19,7 @@ pub mod members;
 pub mod overview;
 pub mod regions;
 pub mod stores;
+pub(crate) mod unsupported;
 
 use crate::cluster::Cluster;
 use crate::reports::Reports;

@@ -86,9 +86,13 @@ impl Member {
         if let Err(refusal) = self.all_know_keyspaces() {
             return reply(Err(refusal));
         }
-        let Some(Keyspace::Id(id)) = request.keyspace else {
-            let reason = "name the keyspace by its id";
-            return reply(Err(Refusal::Invalid(reason.into())));
+        let id = match request.keyspace {
+            Some(Keyspace::Id(id)) => id,
+            Some(Keyspace::KeyspaceIdentity(identity)) => identity.keyspace_id,
+            None => {
+                let reason = "name the keyspace by its id";
+                return reply(Err(Refusal::Invalid(reason.into())));
+            }
         };
         let set = Operation::SetKeyspaceState(SetKeyspaceState {
             id,

@@ -19,7 +19,7 @@ use super::call::{Call, Refusal, Reply};
 use super::gc::BarrierReply;
 use super::write::Purpose;
 use super::{Leadership, Member, Standing};
-use crate::answer::{header, members, named_cluster};
+use crate::answer::{header, members, named_cluster, unsupported};
 use crate::cluster::{Outcome, Reject};
 use crate::ids;
 use crate::schedule::place::check_labels;
@@ -90,18 +90,24 @@ impl Member {
         }))
     }
 
+    /// Checks that a request is meant for this cluster and asks for nothing that PD does not support.
+    fn check_request(&self, request: &PdRequest) -> Result<(), Refusal> {
+        let expected = self.cluster.id().unwrap_or_default();
+        let named = named_cluster(request).map(ClusterId);
+        if let Some(found) = named.filter(|found| *found != expected) {
+            return Err(Refusal::ClusterMismatch { expected, found });
+        }
+        unsupported::check(request).map_err(|reason| Refusal::Invalid(reason.into()))
+    }
+
     fn serve_in_office(&mut self, call: Call, deadline: Moment, now: Now) {
         let (request, reply) = match call {
             Call::Pd(request, reply) => (request, reply),
             Call::Order(order, reply) => return self.order(order, reply, deadline, now),
             overview => return self.hold_read(overview, now),
         };
-        let expected = self.cluster.id().unwrap_or_default();
-        if let Some(found) = named_cluster(&request)
-            .map(ClusterId)
-            .filter(|found| *found != expected)
-        {
-            return reply(Err(Refusal::ClusterMismatch { expected, found }));
+        if let Err(refusal) = self.check_request(&request) {
+            return reply(Err(refusal));
         }
         match request {
             PdRequest::Tso(_) | PdRequest::GetMinTs(_) => {

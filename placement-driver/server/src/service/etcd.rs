@@ -33,8 +33,8 @@ pub struct Etcd {
 const SAFE_POINT: &str = "/tidb/store/gcworker/saved_safe_point";
 
 impl Etcd {
-    /// 0 while nobody can tell: clients go on with what they know.
-    async fn safe_point(&self, header: Option<ResponseHeader>) -> u64 {
+    /// Reads the safe point from the leader. A failure must reach the client, which would take a missing key for safe point 0.
+    async fn safe_point(&self, header: Option<ResponseHeader>) -> Result<u64, Status> {
         let cluster_id = header.map_or(0, |header| header.cluster_id);
         let request = GetGcSafePointRequest {
             header: Some(RequestHeader {
@@ -44,7 +44,7 @@ impl Etcd {
         };
         let answer: Result<Response<GetGcSafePointResponse>, _> =
             self.door.unary(Request::new(request)).await;
-        answer.map_or(0, |answer| answer.into_inner().safe_point)
+        answer.map(|answer| answer.into_inner().safe_point)
     }
 
     fn header(&self) -> Option<ResponseHeader> {
@@ -59,28 +59,57 @@ impl Etcd {
     }
 }
 
+fn uses_revisions(request: &RangeRequest) -> bool {
+    let revisions = [
+        request.revision,
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ];
+    revisions.iter().any(|revision| *revision > 0)
+}
+
+/// Returns whether the requested range contains the safe-point key. In etcd, an empty end selects one key and a single zero byte
+/// means infinity.
+fn covers_safe_point(request: &RangeRequest) -> bool {
+    let (start, key) = (&request.key[..], SAFE_POINT.as_bytes());
+    match &request.range_end[..] {
+        [] => start == key,
+        [0] => start <= key,
+        end => (start..end).contains(&key),
+    }
+}
+
 #[tonic::async_trait]
 impl Kv for Etcd {
     async fn range(
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        let header = self.header();
-        let key = request.into_inner().key;
-        let safe_point = match key == SAFE_POINT {
-            true => self.safe_point(header).await,
+        let (header, request) = (self.header(), request.into_inner());
+        if uses_revisions(&request) {
+            let reason = "PD keeps no etcd revisions: leave the revision and its filters unset";
+            return Err(Status::invalid_argument(reason));
+        }
+        let safe_point = match covers_safe_point(&request) {
+            true => self.safe_point(header).await?,
             false => 0,
         };
-        // There is none before the first old states may go.
-        let value = (safe_point != 0).then(|| KeyValue {
-            key,
-            value: safe_point.to_string().into(),
+        // The key does not exist until the safe point has first advanced.
+        let exists = safe_point != 0;
+        let pair = (exists && !request.count_only).then(|| KeyValue {
+            key: SAFE_POINT.into(),
+            value: match request.keys_only {
+                true => Default::default(),
+                false => safe_point.to_string().into(),
+            },
             ..KeyValue::default()
         });
         Ok(Response::new(RangeResponse {
             header,
-            count: i64::from(value.is_some()),
-            kvs: value.into_iter().collect(),
+            count: i64::from(exists),
+            kvs: pair.into_iter().collect(),
             ..RangeResponse::default()
         }))
     }
