@@ -18,6 +18,7 @@ use super::write::Purpose;
 use super::{Leadership, Member};
 use crate::cluster::is_drained;
 use crate::reports::Condition;
+use crate::schedule::rules::Rules;
 use std::collections::BTreeSet;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::metapb::StoreState;
@@ -83,8 +84,8 @@ impl Member {
         Ok(present != wanted)
     }
 
-    /// Whether enough stores are left without one that is up. One that is silent holds nothing back: its replicas wait for a
-    /// new store.
+    /// Checks that the other live stores satisfy the replica count and every placement rule. An unresponsive store can always be
+    /// removed, because its replicas are lost anyway.
     fn check_left(
         &self,
         id: StoreId,
@@ -92,13 +93,23 @@ impl Member {
     ) -> Result<(), String> {
         let others = self.cluster.stores().keys().filter(|other| **other != id);
         let up = others.filter(|other| condition(other) == Some(Condition::Up));
-        let (up, wanted) = (up.count(), self.config.schedule.replicas as usize);
-        match up < wanted {
-            true => Err(format!(
-                "{up} stores would be left and every region has {wanted} replicas: add a store first"
-            )),
-            false => Ok(()),
+        let up: Vec<StoreId> = up.copied().collect();
+        let (left, wanted) = (up.len(), self.config.schedule.replicas as usize);
+        if left < wanted {
+            return Err(format!(
+                "{left} stores would be left and every region has {wanted} replicas: add a store first"
+            ));
         }
+        let (rules, stores) = (self.cluster.rules().values(), self.cluster.stores());
+        for rule in Rules::new(rules, stores, &self.config.schedule).iter() {
+            if let Some(reason) = rule.needs(id, &up) {
+                return Err(format!(
+                    "placement rule {} needs store {}: {reason}. Add a matching store, or change the rule first",
+                    rule.name, id.0
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Makes a tombstone of a store that leaves and that no region needs any more.

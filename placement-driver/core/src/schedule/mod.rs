@@ -70,6 +70,8 @@ pub const LOAD_COST: f64 = 4.0;
 pub struct StoreView {
     /// How alive it is.
     pub condition: Condition,
+    /// Whether its heartbeats arrive, which `condition` does not show for a store that is being emptied.
+    pub is_responsive: bool,
     /// Bytes that new replicas may take; none if it is busy or data on it is damaged.
     pub room: u64,
     /// Whether its disk is nearly full.
@@ -90,6 +92,7 @@ impl StoreView {
         let report = reports.of_store(StoreId(store.id));
         Self {
             condition: reports.condition(store, config, now),
+            is_responsive: reports.silence(StoreId(store.id), now) <= config.store_disconnect_time,
             room: report.map_or(0, room),
             is_cramped: report.is_some_and(|report| is_cramped(&report.stats)),
             is_busy: report

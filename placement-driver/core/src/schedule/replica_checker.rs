@@ -479,9 +479,26 @@ impl Checker<'_, '_> {
             .collect()
     }
 
+    /// Explains why a replica must stay instead of moving to a store that its rule forbids: it is healthy and correctly placed, and
+    /// only has to go because its store is being emptied.
+    fn must_stay(&self, peer: Peer) -> Option<String> {
+        let id = StoreId(peer.store_id);
+        let (rule, store) = (self.view.rule(&self.region.region)?, self.view.store(id)?);
+        let is_healthy = store.is_responsive && !self.region.damaged.contains(&id);
+        (store.condition.leaves() && is_healthy && rule.allows(id)).then(|| {
+            format!(
+                "placement rule {} allows no other store that has space: add a matching store, change the rule, or keep store {}",
+                rule.name, id.0
+            )
+        })
+    }
+
     fn new_peer(&self, goes: Option<Peer>) -> Result<Peer, Finding> {
         let mut targets = self.targets(goes, true);
         if targets.is_empty() {
+            if let Some(reason) = goes.and_then(|peer| self.must_stay(peer)) {
+                return Err(Finding::Stuck(reason));
+            }
             // Rather there than not at all.
             targets = self.targets(goes, false);
         }

@@ -5,7 +5,8 @@
 //!
 //! *Types to know*: [`Rules`]; [`Ruled`], one rule with the stores that it allows.
 //!
-//! *Invariants*: a lost replica is rather made where no rule wants it than not at all; it moves when it can.
+//! *Invariants*: a lost replica is rather made where no rule wants it than not at all; it moves when it can. A replica on a store
+//! that is being emptied and still runs is not lost, so it stays until a store that its rule allows can take it.
 //!
 //! *Limits*: 256 rules; a region that is not cut yet at a rule's border has none.
 //!
@@ -96,6 +97,29 @@ impl Ruled {
         learners >= self.learners as usize && region.peers.iter().all(is_there)
     }
 
+    /// Explains why the rule cannot be satisfied without `store`, if the stores in `others` are all that remain.
+    pub fn needs(&self, store: StoreId, others: &[StoreId]) -> Option<String> {
+        let learns = |id| self.learners > 0 && self.teaches(id);
+        let demands: [(&str, u32, &dyn Fn(StoreId) -> bool); 4] = [
+            ("voters", self.replicas, &|id| self.allows(id)),
+            ("learners", self.learners, &learns),
+            (
+                "voters and learners",
+                self.replicas + self.learners,
+                &|id| self.allows(id) || learns(id),
+            ),
+            ("leaders", 1, &|id| self.prefers(id)),
+        ];
+        demands.into_iter().find_map(|(role, wanted, matches)| {
+            let left = others.iter().filter(|id| matches(**id)).count();
+            (matches(store) && left < wanted as usize).then(|| {
+                format!(
+                    "its {role} require {wanted} of the matching stores, and {left} would be left"
+                )
+            })
+        })
+    }
+
     /// Whether a replica there is to lead.
     pub fn prefers(&self, store: StoreId) -> bool {
         let leads = self.leaders.as_ref();
@@ -128,6 +152,11 @@ impl Rules {
             .partition_point(|rule| rule.range.start <= region.start_key);
         let rule = self.0.get(next.checked_sub(1)?)?;
         rule.range.covers(&KeyRange::of(region)).then_some(rule)
+    }
+
+    /// Returns all rules in key order.
+    pub fn iter(&self) -> impl Iterator<Item = &Ruled> {
+        self.0.iter()
     }
 
     /// Where rules begin and end.
@@ -364,6 +393,36 @@ mod tests {
         };
         assert!(
             matches!(wish.steps[0], crate::schedule::step::Step::Exchange { add, .. } if add.id == 14)
+        );
+    }
+
+    #[test]
+    fn a_replica_leaves_the_allowed_stores_only_when_its_store_is_lost() {
+        use crate::reports::Condition;
+        let mut trial = Trial::new(4);
+        for (store, zone) in (1..).zip(["a", "a", "a", "b"]) {
+            trial.label(store, "zone", zone);
+        }
+        for _ in 0..2 {
+            trial.region(&[1, 2, 3], Some(1));
+        }
+        trial.rules.push(Rule {
+            name: "near".into(),
+            stores: vec![place("zone", &["a"])],
+            ..Rule::default()
+        });
+        for condition in [Condition::Draining, Condition::Offline] {
+            trial.be(3, condition);
+            let finding = next(&mut trial);
+            let expected = "Stuck(\"placement rule near allows no other store";
+            assert!(finding.starts_with(expected), "{finding}");
+        }
+        // The store stops sending heartbeats.
+        trial.stats.remove(&3);
+        let finding = next(&mut trial);
+        assert!(
+            finding.starts_with("add learner 99 on store 4"),
+            "{finding}"
         );
     }
 

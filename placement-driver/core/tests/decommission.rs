@@ -1,0 +1,82 @@
+//! PD refuses to remove or drain a live store that a placement rule needs.
+#![allow(clippy::unwrap_used)]
+
+mod rig;
+
+use rig::Rig;
+use yadkv_placement_core::{Order, StoreOrder};
+use yadkv_proto::id::StoreId;
+use yadkv_proto::storagepb::{Place, Rule};
+use yadkv_proto::yadkvpb::SetRuleRequest;
+
+fn zones(names: &[&str]) -> Vec<Place> {
+    vec![Place {
+        level: "zone".into(),
+        values: names.iter().map(|name| (*name).into()).collect(),
+    }]
+}
+
+/// Starts a cluster with one rule and five stores, in zones a, a, a, b and c.
+fn started(rule: Rule) -> (Rig, Vec<u64>) {
+    let mut rig = Rig::new(1, 1);
+    rig.start_all();
+    let stores = rig.register_stores(&["a", "a", "a", "b", "c"]);
+    let request = SetRuleRequest {
+        header: rig.header(),
+        rule: Some(Rule {
+            name: "pinned".into(),
+            ..rule
+        }),
+        anyway: false,
+    };
+    rig.ask(1, request).unwrap();
+    (rig, stores)
+}
+
+fn order(rig: &mut Rig, store: u64, order: StoreOrder) -> Result<(), String> {
+    let response = rig.order(1, Order::Store(StoreId(store), order));
+    response.map_err(|refusal| refusal.to_string())
+}
+
+#[test]
+fn a_store_that_a_rule_needs_stays() {
+    let with = |stores, leaders, learners, learner_stores| Rule {
+        stores,
+        leaders,
+        learners,
+        learner_stores,
+        ..Rule::default()
+    };
+    let both = || zones(&["a", "b"]);
+    for (rule, needed, role) in [
+        (with(zones(&["a"]), vec![], 0, vec![]), 0, "voters"),
+        (with(vec![], zones(&["b"]), 0, vec![]), 3, "leaders"),
+        (with(vec![], vec![], 1, zones(&["b"])), 3, "learners"),
+        (with(both(), vec![], 1, both()), 0, "voters and learners"),
+    ] {
+        let (mut rig, stores) = started(rule);
+        let expected = format!(
+            "rule pinned needs store {}: its {role} require",
+            stores[needed]
+        );
+        for kind in [StoreOrder::Remove, StoreOrder::Drain] {
+            let refusal = order(&mut rig, stores[needed], kind).unwrap_err();
+            assert!(refusal.contains(&expected), "{refusal}");
+        }
+        assert_eq!(order(&mut rig, stores[4], StoreOrder::Remove), Ok(()));
+    }
+}
+
+#[test]
+fn a_store_can_go_once_it_has_a_replacement_or_is_unresponsive() {
+    let (mut rig, stores) = started(Rule {
+        stores: zones(&["a"]),
+        ..Rule::default()
+    });
+    rig.register_stores(&["a"]);
+    assert_eq!(order(&mut rig, stores[0], StoreOrder::Remove), Ok(()));
+    assert!(order(&mut rig, stores[1], StoreOrder::Remove).is_err());
+    // These stores send no heartbeats.
+    rig.run(21_000);
+    assert_eq!(order(&mut rig, stores[1], StoreOrder::Remove), Ok(()));
+}
