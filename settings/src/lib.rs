@@ -3,7 +3,7 @@
 //! *Place*: `cli` reads files and `--set` with [`written`]; both servers keep what is in force in a [`live::Live`] and show it
 //! on a [`page`]; `yadkv ctl config` asks for it.
 //!
-//! Both check the addresses that others are told with [`address`].
+//! Both check the addresses that others are told with [`address`], and refuse requests from foreign web pages with [`cross_site`].
 //!
 //! *Types to know*: [`live::Live`], [`live::Changeable`], [`local::LocalOnly`].
 //!
@@ -19,6 +19,7 @@
 //! *Next stop*: [`written`].
 
 pub mod address;
+pub mod cross_site;
 pub mod live;
 pub mod local;
 pub mod page;

@@ -50,6 +50,11 @@ impl Driver {
 
     /// A window of its own, without what other windows know.
     pub async fn browser(&self) -> Browser {
+        self.browser_with(&[]).await
+    }
+
+    /// Opens a browser with additional command-line flags.
+    pub async fn browser_with(&self, extra_flags: &[&str]) -> Browser {
         let mut flags = vec![
             "--headless=new",
             "--disable-gpu",
@@ -59,6 +64,7 @@ impl Driver {
             "--no-first-run",
             "--window-size=1400,1300",
         ];
+        flags.extend(extra_flags);
         // A browser that root runs cannot shut itself in.
         if rustix::process::geteuid().is_root() {
             flags.push("--no-sandbox");

@@ -26,6 +26,7 @@ use yadkv_placement_core::{
 };
 use yadkv_proto::id::PeerId;
 use yadkv_settings::address::{self, Unusable};
+use yadkv_settings::cross_site::Guard;
 use yadkv_tls::Settings as TlsSection;
 use yadkv_tls::host_and_port;
 
@@ -68,6 +69,9 @@ pub struct PdSection {
     /// Whether others than this machine may use the pages that change settings or take profiles; default false. Clients
     /// reach the same port.
     pub open_pages: bool,
+    /// Host names under which a browser may send requests to this server without TLS, in addition to IP addresses, `localhost` and
+    /// the advertised names; default none. Other clients may use any name.
+    pub allowed_hosts: Vec<String>,
     /// Whether pages leave keys out: they are users' text; default false.
     pub redact: bool,
 }
@@ -179,6 +183,7 @@ impl Default for PdSection {
             join: Vec::new(),
             memory: ByteSize::mib(128),
             open_pages: false,
+            allowed_hosts: Vec::new(),
             redact: false,
         }
     }
@@ -332,6 +337,14 @@ impl Config {
         }
         config.validate()?;
         Ok(config)
+    }
+
+    /// Returns the guard that refuses requests from foreign web pages.
+    pub fn cross_site_guard(&self) -> Guard {
+        let pd = &self.pd;
+        let hosts = [&pd.addr, &pd.advertise_addr].into_iter();
+        let hosts = hosts.chain(&pd.allowed_hosts);
+        Guard::new(self.tls.is_on(), hosts, "pd.allowed_hosts")
     }
 
     /// What the core takes while it runs.

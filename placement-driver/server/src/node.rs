@@ -46,6 +46,7 @@ use yadkv_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use yadkv_proto::pdpb::pd_server::PdServer;
 use yadkv_proto::yadkvpb::placement_server::PlacementServer;
 use yadkv_proto::yadkvpb::transport_server::TransportServer;
+use yadkv_settings::cross_site::{Guard, require_grpc};
 use yadkv_settings::local::LocalOnly;
 use yadkv_tls::admit::admit;
 use yadkv_tls::{LoadError, Speaks, Tls};
@@ -167,7 +168,7 @@ pub async fn run(
         stop: stop.clone(),
     };
     let served = serve(
-        (listener, tls),
+        (listener, tls, config.cross_site_guard()),
         &core,
         service,
         ((meters, shown), settings, more),
@@ -295,8 +296,16 @@ async fn write(
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
+/// Joins the gRPC services and the HTTP endpoints behind the checks that every request must pass.
+fn router(grpc: Routes, endpoints: axum::Router, guard: Guard) -> axum::Router {
+    let grpc = require_grpc(grpc.into_axum_router().reset_fallback());
+    let all = grpc.merge(endpoints).fallback(http::unknown);
+    let guarded = guard.except(console::is_static).protect(all);
+    guarded.layer(axum::middleware::from_fn(admit))
+}
+
 async fn serve(
-    (listener, tls): (TcpListener, Tls),
+    (listener, tls, guard): (TcpListener, Tls, Guard),
     core: &CoreConfig,
     service: Service,
     ((meters, cluster), (settings, local_only), more): (
@@ -344,12 +353,7 @@ async fn serve(
         .add_service(KvServer::new(etcd.clone()))
         .add_service(ClusterServer::new(etcd))
         .add_service(health);
-    let router = routes
-        .into_axum_router()
-        .reset_fallback()
-        .merge(http::routes(http).merge(more))
-        .fallback(http::unknown)
-        .layer(axum::middleware::from_fn(admit));
+    let router = router(routes, http::routes(http).merge(more), guard);
     let serving = Server::builder()
         .accept_http1(true)
         .add_routes(Routes::from(router))

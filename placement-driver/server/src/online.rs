@@ -40,6 +40,7 @@ const AGAIN: Duration = Duration::from_millis(100);
 /// - `pd.members`: the same on every member, and what the cluster was formed by;
 /// - `pd.memory`: the engine is opened with it;
 /// - `pd.open_pages`, `pd.redact`: who may change settings, and see keys, is not for him to say;
+/// - `pd.allowed_hosts`: a request must not widen the check that admitted it;
 /// - `bootstrap.*`: the first regions are written once.
 pub static CHANGEABLE: &[Changeable<Config>] = changeable![
     gc.life,

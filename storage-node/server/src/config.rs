@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 use yadkv_settings::address;
+use yadkv_settings::cross_site::Guard;
 use yadkv_storage_core::config::{ConfigError, check};
 use yadkv_tls::Settings as TlsSection;
 
@@ -87,6 +88,9 @@ pub struct StoreSection {
     /// Whether others than this machine may use the pages of the status port that change settings or take profiles;
     /// default false. Only where nobody else reaches that port.
     pub open_pages: bool,
+    /// Host names under which a browser may send requests to this server without TLS, in addition to IP addresses, `localhost` and
+    /// the advertised names; default none. Other clients may use any name.
+    pub allowed_hosts: Vec<String>,
 }
 
 /// `region.*`
@@ -160,6 +164,7 @@ impl Default for StoreSection {
             inbox: 16_384,
             heartbeat_interval: Duration::from_secs(3),
             open_pages: false,
+            allowed_hosts: Vec::new(),
         }
     }
 }
@@ -189,6 +194,14 @@ impl Default for RegionSection {
 }
 
 impl Config {
+    /// Returns the guard that refuses requests from foreign web pages, for both ports.
+    pub fn cross_site_guard(&self) -> Guard {
+        let store = &self.store;
+        let hosts = [&store.addr, &store.advertise_addr, &store.status_addr];
+        let hosts = hosts.into_iter().chain(&store.allowed_hosts);
+        Guard::new(self.tls.is_on(), hosts, "store.allowed_hosts")
+    }
+
     /// Bytes of `store.memory` in so many of 32 parts.
     fn memory(&self, parts: u64) -> usize {
         usize::try_from(self.store.memory.as_u64() / 32 * parts).unwrap_or(usize::MAX)

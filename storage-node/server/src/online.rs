@@ -27,6 +27,7 @@ pub type Settings = Arc<Live<Config>>;
 /// - `store.batch_threads`: threads are put under the policy once;
 /// - `region.entry_size`: replicas drop larger entries, so all must have taken a larger one before any leader uses it;
 /// - `region.tick`: leases and elections of all stores are in proportion to it;
+/// - `store.allowed_hosts`: a request must not widen the check that admitted it;
 /// - `store.open_pages`: who may change settings is not for him to say.
 pub static CHANGEABLE: &[Changeable<Config>] = changeable![
     region.check_interval,

@@ -27,6 +27,7 @@ use axum::routing::get;
 use std::future::Future;
 use yadkv_metrics::Meters;
 use yadkv_proto::id::StoreId;
+use yadkv_settings::cross_site::Guard;
 use yadkv_settings::local::LocalOnly;
 use yadkv_settings::page;
 use yadkv_tls::admit::admit;
@@ -49,6 +50,8 @@ pub struct Pages {
     pub settings: Settings,
     /// Who may change them.
     pub local_only: LocalOnly,
+    /// Refuses requests from foreign web pages.
+    pub guard: Guard,
 }
 
 /// Serves until `shutdown` is done; `more` are pages of others.
@@ -65,7 +68,8 @@ pub async fn serve(
         .merge(live::routes(pages.clone()))
         .merge(page::routes(pages.settings.clone(), pages.local_only))
         .merge(more)
-        .merge(regions::routes(pages));
+        .merge(regions::routes(pages.clone()));
+    let app = pages.guard.protect(app);
     let app = app.layer(axum::middleware::from_fn(admit));
     let app = app.into_make_service_with_connect_info::<Caller>();
     axum::serve(incoming, app)

@@ -87,6 +87,11 @@ const HANDBOOK: [(&str, &str); 10] = handbook![
     "writes-refused",
 ];
 
+/// Returns whether a path is one of the console's static files or a runbook, which reveal nothing about the cluster.
+pub(crate) fn is_static(path: &str) -> bool {
+    path.starts_with("/handbook/") || FILES.iter().any(|(file, ..)| *file == path)
+}
+
 pub(super) fn routes() -> Router<Http> {
     let mut router = Router::new()
         .route("/handbook/{page}", get(handbook))

@@ -19,6 +19,7 @@
 
 pub mod call;
 pub mod gather;
+pub mod guarded;
 pub mod messages;
 pub mod routed;
 #[cfg(test)]

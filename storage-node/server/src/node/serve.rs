@@ -7,6 +7,7 @@ use crate::addresses::Addresses;
 use crate::config::Config;
 use crate::damage::DamageWatch;
 use crate::disk::DiskWatch;
+use crate::grpc::guarded::Guarded;
 use crate::grpc::messages::{Room, SMALL_BYTES};
 use crate::pd::heartbeat::Heartbeat;
 use crate::pd::questions::Questions;
@@ -99,6 +100,7 @@ impl Node {
         let connections = self.tls.incoming(listener, Speaks::Grpc).into_stream();
         let of_clients = self.peers().take_out(connections);
         let of_clients = of_clients.filter_map(|connection| std::future::ready(connection.ok()));
+        let service = Guarded::new(service, config.cross_site_guard());
         let served = grpc::serve(of_clients, service, stop.clone());
         if let Some((listener, more)) = status_page {
             let pages = self.pages(config);
@@ -136,6 +138,7 @@ impl Node {
             life: self.life.clone(),
             settings: self.settings.clone(),
             local_only: online::local_only(config),
+            guard: config.cross_site_guard(),
         }
     }
 
