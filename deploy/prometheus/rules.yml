@@ -100,6 +100,22 @@ groups:
         It should go after gc.life, ten minutes if nothing else is set. A barrier keeps
         it, or a region without a leader. The disks fill, and scans look over it.
       runbook_url: operate/runbooks/old-states-kept.html
+  - alert: YadkvPdClock
+    expr: >-
+      abs(yadkv_pd_clock_offset_seconds) > 5 or
+      increase(yadkv_pd_clock_jumps_total[10m]) > 0
+    for: 1m
+    labels:
+      severity: warning
+    annotations:
+      summary: >-
+        The wall clock of {{ $labels.instance }} has jumped or differs from the cluster
+        clock
+      description: >-
+        Timestamps keep advancing at about the real rate. If most PD members have a
+        wall clock that stays ahead for 15 minutes, timestamps follow it, and that cannot be
+        undone. Correct the clock before then.
+      runbook_url: operate/runbooks/pd-clock.html
   - alert: YadkvElections
     expr: >-
       sum by (job) (increase(yadkv_store_raft_elections_total[15m])) > 5 * sum by

@@ -503,3 +503,25 @@ tests:
             value: 1
           - labels: '{instance="store"}'
             value: 1
+  - name: a wall clock that stays wrong, and one that was wrong between two scrapes
+    interval: 1m
+    input_series:
+      - series: 'yadkv_pd_clock_offset_seconds{job="yadkv-pd", instance="behind"}'
+        values: "0x4 -3600x25"
+      - series: 'yadkv_pd_clock_offset_seconds{job="yadkv-pd", instance="fine"}'
+        values: "1x30"
+      - series: 'yadkv_pd_clock_jumps_total{job="yadkv-pd", instance="jumped"}'
+        values: "0x4 2x25"
+      - series: 'yadkv_pd_clock_jumps_total{job="yadkv-pd", instance="fine"}'
+        values: "0x30"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="YadkvPdClock", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count by (instance) (ALERTS{alertname="YadkvPdClock", alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - labels: '{instance="behind"}'
+            value: 1
+          - labels: '{instance="jumped"}'
+            value: 1

@@ -7,7 +7,7 @@
 use super::{Alert, Severity};
 
 /// All of them.
-pub const ALERTS: [Alert; 8] = [
+pub const ALERTS: [Alert; 9] = [
     Alert {
         name: "PdLeader",
         expr: "sum by (job) (yadkv_pd_leads) != 1",
@@ -55,6 +55,14 @@ pub const ALERTS: [Alert; 8] = [
         severity: Severity::Warning,
         summary: "What transactions replaced is kept for {{ $value | humanizeDuration }}",
         description: "It should go after gc.life, ten minutes if nothing else is set. A barrier keeps it, or a region without a leader. The disks fill, and scans look over it.",
+    },
+    Alert {
+        name: "PdClock",
+        expr: "abs(yadkv_pd_clock_offset_seconds) > 5 or increase(yadkv_pd_clock_jumps_total[10m]) > 0",
+        hold: "1m",
+        severity: Severity::Warning,
+        summary: "The wall clock of {{ $labels.instance }} has jumped or differs from the cluster clock",
+        description: "Timestamps keep advancing at about the real rate. If most PD members have a wall clock that stays ahead for 15 minutes, timestamps follow it, and that cannot be undone. Correct the clock before then.",
     },
     Alert {
         name: "Elections",

@@ -22,7 +22,7 @@
 //! `yadkv_consensus::FAMILIES`, the state's with [`FAMILIES`].
 //!
 //! *What is where*: [`member`] the replica · [`roster`] all of them · [`cluster`] the replicated state · [`region_map`] and [`pending`]
-//! the map and what does not tile yet · [`tso`], [`ids`] numbers given out once · [`reports`] heartbeats, [`load`] what they say of work ·
+//! the map and what does not tile yet · [`tso`], [`ids`] numbers given out once · [`clock`] the time behind timestamps · [`reports`] heartbeats, [`load`] what they say of work ·
 //! [`schedule`] balance · [`bootstrap`] the first regions · [`answer`] responses · [`border`] what callers
 //! are shown · [`record`] bytes on disk.
 //!
@@ -37,6 +37,7 @@
 pub mod answer;
 pub mod bootstrap;
 pub mod border;
+pub mod clock;
 pub mod cluster;
 pub mod config;
 pub mod gc;

@@ -4,6 +4,9 @@
 //! an entry of that term was applied. The member sends a block out only if its lease still covers a clock
 //! read after [`Oracle::take`].
 //!
+//! The member passes the cluster clock ([`crate::clock`]) in place of the wall clock, so the physical part neither follows a jump
+//! at once nor stands still after one.
+//!
 //! *Types to know*: [`Oracle`], [`Block`], [`Taken`].
 //!
 //! *Life of a block*: `take(count)` → physical follows the wall clock forwards, never back; logical counts

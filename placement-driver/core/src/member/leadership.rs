@@ -24,7 +24,7 @@ use crate::pending::Pending;
 use crate::planted::{self, Planted};
 use crate::reports::Reports;
 use crate::schedule::operator::Operators;
-use crate::tso::Oracle;
+use crate::tso::{AHEAD_MAX_MS, Oracle};
 use crate::waits::Waits;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_consensus::Role;
@@ -180,6 +180,7 @@ impl Member {
         } else {
             self.cluster.tso_bound_ms()
         };
+        self.clock.lead(bound.saturating_sub(AHEAD_MAX_MS));
         let mut office = Office {
             term,
             oracle: Oracle::new(bound, now),

@@ -183,6 +183,8 @@ impl Member {
             begun: self.lives.begun,
             waits: self.lives.begun && self.holds_nothing(),
             commands: release::COMMANDS,
+            wall_ms: self.clock.wall_ms(),
+            cluster_ms: self.clock.cluster_ms(),
         })
     }
 

@@ -71,6 +71,7 @@ pub use lives::Standing;
 pub use order::{Order, OrderReply, StoreOrder};
 pub use sending::Transfers;
 
+use crate::clock::ClusterClock;
 use crate::cluster::Cluster;
 use crate::config::{Config, ConfigError, HOLD_MAX, MemberAddress};
 use crate::record::LoadError;
@@ -89,7 +90,7 @@ use yadkv_proto::id::{ClusterId, Index, PeerId, RegionId, Term};
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::state_message::What;
-use yadkv_proto::yadkvpb::{Envelope, RaftMessage, StateMessage};
+use yadkv_proto::yadkvpb::{Envelope, Greeting, RaftMessage, StateMessage};
 
 /// Group id of the placement driver's own Raft group.
 pub const GROUP: RegionId = RegionId(0);
@@ -184,6 +185,7 @@ pub struct Member {
     node: Node,
     cluster: Cluster,
     leadership: Leadership,
+    clock: ClusterClock,
     /// Calls that are looked at again when something changed, oldest first, with their deadline.
     parked: VecDeque<(Call, Moment)>,
     /// Whether something changed for the parked calls.
@@ -256,6 +258,7 @@ impl Member {
             node,
             cluster,
             leadership: Leadership::Follower,
+            clock: ClusterClock::new(now),
             parked: VecDeque::new(),
             retry: false,
             retry_in_round: false,
@@ -284,6 +287,7 @@ impl Member {
 
     /// Takes one input. `now` is read before the call.
     pub fn handle(&mut self, input: Input, now: Now) {
+        let now = self.read_clock(now);
         match input {
             Input::Tick => self.tick(now),
             Input::GoOn => self.schedule(now),
@@ -303,6 +307,20 @@ impl Member {
         self.settle(now);
     }
 
+    /// Replaces the wall clock in `now` with the cluster clock. Every entry point that uses the time of day calls this first.
+    fn read_clock(&mut self, now: Now) -> Now {
+        let is_leader = matches!(self.leadership, Leadership::Leader(_));
+        self.clock.read(now, is_leader)
+    }
+
+    /// Records the clocks that another member has sent with a message.
+    fn observe_clocks(&mut self, from: PeerId, greeting: Greeting) {
+        self.clock.observe_wall(from, greeting.wall_ms);
+        if self.node.leader() == Some(from) {
+            self.clock.follow_leader(greeting.cluster_ms);
+        }
+    }
+
     /// Lets a member lead that is up, if there is one.
     fn hand_over(&mut self, now: Now) {
         let others = self.roster.voters().into_iter();
@@ -318,6 +336,7 @@ impl Member {
     /// Releases what the lease at `now` allows, proposes what is queued, and collects what is to be written and sent. `now` is read after the last input was handled: a lease judged by an older reading could
     /// cover an answer made after it ended.
     pub fn round(&mut self, now: Now) -> Result<Option<Round>, Fatal> {
+        let now = self.read_clock(now);
         self.release(now);
         if std::mem::take(&mut self.retry_in_round) {
             self.retry = true;
@@ -359,6 +378,7 @@ impl Member {
 
     /// The round's batch was written, and synced if it had to be; what it returns is to be sent.
     pub fn persisted(&mut self, round: Round, now: Now) -> Result<Vec<Envelope>, Fatal> {
+        let now = self.read_clock(now);
         let mut send = Vec::new();
         match round.work {
             Work::Raft(ready) => {
@@ -434,6 +454,7 @@ impl Member {
             Admitted::State(message) => self.state_message(from, *message, now),
             Admitted::Nothing => {}
         }
+        self.observe_clocks(from, greeting.unwrap_or_default());
     }
 
     fn state_message(&mut self, from: PeerId, message: StateMessage, now: Now) {
@@ -572,6 +593,11 @@ impl Member {
     /// What this member is entitled to.
     pub fn leadership(&self) -> &Leadership {
         &self.leadership
+    }
+
+    /// Returns this member's copy of the cluster clock.
+    pub fn clock(&self) -> &ClusterClock {
+        &self.clock
     }
 
     /// The settings it runs with.

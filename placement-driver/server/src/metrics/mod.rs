@@ -10,8 +10,10 @@
 //!
 //! *Next stop*: [`crate::http`].
 
+mod clock;
 pub mod cluster;
 
+use clock::Clock;
 use yadkv_metrics::{
     Description, Error, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, Meters,
     about, level,
@@ -51,6 +53,7 @@ pub struct Metrics {
     log_entries: IntGauge,
     map_stores: IntGauge,
     map_regions: IntGauge,
+    clock: Clock,
 }
 
 impl Metrics {
@@ -74,6 +77,7 @@ impl Metrics {
             refused,
             forwarded,
             state_transfers,
+            clock: Clock::new(meters)?,
             log_write_seconds: meters.times(about(
                 "log_write_seconds",
                 "Time to write a batch of log entries, with its fsync.",
@@ -132,6 +136,7 @@ impl Metrics {
         self.term.set(level(member.term().0));
         self.waiting.set(level(member.waiting()));
         self.log_entries.set(level(member.log_entries()));
+        self.clock.show(member.clock());
         let cluster = member.cluster();
         self.map_stores.set(level(cluster.stores().len()));
         self.map_regions.set(level(cluster.regions().len()));
