@@ -236,7 +236,9 @@ fn place_complaints(
     let mut complaints = Vec::new();
     for ((id, region), asked) in regions.iter().zip(wishes.values()) {
         let mut stores = region.peers.iter().map(|peer| peer.store_id);
-        if let Some(store) = stores.find(|store| drained.contains(store)) {
+        if let Some(store) =
+            stores.find(|store| drained.contains(store) && !asked.kept.contains(store))
+        {
             complaints.push(format!(
                 "region {id} is still on store {store}, which is drained"
             ));

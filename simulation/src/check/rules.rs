@@ -6,7 +6,7 @@
 //! *Next stop*: [`crate::nemesis::wish`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use yadkv_placement_core::cluster::Cluster;
+use yadkv_placement_core::cluster::{Cluster, is_drained};
 use yadkv_proto::metapb::{Region, Store, StoreState};
 use yadkv_proto::storagepb::{Place, Rule};
 
@@ -19,7 +19,9 @@ pub struct Asked {
     pub learners: usize,
     /// Stores that may have replicas, and their zones.
     pub stores: BTreeMap<u64, usize>,
-    /// Those of them one of which is to lead.
+    /// Drained stores that keep their replica, because the rule allows no other store for it.
+    pub kept: BTreeSet<u64>,
+    /// The stores in use of which one is to lead.
     pub leaders: BTreeSet<u64>,
 }
 
@@ -39,24 +41,33 @@ pub fn asked(cluster: &Cluster, region: &Region) -> Asked {
         Some((store.id, zone.value.parse().ok()?))
     };
     let in_use: BTreeMap<u64, usize> = in_use.filter_map(at).collect();
-    let those = |places: &[Place]| {
+    let drained = cluster.stores().values().filter(|store| is_drained(store));
+    let drained: BTreeMap<u64, usize> = drained.filter_map(at).collect();
+    let those = |among: &BTreeMap<u64, usize>, places: &[Place]| {
         let fits = |zone: &usize| {
             let has = |place: &Place| place.values.contains(&zone.to_string());
             places.iter().all(has)
         };
-        let mut those = in_use.clone();
+        let mut those = among.clone();
         those.retain(|_, zone| fits(zone));
         those
     };
-    let mut stores = those(rule.map_or(&[][..], |rule| &rule.stores));
+    let allowed = rule.map_or(&[][..], |rule| &rule.stores);
+    let mut stores = those(&in_use, allowed);
+    let holds = |store: &u64| region.peers.iter().any(|peer| peer.store_id == *store);
+    let has_no_target = !allowed.is_empty() && stores.len() < VOTERS && stores.keys().all(holds);
+    let mut kept = those(&drained, allowed);
+    kept.retain(|store, _| has_no_target && holds(store));
+    stores.extend(&kept);
     if stores.len() < VOTERS {
-        stores = in_use.clone();
+        stores.extend(&in_use);
     }
     let learners = rule.map_or(0, |rule| rule.learners as usize);
-    let leaders = those(rule.map_or(&[][..], |rule| &rule.leaders));
+    let leaders = those(&in_use, rule.map_or(&[][..], |rule| &rule.leaders));
     Asked {
         learners: learners.min(in_use.len().saturating_sub(VOTERS)),
         stores,
+        kept: kept.into_keys().collect(),
         leaders: leaders.into_keys().collect(),
     }
 }
