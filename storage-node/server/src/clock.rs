@@ -5,13 +5,16 @@
 //! *Next stop*: `yadkv_proto::time`.
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
+use std::time::{SystemTime, UNIX_EPOCH};
 use yadkv_proto::time::{Moment, Now};
 
 /// Both clocks.
 pub fn now() -> Now {
+    // The standard library calls the C library, where tests can replace the wall clock (`tests/clock`); rustix bypasses it.
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH);
     Now {
         moment: moment(),
-        wall_ms: nanos(clock_gettime(ClockId::Realtime)) / 1_000_000,
+        wall_ms: wall.map_or(0, |wall| wall.as_millis() as u64),
     }
 }
 
