@@ -76,6 +76,7 @@ const PD: &[Naming] = &[
             "leads", "term", "leader_", "log_", "raft_", "state_", "map_",
         ],
     ),
+    ("Clocks", &["clock_"]),
     ("Connections", &["runtime_"]),
 ];
 const CLIENT: &[Naming] = &[
