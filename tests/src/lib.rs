@@ -17,6 +17,7 @@ pub mod certificates;
 pub mod clocks;
 pub mod demo;
 pub mod disk;
+pub mod go;
 pub mod hot;
 pub mod http;
 pub mod load;
@@ -25,8 +26,10 @@ pub mod network;
 pub mod process;
 pub mod prometheus;
 pub mod recorder;
+pub mod regions;
 pub mod repair;
 pub mod scatter;
+pub mod shared_cluster;
 pub mod storm;
 pub mod tools;
 
