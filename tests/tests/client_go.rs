@@ -191,6 +191,11 @@ async fn pessimistic_transactions_that_prewrite_each_others_keys_end_soon() {
 }
 
 #[tokio::test]
+async fn a_reverse_scan_returns_all_keys_while_regions_merge() {
+    run("reverse-scan-during-merge").await;
+}
+
+#[tokio::test]
 async fn a_pipelined_transaction_gets_an_error() {
     run("pipelined").await;
 }
