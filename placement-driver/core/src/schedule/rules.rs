@@ -39,6 +39,9 @@ pub struct Ruled {
     learner_stores: Option<BTreeSet<StoreId>>,
 }
 
+/// A role, the number of stores that a rule requires for it, and the test for a matching store.
+type Demand<'a> = (&'static str, u32, &'a dyn Fn(StoreId) -> bool);
+
 impl Ruled {
     fn new(rule: &Rule, stores: &BTreeMap<StoreId, Store>, replicas: u32) -> Self {
         let chosen = |places: &[Place]| {
@@ -100,7 +103,7 @@ impl Ruled {
     /// Explains why the rule cannot be satisfied without `store`, if the stores in `others` are all that remain.
     pub fn needs(&self, store: StoreId, others: &[StoreId]) -> Option<String> {
         let learns = |id| self.learners > 0 && self.teaches(id);
-        let demands: [(&str, u32, &dyn Fn(StoreId) -> bool); 4] = [
+        let demands: [Demand<'_>; 4] = [
             ("voters", self.replicas, &|id| self.allows(id)),
             ("learners", self.learners, &learns),
             (
