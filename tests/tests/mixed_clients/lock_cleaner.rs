@@ -4,7 +4,7 @@
 
 use crate::clients::connect_rust;
 use crate::coverage::Event;
-use crate::run::{CALL_LIMIT, Phase, Run, within};
+use crate::run::{Phase, Run, within};
 use crate::workload::GROUP_PREFIX;
 use std::time::Duration;
 use tikv_client::transaction::ResolveLocksOptions;
@@ -12,6 +12,8 @@ use tikv_client::{Timestamp, TimestampExt};
 
 /// The age of the locks to resolve. It exceeds the 3 s TTL of most locks, which leaves those to the clients that meet them.
 const LOCK_AGE_MS: i64 = 4000;
+/// One call resolves the old transactions of a region one after another, each with retries of its own.
+const CLEANUP_LIMIT: Duration = Duration::from_secs(120);
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Resolves old locks until the future is dropped.
@@ -36,7 +38,7 @@ pub(crate) async fn clean_up_locks(run: &Run) {
         let range = GROUP_PREFIX.to_owned()..format!("{GROUP_PREFIX}~");
         let cleanup = client.cleanup_locks(range, &safe_point, ResolveLocksOptions::default());
         // The call can fail while a store is down or a region changes. The next one tries again.
-        let result = within(CALL_LIMIT, "cleanup_locks", cleanup).await;
+        let result = within(CLEANUP_LIMIT, "cleanup_locks", cleanup).await;
         if result.is_ok_and(|result| result.resolved_locks > 0) {
             run.count(Event::LocksCleanedUp);
         }

@@ -60,6 +60,10 @@ func stalePrimary(old oldPrimary, resolve resolver) {
 		if request.Type == tikvrpc.CmdPessimisticRollback && (old == leftLocked || containsKey(request.PessimisticRollback().Keys, b)) {
 			return &tikvrpc.Response{Resp: &kvrpcpb.PessimisticRollbackResponse{}}, nil
 		}
+		// A late heartbeat for the old primary would extend its lock by the TTL that is meant for the new one.
+		if request.Type == tikvrpc.CmdTxnHeartBeat && string(request.TxnHeartBeat().PrimaryLock) == string(a) {
+			return drop()
+		}
 		if isCommitOf(request, d) {
 			committing.fire()
 			<-resolved.fired
