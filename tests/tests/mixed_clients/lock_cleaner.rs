@@ -5,16 +5,18 @@
 use crate::clients::connect_rust;
 use crate::coverage::Event;
 use crate::run::{Phase, Run, within};
-use crate::workload::GROUP_PREFIX;
+use crate::workload::Group;
 use std::time::Duration;
 use tikv_client::transaction::ResolveLocksOptions;
 use tikv_client::{Timestamp, TimestampExt};
 
 /// The age of the locks to resolve. It exceeds the 3 s TTL of most locks, which leaves those to the clients that meet them.
 const LOCK_AGE_MS: i64 = 4000;
+/// How many groups before the current one can have locks that have just reached that age.
+const GROUPS: u64 = 6;
+const INTERVAL: Duration = Duration::from_millis(500);
 /// One call resolves the old transactions of a region one after another, each with retries of its own.
 const CLEANUP_LIMIT: Duration = Duration::from_secs(120);
-const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Resolves old locks until the future is dropped.
 pub(crate) async fn clean_up_locks(run: &Run) {
@@ -35,12 +37,17 @@ pub(crate) async fn clean_up_locks(run: &Run) {
         // The call rolls transactions back whatever their TTL, so its safe point must stay below every open one.
         let below_open = oldest_open.map_or(u64::MAX, |start_ts| start_ts.saturating_sub(1));
         let safe_point = Timestamp::from_version(old.version().min(below_open));
-        let range = GROUP_PREFIX.to_owned()..format!("{GROUP_PREFIX}~");
-        let cleanup = client.cleanup_locks(range, &safe_point, ResolveLocksOptions::default());
-        // The call can fail while a store is down or a region changes. The next one tries again.
-        let result = within(CLEANUP_LIMIT, "cleanup_locks", cleanup).await;
-        if result.is_ok_and(|result| result.resolved_locks > 0) {
-            run.count(Event::LocksCleanedUp);
+        // After a region error this client scans every later region of the range again, because it keeps the range's end
+        // when it shards `ScanLock`. That multiplies its requests while a store is down, so each call covers one group.
+        let current = run.current_group().0;
+        for group in (current.saturating_sub(GROUPS)..=current).map(Group) {
+            let options = ResolveLocksOptions::default();
+            let cleanup = client.cleanup_locks(group.range(), &safe_point, options);
+            // The call can fail while a store is down or a region changes. The next round tries again.
+            let result = within(CLEANUP_LIMIT, "cleanup_locks", cleanup).await;
+            if result.is_ok_and(|result| result.resolved_locks > 0) {
+                run.count(Event::LocksCleanedUp);
+            }
         }
     }
 }

@@ -12,9 +12,6 @@ const GROUP_TIME: Duration = Duration::from_secs(2);
 const ACCOUNTS: u64 = 8;
 const LISTS: u64 = 4;
 
-/// The prefix of all accounts and lists.
-pub(crate) const GROUP_PREFIX: &str = "group/";
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ClientKind {
     Go,
@@ -71,7 +68,7 @@ impl Group {
     }
 
     fn key(self, name: &str) -> String {
-        format!("{GROUP_PREFIX}{:04}/{name}", self.0)
+        format!("group/{:04}/{name}", self.0)
     }
 
     fn accounts(self) -> Vec<String> {
