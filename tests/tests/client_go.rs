@@ -206,6 +206,11 @@ async fn reads_return_the_commit_ts_of_a_committed_key_that_is_still_locked() {
 }
 
 #[tokio::test]
+async fn rc_check_ts_reads_fail_on_a_newer_version() {
+    run("read-committed-with-checks").await;
+}
+
+#[tokio::test]
 async fn a_commit_in_flight_when_the_leader_steps_down_is_not_reported_as_failed() {
     let cluster = Cluster::start_behind_network(&[NO_BALANCING]);
     run_on(&cluster, "leader-steps-down-2pc").await;
