@@ -149,7 +149,7 @@ async fn post_keyspace(browser: &Browser, url: &str, name: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_foreign_page_in_a_real_browser_changes_nothing() {
-    let driver = Driver::start().expect("install Debian's chromium and chromium-driver");
+    let driver = Driver::start();
     let cluster = Cluster::start(&[]);
     let (pd, store) = (&cluster.endpoints[0], &cluster.status[0]);
     // Chromium resolves this name to PD's loopback address, as it would after DNS rebinding.

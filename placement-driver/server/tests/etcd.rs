@@ -64,7 +64,11 @@ async fn range_options_are_honoured_or_refused() {
         let response = range(&kv, |request| {
             (request.key, request.range_end) = (start.into(), end.into());
         });
-        let expected = is_covered.then(|| found.clone()).unwrap_or_default();
+        let expected = if is_covered {
+            found.clone()
+        } else {
+            (0, Vec::new())
+        };
         assert_eq!(response.await.unwrap(), expected, "{start:?} to {end:?}");
     }
     let keys = range(&kv, |request| request.keys_only = true).await;

@@ -64,7 +64,7 @@ pub(crate) async fn pause_after_prewrite(
 pub(crate) async fn async_commit_and_die(
     endpoints: Vec<String>,
     work: impl AsyncFnOnce(&mut Transaction) + Send + 'static,
-) -> tikv_client::Result<Timestamp> {
+) -> Result<Timestamp, Box<tikv_client::Error>> {
     let client = tokio::task::spawn_blocking(move || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         builder.enable_all().build().unwrap().block_on(async {
@@ -72,7 +72,7 @@ pub(crate) async fn async_commit_and_die(
             let txn = client.begin_with_options(options().use_async_commit());
             let mut txn = txn.await.unwrap();
             work(&mut txn).await;
-            txn.commit().await.map(Option::unwrap)
+            txn.commit().await.map(Option::unwrap).map_err(Box::new)
         })
     });
     client.await.unwrap()
