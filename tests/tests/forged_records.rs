@@ -5,12 +5,17 @@ use rustix::process::Signal;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options};
 use yadkv_tests::{Cluster, Process, eventually};
 
 const PATIENCE: Duration = Duration::from_secs(120);
-const FILLER_BYTES: usize = 500_000;
+/// With the size of [`filler`], this makes 40 MB.
+const FILLERS_MIN: usize = 80;
+
+fn filler(number: usize) -> Vec<u8> {
+    vec![number as u8; 500_000]
+}
 
 /// Encodes a format 1 sync marker that says that a very late record was durable.
 fn record(segment: u32) -> Vec<u8> {
@@ -55,18 +60,24 @@ async fn stores_restart_after_a_value_of_forged_records() {
     raw.delete("forged").await.unwrap();
 
     // Further writes overwrite the recycled file, so the stores also restart while it still holds the value.
-    let mut restarted_with_value = false;
-    for number in 0..80_u8 {
-        raw.put("filler", vec![number; FILLER_BYTES]).await.unwrap();
+    let (mut restarted_with_value, began) = (false, Instant::now());
+    let mut writes = 0;
+    while writes < FILLERS_MIN || !restarted_with_value {
+        if writes >= FILLERS_MIN {
+            // Log truncation runs on a timer, so it can lag behind a fast writer.
+            assert!(began.elapsed() < PATIENCE, "no store recycled a segment");
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        writes += 1;
+        raw.put("filler", filler(writes)).await.unwrap();
         if !restarted_with_value && first_segments.iter().any(FirstSegment::is_recycled) {
             restart(&mut cluster);
             restarted_with_value = true;
         }
     }
-    assert!(restarted_with_value, "no store recycled its first segment");
     restart(&mut cluster);
     assert_eq!(raw.get("forged").await.unwrap(), None);
-    assert!(raw.get("filler").await.unwrap().unwrap() == vec![79; FILLER_BYTES]);
+    assert!(raw.get("filler").await.unwrap().unwrap() == filler(writes));
 }
 
 /// Stops all stores cleanly, starts them, and waits until they are ready.
