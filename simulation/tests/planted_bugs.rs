@@ -493,7 +493,8 @@ fn a_read_before_the_safe_point() {
 
 #[test]
 fn a_refusal_by_who_leads_no_more() {
-    found_by_doubts(Planted::VerdictUnconfirmed, &["although it was deleted"]);
+    let signs = ["although it was deleted", "is told that a key exists"];
+    found_by_doubts(Planted::VerdictUnconfirmed, &signs);
 }
 
 #[test]
