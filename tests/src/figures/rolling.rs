@@ -45,13 +45,15 @@ pub(crate) fn upgrade() -> Vec<Figure> {
         program: Some(PathBuf::from(older)),
         ..Setup::default()
     });
+    cluster.wait_until_leaders_are_spread();
+    let had_transactions = transact(&cluster);
     let figures = renew_all(&mut cluster, "upgraded", |cluster, renewed| {
         if renewed == 1 {
             exchange_replicas(cluster);
         }
         if renewed == NODES {
-            let begins = transact(cluster);
-            assert!(!begins, "old placement drivers know of no transaction");
+            let reason = "the release of PD decides whether transactions are served";
+            assert_eq!(transact(cluster), had_transactions, "{reason}");
         }
     });
     eventually("transactions are served", PATIENCE, || {
