@@ -128,6 +128,19 @@ struct Vitals {
     contended: Arc<Contended>,
 }
 
+/// State that lasts as long as the region's key range. A split or merge starts a new one.
+///
+/// All views of one range share it, because a request can hold its view across any number of membership changes and must still
+/// notice a later split.
+#[derive(Debug, Default)]
+struct RangeState {
+    latches: Arc<Latches>,
+    horizon: Arc<Horizon>,
+    met: Met,
+    /// The regions that have replaced this range.
+    successors: OnceLock<Vec<Region>>,
+}
+
 /// What a replica leaves that has let go ([`crate::store`], merges): nobody answers for it, but others here may read its
 /// data and its log until a snapshot has taken their place.
 #[derive(Debug)]
@@ -152,15 +165,7 @@ pub struct RegionView {
     peer: Peer,
     vitals: Arc<Vitals>,
     delegate: ArcSwapOption<Delegate>,
-    /// Transactional commands under way, one after the other for each key. Those that were judged under other borders are not
-    /// proposed any more: a view with new ones begins without.
-    latches: Arc<Latches>,
-    /// How far transactions have read, and what is being committed. Likewise.
-    horizon: Arc<Horizon>,
-    /// Transactions that may have to be settled.
-    met: Met,
-    /// What took this view's place.
-    successors: OnceLock<Vec<Region>>,
+    range_state: Arc<RangeState>,
     /// The replica has let go.
     remains: OnceLock<Remains>,
 }
@@ -189,7 +194,7 @@ impl RegionView {
         next.siblings = siblings;
         next.merged = self.merged.clone();
         if planted::is(Planted::MarkKeptOverMerge) {
-            next.horizon.keep(&self.horizon);
+            next.horizon().keep(self.horizon());
         }
         next
     }
@@ -201,8 +206,7 @@ impl RegionView {
         let mut next = Self::with_vitals(region, own, self.vitals.clone());
         next.siblings = self.siblings.clone();
         next.merged = self.merged.clone();
-        next.latches = self.latches.clone();
-        next.horizon = self.horizon.clone();
+        next.range_state = self.range_state.clone();
         next
     }
 
@@ -216,10 +220,7 @@ impl RegionView {
             peer,
             vitals,
             delegate: ArcSwapOption::empty(),
-            latches: Arc::default(),
-            horizon: Arc::default(),
-            met: Met::default(),
-            successors: OnceLock::new(),
+            range_state: Arc::default(),
             remains: OnceLock::new(),
         }
     }
@@ -327,7 +328,7 @@ impl RegionView {
     pub fn set_office(&self, term: Term) {
         self.vitals.ready.store(0, Ordering::SeqCst);
         self.vitals.office.store(term.0, Ordering::SeqCst);
-        self.latches.dismiss();
+        self.latches().dismiss();
     }
 
     /// An entry of the term in which this replica leads is applied: what is stored has everything from before.
@@ -342,7 +343,7 @@ impl RegionView {
         let term = Term(self.vitals.ready.load(Ordering::SeqCst));
         let wiped = self.vitals.wiped.load(Ordering::SeqCst);
         let wipes = self.vitals.wipes.load(Ordering::SeqCst);
-        let may = term != Term(0) && wipes == wiped && self.successors.get().is_none();
+        let may = term != Term(0) && wipes == wiped && self.successors().is_none();
         (may && !self.is_over()).then_some(JudgedIn { term, wipes })
     }
 
@@ -354,12 +355,12 @@ impl RegionView {
 
     /// Transactional commands under way.
     pub fn latches(&self) -> &Arc<Latches> {
-        &self.latches
+        &self.range_state.latches
     }
 
     /// How far transactions have read, and what is being committed.
     pub fn horizon(&self) -> &Arc<Horizon> {
-        &self.horizon
+        &self.range_state.horizon
     }
 
     /// What was read of it here.
@@ -382,21 +383,21 @@ impl RegionView {
 
     /// Transactions that may have to be settled.
     pub fn met(&self) -> &Met {
-        &self.met
+        &self.range_state.met
     }
 
     /// Queues locks that commands leave to the store's lock resolver.
     pub fn defer(&self, locks: &[Deferred]) {
         if !locks.is_empty() {
-            self.met.note_deferred(locks);
+            self.met().note_deferred(locks);
             self.contend();
         }
     }
 
     /// Queues the async-commit locks that a response shows.
     pub fn meet_all(&self, context: Option<&Context>, answer: &StoreResponse) {
-        self.met.note_all(context, answer);
-        if self.met.any() {
+        self.met().note_all(context, answer);
+        if self.met().any() {
             self.contend();
         }
     }
@@ -456,17 +457,17 @@ impl RegionView {
 
     /// The region is cut into `successors`: withdraws the delegate, for good.
     pub fn retire(&self, successors: Vec<Region>) {
-        let first = self.successors.set(successors).is_ok();
+        let first = self.range_state.successors.set(successors).is_ok();
         assert!(first, "a view is followed once");
         self.withdraw();
-        self.latches.dismiss();
+        self.latches().dismiss();
     }
 
     /// The replica is over: before any of its data is deleted. Nothing read from now on is answered.
     pub fn end(&self) {
         self.vitals.over.store(true, Ordering::SeqCst);
         self.withdraw();
-        self.latches.dismiss();
+        self.latches().dismiss();
     }
 
     /// The replica applies nothing any more, in this life of the store: an entry has to read what is damaged.
@@ -520,7 +521,7 @@ impl RegionView {
 
     /// What took this view's place, if something did.
     pub fn successors(&self) -> Option<&Vec<Region>> {
-        self.successors.get()
+        self.range_state.successors.get()
     }
 
     // ANCHOR: check
@@ -596,10 +597,11 @@ impl Directory {
 
     /// The views in which transactions wait for locks, or have met some that may have to be settled.
     pub fn contended(&self) -> Vec<Arc<RegionView>> {
-        let views = self.views.load();
+        // The view is loaded under the set's lock. One loaded earlier could predate a split, and the region would then leave the
+        // set although a command has just begun to wait in its new view.
         let look = |region| {
-            let view = views.get(&region)?;
-            (view.met.any() || view.latches.blocks()).then(|| view.clone())
+            let view = self.get(region)?;
+            (view.met().any() || view.latches().blocks()).then_some(view)
         };
         self.contended.look(look)
     }

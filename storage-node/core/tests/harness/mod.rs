@@ -54,7 +54,7 @@ pub struct Running {
     pub applier: Applier,
     pub front: Front,
     /// Transactional commands to be judged.
-    desk: Arc<Desk>,
+    pub desk: Arc<Desk>,
     places: Places,
     moves: VecDeque<Move>,
     forget: Vec<RegionId>,

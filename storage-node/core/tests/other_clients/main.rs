@@ -4,6 +4,7 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 mod options;
+mod region_changes;
 mod resolvers;
 mod waits;
 

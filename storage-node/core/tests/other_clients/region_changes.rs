@@ -1,0 +1,107 @@
+//! Requests that wait for a thread while their region changes its membership and then splits.
+
+use crate::harness::{Answer, Cluster, Running};
+use crate::{key, response, ts};
+use yadkv_proto::eraftpb::ConfChangeType;
+use yadkv_proto::id::RegionId;
+use yadkv_proto::kvrpcpb::*;
+use yadkv_proto::metapb::Peer;
+use yadkv_proto::pdpb::ChangePeer;
+use yadkv_storage_core::message::{ChangeTask, Input};
+use yadkv_storage_core::read::ConfirmedRead;
+use yadkv_storage_core::respond::{Kind, Responder};
+use yadkv_storage_core::txn::command::Judges;
+
+fn leader(cluster: &Cluster) -> &Running {
+    let store = &cluster.stores[&cluster.leader(1).unwrap()];
+    store.running.as_ref().unwrap()
+}
+
+fn add_learner(cluster: &mut Cluster) {
+    let learner = Peer {
+        id: 1000,
+        store_id: 4,
+        ..Default::default()
+    };
+    let task = ChangeTask {
+        epoch: cluster.region(1).unwrap().region_epoch.unwrap(),
+        changes: vec![ChangePeer {
+            peer: Some(learner),
+            change_type: ConfChangeType::AddLearnerNode as i32,
+        }],
+    };
+    let store = cluster.leader(1).unwrap();
+    cluster.input(store, Input::ChangePeers(RegionId(1), task));
+    cluster.settle();
+    assert_eq!(cluster.region(1).unwrap().peers.len(), 4);
+}
+
+fn split(cluster: &mut Cluster) {
+    let done: SplitRegionResponse = cluster.ask(SplitRegionRequest {
+        context: cluster.route("a"),
+        split_keys: vec![key("f")],
+        ..Default::default()
+    });
+    assert_eq!((done.region_error, done.regions.len()), (None, 2));
+}
+
+#[test]
+fn a_delayed_lock_request_does_not_wait_in_the_queue_of_the_old_range() {
+    let mut cluster = Cluster::of_two_regions();
+    cluster.lock(ts(0), "a", "a");
+    let request = PessimisticLockRequest {
+        wait_timeout: 500,
+        ..cluster.lock_request(ts(1), "a", "a")
+    };
+    let answer = cluster.submit(cluster.leader(1).unwrap(), request.into());
+    let delayed = leader(&cluster).desk.next().unwrap();
+    add_learner(&mut cluster);
+    split(&mut cluster);
+    leader(&cluster).desk.take(delayed);
+    cluster.ticks(10);
+    let error = response::<PessimisticLockResponse>(&answer).region_error;
+    assert!(error.unwrap().epoch_not_match.is_some());
+}
+
+/// Another store may lead the new region by then, so the local data proves nothing.
+#[test]
+fn a_delayed_read_is_not_served_for_the_old_range() {
+    let mut cluster = Cluster::of_two_regions();
+    let answer = Answer::default();
+    let slot = answer.0.clone();
+    let reply = Box::new(move |response| *slot.lock().unwrap() = Some(response));
+    let request = GetRequest {
+        context: cluster.route("a"),
+        key: key("a"),
+        version: ts(0),
+        ..Default::default()
+    };
+    let peer = leader(&cluster).worker.peer(RegionId(1)).unwrap();
+    let delayed = ConfirmedRead {
+        view: peer.view().clone(),
+        office: Some(peer.node().term()),
+        request: request.into(),
+        responder: Responder::new(Kind::KvGet, reply),
+    };
+    add_learner(&mut cluster);
+    split(&mut cluster);
+    delayed.serve(&cluster.stores[&cluster.leader(1).unwrap()].kv);
+    let error = response::<GetResponse>(&answer).region_error;
+    assert!(error.unwrap().epoch_not_match.is_some());
+}
+
+#[test]
+fn a_membership_change_keeps_the_queue_of_the_lock_resolver() {
+    let mut cluster = Cluster::of_two_regions();
+    cluster.prewrite(PrewriteRequest {
+        use_async_commit: true,
+        ..cluster.prewrite_request(ts(0), "z", "a")
+    });
+    cluster.send(ResolveLockRequest {
+        context: cluster.route("a"),
+        start_version: ts(0),
+        ..Default::default()
+    });
+    add_learner(&mut cluster);
+    assert_eq!(cluster.handed_to_resolver("a").len(), 1);
+}
