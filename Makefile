@@ -13,7 +13,7 @@ PROGRAM := target/release/yadkv
 # Parts of the names of tests to leave out. Without root, use `make test SKIP=a_disk_that`.
 SKIP :=
 
-# scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
+# xtask/scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
 export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)
 
 .PHONY: playground test test-long lint setup rocksdb setup-test setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
@@ -38,42 +38,42 @@ test-long: setup-test
 	$(MAKE) planted-bugs
 
 lint: rocksdb
-	@scripts/test-tools go
+	@xtask/scripts/test-tools go
 	@files=$$(gofmt -l tests/clients/go) && [ -z "$$files" ] || { echo "Format the Go code with: gofmt -w" $$files >&2; exit 1; }
 	cd tests/clients/go && go vet ./...
 	cargo clippy --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
 setup:
-	@scripts/install-packages $(PACKAGES) $(TEST_PACKAGES)
+	@xtask/scripts/install-packages $(PACKAGES) $(TEST_PACKAGES)
 
 # RocksDB, and jemalloc beside it, for every build here, plain `cargo` commands too.
 rocksdb: setup
-	@printf '%s\n' scripts/jemalloc scripts/rocksdb | xargs -P 2 -n 1 env
+	@printf '%s\n' xtask/scripts/jemalloc xtask/scripts/rocksdb | xargs -P 2 -n 1 env
 
 setup-test: rocksdb
-	@scripts/package-lists
-	@scripts/test-tools
+	@xtask/scripts/package-lists
+	@xtask/scripts/test-tools
 
 setup-bench: rocksdb
-	@scripts/install-packages $(BENCH_PACKAGES)
+	@xtask/scripts/install-packages $(BENCH_PACKAGES)
 
 bench: setup-bench
 	$(if $(filter target/release/yadkv,$(PROGRAM)),cargo build --release --package yadkv)
 	./$(PROGRAM) bench --suite benches --seconds 6 --records 50000
 
 figures: setup-bench
-	@scripts/test-tools debian
-	cargo build --release --package yadkv --package yadkv-simulation --package yadkv-slow-disk --package yadkv-tests
+	@xtask/scripts/test-tools debian
+	cargo build --release --package yadkv --package yadkv-simulation --package yadkv-slow-disk --package yadkv-cluster-benches
 	./target/release/figures
 
 rolling-restart: rocksdb
-	cargo build --release --package yadkv --package yadkv-tests
+	cargo build --release --package yadkv --package yadkv-cluster-benches
 	./target/release/figures rolling-restart
 
 # OLDER=PROGRAM: that of the release the servers run at first.
 rolling-upgrade: rocksdb
-	cargo build --release --package yadkv --package yadkv-tests
+	cargo build --release --package yadkv --package yadkv-cluster-benches
 	OLDER="$(OLDER)" ./target/release/figures rolling-upgrade
 
 soak: rocksdb
@@ -89,19 +89,19 @@ programs: rocksdb
 	cargo test --package yadkv-tests --test programs -- --ignored
 
 demo-data: rocksdb
-	@scripts/package-lists
+	@xtask/scripts/package-lists
 	cargo build --package yadkv
 	cargo test --package yadkv-tests --test demo_data -- --nocapture
 
 optimised: rocksdb
-	scripts/optimise
+	xtask/scripts/optimise
 
 guide:
-	@scripts/install-packages build-essential ca-certificates curl
+	@xtask/scripts/install-packages build-essential ca-certificates curl
 	@command -v mdbook >/dev/null || { \
 		echo "mdBook $(MDBOOK_VERSION) is missing: building it takes about three minutes on an idle core, once"; \
 		cargo install mdbook --locked --version $(MDBOOK_VERSION) --no-default-features --features search; }
-	mdbook build guide
+	mdbook build docs
 	@echo "ready: open target/guide/index.html in a browser"
 
 clean:

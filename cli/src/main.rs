@@ -147,7 +147,7 @@ mod tests {
     /// The handbook has every command of `ctl`, by its whole name.
     #[test]
     fn the_page_of_ctl_is_complete() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../guide/src/operate/ctl.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/ctl.md");
         let page = std::fs::read_to_string(page).expect("a page");
         let cli = Cli::command();
         let ctl = cli.find_subcommand("ctl").expect("a command");

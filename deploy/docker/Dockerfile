@@ -16,7 +16,7 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,target=/root/.cache/yadkv,sharing=locked \
     --mount=type=cache,target=/src/target,sharing=locked \
-    scripts/jemalloc && scripts/rocksdb \
+    xtask/scripts/jemalloc && xtask/scripts/rocksdb \
     && cargo build --profile dist --locked --package yadkv \
     && install -D target/dist/yadkv /out/yadkv
 

@@ -1,6 +1,6 @@
 //! The certificates of a playground with `--tls`.
 //!
-//! | file in `tls/` | content |
+//! | file in `common/tls/` | content |
 //! |---|---|
 //! | `ca.pem` | what servers and clients trust |
 //! | `server.pem`, `server-key.pem` | shown by every server, which is reached at [`HOSTS`] |

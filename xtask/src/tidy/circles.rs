@@ -18,7 +18,7 @@ use syn::visit::{self, Visit};
 
 /// Modules that are in a circle, by the folder of their crate.
 const KNOWN: &[(&str, &[&str])] = &[(
-    "simulation",
+    "tests/simulation",
     &[
         "calls",
         "check::laws",

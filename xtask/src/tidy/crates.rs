@@ -8,13 +8,13 @@ use toml::{Table, Value};
 /// Each crate with the crates of this workspace that it may use (development dependencies included, but for
 /// the integration crate, which stands above all).
 const MAY_USE: &[(&str, &str, &[&str])] = &[
-    ("metrics", "yadkv-metrics", &[]),
+    ("common/metrics", "yadkv-metrics", &[]),
     ("proto", "yadkv-proto", &[]),
-    ("settings", "yadkv-settings", &[]),
-    ("tls", "yadkv-tls", &[]),
-    ("engine", "yadkv-engine", &[]),
+    ("common/settings", "yadkv-settings", &[]),
+    ("common/tls", "yadkv-tls", &[]),
+    ("common/engine", "yadkv-engine", &[]),
     (
-        "consensus",
+        "common/consensus",
         "yadkv-consensus",
         &["yadkv-engine", "yadkv-proto"],
     ),
@@ -60,7 +60,7 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
         &["yadkv-metrics", "yadkv-proto", "yadkv-tls"],
     ),
     (
-        "monitoring",
+        "deploy/monitoring",
         "yadkv-monitoring",
         &[
             "yadkv-client",
@@ -70,7 +70,7 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
         ],
     ),
     (
-        "simulation",
+        "tests/simulation",
         "yadkv-simulation",
         &[
             "yadkv-client",

@@ -1,6 +1,6 @@
 //! The guide: what it includes, what is marked for it, and where its links lead.
 //!
-//! *Place*: a page of `guide/src` shows code of the repository by the name of an anchor, which two comments in the
+//! *Place*: a page of `docs` shows code of the repository by the name of an anchor, which two comments in the
 //! source begin and end. For an anchor that is gone mdBook shows nothing, without a word; this check says it.
 //!
 //! *Types to know*: [`Tree`], all texts by their path, so that the tests need no disk.
@@ -13,14 +13,14 @@
 //! *Limits*: what is known of Markdown is what the pages use: fenced blocks, code in one line, links of the form
 //! `[text](target)`, headings that begin with `#`.
 //!
-//! *Next stop*: `guide/src/SUMMARY.md`.
+//! *Next stop*: `docs/SUMMARY.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Where the pages are.
-const PAGES: &str = "guide/src/";
-const SUMMARY: &str = "guide/src/SUMMARY.md";
+const PAGES: &str = "docs/";
+const SUMMARY: &str = "docs/SUMMARY.md";
 /// What begins and what ends an anchor; spelled apart, so that this file has none.
 const BEGIN: &str = concat!("ANCHOR", ":");
 const END: &str = concat!("ANCHOR", "_END:");
@@ -282,7 +282,7 @@ mod tests {
     fn said(page: &str, source: &str) -> Vec<String> {
         let mut tree = Tree::new();
         tree.insert(SUMMARY.into(), "# Guide\n\n- [One](one.md)\n".into());
-        tree.insert("guide/src/one.md".into(), page.into());
+        tree.insert("docs/one.md".into(), page.into());
         tree.insert("a/b.rs".into(), source.into());
         let mut complaints = Vec::new();
         inspect(&tree, &mut complaints);
@@ -302,15 +302,15 @@ mod tests {
     #[test]
     fn what_an_include_lacks_is_seen() {
         let gone = said(&include("a/c.rs:one"), "");
-        assert_eq!(gone, ["guide/src/one.md:2: a/c.rs does not exist"]);
+        assert_eq!(gone, ["docs/one.md:2: a/c.rs does not exist"]);
         let gone = said(&include("a/b.rs:one"), "fn a() {}\n");
-        assert_eq!(gone, ["guide/src/one.md:2: a/b.rs has no anchor one"]);
+        assert_eq!(gone, ["docs/one.md:2: a/b.rs has no anchor one"]);
         let half = source("one").replace(END, "");
         let half = said(&include("a/b.rs:one"), &half);
         assert_eq!(
             half,
             [
-                "guide/src/one.md:2: a/b.rs has no anchor one",
+                "docs/one.md:2: a/b.rs has no anchor one",
                 "a/b.rs: anchor one has no end"
             ]
         );
@@ -338,10 +338,10 @@ mod tests {
         assert_eq!(
             said(page, ""),
             [
-                "guide/src/one.md:1: two.md is no page of the guide",
-                "guide/src/one.md:2: guide/src/one.md has no heading #gone",
-                "guide/src/one.md:3: ../../a/b.rs is no page of the guide",
-                "guide/src/one.md:4: a/c.rs does not exist",
+                "docs/one.md:1: two.md is no page of the guide",
+                "docs/one.md:2: docs/one.md has no heading #gone",
+                "docs/one.md:3: ../../a/b.rs is no page of the guide",
+                "docs/one.md:4: a/c.rs does not exist",
             ]
         );
     }
@@ -350,12 +350,9 @@ mod tests {
     fn a_page_without_chapter_is_seen() {
         let mut tree = Tree::new();
         tree.insert(SUMMARY.into(), "# Guide\n".into());
-        tree.insert("guide/src/one.md".into(), String::new());
+        tree.insert("docs/one.md".into(), String::new());
         let mut complaints = Vec::new();
         inspect(&tree, &mut complaints);
-        assert_eq!(
-            complaints,
-            ["guide/src/one.md: SUMMARY.md does not lead to it"]
-        );
+        assert_eq!(complaints, ["docs/one.md: SUMMARY.md does not lead to it"]);
     }
 }

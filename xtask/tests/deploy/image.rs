@@ -149,7 +149,7 @@ fn the_health_check_tells_good_from_bad() {
 #[test]
 fn shell_scripts_are_clean() {
     let mut scripts = below("deploy/debian");
-    scripts.extend(below("scripts"));
+    scripts.extend(below("xtask/scripts"));
     scripts.extend([HEALTHCHECK.into(), ".ci/run".into()]);
     let arguments: Vec<_> = scripts.iter().map(String::as_str).collect();
     let output = run("shellcheck", &arguments);

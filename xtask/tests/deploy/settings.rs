@@ -62,7 +62,7 @@ impl Names {
         };
         let mut config = structs(&format!("{folder}/server/src/config.rs"));
         // The section that both have in common.
-        let common = structs("tls/src/settings.rs").remove("Settings");
+        let common = structs("common/tls/src/settings.rs").remove("Settings");
         config.insert("TlsSection".into(), common.unwrap());
         let mut settings = BTreeMap::new();
         for (section, of) in &config["Config"] {

@@ -26,7 +26,7 @@ const LET_GO_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(10);
 /// How long a store may take for its page of metrics.
 const METRICS_MAX: Duration = Duration::from_secs(3);
-/// How long servers may take to stop. Those that `scripts/optimise` trains write a profile then, for seconds each.
+/// How long servers may take to stop. Those that `xtask/scripts/optimise` trains write a profile then, for seconds each.
 const STOP_MAX: Duration = Duration::from_secs(60);
 
 /// Targets by name.

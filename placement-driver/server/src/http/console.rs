@@ -69,7 +69,7 @@ const FILES: [(&str, &str, &str); 8] = files![
 
 macro_rules! handbook {
     ($($name:literal),* $(,)?) => {
-        [$(($name, include_str!(concat!("../../../../guide/src/operate/runbooks/", $name, ".md")))),*]
+        [$(($name, include_str!(concat!("../../../../docs/operate/runbooks/", $name, ".md")))),*]
     };
 }
 

@@ -1,0 +1,426 @@
+//! One seed: a safety phase under faults, a quiet phase that must converge, the checks, a report.
+//!
+//! *Place*: the tests and the binary call [`run`], [`crate::shrink`] calls [`run_plan`] for part of a seed.
+//!
+//! *Life of a seed*:
+//! 1. A cluster of three placement drivers and three to five stores boots and serves.
+//! 2. Clients work and faults strike for [`Plan::safety`]; the laws are checked at every step.
+//! 3. All faults end; clients work on for [`QUIET`]; then every region must have one leader and equal replicas, none of
+//!    them with damaged data, and stores whose disks were lost must have been replaced.
+//! 4. Every key is read once more, and the whole history must be linearizable.
+//!
+//! *Invariants*: nothing but the seed (and a planted mistake) decides what happens.
+//!
+//! *Limits*: a panic in any core is a failure of its seed.
+//!
+//! *Next stop*: the tests in `tests/simulation/tests`.
+
+use crate::check::linearizable::{self, Verdict};
+use crate::check::{cycles, replicas, rests, seats, snapshots};
+use crate::chronicle::Happening;
+use crate::client::work::{KEYS, Work};
+use crate::history::Kind;
+use crate::nemesis::Step;
+use crate::nemesis::plan::{CLIENTS, Plan};
+use crate::random::Places;
+use crate::scheduler::{EPOCH_MS, Event, Machine};
+use crate::story;
+use crate::tasks::sleep;
+use crate::world::World;
+use bytes::Bytes;
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+use yadkv_placement_core::tso::AHEAD_MAX_MS;
+
+/// How long faults strike in a whole seed.
+pub const SAFETY: Duration = Duration::from_secs(24);
+/// How long clients work on after the last fault.
+pub const QUIET: Duration = Duration::from_secs(6);
+/// How long a healed cluster may take to become equal.
+const CONVERGE: Duration = Duration::from_secs(60);
+/// One of twelve seeds has a long quiet moment at its end, and no old states that go, for which regions would be woken.
+pub fn is_idle(seed: u64) -> bool {
+    seed % 12 == 6
+}
+
+/// How long that is: longer than a value lives, whatever the stores' clocks say; and shorter than between two comparisons of a
+/// region's replicas, which would wake it.
+const IDLE: Duration = Duration::from_secs(9);
+const SHORT_S: u64 = 2;
+/// How long regions are awake for a look at their size, after all that was deleted.
+const LOOKED_AT: Duration = Duration::from_secs(32);
+/// How long a new cluster may take to serve.
+const START: Duration = Duration::from_secs(15);
+
+/// How a seed ended.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// The seed.
+    pub seed: u64,
+    /// The law that was broken, if one was.
+    pub failure: Option<String>,
+    /// Virtual time, milliseconds.
+    pub virtual_ms: u64,
+    /// Events carried out.
+    pub events: u64,
+    /// Operations with an answer.
+    pub operations: usize,
+    /// Operations whose outcome is unknown.
+    pub unknown: usize,
+    /// Regions at the end.
+    pub regions: usize,
+    /// Regions that became part of others.
+    pub merged: usize,
+    /// Merges that were rolled back.
+    pub rolled_back: usize,
+    /// Checks that compared replicas.
+    pub compared: usize,
+    /// Proposals for which a follower was put off.
+    pub put_off: u64,
+    /// Snapshots that placement drivers installed.
+    pub pd_snapshots: u64,
+    /// Copies of writes that nobody answered.
+    pub copies: usize,
+    /// Transactions that were committed.
+    pub transactions: usize,
+    /// Timestamps given.
+    pub timestamps: u64,
+    /// Faults.
+    pub faults: u64,
+    /// Keys whose check was given up.
+    pub undecided: usize,
+    /// Hash and number of all trace lines: the same for the same seed.
+    pub trace: (u64, u64),
+    /// The last lines of the trace.
+    pub tail: Vec<String>,
+}
+
+/// A plan that was carried out.
+pub struct Ended {
+    /// The cluster as it is now.
+    pub world: World,
+    /// The law that was broken, if one was.
+    pub failure: Option<String>,
+    /// Keys whose check was given up.
+    pub undecided: usize,
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(failure) = &self.failure {
+            writeln!(formatter, "seed {} FAILED: {failure}", self.seed)?;
+            let shrink = story::command(&format!("--seed {} --shrink", self.seed));
+            return write!(formatter, "which faults does it need? {shrink}");
+        }
+        write!(
+            formatter,
+            "seed {}: {} s, {} events, {} operations ({} unknown, {} copies), {} transactions, {} timestamps, {} faults, {} regions ({} merged, {} rolled back, {} compared), {} placement driver snapshots",
+            self.seed,
+            self.virtual_ms / 1000,
+            self.events,
+            self.operations,
+            self.unknown,
+            self.copies,
+            self.transactions,
+            self.timestamps,
+            self.faults,
+            self.regions,
+            self.merged,
+            self.rolled_back,
+            self.compared,
+            self.pd_snapshots,
+        )?;
+        match self.trace {
+            (_, 0) => Ok(()),
+            (hash, _) => write!(formatter, ", trace {hash:016x}"),
+        }
+    }
+}
+
+/// Of so many seeds one has clients that commit in two phases, and one has clients that doubt what they are told.
+pub const PERIOD: usize = 16;
+const PHASES: u64 = 7;
+/// The first of the latter.
+pub const DOUBTS: u64 = 11;
+
+/// Whether a seed is one of them.
+pub fn has_doubts(seed: u64) -> bool {
+    seed % PERIOD as u64 == DOUBTS
+}
+
+/// Whether a seed has clients that act like client-go.
+pub fn has_client_go(seed: u64) -> bool {
+    seed % 4 == 1
+}
+
+/// Runs a seed.
+pub fn run(seed: u64) -> Report {
+    run_plan(&Plan::of(seed)).report()
+}
+
+/// The same run without a trace, which takes much of its time.
+pub fn run_untraced(seed: u64) -> Report {
+    carry_out(&Plan::of(seed), false).report()
+}
+
+/// Runs a seed, or part of it.
+pub fn run_plan(plan: &Plan) -> Ended {
+    carry_out(plan, true)
+}
+
+fn carry_out(plan: &Plan, traces: bool) -> Ended {
+    let mut world = World::new(plan.seed, 3 + (plan.seed % 3) as usize);
+    world.scheduler.lock().trace.is_on = traces;
+    world.plan = plan.clone();
+    let mut undecided = 0;
+    let ended = catch_unwind(AssertUnwindSafe(|| phases(&mut world, &mut undecided)));
+    let failure = match ended {
+        Ok(Ok(())) => None,
+        Ok(Err(failure)) => Some(failure),
+        Err(panic) => Some(format!("panic: {}", words(&*panic))),
+    };
+    Ended {
+        world,
+        failure,
+        undecided,
+    }
+}
+
+impl Ended {
+    /// How it ended.
+    pub fn report(&self) -> Report {
+        let world = &self.world;
+        let history = world.history.lock();
+        let scheduler = world.scheduler.lock();
+        let done = history
+            .operations
+            .iter()
+            .filter(|operation| operation.ended != u64::MAX)
+            .count();
+        Report {
+            seed: world.plan.seed,
+            failure: self.failure.clone(),
+            virtual_ms: scheduler.now / 1_000_000,
+            events: world.events,
+            operations: done,
+            unknown: history.operations.len() - done,
+            regions: world.regions().len(),
+            merged: scheduler.merged.len(),
+            rolled_back: scheduler.rolled_back.len(),
+            compared: scheduler.compared,
+            put_off: scheduler.put_off,
+            pd_snapshots: scheduler.pd_snapshots,
+            copies: history.operations.iter().map(|one| one.copies.len()).sum(),
+            transactions: history.bank.committed(),
+            timestamps: history.timestamps,
+            faults: world.faults,
+            undecided: self.undecided,
+            trace: (scheduler.trace.hash(), scheduler.trace.count()),
+            tail: scheduler.trace.tail(),
+        }
+    }
+}
+
+fn words(panic: &(dyn std::any::Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or(panic.downcast_ref::<&str>().copied())
+        .unwrap_or("without words")
+        .to_owned()
+}
+
+fn phases(world: &mut World, undecided: &mut usize) -> Result<(), String> {
+    start(world)?;
+    for client in 0..CLIENTS {
+        let (works, stamps) = (world.work(client), world.work(client));
+        let bank = world.work(client);
+        let mut other = world.work(client);
+        other.reads_only = other.random.chance(300);
+        if world.plan.clients.contains(&client) {
+            world.spawn(client, works.operations());
+            world.spawn(client, other.operations());
+            world.spawn(client, stamps.timestamps());
+            if bank.v2 {
+                let other = world.work(client);
+                world.spawn(client, bank.transfers());
+                world.spawn(client, other.transfers());
+                let seats = world.work(client);
+                world.spawn(client, seats.seats());
+                let counts = world.work(client);
+                world.spawn(client, counts.counts());
+                let cleans = world.work(client);
+                world.spawn(client, cleans.cleans());
+                let returns = world.work(client);
+                world.spawn(client, returns.returns());
+                if world.plan.seed % PERIOD as u64 == PHASES {
+                    let late = world.work(client);
+                    world.spawn(client, late.commits_late());
+                }
+                if has_client_go(world.plan.seed) {
+                    let go = world.work(client);
+                    world.spawn(client, go.acts_like_client_go());
+                }
+                if has_doubts(world.plan.seed) {
+                    let doubts = world.work(client);
+                    world.spawn(client, doubts.doubts());
+                }
+            }
+        }
+    }
+    if has_doubts(world.plan.seed) && world.plan.clients.contains(&0) {
+        let (reads, races) = (world.work(0), world.work(0));
+        world.spawn(0, reads.commits_after_reads());
+        world.spawn(0, races.races());
+    }
+    let regions = world.led_regions();
+    world.scheduler.lock().tell(Happening::Serves(regions));
+    let safety = world.plan.safety;
+    world.strikes_from = world.now();
+    world.strikes_until = world.now() + safety.as_nanos() as u64;
+    {
+        let mut scheduler = world.scheduler.lock();
+        if world.plan.noise != 0 {
+            scheduler.places = Places::new(world.plan.seed, world.plan.noise);
+        }
+        scheduler.after(Duration::from_secs(1), Event::Nemesis(Step::Strike(0)));
+    }
+    // ANCHOR: phases
+    lawful(world, |world| world.run_for(safety))?;
+    world.heal();
+    let ahead = stamps_ahead(world);
+    lawful(world, |world| world.run_for(QUIET))?;
+    world.history.lock().stop = true;
+    // What a dead client has locked since then stands for as much longer.
+    lawful(world, |world| world.run_for(ahead))?;
+    settle(world)?;
+    *undecided = judge(world)?;
+    // ANCHOR_END: phases
+    Ok(())
+}
+
+/// How far timestamps are ahead of the time, or will be: a clock that jumped takes them along.
+fn stamps_ahead(world: &World) -> Duration {
+    let present_ms = EPOCH_MS + world.now() / 1_000_000;
+    let scheduler = world.scheduler.lock();
+    let ahead = world.pds.iter().filter_map(|pd| {
+        let bound_ms = pd.process.as_ref()?.member.cluster().tso_bound_ms();
+        let clock_ms = scheduler.clock(pd.machine()).wall_ms;
+        Some(clock_ms.max(bound_ms.saturating_sub(AHEAD_MAX_MS)))
+    });
+    let latest_ms = ahead.max().unwrap_or(present_ms);
+    Duration::from_millis(latest_ms.saturating_sub(present_ms))
+}
+
+/// Boots a cluster and waits until it serves.
+pub fn start(world: &mut World) -> Result<(), String> {
+    world.boot_all();
+    let serves = lawful(world, |world| world.run_until(START, World::is_serving))?;
+    if serves {
+        Ok(())
+    } else {
+        Err("a new cluster does not come to serve".into())
+    }
+}
+
+fn lawful(world: &mut World, go: impl FnOnce(&mut World) -> bool) -> Result<bool, String> {
+    let went = go(world);
+    match world.scheduler.lock().violation.clone() {
+        Some(law) => Err(law),
+        None => Ok(went),
+    }
+}
+
+/// Waits until the clients have ended and the replicas are equal, then reads every key once more.
+pub fn settle(world: &mut World) -> Result<(), String> {
+    let ended = lawful(world, |world| {
+        world.run_until(CONVERGE, |world| world.history.lock().working == 0)
+    })?;
+    if !ended {
+        return Err("clients do not come to their end in a quiet cluster".into());
+    }
+    let equal = lawful(world, |world| {
+        world.run_until(CONVERGE, |world| replicas::differences(world).is_empty())
+    })?;
+    if !equal {
+        return Err(format!(
+            "replicas do not become equal: {}",
+            replicas::differences(world).join("; ")
+        ));
+    }
+    for client in [0, 1] {
+        let work = world.work(client);
+        let reads = async move {
+            let session = work.session().await;
+            for key in KEYS {
+                session.perform(key, Kind::Get).await;
+            }
+        };
+        let done = world.finish(Duration::from_secs(30), reads);
+        lawful(world, |_| true)?;
+        done.ok_or("a quiet cluster does not answer")?;
+    }
+    if is_idle(world.plan.seed) {
+        let work = world.work(0);
+        let waits = async move { outlives(&work).await };
+        let left = world.finish(Duration::from_secs(60), waits);
+        lawful(world, |_| true)?;
+        match left {
+            Some(None) => {}
+            Some(Some(value)) => {
+                return Err(format!(
+                    "{value:?} was to live for {SHORT_S} s, and is read {IDLE:?} later"
+                ));
+            }
+            None => return Err("a quiet cluster does not answer".into()),
+        }
+        rests::quiet(world)?;
+        rests::lock_wait_ends(world)?;
+        lawful(world, |_| true)?;
+    }
+    // Whoever has died has left locks: nobody waits for them for long.
+    let work = (0..CLIENTS)
+        .map(|client| world.work(client))
+        .find(|work| work.v2);
+    let looks = work.map(|work| async move {
+        work.clone().look_once().await;
+        work.counted().await;
+    });
+    if let Some(looks) = looks {
+        let done = world.finish(Duration::from_secs(10), looks);
+        lawful(world, |_| true)?;
+        done.ok_or("a quiet cluster does not show the accounts")?;
+    }
+    rests::all_answered(world)
+}
+
+/// What is to live for a moment, and is there still after a long one in which nobody wanted anything.
+async fn outlives(work: &Work) -> Option<Bytes> {
+    let session = work.session().await;
+    let pause = |time| sleep(&work.scheduler, Machine::Client(work.client), time);
+    pause(LOOKED_AT).await;
+    let mut short = Vec::new();
+    for key in KEYS {
+        let value = work.history.lock().value();
+        short.push(value.clone());
+        session.perform(key, Kind::Put(value, SHORT_S)).await;
+    }
+    pause(IDLE).await;
+    let mut left = None;
+    for key in KEYS {
+        left = left.or(session.perform(key, Kind::Get).await.flatten());
+    }
+    // An older one is there still where nobody knows what became of the put.
+    left.filter(|left| short.contains(left))
+}
+
+/// The check of the whole history; how many keys it gave up on.
+pub fn judge(world: &World) -> Result<usize, String> {
+    snapshots::check(&world.history.lock().bank, KEYS.len())?;
+    cycles::check(&world.history.lock().bank)?;
+    seats::check(&world.history.lock().seats)?;
+    match linearizable::check(&world.history.lock().operations) {
+        Verdict::Linearizable => Ok(0),
+        Verdict::Undecided(keys) => Ok(keys),
+        Verdict::Broken(broken) => Err(broken.to_string()),
+    }
+}
