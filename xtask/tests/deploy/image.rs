@@ -95,6 +95,10 @@ fn everything_that_is_built_reaches_the_builder() {
         let folder = member.as_str().unwrap().split('/').next().unwrap();
         assert!(ignored.lines().all(|line| line != folder), "{folder}");
     }
+    assert!(
+        ignored.lines().all(|line| !line.starts_with("docs")),
+        "PD embeds the runbooks"
+    );
 }
 
 #[test]
