@@ -15,7 +15,6 @@ pub(crate) mod playground;
 pub(crate) mod ports;
 mod profile;
 mod scheduling;
-mod settler;
 pub(crate) mod store;
 
 use crate::failure::{Context, Outcome};

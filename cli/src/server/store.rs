@@ -4,7 +4,7 @@
 //! *Next stop*: `yadkv_storage_node::node`.
 
 use super::pages::{LogFilter, pages};
-use super::{ServerArgs, bind, scheduling, settler, shutdown};
+use super::{ServerArgs, bind, scheduling, shutdown};
 use crate::failure::{Context, Outcome};
 use crate::output::say;
 use crate::settings;
@@ -41,12 +41,10 @@ pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> Outcome {
     let told = shutdown(args.stop_with_stdin)?;
     let data_dir = config.store.data_dir.clone();
     let pages = pages(log, online::local_only(&config));
-    let settler = settler::start(&config);
     let ended = node::run(
         config,
         listener,
         status.map(|status| (status, pages)),
-        settler,
         (told.leave.clone(), told.stop.clone()),
     )
     .await;

@@ -29,6 +29,7 @@ pub mod disk;
 pub mod grpc;
 pub mod labels;
 pub mod life;
+pub mod lock_resolver;
 pub mod metrics;
 pub mod node;
 pub mod online;
@@ -36,9 +37,6 @@ pub mod pd;
 pub mod resources;
 pub mod router;
 pub mod service;
-pub mod settle;
 pub mod status;
 pub mod threads;
 pub mod transport;
-
-pub use yadkv_storage_core::txn::met::Unsettled;

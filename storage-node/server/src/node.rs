@@ -17,6 +17,7 @@ use crate::config::Config;
 use crate::data::{Data, OpenError};
 use crate::disk::is_full;
 use crate::life::Life;
+use crate::lock_resolver;
 use crate::online::Settings;
 use crate::pd::register::RegisterError;
 use crate::pd::{Pd, register, splits};
@@ -40,7 +41,6 @@ use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::config::ConfigError;
 use yadkv_storage_core::front::Question;
 use yadkv_storage_core::records::StoreError;
-use yadkv_storage_core::txn::met::Unsettled;
 use yadkv_tls::{LoadError, Tls};
 
 /// Why a node stopped; tell the operator.
@@ -80,13 +80,11 @@ pub enum NodeError {
 }
 
 /// Runs a node until something fatal happens, or it is told to stop: `leave` has it hand over first what it leads, `stop`
-/// cuts that short. `status` serves [`crate::status`], and more pages beside it; `settler` ends transactions of clients that are
-/// gone.
+/// cuts that short. `status` serves [`crate::status`], and more pages beside it.
 pub async fn run(
     config: Config,
     listener: TcpListener,
     status: Option<(TcpListener, axum::Router)>,
-    settler: mpsc::Sender<Unsettled>,
     (leave, stop): (CancellationToken, CancellationToken),
 ) -> Result<(), NodeError> {
     config.validate()?;
@@ -123,7 +121,7 @@ pub async fn run(
     });
     let served = tokio::select! {
         served = node.serve(&config, listener, status) => served,
-        () = node.look_after_locks(settler) => Ok(()),
+        () = node.look_after_locks(lock_resolver::start(&config)) => Ok(()),
     };
     failure.stop.cancel();
     let ended = tokio::task::spawn_blocking(move || node.join()).await;

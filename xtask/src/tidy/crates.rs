@@ -27,6 +27,7 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
         "storage-node/server",
         "yadkv-storage-node",
         &[
+            "yadkv-client",
             "yadkv-consensus",
             "yadkv-engine",
             "yadkv-metrics",

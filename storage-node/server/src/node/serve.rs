@@ -21,7 +21,7 @@ use crate::transport::arriving::Arriving;
 use crate::transport::incoming::Incoming;
 use crate::transport::peers::Peers;
 use crate::transport::slots::Slots;
-use crate::{clock, grpc, labels, online, settle, status};
+use crate::{clock, grpc, labels, lock_resolver, online, status};
 use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -163,7 +163,7 @@ impl Node {
         futures::future::join3(
             waits::run(&self.pd, cluster, front.clone()),
             garbage::run(&self.pd, cluster, (&self.door, settings), settler.clone()),
-            settle::run(front.clone(), self.door.kv.clone(), settler),
+            lock_resolver::run(front.clone(), self.door.kv.clone(), settler),
         )
         .await;
     }

@@ -1,18 +1,43 @@
-//! Ends transactions whose clients are gone, for other clients that do not know how.
+//! The store's own lock resolver, which recovers the transactions of dead clients.
 //!
-//! *Place*: a store hands over what it has met; the SDK settles it, as it does for its own transactions.
-//!
-//! *Limits and failure*: [`QUEUE`] wait, [`AT_ONCE`] are settled at the same time. What fails is handed over again when somebody
-//! meets it again.
-//!
-//! *Next stop*: the SDK's `txn::settle`.
+//! Some clients never resolve async-commit locks, and others would resolve them wrongly. The store
+//! queues such locks and resolves them through the SDK, as a client of its own cluster. A lock that
+//! does not fit the queue, or whose resolution fails, is queued again by the next request that
+//! encounters it.
 
+use crate::clock;
+use crate::config::Config;
 use futures::{StreamExt, stream};
 use std::sync::Arc;
-use tokio::sync::{OnceCell, mpsc};
+use std::time::Duration;
+use tokio::sync::OnceCell;
+use tokio::sync::mpsc::{self, Sender};
+use tokio::time::MissedTickBehavior;
 use yadkv_client::{Api, Client, Error, Options, TlsFiles};
-use yadkv_storage_node::Unsettled;
-use yadkv_storage_node::config::Config;
+use yadkv_engine::Engine;
+use yadkv_storage_core::front::Front;
+use yadkv_storage_core::txn::met::Unsettled;
+
+/// Time between two looks. Longer: readers wait longer for a client that is gone.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs as long as the store.
+pub async fn run(front: Arc<Front>, kv: Arc<dyn Engine>, settler: Sender<Unsettled>) {
+    let mut interval = tokio::time::interval(INTERVAL);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        interval.tick().await;
+        for view in front.directory.contended() {
+            match view.met().left(clock::moment(), &*kv) {
+                Ok(left) => left.into_iter().for_each(|one| {
+                    // Whoever meets it again notes it again.
+                    let _ = settler.try_send(one);
+                }),
+                Err(error) => tracing::warn!(%error, "a lock cannot be read"),
+            }
+        }
+    }
+}
 
 const QUEUE: usize = 1024;
 const AT_ONCE: usize = 16;
@@ -25,7 +50,7 @@ struct Clients {
 }
 
 /// Settles what comes, as long as anybody can send it.
-pub(super) fn start(config: &Config) -> mpsc::Sender<Unsettled> {
+pub(crate) fn start(config: &Config) -> Sender<Unsettled> {
     let (sender, mut receiver) = mpsc::channel(QUEUE);
     let (pd, tls) = (config.store.pd.clone(), files(config));
     let clients = Arc::new(Clients::default());
