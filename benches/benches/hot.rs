@@ -1,7 +1,7 @@
 //! The pure parts that every request passes, each alone: `cargo bench -p yadkv-benches`. A regression shows in seconds.
 //!
 //! *Source of the shapes*: values of 1 KiB; frames of 128 requests, as busy clients fill them.
-#![allow(missing_docs, clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};

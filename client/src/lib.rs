@@ -21,6 +21,7 @@
 //! placement drivers lives, a dead store or member costs time, not errors.
 //!
 //! *Next stop*: [`raw`].
+#![warn(missing_docs)]
 
 mod admin;
 mod client;

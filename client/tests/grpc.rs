@@ -2,7 +2,6 @@
 #![cfg(feature = "grpc")]
 #![allow(
     clippy::unwrap_used,
-    missing_docs,
     clippy::disallowed_types,
     clippy::disallowed_methods
 )]

@@ -25,12 +25,12 @@ macro_rules! calls {
         $(#[$doc])*
         // Unboxed on purpose: a request moves a few times, an allocation each would cost more.
         #[derive(Clone, Debug, PartialEq)]
-        #[allow(missing_docs, clippy::large_enum_variant)]
+        #[allow(clippy::large_enum_variant)]
         pub enum $request { $($name($in)),* }
 
         #[doc = concat!("The answer to the [`", stringify!($request), "`] of the same name.")]
         #[derive(Clone, Debug, PartialEq)]
-        #[allow(missing_docs, clippy::large_enum_variant)]
+        #[allow(clippy::large_enum_variant)]
         pub enum $response { $($name($out)),* }
 
         impl $request {

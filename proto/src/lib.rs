@@ -29,7 +29,7 @@ pub mod work;
 /// Messages of each package, generated from `proto/proto/*.proto`.
 macro_rules! package {
     ($($name:ident),*) => {$(
-        #[allow(missing_docs, clippy::all, clippy::unwrap_used, unreachable_pub)]
+        #[allow(clippy::all, clippy::unwrap_used, unreachable_pub)]
         #[doc = concat!("Package `", stringify!($name), "`: see its `.proto` file.")]
         pub mod $name {
             include!(concat!(env!("OUT_DIR"), "/", stringify!($name), ".rs"));

@@ -1,5 +1,5 @@
 //! The memcomparable encoding and the borders shown to encoded callers, against what they must be for all keys.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use proptest::prelude::*;

@@ -1,5 +1,5 @@
 //! Key ranges and epochs against naive models over a small key space.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
 use std::cmp::Ordering;

@@ -1,6 +1,6 @@
 //! The public protocol as `tags.txt` lists it, against the `.proto` files as they compile: every name, number and
 //! type, both ways. A number that differs would make every client misread us without an error.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{

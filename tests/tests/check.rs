@@ -1,5 +1,5 @@
 //! Replicas compared on real processes: equal ones, while clients write, and one that was changed behind its store's back.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! A real Prometheus watches a cluster: everything that dashboards and rules ask for is there, and what is described is
 //! exported.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -32,7 +32,7 @@ use tonic::transport::server::Router;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Response, Status, Streaming};
 
-#[allow(missing_docs, unreachable_pub, clippy::all)]
+#[allow(unreachable_pub, clippy::all)]
 mod echo {
     tonic::include_proto!("echo");
 }

@@ -2,7 +2,7 @@
 //!
 //! `cargo bench -p yadkv-engine --features rocks --bench versions`. It decided how transactions lie on the disk
 //! (`storage-node/core/src/txn/record.rs`).
-#![allow(missing_docs, clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};

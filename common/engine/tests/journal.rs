@@ -1,5 +1,5 @@
 //! The journal against the engine in memory, and what it loses at a crash and refuses when it is damaged.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use proptest::prelude::*;

@@ -1,6 +1,6 @@
 //! What the engine in memory may lose at a crash, and what it may not: each history against a naive model that
 //! keeps every state the disk ever had.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use proptest::prelude::*;

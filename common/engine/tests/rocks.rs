@@ -1,7 +1,7 @@
 //! What RocksDB may lose at a crash and what it refuses: a killed process, torn and damaged files, a full stop
 //! after a failed write.
 #![cfg(feature = "rocks")]
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use std::io::{BufRead, BufReader, Write};
 use std::ops::ControlFlow;

@@ -4,7 +4,7 @@
 //! part of the batch begun by `batch` and ended by `commit` or `commit buffered`) · `get K…` · `scan FAMILY A..B
 //! [reverse] [limit=N]` · `view NAME` (then `view=NAME` reads there) · in a range `min` and `max` are no bounds · `sync` · `crash` (of the process; the
 //! power stays on) · `stage NAME K=V…`, `ingest NAME`, `discard NAME`, `staged` (sets of pairs).
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use goldenscript::{Command, Context};
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
 //! Every query of every panel and rule can be read, and asks for what is there.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use yadkv_monitoring::catalogue::descriptions;
 use yadkv_monitoring::expression::{Known, Mistake, without_variables};

@@ -1,5 +1,5 @@
 //! The files that are made here are checked in as they are made, and dashboards can be read.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 use yadkv_monitoring::dashboards::{self, PANELS_MAX};

@@ -1,5 +1,5 @@
 //! Prometheus' own tool reads the rules and the configuration, and runs the unit tests of the rules.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
 use std::collections::BTreeMap;

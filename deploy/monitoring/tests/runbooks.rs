@@ -1,5 +1,5 @@
 //! Every alert has a page that says what to do, every page an alert, and what the pages name is there.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_monitoring::rules::{self, Alert, RUNBOOKS, Severity};

@@ -68,7 +68,6 @@ pub type Reply = Box<dyn Caller>;
 
 /// Which response a caller expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Kind {
     RawGet,
     RawBatchGet,

@@ -1,5 +1,5 @@
 //! The right to read, as readers see it.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 mod harness;
 

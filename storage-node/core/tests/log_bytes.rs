@@ -1,5 +1,5 @@
 //! A log is as large as its entries, whatever they do.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 mod harness;
 

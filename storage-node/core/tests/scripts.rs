@@ -28,7 +28,7 @@
 //! | `inspect S R` | what a store says of its replica |
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test` rewrites the scripts.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 mod commands;
 mod harness;

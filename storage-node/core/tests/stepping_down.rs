@@ -1,5 +1,5 @@
 //! A leader that loses its office while something that it proposed is under way.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 mod harness;
 

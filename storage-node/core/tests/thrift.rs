@@ -1,5 +1,5 @@
 //! What a crowded worker puts off, and when: a follower of its leaders, and what its own followers have to do.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 mod harness;
 

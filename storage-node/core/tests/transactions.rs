@@ -1,5 +1,5 @@
 //! Transactional commands on three replicas: those that take more than one entry of the log, or that one call commits.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 mod harness;
 

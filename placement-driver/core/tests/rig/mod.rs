@@ -3,7 +3,7 @@
 //!
 //! *Life of a millisecond*: messages that are due are delivered → members whose tick is due tick → every member
 //! runs the loop that servers run, until it has nothing to do.
-#![allow(dead_code, unreachable_pub, missing_docs)]
+#![allow(dead_code, unreachable_pub)]
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,5 +1,5 @@
 //! Members of a placement driver in this process, on ports chosen by the operating system.
-#![allow(dead_code, unreachable_pub, missing_docs, clippy::unwrap_used)]
+#![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -4,7 +4,7 @@
 //! difference must be listed in `differences.txt`, under a cause that the user documentation explains.
 //!
 //! `SCRIPTS=11-13,11-14 cargo test -p yadkv-storage-core --test tikv_responses -- --nocapture` prints those scripts.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 #[path = "../harness/mod.rs"]
 mod harness;
