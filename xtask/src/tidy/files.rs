@@ -1,6 +1,6 @@
 //! Module docs, unfinished marks.
 //!
-//! *Next stop*: [`super::circles`].
+//! *Next stop*: [`super::cycles`].
 
 use super::Source;
 

@@ -4,14 +4,14 @@
 //! |---|---|
 //! | [`files`] | a module doc first, no unfinished marks |
 //! | [`crates`] | dependencies point down the house's list |
-//! | [`circles`] | the modules of a crate do not need each other in a circle, but for those that are known |
+//! | [`cycles`] | the modules of a crate do not need each other in a circle, but for those that are known |
 //! | [`guide`] | the guide's includes, links and chapters lead somewhere, and every anchor is used |
 //!
 //! Long files and functions are listed ([`mod@long`]), and are no complaint: a file has one job, and that decides, not a count.
 //!
 //! *Next stop*: [`files`].
 
-mod circles;
+mod cycles;
 mod crates;
 mod files;
 mod guide;
@@ -41,7 +41,7 @@ pub(crate) fn run() -> ExitCode {
         files::check(source, &mut complaints);
         long::list(source, &mut long);
     }
-    circles::check(&sources, &mut complaints);
+    cycles::check(&sources, &mut complaints);
     crates::check(root, &mut complaints);
     guide::check(root, &mut complaints);
     for line in &long {
