@@ -1,6 +1,4 @@
-//! The client of a cluster.
-//!
-//! *Next stop*: [`crate::raw`].
+//! The SDK's entry point, which connects to a cluster.
 
 use crate::admin::AdminClient;
 use crate::error::{Error, Result};
@@ -17,7 +15,7 @@ use crate::txn::TransactionClient;
 use std::sync::Arc;
 use yadkv_proto::{keyspacepb, pdpb};
 
-/// A client of a cluster. Cheap to clone; all tasks of a process should share one.
+/// A connection to a cluster. It is cheap to clone, and a process should share one among its tasks.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), yadkv_client::Error> {
@@ -38,10 +36,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the cluster that the placement drivers at `endpoints` (`host:port`) belong to, over gRPC.
+    /// Connects over gRPC, given the `host:port` addresses of one or more PD members.
     ///
-    /// Must be called within a tokio runtime, which then carries the client's tasks. With [`Options::tls`] all connections are
-    /// encrypted, and made only to servers that prove who they are.
+    /// It must be called within a tokio runtime, which runs the client's background tasks. With
+    /// [`Options::tls`], every connection is encrypted and verifies the server's certificate.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), yadkv_client::Error> {
@@ -72,7 +70,7 @@ impl Client {
     /// use yadkv_client::grpc::{GrpcRuntime, Tls};
     /// use yadkv_client::{Client, Options};
     ///
-    /// // What `Client::connect` does.
+    /// // This is equivalent to `Client::connect`.
     /// let runtime = Arc::new(GrpcRuntime::new(Tls::off()));
     /// let client = Client::connect_with(runtime, ["127.0.0.1:2379"], Options::default()).await?;
     /// # Ok(())
@@ -114,7 +112,7 @@ impl Client {
         })
     }
 
-    /// Raw key-value access in the key space of [`Options::api`].
+    /// Returns a raw key-value client for the keyspace in [`Options::api`].
     ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::Error> {
@@ -126,8 +124,10 @@ impl Client {
         self.raw.clone()
     }
 
-    /// Changes of many keys together, in the keyspace of [`Options::api`]. They have keys of their own: raw access does not see
-    /// them. The key space of API V1 belongs to either raw access or transactions: to whoever writes there first.
+    /// Returns a transactional client for the keyspace in [`Options::api`].
+    ///
+    /// Transactional keys are separate from raw keys. In API V1 only one of the two modes can be
+    /// used, and the cluster's first V1 write decides which.
     ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
@@ -141,7 +141,7 @@ impl Client {
         self.transactions.clone()
     }
 
-    /// Look-ups about the cluster.
+    /// Returns a client for cluster administration.
     ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::Error> {
@@ -153,7 +153,8 @@ impl Client {
         self.admin.clone()
     }
 
-    /// A timestamp above all that this cluster gave before the call. Many tasks share one question.
+    /// Returns a timestamp greater than all that PD issued before this call. Concurrent calls are
+    /// batched into one request.
     ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::Error> {
@@ -166,7 +167,7 @@ impl Client {
         self.tso.timestamp().await
     }
 
-    /// The id of the cluster; never 0.
+    /// Returns the cluster id, which is never 0.
     ///
     /// ```no_run
     /// # fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::Error> {

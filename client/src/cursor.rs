@@ -1,15 +1,8 @@
-//! Where a scan goes on: page by page over regions whose borders may move meanwhile, both ways.
+//! The position of a paged raw or transactional scan, forward or reverse.
 //!
-//! *Place*: scans of raw keys and of transactions ask with it.
-//!
-//! *Life of a cursor*: the region there gives a page → a full page moves it to the last key, a short one says "no more in this
-//! region" and moves it to the region's border → until the range or the cluster ends.
-//!
-//! *Invariants*: it is a key, never a region.
-//!
-//! *Limits*: a page starts with [`PAGE_FIRST`] pairs and follows the size of the values, about [`PAGE_BYTES`].
-//!
-//! *Next stop*: `routing`.
+//! The position is a key rather than a region, so splits and merges do not disturb a scan. A full
+//! page moves it past the last key, and a short page moves it to the region's boundary. The page
+//! size adapts to the values, aiming at [`PAGE_BYTES`].
 
 use crate::keyspace::Keyspace;
 use crate::routing::Place;
@@ -18,16 +11,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::KvPair;
 
-/// Pairs of the first page.
+/// The number of pairs in the first page.
 const PAGE_FIRST: u32 = 128;
-/// Pairs of the largest page, what other clients cap at too.
+/// The maximum number of pairs in a page, as in TiKV's clients.
 const PAGE_MAX: u32 = 10_240;
-/// Bytes a page should have.
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// What is left of a range.
 pub(crate) struct Cursor {
-    /// As commands carry it: a page shrinks it from the side that the scan walks from.
+    /// The remaining range, in wire keys.
     left: KeyRange,
     reverse: bool,
     page: u32,
@@ -35,7 +26,7 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
-    /// Before the first page of a range, as commands carry it.
+    /// Starts a scan of a range of wire keys.
     pub(crate) fn new(range: KeyRange, reverse: bool) -> Self {
         Self {
             done: range.is_empty(),
@@ -45,22 +36,20 @@ impl Cursor {
         }
     }
 
-    /// Whether nothing is left.
     pub(crate) fn is_done(&self) -> bool {
         self.done
     }
 
-    /// How many pairs to ask for, of so many that are wanted.
+    /// Returns the limit of the next request when the caller wants `wanted` more pairs.
     pub(crate) fn limit(&self, wanted: usize) -> usize {
         wanted.min(self.page as usize)
     }
 
-    /// An answer of so many pairs was too large.
+    /// Halves the page size after a response with `limit` pairs was too large.
     pub(crate) fn ask_for_less(&mut self, limit: usize) {
         self.page = (limit / 2).max(1) as u32;
     }
 
-    /// The region to ask.
     pub(crate) fn place(&self, keyspace: &Keyspace) -> Place {
         match self.reverse {
             // An empty end stays infinite.
@@ -70,7 +59,7 @@ impl Cursor {
         }
     }
 
-    /// The two bounds, as a request has them.
+    /// Returns the request's `start_key` and `end_key`, which a reverse scan swaps.
     pub(crate) fn bounds(&self) -> (Bytes, Bytes) {
         let KeyRange { start, end } = self.left.clone();
         match self.reverse {
@@ -79,7 +68,7 @@ impl Cursor {
         }
     }
 
-    /// Goes on behind a page; the range that it covers.
+    /// Moves past a page and returns the range that the page covers.
     pub(crate) fn advance(
         &mut self,
         keyspace: &Keyspace,
@@ -96,10 +85,10 @@ impl Cursor {
         }
         let mut covered = self.left.clone();
         match (pairs.last(), self.reverse) {
-            // A full page: there may be more in this region.
+            // After a full page, the region may have more keys.
             (Some(last), false) if pairs.len() >= limit => self.left.start = after(&last.key),
             (Some(last), true) if pairs.len() >= limit => {
-                // Below the empty key there is nothing; as an end it would be none.
+                // No key precedes the empty key, and as an end bound it would mean infinity.
                 self.done |= last.key.is_empty();
                 self.left.end = last.key.clone();
             }
@@ -124,7 +113,6 @@ impl Cursor {
     }
 }
 
-/// The key right after `key`.
 fn after(key: &Bytes) -> Bytes {
     let mut out = BytesMut::with_capacity(key.len() + 1);
     out.put_slice(key);

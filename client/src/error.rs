@@ -1,6 +1,4 @@
-//! What can go wrong, by what the application does next.
-//!
-//! *Next stop*: `options`.
+//! Client errors, classified by what the application should do next.
 
 use std::time::Duration;
 
@@ -13,77 +11,77 @@ use std::time::Duration;
 /// match raw.put("greeting", "hello").await {
 ///     Ok(()) => println!("done"),
 ///     Err(Error::Unavailable { .. }) => println!("not done: try again later"),
-///     Err(Error::OutcomeUnknown { .. }) => println!("done or not: {:?}", raw.get("greeting").await?),
-///     Err(error) => println!("never: {error}"),
+///     Err(Error::OutcomeUnknown { .. }) => println!("outcome unknown; the value is now {:?}", raw.get("greeting").await?),
+///     Err(error) => println!("failed: {error}"),
 /// }
 /// # Ok(())
 /// # }
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The time was over before the cluster could do it. It has **not** been done: try again later.
+    /// The call timed out and had **no effect**. It is safe to retry.
     #[error(
-        "{call}: nothing was done within {waited:?} ({attempts} attempts); last: {last}. Check the cluster, then try again"
+        "{call}: timed out with no effect after {waited:?} ({attempts} attempts); last error: {last}. Check the cluster, then try again"
     )]
     Unavailable {
-        /// The call.
+        /// The name of the call.
         call: &'static str,
-        /// Time spent.
+        /// The time spent on all attempts.
         waited: Duration,
-        /// Requests sent.
+        /// The number of requests sent.
         attempts: u32,
-        /// The last thing that went wrong.
+        /// The error of the last attempt.
         last: String,
     },
-    /// A write was sent and no answer came: it has been done, or not, or will be within moments. Read the key to
-    /// find out, or repeat the write if that is harmless.
+    /// A write may have been applied, or may still be applied shortly. Read the key to find out, or
+    /// retry if the write is idempotent.
     #[error(
-        "{call}: the outcome is unknown ({attempts} attempts); last: {last}. Read back before deciding"
+        "{call}: the outcome is unknown ({attempts} attempts); last error: {last}. Read the key before retrying"
     )]
     OutcomeUnknown {
-        /// The call.
+        /// The name of the call.
         call: &'static str,
-        /// Requests sent.
+        /// The number of requests sent.
         attempts: u32,
-        /// The last thing that went wrong.
+        /// The error of the last attempt.
         last: String,
     },
-    /// The command does not fit a log entry, or its answer a message: ask for less at once.
+    /// The request exceeds a Raft entry, or its response exceeds a message. Use smaller batches.
     #[error("{call}: too large: {reason}")]
     TooLarge {
-        /// The call.
+        /// The name of the call.
         call: &'static str,
-        /// What the store says.
+        /// The store's error message.
         reason: String,
     },
-    /// The cluster understood the request and says no; repeating does not help.
+    /// The request was rejected, and retrying it will not help.
     #[error("{call}: refused: {reason}")]
     Refused {
-        /// The call.
+        /// The name of the call.
         call: &'static str,
-        /// What it says.
+        /// The reason for the rejection.
         reason: String,
     },
-    /// The cluster does not offer this call: it runs another version.
+    /// The cluster's version does not implement this call.
     #[error("{call}: not served by this cluster: {reason}")]
     NotServed {
-        /// The call.
+        /// The name of the call.
         call: &'static str,
-        /// What it says.
+        /// The server's error message.
         reason: String,
     },
-    /// A file of [`crate::Options::tls`] is of no use: correct the options, or the file.
+    /// A file in [`crate::Options::tls`] is unusable. Correct the options or the file.
     #[error("options: {0}")]
     Options(String),
-    /// There is no keyspace of this name: create it, or correct the name.
+    /// The keyspace does not exist. Create it or correct the name.
     #[error("there is no keyspace {0:?}")]
     UnknownKeyspace(String),
-    /// A timestamp went backwards, which the cluster promises never to do. Stop and report it.
-    #[error("timestamp {now} is not above {before}: do not go on, report this")]
+    /// PD returned a timestamp that is not above an earlier one. This is a bug: stop and report it.
+    #[error("timestamp {now} is not above {before}: stop the application and report this bug")]
     TimestampFallback {
-        /// Largest timestamp seen before.
+        /// The greatest timestamp received earlier.
         before: u64,
-        /// What came now.
+        /// The timestamp received now.
         now: u64,
     },
 }

@@ -1,20 +1,17 @@
-//! From an application's keys to what travels, and back.
+//! Conversions between user keys, wire keys and routing keys.
 //!
-//! *Place*: every call maps its keys here; `routing` works in region space only.
+//! Requests carry wire keys, and region boundaries are routing keys (see `proto/README.md`). `ks3`
+//! is the three-byte keyspace id, and `encode` is the memcomparable encoding.
 //!
 //! ```text
-//!            application   command           region space
-//!   V1, raw  key           key               key
-//!   V1, txn  key           key               encode(key)
-//!   V2       key           'r' ks3 key       encode('r' ks3 key)    'x' for transactions
+//!           user key   wire key      routing key
+//! V1, raw   key        key           key
+//! V1, txn   key        key           encode(key)
+//! V2, raw   key        'r' ks3 key   encode('r' ks3 key)
+//! V2, txn   key        'x' ks3 key   encode('x' ks3 key)
 //! ```
 //!
-//! *Invariants*: the maps keep order. An empty range end is plus infinity for the application; in V2 that is the
-//! end of the keyspace.
-//!
-//! *Source*: `proto/README.md`, Which keys travel where.
-//!
-//! *Next stop*: `routing::cache`.
+//! All conversions preserve order.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use yadkv_proto::codec;
@@ -22,24 +19,23 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::ApiVersion;
 use yadkv_proto::metapb::Region;
 
-/// The key space a client works in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Keyspace {
     V1,
-    /// Transactional keys of V1.
+    /// Transactional API V1.
     V1Encoded,
-    /// The four bytes before every key.
+    /// API V2, with the mode byte and keyspace id that prefix every key.
     V2([u8; 4]),
 }
 
 impl Keyspace {
-    /// Keyspace `id` of API V2; ids have 24 bits.
+    /// Returns the raw API V2 keyspace with this 24-bit id.
     pub(crate) fn v2(id: u32) -> Self {
         let [_, a, b, c] = id.to_be_bytes();
         Self::V2([b'r', a, b, c])
     }
 
-    /// The same keyspace for transactions.
+    /// Returns the transactional counterpart of this keyspace.
     pub(crate) fn transactional(&self) -> Self {
         match self {
             Self::V1 | Self::V1Encoded => Self::V1Encoded,
@@ -54,7 +50,6 @@ impl Keyspace {
         }
     }
 
-    /// The key as commands carry it.
     pub(crate) fn command(&self, key: &[u8]) -> Bytes {
         match self {
             Self::V1 | Self::V1Encoded => Bytes::copy_from_slice(key),
@@ -67,7 +62,8 @@ impl Keyspace {
         }
     }
 
-    /// A range as commands carry it. An empty end stays plus infinity in V1 and becomes the keyspace's in V2.
+    /// Converts a range of user keys. An empty end remains unbounded in V1, and becomes the end of
+    /// the keyspace in V2.
     pub(crate) fn command_range(&self, range: &KeyRange) -> KeyRange {
         let end = match self {
             Self::V2(prefix) if range.end.is_empty() => {
@@ -80,7 +76,7 @@ impl Keyspace {
         KeyRange::new(self.command(&range.start), end)
     }
 
-    /// Where a command's key lies in region space. An empty border (V1 only) stays infinite.
+    /// Converts a wire key to a routing key. An empty bound, possible only in V1, remains empty.
     pub(crate) fn place(&self, command: &[u8]) -> Bytes {
         match self {
             Self::V1 => Bytes::copy_from_slice(command),
@@ -89,9 +85,8 @@ impl Keyspace {
         }
     }
 
-    /// The command key at a border of region space.
-    ///
-    /// Borders of regions in the cache are encodings or empty ([`Keyspace::shown`]).
+    /// Converts a cached region's boundary to a wire key. [`Keyspace::round_boundaries`] has made
+    /// it decodable.
     pub(crate) fn at_border(&self, border: &Bytes) -> Bytes {
         match self {
             Self::V1 => border.clone(),
@@ -102,7 +97,7 @@ impl Keyspace {
         }
     }
 
-    /// A region with borders as this key space sees them: whoever sent it may have shown true ones.
+    /// Rounds a region's boundaries up to valid encodings, unless this is raw API V1.
     pub(crate) fn shown(&self, mut region: Region) -> Region {
         if *self != Self::V1 {
             region.start_key = codec::ceil(&region.start_key);
@@ -111,10 +106,11 @@ impl Keyspace {
         region
     }
 
-    /// The key to ask the placement driver for.
+    /// Returns the key to look up in PD.
     ///
-    /// One of release 0.1 takes a raw V1 key that happens to be an encoding for an encoded caller's, and rounds borders. The
-    /// key after it lies in the same region, since no border continues an encoding, and is none itself.
+    /// An older PD rounds boundaries if the requested key is a valid encoding, which a raw V1 key
+    /// can be by accident. The next key is not an encoding, and lies in the same region because no
+    /// boundary extends an encoding.
     pub(crate) fn asked(&self, place: &Bytes) -> Bytes {
         match self {
             Self::V1 => unmistakable(place),
@@ -122,7 +118,7 @@ impl Keyspace {
         }
     }
 
-    /// The application's key of a command's key; `None` if it belongs to another keyspace.
+    /// Converts a wire key to a user key. Returns `None` for a key of another keyspace.
     pub(crate) fn application(&self, mut command: Bytes) -> Option<Bytes> {
         if let Self::V2(prefix) = self {
             if !command.starts_with(prefix) {
@@ -134,7 +130,7 @@ impl Keyspace {
     }
 }
 
-/// `key`, or if it is an encoding the key right after it, which is none: so asked, true borders are shown.
+/// Returns `key`, or the next key if `key` is a valid encoding. See [`Keyspace::lookup_key`].
 pub(crate) fn unmistakable(key: &Bytes) -> Bytes {
     if !codec::is_encoded(key) {
         return key.clone();

@@ -1,26 +1,18 @@
-//! The SDK: raw key-value access, transactions, timestamps and cluster look-ups.
+//! The Rust SDK for yadkv.
 //!
-//! *Place*: applications, the command line, benchmarks and the simulation call it; it talks to placement drivers
-//! and stores over [`runtime::Runtime`].
+//! Start with [`Client::connect`]. A [`Client`] provides:
 //!
-//! *Types to know*: [`Client`], [`RawClient`], [`TransactionClient`], [`Options`], [`Error`].
+//! - [`RawClient`] for linearizable single-key operations, batches, scans and TTLs.
+//! - [`TransactionClient`] for multi-key transactions with snapshot isolation.
+//! - [`AdminClient`] for inspecting stores, regions and locks.
 //!
-//! *Life of a call*, downstream:
+//! The client caches the location of regions, sends each request to its region's leader, and
+//! retries until [`Options::timeout`]. As long as every region and the placement driver (PD) have a
+//! quorum, a failed server adds latency rather than errors. An [`Error`] never claims that a write
+//! had no effect if it may have been applied.
 //!
-//! ```text
-//!   raw        key -> command key
-//!   routing    command key -> region -> leader's store; retries within one deadline
-//!   runtime    request -> answer, or why there is none
-//!   grpc       frames on one stream a store, shared by all tasks
-//! ```
-//!
-//! *Invariants*: the core (everything but `grpc`) is deterministic: time, chance, tasks and calls come through
-//! [`runtime::Runtime`]. A write that may have happened never ends in an error that says it has not.
-//!
-//! *Limits and failure*: every call ends within [`Options::timeout`]. While a majority of each region and of the
-//! placement drivers lives, a dead store or member costs time, not errors.
-//!
-//! *Next stop*: [`raw`].
+//! Everything outside the `grpc` module is deterministic. It gets time, randomness, tasks and
+//! network calls from a [`runtime::Runtime`], so the same code runs in the simulation.
 #![warn(missing_docs)]
 
 mod admin;

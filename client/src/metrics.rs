@@ -1,6 +1,7 @@
-//! An observer that counts for Prometheus.
+//! An [`Observer`] that exports Prometheus metrics.
 //!
-//! *Place*: the application makes one in a registry of its own and puts it into [`crate::Options::observer`].
+//! Register it in the application's registry and set it as [`crate::Options::observer`]. All labels
+//! have a fixed set of values.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -17,27 +18,23 @@
 //! # Ok(())
 //! # }
 //! ```
-//!
-//! *Limits*: labels are names of calls, requests and problems: all are closed sets.
-//!
-//! *Next stop*: [`crate::observer`].
 
 use crate::observer::Observer;
 use std::time::Duration;
 use yadkv_metrics::{Description, HistogramVec, IntCounterVec, Meters, about};
 pub use yadkv_metrics::{Error, Registry};
 
-/// What the names of all metrics of a client begin with.
+/// The prefix of all client metric names.
 pub const PREFIX: &str = "yadkv_client";
 
-/// Counters of one or more clients of a process.
+/// Metrics that one or more clients share.
 ///
 /// ```
 /// use yadkv_client::metrics::{ClientMetrics, Registry};
 ///
 /// let registry = Registry::new();
 /// let metrics = ClientMetrics::new(registry.clone())?;
-/// assert!(ClientMetrics::new(registry).is_err(), "one for all clients of a registry");
+/// assert!(ClientMetrics::new(registry).is_err(), "already registered");
 /// # Ok::<(), yadkv_client::metrics::Error>(())
 /// ```
 #[derive(Clone, Debug)]
@@ -50,7 +47,7 @@ pub struct ClientMetrics {
 }
 
 impl ClientMetrics {
-    /// Makes the metrics in a registry. Error: it has them already; clients of one process share one of these.
+    /// Registers the metrics. Fails if the registry already has them.
     pub fn new(registry: Registry) -> Result<Self, Error> {
         Self::in_meters(&Meters::within(PREFIX, registry))
     }
@@ -58,28 +55,28 @@ impl ClientMetrics {
     fn in_meters(meters: &Meters) -> Result<Self, Error> {
         let calls = about(
             "call_seconds",
-            "Time of a call of the application, with all its attempts.",
-            "What does the application wait for?",
+            "Latency of SDK calls, including retries.",
+            "Which calls are slow?",
         );
         let attempts = about(
             "failed_attempts_total",
-            "Attempts that failed, by call; mostly another one follows.",
-            "Does the cluster change, or is it overloaded?",
+            "Failed attempts, by call. Most are retried.",
+            "Is the cluster rebalancing or overloaded?",
         );
         let failures = about(
             "failed_calls_total",
-            "Calls that ended in an error because their time was over.",
-            "Does the application see the cluster's troubles?",
+            "Calls that timed out or could not be retried safely.",
+            "Do failures reach the application?",
         );
         let requests = about(
             "request_seconds",
-            "Time of a request to a store or placement driver, by its name.",
+            "Latency of single requests to a store or PD, by request type.",
             "Is a server or the network slow?",
         );
         let problems = about(
             "request_problems_total",
-            "Requests without an answer, or with a region error, by kind.",
-            "Why are calls tried again?",
+            "Requests that got a region error or no response, by kind.",
+            "Why are calls retried?",
         );
         Ok(Self {
             calls: meters.times_by(calls, "call")?,
@@ -114,7 +111,7 @@ impl Observer for ClientMetrics {
     }
 }
 
-/// Every metric of a client.
+/// Describes every client metric.
 ///
 /// ```
 /// for metric in yadkv_client::metrics::describe()? {

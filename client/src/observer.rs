@@ -1,11 +1,7 @@
-//! Somebody who watches a client: how long calls take, and what goes wrong on the way.
+//! Hooks for observing a client's latency and retries.
 //!
-//! *Place*: an application puts one into [`crate::Options::observer`]; routing tells it of calls, [`Observed`] of every
-//! request. `metrics` (a cargo feature) is one that counts for Prometheus.
-//!
-//! *Invariants*: an observer changes nothing, and a client without one pays nothing.
-//!
-//! *Next stop*: [`crate::runtime`].
+//! Set one as [`crate::Options::observer`]. It does not change the client's behaviour, and a client
+//! without one has no overhead. The `metrics` feature provides an observer for Prometheus.
 
 use crate::runtime::{CallError, Runtime};
 use futures::FutureExt;
@@ -17,7 +13,7 @@ use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 use yadkv_proto::region_error;
 use yadkv_proto::time::Moment;
 
-/// What it is told. It must not block: it is called on the tasks of the calls.
+/// Receives client events. Its methods run on the calling task and must not block.
 ///
 /// ```
 /// use std::time::Duration;
@@ -41,16 +37,16 @@ use yadkv_proto::time::Moment;
 /// # let _: std::sync::Arc<dyn Observer> = std::sync::Arc::new(Slow);
 /// ```
 pub trait Observer: Debug + Send + Sync + 'static {
-    /// A call of the application has ended, with all its attempts.
+    /// Reports that a call has finished, including all its attempts.
     fn called(&self, call: &'static str, took: Duration);
 
-    /// An attempt has failed; mostly another one follows.
+    /// Reports a failed attempt, which is usually retried.
     fn attempt_failed(&self, call: &'static str);
 
-    /// A call ends in an error because its time is over, or because trying again could do harm.
+    /// Reports that a call failed because it timed out or could not be retried safely.
     fn gave_up(&self, call: &'static str);
 
-    /// A request to a store or placement driver has ended; `problem` says in a word why it has no answer.
+    /// Reports a finished request to a store or PD. `problem` names the kind of failure, if any.
     fn requested(&self, request: &'static str, took: Duration, problem: Option<&'static str>);
 }
 
@@ -130,7 +126,7 @@ impl Runtime for Observed {
     }
 }
 
-/// The clock of one call, read when it is dropped. A copy does not count: it is for a part of the call.
+/// Reports a call's duration when dropped. Clones belong to parts of the call and report nothing.
 #[derive(Default)]
 pub(crate) struct Watch(Option<Watched>);
 

@@ -1,13 +1,11 @@
-//! How a client behaves.
-//!
-//! *Next stop*: `runtime`.
+//! Client configuration.
 
 use crate::observer::Observer;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Which key space a client works in.
+/// The API version and keyspace. Keys written through one are not visible through another.
 ///
 /// ```
 /// use yadkv_client::{Api, Options};
@@ -18,11 +16,11 @@ use std::time::Duration;
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Api {
-    /// Keys as they are, in the space that API V1 clients of any make share.
+    /// API V1, with unprefixed keys. This is the default of TiKV's clients.
     V1,
-    /// Keys of one keyspace. `DEFAULT` always exists.
+    /// API V2, with keys in a named keyspace. This is the SDK's default.
     V2 {
-        /// Name of the keyspace.
+        /// The keyspace name. `DEFAULT` always exists.
         keyspace: String,
     },
 }
@@ -44,17 +42,16 @@ impl Default for Api {
 /// ```
 pub const DEFAULT_KEYSPACE: &str = "DEFAULT";
 
-/// PEM files of a client whose cluster speaks TLS. They are read again when they change; new ones are taken for the next
-/// connections.
+/// The client's PEM files for TLS. Changed files are reloaded and used for new connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The CAs that the servers' certificates have to be signed by.
+    /// The CA certificates that verify the servers.
     pub ca: PathBuf,
-    /// Our certificate and its private key, for servers that ask for one, which they do unless told otherwise.
+    /// The client's certificate and private key, which servers require by default.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// Settings of a client; [`Options::default`] suits most.
+/// Client settings. [`Options::default`] suits most applications.
 ///
 /// ```
 /// use std::time::Duration;
@@ -65,30 +62,32 @@ pub struct TlsFiles {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Key space; keyspace `DEFAULT` of API V2.
+    /// The API version and keyspace. The default is API V2 with the keyspace `DEFAULT`.
     pub api: Api,
-    /// Time a call may take in all, with every retry; 20 s. Shorter than an election (about 2 s) and calls fail
-    /// when a store dies; longer and an application hangs on a dead cluster.
+    /// The deadline of a call, including retries. The default is 20 s. Below the duration of an
+    /// election (about 2 s), calls fail when a store dies. A long one delays noticing an outage.
     pub timeout: Duration,
-    /// Time one request may take before it is sent elsewhere; 2 s. Too short doubles the load of a slow store;
-    /// too long and a store that hangs is noticed late.
+    /// The timeout of one request, after which it is sent to another peer. The default is 2 s. A
+    /// short one adds load to a slow store, and a long one delays noticing a hung store.
     pub attempt_timeout: Duration,
-    /// First pause after a failure; 2 ms. Doubles up to `backoff_max`, each with a random part.
+    /// The first backoff, which doubles up to `backoff_max`, with jitter. The default is 2 ms.
     pub backoff_min: Duration,
-    /// Longest pause; 250 ms. Too short floods an electing cluster, too long delays the way back.
+    /// The maximum backoff. The default is 250 ms. A short one floods the cluster during an
+    /// election, and a long one delays recovery.
     pub backoff_max: Duration,
-    /// Regions remembered, about 300 bytes each; 65,536. Beyond it the client asks again.
+    /// The capacity of the region cache, at about 300 bytes per region. The default is 65,536.
     pub regions_max: usize,
-    /// Requests that one batch call has in flight; 16.
+    /// The maximum number of in-flight requests of one batch call. The default is 16.
     pub concurrency: usize,
-    /// Whether a put or delete without an answer is sent again (true). Sending again is harmless for the final
-    /// value, except that a lost copy may arrive late and undo a newer write of the same key; with false such a
-    /// write ends in [`crate::Error::OutcomeUnknown`]. A compare-and-swap is never sent again.
+    /// Enables retrying a raw put or delete that got no response. The default is `true`.
+    ///
+    /// The first copy may still arrive late and overwrite a newer write to the same key. With
+    /// `false`, the call returns [`crate::Error::OutcomeUnknown`] instead. A compare-and-swap is
+    /// never retried in this situation.
     pub repeat_lost_writes: bool,
-    /// Who hears how calls and requests go; nobody.
+    /// An optional observer of calls and requests.
     pub observer: Option<Arc<dyn Observer>>,
-    /// How the servers and we recognise each other; none, the default, is plain text. Only for connections that the client
-    /// makes itself.
+    /// The TLS files for `Client::connect`. The default is plain text.
     pub tls: Option<TlsFiles>,
 }
 

@@ -1,21 +1,18 @@
-//! Everything the SDK needs from outside, behind one trait: time, chance, tasks, calls.
+//! The SDK's interface to time, randomness, tasks and the network.
 //!
-//! *Place*: the routing core calls it; `grpc` implements it with tokio and tonic, the simulation with its event
-//! queue.
-//!
-//! *Invariants*: an implementation answers every call within its timeout, and says honestly whether a failed
-//! call can have been executed ([`CallError`]): retries are decided by that.
-//!
-//! *Next stop*: `routing`.
+//! The `grpc` module implements it with tokio and tonic, and the simulation with its event queue.
 
 use futures::future::BoxFuture;
 use std::time::Duration;
 use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 use yadkv_proto::time::Moment;
 
-/// The world of a client.
+/// The environment that a client runs in.
+///
+/// An implementation must complete every call within its timeout, and must classify failures
+/// accurately, because the [`CallError`] decides whether a retry is safe.
 pub trait Runtime: Send + Sync + 'static {
-    /// The clock for deadlines.
+    /// Returns the monotonic time, which is used for deadlines.
     fn now(&self) -> Moment;
 
     /// Completes after `duration`.
@@ -24,7 +21,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// Runs a task to its end, independently of the caller.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
-    /// A random number, for jitter.
+    /// Returns a random number for backoff jitter.
     fn random(&self) -> u64;
 
     /// Calls a placement driver at `address` (`host:port`).
@@ -45,32 +42,33 @@ pub trait Runtime: Send + Sync + 'static {
 }
 
 // ANCHOR: call-error
-/// Why a call brought no answer, by what the caller may do next.
+/// A failed call, classified by whether it is safe to retry.
 ///
 /// ```
 /// use yadkv_client::runtime::CallError;
 ///
-/// fn may_ask_again(error: &CallError, harmless: bool) -> bool {
+/// fn may_retry(error: &CallError, idempotent: bool) -> bool {
 ///     match error {
 ///         CallError::NotSent(_) => true,
-///         CallError::Lost(_) => harmless,
+///         CallError::Lost(_) => idempotent,
 ///         CallError::Refused(_) | CallError::NotServed(_) => false,
 ///     }
 /// }
-/// # assert!(may_ask_again(&CallError::NotSent(String::new()), false));
+/// # assert!(may_retry(&CallError::NotSent(String::new()), false));
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// It certainly was not executed (no connection, queue full): ask again anywhere.
+    /// The request was not executed, for example because the connection failed. A retry is safe.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// It may have been executed (connection lost, timed out): ask again only if repeating is harmless.
-    #[error("no answer: {0}")]
+    /// The request may have been executed before a timeout or disconnect. Retry only if it is
+    /// idempotent.
+    #[error("no response: {0}")]
     Lost(String),
-    /// The server will never take this request: do not repeat it.
+    /// The server rejected the request permanently. Do not retry.
     #[error("refused: {0}")]
     Refused(String),
-    /// The server does not know this call: do not repeat it.
+    /// The server does not implement the call. Do not retry.
     #[error("not served: {0}")]
     NotServed(String),
 }

@@ -1,18 +1,8 @@
-//! Timestamps for many tasks with few questions.
+//! The timestamp oracle (TSO) client, which batches concurrent requests.
 //!
-//! *Place*: [`crate::Client::timestamp`] calls it; it calls [`PdClient`].
-//!
-//! *Life of a timestamp*: a task joins the queue → if nobody is asking, a drain task starts → it asks for one block
-//! for all that wait by now → hands the block out in order of arrival → asks again if more came, or ends.
-//!
-//! *Invariants*: one question is in flight, so blocks cannot overtake each other; every block lies above the last
-//! (asserted here: a fallback is an error, never handed out).
-//!
-//! *Limits*: [`WAITING_MAX`] tasks wait, the next is refused at once; a block has at most [`BLOCK_MAX`].
-//!
-//! *Source*: `proto/README.md`, Timestamps.
-//!
-//! *Next stop*: [`crate::routing::pd`].
+//! Callers join a queue. One task requests a block of timestamps for all of them and distributes it
+//! in arrival order. Only one request is in flight, so blocks cannot be reordered. A block that is
+//! not above the previous one is reported as an error and never used.
 
 use crate::error::{Error, Result};
 use crate::options::Options;
@@ -26,16 +16,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use yadkv_proto::pdpb;
 
-/// Tasks that may wait for a timestamp.
+/// The queue's capacity. Further callers fail immediately.
 const WAITING_MAX: usize = 65_536;
 
-/// Timestamps of one question: far below the 2^18 of a millisecond, so that it cannot starve others.
+/// Far below the 2^18 timestamps of one millisecond, so that one client cannot starve the others.
 const BLOCK_MAX: usize = 10_000;
 
 const CALL: &str = "timestamp";
 const LOGICAL_BITS: u32 = 18;
 
-/// A point in the cluster's order of events.
+/// A unique, strictly increasing timestamp from PD's timestamp oracle.
 ///
 /// ```no_run
 /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::Error> {
@@ -47,14 +37,14 @@ const LOGICAL_BITS: u32 = 18;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp {
-    /// Milliseconds since 1970, as the placement driver sees it.
+    /// Milliseconds since the Unix epoch, by PD's clock.
     pub physical_ms: u64,
-    /// Position within the millisecond, below 2^18.
+    /// A counter within the millisecond, below 2^18.
     pub logical: u64,
 }
 
 impl Timestamp {
-    /// As one number, in the same order.
+    /// Packs the timestamp into one integer, preserving order.
     ///
     /// ```
     /// use yadkv_client::Timestamp;
@@ -66,7 +56,7 @@ impl Timestamp {
         self.physical_ms << LOGICAL_BITS | self.logical
     }
 
-    /// From [`Timestamp::version`].
+    /// Unpacks the result of [`Timestamp::version`].
     ///
     /// ```
     /// assert_eq!(yadkv_client::Timestamp::from_version((7 << 18) + 3).logical, 3);
@@ -81,7 +71,6 @@ impl Timestamp {
 
 type Reply = oneshot::Sender<Result<Timestamp>>;
 
-/// The queue for timestamps.
 pub(crate) struct Tso {
     runtime: Arc<dyn Runtime>,
     pd: Arc<PdClient>,
@@ -93,7 +82,7 @@ pub(crate) struct Tso {
 struct State {
     waiting: VecDeque<Reply>,
     asking: bool,
-    /// Largest version handed out.
+    /// The greatest timestamp returned so far.
     last: u64,
 }
 
@@ -107,7 +96,6 @@ impl Tso {
         })
     }
 
-    /// A timestamp above all that this cluster gave before the call.
     pub(crate) async fn timestamp(self: &Arc<Self>) -> Result<Timestamp> {
         let (reply, answer) = oneshot::channel();
         let start = {
@@ -123,7 +111,7 @@ impl Tso {
             self.runtime
                 .spawn(async move { this.drain().await }.boxed());
         }
-        // Bounded by the drain task's own deadline; it answers everyone it takes.
+        // The drain task has a deadline and replies to every caller, so this wait is bounded.
         match answer.await {
             Ok(result) => result,
             Err(oneshot::Canceled) => Err(self.unavailable("the client is shutting down")),
@@ -155,7 +143,7 @@ impl Tso {
                 Ok(first) => {
                     for (offset, reply) in waiting.into_iter().enumerate() {
                         let timestamp = Timestamp::from_version(first + offset as u64);
-                        // A task that gave up does not want its timestamp any more.
+                        // The caller may have been cancelled.
                         let _ = reply.send(Ok(timestamp));
                     }
                 }
@@ -168,7 +156,7 @@ impl Tso {
         }
     }
 
-    /// Asks for a block; the version of its first timestamp.
+    /// Requests `count` timestamps and returns the first.
     async fn ask(&self, count: usize) -> Result<u64> {
         let mut budget = Budget::new(&self.runtime, &self.options, CALL, Effect::Read);
         let request = |header| pdpb::TsoRequest {

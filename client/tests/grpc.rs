@@ -1,4 +1,4 @@
-//! The production transport against real servers in this process: frames, failures, timestamps.
+//! Tests of the gRPC transport against in-process mock servers.
 #![cfg(feature = "grpc")]
 #![allow(
     clippy::unwrap_used,
@@ -29,7 +29,7 @@ use yadkv_proto::{kvrpcpb, metapb, pdpb};
 
 type Data = Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>;
 
-/// A store that every region's every command is fine for.
+/// A store that accepts requests for any region.
 #[derive(Clone, Default)]
 struct Store {
     data: Data,
@@ -52,7 +52,7 @@ impl Tikv for Store {
             let answer = |request: yadkv_proto::tikvpb::batch_commands_request::Request| Answer {
                 cmd: request.cmd.map(|command| this.answer(command)),
             };
-            // Answers in another order than asked: ids say what belongs together.
+            // Responding out of order checks that the client matches responses by id.
             let mut both: Vec<_> = frame
                 .request_ids
                 .into_iter()
@@ -204,7 +204,7 @@ impl Pd for PlacementDriver {
     }
 }
 
-/// A store in a tokio runtime of its own: ending that kills the connections too.
+/// Serves a store on its own runtime, so that a shutdown also closes its connections.
 async fn serve_store(store: Store) -> (String, Runtime) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();

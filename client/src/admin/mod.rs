@@ -1,10 +1,6 @@
-//! The cluster itself: members, stores, regions, safe point.
+//! Cluster administration: PD members, stores, regions, locks and the GC safe point.
 //!
-//! *Place*: `yadkv ctl` and whoever watches a cluster. Answers are the protocol's own messages.
-//!
-//! *Invariants*: borders are shown as they are, not as an encoded caller would see them.
-//!
-//! *Next stop*: [`crate::routing::pd`].
+//! Results are the protocol's own messages. Region boundaries are returned as stored, undecoded.
 
 mod split;
 
@@ -23,10 +19,14 @@ use yadkv_proto::api::{GetRegionById, PdRequest, StoreResponse};
 use yadkv_proto::yadkvpb::{CheckRegionRequest, CheckRegionResponse};
 use yadkv_proto::{codec, kvrpcpb, metapb, pdpb};
 
-/// Locks that one request asks for.
+/// The page size of `ScanLock` requests.
 const LOCKS_MAX: u32 = 1024;
 
-/// Look-ups about the cluster, and what an operator does to it. Cheap to clone.
+/// A client for inspecting and administering the cluster. It is cheap to clone.
+///
+/// Methods about regions take *routing keys*, the form in which region boundaries are stored. A raw
+/// API V1 key is its own routing key. Any other key is [encoded](yadkv_proto::codec::encode), in
+/// API V2 together with its keyspace prefix.
 ///
 /// ```no_run
 /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::Error> {
@@ -40,26 +40,26 @@ pub struct AdminClient {
     runtime: Arc<dyn Runtime>,
     pd: Arc<PdClient>,
     options: Options,
-    /// For commands to stores; sees borders as they are.
+    /// Uses raw API V1, so that routing keys pass through unchanged.
     router: Arc<Router>,
 }
 
-/// The placement drivers.
+/// The members of the placement driver (PD).
 ///
 /// ```no_run
 /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
 /// let members = admin.members().await?;
-/// println!("{} of {}", members.leader.map_or("nobody".into(), |one| one.name), members.members.len());
+/// println!("{} of {}", members.leader.map_or("no leader".into(), |one| one.name), members.members.len());
 /// # Ok(())
 /// # }
 /// ```
 #[derive(Clone, Debug, PartialEq)]
 pub struct Members {
-    /// Id of the cluster.
+    /// The cluster id.
     pub cluster_id: u64,
-    /// All of them.
+    /// All members, including the leader.
     pub members: Vec<pdpb::Member>,
-    /// The one that leads, if the answering one knows.
+    /// The leader, if the responding member knows one.
     pub leader: Option<pdpb::Member>,
 }
 
@@ -74,7 +74,7 @@ impl AdminClient {
         }
     }
 
-    /// The placement drivers and who leads them.
+    /// Returns PD's members and its leader.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
@@ -97,7 +97,7 @@ impl AdminClient {
         })
     }
 
-    /// All stores, those that are gone for ever included if asked for.
+    /// Returns all stores. Permanently removed stores are included if `with_tombstones` is set.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
@@ -120,7 +120,7 @@ impl AdminClient {
         Ok(response.stores)
     }
 
-    /// A store with its last statistics; `None` if there never was one of this id.
+    /// Returns a store and its latest statistics, or `None` if the id is unknown.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
@@ -144,7 +144,7 @@ impl AdminClient {
             .and_then(|response| Some((response.store?, response.stats))))
     }
 
-    /// The region that contains a key of region space; `None` while the cluster has none.
+    /// Returns the region that contains a routing key, or `None` if PD knows no such region.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
@@ -168,7 +168,7 @@ impl AdminClient {
         Ok(region_of(response))
     }
 
-    /// The region of an id; `None` if there is none.
+    /// Returns the region with this id, or `None` if there is none.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
@@ -190,7 +190,7 @@ impl AdminClient {
         let Some(shown) = region_of(response.0) else {
             return Ok(None);
         };
-        // By id borders come as encoded callers see them; by key they come as they are.
+        // An older PD rounds boundaries in a lookup by id, but not in a lookup by key.
         let start = shown.region.as_ref().map(|region| region.start_key.clone());
         let found = self.region_by_key(start.unwrap_or_default()).await?;
         let same =
@@ -198,7 +198,8 @@ impl AdminClient {
         Ok(Some(same.unwrap_or(shown)))
     }
 
-    /// Up to `limit` regions in key order, from the one that contains `start`; 0 for all.
+    /// Returns up to `limit` regions in key order, starting with the one that contains `start`. A
+    /// limit of 0 returns all of them.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
@@ -224,8 +225,11 @@ impl AdminClient {
         Ok(response.regions)
     }
 
-    /// Compares the replicas of the region that holds a key of region space, at one position of its log. The store reads
-    /// all of the region before it answers: give [`crate::Options::attempt_timeout`] a minute.
+    /// Runs a consistency check, which compares the replicas of the region that contains a routing
+    /// key at one log index.
+    ///
+    /// The stores read the whole region, so set [`crate::Options::attempt_timeout`] to about a
+    /// minute.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
@@ -250,12 +254,12 @@ impl AdminClient {
                 return Ok(response);
             }
             StoreResponse::CheckRegion(response) => response.error,
-            _ => "the store answers another call".to_owned(),
+            _ => "the store sent a response of the wrong type".to_owned(),
         };
         Err(crate::Error::Refused { call: CALL, reason })
     }
 
-    /// The locks of transactions that have not ended, in the order of their keys, of all keyspaces; at most `limit`.
+    /// Returns up to `limit` transaction locks from all keyspaces, in key order.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
@@ -304,8 +308,9 @@ impl AdminClient {
         Ok(locks)
     }
 
-    /// What transactions have made of a key: its lock, what it was and is, and who was rolled back there. The key is given as
-    /// commands carry it: with API V2 it begins with `x` and the id of the keyspace.
+    /// Returns a key's lock, MVCC versions and rollback records.
+    ///
+    /// An API V2 key must include its prefix: `x` and the three-byte keyspace id.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
@@ -334,7 +339,7 @@ impl AdminClient {
         }
     }
 
-    /// The timestamp below which old versions may be gone.
+    /// Returns the GC safe point. Snapshots below this timestamp can no longer be read.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {

@@ -1,14 +1,11 @@
-//! Cuts regions at keys, whoever leads meanwhile.
+//! Manual region splits.
 //!
-//! *Life of a cut*: the region of the smallest key that is left → the keys inside it, [`CUTS_MAX`] in one command → its parts.
-//! If the answer is lost the region is looked at again: a key that has become a border is done, the others are sent again.
+//! The client sends each region its split keys, at most [`CUTS_MAX`] per request. After a lost
+//! response it looks the region up again and resends only the keys that are not yet boundaries.
+//! Requests carry the region epoch, so a delayed one cannot split twice.
 //!
-//! *Invariants*: a command says which epoch it is meant for, so one that was lost and comes late cuts nothing twice.
-//!
-//! *Limits and failure*: each region has the whole of [`crate::Options::timeout`]. Once one is cut, a later one that is out
-//! of reach makes the outcome unknown.
-//!
-//! *Next stop*: [`crate::routing`].
+//! Each region gets the full [`crate::Options::timeout`]. Once one split has succeeded, a timeout
+//! at a later region is reported as an unknown outcome.
 
 use super::AdminClient;
 use crate::error::{Error, Result};
@@ -25,12 +22,12 @@ use yadkv_proto::metapb::Region;
 const CALL: &str = "split regions";
 
 impl AdminClient {
-    /// Cuts regions at keys of region space, in any order; gives back all that took the place of those that were cut,
-    /// in key order. With `region_id` all keys have to lie inside that region.
+    /// Splits regions at the given routing keys, which may be in any order, and returns the
+    /// resulting regions in key order. With `region_id`, all keys must lie in that region.
     ///
-    /// Nothing is cut in a region where one of its keys is already a border or cannot be one: that is
-    /// [`Error::Refused`], and regions of smaller keys stay cut; a region is cut at 1,024 keys at a time. A key that becomes a
-    /// border while the answer to its own command is lost counts as cut.
+    /// Keys are sent in ascending order, at most 1,024 per request. If a key is already a boundary
+    /// or cannot be one, its whole request fails with [`Error::Refused`], and earlier splits
+    /// remain. A key that becomes a boundary while its response is lost counts as a success.
     ///
     /// ```no_run
     /// # async fn example(admin: yadkv_client::AdminClient) -> Result<(), yadkv_client::Error> {
@@ -48,7 +45,7 @@ impl AdminClient {
         keys.sort();
         let mut regions = Vec::new();
         let mut rest = &keys[..];
-        // So many of them were in a command whose answer was lost.
+        // The number of keys at the front of `rest` whose request got no response.
         let mut lost = 0_usize;
         let mut budget = self.router.budget(CALL, Effect::Checked);
         while let Some(first) = rest.first() {
@@ -82,7 +79,7 @@ impl AdminClient {
                 }
                 Err(Failure::Final(error)) => return Err(error),
                 Err(Failure::Again(trouble)) => {
-                    // A border that was there before is none that this has made.
+                    // A boundary that already existed must not be mistaken for our split.
                     if trouble.maybe_done && route.region.start_key != *first {
                         lost = lost.max(inside);
                     }
@@ -107,7 +104,9 @@ fn check(route: &Arc<Route>, key: &Bytes, wanted: Option<u64>) -> Result<()> {
 
 fn parts(response: StoreResponse) -> Result<Vec<Region>> {
     let StoreResponse::SplitRegion(response) = response else {
-        return Err(refused("the store answers another call".to_owned()));
+        return Err(refused(
+            "the store sent a response of the wrong type".to_owned(),
+        ));
     };
     match response.errors.into_iter().next() {
         Some(error) => Err(refused(error.abort)),
@@ -119,7 +118,8 @@ fn refused(reason: String) -> Error {
     Error::Refused { call: CALL, reason }
 }
 
-/// Adds the parts of a cut at `key`, which follow each other; the last region known may come again, or be what was cut.
+/// Appends the consecutive regions that result from a split at `key`, replacing the last entry if
+/// it is their parent or a duplicate.
 fn add(regions: &mut Vec<Region>, key: &[u8], more: impl IntoIterator<Item = Region>) {
     regions.pop_if(|last| KeyRange::of(last).contains(key));
     for region in more {

@@ -1,6 +1,4 @@
-//! Which call travels how: in frames of the command stream, or by itself.
-//!
-//! *Next stop*: [`super::stream`].
+//! Chooses between the `BatchCommands` stream and a unary call for each store request.
 
 use super::call_error;
 use super::link::Link;
@@ -14,7 +12,7 @@ use yadkv_proto::yadkvpb::operations_client::OperationsClient;
 
 macro_rules! framed {
     ($($request:ident => $command:ident),* $(,)?) => {
-        /// The command for the stream, or the request back if it has to go by itself.
+        /// Converts a request to a stream command, or returns it if it needs a unary call.
         pub(super) fn framed(request: StoreRequest) -> Result<Command, Box<StoreRequest>> {
             match request {
                 $(StoreRequest::$request(request) => Ok(Command::$command(request)),)*
@@ -23,7 +21,7 @@ macro_rules! framed {
             }
         }
 
-        /// The response that an answer of the stream carries; `None` if it is of a kind never asked for.
+        /// Converts a stream response. Returns `None` for a type that the SDK never requests.
         pub(super) fn unframed(answer: Answer) -> Option<StoreResponse> {
             match answer {
                 $(Answer::$command(response) => Some(StoreResponse::$request(response)),)*
@@ -61,7 +59,6 @@ framed!(
     GetHealthFeedback => GetHealthFeedback,
 );
 
-/// Sends a request by itself.
 pub(super) async fn unary(link: &Link, request: StoreRequest) -> Result<StoreResponse, CallError> {
     let (channel, generation) = link.channel().await?;
     let mut operations = OperationsClient::new(channel.clone());

@@ -1,9 +1,7 @@
-//! One server's connection: made when needed, made anew when broken, never hammered.
+//! A lazily established connection to one server.
 //!
-//! *Invariants*: at most one attempt to connect is under way. Between attempts lies a pause that grows; calls in
-//! it fail at once as never sent.
-//!
-//! *Next stop*: [`super::stream`].
+//! At most one connection attempt is in flight. Failed attempts back off exponentially, and calls
+//! made during the backoff fail immediately with `NotSent`.
 
 use crate::runtime::CallError;
 use parking_lot::Mutex;
@@ -17,14 +15,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// A server that hangs or a network that swallows packets is noticed after the sum of both.
+/// A hung server or a silent network is detected after the interval plus the timeout.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Flow-control windows: large batches must not wait for round trips.
+/// The HTTP/2 flow-control window, large enough that a batch does not wait for round trips.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 
-/// The connection to one address.
 pub(super) struct Link {
     address: String,
     tls: Tls,
@@ -36,7 +33,7 @@ pub(super) struct Link {
 #[derive(Default)]
 struct State {
     channel: Option<Channel>,
-    /// Counts connections, so that only the one that broke is dropped.
+    /// Identifies the connection, so that a late failure does not drop its replacement.
     generation: u64,
     pause: Duration,
     not_before: Option<Instant>,
@@ -54,7 +51,7 @@ impl Link {
         }
     }
 
-    /// The connection and its generation.
+    /// Returns the channel and its generation, connecting if necessary.
     pub(super) async fn channel(&self) -> Result<(Channel, u64), CallError> {
         if let Some(ready) = self.ready()? {
             return Ok(ready);
@@ -82,12 +79,11 @@ impl Link {
         }
     }
 
-    /// Why a call failed, in words.
     pub(super) fn explain(&self, status: &Status) -> String {
         self.connector.explain(status)
     }
 
-    /// Drops a broken connection; the next call connects anew.
+    /// Drops a broken connection, so that the next call reconnects.
     pub(super) fn broken(&self, generation: u64) {
         let mut state = self.state.lock();
         if state.generation == generation {

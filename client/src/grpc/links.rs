@@ -1,22 +1,16 @@
-//! The connections of a process, by address.
+//! A connection pool with one connection per address.
 //!
-//! *Why*: every call looks for one. The table is replaced as a whole, so that looking writes nothing that other threads read.
-//!
-//! *Invariants*: an address has one link at a time.
-//!
-//! *Limits*: at [`LINKS_MAX`] those that nobody holds are dropped.
-//!
-//! *Next stop*: [`super::link`].
+//! Every call looks up a connection, so the map is copy-on-write and lookups write no shared
+//! memory.
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Connections kept; a cluster has fewer servers.
+/// Idle connections are dropped when the pool reaches this size.
 const LINKS_MAX: usize = 1024;
 
-/// Links of one kind.
 pub(super) struct Links<T> {
     known: ArcSwap<BTreeMap<String, Arc<T>>>,
     adding: Mutex<()>,
@@ -30,7 +24,7 @@ impl<T> Links<T> {
         }
     }
 
-    /// Lends `call` the link to an address, which is made if there is none.
+    /// Passes the connection for `address` to `call`, creating it with `make` if necessary.
     pub(super) fn with<R>(
         &self,
         address: &str,

@@ -1,23 +1,13 @@
-//! The world outside, over tokio and gRPC.
+//! The production [`Runtime`], built on tokio and gRPC.
 //!
-//! *Place*: [`crate::Client::connect`] makes a [`GrpcRuntime`]; the routing core calls it.
+//! All tasks share one connection per server. Store requests are multiplexed over a `BatchCommands`
+//! stream where the protocol allows it, and are unary calls otherwise.
 //!
-//! *Types to know*: [`GrpcRuntime`], `Link` (one server's connection), `Frames` (one store's command stream).
-//!
-//! *Life of a command*: queued at its store's stream → the sender task takes everything that waits, up to 128
-//! commands, and sends one frame at once (so a lone command is not delayed, and under load frames fill by
-//! themselves) → the answer comes in any frame, by id → the caller wakes. Calls that the stream does not carry
-//! go as unary calls over the same connection.
-//!
-//! *Invariants*: a failed call says whether it may have been executed: only what never reached an open stream or
-//! connection is `NotSent`.
-//!
-//! *Limits and failure*: queues are bounded, a full one makes its callers wait within their timeout. A broken
-//! connection fails what is in flight at once; connecting again is paced by a back-off, during which calls fail
-//! fast and the core turns to other peers.
-//!
-//! *Next stop*: the store's `service`.
-// The production side of the runtime: this is where the clock and the sockets are.
+//! A failure is `NotSent` only if the request never reached an open stream or connection. Queues
+//! are bounded, and callers wait for capacity within their timeout. A broken connection fails its
+//! in-flight requests immediately. While reconnection backs off, calls fail fast, so that the
+//! router tries other peers.
+// This module supplies the real clock and sockets that the rest of the crate must not use.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod calls;
@@ -43,7 +33,7 @@ use yadkv_proto::time::Moment;
 pub use yadkv_tls::Tls;
 use yadkv_tls::{ConnectError, Settings};
 
-/// Time, tasks and connections of a process.
+/// A [`Runtime`] that uses tokio's clock and tasks, and gRPC connections.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), yadkv_client::Error> {
@@ -56,7 +46,7 @@ use yadkv_tls::{ConnectError, Settings};
 /// # Ok(())
 /// # }
 /// ```
-// Each call counts a reference to it: that counter is not to share a line of the cache with what all of them read.
+// Every call updates the `Arc` count, which must not share a cache line with these fields.
 #[repr(align(64))]
 pub struct GrpcRuntime {
     started: Instant,
@@ -73,13 +63,15 @@ struct StoreLink {
 }
 
 impl GrpcRuntime {
-    /// A runtime whose tasks run in the current tokio runtime, and whose connections are plain or with TLS.
+    /// Creates a runtime whose connections use `tls`.
     ///
-    /// Panics outside of one.
+    /// # Panics
+    ///
+    /// Panics if called outside a tokio runtime.
     pub fn new(tls: Tls) -> Self {
         Self {
             started: Instant::now(),
-            // The hasher's keys are the standard library's only public source of chance.
+            // The hasher's keys are the standard library's only stable source of randomness.
             random: AtomicU64::new(RandomState::new().build_hasher().finish()),
             handle: tokio::runtime::Handle::current(),
             tls,
@@ -101,7 +93,7 @@ impl GrpcRuntime {
     }
 }
 
-/// How to connect with these files, or why they are of no use.
+/// Loads the client's TLS configuration.
 pub(crate) fn tls(files: Option<&TlsFiles>) -> Result<Tls, String> {
     let Some(files) = files else {
         return Ok(Tls::off());
@@ -115,7 +107,7 @@ pub(crate) fn tls(files: Option<&TlsFiles>) -> Result<Tls, String> {
     };
     match settings.is_on() {
         true => Tls::client(&settings).map_err(|error| error.to_string()),
-        false => Err("tls: no CA is named".into()),
+        false => Err("tls: no CA file is configured".into()),
     }
 }
 
@@ -133,7 +125,7 @@ impl Runtime for GrpcRuntime {
     }
 
     fn random(&self) -> u64 {
-        // SplitMix64: jitter needs no better.
+        // SplitMix64 is good enough for jitter.
         let mut next = self
             .random
             .fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::Relaxed);
@@ -171,7 +163,7 @@ fn call_store(
     timeout: Duration,
 ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
     match calls::framed(request) {
-        // Into the queue at once: what waits for the answer need not carry the command.
+        // Enqueueing immediately keeps the command out of the returned future.
         Ok(command) => match link.frames.enqueue(command) {
             Ok(answer) => answer.within(timeout).boxed(),
             Err(call) => {
@@ -197,10 +189,10 @@ async fn within<T>(
 }
 
 fn timed_out(timeout: Duration) -> CallError {
-    CallError::Lost(format!("no answer within {timeout:?}"))
+    CallError::Lost(format!("no response within {timeout:?}"))
 }
 
-/// What a gRPC status means to the core.
+/// Classifies a gRPC status by whether the request may have been executed.
 fn call_error(link: &Link, status: &Status) -> CallError {
     let text = format!("{:?}: {}", status.code(), link.explain(status));
     match status.code() {
@@ -215,7 +207,7 @@ fn call_error(link: &Link, status: &Status) -> CallError {
     }
 }
 
-/// Whether the connection attempt itself failed, so that nothing can have been sent.
+/// Returns whether the connection attempt itself failed, so that nothing was sent.
 fn never_connected(status: &Status) -> bool {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {

@@ -1,9 +1,7 @@
-//! Calls to one placement driver: unary, and timestamps over one stream.
+//! The gRPC calls to one PD member: a TSO stream, and unary calls for everything else.
 //!
-//! *Invariants*: timestamps are asked for one block at a time, so answers cannot be mixed up; a stream that failed
-//! or was given up on is never used again.
-//!
-//! *Next stop*: the placement driver's `service`.
+//! The stream has one request in flight, and is discarded after a failure or cancellation, so a
+//! response can never reach the wrong caller.
 
 use super::call_error;
 use super::link::Link;
@@ -18,7 +16,6 @@ use yadkv_proto::keyspacepb::keyspace_client::KeyspaceClient;
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::{TsoRequest, TsoResponse};
 
-/// One placement driver.
 pub(super) struct PdLink {
     link: Arc<Link>,
     tso: Mutex<Option<TsoStream>>,
@@ -60,7 +57,7 @@ impl PdLink {
         request: TsoRequest,
     ) -> Result<PdResponse, Failure> {
         let mut slot = self.tso.lock().await;
-        // Taken out: if this call is given up on, the stream goes with it.
+        // Taking the stream out of its slot drops it if this call is cancelled.
         let mut stream = match slot.take() {
             Some(stream) if stream.requests.send(request.clone()).await.is_ok() => stream,
             _ => TsoStream::open(channel, request).await?,
@@ -74,7 +71,6 @@ impl PdLink {
     }
 }
 
-/// Why a call failed.
 enum Failure {
     Status(Box<Status>),
     Stream(CallError),
@@ -87,10 +83,11 @@ impl From<Status> for Failure {
 }
 
 impl TsoStream {
-    /// Opens a stream with its first request: some servers send their headers with the first answer only.
+    /// Opens the stream with its first request, because some servers send their headers only with
+    /// the first response.
     async fn open(channel: Channel, first: TsoRequest) -> Result<Self, Failure> {
         let (requests, outgoing) = mpsc::channel(1);
-        // There is room for one: this cannot fail or wait.
+        // The new channel has capacity for this request.
         let _ = requests.try_send(first);
         let answers = PdClient::new(channel)
             .tso(ReceiverStream::new(outgoing))

@@ -1,21 +1,12 @@
-//! The command stream of one store, shared by all tasks.
+//! The `BatchCommands` stream to one store, shared by all tasks (see `proto/README.md`, Streams).
 //!
-//! *Types to know*: [`Frames`] (the queue that calls join), [`Pending`] (who waits for which id).
+//! A sender task drains the queue into frames without waiting for them to fill, so a single command
+//! is not delayed and frames grow under load. It skips cancelled commands. A receiver task matches
+//! responses to callers by request id.
 //!
-//! *Life of a frame*: the sender task waits for one command → takes all others that wait, up to
-//! [`FRAME_COMMANDS_MAX`] and about [`FRAME_BYTES_MAX`], without waiting for more → gives them ids, notes them as
-//! pending, sends. The receiver task hands answers to whoever waits for the id. When the stream ends, everything
-//! pending has no answer, and the next command opens a new one.
-//!
-//! *Invariants*: an id is used once in a stream. A command is noted as pending before it is sent, so its answer
-//! finds it; what is still queued when a stream cannot be opened was never sent.
-//!
-//! *Limits and failure*: [`QUEUE_MAX`] commands queue; more wait within their timeout. [`PENDING_MAX`] commands
-//! may be unanswered; beyond that the stream counts as broken. A command whose caller gave up is skipped.
-//!
-//! *Source*: `proto/README.md`, Streams.
-//!
-//! *Next stop*: the store's `service::batch`.
+//! Ids are unique within a stream, and a command is registered as pending before it is sent. When
+//! the stream ends, pending commands fail with `Lost` and the next command opens a new stream.
+//! Commands that were still queued can fail only with `NotSent` or their timeout.
 
 use super::link::Link;
 use super::{call_error, calls, timed_out};
@@ -35,26 +26,26 @@ use yadkv_proto::tikvpb::batch_commands_request::request::Cmd as Command;
 use yadkv_proto::tikvpb::tikv_client::TikvClient;
 use yadkv_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 
-/// Commands of one frame. Larger frames delay the first of them, smaller ones cost more per command.
+/// Larger frames delay their first command, and smaller ones cost more per command.
 const FRAME_COMMANDS_MAX: usize = 128;
-/// Bytes of commands after which a frame is sent.
+/// A frame is closed once its commands reach this size.
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// Commands that may wait to be framed.
+/// The queue's capacity. Further callers wait within their timeout.
 const QUEUE_MAX: usize = 4096;
-/// Frames that may wait for the connection; with a slow store commands shall queue, where they can be skipped.
+/// Few frames are buffered, so that commands for a slow store stay in the queue, where cancelled
+/// ones can be skipped.
 const FRAMES_MAX: usize = 4;
-/// Commands without an answer in one stream.
+/// The stream counts as broken when this many commands have no response.
 const PENDING_MAX: usize = 65_536;
 
 type Reply = oneshot::Sender<Result<StoreResponse, CallError>>;
 
-/// A command and who waits for its answer.
 pub(super) struct Call {
     command: Command,
     reply: Reply,
 }
 
-/// The way into a store's command stream.
+/// The handle through which callers submit commands.
 pub(super) struct Frames {
     queue: mpsc::Sender<Call>,
 }
@@ -62,12 +53,12 @@ pub(super) struct Frames {
 impl Frames {
     pub(super) fn new(handle: &tokio::runtime::Handle, link: Arc<Link>) -> Self {
         let (queue, calls) = mpsc::channel(QUEUE_MAX);
-        // Ends when the queue's sender is dropped.
+        // The task ends when the queue's sender is dropped.
         handle.spawn(send_all(link, calls));
         Self { queue }
     }
 
-    /// Queues a command at once; gives it back if too many wait already.
+    /// Queues a command, or returns it if the queue is full.
     pub(super) fn enqueue(&self, command: Command) -> Result<Answer, Box<Call>> {
         let (reply, answer) = oneshot::channel();
         match self.queue.try_send(Call { command, reply }) {
@@ -76,7 +67,7 @@ impl Frames {
         }
     }
 
-    /// Queues a command when there is room, and waits for its answer.
+    /// Waits for queue capacity and then for the response.
     pub(super) async fn call_late(
         &self,
         call: Box<Call>,
@@ -86,18 +77,16 @@ impl Frames {
         let (reply, answer) = oneshot::channel();
         let command = call.command;
         let queued = timeout_at(deadline, self.queue.send(Call { command, reply })).await;
-        let queued = queued.map_err(|_| CallError::NotSent("too many commands wait".into()))?;
+        let queued = queued.map_err(|_| CallError::NotSent("the request queue is full".into()))?;
         queued.map_err(|_| CallError::NotSent("the client is shutting down".into()))?;
         let left = deadline.saturating_duration_since(Instant::now());
         Answer(answer).within(left).await
     }
 }
 
-/// What a queued command waits for.
 pub(super) struct Answer(oneshot::Receiver<Result<StoreResponse, CallError>>);
 
 impl Answer {
-    /// Waits for the answer.
     pub(super) async fn within(self, timeout: Duration) -> Result<StoreResponse, CallError> {
         match tokio::time::timeout(timeout, self.0).await {
             Ok(Ok(result)) => result,
@@ -107,10 +96,9 @@ impl Answer {
     }
 }
 
-/// Who waits for which id; `None` when the stream has ended.
+/// The waiting callers by request id, or `None` once the stream has ended.
 type Pending = Arc<Mutex<Option<FxHashMap<u64, Reply>>>>;
 
-/// An open stream.
 struct Stream {
     frames: mpsc::Sender<BatchCommandsRequest>,
     pending: Pending,
@@ -121,7 +109,7 @@ async fn send_all(link: Arc<Link>, mut calls: mpsc::Receiver<Call>) {
     let mut stream: Option<Stream> = None;
     let mut batch = Vec::with_capacity(FRAME_COMMANDS_MAX);
     while calls.recv_many(&mut batch, FRAME_COMMANDS_MAX).await > 0 {
-        // Whoever is ready to run gets the chance to join; when nobody is, this costs nothing.
+        // Yielding lets other runnable tasks add their commands to this frame.
         tokio::task::yield_now().await;
         while batch.len() < FRAME_COMMANDS_MAX
             && let Ok(call) = calls.try_recv()
@@ -145,7 +133,7 @@ async fn send_all(link: Arc<Link>, mut calls: mpsc::Receiver<Call>) {
         };
         while !batch.is_empty() {
             if let Err(error) = open.send(&mut batch).await {
-                // Those noted as pending were failed with the stream; these never got that far.
+                // The receiver fails the pending commands. These were never sent.
                 fail(batch.drain(..).map(|call| call.reply), &error);
                 stream = None;
                 break;
@@ -156,7 +144,7 @@ async fn send_all(link: Arc<Link>, mut calls: mpsc::Receiver<Call>) {
 
 fn fail(replies: impl Iterator<Item = Reply>, error: &CallError) {
     for reply in replies {
-        // A caller that gave up needs no answer.
+        // The caller may have been cancelled.
         let _ = reply.send(Err(error.clone()));
     }
 }
@@ -182,12 +170,13 @@ impl Stream {
         self.frames.is_closed() || self.pending.lock().is_none()
     }
 
-    /// Sends one frame of the first commands in `batch`. On an error what is left there was not sent.
+    /// Sends one frame from the front of `batch`. After an error, the commands left in it were not
+    /// sent.
     async fn send(&mut self, batch: &mut Vec<Call>) -> Result<(), CallError> {
         if batch.is_empty() {
             return Ok(());
         }
-        // The place in the frame queue first: while this waits, nothing is noted as sent.
+        // Reserve capacity first, so that no command is pending while this waits.
         let Ok(permit) = self.frames.reserve().await else {
             return Err(CallError::NotSent("the stream has ended".into()));
         };
@@ -201,7 +190,7 @@ impl Stream {
                 waiting.retain(|_, reply| !reply.is_closed());
             }
             if waiting.len() >= PENDING_MAX {
-                return Err(CallError::NotSent("the store answers too slowly".into()));
+                return Err(CallError::NotSent("too many requests are in flight".into()));
             }
             let count = fitting(batch.iter().map(|call| call.command.encoded_len()));
             frame.request_ids.reserve(count);
@@ -220,7 +209,7 @@ impl Stream {
     }
 }
 
-/// How many commands of these sizes go into one frame: at least one.
+/// Returns the number of commands that fit one frame, which is at least one.
 fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
     let before = sizes.scan(0usize, |total, bytes| {
         let before = *total;
@@ -230,7 +219,7 @@ fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
     before.take_while(|bytes| *bytes < FRAME_BYTES_MAX).count()
 }
 
-/// The task that hands out the answers of one stream.
+/// The task that dispatches the responses of one stream.
 struct Receiver {
     link: Arc<Link>,
     generation: u64,
@@ -241,7 +230,7 @@ impl Receiver {
     async fn run(self, channel: Channel, outgoing: ReceiverStream<BatchCommandsRequest>) {
         let error = match self.receive(channel, outgoing).await {
             Ok(()) => CallError::Lost("the store ended the stream".into()),
-            // Even if it says "refused": some of what is pending may have been executed.
+            // Even after a rejection, some pending commands may have been executed.
             Err(status) => match call_error(&self.link, &status) {
                 CallError::NotServed(text) => CallError::NotServed(text),
                 error => CallError::Lost(error.to_string()),
@@ -260,7 +249,7 @@ impl Receiver {
         let mut client = TikvClient::new(channel)
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX);
-        // Some servers send their headers with the first answer only: this runs beside the sender for that.
+        // This must not block the sender: some servers send headers only with the first response.
         let mut frames = client.batch_commands(outgoing).await?.into_inner();
         while let Some(frame) = frames.message().await? {
             self.hand_out(frame);
@@ -279,7 +268,7 @@ impl Receiver {
             };
             let answer = response.cmd.and_then(calls::unframed);
             let _ = reply.send(answer.ok_or_else(|| {
-                CallError::NotServed("the store answered the command with nothing known".into())
+                CallError::NotServed("the store sent a response of an unknown type".into())
             }));
         }
     }

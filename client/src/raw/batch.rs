@@ -1,8 +1,4 @@
-//! Commands of many keys.
-//!
-//! *Invariants*: each region's part is atomic, the whole is not.
-//!
-//! *Next stop*: `routing::shard`.
+//! Raw batch operations, which are atomic per request but not across regions.
 
 use super::{RawClient, no_error, no_pair_error};
 use crate::error::{Error, Result};
@@ -13,7 +9,7 @@ use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb;
 
 impl RawClient {
-    /// The values of many keys, in the order of the keys; `None` for those that are absent.
+    /// Returns the values of the keys in the given order, with `None` for missing keys.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -59,7 +55,7 @@ impl RawClient {
         Ok(keys.iter().map(|key| found.get(key).cloned()).collect())
     }
 
-    /// Sets many keys. Of a key given twice the last value wins.
+    /// Writes several keys. The batch is not atomic. If a key occurs twice, its last value wins.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -105,7 +101,7 @@ impl RawClient {
         Ok(())
     }
 
-    /// Removes many keys; missing ones are fine.
+    /// Deletes several keys, ignoring missing ones. The batch is not atomic.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -147,6 +143,6 @@ impl RawClient {
 fn unexpected(call: &'static str, response: &StoreResponse) -> Error {
     Error::Refused {
         call,
-        reason: format!("the store answered with {}", response.name()),
+        reason: format!("unexpected response type {}", response.name()),
     }
 }

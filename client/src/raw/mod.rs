@@ -1,18 +1,8 @@
-//! Raw key-value access: one key, many keys, ranges.
+//! Raw key-value access, without transactions.
 //!
-//! *Place*: the application calls [`RawClient`]; it calls `routing`.
-//!
-//! *Types to know*: [`RawClient`], [`ScanOptions`], [`Swap`].
-//!
-//! *Life of a put*: key and value → command key (`keyspace`) → route → frame on the store's stream → log entry on
-//! a majority → applied → answer. Silence or a region error starts over, within [`crate::Options::timeout`].
-//!
-//! *Invariants*: a single-key call is linearizable. A batch or range is not one point in time: each region's part
-//! is.
-//!
-//! *Limits and failure*: see [`crate::Error`]; keys have at most 8 KiB, values must fit a log entry of 8 MiB.
-//!
-//! *Next stop*: `routing`.
+//! Single-key operations are linearizable. Batch and range operations are split into requests to
+//! single regions, and only each request is atomic. A key may have 8 KiB, and a write must fit a
+//! Raft entry of 8 MiB.
 
 mod batch;
 mod range;
@@ -31,7 +21,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb;
 
-/// Raw key-value access. Cheap to clone; clones share everything.
+/// A raw key-value client. Clones are cheap and share connections and the region cache.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), yadkv_client::Error> {
@@ -62,11 +52,11 @@ pub struct RawClient {
 pub struct Pair {
     /// The key.
     pub key: Bytes,
-    /// The value; empty in a scan of keys only.
+    /// The value, which is empty in a keys-only scan.
     pub value: Bytes,
 }
 
-/// How a compare-and-swap ended.
+/// The result of a compare-and-swap.
 ///
 /// ```no_run
 /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -74,20 +64,20 @@ pub struct Pair {
 /// match swap.previous {
 ///     _ if swap.swapped => println!("bob follows ada"),
 ///     Some(other) => println!("{other:?} leads"),
-///     None => println!("nobody leads"),
+///     None => println!("there is no leader"),
 /// }
 /// # Ok(())
 /// # }
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Swap {
-    /// Whether the value was as expected, and was replaced.
+    /// True if the value matched and was replaced.
     pub swapped: bool,
-    /// The value before, in either case.
+    /// The value before the operation, whether or not it matched.
     pub previous: Option<Bytes>,
 }
 
-/// How long a key has left.
+/// A key's remaining time to live (TTL).
 ///
 /// ```no_run
 /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -103,9 +93,9 @@ pub struct Swap {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ttl {
-    /// It never expires.
+    /// The key never expires.
     Forever,
-    /// It is gone after this time (whole seconds).
+    /// The key expires after this time, in whole seconds.
     Left(Duration),
 }
 
@@ -114,7 +104,7 @@ impl RawClient {
         Self { router }
     }
 
-    /// The value of a key.
+    /// Returns the value of a key, or `None` if it does not exist.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -152,7 +142,7 @@ impl RawClient {
         self.put_for("raw put", key.into(), value.into(), 0).await
     }
 
-    /// Sets a key that expires after `ttl`, rounded up to seconds; zero never expires.
+    /// Sets a key that expires after `ttl`, rounded up to seconds. Zero means no expiry.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -188,7 +178,7 @@ impl RawClient {
         no_error(call, &response.error)
     }
 
-    /// Removes a key; a missing one is fine.
+    /// Deletes a key. Deleting a missing key succeeds.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -216,7 +206,7 @@ impl RawClient {
         no_error("raw delete", &response.error)
     }
 
-    /// How long a key has left; `None` if there is no such key.
+    /// Returns a key's remaining TTL, or `None` if the key does not exist.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -243,10 +233,11 @@ impl RawClient {
         })
     }
 
-    /// Sets a key to `value` if its value is `expected` (`None`: if it is absent).
+    /// Atomically sets a key to `value` if its value equals `expected`. `None` expects a missing
+    /// key.
     ///
-    /// It is never sent twice once it may have been executed: [`Error::OutcomeUnknown`] then says so, and the
-    /// application reads the key to find out.
+    /// A request that may have been executed is never retried. The call returns
+    /// [`Error::OutcomeUnknown`] instead, and the application should read the key.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -255,7 +246,7 @@ impl RawClient {
     /// match raw.compare_and_swap("seat/12", None, "ada").await {
     ///     Ok(swap) if swap.swapped => println!("reserved"),
     ///     Ok(swap) => println!("taken by {:?}", swap.previous),
-    ///     // Somebody's name is there now, or nobody's: look before saying anything.
+    ///     // The reservation may have succeeded, so read the key.
     ///     Err(Error::OutcomeUnknown { .. }) => println!("{:?}", raw.get("seat/12").await?),
     ///     Err(error) => return Err(error),
     /// }
@@ -297,11 +288,11 @@ impl RawClient {
             .await
     }
 
-    /// Removes a key if its value is `expected`.
+    /// Atomically deletes a key if its value equals `expected`.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
-    /// // Only whoever holds the lock lets go of it.
+    /// // Only the holder may release the lock.
     /// raw.compare_and_delete("lock", "me").await?;
     /// # Ok(())
     /// # }
@@ -344,7 +335,7 @@ impl RawClient {
         })
     }
 
-    /// Sends a command about one key.
+    /// Sends a single-key request.
     async fn point<T: TryFrom<StoreResponse, Error = StoreResponse>>(
         &self,
         call: &'static str,
@@ -365,16 +356,16 @@ impl RawClient {
     }
 }
 
-/// The response of the kind that was asked for.
+/// Converts a response to the expected type.
 pub(crate) fn expect<T: TryFrom<StoreResponse, Error = StoreResponse>>(
     budget: &Budget,
     response: StoreResponse,
 ) -> Result<T> {
     T::try_from(response)
-        .map_err(|other| budget.refused(format!("the store answered with {}", other.name())))
+        .map_err(|other| budget.refused(format!("unexpected response type {}", other.name())))
 }
 
-/// A range, refused if its end is below its start: silence would look like an empty range.
+/// Builds a range. A reversed one is rejected, because an empty result would hide the mistake.
 pub(crate) fn range(
     call: &'static str,
     start: impl Into<Bytes>,
@@ -390,7 +381,7 @@ pub(crate) fn range(
     Ok(range)
 }
 
-/// The string error of raw responses: empty is none.
+/// Checks a raw response's error string, which is empty on success.
 fn no_error(call: &'static str, error: &str) -> Result<()> {
     if error.is_empty() {
         return Ok(());
@@ -401,7 +392,7 @@ fn no_error(call: &'static str, error: &str) -> Result<()> {
     })
 }
 
-/// The error of responses that have pairs: in one of them.
+/// Returns the first error that any pair carries.
 fn no_pair_error(call: &'static str, pairs: &[kvrpcpb::KvPair]) -> Result<()> {
     match pairs.iter().find_map(|pair| pair.error.as_ref()) {
         Some(error) if error.abort.is_empty() => no_error(call, &format!("{error:?}")),
@@ -410,7 +401,7 @@ fn no_pair_error(call: &'static str, pairs: &[kvrpcpb::KvPair]) -> Result<()> {
     }
 }
 
-/// Whole seconds, rounded up: a short life is not an eternal one.
+/// Rounds up to seconds, because 0 would mean no expiry.
 fn seconds(ttl: Duration) -> u64 {
     ttl.as_secs()
         .saturating_add(u64::from(ttl.subsec_nanos() > 0))

@@ -1,11 +1,7 @@
-//! Commands about whole ranges, region by region.
+//! Raw range operations, executed one region at a time.
 //!
-//! *Life of a range command*: the region at the cursor does its part (it clamps the range to itself) → the cursor
-//! moves to the region's end → until the range ends.
-//!
-//! *Invariants*: the parts are those of the routes the stores answered on, so they cover the range once.
-//!
-//! *Next stop*: `routing`.
+//! Each step starts at the end of the region that served the previous one, so the steps cover the
+//! range exactly once despite splits and merges.
 
 use super::{RawClient, expect, no_error, range};
 use crate::error::Result;
@@ -16,7 +12,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::key::{KeyRange, min_end};
 use yadkv_proto::kvrpcpb;
 
-/// The checksum of a range: equal data gives equal values, whatever the borders and the order.
+/// The checksum of a range, which does not depend on region boundaries.
 ///
 /// ```no_run
 /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -27,18 +23,18 @@ use yadkv_proto::kvrpcpb;
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checksum {
-    /// XOR of CRC-64/XZ over key and value of each pair (keys as commands carry them).
+    /// The XOR of CRC-64/XZ over each key and value. API V2 keys include their prefix.
     pub checksum: u64,
-    /// Pairs.
+    /// The number of pairs.
     pub total_kvs: u64,
-    /// Bytes of keys and values.
+    /// The total size of keys and values.
     pub total_bytes: u64,
 }
 
 impl RawClient {
-    /// Removes every key with `start <= key < end` (empty `end`: to the last key).
+    /// Deletes every key with `start <= key < end`. An empty `end` is unbounded.
     ///
-    /// Not one point in time: if it fails, some regions have lost their part and others have not.
+    /// The deletion is not atomic: after a failure, it may have been applied in only some regions.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -67,12 +63,12 @@ impl RawClient {
         self.each_region(&mut budget, &range, make, done).await
     }
 
-    /// The checksum of all pairs with `start <= key < end` (empty `end`: to the last key).
+    /// Returns the checksum of all pairs with `start <= key < end`. An empty `end` is unbounded.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
     /// let before = raw.checksum("user/", "user0").await?;
-    /// assert_eq!(raw.checksum("user/", "user0").await?, before, "nobody has written meanwhile");
+    /// assert_eq!(raw.checksum("user/", "user0").await?, before, "the range is unchanged");
     /// # Ok(())
     /// # }
     /// ```
@@ -108,7 +104,7 @@ impl RawClient {
         Ok(sum)
     }
 
-    /// Sends the part of `range` in each region. Each region has the whole time limit for itself.
+    /// Sends each region its part of `range`, with a fresh deadline for each.
     async fn each_region(
         &self,
         budget: &mut Budget,

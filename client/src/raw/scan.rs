@@ -1,12 +1,7 @@
-//! Scans across borders, page by page, both ways.
+//! Paged raw scans across regions.
 //!
-//! *Invariants*: every key of the range that is there throughout is shown once, in order.
-//!
-//! *Limits*: a page that the store refuses as too large is asked for again in half.
-//!
-//! *Source*: `proto/README.md`, Raw calls.
-//!
-//! *Next stop*: [`crate::cursor`].
+//! A scan returns every key that exists for its whole duration exactly once, in order. A page that
+//! the store rejects as too large is retried with half the limit.
 
 use super::{Pair, RawClient, expect, no_pair_error, range};
 use crate::cursor::Cursor;
@@ -21,7 +16,7 @@ use yadkv_proto::kvrpcpb;
 
 const CALL: &str = "raw scan";
 
-/// What a scan shows.
+/// The options of a scan.
 ///
 /// ```no_run
 /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -35,11 +30,11 @@ const CALL: &str = "raw scan";
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScanOptions {
-    /// At most this many pairs; `None` for all.
+    /// The maximum number of pairs, or `None` for no limit.
     pub limit: Option<usize>,
-    /// From the end to the start.
+    /// Returns keys in descending order.
     pub reverse: bool,
-    /// Keys without their values.
+    /// Omits the values.
     pub keys_only: bool,
 }
 
@@ -51,9 +46,9 @@ struct Scan {
 }
 
 impl RawClient {
-    /// The pairs with `start <= key < end` (empty `end`: to the last key) as a stream, across regions.
+    /// Streams the pairs with `start <= key < end`. An empty `end` is unbounded.
     ///
-    /// Not one point in time: each page is.
+    /// Each page is a point-in-time read, but the scan as a whole is not.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -86,7 +81,7 @@ impl RawClient {
         .boxed()
     }
 
-    /// [`RawClient::scan`] into a list.
+    /// Collects the result of [`RawClient::scan`] into a vector.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -113,7 +108,6 @@ impl RawClient {
         Ok(pairs)
     }
 
-    /// A scan before its first page.
     fn begin(
         &self,
         start: impl Into<Bytes>,
@@ -129,7 +123,7 @@ impl RawClient {
         })
     }
 
-    /// The first pairs of several ranges, up to `each_limit` of each, in the order of the ranges.
+    /// Scans several ranges and returns up to `each_limit` pairs for each, in the given order.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
@@ -164,7 +158,6 @@ impl RawClient {
 }
 
 impl Scan {
-    /// The next pairs; `None` at the end.
     async fn next_page(&mut self) -> Result<Option<Vec<Pair>>> {
         if self.cursor.is_done() || self.remaining == 0 {
             return Ok(None);
@@ -178,7 +171,6 @@ impl Scan {
         }
     }
 
-    /// One page of at most `limit` pairs.
     async fn ask(&mut self, limit: usize) -> Result<Vec<Pair>> {
         let mut budget = self.router.budget(CALL, Effect::Read);
         let place = self.cursor.place(&self.router.keyspace);

@@ -1,18 +1,8 @@
-//! The patience of one call: a deadline, pauses that grow, and what is known about its effect so far.
+//! The deadline, exponential backoff and retry safety of one call.
 //!
-//! *Place*: made by a call, handed down through every retry of [`super::Router`] and [`super::pd`].
-//!
-//! *Types to know*: [`Budget`], [`Trouble`], [`Effect`].
-//!
-//! *Life of a failure*: an attempt ends in a [`Trouble`] → [`Budget::pause`] notes whether the command may have
-//! been executed → waits, or gives up with the error that says what the application can rely on.
-//!
-//! *Invariants*: [`Error::Unavailable`] is given only if no attempt can have had an effect on data. A command of
-//! [`Effect::Once`] is not sent again after an attempt that may have.
-//!
-//! *Limits*: one deadline for everything; at most [`QUICK_RETRIES_MAX`] retries in a row without a pause.
-//!
-//! *Next stop*: [`super::cache`].
+//! A [`RetryBudget`] records whether any failed attempt may have been executed. It returns
+//! [`Error::Unavailable`] only if none can have changed data, and it never retries an
+//! [`Effect::Once`] request that may have been executed.
 
 use crate::error::Error;
 use crate::observer::{Observer, Watch};
@@ -24,42 +14,41 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::time::Moment;
 
-/// Leader hints followed without a pause. Two replicas that point at each other must not be asked in a circle.
+/// The number of consecutive leader hints that are followed without backoff. Two replicas may point
+/// at each other.
 const QUICK_RETRIES_MAX: u32 = 3;
-/// With less time than this another attempt would hardly be answered, and so hide why the others were refused.
+/// An attempt with less time would probably time out, and hide why the earlier ones failed.
 const ATTEMPT_MIN: Duration = Duration::from_millis(10);
 
 // ANCHOR: effect
-/// What sending a command twice would mean.
+/// The consequence of executing a request twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Nothing: it only reads.
+    /// The request changes nothing.
     Read,
-    /// The same final state: puts and deletes.
+    /// The request is idempotent, like a put or delete.
     Repeatable,
-    /// Something else: compare-and-swap.
+    /// The request must not be executed twice, like a compare-and-swap.
     Once,
-    /// Something else, but the caller looks whether it is done before it sends again.
+    /// The caller or the store detects a repetition, so a retry is safe.
     Checked,
 }
 // ANCHOR_END: effect
 
-/// When to try again.
+/// The delay before the next attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
-    /// At once: somebody said where to go.
+    /// No delay, because the response corrected the route.
     None,
-    /// After a pause that grows.
     Grow,
-    /// After at least this long.
     AtLeast(Duration),
 }
 
-/// Why an attempt did not do it, when another may.
+/// A failed attempt that may be retried.
 #[derive(Clone, Debug)]
 pub(crate) struct Trouble {
     pub(crate) wait: Wait,
-    /// Whether the command may have been executed all the same.
+    /// True if the request may have been executed despite the failure.
     pub(crate) maybe_done: bool,
     pub(crate) text: String,
 }
@@ -84,12 +73,10 @@ impl Trouble {
     }
 }
 
-/// How an attempt ends without an answer.
+/// A failed attempt.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// Another attempt may succeed.
     Again(Trouble),
-    /// None will.
     Final(Error),
 }
 
@@ -99,7 +86,6 @@ impl From<Trouble> for Failure {
     }
 }
 
-/// What a call has left.
 #[derive(Clone)]
 pub(crate) struct Budget {
     runtime: Arc<dyn Runtime>,
@@ -108,7 +94,7 @@ pub(crate) struct Budget {
     started: Moment,
     deadline: Moment,
     attempt_timeout: Duration,
-    /// Whether an attempt after one without answer may take twice as long.
+    /// Doubles the attempt timeout after each lost response.
     is_long: bool,
     next_pause: Duration,
     pause_max: Duration,
@@ -155,13 +141,12 @@ impl Budget {
         }
     }
 
-    /// The call reads all of a region at once, which may take longer than an attempt: then the next one has more time.
+    /// Lets the attempt timeout grow, for calls that read a whole region.
     pub(crate) fn of_long_work(mut self) -> Self {
         self.is_long = true;
         self
     }
 
-    /// The time since the call began.
     pub(crate) fn elapsed(&self) -> Duration {
         self.runtime.now().since(self.started)
     }
@@ -170,7 +155,7 @@ impl Budget {
         self.deadline.since(self.runtime.now())
     }
 
-    /// Begins an attempt; how long it may take.
+    /// Starts an attempt and returns its timeout.
     pub(crate) fn attempt(&mut self) -> Result<Duration, Error> {
         let left = self.left();
         if left.is_zero() || self.attempts > 0 && left < ATTEMPT_MIN {
@@ -180,7 +165,7 @@ impl Budget {
         Ok(left.min(self.attempt_timeout))
     }
 
-    /// Waits for something inside the process, as long as the deadline allows.
+    /// Awaits a local future until the deadline.
     pub(crate) async fn wait_for<T>(&self, what: impl Future<Output = T>) -> Result<T, Error> {
         let sleep = self.runtime.sleep(self.left());
         match select(pin!(what), sleep).await {
@@ -189,7 +174,7 @@ impl Budget {
         }
     }
 
-    /// Takes note of a failed attempt and waits until the next one, or gives up.
+    /// Records a failed attempt and sleeps until the next one, or returns the call's final error.
     pub(crate) async fn pause(&mut self, trouble: Trouble) -> Result<(), Error> {
         self.note(&trouble);
         if self.maybe_done && self.effect == Effect::Once {
@@ -206,7 +191,7 @@ impl Budget {
             Wait::AtLeast(least) => least.max(grown),
             Wait::None | Wait::Grow => grown,
         };
-        // Between half and all of it, so that tasks that failed together do not come back together.
+        // Jitter keeps tasks that failed together from retrying together.
         let half = pause / 2;
         let jitter = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).max(1);
         let pause = half + Duration::from_nanos(self.runtime.random() % jitter);
@@ -218,7 +203,7 @@ impl Budget {
         Ok(())
     }
 
-    /// Takes note of a failed attempt that is being retried together with another.
+    /// Records a failed attempt without sleeping.
     pub(crate) fn note(&mut self, trouble: &Trouble) {
         if let Some(observer) = &self.observer {
             observer.attempt_failed(self.call);
@@ -230,14 +215,14 @@ impl Budget {
         self.last.clone_from(&trouble.text);
     }
 
-    /// Takes note that a part of the call is done: pauses start small again.
+    /// Records that part of the call has succeeded, and resets the backoff.
     pub(crate) fn progress(&mut self, options: &Options) {
         self.partly_done = true;
         self.next_pause = options.backoff_min;
         self.quick = 0;
     }
 
-    /// After a part of a call of unknown length: the next part has the whole time again.
+    /// Records progress and restarts the deadline, for calls with an unknown number of steps.
     pub(crate) fn renew(&mut self, options: &Options) {
         self.progress(options);
         self.maybe_done = false;
@@ -245,12 +230,10 @@ impl Budget {
         self.deadline = self.started.after(options.timeout);
     }
 
-    /// Whether there was a pause already.
     pub(crate) fn has_waited(&self) -> bool {
         self.has_waited
     }
 
-    /// Whether an attempt without an answer may have done it.
     pub(crate) fn is_maybe_done(&self) -> bool {
         self.maybe_done
     }
@@ -278,7 +261,6 @@ impl Budget {
         }
     }
 
-    /// The cluster says no for good.
     pub(crate) fn refused(&self, reason: impl Into<String>) -> Error {
         Error::Refused {
             call: self.call,

@@ -1,23 +1,13 @@
-//! The routes a client knows: regions that never overlap, by key.
+//! The region cache, which maps keys to regions and their presumed leaders.
 //!
-//! *Place*: [`super::Router`] asks it before every request and tells it what answers revealed.
+//! Entries come from PD and from `EpochNotMatch` errors, and never overlap. The epoch version that
+//! covers a key only grows, through splits and merges alike, so a region that overlaps a cached one
+//! with a higher version is stale (see `proto/README.md`, Epochs).
 //!
-//! *Types to know*: [`RegionCache`], [`Route`].
+//! Every update names the generation of the route that it is based on. When many tasks fail on the
+//! same route, only the first one changes it.
 //!
-//! *Life of a route*: inserted from the placement driver or from EpochNotMatch → [`RegionCache::locate`] → the
-//! leader moves ([`RegionCache::follow`]) or does not answer ([`RegionCache::next_peer`]) → dropped when every
-//! peer was tried, or replaced by newer regions of its range.
-//!
-//! *Invariants*: ranges never overlap, asserted at insertion. Over any key the version of the covering region
-//! only grows (a split adds, a merge takes the maximum plus one), so a view that overlaps a newer one is stale
-//! and is not taken. A change names the generation it was based on: of many tasks that failed on one route only
-//! the first changes it.
-//!
-//! *Limits*: at most `regions_max` routes; the one after the newcomer is dropped then.
-//!
-//! *Source*: `proto/README.md`, Epochs; `yadkv_proto::epoch`.
-//!
-//! *Next stop*: [`super::pd`].
+//! A full cache evicts the entry that follows the new one.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -29,13 +19,13 @@ use yadkv_proto::epoch;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 
-/// One region and whom to ask for it.
+/// A region and the peer to send its requests to.
 #[derive(Clone, Debug)]
 pub(crate) struct Route {
     pub(crate) region: Region,
-    /// Position in `region.peers` of the peer believed to lead.
+    /// The index in `region.peers` of the presumed leader.
     leader: usize,
-    /// Peers in a row that turned out not to lead.
+    /// The number of consecutive peers that turned out not to be the leader.
     tried: usize,
     generation: u64,
 }
@@ -64,7 +54,7 @@ impl Route {
     }
 }
 
-/// A start key. As a rule it lies in the tree itself: behind a pointer, each that a search passes would be a miss of the cache.
+/// A start key, stored inline to avoid a CPU cache miss for each comparison.
 type Start = SmallVec<[u8; 64]>;
 
 /// Non-overlapping routes by start key.
@@ -83,16 +73,17 @@ impl RegionCache {
         }
     }
 
-    /// The route of a key in region space.
+    /// Returns the route that contains a routing key.
     pub(crate) fn locate(&self, key: &[u8]) -> Option<Arc<Route>> {
         let below = (Bound::Unbounded, Bound::Included(key));
         let (_, route) = self.routes.range::<[u8], _>(below).next_back()?;
-        // Not by its range: copies of borders are counted, and every thread would write to the same counters.
+        // `range()` would clone the boundaries, and all threads would contend on their reference
+        // counts.
         let end = &route.region.end_key;
         (end.is_empty() || key < &end[..]).then(|| route.clone())
     }
 
-    /// The route of the keys right below a border (empty: below plus infinity).
+    /// Returns the route of the keys immediately below `boundary`. An empty boundary is infinity.
     pub(crate) fn locate_below(&self, border: &[u8]) -> Option<Arc<Route>> {
         let below = match border {
             [] => (Bound::Unbounded, Bound::Unbounded),
@@ -104,9 +95,9 @@ impl RegionCache {
         reaches.then(|| route.clone())
     }
 
-    /// Takes a region in, in place of everything older that it overlaps.
+    /// Inserts a region and evicts the entries that it overlaps.
     ///
-    /// Returns false, and changes nothing, if the view is older than what is known or has no voter to ask.
+    /// Returns false and changes nothing if the region is stale or has no voter.
     pub(crate) fn insert(&mut self, region: Region, leader: Option<&Peer>) -> bool {
         let range = KeyRange::of(&region);
         let voters: Vec<_> = voters(&region).collect();
@@ -127,10 +118,9 @@ impl RegionCache {
         true
     }
 
-    /// Takes in the one part of a region that `wanted` points out and nothing known covers.
+    /// Inserts the uncovered part of a stale region that `wanted` selects.
     ///
-    /// Where an old view is all there is for a key, the store that it leads to knows better; what is known to be
-    /// newer stays.
+    /// A stale route is better than none, because its store responds with the current regions.
     pub(crate) fn insert_gap(
         &mut self,
         region: &Region,
@@ -173,7 +163,7 @@ impl RegionCache {
         self.assert_apart(&start);
     }
 
-    /// Sends the next request of this route to `leader`. A peer the region does not have drops the route.
+    /// Follows a leader hint. A hint that names an unknown peer evicts the route.
     pub(crate) fn follow(&mut self, route: &Route, leader: &Peer) {
         let position = route
             .region
@@ -189,7 +179,7 @@ impl RegionCache {
         }
     }
 
-    /// Sends the next request of this route to another voter, or drops it when all were tried.
+    /// Selects the next voter, or evicts the route once all have been tried.
     pub(crate) fn next_peer(&mut self, route: &Route) {
         let voters: Vec<_> = voters(&route.region).collect();
         if route.tried + 1 >= voters.len() {
@@ -206,7 +196,7 @@ impl RegionCache {
         });
     }
 
-    /// Drops a route, unless it changed since.
+    /// Evicts a route unless another task has already updated it.
     pub(crate) fn forget(&mut self, route: &Route) {
         if self.current(route) {
             self.routes.remove(&route.region.start_key[..]);
@@ -259,7 +249,6 @@ impl RegionCache {
         }
     }
 
-    /// The new route touches its neighbours at most.
     fn assert_apart(&self, start: &Bytes) {
         let before = (Bound::Unbounded, Bound::Excluded(&start[..]));
         if let Some((_, before)) = self.routes.range::<[u8], _>(before).next_back() {
@@ -282,7 +271,7 @@ impl RegionCache {
     }
 }
 
-/// Whether a known view certainly came after `region`, where they overlap.
+/// Returns whether a cached route is newer than an overlapping `region`.
 fn is_newer(known: &Route, region: &Region) -> bool {
     let offered = region.region_epoch.unwrap_or_default();
     if known.region.id == region.id {
@@ -292,7 +281,7 @@ fn is_newer(known: &Route, region: &Region) -> bool {
     }
 }
 
-/// Positions of the peers that can lead.
+/// Returns the indexes of the peers that can become leader.
 fn voters(region: &Region) -> impl Iterator<Item = usize> + '_ {
     region
         .peers

@@ -1,4 +1,4 @@
-//! The region cache against a plain list with the same rules.
+//! Tests of the region cache, mostly against a simple model.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -25,7 +25,7 @@ fn region(id: u64, start: &[u8], end: &[u8], version: u64, conf_ver: u64) -> Reg
     }
 }
 
-/// A region with borders of one byte, 0 standing for infinity.
+/// Generates a region with one-byte boundaries, where 0 means unbounded.
 fn any_region() -> impl Strategy<Value = Region> {
     (1..6u64, 0..12u8, 0..12u8, 1..5u64, 1..3u64).prop_map(|(id, start, end, version, conf_ver)| {
         let border = |byte: u8| if byte == 0 { vec![] } else { vec![byte] };
@@ -80,14 +80,13 @@ proptest! {
                     let found = cache.locate(&key);
                     prop_assert_eq!(found.as_ref().map(|route| &route.region), naive.locate(&key));
                 }
-                // Right below a border lies what contains the keys just under it.
                 let below = cache.locate_below(&[byte + 1]).map(|route| route.region.clone());
                 prop_assert_eq!(below.as_ref(), naive.locate(&[byte, 0xFF]));
             }
         }
     }
 
-    /// An old view fills the gap it is wanted for and changes no key that was covered.
+    /// A stale region fills the requested gap and changes no existing route.
     #[test]
     fn an_old_view_fills_gaps_only(
         regions in proptest::collection::vec(any_region(), 1..10),
@@ -121,7 +120,7 @@ proptest! {
         for region in regions {
             if cache.insert(region.clone(), None) {
                 let found = cache.locate(&region.start_key).unwrap();
-                prop_assert_eq!(&found.region, &region, "a newcomer is not its own victim");
+                prop_assert_eq!(&found.region, &region, "the new entry is not evicted");
             }
             prop_assert!(cache.len() <= max);
         }

@@ -1,24 +1,8 @@
-//! From a key to an answer: finds the region and its leader, sends, and corrects itself by what comes back.
+//! Routes requests to region leaders and retries them.
 //!
-//! *Place*: `raw` calls [`Router`]; it calls [`pd`] for routes and [`Runtime::store`] for everything else.
-//!
-//! *Types to know*: [`Router`], [`cache::Route`], [`budget::Budget`].
-//!
-//! *Life of a request*:
-//!
-//! ```text
-//!   key -> cache -(miss)-> placement driver            one look-up for all tasks that miss the same key
-//!       -> Context {region, epoch, peer} -> store
-//!       -> answer
-//!       -> region error -> cache corrected, pause -> again from the top
-//!       -> silence      -> next peer,       pause -> again from the top
-//! ```
-//!
-//! *Invariants*: nothing here reads a clock, a socket or chance except through [`Runtime`].
-//!
-//! *Limits and failure*: every wait ends at the call's deadline. Look-ups in flight: one a [`GATES`] stripe.
-//!
-//! *Next stop*: [`budget`].
+//! The [`Router`] finds a key's region in the cache, or asks PD on a miss, and sends the request to
+//! the presumed leader. A region error corrects the cache, and a transport failure selects the next
+//! peer. The router then backs off and retries until the call's deadline.
 
 pub(crate) mod budget;
 pub(crate) mod cache;
@@ -44,18 +28,18 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::{kvrpcpb, pdpb};
 
-/// Look-ups that can be in flight at once; tasks that miss the same key share one.
+/// The number of striped lookup locks. Tasks that miss the same key share one PD request.
 const GATES: usize = 16;
 
-/// Above every raw key: a key of the last region.
+/// A key above every legal key, which therefore lies in the last region.
 const LAST_KEY: [u8; 16 * 1024] = [0xFF; 16 * 1024];
 
-/// Where to look.
+/// Selects a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// The region that contains this key of region space.
+    /// The region that contains this routing key.
     At(Bytes),
-    /// The region right below this border of region space; empty is plus infinity.
+    /// The region immediately below this routing key. An empty key is infinity.
     Below(Bytes),
 }
 
@@ -71,7 +55,6 @@ impl Place {
     }
 }
 
-/// Sends commands to the leaders of regions.
 pub(crate) struct Router {
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) pd: Arc<PdClient>,
@@ -106,7 +89,7 @@ impl Router {
     }
 
     // ANCHOR: send
-    /// Sends a command for one place until it is answered; also the route it was answered on.
+    /// Sends a request with retries. Returns the response and the route that served it.
     pub(crate) async fn send(
         &self,
         budget: &mut Budget,
@@ -125,7 +108,6 @@ impl Router {
     }
     // ANCHOR_END: send
 
-    /// What a command on this route says about where it believes to go.
     pub(crate) fn context(&self, route: &Route) -> Box<kvrpcpb::Context> {
         Box::new(kvrpcpb::Context {
             region_id: route.region.id,
@@ -136,7 +118,7 @@ impl Router {
         })
     }
 
-    /// Sends one command once.
+    /// Sends a request once.
     pub(crate) async fn attempt(
         &self,
         budget: &mut Budget,
@@ -158,7 +140,7 @@ impl Router {
         }
     }
 
-    /// The store did not answer: another peer may lead by now, and the store may have moved.
+    /// Handles a transport failure. The leader or the store's address may have changed.
     fn no_answer(
         &self,
         budget: &Budget,
@@ -191,7 +173,7 @@ impl Router {
         Trouble::not_done(Wait::Grow, text).into()
     }
 
-    /// The route of a place, from the cache or else from the placement driver.
+    /// Returns the target's route from the cache, or from PD on a miss.
     pub(crate) async fn route(&self, budget: &mut Budget, place: &Place) -> Result<Arc<Route>> {
         match self.cached(place) {
             Some(route) => Ok(route),
@@ -219,7 +201,7 @@ impl Router {
         }
     }
 
-    /// Takes in what the placement driver says about a place that no route is known for.
+    /// Caches the region that PD returned after a miss.
     fn learn(&self, place: &Place, region: Region, leader: Option<&Peer>) {
         let mut regions = self.regions.lock();
         if !regions.insert(region.clone(), leader) {
@@ -258,10 +240,10 @@ impl Router {
         answer.map_err(|error| budget.refused(error.message))
     }
 
-    /// The region of the keys right below a border: the one around it, unless that begins there.
+    /// Looks up the region of the keys immediately below `boundary`.
     ///
-    /// A merge between the two requests makes TiKV's PD return a region that lies further down. That is harmless, because
-    /// `find_route` uses only a route that covers the place, and otherwise looks it up again.
+    /// A merge between the two requests makes TiKV's PD return a region further down. That is
+    /// harmless, because `find_route` repeats the lookup until a route covers the target.
     async fn look_up_below(
         &self,
         budget: &mut Budget,
@@ -294,14 +276,14 @@ impl Router {
 
     fn gate(&self, place: &Place) -> &futures::lock::Mutex<()> {
         let (Place::At(key) | Place::Below(key)) = place;
-        // FNV-1a: fixed, so that a simulation runs the same twice.
+        // FNV-1a has no random seed, which keeps the simulation deterministic.
         let hash = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
         });
         &self.gates[hash as usize % GATES]
     }
 
-    /// Where the leader of a route listens; `None` if the placement driver does not know its store.
+    /// Returns the leader's address, or `None` if PD does not know its store.
     async fn address(&self, budget: &mut Budget, route: &Route) -> Result<Option<Arc<str>>> {
         let store_id = route.leader().store_id;
         let known = self.stores.lock().get(&store_id).cloned();

@@ -1,19 +1,10 @@
-//! Calls to the placement driver: finds the leader, goes on with another member when one does not answer.
+//! The PD client, with leader discovery and failover.
 //!
-//! *Place*: [`super::Router`], `tso` and `admin` call it; it calls [`Runtime::pd`].
+//! Requests go to the presumed leader. If it does not respond, the client asks all members
+//! concurrently and follows the first that names another leader. If none does, it tries the next
+//! member, because followers forward requests.
 //!
-//! *Types to know*: [`PdClient`].
-//!
-//! *Life of a call*: to the member believed to lead → no answer → all members are asked at once who leads; the
-//! first that names another one wins; if they still name the silent one, the next member in line is asked, since
-//! followers forward → again, until the caller's deadline.
-//!
-//! *Invariants*: members that answer for another cluster are not followed. Many failures at once cause one round
-//! of questions.
-//!
-//! *Source*: `proto/README.md`, Headers.
-//!
-//! *Next stop*: [`crate::runtime`].
+//! Concurrent failures share one discovery, and members of another cluster are ignored.
 
 use super::budget::{Budget, Trouble, Wait};
 use crate::error::Error;
@@ -27,17 +18,17 @@ use yadkv_proto::api::{GetPrevRegionResponse, GetRegionById, PdRequest, PdRespon
 use yadkv_proto::time::Moment;
 use yadkv_proto::{keyspacepb, pdpb};
 
-/// How long members may take to say who leads; they answer from memory.
+/// The timeout of `GetMembers`, which members serve from memory.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the list of members is believed: whoever never asks again is left with those that have gone since.
+/// The member list is refreshed at this age, so that the client survives the replacement of all
+/// members.
 const MEMBERS_LAST: Duration = Duration::from_secs(60);
 
-/// Requests go to one placement driver at a time.
 pub(crate) struct PdClient {
     runtime: Arc<dyn Runtime>,
     endpoints: Vec<String>,
     state: Mutex<State>,
-    /// Held while the members are asked who leads.
+    /// Held during leader discovery.
     refreshing: futures::lock::Mutex<()>,
 }
 
@@ -47,14 +38,14 @@ struct State {
     current: String,
     /// Counts changes of `current`.
     generation: u64,
-    /// When the members were last asked who they are.
+    /// The time of the last `GetMembers` request.
     asked: Moment,
 }
 
-/// A placement driver's answer: a response, or a header error.
+/// A PD response, or the error in its header.
 pub(crate) type Answer<T> = Result<T, pdpb::Error>;
 
-/// Responses have a header.
+/// A PD response with a header.
 pub(crate) trait Headed: TryFrom<PdResponse> {
     fn header(&self) -> Option<&pdpb::ResponseHeader>;
 }
@@ -84,7 +75,7 @@ headed!(
 );
 
 impl PdClient {
-    /// A client of the cluster that `endpoints` (`host:port` or a URL) belong to. Nothing is sent yet.
+    /// Creates a client from `host:port` addresses or URLs, without connecting.
     pub(crate) fn new(runtime: Arc<dyn Runtime>, endpoints: &[String]) -> Self {
         let endpoints: Vec<String> = endpoints.iter().map(|url| address(url)).collect();
         let asked = runtime.now();
@@ -102,12 +93,12 @@ impl PdClient {
         }
     }
 
-    /// The cluster's id; 0 before the first answer.
+    /// Returns the cluster id, or 0 before the first response.
     pub(crate) fn cluster_id(&self) -> u64 {
         self.state.lock().cluster_id
     }
 
-    /// Asks the members until one of them knows the leader.
+    /// Retries until a member responds with the cluster id.
     pub(crate) async fn connect(&self, budget: &mut Budget) -> Result<(), Error> {
         loop {
             budget.attempt()?;
@@ -116,7 +107,7 @@ impl PdClient {
             if self.cluster_id() != 0 {
                 return Ok(());
             }
-            let mut text = format!("no placement driver of {:?} answers", self.endpoints);
+            let mut text = format!("no placement driver responds at {:?}", self.endpoints);
             if let Some(reason) = silence {
                 text = format!("{text}: {reason}");
             }
@@ -124,7 +115,7 @@ impl PdClient {
         }
     }
 
-    /// Sends a request until it is answered, by whichever member.
+    /// Sends a request, with retries and failover.
     pub(crate) async fn call<T: Headed>(
         &self,
         budget: &mut Budget,
@@ -151,14 +142,14 @@ impl PdClient {
             let trouble = match result {
                 Ok(response) => match answer(response) {
                     Ok(answer) => return Ok(answer),
-                    // Nobody is to blame: ask the same member again.
+                    // The member is healthy, so no failover is needed.
                     Err(trouble) => {
                         budget.pause(trouble).await?;
                         continue;
                     }
                 },
                 Err(CallError::NotSent(text)) => Trouble::not_done(Wait::None, text),
-                // Whatever is asked here may be asked twice.
+                // Every PD request of the SDK is safe to repeat.
                 Err(CallError::Lost(text)) => Trouble::not_done(Wait::Grow, text),
                 Err(CallError::Refused(text)) => return Err(budget.refused(text)),
                 Err(CallError::NotServed(reason)) => {
@@ -179,7 +170,7 @@ impl PdClient {
         }
     }
 
-    /// The member to ask who they are by now, if that was long ago; the next caller need not.
+    /// Returns the member to refresh the list from, if a refresh is due. Only one caller gets it.
     fn whom_to_ask_again(&self) -> Option<String> {
         let now = self.runtime.now();
         let mut state = self.state.lock();
@@ -190,8 +181,8 @@ impl PdClient {
         Some(state.current.clone())
     }
 
-    /// Finds another member to talk to, unless somebody has since `generation`. If nobody knows one, it says why one of them
-    /// did not answer.
+    /// Selects another member, unless another task has done so since `generation`. If no leader is
+    /// found, returns the error of an unreachable member.
     async fn refresh(&self, generation: u64, silent: Option<&str>) -> Option<String> {
         let _only_one = self.refreshing.lock().await;
         let members = {
@@ -224,7 +215,7 @@ impl PdClient {
                 Err(error) => silence = Some(error.to_string()),
             }
         }
-        // Nobody knows better: the next in line may forward, or lead by then.
+        // No other leader is known. The next member may forward the request or win the election.
         let mut state = self.state.lock();
         let after = members.iter().find(|member| **member > state.current);
         if let Some(next) = after.or(members.first()) {
@@ -234,7 +225,7 @@ impl PdClient {
         silence
     }
 
-    /// Takes in a member's view; true if it names a leader other than the silent member.
+    /// Updates the member list. Returns true if the response names a leader other than `silent`.
     fn learn(&self, response: pdpb::GetMembersResponse, silent: Option<&str>) -> bool {
         let mut state = self.state.lock();
         let cluster_id = response
@@ -262,11 +253,11 @@ impl PdClient {
     }
 }
 
-/// The response of the right kind, its header error, or the reason to ask again.
+/// Checks a response's type and header.
 fn answer<T: Headed>(response: PdResponse) -> Result<Answer<T>, Trouble> {
     let name = response.name();
     let Ok(response) = T::try_from(response) else {
-        let text = format!("the placement driver answered with {name}");
+        let text = format!("unexpected PD response type {name}");
         return Err(Trouble::not_done(Wait::Grow, text));
     };
     match response.header().and_then(|header| header.error.clone()) {
@@ -283,7 +274,7 @@ fn client_address(member: &pdpb::Member) -> Option<String> {
     member.client_urls.first().map(|url| address(url))
 }
 
-/// `host:port` of a URL.
+/// Returns the `host:port` of a URL.
 pub(crate) fn address(url: &str) -> String {
     let url = url.trim();
     let bare = ["http://", "https://"]

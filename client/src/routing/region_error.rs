@@ -1,13 +1,7 @@
-//! What each region error means for the route and for the next attempt.
+//! Handles region errors (see `proto/README.md`, Region errors).
 //!
-//! *Place*: [`super::Router::attempt`] passes every region error through [`judge`].
-//!
-//! *Invariants*: only errors that a store gives before it proposes count as "not done"; where it cannot know, or
-//! says nothing we know, the command may have been executed.
-//!
-//! *Source*: `proto/README.md`, Region errors.
-//!
-//! *Next stop*: [`super::cache`].
+//! A request counts as not executed only after an error that the store raises before proposing.
+//! After any other error, including an unknown one, it may have been executed.
 
 use super::Router;
 use super::budget::{Budget, Failure, Trouble, Wait};
@@ -18,7 +12,7 @@ use std::time::Duration;
 use yadkv_proto::epoch;
 use yadkv_proto::errorpb;
 
-/// Corrects the route and says what to do next.
+/// Updates the region cache and decides whether and when to retry.
 pub(crate) fn judge(
     router: &Router,
     budget: &Budget,
@@ -82,7 +76,7 @@ pub(crate) fn judge(
 }
 
 // ANCHOR: epoch-not-match
-/// Takes in the regions that the store sent along.
+/// Caches the current regions that the store returned.
 fn epoch_not_match(router: &Router, route: &Route, error: errorpb::EpochNotMatch) -> Wait {
     let mut regions = router.regions.lock();
     let behind = error.current_regions.iter().any(|region| {
@@ -92,14 +86,14 @@ fn epoch_not_match(router: &Router, route: &Route, error: errorpb::EpochNotMatch
                 .is_some_and(|epoch| epoch::compare(&epoch, &route.epoch()) == Ordering::Less)
     });
     if behind {
-        // This replica has not applied what others have: the leader may be another one.
+        // This replica is behind the cached epoch, so another peer is probably the leader.
         regions.next_peer(route);
         return Wait::Grow;
     }
     regions.forget(route);
     let mut learnt = false;
     for region in error.current_regions {
-        // Who leads all parts after a split is, at first, the store that led the whole.
+        // After a split, the parent's leader initially leads all the new regions.
         let leader = region
             .peers
             .iter()

@@ -1,14 +1,8 @@
-//! Commands of many keys: cut by region, sent together, the failed parts cut anew.
+//! Splits multi-key requests into shards by region and size, and sends them concurrently.
 //!
-//! *Place*: the batch calls of `raw`.
-//!
-//! *Life of a batch*: sorted by place → grouped by route, each group cut by size → groups sent, some at a time →
-//! groups that failed are grouped again by what the failures taught → until all are answered.
-//!
-//! *Limits*: [`SHARD_ITEMS_MAX`] items and [`Item::shard_bytes_max`] a request, one a region and `Options::concurrency` in all in flight: more would
-//! be no faster, and others would wait behind them.
-//!
-//! *Next stop*: [`super::cache`].
+//! Failed shards are regrouped by the updated region cache and retried. At most one request per
+//! region and `Options::concurrency` in total are in flight, because more would only delay other
+//! clients.
 
 use super::budget::{Budget, Effect, Failure, Trouble, Wait};
 use super::cache::Route;
@@ -20,23 +14,23 @@ use std::sync::Arc;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb;
 
-/// Items of one request. Too few and a large batch is many log entries; too many and it blocks others.
+/// Smaller shards need more Raft entries, and larger ones block other requests for longer.
 const SHARD_ITEMS_MAX: usize = 1024;
 
-/// Bytes of one request, well below the 8 MiB of a log entry.
+/// Well below the 8 MiB limit of a Raft entry.
 const SHARD_BYTES_MAX: usize = 512 * 1024;
-/// A transaction of more bytes than that gives way to others: its requests have at most [`GIVING_WAY_BYTES`] each. Larger
-/// ones: whoever comes behind one waits longer; smaller ones: the transaction takes twice the time.
+/// A transaction above this size uses shards of [`LARGE_TXN_SHARD_BYTES`], which trades its own
+/// throughput for the latency of other clients.
 const GIVES_WAY_FROM: usize = 8 << 20;
 const GIVING_WAY_BYTES: usize = 32 * 1024;
 
 /// One item of a batch.
 pub(crate) trait Item: Clone + Send + Sync {
-    /// Its key as commands carry it.
+    /// Returns the wire key.
     fn key(&self) -> &Bytes;
-    /// Bytes it adds to a request.
+    /// Returns the size that the item adds to a request.
     fn bytes(&self) -> usize;
-    /// Most bytes of one request of a batch that has so many in all.
+    /// Returns the maximum shard size for a batch of the given total size.
     fn shard_bytes_max(_batch_bytes: usize) -> usize {
         SHARD_BYTES_MAX
     }
@@ -67,7 +61,7 @@ struct Shard<T> {
     items: Vec<T>,
 }
 
-/// Shards that follow one another in the same region, together.
+/// Groups consecutive shards of the same region.
 fn by_region<T>(shards: Vec<Shard<T>>) -> Vec<Vec<Shard<T>>> {
     let mut regions: Vec<Vec<Shard<T>>> = Vec::new();
     for shard in shards {
@@ -80,9 +74,10 @@ fn by_region<T>(shards: Vec<Shard<T>>) -> Vec<Vec<Shard<T>>> {
 }
 
 impl Router {
-    /// Sends all items, each to its region; the answers come in no particular order, with the items that they are to.
+    /// Sends every item to its region. Returns each shard's items and response, in no particular
+    /// order.
     ///
-    /// Items of one key stay in the order given.
+    /// Items with the same key keep their order.
     pub(crate) async fn send_sharded<T: Item>(
         &self,
         call: &'static str,
@@ -94,7 +89,7 @@ impl Router {
         self.send_all(&mut budget, items, make).await
     }
 
-    /// Likewise, within a budget that tells afterwards how it went.
+    /// Works like [`Self::send_sharded`], with the caller's retry budget.
     pub(crate) async fn send_all<T: Item>(
         &self,
         budget: &mut Budget,
@@ -119,7 +114,7 @@ impl Router {
                     let mut shards = shards.into_iter();
                     for shard in &mut shards {
                         tried.push(self.send_shard(budget.clone(), shard, &make).await);
-                        // What kept one from an answer keeps the next ones, too.
+                        // The region's remaining shards would fail for the same reason.
                         if tried.last().is_some_and(|(_, result)| result.is_err()) {
                             break;
                         }
@@ -159,7 +154,7 @@ impl Router {
         Ok(answers)
     }
 
-    /// Sends all items in one request; none if no region has them all, or they are too many for one.
+    /// Sends all items in one request. Returns `None` if they span regions or exceed one shard.
     pub(crate) async fn send_together<T: Item>(
         &self,
         budget: &mut Budget,
@@ -188,7 +183,7 @@ impl Router {
         let request = make(self.context(&shard.route), shard.items.clone());
         let result = self.attempt(&mut budget, &shard.route, request).await;
         let result = result.map_err(|failure| match failure {
-            // Time is up for this shard; what is true of the whole call is for the loop above to say.
+            // This shard timed out, but only the caller knows the outcome of the whole call.
             Failure::Final(Error::Unavailable { last, .. }) => {
                 Trouble::not_done(Wait::Grow, last).into()
             }

@@ -1,5 +1,4 @@
-//! A cluster in memory with a virtual clock: stores that check routes as real ones do, placement drivers that
-//! fail over, and faults on demand.
+//! An in-memory fake cluster with a virtual clock, route checks, PD failover and injected faults.
 #![allow(clippy::unwrap_used)]
 
 mod observed;
@@ -28,14 +27,14 @@ use yadkv_proto::{keyspacepb, pdpb};
 pub(crate) const CLUSTER: u64 = 42;
 const LATENCY: Duration = Duration::from_millis(1);
 
-/// What the next calls to stores meet.
+/// A fault for one of the next store requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The command is executed, the answer lost.
+    /// The request is executed and its response is lost.
     LoseAnswer,
-    /// The command is lost, and the caller cannot know.
+    /// The request is lost, which the caller cannot distinguish from a lost response.
     LoseCommand,
-    /// The command never arrives, and the caller knows.
+    /// The connection is refused.
     NotSent,
     Busy,
 }
@@ -46,21 +45,19 @@ pub(crate) struct FakeRegion {
     pub(crate) leader: Option<u64>,
 }
 
-/// The truth about the cluster.
 #[derive(Default)]
 pub(crate) struct Cluster {
     pub(crate) regions: Vec<FakeRegion>,
-    /// What placement drivers believe, if not the truth.
+    /// The region map that PD serves while it lags behind.
     pub(crate) stale: Option<Vec<FakeRegion>>,
     pub(crate) dead_stores: Vec<u64>,
-    /// Stores that take connections and say nothing.
+    /// Stores that accept connections but never respond.
     pub(crate) hanging_stores: Vec<u64>,
-    /// What the checksum of a region takes.
     pub(crate) checksum_time: Duration,
     pub(crate) dead_members: Vec<usize>,
     pub(crate) leader_member: Option<usize>,
     pub(crate) faults: Vec<Fault>,
-    /// Region space -> (command key, value).
+    /// The wire key and value by routing key.
     pub(crate) data: BTreeMap<Bytes, (Bytes, Bytes)>,
     pub(crate) last_timestamp: u64,
     pub(crate) trace: Vec<String>,
@@ -81,7 +78,7 @@ struct World {
     spawned: Vec<BoxFuture<'static, ()>>,
     random: u64,
     cluster: Cluster,
-    /// Changes to the cluster to come, by time.
+    /// Scheduled changes to the cluster, by time.
     plans: BTreeMap<(u64, u64), Plan>,
 }
 
@@ -99,7 +96,7 @@ impl ArcWake for Flag {
 }
 
 impl Fake {
-    /// Three stores, three placement drivers, one region per gap between `borders` (region space).
+    /// Creates three stores and three PD members, with regions split at these routing keys.
     pub(crate) fn new(borders: &[&[u8]], seed: u64) -> Arc<Self> {
         let mut cluster = Cluster {
             leader_member: Some(0),
@@ -151,7 +148,7 @@ impl Fake {
         (value, self.now().since(start))
     }
 
-    /// Runs a future to its end, moving the clock whenever nothing else can happen.
+    /// Runs a future to completion, advancing the clock whenever all tasks are blocked.
     pub(crate) fn run<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = std::pin::pin!(future);
         let flag = Arc::new(Flag(AtomicBool::new(true)));
@@ -182,7 +179,7 @@ impl Fake {
             (Some(plan), Some(timer)) => (plan.min(timer), plan < timer),
             (Some(plan), None) => (plan, true),
             (None, Some(timer)) => (timer, false),
-            (None, None) => panic!("deadlock: nobody waits for the clock"),
+            (None, None) => panic!("deadlock: no timer is pending"),
         };
         world.now = world.now.max(at.0);
         if is_plan {
@@ -371,7 +368,7 @@ impl Cluster {
             .unwrap()
     }
 
-    /// The old id keeps the right part, as the protocol's default is.
+    /// The right-hand region keeps the parent's id, which is the protocol's default.
     pub(crate) fn split(&mut self, border: &[u8]) {
         let region = self.region_at(border);
         if region.region.start_key == border {
@@ -522,7 +519,6 @@ fn region_response(
     }
 }
 
-/// A result that a test expects to be fine.
 pub(crate) fn ok<T>(result: Result<T>) -> T {
     result.unwrap()
 }

@@ -1,4 +1,4 @@
-//! What an observer hears, on the cluster in memory.
+//! Tests of the events that an observer receives.
 
 use super::{Fake, Fault, ok};
 use crate::observer::Observer;
@@ -38,7 +38,6 @@ impl Observer for Notes {
     }
 }
 
-/// A cluster of one region, and a client whose observer takes notes.
 fn observed() -> (Arc<Fake>, Arc<Notes>, RawClient) {
     let (fake, notes) = (Fake::new(&[], 1), Arc::new(Notes::default()));
     let client = fake.client(Options {
@@ -76,7 +75,7 @@ fn an_observer_hears_of_calls_requests_and_problems() {
 #[test]
 fn a_batch_of_many_requests_names_what_stopped_it() {
     let (fake, notes, raw) = observed();
-    // Each too large to share a request.
+    // These values are too large to share a request.
     let batch = ["a", "b", "c"].map(|key| (key, vec![b'v'; 400 << 10]));
     ok(fake.run(raw.batch_put(batch.clone())));
     notes.take();

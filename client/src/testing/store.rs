@@ -1,4 +1,4 @@
-//! How the stores of the test cluster answer: checks in the order of `proto/README.md`, Region errors, then the data.
+//! The fake stores, which check routes in the order given in `proto/README.md`, Region errors.
 
 use super::{Cluster, FakeRegion};
 use bytes::Bytes;
@@ -8,10 +8,9 @@ use yadkv_proto::kvrpcpb::{self, ApiVersion, Context};
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::{codec, errorpb};
 
-/// Values in one answer; far below the real limit, so that tests stay small.
+/// The response size limit, far below the real one to keep tests small.
 pub(super) const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// The error response of any command.
 fn refuse(request: &StoreRequest, error: errorpb::Error) -> StoreResponse {
     let region_error = Some(Box::new(error));
     macro_rules! each {
@@ -187,7 +186,7 @@ impl Cluster {
         Ok(region.clone())
     }
 
-    /// Places in the part of a command's range that lies in the region.
+    /// Returns the stored routing keys that lie in both the range and the region.
     fn places(
         &self,
         context: &Context,
@@ -271,11 +270,11 @@ impl Cluster {
         }
     }
 
-    /// Borders that are there already are refused, as real stores do.
+    /// Rejects an existing boundary, as a real store does.
     fn cut(&mut self, region: &KeyRange, keys: &[Bytes]) -> StoreResponse {
         if keys.contains(&region.start) {
             let error = kvrpcpb::KeyError {
-                abort: "is the region's border already".into(),
+                abort: "is already a region boundary".into(),
                 ..Default::default()
             };
             return StoreResponse::SplitRegion(kvrpcpb::SplitRegionResponse {

@@ -1,4 +1,4 @@
-//! What a client promises, on the cluster in memory: every call, every kind of failure, and all of them at random.
+//! Tests of the raw, admin and timestamp calls on the fake cluster, with and without faults.
 
 use super::{CLUSTER, Fake, Fault, ok};
 use crate::{Api, Client, Error, Options, Pair, RawClient, ScanOptions, Ttl};
@@ -95,14 +95,14 @@ fn every_call_works_in_both_key_spaces() {
 #[test]
 fn an_unknown_keyspace_is_said_so() {
     let fake = Fake::new(&[], 1);
-    let keyspace = "nobody".to_owned();
+    let keyspace = "missing".to_owned();
     let api = Api::V2 { keyspace };
     let options = Options {
         api,
         ..Options::default()
     };
     let result = fake.run(Client::connect_with(fake.clone(), ["pd0:1"], options));
-    assert_eq!(result.err(), Some(Error::UnknownKeyspace("nobody".into())));
+    assert_eq!(result.err(), Some(Error::UnknownKeyspace("missing".into())));
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_page_that_the_store_refuses_as_too_large_is_asked_for_in_parts() {
     }
 }
 
-/// Raw borders that are no encodings, between V2 keys, and keys that look like encodings: nothing is lost.
+/// Covers boundaries between V2 keys that are not valid encodings, and raw keys that are.
 #[test]
 fn scans_see_every_key_whatever_the_borders() {
     for (options, seed) in [(v1(), 1), (Options::default(), 2)] {
@@ -229,7 +229,7 @@ fn a_split_is_learnt_from_the_store_even_if_the_placement_driver_lags() {
     assert_eq!(all.len(), 2);
 }
 
-/// Borders of the regions that a split gives back.
+/// Splits at `keys` and returns the resulting ranges.
 fn cut(
     fake: &Arc<Fake>,
     keys: &[&'static str],
@@ -256,7 +256,7 @@ fn a_split_whose_answer_is_lost_is_looked_for() {
         .flat_map(|one| lost.map(|other| [*one, other]))
         .zip(1..)
     {
-        // Whether the placement driver knows of it or not.
+        // PD may or may not have learned of the split.
         for lags in [false, true] {
             let fake = Fake::new(&[b"h"], seed);
             fake.with(|cluster| {
@@ -281,9 +281,9 @@ fn a_region_that_is_cut_by_several_commands_is_given_back_once() {
         fake.with(|cluster| cluster.faults = vec![Fault::LoseAnswer; lost]);
         let admin = fake.client(v1()).admin();
         let parts = ok(fake.run(admin.split_regions(keys.clone(), None)));
-        assert_eq!(parts.len(), keys.len() + 1, "{lost} answers lost");
+        assert_eq!(parts.len(), keys.len() + 1, "{lost} responses lost");
         let ends = parts.iter().map(|part| &part.end_key);
-        assert!(ends.take(keys.len()).eq(&keys), "{lost} answers lost");
+        assert!(ends.take(keys.len()).eq(&keys), "{lost} responses lost");
     }
 }
 
@@ -352,7 +352,7 @@ fn a_dead_store_costs_time_and_no_error() {
                 &mut cluster.dead_stores
             };
             silent.push(1);
-            // The placement driver goes on naming the dead leader for a while.
+            // PD keeps reporting the dead leader for a while.
             cluster.stale = Some(cluster.regions.clone());
             cluster.lead(None);
         });
@@ -380,13 +380,13 @@ fn a_region_that_takes_longer_than_an_attempt_has_its_checksum() {
     ok(fake.run(raw.batch_put(pairs)));
     fake.with(|cluster| cluster.checksum_time = Duration::from_secs(5));
     assert_eq!(ok(fake.run(raw.checksum("", ""))).total_kvs, 25);
-    // Many quick ones that get lost: more than a time can be doubled.
+    // Many quick losses must not overflow the doubling attempt timeout.
     fake.with(|cluster| cluster.faults = vec![Fault::LoseCommand; 1000]);
     let lost = fake.run(raw.checksum("", ""));
     assert!(matches!(lost, Err(Error::Unavailable { .. })), "{lost:?}");
 }
 
-/// The empty key is the first one. At the end of a full page it must not become the end of a range, which is none.
+/// A full reverse page that ends at the empty key must not leave an unbounded range.
 #[test]
 fn scans_end_at_the_empty_key() {
     let fake = Fake::new(&[], 1);
@@ -417,7 +417,7 @@ fn a_lost_compare_and_swap_is_never_sent_twice() {
     );
     assert_eq!(ok(fake.run(raw.get("a"))), Some(Bytes::from("1")));
 
-    // One that certainly did not arrive is sent again.
+    // A request that was certainly not executed is retried.
     fake.with(|cluster| {
         cluster.faults.extend([Fault::Busy, Fault::NotSent]);
         cluster.lead(Some(2));
@@ -476,7 +476,7 @@ fn errors_say_what_the_application_can_rely_on() {
         "a read has no outcome: {result:?}"
     );
 
-    // One half of a batch is written, the other cannot be: that is not "nothing was done".
+    // A partly written batch must not be reported as having had no effect.
     fake.with(|cluster| {
         cluster.hanging_stores.clear();
         cluster.region_at(b"z").leader = None;
@@ -505,7 +505,7 @@ fn placement_drivers_fail_over() {
     let (after, took) = fake.elapsed(client.timestamp());
     assert!(ok(after) > before);
     assert!(took < Duration::from_secs(3), "{took:?}");
-    // Back again, with the first member still named in nobody's cache.
+    // Leadership returns to the first member.
     fake.with(|cluster| {
         cluster.dead_members = vec![1, 2];
         cluster.leader_member = Some(0);
@@ -563,7 +563,7 @@ fn tasks_that_miss_together_ask_once() {
     assert_eq!(asked, 1);
 }
 
-/// Reads, writes and scans while everything goes wrong, against a model; the same seed gives the same run.
+/// Checks random operations under faults against a model, and returns the request trace.
 fn chaos(seed: u64) -> Vec<String> {
     let fake = Fake::new(&[b"g"], seed);
     let raw = fake.client(v1()).raw();
@@ -634,7 +634,7 @@ fn disturb(fake: &Arc<Fake>, what: u64, key: u64, store: u64) {
         6 => cluster.stale = None,
         7 => cluster.leader_member = Some(store as usize - 1),
         8 => {
-            // A store dies; the others elect.
+            // A store dies, and the others elect new leaders.
             cluster.dead_stores = vec![store];
             cluster.lead(Some(store % 3 + 1));
         }

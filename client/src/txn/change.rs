@@ -1,20 +1,19 @@
-//! What a transaction makes of a key.
+//! A transaction's buffered mutation of one key.
 
 use bytes::Bytes;
 
-/// What is to become of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Put(Bytes),
-    /// Only if it is not there.
+    /// A put that fails if the key exists.
     Insert(Bytes),
     Delete,
-    /// Nothing, but nobody else may change it meanwhile.
+    /// Leaves the value unchanged, but conflicts with concurrent writers.
     Lock,
 }
 
 impl Change {
-    /// The value then; none if there is none.
+    /// Returns the value that the mutation writes, if any.
     pub(super) fn value(&self) -> Option<&Bytes> {
         match self {
             Self::Put(value) | Self::Insert(value) => Some(value),

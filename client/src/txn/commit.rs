@@ -1,28 +1,17 @@
-//! The end of a transaction: in one round trip if it has few keys, else in two phases.
+//! The commit protocols.
 //!
-//! *Life of a commit*:
-//! ```text
-//! the store commits everything, later than anybody has read                       one region has all keys
+//! | protocol | used for | commit point |
+//! |---|---|---|
+//! | one-phase commit (1PC) | few keys in one region | the only prewrite |
+//! | async commit | few keys in several regions | the last prewrite, at the greatest `min_commit_ts` |
+//! | two-phase commit (2PC) | many keys, or as a fallback | the commit of the primary key |
 //!
-//! all keys are locked (prewrite), each with the earliest time for its part        several regions
-//! → the latest of these times is that of the commit                               it has happened: the locks say so
-//! → the keys follow in the background                                             whoever meets a lock looks at all of them
+//! Heartbeats extend the primary lock's TTL until the outcome is decided. A background task then
+//! commits or rolls back the remaining locks.
 //!
-//! all keys are locked, the primary first                                          many keys
-//! → a timestamp → the primary is committed                                        it has happened
-//! → the other keys follow in the background                                       whoever meets a lock asks the primary
-//! ```
-//! Signs of life go to the primary as long as that takes: nobody takes the transaction for dead.
-//!
-//! *Invariants*: what went wrong before everything was locked is no "maybe": nothing has happened, and locks are taken back in the
-//! background. A lost answer to a call that decides is [`TransactionError::Undetermined`]; then nothing is taken back.
-//!
-//! *Why an error of a key is final although an earlier attempt may arrive late*: what somebody else has committed since the
-//! transaction began stands in its way for ever.
-//!
-//! *Limits*: [`LOCK_TTL`] after its last sign of life a client counts as gone.
-//!
-//! *Next stop*: [`super::resolve`].
+//! If the response to a request that can commit the transaction is lost, the result is
+//! [`TransactionError::Undetermined`] and nothing is rolled back. A write conflict is final even if
+//! an earlier attempt is still in flight, because that attempt will encounter the same conflict.
 
 use super::change::Change;
 use super::resolve::{Met, SMALL};
@@ -45,14 +34,13 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::time::Moment;
 
-/// How long locks stand after a client's last sign of life. Shorter: a slow client loses its transaction; longer: others wait
-/// for one that is gone.
+/// The lock TTL after the last heartbeat. A shorter one aborts slow clients, and a longer one lets
+/// dead clients block others for longer.
 const LOCK_TTL: Duration = Duration::from_secs(3);
-/// Time between two signs of life.
 pub(super) const BEAT: Duration = Duration::from_secs(1);
-/// Keys of a transaction that is committed in one round trip. The lock of the primary names the others.
+/// The key limit of 1PC and async commit, whose primary lock lists all secondary keys.
 const KEYS_MAX: usize = 256;
-/// Bytes of these names.
+/// The limit on the total size of those keys.
 const KEYS_BYTES_MAX: usize = 8 << 10;
 
 /// How long a prewrite waits for a live lock while its transaction holds pessimistic locks. The holder may be waiting for one of
@@ -62,7 +50,7 @@ const WAIT_WITH_LOCKS_MAX: Duration = Duration::from_secs(1);
 const PREWRITE: &str = "transaction prewrite";
 const COMMIT: &str = "transaction commit";
 
-/// A transaction on its way to the end.
+/// The state of one commit.
 #[derive(Clone)]
 struct Ending {
     shared: Arc<Shared>,
@@ -70,15 +58,16 @@ struct Ending {
     primary: Bytes,
     size: u64,
     began: Moment,
-    /// Keys that were locked before, each since which version.
+    /// The `for_update_ts` of each key that has a pessimistic lock.
     held: Arc<BTreeMap<Bytes, u64>>,
 }
 
 impl Transaction {
-    /// Makes everything happen that it has written, or nothing; when that was.
+    /// Atomically commits the transaction's writes and returns the commit timestamp.
     ///
-    /// The call returns as soon as the outcome is decided, and a background task removes the remaining locks. Before the
-    /// process exits, wait for it with [`TransactionClient::wait_for_background`](super::TransactionClient::wait_for_background).
+    /// The call returns as soon as the outcome is decided, and a background task removes the
+    /// remaining locks. Before the process exits, wait for it with
+    /// [`TransactionClient::wait_for_background`](super::TransactionClient::wait_for_background).
     ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
@@ -114,7 +103,7 @@ impl Transaction {
         let is_primary = |one: &Mutation| primary.as_ref() == Some(&one.key);
         let first = mutations.iter().position(is_primary).unwrap_or(0);
         mutations.swap(0, first);
-        // One that has looked at nothing begins now.
+        // A transaction that has read nothing gets its start timestamp only now.
         let (start, began) = match view.get() {
             Some(view) => (view.snapshot.timestamp(), view.began),
             None => (shared.tso.timestamp().await?, shared.router.runtime.now()),
@@ -134,7 +123,7 @@ impl Transaction {
         match &ended {
             Ok(Ended::AtOnce(_)) | Err(TransactionError::Undetermined { .. }) => {}
             Ok(Ended::Locked(commit)) => ending.follow(keys, Some(*commit)),
-            // The first one is the primary.
+            // The first key is the primary, which is already committed.
             Ok(Ended::InTwo(commit)) => ending.follow(keys[1..].to_vec(), Some(*commit)),
             Err(_) => ending.follow(keys, None),
         }
@@ -159,21 +148,18 @@ fn mutation((key, change): (Bytes, Change)) -> Mutation {
     }
 }
 
-/// How a transaction was committed.
 enum Ended {
-    /// All of it, by one call.
     AtOnce(Timestamp),
-    /// By the locks of its keys, which are there still.
+    /// All keys are still locked.
     Locked(Timestamp),
-    /// Its primary: the others follow.
+    /// The secondary keys are still locked.
     InTwo(Timestamp),
 }
 
-/// What a prewrite says beside its changes, so that the transaction may be committed by it.
+/// The prewrite fields that enable async commit and 1PC.
 struct Short {
-    /// Whoever looks at the past finds it behind everything that was committed before.
+    /// Orders this transaction after all that were committed before the call to `commit`.
     least: u64,
-    /// All keys but the primary.
     others: Vec<Bytes>,
 }
 
@@ -197,13 +183,13 @@ impl Ending {
         match ended {
             Ok(Some(ended)) => Ok(ended),
             Ok(None) => self.commit_primary().await.map(Ended::InTwo),
-            // A call without an answer may do it still.
+            // A prewrite whose response was lost may still commit the transaction.
             Err(TransactionError::Client(Error::Unavailable { last, .. }))
                 if budget.is_maybe_done() =>
             {
                 Err(TransactionError::Undetermined { last })
             }
-            // One that was carried out may have been forgotten since.
+            // An earlier prewrite may have committed, and GC may have removed the evidence.
             Err(TransactionError::TooOld { reason }) if budget.is_maybe_done() => {
                 Err(TransactionError::Undetermined { last: reason })
             }
@@ -211,7 +197,8 @@ impl Ending {
         }
     }
 
-    /// Commits everything by one call. None: no region has all keys. None within: everything is locked, no more.
+    /// Tries 1PC. Returns `None` if the keys do not fit one request, and `Some(None)` if the store
+    /// prewrote them but fell back to 2PC.
     async fn at_once(
         &self,
         budget: &mut Budget,
@@ -247,7 +234,7 @@ impl Ending {
         }
     }
 
-    /// Locks everything; when that has committed it, if it has.
+    /// Prewrites all keys with async commit. Returns `None` if a store fell back to 2PC.
     async fn by_locks(
         &self,
         budget: &mut Budget,
@@ -260,7 +247,7 @@ impl Ending {
         Ok(commit.map(|commit| Ended::Locked(Timestamp::from_version(commit))))
     }
 
-    /// Deals with the locks that keep a prewrite from its keys, or says what else does.
+    /// Resolves or waits for the locks that blocked a prewrite, and returns any other key error.
     async fn pass_all(
         &self,
         prewrites: &Budget,
@@ -283,7 +270,8 @@ impl Ending {
                 let key = self.shared.shown(lock.key.clone());
                 return Err(TransactionError::Conflict { key });
             }
-            // All of them come from one region: it has no lock of a large transaction then. One that lives was waited for.
+            // The errors come from one region, where a large transaction is resolved all at once. A
+            // live transaction needs only one backoff.
             if met != Met::Gone || lock.txn_size > SMALL {
                 dealt_with.insert(lock.lock_version);
             }
@@ -313,14 +301,14 @@ impl Ending {
                 true => Vec::new(),
                 false => mutations.iter().map(check).collect(),
             },
-            // Readers may have it committed later than they read.
+            // A non-zero value lets readers push the commit timestamp above their snapshot.
             min_commit_ts: short.map_or(self.start + 1, |short| short.least),
             use_async_commit: short.is_some(),
             secondaries: match short.filter(|_| has_primary) {
                 Some(short) => short.others.clone(),
                 None => Vec::new(),
             },
-            // It may be declined.
+            // A non-zero value tells the store that this client can fall back to 2PC.
             max_commit_ts: u64::MAX,
             mutations,
             ..Default::default()
@@ -328,10 +316,11 @@ impl Ending {
     }
 
     // ANCHOR: end
-    /// Locks everything and commits the primary.
+    /// Prewrites all keys and commits the primary.
     async fn in_two(&self, mut mutations: Vec<Mutation>) -> TransactionResult<Timestamp> {
         let mut budget = self.shared.router.budget(PREWRITE, Effect::Checked);
-        // Who meets another lock before the primary's takes the transaction for dead once its time is over.
+        // The primary goes first, because a lock resolver that finds an expired secondary lock and
+        // no primary lock rolls the transaction back.
         let others = mutations.split_off(1);
         self.prewrite(&mut budget, mutations, None).await?;
         self.prewrite(&mut budget, others, None).await?;
@@ -339,7 +328,7 @@ impl Ending {
     }
     // ANCHOR_END: end
 
-    /// Locks keys; what each request says about the time of the commit.
+    /// Prewrites the mutations and returns the `min_commit_ts` of each response.
     async fn prewrite(
         &self,
         budget: &mut Budget,
@@ -368,7 +357,7 @@ impl Ending {
         Ok(times)
     }
 
-    /// The one call that decides.
+    /// Commits the primary key, which is the commit point of 2PC.
     async fn commit_primary(&self) -> TransactionResult<Timestamp> {
         let mut budget = self.shared.router.budget(COMMIT, Effect::Checked);
         loop {
@@ -390,12 +379,12 @@ impl Ending {
                 sent => sent?,
             };
             match response.error {
-                // By a prewrite without an answer it was committed at another time.
+                // A prewrite whose response was lost may have committed at another timestamp.
                 None if response.commit_version != 0 => {
                     return Ok(Timestamp::from_version(response.commit_version));
                 }
                 None => return Ok(commit),
-                // A reader has pushed it behind itself.
+                // A reader has pushed `min_commit_ts`, so retry with a newer timestamp.
                 Some(error) if error.commit_ts_expired.is_some() => {}
                 Some(error) => {
                     let shown = |key| self.shared.shown(key);
@@ -405,7 +394,7 @@ impl Ending {
         }
     }
 
-    /// Does some work, and says meanwhile that it lives.
+    /// Sends transaction heartbeats while `work` runs.
     async fn alive<T>(&self, work: impl Future<Output = T>) -> T {
         let beats = async {
             loop {
@@ -420,7 +409,7 @@ impl Ending {
         }
     }
 
-    /// Keys have the fate of their transaction, in the background: committed then, or rolled back.
+    /// Commits the keys in the background, or rolls them back if `commit` is `None`.
     fn follow(&self, keys: Vec<Bytes>, commit: Option<Timestamp>) {
         let this = self.clone();
         if keys.is_empty() {
@@ -453,13 +442,13 @@ impl Ending {
     }
 }
 
-/// How long locks stand from now on: others count that from the transaction's beginning.
+/// Returns a TTL that ends [`LOCK_TTL`] from now. TTLs are relative to the start timestamp.
 pub(super) fn ttl_ms(shared: &Shared, began: Moment) -> u64 {
     let open = shared.router.runtime.now().since(began);
     (open + LOCK_TTL).as_millis() as u64
 }
 
-/// A sign of life.
+/// Extends the TTL of the primary lock.
 pub(super) async fn beat(shared: &Shared, primary: &Bytes, start: u64, ttl_ms: u64) {
     let request = |context| TxnHeartBeatRequest {
         context: Some(context),
@@ -471,6 +460,6 @@ pub(super) async fn beat(shared: &Shared, primary: &Bytes, start: u64, ttl_ms: u
     let router = &shared.router;
     let mut budget = router.budget("transaction heartbeat", Effect::Checked);
     let sent = shared.point(&mut budget, primary, |context| request(context).into());
-    // One that is lost is followed by the next.
+    // The next heartbeat makes up for a lost one.
     let _: Result<TxnHeartBeatResponse, _> = sent.await;
 }

@@ -1,12 +1,10 @@
-//! What can go wrong with a transaction, by what the application does next.
-//!
-//! *Next stop*: [`super::Transaction`].
+//! Transaction errors, classified by what the application should do next.
 
 use crate::error::Error;
 use bytes::Bytes;
 use yadkv_proto::kvrpcpb::KeyError;
 
-/// Why a transaction did not do what was asked.
+/// An error of a transactional call.
 ///
 /// ```no_run
 /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
@@ -17,8 +15,8 @@ use yadkv_proto::kvrpcpb::KeyError;
 /// match transaction.commit().await {
 ///     Ok(_) => println!("reserved"),
 ///     Err(TransactionError::AlreadyExists { .. }) => println!("taken"),
-///     Err(TransactionError::Conflict { .. }) => println!("somebody was quicker: look again"),
-///     Err(TransactionError::Undetermined { .. }) => println!("reserved or not: read the key"),
+///     Err(TransactionError::Conflict { .. }) => println!("write conflict: retry"),
+///     Err(TransactionError::Undetermined { .. }) => println!("outcome unknown: read the key"),
 ///     Err(error) => return Err(error),
 /// }
 /// # Ok(())
@@ -27,47 +25,49 @@ use yadkv_proto::kvrpcpb::KeyError;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactionError {
-    /// Somebody else has changed a key since this transaction began, or ended it because it took too long. Nothing of it
-    /// happened: begin again.
-    #[error("the transaction conflicts with another one at key {key:?}: begin again")]
+    /// Another transaction wrote a key after this one started, or rolled this one back after its
+    /// locks expired. Nothing was committed. Retry in a new transaction.
+    #[error("the transaction conflicts with another one at key {key:?}: retry the transaction")]
     Conflict {
-        /// One of the keys.
+        /// One of the conflicting keys.
         key: Bytes,
     },
-    /// Others wait for this transaction's locks, and it waits for theirs. It has given its own back: begin again.
-    #[error("the transaction and others wait for each other's locks, at key {key:?}: begin again")]
+    /// The transaction was aborted to break a deadlock, and its locks are released. Retry in a new
+    /// transaction.
+    #[error("deadlock while waiting for key {key:?}: retry the transaction")]
     Deadlock {
-        /// The key that it waited for.
+        /// The key that the transaction was waiting for.
         key: Bytes,
     },
-    /// It looks further back than old states are kept (`gc.life`, 10 minutes), or has taken that long. Nothing happened: begin again.
+    /// The snapshot is older than the GC life time (`gc.life`, 10 minutes by default). Nothing was
+    /// committed. Retry in a new transaction.
     #[error("the transaction is too old: {reason}")]
     TooOld {
-        /// What the store says.
+        /// The store's error message.
         reason: String,
     },
-    /// A key that was to be inserted is there. Nothing happened.
-    #[error("key {key:?} exists already")]
+    /// An inserted key already exists. Nothing was committed.
+    #[error("key {key:?} already exists")]
     AlreadyExists {
         /// The key.
         key: Bytes,
     },
-    /// The commit was sent and no answer came: all of the transaction has happened, or nothing, or it will within moments.
-    /// Read a key that it writes to find out.
+    /// The commit's response was lost. The transaction is still atomic, but it may have been
+    /// committed or may commit shortly. Read one of its keys to find out.
     #[error(
-        "it is not known whether the transaction was committed; last: {last}. Read back before deciding"
+        "it is not known whether the transaction was committed; last error: {last}. Read one of its keys before retrying"
     )]
     Undetermined {
-        /// The last thing that went wrong.
+        /// The error of the last attempt.
         last: String,
     },
-    /// The cluster did not answer, or says no. Nothing happened.
+    /// The cluster was unavailable or rejected a request. Nothing was committed.
     #[error(transparent)]
     Client(#[from] Error),
 }
 
 impl TransactionError {
-    /// Whether the same work may succeed in another transaction.
+    /// Returns whether the same work may succeed in a new transaction.
     ///
     /// ```
     /// use yadkv_client::TransactionError;
@@ -82,14 +82,14 @@ impl TransactionError {
         )
     }
 
-    /// Of a key that is not locked by others. Some errors do not name it: then it is `key`.
+    /// Converts a key error other than `locked`. `key` is reported if the error names none.
     pub(super) fn of(
         call: &'static str,
         error: KeyError,
         key: &Bytes,
         shown: impl Fn(Bytes) -> Bytes,
     ) -> Self {
-        // Somebody took the transaction for dead, and its locks away.
+        // A lock resolver has removed the transaction's expired locks.
         let lost = ["PessimisticLockNotFound", "PessimisticLockRolledBack"];
         if lost.iter().any(|words| error.abort.starts_with(words)) {
             return Self::Conflict {

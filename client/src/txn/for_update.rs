@@ -1,12 +1,8 @@
-//! Keys that a transaction locks before its end: nobody else changes them meanwhile, so it need not begin again.
+//! Pessimistic locks, which make a transaction wait for other writers instead of failing at commit.
 //!
-//! *Life of such a lock*: taken, with the newest value of the key, or waited for → a sign of life every second → at the end the key
-//! is changed, or stays as it is.
-//!
-//! *Invariants*: the first key that was locked is the transaction's primary. A lock that cannot be had, or is waited for no longer,
-//! ends the transaction, and gives its others back: those who wait for them may be the reason.
-//!
-//! *Next stop*: [`super::commit`](super).
+//! The first locked key becomes the primary, and heartbeats keep its lock alive. A failed or
+//! cancelled lock request aborts the transaction and releases its other locks, which may be part of
+//! a deadlock.
 
 use super::commit::{BEAT, beat, ttl_ms};
 use super::transaction::{Inner, ended};
@@ -24,12 +20,15 @@ use yadkv_proto::kvrpcpb::{
 const CALL: &str = "transaction lock";
 
 impl Transaction {
-    /// The newest value of a key, which nobody else can change until the transaction has ended. Waits as long as others hold it
-    /// so. That may be newer than what [`Transaction::get`] finds.
+    /// Acquires a pessimistic lock on a key and returns its latest value, which may be newer than
+    /// the snapshot that [`Transaction::get`] reads.
+    ///
+    /// The call waits while another transaction holds the lock. If it fails or is cancelled, the
+    /// transaction is aborted.
     ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
-    /// // However many count at the same time, each does it once.
+    /// // Concurrent increments wait for each other instead of conflicting.
     /// let transaction = client.transactions().begin().await?;
     /// let count = transaction.get_for_update("visits").await?.map_or(0, |count| count[0]);
     /// transaction.put("visits", vec![count + 1])?;
@@ -46,7 +45,9 @@ impl Transaction {
         })
     }
 
-    /// Locks keys likewise, without a look at them. Those who lock several do so in the same order, or begin again at times.
+    /// Acquires pessimistic locks without returning the values. Transactions that lock overlapping
+    /// keys can fail with [`TransactionError::Deadlock`] unless they lock them one by one in the
+    /// same order.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -59,7 +60,7 @@ impl Transaction {
         keys: impl IntoIterator<Item = impl Into<Bytes>>,
     ) -> TransactionResult<()> {
         let keys: Vec<Bytes> = keys.into_iter().map(Into::into).collect();
-        // The first one is the primary of the others.
+        // The primary is locked before the keys that refer to it.
         if let Some((first, others)) = keys.split_first() {
             self.hold(first).await?;
             try_join_all(others.iter().map(|key| self.hold(key))).await?;
@@ -84,7 +85,7 @@ impl Transaction {
             start,
         };
         let found = self.0.lock(start, &key, &primary).await?;
-        // It has the key, and knows it.
+        // The lock is acquired and recorded, so the guard must not abort the transaction.
         std::mem::forget(asking);
         if is_first {
             keep_alive(&self.0, start, primary);
@@ -93,7 +94,8 @@ impl Transaction {
     }
 }
 
-/// A lock that was asked for. Dropped, it was refused, or its caller has lost patience: either way nobody knows who has the key.
+/// Aborts the transaction if a lock request fails or is cancelled. The key is released too, because
+/// the store may have locked it.
 struct Asking<'a> {
     inner: &'a Inner,
     key: &'a Bytes,
@@ -131,7 +133,8 @@ impl Inner {
                 primary_lock: primary.clone(),
                 start_version: start,
                 lock_ttl: self.ttl_ms(),
-                // Whatever has changed since is told with the lock.
+                // In force-lock mode, a newer version is reported with the lock instead of as a
+                // conflict.
                 for_update_ts: start,
                 is_first_lock: key == primary,
                 return_values: true,
@@ -163,7 +166,7 @@ impl Inner {
         ttl_ms(&self.shared, began.unwrap_or_default())
     }
 
-    /// Gives all locks back, in the background.
+    /// Releases all pessimistic locks in the background.
     fn give_back(&self) {
         let locks = std::mem::take(&mut *self.locks.lock());
         let Some(view) = self.view.get().filter(|_| !locks.keys.is_empty()) else {
@@ -197,7 +200,7 @@ impl Drop for Inner {
     }
 }
 
-/// Says that the transaction lives, until it ends.
+/// Sends heartbeats until the transaction ends.
 fn keep_alive(inner: &Arc<Inner>, start: u64, primary: Bytes) {
     let (shared, inner) = (inner.shared.clone(), Arc::downgrade(inner));
     let runtime = shared.router.runtime.clone();

@@ -1,25 +1,11 @@
-//! Transactions: many keys read and changed as at one moment.
+//! Percolator-style transactions with snapshot isolation.
 //!
-//! *Place*: the application calls [`TransactionClient`]; it calls `routing`, like raw access, with keys of its own.
+//! A transaction gets its start timestamp at its first read, buffers its writes in memory, and
+//! commits them with one of the protocols in [`commit`]. The commit is atomic even if the client or
+//! a server crashes, because any client can resolve the locks that are left.
 //!
-//! *Types to know*: [`TransactionClient`], [`Transaction`], [`Snapshot`], [`TransactionError`].
-//!
-//! *Life of a transaction*:
-//! ```text
-//! get          the first time a timestamp: reads see what was committed by then, and the transaction's own writes
-//! put, delete  kept here until the end
-//! commit       in one round trip if there are few keys, else in two phases
-//! ```
-//!
-//! *Invariants*: it happens whole or not at all, whoever dies. No two that change the same key both happen if they ran at the
-//! same time. Two that only read what the other one writes may: what has to stay as it was read is written as well.
-//!
-//! *Limits and failure*: see [`TransactionError`]. All that is written waits in memory. A process that is about to exit should
-//! call [`TransactionClient::wait_for_background`], so that it leaves no locks behind.
-//!
-//! *Source*: Peng and Dabek, "Large-scale incremental processing using distributed transactions and notifications", 2010.
-//!
-//! *Next stop*: [`commit`](self).
+//! See Peng and Dabek, "Large-scale incremental processing using distributed transactions and
+//! notifications", 2010.
 
 mod background;
 mod change;
@@ -49,12 +35,12 @@ use std::sync::Arc;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::Context;
 
-/// Begins transactions. Cheap to clone; clones share everything.
+/// A client that starts transactions. Clones are cheap and share connections and caches.
 ///
 /// ```no_run
 /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
 /// let bank = client.transactions();
-/// // Begun again, a few times, when somebody else changes the same accounts meanwhile.
+/// // The closure runs again if a concurrent transaction writes the same accounts.
 /// bank.retry(|transaction| async move {
 ///     let balance = |value: Option<bytes::Bytes>| value.map_or(0, |value| value[0]);
 ///     let (ada, bob) = (balance(transaction.get("ada").await?), balance(transaction.get("bob").await?));
@@ -70,7 +56,7 @@ pub struct TransactionClient {
     shared: Arc<Shared>,
 }
 
-/// What all transactions of a client share.
+/// The state that all transactions of a client share.
 struct Shared {
     router: Router,
     tso: Arc<Tso>,
@@ -91,7 +77,7 @@ impl TransactionClient {
         }
     }
 
-    /// Begins a transaction. What it reads is of the moment when it reads first.
+    /// Begins a transaction. Its snapshot is taken at its first read.
     ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
@@ -105,7 +91,7 @@ impl TransactionClient {
         Ok(Transaction::new(self.shared.clone()))
     }
 
-    /// What was committed by a timestamp, to be read.
+    /// Returns a read-only snapshot of the data that was committed at `timestamp`.
     ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
@@ -120,8 +106,11 @@ impl TransactionClient {
         Snapshot::new(self.shared.clone(), timestamp)
     }
 
-    /// Does some work in a transaction and commits it; does it again in a new one if somebody else was quicker, within
-    /// [`crate::Options::timeout`]. The work may be done several times: it should have no effect but through the transaction.
+    /// Runs `work` in a transaction and commits it. After a
+    /// [retryable](TransactionError::is_retryable) error it starts again, until
+    /// [`crate::Options::timeout`].
+    ///
+    /// `work` may run several times, so it should have no side effects outside the transaction.
     ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
@@ -160,7 +149,7 @@ impl TransactionClient {
 }
 
 impl Shared {
-    /// Sends a command about one key, as commands carry it.
+    /// Sends a request to the region of a wire key.
     async fn point<T: TryFrom<StoreResponse, Error = StoreResponse>>(
         &self,
         budget: &mut Budget,
@@ -175,13 +164,13 @@ impl Shared {
         expect(budget, response)
     }
 
-    /// A key as the application knows it.
     fn shown(&self, key: Bytes) -> Bytes {
         self.router.keyspace.application(key).unwrap_or_default()
     }
 }
 
-/// An error of a call that only prepares or reads: whatever came of its requests, nothing has happened.
+/// Converts `OutcomeUnknown` to `Unavailable`, for requests that cannot commit the transaction by
+/// themselves.
 fn harmless(error: Error) -> Error {
     match error {
         Error::OutcomeUnknown {

@@ -24,7 +24,7 @@ use yadkv_proto::kvrpcpb::{
 
 /// Transactions whose status is cached. A smaller cache asks the same primary again for each of its locks.
 const FATES_MAX: usize = 4096;
-/// Transactions with more keys than that have all their locks in a region ended at once.
+/// A transaction with more keys has all its locks in a region resolved by one request.
 pub(super) const SMALL: u64 = 16;
 const LOGICAL_BITS: u32 = 18;
 /// A transaction with locks lives an hour at most, because it holds back GC.
@@ -39,7 +39,7 @@ impl Fates {
         let mut fates = self.0.lock();
         fates.insert(start, commit);
         if fates.len() > FATES_MAX {
-            // The oldest is met least.
+            // The oldest transaction is the least likely to be encountered again.
             fates.pop_first();
         }
     }
@@ -55,17 +55,16 @@ pub(super) enum Caller {
     Store,
 }
 
-/// What the primary of a transaction says.
+/// A transaction's status according to its primary key.
 enum Status {
-    /// It was committed then; 0: never.
+    /// The commit timestamp, or 0 if the transaction was rolled back.
     Ended(u64),
-    /// Its client lives, or may.
+    /// The transaction may still be running.
     Lives(Met),
-    /// It is committed if all its keys are locked. This is the first of them.
+    /// The primary lock uses async commit, so the secondary locks decide.
     ByLocks(Box<LockInfo>),
 }
 
-/// Whether the time of a lock is over.
 fn is_over(lock: &LockInfo, now: u64) -> bool {
     now == u64::MAX
         || (lock.lock_version >> LOGICAL_BITS).saturating_add(lock.lock_ttl) < now >> LOGICAL_BITS
@@ -75,14 +74,13 @@ fn is_pessimistic(lock: &LockInfo) -> bool {
     lock.lock_type() == Op::PessimisticLock && !planted::is(Planted::PessimisticLockDecides)
 }
 
-/// What has become of a lock.
+/// The result of an attempt to resolve a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Met {
-    /// It is gone.
     Gone,
-    /// Its transaction will be committed later than the reader reads.
+    /// The transaction will commit above the reader's timestamp, so the reader may ignore the lock.
     Later,
-    /// Its client lives, or may.
+    /// The transaction may still be running, so the caller must wait.
     Lives,
 }
 
@@ -110,7 +108,7 @@ impl Shared {
             self.roll_back_pessimistic(budget, lock, keys).await?;
         } else {
             self.fates.note(lock.lock_version, commit);
-            // A lock that another resolver has ended is gone as well.
+            // It makes no difference if another resolver removed the lock first.
             self.end(budget, lock, keys, commit).await?;
         }
         Ok(Met::Gone)
@@ -137,15 +135,16 @@ impl Shared {
         }
     }
 
-    /// Whether a lock is still there.
     async fn holds(&self, budget: &mut Budget, lock: &LockInfo) -> Result<bool> {
         let present = self.lock_at(budget, &lock.key).await?;
         Ok(present.is_some_and(|present| present.lock_version == lock.lock_version))
     }
 
-    /// Ends the locks of a transaction at some keys of a region, or at all if none are named. Whether it was ended so: whoever
-    /// asks long after a lock was met may hear of a transaction that all have forgotten. What it did at the lock's key
-    /// contradicts that, and the lock went with it.
+    /// Commits or rolls back the transaction's locks on `keys`, or in the whole region if there are
+    /// none.
+    ///
+    /// Returns false if the store rejects the status and the lock is already gone. A slow resolver
+    /// can get a wrong status after GC has removed the primary's records.
     pub(super) async fn end(
         &self,
         budget: &mut Budget,
@@ -160,11 +159,11 @@ impl Shared {
         };
         match self.holds(budget, lock).await {
             Ok(false) => Ok(false),
-            _ => Err(budget.refused(format!("a lock cannot be ended: {error:?}"))),
+            _ => Err(budget.refused(format!("cannot resolve a lock: {error:?}"))),
         }
     }
 
-    /// When the transaction was committed (0: never), or that it lives.
+    /// Returns the commit timestamp (0 if rolled back), or the resolution for a live transaction.
     async fn ask(
         self: &Arc<Self>,
         budget: &mut Budget,
@@ -173,7 +172,7 @@ impl Shared {
     ) -> Result<std::result::Result<u64, Met>> {
         let mut now = self.tso.timestamp().await?.version();
         if (now - lock.lock_version.min(now)) >> LOGICAL_BITS > LIFE_MAX_MS {
-            // Its time is over, however often its client says that it lives.
+            // The transaction has expired regardless of its heartbeats.
             now = u64::MAX;
         }
         let (reads, is_declared_expired) = match caller {
@@ -200,7 +199,8 @@ impl Shared {
         })
     }
 
-    /// What the primary says, at a time. If it is told so, a transaction that its locks may have committed is one in two phases.
+    /// Sends `CheckTxnStatus` to the primary. `force_2pc` treats an async-commit lock as a 2PC
+    /// lock.
     async fn status(
         &self,
         budget: &mut Budget,
@@ -214,7 +214,7 @@ impl Shared {
             lock_ts: lock.lock_version,
             caller_start_ts: reads,
             current_ts: now,
-            // Its client may just be about to lock the primary.
+            // The primary's prewrite may still be in flight.
             rollback_if_not_exist: is_over(lock, now),
             force_sync_commit: in_two,
             resolving_pessimistic_lock: is_pessimistic(lock),
@@ -234,7 +234,9 @@ impl Shared {
                 None if error.primary_mismatch.is_some() && is_pessimistic(lock) => {
                     Ok(Status::Ended(0))
                 }
-                None => Err(budget.refused(format!("a transaction cannot be judged: {error:?}"))),
+                None => {
+                    Err(budget.refused(format!("cannot check a transaction's status: {error:?}")))
+                }
             };
         }
         Ok(match response.lock_info {
@@ -247,7 +249,7 @@ impl Shared {
         })
     }
 
-    /// Deals with a lock, and waits a moment if its client lives.
+    /// Tries to resolve a lock, and backs off if its transaction is alive.
     pub(super) async fn pass(
         self: &Arc<Self>,
         budget: &mut Budget,
@@ -267,7 +269,7 @@ impl Shared {
     }
 }
 
-/// Has keys share the fate of their transaction.
+/// Builds a `ResolveLock` request.
 pub(super) fn resolving(
     mut context: Box<Context>,
     keys: Vec<Bytes>,

@@ -1,8 +1,7 @@
-//! Scans of transactions: pages of what was committed, with the transaction's own writes laid over them.
+//! Transactional scans, which overlay the transaction's buffered writes on its snapshot.
 //!
-//! *Invariants*: each own write is shown in the page that covers its key, so that borders of pages lose and repeat none.
-//!
-//! *Next stop*: [`crate::cursor`].
+//! Each buffered write is merged into the one page that covers its key, so none is lost or
+//! repeated.
 
 use super::change::Change;
 use super::snapshot::Snapshot;
@@ -29,7 +28,7 @@ struct Scan {
 }
 
 impl Snapshot {
-    /// The pairs with `start <= key < end` then (empty `end`: to the last key), as a stream.
+    /// Streams the snapshot's pairs with `start <= key < end`. An empty `end` is unbounded.
     ///
     /// ```no_run
     /// # async fn example(snapshot: yadkv_client::Snapshot) -> Result<(), yadkv_client::TransactionError> {
@@ -57,7 +56,6 @@ impl Snapshot {
     }
 }
 
-/// The pairs of a range, as a stream.
 pub(super) fn scan(
     snapshot: Snapshot,
     own: BTreeMap<Bytes, Change>,
@@ -139,7 +137,7 @@ impl Scan {
         }
     }
 
-    /// Pairs of a range with the own writes in it.
+    /// Merges the buffered writes in `covered` into a page.
     fn laid_over(&self, pairs: Vec<KvPair>, covered: &KeyRange) -> Vec<Pair> {
         let mut all: BTreeMap<Bytes, Bytes> = pairs
             .into_iter()

@@ -24,18 +24,18 @@ const CALL: &str = "transaction settlement";
 /// Secondary keys that a waiting caller reads in each attempt. If the transaction has ended only at others, it waits for the TTL.
 const LOOKS_MAX: usize = 256;
 
-/// What has become of such a transaction.
 pub(super) enum Settled {
-    /// It was committed then; 0: never.
+    /// The commit timestamp, or 0 if the transaction was rolled back.
     Ended(u64),
-    /// Its client may still lock keys.
+    /// The client may still prewrite keys.
     Open,
-    /// Not all locks are of that kind: the primary alone decides.
+    /// A prewrite fell back to 2PC, so the primary alone decides.
     InTwo,
 }
 
 impl Shared {
-    /// Finds out what has become of a transaction by its primary's lock, and ends it.
+    /// Determines the status of an async-commit transaction, and resolves its locks if it has
+    /// ended.
     pub(super) async fn settle(
         self: &Arc<Self>,
         budget: &mut Budget,
@@ -44,7 +44,7 @@ impl Shared {
     ) -> Result<Settled> {
         let status = match has_expired {
             true => self.check_secondaries(primary).await?,
-            // A client that lives has ended it in a moment.
+            // A live client usually finishes within the first backoff.
             false if !budget.has_waited() => Settled::Open,
             false => self.look(budget, primary).await?,
         };
@@ -53,7 +53,8 @@ impl Shared {
         };
         let first = vec![primary.key.clone()];
         if !self.end(budget, primary, first, commit).await? {
-            // Somebody was faster, and knew more: what became of it the next look finds out.
+            // Another resolver finished first with a different status, which the next attempt
+            // reads.
             return Ok(Settled::Open);
         }
         let (shared, others) = (self.clone(), primary.secondaries.clone());
@@ -63,7 +64,7 @@ impl Shared {
             let sent = shared
                 .router
                 .send_sharded(CALL, Effect::Checked, others, make);
-            // Whoever meets one that is left asks the primary.
+            // A later resolver finds the status of any remaining lock at the primary.
             let _ = sent.await;
         };
         self.router.runtime.spawn(end_others.boxed());
@@ -94,7 +95,7 @@ impl Shared {
         Ok(ended.map_or(Settled::Open, Settled::Ended))
     }
 
-    /// The lock of a key, if it has one.
+    /// Returns the lock on a key, if any.
     pub(super) async fn lock_at(
         &self,
         budget: &mut Budget,
@@ -113,7 +114,8 @@ impl Shared {
         Ok(response.locks.into_iter().next())
     }
 
-    /// When a transaction was committed at a key; 0: it was rolled back; none if it was not ended there.
+    /// Returns the transaction's commit timestamp at a key, 0 for a rollback record, or `None` if
+    /// there is neither.
     async fn ended_at(&self, budget: &mut Budget, key: &Bytes, start: u64) -> Result<Option<u64>> {
         let request = |context| MvccGetByKeyRequest {
             context: Some(context),
@@ -149,7 +151,7 @@ impl Shared {
         for (keys, answer) in sent.map_err(harmless)? {
             let response: CheckSecondaryLocksResponse = crate::raw::expect(&budget, answer)?;
             if let Some(error) = response.error {
-                return Err(budget.refused(format!("locks cannot be judged: {error:?}")));
+                return Err(budget.refused(format!("cannot check the secondary locks: {error:?}")));
             }
             if response.locks.len() < keys.len() {
                 ended = ended.max(Some(response.commit_ts));

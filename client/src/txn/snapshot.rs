@@ -1,9 +1,7 @@
-//! Reads at one timestamp.
+//! Snapshot reads.
 //!
-//! *Life of a read*: asked at the leader → a lock of somebody who may have committed by then → dealt with ([`super::resolve`])
-//! → asked again, now past it.
-//!
-//! *Next stop*: [`super::scan`].
+//! A lock may belong to a transaction that commits at or below the snapshot's timestamp, so a read
+//! that encounters one resolves it and retries.
 
 use super::resolve::Met;
 use super::{Shared, TransactionError, TransactionResult, harmless};
@@ -16,13 +14,13 @@ use std::sync::Arc;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{BatchGetRequest, Context, GetRequest, GetResponse, KeyError};
 
-/// What was committed by a timestamp. Cheap to clone.
+/// A consistent, read-only view of the data at one timestamp. It is cheap to clone.
 ///
 /// ```no_run
 /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
 /// let now = client.transactions().snapshot(client.timestamp().await?);
 /// let (ada, bob) = (now.get("ada").await?, now.get("bob").await?);
-/// println!("{ada:?} and {bob:?} belong together");
+/// println!("{ada:?} and {bob:?} are consistent");
 /// # Ok(())
 /// # }
 /// ```
@@ -30,7 +28,7 @@ use yadkv_proto::kvrpcpb::{BatchGetRequest, Context, GetRequest, GetResponse, Ke
 pub struct Snapshot {
     pub(super) shared: Arc<Shared>,
     timestamp: Timestamp,
-    /// Transactions that end later than this, though they have locks.
+    /// Transactions that will commit above this snapshot, whose locks reads may ignore.
     later: Arc<Mutex<Vec<u64>>>,
 }
 
@@ -43,7 +41,7 @@ impl Snapshot {
         }
     }
 
-    /// When it was.
+    /// Returns the snapshot's timestamp.
     ///
     /// ```no_run
     /// # fn example(snapshot: yadkv_client::Snapshot) {
@@ -59,7 +57,7 @@ impl Snapshot {
         Some(context)
     }
 
-    /// The value of a key then.
+    /// Returns a key's value in this snapshot, or `None` if it did not exist.
     ///
     /// ```no_run
     /// # async fn example(snapshot: yadkv_client::Snapshot) -> Result<(), yadkv_client::TransactionError> {
@@ -89,7 +87,7 @@ impl Snapshot {
         }
     }
 
-    /// The values of many keys then, in the order of the keys; `None` for those that were absent.
+    /// Returns the values of the keys in the given order, with `None` for missing keys.
     ///
     /// ```no_run
     /// # async fn example(snapshot: yadkv_client::Snapshot) -> Result<(), yadkv_client::TransactionError> {
@@ -111,7 +109,6 @@ impl Snapshot {
         Ok(keys.iter().map(|key| found.get(key).cloned()).collect())
     }
 
-    /// The values of keys as commands carry them.
     pub(super) async fn get_commands(
         &self,
         mut keys: Vec<Bytes>,
@@ -138,7 +135,7 @@ impl Snapshot {
             let mut locked = None;
             for (_, answer) in sent.await? {
                 let StoreResponse::KvBatchGet(response) = answer else {
-                    let reason = format!("the store answered with {}", answer.name());
+                    let reason = format!("unexpected response type {}", answer.name());
                     return Err(budget.refused(reason).into());
                 };
                 if let Some(error) = response.error {
@@ -162,7 +159,7 @@ impl Snapshot {
         Ok(found)
     }
 
-    /// Deals with what kept a read from an answer: after it the read may be tried again.
+    /// Resolves the lock that blocked a read, so that it can be retried. Other errors are returned.
     pub(super) async fn get_past(
         &self,
         budget: &mut Budget,

@@ -1,6 +1,4 @@
-//! One transaction: what it has read is a [`Snapshot`], what it writes waits here until the end.
-//!
-//! *Next stop*: [`super::commit`](super).
+//! A transaction's snapshot, write buffer and savepoints.
 
 use super::change::Change;
 use super::snapshot::Snapshot;
@@ -16,11 +14,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use yadkv_proto::time::Moment;
 
-/// Longest key, as stores take it.
+/// The stores' limit on the key size.
 const KEY_BYTES_MAX: usize = 8 << 10;
 
-/// Many keys that are read and changed as at one moment. Dropped without [`Transaction::commit`], it changes nothing. Clones
-/// are the same transaction: parts of it can be done side by side.
+/// A transaction with snapshot isolation.
+///
+/// It reads from one snapshot and sees its own writes, which stay in memory until
+/// [`Transaction::commit`]. Of two concurrent transactions that write the same key, at most one
+/// commits. Write skew is possible: call [`lock`](Self::lock) or
+/// [`get_for_update`](Self::get_for_update) on the keys that a decision depends on.
+///
+/// Clones refer to the same transaction and may be used concurrently. Dropping the last clone
+/// without committing rolls the transaction back.
 ///
 /// ```no_run
 /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
@@ -36,39 +41,37 @@ const KEY_BYTES_MAX: usize = 8 << 10;
 #[derive(Clone)]
 pub struct Transaction(pub(super) Arc<Inner>);
 
-/// What all clones of a transaction share.
+/// The state that all clones of a transaction share.
 pub(super) struct Inner {
     pub(super) shared: Arc<Shared>,
-    /// None as long as it has looked at nothing.
+    /// Set by the first read.
     pub(super) view: OnceLock<View>,
     pub(super) writes: Mutex<Writes>,
     pub(super) locks: Mutex<Locks>,
 }
 
-/// What a transaction reads of others.
 pub(super) struct View {
     pub(super) snapshot: Snapshot,
-    /// When it got its timestamp.
+    /// The local time at which the start timestamp arrived.
     pub(super) began: Moment,
 }
 
-/// What a transaction has written.
+/// The write buffer.
 #[derive(Default)]
 pub(super) struct Writes {
-    /// By key, as commands carry it.
+    /// The mutations by wire key.
     changes: BTreeMap<Bytes, Change>,
-    /// What was there before each write, to go back.
+    /// The undo log for savepoints.
     history: Vec<(Bytes, Option<Change>)>,
     has_ended: bool,
 }
 
 impl Writes {
-    /// Whether nothing may follow.
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended
     }
 
-    /// Takes everything: nothing may follow.
+    /// Takes the mutations and rejects further ones.
     pub(super) fn end(&mut self) -> BTreeMap<Bytes, Change> {
         self.has_ended = true;
         self.history.clear();
@@ -76,16 +79,16 @@ impl Writes {
     }
 }
 
-/// What a transaction has locked before its end.
+/// The transaction's pessimistic locks.
 #[derive(Clone, Default)]
 pub(super) struct Locks {
-    /// The first one.
+    /// The first key that was locked.
     pub(super) primary: Option<Bytes>,
-    /// Since which version of each key.
+    /// The `for_update_ts` of each locked key.
     pub(super) keys: BTreeMap<Bytes, u64>,
 }
 
-/// A place in a transaction to go back to.
+/// A position in a transaction's writes, for [`Transaction::roll_back_to`].
 ///
 /// ```no_run
 /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -99,7 +102,6 @@ pub(super) struct Locks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Savepoint(usize);
 
-/// Why nothing is taken any more.
 pub(super) fn ended(call: &'static str) -> TransactionError {
     let reason = "the transaction has ended: begin another one".to_owned();
     Error::Refused { call, reason }.into()
@@ -115,7 +117,7 @@ impl Transaction {
         }))
     }
 
-    /// What it reads of others: everything committed by then. That is when it reads for the first time, or when this is asked.
+    /// Returns the start timestamp, and takes the snapshot now if the transaction has not read yet.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -134,7 +136,7 @@ impl Transaction {
         }
         let timestamp = shared.tso.timestamp().await?;
         let began = shared.router.runtime.now();
-        // Parts that look at the same time agree on one.
+        // Concurrent first reads must agree on one timestamp.
         let view = view.get_or_init(|| View {
             snapshot: Snapshot::new(shared.clone(), timestamp),
             began,
@@ -142,7 +144,7 @@ impl Transaction {
         Ok(&view.snapshot)
     }
 
-    /// The value of a key, as this transaction has left it.
+    /// Returns a key's value, including this transaction's own writes.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -159,7 +161,7 @@ impl Transaction {
         }
     }
 
-    /// The values of many keys, in the order of the keys; `None` for those that are absent.
+    /// Returns the values of the keys in the given order, with `None` for missing keys.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -184,7 +186,8 @@ impl Transaction {
         Ok(keys.iter().map(value).collect())
     }
 
-    /// The pairs with `start <= key < end` (empty `end`: to the last key), as this transaction has left them by now.
+    /// Streams the pairs with `start <= key < end`, including this transaction's earlier writes. An
+    /// empty `end` is unbounded.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -233,7 +236,8 @@ impl Transaction {
         self.change(&key.into(), Change::Put(value.into()))
     }
 
-    /// Sets a key that must not be there: else [`Transaction::commit`] fails.
+    /// Sets a key that must not exist. If it does, [`Transaction::commit`] fails with
+    /// [`TransactionError::AlreadyExists`].
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -244,7 +248,7 @@ impl Transaction {
     pub fn insert(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> TransactionResult<()> {
         let (key, value) = (key.into(), value.into());
         match self.own(&key) {
-            // What it deletes itself is not there.
+            // This transaction has deleted the key, so a stored value does not matter.
             Some(Change::Delete) => self.change(&key, Change::Put(value)),
             Some(Change::Put(_) | Change::Insert(_)) => {
                 Err(TransactionError::AlreadyExists { key })
@@ -253,7 +257,7 @@ impl Transaction {
         }
     }
 
-    /// Removes a key; a missing one is fine.
+    /// Deletes a key. Deleting a missing key succeeds.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -265,11 +269,12 @@ impl Transaction {
         self.change(&key.into(), Change::Delete)
     }
 
-    /// Has the commit fail if somebody else changes a key meanwhile, though this transaction does not.
+    /// Makes the commit fail if a concurrent transaction writes the key, without changing its
+    /// value. This prevents write skew.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
-    /// // One of the two stays on call, whoever else goes home at the same time.
+    /// // One of the two stays on call, even if both try to leave concurrently.
     /// if transaction.get("on-call/bob").await?.is_some() {
     ///     transaction.lock("on-call/bob")?;
     ///     transaction.delete("on-call/ada")?;
@@ -304,7 +309,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// Marks a place to go back to.
+    /// Creates a savepoint.
     ///
     /// ```no_run
     /// # fn example(transaction: yadkv_client::Transaction) {
@@ -316,7 +321,7 @@ impl Transaction {
         Savepoint(self.0.writes.lock().history.len())
     }
 
-    /// Forgets what was written since.
+    /// Discards the writes made since a savepoint. Pessimistic locks remain held.
     ///
     /// ```no_run
     /// # fn example(transaction: yadkv_client::Transaction) {
