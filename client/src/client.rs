@@ -7,8 +7,8 @@ use crate::observer::Observed;
 use crate::options::{Api, DEFAULT_KEYSPACE, Options};
 use crate::raw::RawClient;
 use crate::routing::Router;
-use crate::routing::budget::{Budget, Effect};
-use crate::routing::pd::{Answer, PdClient};
+use crate::routing::budget::{Effect, RetryBudget};
+use crate::routing::pd::{PdClient, PdResult};
 use crate::runtime::Runtime;
 use crate::tso::{Timestamp, Tso};
 use crate::txn::TransactionClient;
@@ -87,7 +87,7 @@ impl Client {
         };
         let endpoints: Vec<String> = endpoints.into_iter().map(Into::into).collect();
         let pd = Arc::new(PdClient::new(runtime.clone(), &endpoints));
-        let mut budget = Budget::new(&runtime, &options, "connect", Effect::Read);
+        let mut budget = RetryBudget::new(&runtime, &options, "connect", Effect::Read);
         pd.connect(&mut budget).await?;
         let keyspace = match &options.api {
             Api::V1 => Keyspace::V1,
@@ -180,8 +180,8 @@ impl Client {
     }
 }
 
-async fn load_keyspace(pd: &PdClient, budget: &mut Budget, name: &str) -> Result<Keyspace> {
-    let answer: Answer<keyspacepb::LoadKeyspaceResponse> = pd
+async fn load_keyspace(pd: &PdClient, budget: &mut RetryBudget, name: &str) -> Result<Keyspace> {
+    let answer: PdResult<keyspacepb::LoadKeyspaceResponse> = pd
         .call(budget, |header| {
             keyspacepb::LoadKeyspaceRequest {
                 header,

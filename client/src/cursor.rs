@@ -5,7 +5,7 @@
 //! size adapts to the values, aiming at [`PAGE_BYTES`].
 
 use crate::keyspace::Keyspace;
-use crate::routing::Place;
+use crate::routing::Target;
 use crate::routing::cache::Route;
 use bytes::{BufMut, Bytes, BytesMut};
 use yadkv_proto::key::KeyRange;
@@ -46,16 +46,16 @@ impl Cursor {
     }
 
     /// Halves the page size after a response with `limit` pairs was too large.
-    pub(crate) fn ask_for_less(&mut self, limit: usize) {
+    pub(crate) fn shrink_page(&mut self, limit: usize) {
         self.page = (limit / 2).max(1) as u32;
     }
 
-    pub(crate) fn place(&self, keyspace: &Keyspace) -> Place {
+    pub(crate) fn target(&self, keyspace: &Keyspace) -> Target {
         match self.reverse {
             // An empty end stays infinite.
-            true if self.left.end.is_empty() => Place::Below(Bytes::new()),
-            true => Place::Below(keyspace.place(&self.left.end)),
-            false => Place::At(keyspace.place(&self.left.start)),
+            true if self.left.end.is_empty() => Target::Below(Bytes::new()),
+            true => Target::Below(keyspace.routing_key(&self.left.end)),
+            false => Target::At(keyspace.routing_key(&self.left.start)),
         }
     }
 
@@ -93,14 +93,14 @@ impl Cursor {
                 self.left.end = last.key.clone();
             }
             (_, false) => {
-                let border = keyspace.at_border(&route.region.end_key);
-                self.done |= border.is_empty();
-                self.left.start = border;
+                let boundary = keyspace.decode_boundary(&route.region.end_key);
+                self.done |= boundary.is_empty();
+                self.left.start = boundary;
             }
             (_, true) => {
-                let border = keyspace.at_border(&route.region.start_key);
-                self.done |= border.is_empty();
-                self.left.end = border;
+                let boundary = keyspace.decode_boundary(&route.region.start_key);
+                self.done |= boundary.is_empty();
+                self.left.end = boundary;
             }
         }
         self.done |= self.left.is_empty();

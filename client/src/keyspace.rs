@@ -50,7 +50,7 @@ impl Keyspace {
         }
     }
 
-    pub(crate) fn command(&self, key: &[u8]) -> Bytes {
+    pub(crate) fn wire_key(&self, key: &[u8]) -> Bytes {
         match self {
             Self::V1 | Self::V1Encoded => Bytes::copy_from_slice(key),
             Self::V2(prefix) => {
@@ -64,41 +64,41 @@ impl Keyspace {
 
     /// Converts a range of user keys. An empty end remains unbounded in V1, and becomes the end of
     /// the keyspace in V2.
-    pub(crate) fn command_range(&self, range: &KeyRange) -> KeyRange {
+    pub(crate) fn wire_range(&self, range: &KeyRange) -> KeyRange {
         let end = match self {
             Self::V2(prefix) if range.end.is_empty() => {
                 let next = u32::from_be_bytes(*prefix) + 1;
                 Bytes::copy_from_slice(&next.to_be_bytes())
             }
             _ if range.end.is_empty() => Bytes::new(),
-            _ => self.command(&range.end),
+            _ => self.wire_key(&range.end),
         };
-        KeyRange::new(self.command(&range.start), end)
+        KeyRange::new(self.wire_key(&range.start), end)
     }
 
     /// Converts a wire key to a routing key. An empty bound, possible only in V1, remains empty.
-    pub(crate) fn place(&self, command: &[u8]) -> Bytes {
+    pub(crate) fn routing_key(&self, wire_key: &[u8]) -> Bytes {
         match self {
-            Self::V1 => Bytes::copy_from_slice(command),
-            Self::V1Encoded if command.is_empty() => Bytes::new(),
-            Self::V1Encoded | Self::V2(_) => codec::encode(command),
+            Self::V1 => Bytes::copy_from_slice(wire_key),
+            Self::V1Encoded if wire_key.is_empty() => Bytes::new(),
+            Self::V1Encoded | Self::V2(_) => codec::encode(wire_key),
         }
     }
 
     /// Converts a cached region's boundary to a wire key. [`Keyspace::round_boundaries`] has made
     /// it decodable.
-    pub(crate) fn at_border(&self, border: &Bytes) -> Bytes {
+    pub(crate) fn decode_boundary(&self, boundary: &Bytes) -> Bytes {
         match self {
-            Self::V1 => border.clone(),
-            _ if border.is_empty() => Bytes::new(),
+            Self::V1 => boundary.clone(),
+            _ if boundary.is_empty() => Bytes::new(),
             Self::V1Encoded | Self::V2(_) => {
-                codec::decode(border).expect("ceil gives encodings only")
+                codec::decode(boundary).expect("ceil gives encodings only")
             }
         }
     }
 
     /// Rounds a region's boundaries up to valid encodings, unless this is raw API V1.
-    pub(crate) fn shown(&self, mut region: Region) -> Region {
+    pub(crate) fn round_boundaries(&self, mut region: Region) -> Region {
         if *self != Self::V1 {
             region.start_key = codec::ceil(&region.start_key);
             region.end_key = codec::ceil(&region.end_key);
@@ -111,27 +111,27 @@ impl Keyspace {
     /// An older PD rounds boundaries if the requested key is a valid encoding, which a raw V1 key
     /// can be by accident. The next key is not an encoding, and lies in the same region because no
     /// boundary extends an encoding.
-    pub(crate) fn asked(&self, place: &Bytes) -> Bytes {
+    pub(crate) fn lookup_key(&self, routing_key: &Bytes) -> Bytes {
         match self {
-            Self::V1 => unmistakable(place),
-            Self::V1Encoded | Self::V2(_) => place.clone(),
+            Self::V1 => unambiguous(routing_key),
+            Self::V1Encoded | Self::V2(_) => routing_key.clone(),
         }
     }
 
     /// Converts a wire key to a user key. Returns `None` for a key of another keyspace.
-    pub(crate) fn application(&self, mut command: Bytes) -> Option<Bytes> {
+    pub(crate) fn user_key(&self, mut wire_key: Bytes) -> Option<Bytes> {
         if let Self::V2(prefix) = self {
-            if !command.starts_with(prefix) {
+            if !wire_key.starts_with(prefix) {
                 return None;
             }
-            command.advance(prefix.len());
+            wire_key.advance(prefix.len());
         }
-        Some(command)
+        Some(wire_key)
     }
 }
 
 /// Returns `key`, or the next key if `key` is a valid encoding. See [`Keyspace::lookup_key`].
-pub(crate) fn unmistakable(key: &Bytes) -> Bytes {
+pub(crate) fn unambiguous(key: &Bytes) -> Bytes {
     if !codec::is_encoded(key) {
         return key.clone();
     }
@@ -148,31 +148,34 @@ mod tests {
     #[test]
     fn v2_keys_have_a_prefix_and_an_encoding() {
         let keyspace = Keyspace::v2(0x01_02_03);
-        let command = keyspace.command(b"k");
-        assert_eq!(&command[..], b"r\x01\x02\x03k");
-        assert_eq!(keyspace.place(&command), codec::encode(&command));
-        assert_eq!(keyspace.at_border(&keyspace.place(&command)), command);
-        assert_eq!(keyspace.application(command), Some(Bytes::from("k")));
-        assert_eq!(keyspace.application(Bytes::from("r\0\0\0k")), None);
+        let wire_key = keyspace.wire_key(b"k");
+        assert_eq!(&wire_key[..], b"r\x01\x02\x03k");
+        assert_eq!(keyspace.routing_key(&wire_key), codec::encode(&wire_key));
+        assert_eq!(
+            keyspace.decode_boundary(&keyspace.routing_key(&wire_key)),
+            wire_key
+        );
+        assert_eq!(keyspace.user_key(wire_key), Some(Bytes::from("k")));
+        assert_eq!(keyspace.user_key(Bytes::from("r\0\0\0k")), None);
     }
 
     #[test]
     fn the_end_of_a_keyspace_is_the_next_one() {
         let range = KeyRange::default();
-        let all = Keyspace::v2(7).command_range(&range);
+        let all = Keyspace::v2(7).wire_range(&range);
         assert_eq!(
             (&all.start[..], &all.end[..]),
             (&b"r\0\0\x07"[..], &b"r\0\0\x08"[..])
         );
-        let last = Keyspace::v2(0xFF_FF_FF).command_range(&range);
+        let last = Keyspace::v2(0xFF_FF_FF).wire_range(&range);
         assert_eq!(&last.end[..], b"s\0\0\0");
-        assert_eq!(Keyspace::V1.command_range(&range), range);
+        assert_eq!(Keyspace::V1.wire_range(&range), range);
     }
 
     #[test]
     fn a_raw_key_is_never_taken_for_an_encoding() {
         let encoding = codec::encode(b"abc");
-        assert!(!codec::is_encoded(&Keyspace::V1.asked(&encoding)));
-        assert_eq!(Keyspace::V1.asked(&Bytes::from("abc")), "abc");
+        assert!(!codec::is_encoded(&Keyspace::V1.lookup_key(&encoding)));
+        assert_eq!(Keyspace::V1.lookup_key(&Bytes::from("abc")), "abc");
     }
 }

@@ -128,22 +128,22 @@ impl Runtime for Observed {
 
 /// Reports a call's duration when dropped. Clones belong to parts of the call and report nothing.
 #[derive(Default)]
-pub(crate) struct Watch(Option<Watched>);
+pub(crate) struct CallTimer(Option<TimedCall>);
 
-struct Watched {
+struct TimedCall {
     runtime: Arc<dyn Runtime>,
     observer: Arc<dyn Observer>,
     call: &'static str,
     began: Moment,
 }
 
-impl Watch {
+impl CallTimer {
     pub(crate) fn new(
         runtime: &Arc<dyn Runtime>,
         observer: Option<&Arc<dyn Observer>>,
         call: &'static str,
     ) -> Self {
-        Self(observer.map(|observer| Watched {
+        Self(observer.map(|observer| TimedCall {
             runtime: runtime.clone(),
             observer: observer.clone(),
             call,
@@ -152,13 +152,13 @@ impl Watch {
     }
 }
 
-impl Clone for Watch {
+impl Clone for CallTimer {
     fn clone(&self) -> Self {
         Self(None)
     }
 }
 
-impl Drop for Watch {
+impl Drop for CallTimer {
     fn drop(&mut self) {
         if let Some(watched) = &self.0 {
             let took = watched.runtime.now().since(watched.began);

@@ -6,7 +6,7 @@
 
 use crate::error::{Error, Result};
 use crate::options::Options;
-use crate::routing::budget::{Budget, Effect};
+use crate::routing::budget::{Effect, RetryBudget};
 use crate::routing::pd::PdClient;
 use crate::runtime::Runtime;
 use futures::FutureExt;
@@ -81,7 +81,7 @@ pub(crate) struct Tso {
 #[derive(Default)]
 struct State {
     waiting: VecDeque<Reply>,
-    asking: bool,
+    is_draining: bool,
     /// The greatest timestamp returned so far.
     last: u64,
 }
@@ -104,7 +104,7 @@ impl Tso {
                 return Err(self.unavailable("too many tasks wait for timestamps"));
             }
             state.waiting.push_back(reply);
-            !std::mem::replace(&mut state.asking, true)
+            !std::mem::replace(&mut state.is_draining, true)
         };
         if start {
             let this = self.clone();
@@ -133,13 +133,13 @@ impl Tso {
                 let mut state = self.state.lock();
                 state.waiting.retain(|reply| !reply.is_canceled());
                 if state.waiting.is_empty() {
-                    state.asking = false;
+                    state.is_draining = false;
                     return;
                 }
                 let count = state.waiting.len().min(BLOCK_MAX);
                 state.waiting.drain(..count).collect()
             };
-            match self.ask(waiting.len()).await {
+            match self.request_block(waiting.len()).await {
                 Ok(first) => {
                     for (offset, reply) in waiting.into_iter().enumerate() {
                         let timestamp = Timestamp::from_version(first + offset as u64);
@@ -157,8 +157,8 @@ impl Tso {
     }
 
     /// Requests `count` timestamps and returns the first.
-    async fn ask(&self, count: usize) -> Result<u64> {
-        let mut budget = Budget::new(&self.runtime, &self.options, CALL, Effect::Read);
+    async fn request_block(&self, count: usize) -> Result<u64> {
+        let mut budget = RetryBudget::new(&self.runtime, &self.options, CALL, Effect::Read);
         let request = |header| pdpb::TsoRequest {
             header,
             count: count as u32,

@@ -44,7 +44,7 @@ impl Tikv for Store {
         request: Request<Streaming<BatchCommandsRequest>>,
     ) -> Result<Response<BoxStream<BatchCommandsResponse>>, Status> {
         let this = self.clone();
-        let answers = request.into_inner().map(move |frame| {
+        let responses = request.into_inner().map(move |frame| {
             let frame = frame?;
             this.frames.fetch_add(1, Ordering::Relaxed);
             this.commands
@@ -66,7 +66,7 @@ impl Tikv for Store {
                 ..Default::default()
             })
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn raw_compare_and_swap(
@@ -187,7 +187,7 @@ impl Pd for PlacementDriver {
         request: Request<Streaming<pdpb::TsoRequest>>,
     ) -> Result<Response<BoxStream<pdpb::TsoResponse>>, Status> {
         let last = self.last.clone();
-        let answers = request.into_inner().map(move |request| {
+        let responses = request.into_inner().map(move |request| {
             let count = request?.count;
             let logical = last.fetch_add(u64::from(count), Ordering::SeqCst) + u64::from(count);
             Ok(pdpb::TsoResponse {
@@ -200,7 +200,7 @@ impl Pd for PlacementDriver {
                 }),
             })
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 }
 
@@ -331,7 +331,7 @@ async fn timestamps_come_over_one_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_there_is_said_in_time() {
+async fn a_connect_error_names_the_address() {
     let options = Options {
         timeout: Duration::from_millis(300),
         ..Options::default()

@@ -5,13 +5,13 @@
 mod split;
 
 use crate::error::Result;
-use crate::keyspace::{Keyspace, unmistakable};
+use crate::keyspace::{Keyspace, unambiguous};
 use crate::options::Options;
 use crate::raw::expect;
-use crate::routing::budget::{Budget, Effect};
+use crate::routing::budget::{Effect, RetryBudget};
 use crate::routing::cache::Route;
-use crate::routing::pd::{Answer, Headed, PdClient};
-use crate::routing::{Place, Router};
+use crate::routing::pd::{PdClient, PdResult, WithHeader};
+use crate::routing::{Router, Target};
 use crate::runtime::Runtime;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -134,7 +134,7 @@ impl AdminClient {
         &self,
         store_id: u64,
     ) -> Result<Option<(metapb::Store, Option<pdpb::StoreStats>)>> {
-        let answer: Answer<pdpb::GetStoreResponse> = self
+        let answer: PdResult<pdpb::GetStoreResponse> = self
             .call("store", |header| {
                 pdpb::GetStoreRequest { header, store_id }.into()
             })
@@ -154,7 +154,7 @@ impl AdminClient {
     /// # }
     /// ```
     pub async fn region_by_key(&self, key: impl Into<Bytes>) -> Result<Option<pdpb::Region>> {
-        let region_key = unmistakable(&key.into());
+        let region_key = unambiguous(&key.into());
         let response: pdpb::GetRegionResponse = self
             .ask("region by key", |header| {
                 pdpb::GetRegionRequest {
@@ -210,7 +210,7 @@ impl AdminClient {
     /// # }
     /// ```
     pub async fn regions(&self, start: impl Into<Bytes>, limit: u32) -> Result<Vec<pdpb::Region>> {
-        let start_key = unmistakable(&start.into());
+        let start_key = unambiguous(&start.into());
         let response: pdpb::ScanRegionsResponse = self
             .ask("regions", |header| {
                 pdpb::ScanRegionsRequest {
@@ -247,7 +247,7 @@ impl AdminClient {
             }
             .into()
         };
-        let place = Place::At(key.into());
+        let place = Target::At(key.into());
         let (_, response) = self.router.send(&mut budget, &place, request).await?;
         let reason = match response {
             StoreResponse::CheckRegion(response) if response.error.is_empty() => {
@@ -285,7 +285,7 @@ impl AdminClient {
                 }
                 .into()
             };
-            let at = Place::At(place);
+            let at = Target::At(place);
             let (route, response) = self.router.send(&mut budget, &at, request).await?;
             let response: kvrpcpb::ScanLockResponse = expect(&budget, response)?;
             if let Some(error) = response.error {
@@ -330,7 +330,7 @@ impl AdminClient {
             }
             .into()
         };
-        let place = Place::At(codec::encode(&key));
+        let place = Target::At(codec::encode(&key));
         let (_, response) = self.router.send(&mut budget, &place, request).await?;
         let response: kvrpcpb::MvccGetByKeyResponse = expect(&budget, response)?;
         match response.error.is_empty() {
@@ -380,7 +380,7 @@ impl AdminClient {
         Ok(response.new_safe_point)
     }
 
-    async fn ask<T: Headed>(
+    async fn ask<T: WithHeader>(
         &self,
         call: &'static str,
         make: impl Fn(Option<pdpb::RequestHeader>) -> PdRequest,
@@ -393,12 +393,12 @@ impl AdminClient {
             })
     }
 
-    async fn call<T: Headed>(
+    async fn call<T: WithHeader>(
         &self,
         call: &'static str,
         make: impl Fn(Option<pdpb::RequestHeader>) -> PdRequest,
-    ) -> Result<Answer<T>> {
-        let mut budget = Budget::new(&self.runtime, &self.options, call, Effect::Read);
+    ) -> Result<PdResult<T>> {
+        let mut budget = RetryBudget::new(&self.runtime, &self.options, call, Effect::Read);
         self.pd.call(&mut budget, make).await
     }
 }

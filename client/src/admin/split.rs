@@ -9,7 +9,7 @@
 
 use super::AdminClient;
 use crate::error::{Error, Result};
-use crate::routing::Place;
+use crate::routing::Target;
 use crate::routing::budget::{Effect, Failure};
 use crate::routing::cache::Route;
 use bytes::Bytes;
@@ -49,10 +49,10 @@ impl AdminClient {
         let mut lost = 0_usize;
         let mut budget = self.router.budget(CALL, Effect::Checked);
         while let Some(first) = rest.first() {
-            let place = Place::At(first.clone());
-            let route = self.router.route(&mut budget, &place).await?;
+            let target = Target::At(first.clone());
+            let route = self.router.route(&mut budget, &target).await?;
             if lost > 0 && route.region.start_key == *first {
-                let before = Place::Below(first.clone());
+                let before = Target::Below(first.clone());
                 let below = self.router.route(&mut budget, &before).await?;
                 let parts = [below.region.clone(), route.region.clone()];
                 add(&mut regions, first, parts);
@@ -78,12 +78,12 @@ impl AdminClient {
                     budget.renew(&self.options);
                 }
                 Err(Failure::Final(error)) => return Err(error),
-                Err(Failure::Again(trouble)) => {
+                Err(Failure::Retryable(retry)) => {
                     // A boundary that already existed must not be mistaken for our split.
-                    if trouble.maybe_done && route.region.start_key != *first {
+                    if retry.maybe_executed && route.region.start_key != *first {
                         lost = lost.max(inside);
                     }
-                    budget.pause(trouble).await?;
+                    budget.backoff(retry).await?;
                 }
             }
         }

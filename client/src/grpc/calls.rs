@@ -1,7 +1,7 @@
 //! Chooses between the `BatchCommands` stream and a unary call for each store request.
 
 use super::call_error;
-use super::link::Link;
+use super::link::Connection;
 use crate::runtime::CallError;
 use tonic::Code;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
@@ -59,7 +59,10 @@ framed!(
     GetHealthFeedback => GetHealthFeedback,
 );
 
-pub(super) async fn unary(link: &Link, request: StoreRequest) -> Result<StoreResponse, CallError> {
+pub(super) async fn unary(
+    link: &Connection,
+    request: StoreRequest,
+) -> Result<StoreResponse, CallError> {
     let (channel, generation) = link.channel().await?;
     let mut operations = OperationsClient::new(channel.clone());
     let mut client = TikvClient::new(channel)
@@ -91,7 +94,7 @@ pub(super) async fn unary(link: &Link, request: StoreRequest) -> Result<StoreRes
     );
     result.map_err(|status| {
         if status.code() == Code::Unavailable {
-            link.broken(generation);
+            link.mark_broken(generation);
         }
         call_error(link, &status)
     })

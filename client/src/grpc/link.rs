@@ -12,8 +12,8 @@ use yadkv_proto::grpc::PIECE;
 use yadkv_tls::{Connector, Tls, words};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// A hung server or a silent network is detected after the interval plus the timeout.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -22,7 +22,7 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The HTTP/2 flow-control window, large enough that a batch does not wait for round trips.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 
-pub(super) struct Link {
+pub(super) struct Connection {
     address: String,
     tls: Tls,
     connector: Connector,
@@ -35,12 +35,12 @@ struct State {
     channel: Option<Channel>,
     /// Identifies the connection, so that a late failure does not drop its replacement.
     generation: u64,
-    pause: Duration,
+    backoff: Duration,
     not_before: Option<Instant>,
     last_error: String,
 }
 
-impl Link {
+impl Connection {
     pub(super) fn new(address: &str, tls: &Tls) -> Self {
         Self {
             address: address.to_owned(),
@@ -56,7 +56,7 @@ impl Link {
         if let Some(ready) = self.ready()? {
             return Ok(ready);
         }
-        let _only_one = self.connecting.lock().await;
+        let _guard = self.connecting.lock().await;
         if let Some(ready) = self.ready()? {
             return Ok(ready);
         }
@@ -66,13 +66,13 @@ impl Link {
             Ok(channel) => {
                 state.generation += 1;
                 state.channel = Some(channel.clone());
-                state.pause = Duration::ZERO;
+                state.backoff = Duration::ZERO;
                 state.not_before = None;
                 Ok((channel, state.generation))
             }
             Err(text) => {
-                state.pause = (state.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-                state.not_before = Some(Instant::now() + state.pause);
+                state.backoff = (state.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+                state.not_before = Some(Instant::now() + state.backoff);
                 state.last_error.clone_from(&text);
                 Err(CallError::NotSent(text))
             }
@@ -84,7 +84,7 @@ impl Link {
     }
 
     /// Drops a broken connection, so that the next call reconnects.
-    pub(super) fn broken(&self, generation: u64) {
+    pub(super) fn mark_broken(&self, generation: u64) {
         let mut state = self.state.lock();
         if state.generation == generation {
             state.channel = None;

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Idle connections are dropped when the pool reaches this size.
-const LINKS_MAX: usize = 1024;
+const CONNECTIONS_MAX: usize = 1024;
 
-pub(super) struct Links<T> {
+pub(super) struct Pool<T> {
     known: ArcSwap<BTreeMap<String, Arc<T>>>,
     adding: Mutex<()>,
 }
 
-impl<T> Links<T> {
+impl<T> Pool<T> {
     pub(super) fn new() -> Self {
         Self {
             known: ArcSwap::default(),
@@ -38,7 +38,7 @@ impl<T> Links<T> {
     }
 
     fn add(&self, address: &str, make: impl FnOnce() -> T) -> Arc<T> {
-        let _only_one = self.adding.lock();
+        let _guard = self.adding.lock();
         let known = self.known.load();
         if let Some(link) = known.get(address) {
             return link.clone();
@@ -46,7 +46,7 @@ impl<T> Links<T> {
         let link = Arc::new(make());
         let mut links = BTreeMap::from([(address.to_owned(), link.clone())]);
         for (address, link) in known.iter() {
-            if known.len() < LINKS_MAX || Arc::strong_count(link) > 1 {
+            if known.len() < CONNECTIONS_MAX || Arc::strong_count(link) > 1 {
                 links.insert(address.clone(), link.clone());
             }
         }
@@ -62,8 +62,8 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     #[test]
-    fn threads_that_come_at_once_share_one_link() {
-        let (links, made, together) = (Links::new(), AtomicUsize::new(0), Barrier::new(4));
+    fn concurrent_threads_share_one_connection() {
+        let (links, made, together) = (Pool::new(), AtomicUsize::new(0), Barrier::new(4));
         let make = || {
             std::thread::yield_now();
             made.fetch_add(1, Ordering::Relaxed)
@@ -79,14 +79,14 @@ mod tests {
     }
 
     #[test]
-    fn at_the_limit_only_links_in_use_stay() {
-        let links = Links::new();
+    fn a_full_pool_drops_idle_connections() {
+        let links = Pool::new();
         let held = links.with("held", || 0, Arc::clone);
-        for address in 1..LINKS_MAX {
+        for address in 1..CONNECTIONS_MAX {
             links.with(&address.to_string(), || address, |_| ());
         }
-        assert_eq!(links.known.load().len(), LINKS_MAX);
-        links.with("one more", || LINKS_MAX, |_| ());
+        assert_eq!(links.known.load().len(), CONNECTIONS_MAX);
+        links.with("one more", || CONNECTIONS_MAX, |_| ());
         assert!(links.known.load().keys().eq(["held", "one more"]));
         assert!(links.with("held", || 1, |link| Arc::ptr_eq(link, &held)));
     }

@@ -20,13 +20,13 @@ use crate::TlsFiles;
 use crate::runtime::{CallError, Runtime};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use link::Link;
-use links::Links;
+use link::Connection;
+use links::Pool;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use stream::Frames;
+use stream::BatchSender;
 use tonic::{Code, Status};
 use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 use yadkv_proto::time::Moment;
@@ -53,13 +53,13 @@ pub struct GrpcRuntime {
     random: AtomicU64,
     handle: tokio::runtime::Handle,
     tls: Tls,
-    stores: Links<StoreLink>,
-    pds: Links<pd::PdLink>,
+    stores: Pool<StoreConnection>,
+    pds: Pool<pd::PdConnection>,
 }
 
-struct StoreLink {
-    link: Arc<Link>,
-    frames: Frames,
+struct StoreConnection {
+    link: Arc<Connection>,
+    frames: BatchSender,
 }
 
 impl GrpcRuntime {
@@ -75,19 +75,19 @@ impl GrpcRuntime {
             random: AtomicU64::new(RandomState::new().build_hasher().finish()),
             handle: tokio::runtime::Handle::current(),
             tls,
-            stores: Links::new(),
-            pds: Links::new(),
+            stores: Pool::new(),
+            pds: Pool::new(),
         }
     }
 
-    fn link(&self, address: &str) -> Arc<Link> {
-        Arc::new(Link::new(address, &self.tls))
+    fn link(&self, address: &str) -> Arc<Connection> {
+        Arc::new(Connection::new(address, &self.tls))
     }
 
-    fn store_link(&self, address: &str) -> StoreLink {
+    fn store_connection(&self, address: &str) -> StoreConnection {
         let link = self.link(address);
-        StoreLink {
-            frames: Frames::new(&self.handle, link.clone()),
+        StoreConnection {
+            frames: BatchSender::new(&self.handle, link.clone()),
             link,
         }
     }
@@ -140,7 +140,7 @@ impl Runtime for GrpcRuntime {
         request: PdRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
-        let make = || pd::PdLink::new(self.link(address));
+        let make = || pd::PdConnection::new(self.link(address));
         let link = self.pds.with(address, make, Arc::clone);
         async move { within(timeout, link.call(request)).await }.boxed()
     }
@@ -151,14 +151,14 @@ impl Runtime for GrpcRuntime {
         request: StoreRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
-        let make = || self.store_link(address);
+        let make = || self.store_connection(address);
         self.stores
             .with(address, make, |link| call_store(link, request, timeout))
     }
 }
 
 fn call_store(
-    link: &Arc<StoreLink>,
+    link: &Arc<StoreConnection>,
     request: StoreRequest,
     timeout: Duration,
 ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
@@ -168,7 +168,7 @@ fn call_store(
             Ok(answer) => answer.within(timeout).boxed(),
             Err(call) => {
                 let link = link.clone();
-                async move { link.frames.call_late(call, timeout).await }.boxed()
+                async move { link.frames.call_when_ready(call, timeout).await }.boxed()
             }
         },
         Err(request) => {
@@ -193,7 +193,7 @@ fn timed_out(timeout: Duration) -> CallError {
 }
 
 /// Classifies a gRPC status by whether the request may have been executed.
-fn call_error(link: &Link, status: &Status) -> CallError {
+fn call_error(link: &Connection, status: &Status) -> CallError {
     let text = format!("{:?}: {}", status.code(), link.explain(status));
     match status.code() {
         Code::Unimplemented => CallError::NotServed(text),

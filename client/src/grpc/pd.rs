@@ -4,7 +4,7 @@
 //! response can never reach the wrong caller.
 
 use super::call_error;
-use super::link::Link;
+use super::link::Connection;
 use crate::runtime::CallError;
 use std::sync::Arc;
 use tokio::sync::{Mutex, mpsc};
@@ -16,18 +16,18 @@ use yadkv_proto::keyspacepb::keyspace_client::KeyspaceClient;
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::{TsoRequest, TsoResponse};
 
-pub(super) struct PdLink {
-    link: Arc<Link>,
+pub(super) struct PdConnection {
+    link: Arc<Connection>,
     tso: Mutex<Option<TsoStream>>,
 }
 
 struct TsoStream {
     requests: mpsc::Sender<TsoRequest>,
-    answers: Streaming<TsoResponse>,
+    responses: Streaming<TsoResponse>,
 }
 
-impl PdLink {
-    pub(super) fn new(link: Arc<Link>) -> Self {
+impl PdConnection {
+    pub(super) fn new(link: Arc<Connection>) -> Self {
         Self {
             link,
             tso: Mutex::new(None),
@@ -43,7 +43,7 @@ impl PdLink {
         result.map_err(|failure| match failure {
             Failure::Status(status) => {
                 if status.code() == Code::Unavailable {
-                    self.link.broken(generation);
+                    self.link.mark_broken(generation);
                 }
                 call_error(&self.link, &status)
             }
@@ -62,7 +62,7 @@ impl PdLink {
             Some(stream) if stream.requests.send(request.clone()).await.is_ok() => stream,
             _ => TsoStream::open(channel, request).await?,
         };
-        let Some(response) = stream.answers.message().await? else {
+        let Some(response) = stream.responses.message().await? else {
             let error = CallError::Lost("the timestamp stream ended".into());
             return Err(Failure::Stream(error));
         };
@@ -89,11 +89,14 @@ impl TsoStream {
         let (requests, outgoing) = mpsc::channel(1);
         // The new channel has capacity for this request.
         let _ = requests.try_send(first);
-        let answers = PdClient::new(channel)
+        let responses = PdClient::new(channel)
             .tso(ReceiverStream::new(outgoing))
             .await?
             .into_inner();
-        Ok(Self { requests, answers })
+        Ok(Self {
+            requests,
+            responses,
+        })
     }
 }
 

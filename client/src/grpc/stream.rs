@@ -8,7 +8,7 @@
 //! the stream ends, pending commands fail with `Lost` and the next command opens a new stream.
 //! Commands that were still queued can fail only with `NotSent` or their timeout.
 
-use super::link::Link;
+use super::link::Connection;
 use super::{call_error, calls, timed_out};
 use crate::runtime::CallError;
 use parking_lot::Mutex;
@@ -46,12 +46,12 @@ pub(super) struct Call {
 }
 
 /// The handle through which callers submit commands.
-pub(super) struct Frames {
+pub(super) struct BatchSender {
     queue: mpsc::Sender<Call>,
 }
 
-impl Frames {
-    pub(super) fn new(handle: &tokio::runtime::Handle, link: Arc<Link>) -> Self {
+impl BatchSender {
+    pub(super) fn new(handle: &tokio::runtime::Handle, link: Arc<Connection>) -> Self {
         let (queue, calls) = mpsc::channel(QUEUE_MAX);
         // The task ends when the queue's sender is dropped.
         handle.spawn(send_all(link, calls));
@@ -59,16 +59,16 @@ impl Frames {
     }
 
     /// Queues a command, or returns it if the queue is full.
-    pub(super) fn enqueue(&self, command: Command) -> Result<Answer, Box<Call>> {
+    pub(super) fn enqueue(&self, command: Command) -> Result<PendingResponse, Box<Call>> {
         let (reply, answer) = oneshot::channel();
         match self.queue.try_send(Call { command, reply }) {
-            Ok(()) => Ok(Answer(answer)),
+            Ok(()) => Ok(PendingResponse(answer)),
             Err(TrySendError::Full(call) | TrySendError::Closed(call)) => Err(Box::new(call)),
         }
     }
 
     /// Waits for queue capacity and then for the response.
-    pub(super) async fn call_late(
+    pub(super) async fn call_when_ready(
         &self,
         call: Box<Call>,
         timeout: Duration,
@@ -80,13 +80,13 @@ impl Frames {
         let queued = queued.map_err(|_| CallError::NotSent("the request queue is full".into()))?;
         queued.map_err(|_| CallError::NotSent("the client is shutting down".into()))?;
         let left = deadline.saturating_duration_since(Instant::now());
-        Answer(answer).within(left).await
+        PendingResponse(answer).within(left).await
     }
 }
 
-pub(super) struct Answer(oneshot::Receiver<Result<StoreResponse, CallError>>);
+pub(super) struct PendingResponse(oneshot::Receiver<Result<StoreResponse, CallError>>);
 
-impl Answer {
+impl PendingResponse {
     pub(super) async fn within(self, timeout: Duration) -> Result<StoreResponse, CallError> {
         match tokio::time::timeout(timeout, self.0).await {
             Ok(Ok(result)) => result,
@@ -105,7 +105,7 @@ struct Stream {
     next_id: u64,
 }
 
-async fn send_all(link: Arc<Link>, mut calls: mpsc::Receiver<Call>) {
+async fn send_all(link: Arc<Connection>, mut calls: mpsc::Receiver<Call>) {
     let mut stream: Option<Stream> = None;
     let mut batch = Vec::with_capacity(FRAME_COMMANDS_MAX);
     while calls.recv_many(&mut batch, FRAME_COMMANDS_MAX).await > 0 {
@@ -150,7 +150,7 @@ fn fail(replies: impl Iterator<Item = Reply>, error: &CallError) {
 }
 
 impl Stream {
-    fn open(channel: Channel, link: Arc<Link>, generation: u64) -> Self {
+    fn open(channel: Channel, link: Arc<Connection>, generation: u64) -> Self {
         let (frames, outgoing) = mpsc::channel(FRAMES_MAX);
         let pending: Pending = Arc::new(Mutex::new(Some(FxHashMap::default())));
         let receiver = Receiver {
@@ -221,7 +221,7 @@ fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
 
 /// The task that dispatches the responses of one stream.
 struct Receiver {
-    link: Arc<Link>,
+    link: Arc<Connection>,
     generation: u64,
     pending: Pending,
 }
@@ -236,7 +236,7 @@ impl Receiver {
                 error => CallError::Lost(error.to_string()),
             },
         };
-        self.link.broken(self.generation);
+        self.link.mark_broken(self.generation);
         let pending = self.pending.lock().take().unwrap_or_default();
         fail(pending.into_values(), &error);
     }
@@ -252,12 +252,12 @@ impl Receiver {
         // This must not block the sender: some servers send headers only with the first response.
         let mut frames = client.batch_commands(outgoing).await?.into_inner();
         while let Some(frame) = frames.message().await? {
-            self.hand_out(frame);
+            self.dispatch(frame);
         }
         Ok(())
     }
 
-    fn hand_out(&self, frame: BatchCommandsResponse) {
+    fn dispatch(&self, frame: BatchCommandsResponse) {
         let mut pending = self.pending.lock();
         let Some(waiting) = pending.as_mut() else {
             return;

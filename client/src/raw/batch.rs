@@ -27,12 +27,12 @@ impl RawClient {
         let keyspace = &self.router.keyspace;
         let keys: Vec<Bytes> = keys
             .into_iter()
-            .map(|key| keyspace.command(&key.into()))
+            .map(|key| keyspace.wire_key(&key.into()))
             .collect();
         let mut wanted = keys.clone();
         wanted.sort();
         wanted.dedup();
-        let answers = self
+        let responses = self
             .router
             .send_sharded(call, Effect::Read, wanted, |context, keys| {
                 kvrpcpb::RawBatchGetRequest {
@@ -44,7 +44,7 @@ impl RawClient {
             })
             .await?;
         let mut found = BTreeMap::new();
-        for (_, answer) in answers {
+        for (_, answer) in responses {
             let StoreResponse::RawBatchGet(response) = answer else {
                 return Err(unexpected(call, &answer));
             };
@@ -71,7 +71,7 @@ impl RawClient {
         let keyspace = &self.router.keyspace;
         let pairs: BTreeMap<Bytes, Bytes> = pairs
             .into_iter()
-            .map(|(key, value)| (keyspace.command(&key.into()), value.into()))
+            .map(|(key, value)| (keyspace.wire_key(&key.into()), value.into()))
             .collect();
         let pairs = pairs
             .into_iter()
@@ -81,9 +81,9 @@ impl RawClient {
                 ..Default::default()
             })
             .collect();
-        let answers = self
+        let responses = self
             .router
-            .send_sharded(call, Effect::Repeatable, pairs, |context, pairs| {
+            .send_sharded(call, Effect::Idempotent, pairs, |context, pairs| {
                 kvrpcpb::RawBatchPutRequest {
                     context: Some(context),
                     pairs,
@@ -92,7 +92,7 @@ impl RawClient {
                 .into()
             })
             .await?;
-        for (_, answer) in answers {
+        for (_, answer) in responses {
             match answer {
                 StoreResponse::RawBatchPut(response) => no_error(call, &response.error)?,
                 other => return Err(unexpected(call, &other)),
@@ -117,11 +117,11 @@ impl RawClient {
         let keyspace = &self.router.keyspace;
         let keys: Vec<Bytes> = keys
             .into_iter()
-            .map(|key| keyspace.command(&key.into()))
+            .map(|key| keyspace.wire_key(&key.into()))
             .collect();
-        let answers = self
+        let responses = self
             .router
-            .send_sharded(call, Effect::Repeatable, keys, |context, keys| {
+            .send_sharded(call, Effect::Idempotent, keys, |context, keys| {
                 kvrpcpb::RawBatchDeleteRequest {
                     context: Some(context),
                     keys,
@@ -130,7 +130,7 @@ impl RawClient {
                 .into()
             })
             .await?;
-        for (_, answer) in answers {
+        for (_, answer) in responses {
             match answer {
                 StoreResponse::RawBatchDelete(response) => no_error(call, &response.error)?,
                 other => return Err(unexpected(call, &other)),

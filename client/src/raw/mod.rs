@@ -12,8 +12,8 @@ pub use range::Checksum;
 pub use scan::ScanOptions;
 
 use crate::error::{Error, Result};
-use crate::routing::budget::{Budget, Effect};
-use crate::routing::{Place, Router};
+use crate::routing::budget::{Effect, RetryBudget};
+use crate::routing::{Router, Target};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -164,7 +164,7 @@ impl RawClient {
 
     async fn put_for(&self, call: &'static str, key: Bytes, value: Bytes, ttl: u64) -> Result<()> {
         let response: kvrpcpb::RawPutResponse = self
-            .point(call, Effect::Repeatable, &key, |context, key| {
+            .point(call, Effect::Idempotent, &key, |context, key| {
                 kvrpcpb::RawPutRequest {
                     context: Some(context),
                     key,
@@ -191,7 +191,7 @@ impl RawClient {
         let response: kvrpcpb::RawDeleteResponse = self
             .point(
                 "raw delete",
-                Effect::Repeatable,
+                Effect::Idempotent,
                 &key.into(),
                 |context, key| {
                     kvrpcpb::RawDeleteRequest {
@@ -344,11 +344,11 @@ impl RawClient {
         make: impl Fn(Box<kvrpcpb::Context>, Bytes) -> StoreRequest,
     ) -> Result<T> {
         let mut budget = self.router.budget(call, effect);
-        let command = self.router.keyspace.command(key);
-        let place = Place::At(self.router.keyspace.place(&command));
+        let command = self.router.keyspace.wire_key(key);
+        let target = Target::At(self.router.keyspace.routing_key(&command));
         let (_, response) = self
             .router
-            .send(&mut budget, &place, |context, _| {
+            .send(&mut budget, &target, |context, _| {
                 make(context, command.clone())
             })
             .await?;
@@ -358,7 +358,7 @@ impl RawClient {
 
 /// Converts a response to the expected type.
 pub(crate) fn expect<T: TryFrom<StoreResponse, Error = StoreResponse>>(
-    budget: &Budget,
+    budget: &RetryBudget,
     response: StoreResponse,
 ) -> Result<T> {
     T::try_from(response)

@@ -5,8 +5,8 @@
 
 use super::{RawClient, expect, no_error, range};
 use crate::error::Result;
-use crate::routing::Place;
-use crate::routing::budget::{Budget, Effect};
+use crate::routing::Target;
+use crate::routing::budget::{Effect, RetryBudget};
 use bytes::Bytes;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::key::{KeyRange, min_end};
@@ -55,8 +55,8 @@ impl RawClient {
             .into()
         };
         let range = range(call, start, end)?;
-        let mut budget = self.router.budget(call, Effect::Repeatable);
-        let done = |budget: &Budget, response| {
+        let mut budget = self.router.budget(call, Effect::Idempotent);
+        let done = |budget: &RetryBudget, response| {
             let response: kvrpcpb::RawDeleteRangeResponse = expect(budget, response)?;
             no_error(call, &response.error)
         };
@@ -90,9 +90,12 @@ impl RawClient {
             .into()
         };
         let range = range(call, start, end)?;
-        let mut budget = self.router.budget(call, Effect::Read).of_long_work();
+        let mut budget = self
+            .router
+            .budget(call, Effect::Read)
+            .with_growing_timeout();
         let mut sum = Checksum::default();
-        let done = |budget: &Budget, response| {
+        let done = |budget: &RetryBudget, response| {
             let response: kvrpcpb::RawChecksumResponse = expect(budget, response)?;
             no_error(call, &response.error)?;
             sum.checksum ^= response.checksum;
@@ -107,29 +110,29 @@ impl RawClient {
     /// Sends each region its part of `range`, with a fresh deadline for each.
     async fn each_region(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         range: &KeyRange,
         make: impl Fn(Box<kvrpcpb::Context>, KeyRange) -> StoreRequest,
-        mut done: impl FnMut(&Budget, StoreResponse) -> Result<()>,
+        mut done: impl FnMut(&RetryBudget, StoreResponse) -> Result<()>,
     ) -> Result<()> {
         if range.is_empty() {
             return Ok(());
         }
         let keyspace = &self.router.keyspace;
-        let mut left = keyspace.command_range(range);
+        let mut left = keyspace.wire_range(range);
         loop {
-            let place = Place::At(keyspace.place(&left.start));
+            let target = Target::At(keyspace.routing_key(&left.start));
             let (route, response) = self
                 .router
-                .send(budget, &place, |context, route| {
-                    let end = keyspace.at_border(&route.region.end_key);
+                .send(budget, &target, |context, route| {
+                    let end = keyspace.decode_boundary(&route.region.end_key);
                     let end = min_end(&left.end, &end).clone();
                     make(context, KeyRange::new(left.start.clone(), end))
                 })
                 .await?;
             done(budget, response)?;
             budget.renew(&self.router.options);
-            left.start = keyspace.at_border(&route.region.end_key);
+            left.start = keyspace.decode_boundary(&route.region.end_key);
             if left.start.is_empty() || left.is_empty() {
                 return Ok(());
             }

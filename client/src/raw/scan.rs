@@ -116,7 +116,7 @@ impl RawClient {
     ) -> Result<Scan> {
         let range = range(CALL, start, end)?;
         Ok(Scan {
-            cursor: Cursor::new(self.router.keyspace.command_range(&range), options.reverse),
+            cursor: Cursor::new(self.router.keyspace.wire_range(&range), options.reverse),
             router: self.router.clone(),
             remaining: options.limit.unwrap_or(usize::MAX),
             options,
@@ -165,7 +165,7 @@ impl Scan {
         loop {
             let limit = self.cursor.limit(self.remaining);
             match self.ask(limit).await {
-                Err(Error::TooLarge { .. }) if limit > 1 => self.cursor.ask_for_less(limit),
+                Err(Error::TooLarge { .. }) if limit > 1 => self.cursor.shrink_page(limit),
                 page => return page.map(Some),
             }
         }
@@ -173,10 +173,10 @@ impl Scan {
 
     async fn ask(&mut self, limit: usize) -> Result<Vec<Pair>> {
         let mut budget = self.router.budget(CALL, Effect::Read);
-        let place = self.cursor.place(&self.router.keyspace);
+        let target = self.cursor.target(&self.router.keyspace);
         let (route, response) = self
             .router
-            .send(&mut budget, &place, |context, _| {
+            .send(&mut budget, &target, |context, _| {
                 let (start_key, end_key) = self.cursor.bounds();
                 kvrpcpb::RawScanRequest {
                     context: Some(context),
@@ -203,7 +203,7 @@ impl Scan {
         kvs.into_iter()
             .filter_map(|pair| {
                 Some(Pair {
-                    key: keyspace.application(pair.key)?,
+                    key: keyspace.user_key(pair.key)?,
                     value: pair.value,
                 })
             })

@@ -5,7 +5,7 @@
 //! [`Effect::Once`] request that may have been executed.
 
 use crate::error::Error;
-use crate::observer::{Observer, Watch};
+use crate::observer::{CallTimer, Observer};
 use crate::options::Options;
 use crate::runtime::Runtime;
 use futures::future::{Either, select};
@@ -27,7 +27,7 @@ pub(crate) enum Effect {
     /// The request changes nothing.
     Read,
     /// The request is idempotent, like a put or delete.
-    Repeatable,
+    Idempotent,
     /// The request must not be executed twice, like a compare-and-swap.
     Once,
     /// The caller or the store detects a repetition, so a retry is safe.
@@ -37,28 +37,28 @@ pub(crate) enum Effect {
 
 /// The delay before the next attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wait {
+pub(crate) enum Backoff {
     /// No delay, because the response corrected the route.
     None,
-    Grow,
+    Exponential,
     AtLeast(Duration),
 }
 
 /// A failed attempt that may be retried.
 #[derive(Clone, Debug)]
-pub(crate) struct Trouble {
-    pub(crate) wait: Wait,
+pub(crate) struct Retry {
+    pub(crate) wait: Backoff,
     /// True if the request may have been executed despite the failure.
-    pub(crate) maybe_done: bool,
+    pub(crate) maybe_executed: bool,
     pub(crate) text: String,
 }
 
-impl Trouble {
+impl Retry {
     /// The command was certainly not executed.
-    pub(crate) fn not_done(wait: Wait, text: impl Into<String>) -> Self {
+    pub(crate) fn not_executed(wait: Backoff, text: impl Into<String>) -> Self {
         Self {
             wait,
-            maybe_done: false,
+            maybe_executed: false,
             text: text.into(),
         }
     }
@@ -66,8 +66,8 @@ impl Trouble {
     /// The command may have been executed.
     pub(crate) fn unknown(text: impl Into<String>) -> Self {
         Self {
-            wait: Wait::Grow,
-            maybe_done: true,
+            wait: Backoff::Exponential,
+            maybe_executed: true,
             text: text.into(),
         }
     }
@@ -76,18 +76,18 @@ impl Trouble {
 /// A failed attempt.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    Again(Trouble),
+    Retryable(Retry),
     Final(Error),
 }
 
-impl From<Trouble> for Failure {
-    fn from(trouble: Trouble) -> Self {
-        Self::Again(trouble)
+impl From<Retry> for Failure {
+    fn from(retry: Retry) -> Self {
+        Self::Retryable(retry)
     }
 }
 
 #[derive(Clone)]
-pub(crate) struct Budget {
+pub(crate) struct RetryBudget {
     runtime: Arc<dyn Runtime>,
     pub(crate) call: &'static str,
     effect: Effect,
@@ -95,20 +95,20 @@ pub(crate) struct Budget {
     deadline: Moment,
     attempt_timeout: Duration,
     /// Doubles the attempt timeout after each lost response.
-    is_long: bool,
-    next_pause: Duration,
-    pause_max: Duration,
+    timeout_grows: bool,
+    next_backoff: Duration,
+    backoff_max: Duration,
     quick: u32,
     has_waited: bool,
     attempts: u32,
-    maybe_done: bool,
+    maybe_executed: bool,
     partly_done: bool,
     last: String,
     observer: Option<Arc<dyn Observer>>,
-    _watch: Watch,
+    _timer: CallTimer,
 }
 
-impl Budget {
+impl RetryBudget {
     pub(crate) fn new(
         runtime: &Arc<dyn Runtime>,
         options: &Options,
@@ -117,7 +117,7 @@ impl Budget {
     ) -> Self {
         let started = runtime.now();
         let effect = match effect {
-            Effect::Repeatable if !options.repeat_lost_writes => Effect::Once,
+            Effect::Idempotent if !options.repeat_lost_writes => Effect::Once,
             effect => effect,
         };
         Self {
@@ -127,23 +127,23 @@ impl Budget {
             started,
             deadline: started.after(options.timeout),
             attempt_timeout: options.attempt_timeout,
-            is_long: false,
-            next_pause: options.backoff_min,
-            pause_max: options.backoff_max,
+            timeout_grows: false,
+            next_backoff: options.backoff_min,
+            backoff_max: options.backoff_max,
             quick: 0,
             has_waited: false,
             attempts: 0,
-            maybe_done: false,
+            maybe_executed: false,
             partly_done: false,
             last: String::new(),
             observer: options.observer.clone(),
-            _watch: Watch::new(runtime, options.observer.as_ref(), call),
+            _timer: CallTimer::new(runtime, options.observer.as_ref(), call),
         }
     }
 
     /// Lets the attempt timeout grow, for calls that read a whole region.
-    pub(crate) fn of_long_work(mut self) -> Self {
-        self.is_long = true;
+    pub(crate) fn with_growing_timeout(mut self) -> Self {
+        self.timeout_grows = true;
         self
     }
 
@@ -175,57 +175,57 @@ impl Budget {
     }
 
     /// Records a failed attempt and sleeps until the next one, or returns the call's final error.
-    pub(crate) async fn pause(&mut self, trouble: Trouble) -> Result<(), Error> {
-        self.note(&trouble);
-        if self.maybe_done && self.effect == Effect::Once {
+    pub(crate) async fn backoff(&mut self, retry: Retry) -> Result<(), Error> {
+        self.note(&retry);
+        if self.maybe_executed && self.effect == Effect::Once {
             return Err(self.give_up());
         }
-        if trouble.wait == Wait::None && self.quick < QUICK_RETRIES_MAX {
+        if retry.wait == Backoff::None && self.quick < QUICK_RETRIES_MAX {
             self.quick += 1;
             return Ok(());
         }
         self.quick = 0;
-        let grown = self.next_pause;
-        self.next_pause = (grown * 2).min(self.pause_max);
-        let pause = match trouble.wait {
-            Wait::AtLeast(least) => least.max(grown),
-            Wait::None | Wait::Grow => grown,
+        let grown = self.next_backoff;
+        self.next_backoff = (grown * 2).min(self.backoff_max);
+        let backoff = match retry.wait {
+            Backoff::AtLeast(least) => least.max(grown),
+            Backoff::None | Backoff::Exponential => grown,
         };
         // Jitter keeps tasks that failed together from retrying together.
-        let half = pause / 2;
+        let half = backoff / 2;
         let jitter = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).max(1);
-        let pause = half + Duration::from_nanos(self.runtime.random() % jitter);
-        if pause + ATTEMPT_MIN >= self.left() {
+        let backoff = half + Duration::from_nanos(self.runtime.random() % jitter);
+        if backoff + ATTEMPT_MIN >= self.left() {
             return Err(self.give_up());
         }
         self.has_waited = true;
-        self.runtime.sleep(pause).await;
+        self.runtime.sleep(backoff).await;
         Ok(())
     }
 
     /// Records a failed attempt without sleeping.
-    pub(crate) fn note(&mut self, trouble: &Trouble) {
+    pub(crate) fn note(&mut self, retry: &Retry) {
         if let Some(observer) = &self.observer {
             observer.attempt_failed(self.call);
         }
-        self.maybe_done |= trouble.maybe_done;
-        if self.is_long && trouble.maybe_done {
+        self.maybe_executed |= retry.maybe_executed;
+        if self.timeout_grows && retry.maybe_executed {
             self.attempt_timeout = self.attempt_timeout.saturating_mul(2);
         }
-        self.last.clone_from(&trouble.text);
+        self.last.clone_from(&retry.text);
     }
 
     /// Records that part of the call has succeeded, and resets the backoff.
     pub(crate) fn progress(&mut self, options: &Options) {
         self.partly_done = true;
-        self.next_pause = options.backoff_min;
+        self.next_backoff = options.backoff_min;
         self.quick = 0;
     }
 
     /// Records progress and restarts the deadline, for calls with an unknown number of steps.
     pub(crate) fn renew(&mut self, options: &Options) {
         self.progress(options);
-        self.maybe_done = false;
+        self.maybe_executed = false;
         self.started = self.runtime.now();
         self.deadline = self.started.after(options.timeout);
     }
@@ -234,8 +234,8 @@ impl Budget {
         self.has_waited
     }
 
-    pub(crate) fn is_maybe_done(&self) -> bool {
-        self.maybe_done
+    pub(crate) fn may_have_executed(&self) -> bool {
+        self.maybe_executed
     }
 
     fn give_up(&self) -> Error {
@@ -246,7 +246,7 @@ impl Budget {
             "" => "no attempt has ended".to_owned(),
             last => last.to_owned(),
         };
-        if (self.maybe_done || self.partly_done) && self.effect != Effect::Read {
+        if (self.maybe_executed || self.partly_done) && self.effect != Effect::Read {
             return Error::OutcomeUnknown {
                 call: self.call,
                 attempts: self.attempts,

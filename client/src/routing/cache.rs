@@ -84,14 +84,14 @@ impl RegionCache {
     }
 
     /// Returns the route of the keys immediately below `boundary`. An empty boundary is infinity.
-    pub(crate) fn locate_below(&self, border: &[u8]) -> Option<Arc<Route>> {
-        let below = match border {
+    pub(crate) fn locate_below(&self, boundary: &[u8]) -> Option<Arc<Route>> {
+        let below = match boundary {
             [] => (Bound::Unbounded, Bound::Unbounded),
-            border => (Bound::Unbounded, Bound::Excluded(border)),
+            boundary => (Bound::Unbounded, Bound::Excluded(boundary)),
         };
         let (_, route) = self.routes.range::<[u8], _>(below).next_back()?;
         let end = &route.region.end_key;
-        let reaches = end.is_empty() || (!border.is_empty() && end[..] >= *border);
+        let reaches = end.is_empty() || (!boundary.is_empty() && end[..] >= *boundary);
         reaches.then(|| route.clone())
     }
 
@@ -155,12 +155,12 @@ impl RegionCache {
 
     fn put(&mut self, region: Region, leader: Option<&Peer>, otherwise: usize) {
         let start = region.start_key.clone();
-        self.make_room(&start);
+        self.evict_if_full(&start);
         self.generation += 1;
         let leader = leader.map_or(0, |leader| leader.id);
         let route = Route::new(region, leader, otherwise, self.generation);
         self.routes.insert(start[..].into(), Arc::new(route));
-        self.assert_apart(&start);
+        self.assert_disjoint(&start);
     }
 
     /// Follows a leader hint. A hint that names an unknown peer evicts the route.
@@ -237,7 +237,7 @@ impl RegionCache {
         found
     }
 
-    fn make_room(&mut self, start: &Bytes) {
+    fn evict_if_full(&mut self, start: &Bytes) {
         if self.routes.len() < self.regions_max {
             return;
         }
@@ -249,7 +249,7 @@ impl RegionCache {
         }
     }
 
-    fn assert_apart(&self, start: &Bytes) {
+    fn assert_disjoint(&self, start: &Bytes) {
         let before = (Bound::Unbounded, Bound::Excluded(&start[..]));
         if let Some((_, before)) = self.routes.range::<[u8], _>(before).next_back() {
             let end = &before.region.end_key;

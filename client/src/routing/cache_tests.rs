@@ -28,8 +28,8 @@ fn region(id: u64, start: &[u8], end: &[u8], version: u64, conf_ver: u64) -> Reg
 /// Generates a region with one-byte boundaries, where 0 means unbounded.
 fn any_region() -> impl Strategy<Value = Region> {
     (1..6u64, 0..12u8, 0..12u8, 1..5u64, 1..3u64).prop_map(|(id, start, end, version, conf_ver)| {
-        let border = |byte: u8| if byte == 0 { vec![] } else { vec![byte] };
-        region(id, &border(start), &border(end), version, conf_ver)
+        let boundary = |byte: u8| if byte == 0 { vec![] } else { vec![byte] };
+        region(id, &boundary(start), &boundary(end), version, conf_ver)
     })
 }
 
@@ -88,7 +88,7 @@ proptest! {
 
     /// A stale region fills the requested gap and changes no existing route.
     #[test]
-    fn an_old_view_fills_gaps_only(
+    fn a_stale_region_only_fills_gaps(
         regions in proptest::collection::vec(any_region(), 1..10),
         old in any_region(),
         wanted in 0..13u8,

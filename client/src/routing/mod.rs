@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::options::Options;
 use crate::runtime::{CallError, Runtime};
-use budget::{Budget, Effect, Failure, Trouble, Wait};
+use budget::{Backoff, Effect, Failure, Retry, RetryBudget};
 use bytes::Bytes;
 use cache::{RegionCache, Route};
 use parking_lot::Mutex;
@@ -29,27 +29,27 @@ use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::{kvrpcpb, pdpb};
 
 /// The number of striped lookup locks. Tasks that miss the same key share one PD request.
-const GATES: usize = 16;
+const LOOKUP_LOCKS: usize = 16;
 
 /// A key above every legal key, which therefore lies in the last region.
 const LAST_KEY: [u8; 16 * 1024] = [0xFF; 16 * 1024];
 
 /// Selects a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum Target {
     /// The region that contains this routing key.
     At(Bytes),
     /// The region immediately below this routing key. An empty key is infinity.
     Below(Bytes),
 }
 
-impl Place {
+impl Target {
     fn is_in(&self, range: &KeyRange) -> bool {
         match self {
             Self::At(key) => range.contains(key),
-            Self::Below(border) if border.is_empty() => range.end.is_empty(),
-            Self::Below(border) => {
-                range.start < *border && (range.end.is_empty() || *border <= range.end)
+            Self::Below(boundary) if boundary.is_empty() => range.end.is_empty(),
+            Self::Below(boundary) => {
+                range.start < *boundary && (range.end.is_empty() || *boundary <= range.end)
             }
         }
     }
@@ -63,7 +63,7 @@ pub(crate) struct Router {
     regions: Mutex<RegionCache>,
     /// Addresses of stores by id.
     stores: Mutex<BTreeMap<u64, Arc<str>>>,
-    gates: Vec<futures::lock::Mutex<()>>,
+    lookup_locks: Vec<futures::lock::Mutex<()>>,
 }
 
 impl Router {
@@ -80,29 +80,31 @@ impl Router {
             regions: Mutex::new(RegionCache::new(options.regions_max)),
             options,
             stores: Mutex::new(BTreeMap::new()),
-            gates: (0..GATES).map(|_| futures::lock::Mutex::new(())).collect(),
+            lookup_locks: (0..LOOKUP_LOCKS)
+                .map(|_| futures::lock::Mutex::new(()))
+                .collect(),
         }
     }
 
-    pub(crate) fn budget(&self, call: &'static str, effect: Effect) -> Budget {
-        Budget::new(&self.runtime, &self.options, call, effect)
+    pub(crate) fn budget(&self, call: &'static str, effect: Effect) -> RetryBudget {
+        RetryBudget::new(&self.runtime, &self.options, call, effect)
     }
 
     // ANCHOR: send
     /// Sends a request with retries. Returns the response and the route that served it.
     pub(crate) async fn send(
         &self,
-        budget: &mut Budget,
-        place: &Place,
+        budget: &mut RetryBudget,
+        target: &Target,
         make: impl Fn(Box<kvrpcpb::Context>, &Route) -> StoreRequest,
     ) -> Result<(Arc<Route>, StoreResponse)> {
         loop {
-            let route = self.route(budget, place).await?;
+            let route = self.route(budget, target).await?;
             let request = make(self.context(&route), &route);
             match self.attempt(budget, &route, request).await {
                 Ok(response) => return Ok((route, response)),
                 Err(Failure::Final(error)) => return Err(error),
-                Err(Failure::Again(trouble)) => budget.pause(trouble).await?,
+                Err(Failure::Retryable(retry)) => budget.backoff(retry).await?,
             }
         }
     }
@@ -121,7 +123,7 @@ impl Router {
     /// Sends a request once.
     pub(crate) async fn attempt(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         route: &Route,
         request: StoreRequest,
     ) -> std::result::Result<StoreResponse, Failure> {
@@ -134,22 +136,22 @@ impl Router {
         match self.runtime.store(&address, request, timeout).await {
             Ok(mut response) => match response.take_region_error() {
                 None => Ok(response),
-                Some(error) => Err(region_error::judge(self, budget, route, *error)),
+                Some(error) => Err(region_error::handle(self, budget, route, *error)),
             },
-            Err(error) => Err(self.no_answer(budget, route, &address, error)),
+            Err(error) => Err(self.transport_failure(budget, route, &address, error)),
         }
     }
 
     /// Handles a transport failure. The leader or the store's address may have changed.
-    fn no_answer(
+    fn transport_failure(
         &self,
-        budget: &Budget,
+        budget: &RetryBudget,
         route: &Route,
         address: &str,
         error: CallError,
     ) -> Failure {
         let text = format!("store {} at {address}: {error}", route.leader().store_id);
-        let trouble = match error {
+        let retry = match error {
             CallError::Refused(_) => return Failure::Final(budget.refused(text)),
             CallError::NotServed(reason) => {
                 return Failure::Final(Error::NotServed {
@@ -159,83 +161,97 @@ impl Router {
             }
             CallError::NotSent(_) => {
                 self.stores.lock().remove(&route.leader().store_id);
-                Trouble::not_done(Wait::Grow, text)
+                Retry::not_executed(Backoff::Exponential, text)
             }
-            CallError::Lost(_) => Trouble::unknown(text),
+            CallError::Lost(_) => Retry::unknown(text),
         };
         self.regions.lock().next_peer(route);
-        trouble.into()
+        retry.into()
     }
 
     fn unknown_store(&self, route: &Route) -> Failure {
         self.regions.lock().next_peer(route);
         let text = format!("store {} is not known", route.leader().store_id);
-        Trouble::not_done(Wait::Grow, text).into()
+        Retry::not_executed(Backoff::Exponential, text).into()
     }
 
     /// Returns the target's route from the cache, or from PD on a miss.
-    pub(crate) async fn route(&self, budget: &mut Budget, place: &Place) -> Result<Arc<Route>> {
-        match self.cached(place) {
+    pub(crate) async fn route(
+        &self,
+        budget: &mut RetryBudget,
+        target: &Target,
+    ) -> Result<Arc<Route>> {
+        match self.cached(target) {
             Some(route) => Ok(route),
             // Boxed, so that the futures of all other calls stay small.
-            None => Box::pin(self.find_route(budget, place)).await,
+            None => Box::pin(self.find_route(budget, target)).await,
         }
     }
 
-    async fn find_route(&self, budget: &mut Budget, place: &Place) -> Result<Arc<Route>> {
+    async fn find_route(&self, budget: &mut RetryBudget, target: &Target) -> Result<Arc<Route>> {
         loop {
-            let gate = budget.wait_for(self.gate(place).lock()).await?;
-            if let Some(route) = self.cached(place) {
+            let lookup_lock = budget.wait_for(self.lookup_lock(target).lock()).await?;
+            if let Some(route) = self.cached(target) {
                 return Ok(route);
             }
-            let response = self.look_up(budget, place).await?;
+            let response = self.look_up(budget, target).await?;
             if let Some(region) = response.region {
-                self.learn(place, self.keyspace.shown(region), response.leader.as_ref());
+                self.learn(
+                    target,
+                    self.keyspace.round_boundaries(region),
+                    response.leader.as_ref(),
+                );
             }
-            drop(gate);
-            if let Some(route) = self.cached(place) {
+            drop(lookup_lock);
+            if let Some(route) = self.cached(target) {
                 return Ok(route);
             }
             let text = "the placement driver knows no region for the key yet";
-            budget.pause(Trouble::not_done(Wait::Grow, text)).await?;
+            budget
+                .backoff(Retry::not_executed(Backoff::Exponential, text))
+                .await?;
         }
     }
 
     /// Caches the region that PD returned after a miss.
-    fn learn(&self, place: &Place, region: Region, leader: Option<&Peer>) {
+    fn learn(&self, target: &Target, region: Region, leader: Option<&Peer>) {
         let mut regions = self.regions.lock();
         if !regions.insert(region.clone(), leader) {
-            regions.insert_gap(&region, leader, |gap| place.is_in(gap));
+            regions.insert_gap(&region, leader, |gap| target.is_in(gap));
         }
     }
 
-    fn cached(&self, place: &Place) -> Option<Arc<Route>> {
+    fn cached(&self, target: &Target) -> Option<Arc<Route>> {
         let regions = self.regions.lock();
-        match place {
-            Place::At(key) => regions.locate(key),
-            Place::Below(border) => regions.locate_below(border),
+        match target {
+            Target::At(key) => regions.locate(key),
+            Target::Below(boundary) => regions.locate_below(boundary),
         }
     }
 
-    async fn look_up(&self, budget: &mut Budget, place: &Place) -> Result<pdpb::GetRegionResponse> {
+    async fn look_up(
+        &self,
+        budget: &mut RetryBudget,
+        target: &Target,
+    ) -> Result<pdpb::GetRegionResponse> {
         let request = |key: &Bytes, header| pdpb::GetRegionRequest {
             header,
-            region_key: self.keyspace.asked(key),
+            region_key: self.keyspace.lookup_key(key),
             ..Default::default()
         };
-        let answer = match place {
-            Place::At(key) => {
+        let answer = match target {
+            Target::At(key) => {
                 self.pd
                     .call(budget, |header| request(key, header).into())
                     .await?
             }
-            Place::Below(border) if border.is_empty() => {
+            Target::Below(boundary) if boundary.is_empty() => {
                 let key = Bytes::from_static(&LAST_KEY);
                 self.pd
                     .call(budget, |header| request(&key, header).into())
                     .await?
             }
-            Place::Below(border) => return self.look_up_below(budget, border).await,
+            Target::Below(boundary) => return self.look_up_below(budget, boundary).await,
         };
         answer.map_err(|error| budget.refused(error.message))
     }
@@ -246,12 +262,12 @@ impl Router {
     /// harmless, because `find_route` repeats the lookup until a route covers the target.
     async fn look_up_below(
         &self,
-        budget: &mut Budget,
-        border: &Bytes,
+        budget: &mut RetryBudget,
+        boundary: &Bytes,
     ) -> Result<pdpb::GetRegionResponse> {
         let request = |header| pdpb::GetRegionRequest {
             header,
-            region_key: self.keyspace.asked(border),
+            region_key: self.keyspace.lookup_key(boundary),
             ..Default::default()
         };
         let around: pdpb::GetRegionResponse = self
@@ -259,10 +275,9 @@ impl Router {
             .call(budget, |header| request(header).into())
             .await?
             .map_err(|error| budget.refused(error.message))?;
-        let reaches_below = around
-            .region
-            .as_ref()
-            .is_some_and(|region| self.keyspace.shown(region.clone()).start_key < *border);
+        let reaches_below = around.region.as_ref().is_some_and(|region| {
+            self.keyspace.round_boundaries(region.clone()).start_key < *boundary
+        });
         if reaches_below {
             return Ok(around);
         }
@@ -274,17 +289,17 @@ impl Router {
         Ok(before.0)
     }
 
-    fn gate(&self, place: &Place) -> &futures::lock::Mutex<()> {
-        let (Place::At(key) | Place::Below(key)) = place;
+    fn lookup_lock(&self, target: &Target) -> &futures::lock::Mutex<()> {
+        let (Target::At(key) | Target::Below(key)) = target;
         // FNV-1a has no random seed, which keeps the simulation deterministic.
         let hash = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
         });
-        &self.gates[hash as usize % GATES]
+        &self.lookup_locks[hash as usize % LOOKUP_LOCKS]
     }
 
     /// Returns the leader's address, or `None` if PD does not know its store.
-    async fn address(&self, budget: &mut Budget, route: &Route) -> Result<Option<Arc<str>>> {
+    async fn address(&self, budget: &mut RetryBudget, route: &Route) -> Result<Option<Arc<str>>> {
         let store_id = route.leader().store_id;
         let known = self.stores.lock().get(&store_id).cloned();
         match known {
@@ -294,8 +309,12 @@ impl Router {
         }
     }
 
-    async fn find_store(&self, budget: &mut Budget, store_id: u64) -> Result<Option<Arc<str>>> {
-        let answer: pd::Answer<pdpb::GetStoreResponse> = self
+    async fn find_store(
+        &self,
+        budget: &mut RetryBudget,
+        store_id: u64,
+    ) -> Result<Option<Arc<str>>> {
+        let answer: pd::PdResult<pdpb::GetStoreResponse> = self
             .pd
             .call(budget, |header| {
                 pdpb::GetStoreRequest { header, store_id }.into()

@@ -6,7 +6,7 @@
 //!
 //! Concurrent failures share one discovery, and members of another cluster are ignored.
 
-use super::budget::{Budget, Trouble, Wait};
+use super::budget::{Backoff, Retry, RetryBudget};
 use crate::error::Error;
 use crate::runtime::{CallError, Runtime};
 use futures::StreamExt;
@@ -22,7 +22,7 @@ use yadkv_proto::{keyspacepb, pdpb};
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The member list is refreshed at this age, so that the client survives the replacement of all
 /// members.
-const MEMBERS_LAST: Duration = Duration::from_secs(60);
+const MEMBERS_TTL: Duration = Duration::from_secs(60);
 
 pub(crate) struct PdClient {
     runtime: Arc<dyn Runtime>,
@@ -43,16 +43,16 @@ struct State {
 }
 
 /// A PD response, or the error in its header.
-pub(crate) type Answer<T> = Result<T, pdpb::Error>;
+pub(crate) type PdResult<T> = Result<T, pdpb::Error>;
 
 /// A PD response with a header.
-pub(crate) trait Headed: TryFrom<PdResponse> {
+pub(crate) trait WithHeader: TryFrom<PdResponse> {
     fn header(&self) -> Option<&pdpb::ResponseHeader>;
 }
 
-macro_rules! headed {
+macro_rules! with_header {
     ($($name:ty $(, $inner:tt)?);* $(;)?) => {$(
-        impl Headed for $name {
+        impl WithHeader for $name {
             fn header(&self) -> Option<&pdpb::ResponseHeader> {
                 self$(.$inner)?.header.as_ref()
             }
@@ -60,7 +60,7 @@ macro_rules! headed {
     )*};
 }
 
-headed!(
+with_header!(
     pdpb::GetMembersResponse;
     pdpb::TsoResponse;
     pdpb::GetRegionResponse;
@@ -99,29 +99,31 @@ impl PdClient {
     }
 
     /// Retries until a member responds with the cluster id.
-    pub(crate) async fn connect(&self, budget: &mut Budget) -> Result<(), Error> {
+    pub(crate) async fn connect(&self, budget: &mut RetryBudget) -> Result<(), Error> {
         loop {
             budget.attempt()?;
             let generation = self.state.lock().generation;
-            let silence = budget.wait_for(self.refresh(generation, None)).await?;
+            let last_error = budget.wait_for(self.refresh(generation, None)).await?;
             if self.cluster_id() != 0 {
                 return Ok(());
             }
             let mut text = format!("no placement driver responds at {:?}", self.endpoints);
-            if let Some(reason) = silence {
+            if let Some(reason) = last_error {
                 text = format!("{text}: {reason}");
             }
-            budget.pause(Trouble::not_done(Wait::Grow, text)).await?;
+            budget
+                .backoff(Retry::not_executed(Backoff::Exponential, text))
+                .await?;
         }
     }
 
     /// Sends a request, with retries and failover.
-    pub(crate) async fn call<T: Headed>(
+    pub(crate) async fn call<T: WithHeader>(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         make: impl Fn(Option<pdpb::RequestHeader>) -> PdRequest,
-    ) -> Result<Answer<T>, Error> {
-        if let Some(member) = self.whom_to_ask_again() {
+    ) -> Result<PdResult<T>, Error> {
+        if let Some(member) = self.member_to_refresh_from() {
             let request = pdpb::GetMembersRequest::default().into();
             let asked = self.runtime.pd(&member, request, MEMBERS_TIMEOUT);
             if let Ok(PdResponse::GetMembers(response)) = budget.wait_for(asked).await? {
@@ -139,18 +141,18 @@ impl PdClient {
                 ..Default::default()
             };
             let result = self.runtime.pd(&current, make(Some(header)), timeout).await;
-            let trouble = match result {
+            let retry = match result {
                 Ok(response) => match answer(response) {
                     Ok(answer) => return Ok(answer),
                     // The member is healthy, so no failover is needed.
-                    Err(trouble) => {
-                        budget.pause(trouble).await?;
+                    Err(retry) => {
+                        budget.backoff(retry).await?;
                         continue;
                     }
                 },
-                Err(CallError::NotSent(text)) => Trouble::not_done(Wait::None, text),
+                Err(CallError::NotSent(text)) => Retry::not_executed(Backoff::None, text),
                 // Every PD request of the SDK is safe to repeat.
-                Err(CallError::Lost(text)) => Trouble::not_done(Wait::Grow, text),
+                Err(CallError::Lost(text)) => Retry::not_executed(Backoff::Exponential, text),
                 Err(CallError::Refused(text)) => return Err(budget.refused(text)),
                 Err(CallError::NotServed(reason)) => {
                     return Err(Error::NotServed {
@@ -159,22 +161,22 @@ impl PdClient {
                     });
                 }
             };
-            let trouble = Trouble {
-                text: format!("placement driver {current}: {}", trouble.text),
-                ..trouble
+            let retry = Retry {
+                text: format!("placement driver {current}: {}", retry.text),
+                ..retry
             };
             budget
                 .wait_for(self.refresh(generation, Some(&current)))
                 .await?;
-            budget.pause(trouble).await?;
+            budget.backoff(retry).await?;
         }
     }
 
     /// Returns the member to refresh the list from, if a refresh is due. Only one caller gets it.
-    fn whom_to_ask_again(&self) -> Option<String> {
+    fn member_to_refresh_from(&self) -> Option<String> {
         let now = self.runtime.now();
         let mut state = self.state.lock();
-        if now.since(state.asked) < MEMBERS_LAST {
+        if now.since(state.asked) < MEMBERS_TTL {
             return None;
         }
         state.asked = now;
@@ -184,7 +186,7 @@ impl PdClient {
     /// Selects another member, unless another task has done so since `generation`. If no leader is
     /// found, returns the error of an unreachable member.
     async fn refresh(&self, generation: u64, silent: Option<&str>) -> Option<String> {
-        let _only_one = self.refreshing.lock().await;
+        let _guard = self.refreshing.lock().await;
         let members = {
             let state = self.state.lock();
             if state.generation != generation {
@@ -196,15 +198,15 @@ impl PdClient {
             members.dedup();
             members
         };
-        let mut questions: FuturesUnordered<_> = members
+        let mut requests: FuturesUnordered<_> = members
             .iter()
             .map(|member| {
                 let request = pdpb::GetMembersRequest::default().into();
                 self.runtime.pd(member, request, MEMBERS_TIMEOUT)
             })
             .collect();
-        let mut silence = None;
-        while let Some(result) = questions.next().await {
+        let mut last_error = None;
+        while let Some(result) = requests.next().await {
             match result {
                 Ok(PdResponse::GetMembers(response)) => {
                     if self.learn(response, silent) {
@@ -212,7 +214,7 @@ impl PdClient {
                     }
                 }
                 Ok(_) => {}
-                Err(error) => silence = Some(error.to_string()),
+                Err(error) => last_error = Some(error.to_string()),
             }
         }
         // No other leader is known. The next member may forward the request or win the election.
@@ -222,7 +224,7 @@ impl PdClient {
             state.current.clone_from(next);
         }
         state.generation += 1;
-        silence
+        last_error
     }
 
     /// Updates the member list. Returns true if the response names a leader other than `silent`.
@@ -254,17 +256,17 @@ impl PdClient {
 }
 
 /// Checks a response's type and header.
-fn answer<T: Headed>(response: PdResponse) -> Result<Answer<T>, Trouble> {
+fn answer<T: WithHeader>(response: PdResponse) -> Result<PdResult<T>, Retry> {
     let name = response.name();
     let Ok(response) = T::try_from(response) else {
         let text = format!("unexpected PD response type {name}");
-        return Err(Trouble::not_done(Wait::Grow, text));
+        return Err(Retry::not_executed(Backoff::Exponential, text));
     };
     match response.header().and_then(|header| header.error.clone()) {
         None => Ok(Ok(response)),
         Some(error) if error.r#type() == pdpb::ErrorType::NotBootstrapped => {
             let text = "the cluster is not bootstrapped yet: not enough stores have registered";
-            Err(Trouble::not_done(Wait::Grow, text))
+            Err(Retry::not_executed(Backoff::Exponential, text))
         }
         Some(error) => Ok(Err(error)),
     }

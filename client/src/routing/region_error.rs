@@ -4,7 +4,7 @@
 //! After any other error, including an unknown one, it may have been executed.
 
 use super::Router;
-use super::budget::{Budget, Failure, Trouble, Wait};
+use super::budget::{Backoff, Failure, Retry, RetryBudget};
 use super::cache::Route;
 use crate::error::Error;
 use std::cmp::Ordering;
@@ -13,9 +13,9 @@ use yadkv_proto::epoch;
 use yadkv_proto::errorpb;
 
 /// Updates the region cache and decides whether and when to retry.
-pub(crate) fn judge(
+pub(crate) fn handle(
     router: &Router,
-    budget: &Budget,
+    budget: &RetryBudget,
     route: &Route,
     error: errorpb::Error,
 ) -> Failure {
@@ -28,15 +28,15 @@ pub(crate) fn judge(
     }
     if error.stale_command.is_some() || error.undetermined_result.is_some() {
         router.regions.lock().next_peer(route);
-        return Trouble::unknown(text).into();
+        return Retry::unknown(text).into();
     }
     if let Some(error) = error.epoch_not_match {
         let wait = epoch_not_match(router, route, error);
-        return Trouble::not_done(wait, text).into();
+        return Retry::not_executed(wait, text).into();
     }
     if let Some(error) = error.server_is_busy {
-        let pause = Duration::from_millis(error.backoff_ms);
-        return Trouble::not_done(Wait::AtLeast(pause), text).into();
+        let backoff = Duration::from_millis(error.backoff_ms);
+        return Retry::not_executed(Backoff::AtLeast(backoff), text).into();
     }
     if error.store_not_match.is_some() {
         router.stores.lock().remove(&route.leader().store_id);
@@ -46,11 +46,11 @@ pub(crate) fn judge(
         return match error.leader {
             Some(leader) => {
                 regions.follow(route, &leader);
-                Trouble::not_done(Wait::None, text).into()
+                Retry::not_executed(Backoff::None, text).into()
             }
             None => {
                 regions.next_peer(route);
-                Trouble::not_done(Wait::Grow, text).into()
+                Retry::not_executed(Backoff::Exponential, text).into()
             }
         };
     }
@@ -60,7 +60,7 @@ pub(crate) fn judge(
         || error.mismatch_peer_id.is_some();
     if wrong_route {
         regions.forget(route);
-        return Trouble::not_done(Wait::Grow, text).into();
+        return Retry::not_executed(Backoff::Exponential, text).into();
     }
     let not_yet = error.max_timestamp_not_synced.is_some()
         || error.read_index_not_ready.is_some()
@@ -69,15 +69,15 @@ pub(crate) fn judge(
         || error.region_not_initialized.is_some()
         || error.disk_full.is_some();
     if not_yet {
-        return Trouble::not_done(Wait::Grow, text).into();
+        return Retry::not_executed(Backoff::Exponential, text).into();
     }
     regions.next_peer(route);
-    Trouble::unknown(text).into()
+    Retry::unknown(text).into()
 }
 
 // ANCHOR: epoch-not-match
 /// Caches the current regions that the store returned.
-fn epoch_not_match(router: &Router, route: &Route, error: errorpb::EpochNotMatch) -> Wait {
+fn epoch_not_match(router: &Router, route: &Route, error: errorpb::EpochNotMatch) -> Backoff {
     let mut regions = router.regions.lock();
     let behind = error.current_regions.iter().any(|region| {
         region.id == route.region.id
@@ -88,7 +88,7 @@ fn epoch_not_match(router: &Router, route: &Route, error: errorpb::EpochNotMatch
     if behind {
         // This replica is behind the cached epoch, so another peer is probably the leader.
         regions.next_peer(route);
-        return Wait::Grow;
+        return Backoff::Exponential;
     }
     regions.forget(route);
     let mut learnt = false;
@@ -99,8 +99,12 @@ fn epoch_not_match(router: &Router, route: &Route, error: errorpb::EpochNotMatch
             .iter()
             .find(|peer| peer.store_id == route.leader().store_id)
             .copied();
-        learnt |= regions.insert(router.keyspace.shown(region), leader.as_ref());
+        learnt |= regions.insert(router.keyspace.round_boundaries(region), leader.as_ref());
     }
-    if learnt { Wait::None } else { Wait::Grow }
+    if learnt {
+        Backoff::None
+    } else {
+        Backoff::Exponential
+    }
 }
 // ANCHOR_END: epoch-not-match

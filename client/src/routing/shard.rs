@@ -4,9 +4,9 @@
 //! region and `Options::concurrency` in total are in flight, because more would only delay other
 //! clients.
 
-use super::budget::{Budget, Effect, Failure, Trouble, Wait};
+use super::budget::{Backoff, Effect, Failure, Retry, RetryBudget};
 use super::cache::Route;
-use super::{Place, Router};
+use super::{Router, Target};
 use crate::error::{Error, Result};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -21,8 +21,8 @@ const SHARD_ITEMS_MAX: usize = 1024;
 const SHARD_BYTES_MAX: usize = 512 * 1024;
 /// A transaction above this size uses shards of [`LARGE_TXN_SHARD_BYTES`], which trades its own
 /// throughput for the latency of other clients.
-const GIVES_WAY_FROM: usize = 8 << 20;
-const GIVING_WAY_BYTES: usize = 32 * 1024;
+const LARGE_TXN_BYTES: usize = 8 << 20;
+const LARGE_TXN_SHARD_BYTES: usize = 32 * 1024;
 
 /// One item of a batch.
 pub(crate) trait Item: Clone + Send + Sync {
@@ -92,18 +92,18 @@ impl Router {
     /// Works like [`Self::send_sharded`], with the caller's retry budget.
     pub(crate) async fn send_all<T: Item>(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         items: Vec<T>,
         make: impl Fn(Box<kvrpcpb::Context>, Vec<T>) -> StoreRequest + Sync,
     ) -> Result<Vec<(Vec<T>, StoreResponse)>> {
         let bytes_max = T::shard_bytes_max(items.iter().map(Item::bytes).sum());
         let mut placed: Vec<_> = items
             .into_iter()
-            .map(|item| (self.keyspace.place(item.key()), item))
+            .map(|item| (self.keyspace.routing_key(item.key()), item))
             .collect();
         placed.sort_by(|(left, _), (right, _)| left.cmp(right));
         let mut pending: Vec<T> = placed.into_iter().map(|(_, item)| item).collect();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         while !pending.is_empty() {
             let shards = self
                 .shards(budget, std::mem::take(&mut pending), bytes_max)
@@ -129,13 +129,13 @@ impl Router {
                 for (items, result) in tried {
                     match result {
                         Ok(answer) => {
-                            answers.push((items, answer));
+                            responses.push((items, answer));
                             progress = true;
                         }
                         Err(Failure::Final(error)) => return Err(error),
-                        Err(Failure::Again(trouble)) => {
+                        Err(Failure::Retryable(retry)) => {
                             pending.extend(items);
-                            failures.push(trouble);
+                            failures.push(retry);
                         }
                     }
                 }
@@ -148,16 +148,16 @@ impl Router {
                 budget.progress(&self.options);
             }
             if let Some(last) = last {
-                budget.pause(last).await?;
+                budget.backoff(last).await?;
             }
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     /// Sends all items in one request. Returns `None` if they span regions or exceed one shard.
     pub(crate) async fn send_together<T: Item>(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         items: &[T],
         make: impl Fn(Box<kvrpcpb::Context>, Vec<T>) -> StoreRequest + Sync,
     ) -> Result<Option<StoreResponse>> {
@@ -169,14 +169,14 @@ impl Router {
             match self.send_shard(budget.clone(), shard, &make).await.1 {
                 Ok(answer) => return Ok(Some(answer)),
                 Err(Failure::Final(error)) => return Err(error),
-                Err(Failure::Again(trouble)) => budget.pause(trouble).await?,
+                Err(Failure::Retryable(retry)) => budget.backoff(retry).await?,
             }
         }
     }
 
     async fn send_shard<T: Item>(
         &self,
-        mut budget: Budget,
+        mut budget: RetryBudget,
         shard: Shard<T>,
         make: &(impl Fn(Box<kvrpcpb::Context>, Vec<T>) -> StoreRequest + Sync),
     ) -> (Vec<T>, std::result::Result<StoreResponse, Failure>) {
@@ -185,9 +185,9 @@ impl Router {
         let result = result.map_err(|failure| match failure {
             // This shard timed out, but only the caller knows the outcome of the whole call.
             Failure::Final(Error::Unavailable { last, .. }) => {
-                Trouble::not_done(Wait::Grow, last).into()
+                Retry::not_executed(Backoff::Exponential, last).into()
             }
-            Failure::Final(Error::OutcomeUnknown { last, .. }) => Trouble::unknown(last).into(),
+            Failure::Final(Error::OutcomeUnknown { last, .. }) => Retry::unknown(last).into(),
             failure => failure,
         });
         (shard.items, result)
@@ -195,16 +195,16 @@ impl Router {
 
     async fn shards<T: Item>(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         items: Vec<T>,
         bytes_max: usize,
     ) -> Result<Vec<Shard<T>>> {
         let mut shards: Vec<Shard<T>> = Vec::new();
         let mut bytes = 0;
         for item in items {
-            let place = self.keyspace.place(item.key());
+            let routing_key = self.keyspace.routing_key(item.key());
             let fits = shards.last().is_some_and(|shard| {
-                shard.route.range().contains(&place)
+                shard.route.range().contains(&routing_key)
                     && shard.items.len() < SHARD_ITEMS_MAX
                     && bytes + item.bytes() <= bytes_max
             });
@@ -216,7 +216,7 @@ impl Router {
             match shards.last_mut() {
                 Some(shard) if fits => shard.items.push(item),
                 _ => {
-                    let route = self.route(budget, &Place::At(place)).await?;
+                    let route = self.route(budget, &Target::At(routing_key)).await?;
                     shards.push(Shard {
                         route,
                         items: vec![item],
@@ -238,8 +238,8 @@ impl Item for kvrpcpb::Mutation {
     }
 
     fn shard_bytes_max(batch_bytes: usize) -> usize {
-        match batch_bytes > GIVES_WAY_FROM {
-            true => GIVING_WAY_BYTES,
+        match batch_bytes > LARGE_TXN_BYTES {
+            true => LARGE_TXN_SHARD_BYTES,
             false => SHARD_BYTES_MAX,
         }
     }

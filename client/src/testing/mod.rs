@@ -31,9 +31,9 @@ const LATENCY: Duration = Duration::from_millis(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// The request is executed and its response is lost.
-    LoseAnswer,
+    LoseResponse,
     /// The request is lost, which the caller cannot distinguish from a lost response.
-    LoseCommand,
+    LoseRequest,
     /// The connection is refused.
     NotSent,
     Busy,
@@ -97,15 +97,15 @@ impl ArcWake for Flag {
 
 impl Fake {
     /// Creates three stores and three PD members, with regions split at these routing keys.
-    pub(crate) fn new(borders: &[&[u8]], seed: u64) -> Arc<Self> {
+    pub(crate) fn new(boundaries: &[&[u8]], seed: u64) -> Arc<Self> {
         let mut cluster = Cluster {
             leader_member: Some(0),
             next_id: 100,
             ..Default::default()
         };
         cluster.add_region(b"", b"", 1);
-        for border in borders {
-            cluster.split(border);
+        for boundary in boundaries {
+            cluster.split(boundary);
         }
         Arc::new(Self {
             world: Mutex::new(World {
@@ -256,7 +256,7 @@ impl Runtime for Fake {
             .cluster
             .trace
             .push(format!("{now_ms} pd{member} {name}"));
-        let answer = world.cluster.answer_pd(member, request, now_ms);
+        let answer = world.cluster.serve_pd(member, request, now_ms);
         drop(world);
         let delay = if answer == Err(CallError::Lost("hangs".into())) {
             timeout
@@ -295,11 +295,11 @@ impl Runtime for Fake {
             (Err(CallError::Lost("timed out".into())), timeout)
         } else {
             match cluster.faults.pop() {
-                Some(Fault::LoseAnswer) => {
-                    let _executed = cluster.answer_store(store, request);
+                Some(Fault::LoseResponse) => {
+                    let _executed = cluster.serve_store(store, request);
                     (Err(CallError::Lost("connection reset".into())), LATENCY)
                 }
-                Some(Fault::LoseCommand) => {
+                Some(Fault::LoseRequest) => {
                     (Err(CallError::Lost("connection reset".into())), LATENCY)
                 }
                 Some(Fault::NotSent) => (
@@ -314,7 +314,7 @@ impl Runtime for Fake {
                         _ => LATENCY,
                     };
                     match time < timeout {
-                        true => (Ok(cluster.answer_store(store, request)), time),
+                        true => (Ok(cluster.serve_store(store, request)), time),
                         false => (Err(CallError::Lost("timed out".into())), timeout),
                     }
                 }
@@ -369,9 +369,9 @@ impl Cluster {
     }
 
     /// The right-hand region keeps the parent's id, which is the protocol's default.
-    pub(crate) fn split(&mut self, border: &[u8]) {
-        let region = self.region_at(border);
-        if region.region.start_key == border {
+    pub(crate) fn split(&mut self, boundary: &[u8]) {
+        let region = self.region_at(boundary);
+        if region.region.start_key == boundary {
             return;
         }
         let start = region.region.start_key.clone();
@@ -379,8 +379,8 @@ impl Cluster {
         let epoch = region.region.region_epoch.as_mut().unwrap();
         epoch.version += 1;
         let version = epoch.version;
-        region.region.start_key = Bytes::copy_from_slice(border);
-        self.add_region(&start, border, version);
+        region.region.start_key = Bytes::copy_from_slice(boundary);
+        self.add_region(&start, boundary, version);
         self.regions.last_mut().unwrap().leader = leader;
     }
 
@@ -390,7 +390,7 @@ impl Cluster {
         }
     }
 
-    fn answer_pd(
+    fn serve_pd(
         &mut self,
         member: usize,
         request: PdRequest,

@@ -49,7 +49,7 @@ fn observed() -> (Arc<Fake>, Arc<Notes>, RawClient) {
 }
 
 #[test]
-fn an_observer_hears_of_calls_requests_and_problems() {
+fn an_observer_receives_calls_requests_and_failures() {
     let (fake, notes, raw) = observed();
     ok(fake.run(raw.put("a", "1")));
     notes.take();
@@ -58,16 +58,16 @@ fn an_observer_hears_of_calls_requests_and_problems() {
 
     fake.with(|cluster| cluster.lead(Some(3)));
     ok(fake.run(raw.put("a", "3")));
-    let heard = notes.take();
-    assert_eq!(heard[..2], ["RawPut not_leader", "again raw put"]);
-    assert_eq!(heard[heard.len() - 2..], ["RawPut ok", "called raw put"]);
+    let events = notes.take();
+    assert_eq!(events[..2], ["RawPut not_leader", "again raw put"]);
+    assert_eq!(events[events.len() - 2..], ["RawPut ok", "called raw put"]);
 
     fake.with(|cluster| cluster.lead(None));
     let result = fake.run(raw.get("a"));
     assert!(matches!(result, Err(Error::Unavailable { .. })));
-    let heard = notes.take();
+    let events = notes.take();
     assert_eq!(
-        heard[heard.len() - 2..],
+        events[events.len() - 2..],
         ["gave up raw get", "called raw get"]
     );
 }
@@ -88,7 +88,7 @@ fn a_batch_of_many_requests_names_what_stopped_it() {
         .count();
     assert_eq!(again, 1, "the two behind it were not tried");
 
-    fake.with(|cluster| cluster.faults = vec![Fault::LoseCommand; 1000]);
+    fake.with(|cluster| cluster.faults = vec![Fault::LoseRequest; 1000]);
     let Err(Error::OutcomeUnknown { last, .. }) = fake.run(raw.batch_put(batch)) else {
         panic!("lost commands may have been executed");
     };

@@ -9,7 +9,7 @@ use yadkv_proto::metapb::Peer;
 use yadkv_proto::{codec, errorpb};
 
 /// The response size limit, far below the real one to keep tests small.
-pub(super) const ANSWER_BYTES_MAX: usize = 64 << 10;
+pub(super) const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 fn refuse(request: &StoreRequest, error: errorpb::Error) -> StoreResponse {
     let region_error = Some(Box::new(error));
@@ -112,23 +112,23 @@ fn keys(request: &StoreRequest) -> Vec<Bytes> {
     }
 }
 
-fn place(context: &Context, key: &Bytes) -> Bytes {
+fn routing_key(context: &Context, key: &Bytes) -> Bytes {
     match context.api_version() {
         ApiVersion::V2 => codec::encode(key),
         _ => key.clone(),
     }
 }
 
-fn border(context: &Context, key: &Bytes) -> Bytes {
+fn boundary(context: &Context, key: &Bytes) -> Bytes {
     if key.is_empty() {
         Bytes::new()
     } else {
-        place(context, key)
+        routing_key(context, key)
     }
 }
 
 impl Cluster {
-    pub(super) fn answer_store(&mut self, store: u64, request: StoreRequest) -> StoreResponse {
+    pub(super) fn serve_store(&mut self, store: u64, request: StoreRequest) -> StoreResponse {
         let context = context(&request);
         match self.check(store, &context, &request) {
             Ok(region) => self.execute(&context, &KeyRange::of(&region.region), request),
@@ -178,7 +178,7 @@ impl Cluster {
         }
         let range = KeyRange::of(&region.region);
         for key in keys(request) {
-            if !range.contains(&place(context, &key)) {
+            if !range.contains(&routing_key(context, &key)) {
                 error.key_not_in_region = Some(errorpb::KeyNotInRegion::default());
                 return Err(error);
             }
@@ -187,17 +187,20 @@ impl Cluster {
     }
 
     /// Returns the stored routing keys that lie in both the range and the region.
-    fn places(
+    fn routing_keys(
         &self,
         context: &Context,
         region: &KeyRange,
         start: &Bytes,
         end: &Bytes,
     ) -> Vec<Bytes> {
-        let start = border(context, start).max(region.start.clone());
-        let end = min_end(&border(context, end), &region.end).clone();
+        let start = boundary(context, start).max(region.start.clone());
+        let end = min_end(&boundary(context, end), &region.end).clone();
         let range = KeyRange::new(start, end);
-        let inside = self.data.keys().filter(|place| range.contains(place));
+        let inside = self
+            .data
+            .keys()
+            .filter(|routing_key| range.contains(routing_key));
         inside.cloned().collect()
     }
 
@@ -207,7 +210,7 @@ impl Cluster {
         region: &KeyRange,
         request: StoreRequest,
     ) -> StoreResponse {
-        let at = |key: &Bytes| place(context, key);
+        let at = |key: &Bytes| routing_key(context, key);
         match request {
             StoreRequest::RawGet(request) => {
                 let value = self.data.get(&at(&request.key)).cloned();
@@ -256,12 +259,14 @@ impl Cluster {
                 StoreResponse::RawBatchDelete(kvrpcpb::RawBatchDeleteResponse::default())
             }
             StoreRequest::RawDeleteRange(request) => {
-                for place in self.places(context, region, &request.start_key, &request.end_key) {
-                    self.data.remove(&place);
+                for routing_key in
+                    self.routing_keys(context, region, &request.start_key, &request.end_key)
+                {
+                    self.data.remove(&routing_key);
                 }
                 StoreResponse::RawDeleteRange(kvrpcpb::RawDeleteRangeResponse::default())
             }
-            StoreRequest::SplitRegion(request) => self.cut(region, &request.split_keys),
+            StoreRequest::SplitRegion(request) => self.split_region(region, &request.split_keys),
             StoreRequest::RawScan(request) => self.scan(context, region, &request),
             StoreRequest::RawChecksum(request) => {
                 self.checksum(context, region, &request.ranges[0])
@@ -271,7 +276,7 @@ impl Cluster {
     }
 
     /// Rejects an existing boundary, as a real store does.
-    fn cut(&mut self, region: &KeyRange, keys: &[Bytes]) -> StoreResponse {
+    fn split_region(&mut self, region: &KeyRange, keys: &[Bytes]) -> StoreResponse {
         if keys.contains(&region.start) {
             let error = kvrpcpb::KeyError {
                 abort: "is already a region boundary".into(),
@@ -299,15 +304,15 @@ impl Cluster {
         region: &KeyRange,
         range: &kvrpcpb::KeyRange,
     ) -> StoreResponse {
-        let places = self.places(context, region, &range.start_key, &range.end_key);
-        let checksum = places.iter().fold(0, |sum, place| {
-            sum ^ place
+        let routing_keys = self.routing_keys(context, region, &range.start_key, &range.end_key);
+        let checksum = routing_keys.iter().fold(0, |sum, routing_key| {
+            sum ^ routing_key
                 .iter()
                 .fold(1_u64, |sum, byte| (sum ^ u64::from(*byte)).rotate_left(7))
         });
         StoreResponse::RawChecksum(kvrpcpb::RawChecksumResponse {
             checksum,
-            total_kvs: places.len() as u64,
+            total_kvs: routing_keys.len() as u64,
             ..Default::default()
         })
     }
@@ -323,14 +328,14 @@ impl Cluster {
         } else {
             (&request.start_key, &request.end_key)
         };
-        let mut places = self.places(context, region, start, end);
+        let mut routing_keys = self.routing_keys(context, region, start, end);
         if request.reverse {
-            places.reverse();
+            routing_keys.reverse();
         }
-        places.truncate(request.limit as usize);
-        let kvs = places
+        routing_keys.truncate(request.limit as usize);
+        let kvs = routing_keys
             .iter()
-            .map(|place| pair(&self.data[place]))
+            .map(|routing_key| pair(&self.data[routing_key]))
             .map(|pair| {
                 let value = if request.key_only {
                     Bytes::new()
@@ -340,7 +345,7 @@ impl Cluster {
                 kvrpcpb::KvPair { value, ..pair }
             });
         let kvs: Vec<_> = kvs.collect();
-        if kvs.iter().map(|pair| pair.value.len()).sum::<usize>() > ANSWER_BYTES_MAX {
+        if kvs.iter().map(|pair| pair.value.len()).sum::<usize>() > RESPONSE_BYTES_MAX {
             return StoreResponse::RawScan(kvrpcpb::RawScanResponse {
                 region_error: Some(Box::new(errorpb::Error {
                     raft_entry_too_large: Some(Default::default()),
@@ -355,14 +360,14 @@ impl Cluster {
         })
     }
 
-    fn swap(&mut self, place: Bytes, request: kvrpcpb::RawCasRequest) -> StoreResponse {
-        let before = self.data.get(&place).map(|(_, value)| value.clone());
+    fn swap(&mut self, routing_key: Bytes, request: kvrpcpb::RawCasRequest) -> StoreResponse {
+        let before = self.data.get(&routing_key).map(|(_, value)| value.clone());
         let expected = (!request.previous_not_exist).then_some(request.previous_value);
         let succeed = before == expected;
         if succeed && request.delete {
-            self.data.remove(&place);
+            self.data.remove(&routing_key);
         } else if succeed {
-            self.data.insert(place, (request.key, request.value));
+            self.data.insert(routing_key, (request.key, request.value));
         }
         StoreResponse::RawCompareAndSwap(kvrpcpb::RawCasResponse {
             succeed,

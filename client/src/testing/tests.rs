@@ -17,7 +17,7 @@ fn v1() -> Options {
     }
 }
 
-fn v2_border(key: &[u8]) -> Vec<u8> {
+fn v2_boundary(key: &[u8]) -> Vec<u8> {
     let mut command = b"r\0\0\0".to_vec();
     command.extend(key);
     codec::encode(&command).to_vec()
@@ -75,13 +75,13 @@ async fn crud(raw: &RawClient) {
 
 #[test]
 fn every_call_works_in_both_key_spaces() {
-    let borders: [&[u8]; 2] = [b"c", b"n"];
-    let fake = Fake::new(&borders, 1);
+    let boundaries: [&[u8]; 2] = [b"c", b"n"];
+    let fake = Fake::new(&boundaries, 1);
     fake.run(crud(&fake.client(v1()).raw()));
 
-    let borders = [v2_border(b""), v2_border(b"c"), v2_border(b"n")];
-    let borders: Vec<&[u8]> = borders.iter().map(Vec::as_slice).collect();
-    let fake = Fake::new(&borders, 1);
+    let boundaries = [v2_boundary(b""), v2_boundary(b"c"), v2_boundary(b"n")];
+    let boundaries: Vec<&[u8]> = boundaries.iter().map(Vec::as_slice).collect();
+    let fake = Fake::new(&boundaries, 1);
     fake.run(crud(&fake.client(Options::default()).raw()));
     let keyspace = "team".to_owned();
     let api = Api::V2 { keyspace };
@@ -93,7 +93,7 @@ fn every_call_works_in_both_key_spaces() {
 }
 
 #[test]
-fn an_unknown_keyspace_is_said_so() {
+fn an_unknown_keyspace_is_reported() {
     let fake = Fake::new(&[], 1);
     let keyspace = "missing".to_owned();
     let api = Api::V2 { keyspace };
@@ -106,10 +106,10 @@ fn an_unknown_keyspace_is_said_so() {
 }
 
 #[test]
-fn a_page_that_the_store_refuses_as_too_large_is_asked_for_in_parts() {
+fn an_oversized_page_is_retried_with_a_smaller_limit() {
     let fake = Fake::new(&[b"m"], 3);
     let raw = fake.client(v1()).raw();
-    let large = vec![b'v'; super::store::ANSWER_BYTES_MAX / 3];
+    let large = vec![b'v'; super::store::RESPONSE_BYTES_MAX / 3];
     let mut expected = BTreeMap::new();
     for number in 0..40u32 {
         expected.insert(format!("{number:02}").into_bytes(), large.clone());
@@ -130,15 +130,18 @@ fn a_page_that_the_store_refuses_as_too_large_is_asked_for_in_parts() {
 
 /// Covers boundaries between V2 keys that are not valid encodings, and raw keys that are.
 #[test]
-fn scans_see_every_key_whatever_the_borders() {
+fn scans_return_every_key_for_any_boundaries() {
     for (options, seed) in [(v1(), 1), (Options::default(), 2)] {
         let is_v1 = options.api == Api::V1;
         let odd = codec::encode(b"m").to_vec();
-        let mut borders: Vec<Vec<u8>> =
+        let mut boundaries: Vec<Vec<u8>> =
             vec![b"b".to_vec(), odd, b"mmmmmmmmmm".to_vec(), b"r".to_vec()];
-        borders.extend([v2_border(b"c"), v2_border(b"mmmmmmmmmmmm")[..15].to_vec()]);
-        let borders: Vec<&[u8]> = borders.iter().map(Vec::as_slice).collect();
-        let fake = Fake::new(&borders, seed);
+        boundaries.extend([
+            v2_boundary(b"c"),
+            v2_boundary(b"mmmmmmmmmmmm")[..15].to_vec(),
+        ]);
+        let boundaries: Vec<&[u8]> = boundaries.iter().map(Vec::as_slice).collect();
+        let fake = Fake::new(&boundaries, seed);
         let raw = fake.client(options).raw();
         let mut expected = BTreeMap::new();
         for number in 0..600u32 {
@@ -230,7 +233,7 @@ fn a_split_is_learnt_from_the_store_even_if_the_placement_driver_lags() {
 }
 
 /// Splits at `keys` and returns the resulting ranges.
-fn cut(
+fn split_at(
     fake: &Arc<Fake>,
     keys: &[&'static str],
     region: Option<u64>,
@@ -238,19 +241,19 @@ fn cut(
     let admin = fake.client(v1()).admin();
     let keys = keys.iter().map(|key| Bytes::from_static(key.as_bytes()));
     let regions = fake.run(admin.split_regions(keys, region))?;
-    let borders = |region: metapb::Region| (region.start_key, region.end_key);
-    Ok(regions.into_iter().map(borders).collect())
+    let boundaries = |region: metapb::Region| (region.start_key, region.end_key);
+    Ok(regions.into_iter().map(boundaries).collect())
 }
 
-fn borders(borders: &[&'static str]) -> Vec<(Bytes, Bytes)> {
+fn boundaries(boundaries: &[&'static str]) -> Vec<(Bytes, Bytes)> {
     let key = |key: &&'static str| Bytes::from_static(key.as_bytes());
-    let pairs = borders.windows(2);
+    let pairs = boundaries.windows(2);
     pairs.map(|pair| (key(&pair[0]), key(&pair[1]))).collect()
 }
 
 #[test]
-fn a_split_whose_answer_is_lost_is_looked_for() {
-    let lost = [Fault::LoseAnswer, Fault::LoseCommand, Fault::Busy];
+fn a_split_is_detected_after_a_lost_response() {
+    let lost = [Fault::LoseResponse, Fault::LoseRequest, Fault::Busy];
     for (faults, seed) in lost
         .iter()
         .flat_map(|one| lost.map(|other| [*one, other]))
@@ -263,8 +266,8 @@ fn a_split_whose_answer_is_lost_is_looked_for() {
                 cluster.stale = lags.then(|| cluster.regions.clone());
                 cluster.faults = faults.to_vec();
             });
-            let parts = ok(cut(&fake, &["c", "e", "p"], None));
-            let expected = borders(&["", "c", "e", "h", "p", ""]);
+            let parts = ok(split_at(&fake, &["c", "e", "p"], None));
+            let expected = boundaries(&["", "c", "e", "h", "p", ""]);
             assert_eq!(parts, expected, "{faults:?} {lags}");
             let truth = fake.with(|cluster| cluster.regions.len());
             assert_eq!(truth, 5);
@@ -273,12 +276,12 @@ fn a_split_whose_answer_is_lost_is_looked_for() {
 }
 
 #[test]
-fn a_region_that_is_cut_by_several_commands_is_given_back_once() {
+fn a_region_split_by_several_requests_is_returned_once() {
     let keys = (0..CUTS_MAX + 2).map(|number| Bytes::from(format!("k{number:04}")));
     let keys: Vec<_> = keys.collect();
     for lost in 0..8 {
         let fake = Fake::new(&[], 1);
-        fake.with(|cluster| cluster.faults = vec![Fault::LoseAnswer; lost]);
+        fake.with(|cluster| cluster.faults = vec![Fault::LoseResponse; lost]);
         let admin = fake.client(v1()).admin();
         let parts = ok(fake.run(admin.split_regions(keys.clone(), None)));
         assert_eq!(parts.len(), keys.len() + 1, "{lost} responses lost");
@@ -288,32 +291,32 @@ fn a_region_that_is_cut_by_several_commands_is_given_back_once() {
 }
 
 #[test]
-fn a_border_that_was_there_is_refused_however_the_answer_comes() {
+fn an_existing_boundary_is_rejected_despite_faults() {
     let fake = Fake::new(&[b"h"], 1);
     let refused = |result| matches!(result, Err(Error::Refused { .. }));
-    assert!(refused(cut(&fake, &["h"], None)));
-    for fault in [Fault::Busy, Fault::LoseAnswer, Fault::LoseCommand] {
+    assert!(refused(split_at(&fake, &["h"], None)));
+    for fault in [Fault::Busy, Fault::LoseResponse, Fault::LoseRequest] {
         fake.with(|cluster| cluster.faults = vec![fault]);
-        assert!(refused(cut(&fake, &["h"], None)), "{fault:?}");
+        assert!(refused(split_at(&fake, &["h"], None)), "{fault:?}");
     }
     let right = fake.with(|cluster| cluster.region_at(b"z").region.id);
-    assert!(refused(cut(&fake, &["c"], Some(right))));
-    fake.with(|cluster| cluster.faults = vec![Fault::LoseAnswer]);
-    let parts = ok(cut(&fake, &["p"], Some(right)));
-    assert_eq!(parts, borders(&["h", "p", ""]));
+    assert!(refused(split_at(&fake, &["c"], Some(right))));
+    fake.with(|cluster| cluster.faults = vec![Fault::LoseResponse]);
+    let parts = ok(split_at(&fake, &["p"], Some(right)));
+    assert_eq!(parts, boundaries(&["h", "p", ""]));
 }
 
 #[test]
-fn a_split_that_nobody_answers_is_unknown() {
+fn a_split_without_a_response_has_an_unknown_outcome() {
     let fake = Fake::new(&[], 1);
     fake.with(|cluster| {
-        cluster.faults = vec![Fault::LoseCommand];
+        cluster.faults = vec![Fault::LoseRequest];
         cluster.hanging_stores = vec![2, 3];
     });
     fake.later(Duration::from_millis(4), |cluster| {
         cluster.hanging_stores.push(1);
     });
-    let result = cut(&fake, &["c"], None);
+    let result = split_at(&fake, &["c"], None);
     assert!(
         matches!(result, Err(Error::OutcomeUnknown { .. })),
         "{result:?}"
@@ -321,7 +324,7 @@ fn a_split_that_nobody_answers_is_unknown() {
 }
 
 #[test]
-fn a_refusal_is_said_however_little_time_is_left() {
+fn rejections_near_the_deadline_are_reported_as_unavailable() {
     for seed in 0..200 {
         let fake = Fake::new(&[], seed);
         let raw = fake.client(Options {
@@ -333,8 +336,8 @@ fn a_refusal_is_said_however_little_time_is_left() {
         ok(fake.run(raw.put("a", "1")));
         fake.with(|cluster| cluster.faults = vec![Fault::Busy; 1000]);
         let result = fake.run(raw.put("a", "2"));
-        let said = matches!(result, Err(Error::Unavailable { .. }));
-        assert!(said, "seed {seed}: {result:?}");
+        let is_unavailable = matches!(result, Err(Error::Unavailable { .. }));
+        assert!(is_unavailable, "seed {seed}: {result:?}");
     }
 }
 
@@ -373,7 +376,7 @@ fn a_dead_store_costs_time_and_no_error() {
 }
 
 #[test]
-fn a_region_that_takes_longer_than_an_attempt_has_its_checksum() {
+fn a_slow_checksum_gets_longer_attempts() {
     let fake = Fake::new(&[b"h"], 1);
     let raw = fake.client(v1()).raw();
     let pairs: Vec<_> = (b'a'..=b'y').map(|key| (vec![key], vec![key])).collect();
@@ -381,7 +384,7 @@ fn a_region_that_takes_longer_than_an_attempt_has_its_checksum() {
     fake.with(|cluster| cluster.checksum_time = Duration::from_secs(5));
     assert_eq!(ok(fake.run(raw.checksum("", ""))).total_kvs, 25);
     // Many quick losses must not overflow the doubling attempt timeout.
-    fake.with(|cluster| cluster.faults = vec![Fault::LoseCommand; 1000]);
+    fake.with(|cluster| cluster.faults = vec![Fault::LoseRequest; 1000]);
     let lost = fake.run(raw.checksum("", ""));
     assert!(matches!(lost, Err(Error::Unavailable { .. })), "{lost:?}");
 }
@@ -409,7 +412,7 @@ fn a_lost_compare_and_swap_is_never_sent_twice() {
     let fake = Fake::new(&[], 1);
     let raw = fake.client(v1()).raw();
     ok(fake.run(raw.put("a", "0")));
-    fake.with(|cluster| cluster.faults.push(Fault::LoseAnswer));
+    fake.with(|cluster| cluster.faults.push(Fault::LoseResponse));
     let result = fake.run(raw.compare_and_swap("a", Some("0".into()), "1"));
     assert!(
         matches!(result, Err(Error::OutcomeUnknown { .. })),
@@ -426,17 +429,17 @@ fn a_lost_compare_and_swap_is_never_sent_twice() {
 }
 
 #[test]
-fn a_lost_put_is_sent_again_unless_told_otherwise() {
+fn a_lost_put_is_retried_unless_disabled() {
     let fake = Fake::new(&[], 1);
     let raw = fake.client(v1()).raw();
-    fake.with(|cluster| cluster.faults.extend([Fault::LoseAnswer; 2]));
+    fake.with(|cluster| cluster.faults.extend([Fault::LoseResponse; 2]));
     ok(fake.run(raw.put("a", "1")));
     let careful = Options {
         repeat_lost_writes: false,
         ..v1()
     };
     let raw = fake.client(careful).raw();
-    fake.with(|cluster| cluster.faults.push(Fault::LoseAnswer));
+    fake.with(|cluster| cluster.faults.push(Fault::LoseResponse));
     let result = fake.run(raw.put("a", "2"));
     assert!(
         matches!(result, Err(Error::OutcomeUnknown { .. })),
@@ -514,7 +517,7 @@ fn placement_drivers_fail_over() {
 }
 
 #[test]
-fn many_tasks_share_timestamp_questions() {
+fn concurrent_timestamp_requests_are_batched() {
     let fake = Fake::new(&[], 1);
     let client = fake.client(v1());
     fake.with(|cluster| cluster.trace.clear());
@@ -627,7 +630,7 @@ fn disturb(fake: &Arc<Fake>, what: u64, key: u64, store: u64) {
         1 if !cluster.dead_stores.contains(&store) => {
             cluster.region_at(&key).leader = Some(store);
         }
-        2 => cluster.faults.push(Fault::LoseAnswer),
+        2 => cluster.faults.push(Fault::LoseResponse),
         3 => cluster.faults.push(Fault::NotSent),
         4 => cluster.faults.push(Fault::Busy),
         5 => cluster.stale = Some(cluster.regions.clone()),

@@ -14,12 +14,12 @@
 //! an earlier attempt is still in flight, because that attempt will encounter the same conflict.
 
 use super::change::Change;
-use super::resolve::{Met, SMALL};
+use super::resolve::{Resolution, SMALL_TXN_KEYS};
 use super::transaction::{Inner, Locks, Transaction, ended};
-use super::{Shared, TransactionError, TransactionResult, harmless};
+use super::{Shared, TransactionError, TransactionResult, without_effect};
 use crate::error::Error;
 use crate::raw::expect;
-use crate::routing::budget::{Budget, Effect};
+use crate::routing::budget::{Effect, RetryBudget};
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use futures::future::{Either, select};
@@ -37,7 +37,7 @@ use yadkv_proto::time::Moment;
 /// The lock TTL after the last heartbeat. A shorter one aborts slow clients, and a longer one lets
 /// dead clients block others for longer.
 const LOCK_TTL: Duration = Duration::from_secs(3);
-pub(super) const BEAT: Duration = Duration::from_secs(1);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The key limit of 1PC and async commit, whose primary lock lists all secondary keys.
 const KEYS_MAX: usize = 256;
 /// The limit on the total size of those keys.
@@ -52,7 +52,7 @@ const COMMIT: &str = "transaction commit";
 
 /// The state of one commit.
 #[derive(Clone)]
-struct Ending {
+struct Committer {
     shared: Arc<Shared>,
     start: u64,
     primary: Bytes,
@@ -108,7 +108,7 @@ impl Transaction {
             Some(view) => (view.snapshot.timestamp(), view.began),
             None => (shared.tso.timestamp().await?, shared.router.runtime.now()),
         };
-        let ending = Ending {
+        let committer = Committer {
             shared: shared.clone(),
             start: start.version(),
             primary: mutations[0].key.clone(),
@@ -117,18 +117,22 @@ impl Transaction {
             held: Arc::new(keys),
         };
         let keys: Vec<Bytes> = mutations.iter().map(|one| one.key.clone()).collect();
-        let ended = ending
-            .alive(ending.end(mutations, view.get().is_some()))
+        let ended = committer
+            .with_heartbeats(committer.run(mutations, view.get().is_some()))
             .await;
         match &ended {
-            Ok(Ended::AtOnce(_)) | Err(TransactionError::Undetermined { .. }) => {}
-            Ok(Ended::Locked(commit)) => ending.follow(keys, Some(*commit)),
+            Ok(Committed::OnePhase(_)) | Err(TransactionError::Undetermined { .. }) => {}
+            Ok(Committed::Async(commit)) => committer.finish_locks(keys, Some(*commit)),
             // The first key is the primary, which is already committed.
-            Ok(Ended::InTwo(commit)) => ending.follow(keys[1..].to_vec(), Some(*commit)),
-            Err(_) => ending.follow(keys, None),
+            Ok(Committed::TwoPhase(commit)) => {
+                committer.finish_locks(keys[1..].to_vec(), Some(*commit))
+            }
+            Err(_) => committer.finish_locks(keys, None),
         }
         match ended? {
-            Ended::AtOnce(commit) | Ended::Locked(commit) | Ended::InTwo(commit) => Ok(commit),
+            Committed::OnePhase(commit)
+            | Committed::Async(commit)
+            | Committed::TwoPhase(commit) => Ok(commit),
         }
     }
 }
@@ -148,49 +152,61 @@ fn mutation((key, change): (Bytes, Change)) -> Mutation {
     }
 }
 
-enum Ended {
-    AtOnce(Timestamp),
+enum Committed {
+    OnePhase(Timestamp),
     /// All keys are still locked.
-    Locked(Timestamp),
+    Async(Timestamp),
     /// The secondary keys are still locked.
-    InTwo(Timestamp),
+    TwoPhase(Timestamp),
 }
 
 /// The prewrite fields that enable async commit and 1PC.
-struct Short {
+struct AsyncCommit {
     /// Orders this transaction after all that were committed before the call to `commit`.
-    least: u64,
-    others: Vec<Bytes>,
+    min_commit_ts: u64,
+    secondaries: Vec<Bytes>,
 }
 
-impl Ending {
-    async fn end(&self, mutations: Vec<Mutation>, has_read: bool) -> TransactionResult<Ended> {
+impl Committer {
+    async fn run(&self, mutations: Vec<Mutation>, has_read: bool) -> TransactionResult<Committed> {
         let keys_bytes: usize = mutations.iter().map(|one| one.key.len()).sum();
         if mutations.len() > KEYS_MAX || keys_bytes > KEYS_BYTES_MAX {
-            return self.in_two(mutations).await.map(Ended::InTwo);
+            return self
+                .commit_two_phase(mutations)
+                .await
+                .map(Committed::TwoPhase);
         }
-        let least = match has_read {
+        let min_commit_ts = match has_read {
             true => self.shared.tso.timestamp().await?.version(),
             false => self.start + 1,
         };
-        let others = mutations[1..].iter().map(|one| one.key.clone()).collect();
-        let short = Short { least, others };
+        let secondaries = mutations[1..].iter().map(|one| one.key.clone()).collect();
+        let async_commit = AsyncCommit {
+            min_commit_ts,
+            secondaries,
+        };
         let mut budget = self.shared.router.budget(COMMIT, Effect::Checked);
-        let ended = match self.at_once(&mut budget, &mutations, &short).await {
-            Ok(None) => self.by_locks(&mut budget, mutations, &short).await,
+        let ended = match self
+            .try_one_phase(&mut budget, &mutations, &async_commit)
+            .await
+        {
+            Ok(None) => {
+                self.try_async_commit(&mut budget, mutations, &async_commit)
+                    .await
+            }
             done => done.map(Option::flatten),
         };
         match ended {
             Ok(Some(ended)) => Ok(ended),
-            Ok(None) => self.commit_primary().await.map(Ended::InTwo),
+            Ok(None) => self.commit_primary().await.map(Committed::TwoPhase),
             // A prewrite whose response was lost may still commit the transaction.
             Err(TransactionError::Client(Error::Unavailable { last, .. }))
-                if budget.is_maybe_done() =>
+                if budget.may_have_executed() =>
             {
                 Err(TransactionError::Undetermined { last })
             }
             // An earlier prewrite may have committed, and GC may have removed the evidence.
-            Err(TransactionError::TooOld { reason }) if budget.is_maybe_done() => {
+            Err(TransactionError::TooOld { reason }) if budget.may_have_executed() => {
                 Err(TransactionError::Undetermined { last: reason })
             }
             Err(error) => Err(error),
@@ -199,24 +215,24 @@ impl Ending {
 
     /// Tries 1PC. Returns `None` if the keys do not fit one request, and `Some(None)` if the store
     /// prewrote them but fell back to 2PC.
-    async fn at_once(
+    async fn try_one_phase(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         mutations: &[Mutation],
-        short: &Short,
-    ) -> TransactionResult<Option<Option<Ended>>> {
+        async_commit: &AsyncCommit,
+    ) -> TransactionResult<Option<Option<Committed>>> {
         let router = &self.shared.router;
         let mut others = router.budget(PREWRITE, Effect::Checked);
         loop {
             let make = |context, mutations| {
                 PrewriteRequest {
                     try_one_pc: true,
-                    ..self.prewriting(context, mutations, Some(short))
+                    ..self.prewrite_request(context, mutations, Some(async_commit))
                 }
                 .into()
             };
             let sent = router.send_together(budget, mutations, make);
-            let Some(answer) = sent.await.map_err(harmless)? else {
+            let Some(answer) = sent.await.map_err(without_effect)? else {
                 return Ok(None);
             };
             let response: PrewriteResponse = expect(budget, answer)?;
@@ -225,65 +241,78 @@ impl Ending {
                 return Ok(Some(
                     match (response.one_pc_commit_ts, response.min_commit_ts) {
                         (0, 0) => None,
-                        (0, commit) => Some(Ended::Locked(at(commit))),
-                        (commit, _) => Some(Ended::AtOnce(at(commit))),
+                        (0, commit) => Some(Committed::Async(at(commit))),
+                        (commit, _) => Some(Committed::OnePhase(at(commit))),
                     },
                 ));
             }
-            self.pass_all(budget, &mut others, response.errors).await?;
+            self.handle_key_errors(budget, &mut others, response.errors)
+                .await?;
         }
     }
 
     /// Prewrites all keys with async commit. Returns `None` if a store fell back to 2PC.
-    async fn by_locks(
+    async fn try_async_commit(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         mutations: Vec<Mutation>,
-        short: &Short,
-    ) -> TransactionResult<Option<Ended>> {
-        let times = self.prewrite(budget, mutations, Some(short)).await?;
+        async_commit: &AsyncCommit,
+    ) -> TransactionResult<Option<Committed>> {
+        let times = self.prewrite(budget, mutations, Some(async_commit)).await?;
         let committed = !times.contains(&0);
         let commit = times.into_iter().max().filter(|_| committed);
-        Ok(commit.map(|commit| Ended::Locked(Timestamp::from_version(commit))))
+        Ok(commit.map(|commit| Committed::Async(Timestamp::from_version(commit))))
     }
 
     /// Resolves or waits for the locks that blocked a prewrite, and returns any other key error.
-    async fn pass_all(
+    async fn handle_key_errors(
         &self,
-        prewrites: &Budget,
-        budget: &mut Budget,
+        prewrites: &RetryBudget,
+        budget: &mut RetryBudget,
         errors: Vec<KeyError>,
     ) -> TransactionResult<()> {
         let mut dealt_with = BTreeSet::new();
         for error in errors {
             let Some(lock) = &error.locked else {
-                let shown = |key| self.shared.shown(key);
-                return Err(TransactionError::of(PREWRITE, error, &self.primary, shown));
+                let user_key = |key| self.shared.user_key(key);
+                return Err(TransactionError::of(
+                    PREWRITE,
+                    error,
+                    &self.primary,
+                    user_key,
+                ));
             };
             if dealt_with.contains(&lock.lock_version) {
                 continue;
             }
-            let met = self.shared.pass(budget, lock, 0).await.map_err(harmless)?;
+            let resolution = self
+                .shared
+                .resolve_or_wait(budget, lock, 0)
+                .await
+                .map_err(without_effect)?;
             // An earlier prewrite without a response could still commit the transaction, which a conflict would deny.
-            let may_yield = !self.held.is_empty() && !prewrites.is_maybe_done();
-            if met == Met::Lives && may_yield && budget.elapsed() >= WAIT_WITH_LOCKS_MAX {
-                let key = self.shared.shown(lock.key.clone());
+            let may_yield = !self.held.is_empty() && !prewrites.may_have_executed();
+            if resolution == Resolution::Alive
+                && may_yield
+                && budget.elapsed() >= WAIT_WITH_LOCKS_MAX
+            {
+                let key = self.shared.user_key(lock.key.clone());
                 return Err(TransactionError::Conflict { key });
             }
             // The errors come from one region, where a large transaction is resolved all at once. A
             // live transaction needs only one backoff.
-            if met != Met::Gone || lock.txn_size > SMALL {
+            if resolution != Resolution::Resolved || lock.txn_size > SMALL_TXN_KEYS {
                 dealt_with.insert(lock.lock_version);
             }
         }
         Ok(())
     }
 
-    fn prewriting(
+    fn prewrite_request(
         &self,
         context: Box<Context>,
         mutations: Vec<Mutation>,
-        short: Option<&Short>,
+        async_commit: Option<&AsyncCommit>,
     ) -> PrewriteRequest {
         let check = |one: &Mutation| match self.held.contains_key(&one.key) {
             true => PessimisticAction::DoPessimisticCheck as i32,
@@ -302,10 +331,11 @@ impl Ending {
                 false => mutations.iter().map(check).collect(),
             },
             // A non-zero value lets readers push the commit timestamp above their snapshot.
-            min_commit_ts: short.map_or(self.start + 1, |short| short.least),
-            use_async_commit: short.is_some(),
-            secondaries: match short.filter(|_| has_primary) {
-                Some(short) => short.others.clone(),
+            min_commit_ts: async_commit
+                .map_or(self.start + 1, |async_commit| async_commit.min_commit_ts),
+            use_async_commit: async_commit.is_some(),
+            secondaries: match async_commit.filter(|_| has_primary) {
+                Some(async_commit) => async_commit.secondaries.clone(),
                 None => Vec::new(),
             },
             // A non-zero value tells the store that this client can fall back to 2PC.
@@ -317,13 +347,13 @@ impl Ending {
 
     // ANCHOR: end
     /// Prewrites all keys and commits the primary.
-    async fn in_two(&self, mut mutations: Vec<Mutation>) -> TransactionResult<Timestamp> {
+    async fn commit_two_phase(&self, mut mutations: Vec<Mutation>) -> TransactionResult<Timestamp> {
         let mut budget = self.shared.router.budget(PREWRITE, Effect::Checked);
         // The primary goes first, because a lock resolver that finds an expired secondary lock and
         // no primary lock rolls the transaction back.
-        let others = mutations.split_off(1);
+        let secondaries = mutations.split_off(1);
         self.prewrite(&mut budget, mutations, None).await?;
-        self.prewrite(&mut budget, others, None).await?;
+        self.prewrite(&mut budget, secondaries, None).await?;
         self.commit_primary().await
     }
     // ANCHOR_END: end
@@ -331,23 +361,27 @@ impl Ending {
     /// Prewrites the mutations and returns the `min_commit_ts` of each response.
     async fn prewrite(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         mut mutations: Vec<Mutation>,
-        short: Option<&Short>,
+        async_commit: Option<&AsyncCommit>,
     ) -> TransactionResult<Vec<u64>> {
         let router = &self.shared.router;
         let mut others = router.budget(PREWRITE, Effect::Checked);
         let mut times = Vec::new();
         while !mutations.is_empty() {
-            let make = |context, mutations| self.prewriting(context, mutations, short).into();
+            let make = |context, mutations| {
+                self.prewrite_request(context, mutations, async_commit)
+                    .into()
+            };
             let sent = router.send_all(budget, mutations, make).await;
             let mut again = Vec::new();
-            for (sent, answer) in sent.map_err(harmless)? {
+            for (sent, answer) in sent.map_err(without_effect)? {
                 let response: PrewriteResponse = expect(budget, answer)?;
                 match response.errors.is_empty() {
                     true => times.push(response.min_commit_ts),
                     false => {
-                        self.pass_all(budget, &mut others, response.errors).await?;
+                        self.handle_key_errors(budget, &mut others, response.errors)
+                            .await?;
                         again.extend(sent);
                     }
                 }
@@ -387,35 +421,40 @@ impl Ending {
                 // A reader has pushed `min_commit_ts`, so retry with a newer timestamp.
                 Some(error) if error.commit_ts_expired.is_some() => {}
                 Some(error) => {
-                    let shown = |key| self.shared.shown(key);
-                    return Err(TransactionError::of(COMMIT, *error, &self.primary, shown));
+                    let user_key = |key| self.shared.user_key(key);
+                    return Err(TransactionError::of(
+                        COMMIT,
+                        *error,
+                        &self.primary,
+                        user_key,
+                    ));
                 }
             }
         }
     }
 
     /// Sends transaction heartbeats while `work` runs.
-    async fn alive<T>(&self, work: impl Future<Output = T>) -> T {
-        let beats = async {
+    async fn with_heartbeats<T>(&self, work: impl Future<Output = T>) -> T {
+        let heartbeats = async {
             loop {
-                self.shared.router.runtime.sleep(BEAT).await;
+                self.shared.router.runtime.sleep(HEARTBEAT_INTERVAL).await;
                 let ttl_ms = ttl_ms(&self.shared, self.began);
-                beat(&self.shared, &self.primary, self.start, ttl_ms).await;
+                heartbeat(&self.shared, &self.primary, self.start, ttl_ms).await;
             }
         };
-        match select(pin!(work), pin!(beats)).await {
+        match select(pin!(work), pin!(heartbeats)).await {
             Either::Left((done, _)) => done,
             Either::Right((never, _)) => never,
         }
     }
 
     /// Commits the keys in the background, or rolls them back if `commit` is `None`.
-    fn follow(&self, keys: Vec<Bytes>, commit: Option<Timestamp>) {
+    fn finish_locks(&self, keys: Vec<Bytes>, commit: Option<Timestamp>) {
         let this = self.clone();
         if keys.is_empty() {
             return;
         }
-        let follow = async move {
+        let finish_locks = async move {
             let router = &this.shared.router;
             let call = "transaction follow-up";
             let sent =
@@ -438,7 +477,7 @@ impl Ending {
                 });
             sent.await
         };
-        self.shared.in_background(follow);
+        self.shared.in_background(finish_locks);
     }
 }
 
@@ -449,7 +488,7 @@ pub(super) fn ttl_ms(shared: &Shared, began: Moment) -> u64 {
 }
 
 /// Extends the TTL of the primary lock.
-pub(super) async fn beat(shared: &Shared, primary: &Bytes, start: u64, ttl_ms: u64) {
+pub(super) async fn heartbeat(shared: &Shared, primary: &Bytes, start: u64, ttl_ms: u64) {
     let request = |context| TxnHeartBeatRequest {
         context: Some(context),
         primary_lock: primary.clone(),

@@ -87,13 +87,13 @@ impl TransactionError {
         call: &'static str,
         error: KeyError,
         key: &Bytes,
-        shown: impl Fn(Bytes) -> Bytes,
+        user_key: impl Fn(Bytes) -> Bytes,
     ) -> Self {
         // A lock resolver has removed the transaction's expired locks.
         let lost = ["PessimisticLockNotFound", "PessimisticLockRolledBack"];
         if lost.iter().any(|words| error.abort.starts_with(words)) {
             return Self::Conflict {
-                key: shown(key.clone()),
+                key: user_key(key.clone()),
             };
         }
         if error.abort.starts_with("GC life time") {
@@ -102,22 +102,22 @@ impl TransactionError {
         }
         if let Some(conflict) = error.conflict {
             return Self::Conflict {
-                key: shown(conflict.key),
+                key: user_key(conflict.key),
             };
         }
         if let Some(exists) = error.already_exist {
             return Self::AlreadyExists {
-                key: shown(exists.key),
+                key: user_key(exists.key),
             };
         }
         if let Some(deadlock) = error.deadlock {
             return Self::Deadlock {
-                key: shown(deadlock.lock_key),
+                key: user_key(deadlock.lock_key),
             };
         }
         if let Some(gone) = error.txn_lock_not_found {
             return Self::Conflict {
-                key: shown(gone.key),
+                key: user_key(gone.key),
             };
         }
         let reason = match (&error.abort[..], &error.retryable[..]) {

@@ -4,9 +4,9 @@
 //! cancelled lock request aborts the transaction and releases its other locks, which may be part of
 //! a deadlock.
 
-use super::commit::{BEAT, beat, ttl_ms};
+use super::commit::{HEARTBEAT_INTERVAL, heartbeat, ttl_ms};
 use super::transaction::{Inner, ended};
-use super::{Transaction, TransactionError, TransactionResult, harmless};
+use super::{Transaction, TransactionError, TransactionResult, without_effect};
 use crate::routing::budget::Effect;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -38,8 +38,8 @@ impl Transaction {
     /// ```
     pub async fn get_for_update(&self, key: impl Into<Bytes>) -> TransactionResult<Option<Bytes>> {
         let key = key.into();
-        let found = self.hold(&key).await?;
-        Ok(match self.own(&key) {
+        let found = self.acquire_lock(&key).await?;
+        Ok(match self.buffered(&key) {
             Some(change) => change.value().cloned(),
             None => found,
         })
@@ -62,31 +62,31 @@ impl Transaction {
         let keys: Vec<Bytes> = keys.into_iter().map(Into::into).collect();
         // The primary is locked before the keys that refer to it.
         if let Some((first, others)) = keys.split_first() {
-            self.hold(first).await?;
-            try_join_all(others.iter().map(|key| self.hold(key))).await?;
+            self.acquire_lock(first).await?;
+            try_join_all(others.iter().map(|key| self.acquire_lock(key))).await?;
         }
         Ok(())
     }
 
-    async fn hold(&self, key: &Bytes) -> TransactionResult<Option<Bytes>> {
+    async fn acquire_lock(&self, key: &Bytes) -> TransactionResult<Option<Bytes>> {
         if self.0.writes.lock().has_ended() {
             return Err(ended(CALL));
         }
         let start = self.start().await?.version();
-        let key = self.0.shared.router.keyspace.command(key);
+        let key = self.0.shared.router.keyspace.wire_key(key);
         let (is_first, primary) = {
             let mut locks = self.0.locks.lock();
             let is_first = locks.primary.is_none();
             (is_first, locks.primary.get_or_insert(key.clone()).clone())
         };
-        let asking = Asking {
+        let guard = AbortGuard {
             inner: &self.0,
             key: &key,
             start,
         };
         let found = self.0.lock(start, &key, &primary).await?;
         // The lock is acquired and recorded, so the guard must not abort the transaction.
-        std::mem::forget(asking);
+        std::mem::forget(guard);
         if is_first {
             keep_alive(&self.0, start, primary);
         }
@@ -96,19 +96,19 @@ impl Transaction {
 
 /// Aborts the transaction if a lock request fails or is cancelled. The key is released too, because
 /// the store may have locked it.
-struct Asking<'a> {
+struct AbortGuard<'a> {
     inner: &'a Inner,
     key: &'a Bytes,
     start: u64,
 }
 
-impl Drop for Asking<'_> {
+impl Drop for AbortGuard<'_> {
     fn drop(&mut self) {
         let mut locks = self.inner.locks.lock();
         locks.keys.entry(self.key.clone()).or_insert(self.start);
         drop(locks);
         self.inner.writes.lock().end();
-        self.inner.give_back();
+        self.inner.release_locks();
     }
 }
 
@@ -143,15 +143,18 @@ impl Inner {
                 ..Default::default()
             };
             let sent = shared.point(&mut budget, key, |context| request(context).into());
-            let response: PessimisticLockResponse = sent.await.map_err(harmless)?;
+            let response: PessimisticLockResponse = sent.await.map_err(without_effect)?;
             let is_granted = response.errors.is_empty();
             for error in response.errors {
                 let Some(lock) = &error.locked else {
                     return Err(TransactionError::of(CALL, error, key, |key| {
-                        shared.shown(key)
+                        shared.user_key(key)
                     }));
                 };
-                shared.pass(&mut budget, lock, 0).await.map_err(harmless)?;
+                shared
+                    .resolve_or_wait(&mut budget, lock, 0)
+                    .await
+                    .map_err(without_effect)?;
             }
             if let Some(result) = response.results.into_iter().find(|_| is_granted) {
                 let since = result.locked_with_conflict_ts.max(start);
@@ -167,14 +170,14 @@ impl Inner {
     }
 
     /// Releases all pessimistic locks in the background.
-    fn give_back(&self) {
+    fn release_locks(&self) {
         let locks = std::mem::take(&mut *self.locks.lock());
         let Some(view) = self.view.get().filter(|_| !locks.keys.is_empty()) else {
             return;
         };
         let (shared, start) = (self.shared.clone(), view.snapshot.timestamp().version());
         let keys: Vec<Bytes> = locks.keys.into_keys().collect();
-        let give_back = async move {
+        let release_locks = async move {
             let call = "transaction unlock";
             let make = |context, keys| {
                 PessimisticRollbackRequest {
@@ -188,14 +191,14 @@ impl Inner {
             let router = &shared.router;
             router.send_sharded(call, Effect::Checked, keys, make).await
         };
-        self.shared.in_background(give_back);
+        self.shared.in_background(release_locks);
     }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
         if !self.writes.lock().has_ended() {
-            self.give_back();
+            self.release_locks();
         }
     }
 }
@@ -204,16 +207,16 @@ impl Drop for Inner {
 fn keep_alive(inner: &Arc<Inner>, start: u64, primary: Bytes) {
     let (shared, inner) = (inner.shared.clone(), Arc::downgrade(inner));
     let runtime = shared.router.runtime.clone();
-    let beats = async move {
+    let heartbeats = async move {
         loop {
-            shared.router.runtime.sleep(BEAT).await;
+            shared.router.runtime.sleep(HEARTBEAT_INTERVAL).await;
             let open = inner.upgrade();
             let open = open.filter(|inner| !inner.writes.lock().has_ended());
             let Some(ttl_ms) = open.map(|inner| inner.ttl_ms()) else {
                 return;
             };
-            beat(&shared, &primary, start, ttl_ms).await;
+            heartbeat(&shared, &primary, start, ttl_ms).await;
         }
     };
-    runtime.spawn(beats.boxed());
+    runtime.spawn(heartbeats.boxed());
 }

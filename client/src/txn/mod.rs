@@ -25,12 +25,12 @@ pub use transaction::{Savepoint, Transaction};
 
 use crate::error::{Error, Result};
 use crate::raw::expect;
-use crate::routing::budget::{Budget, Effect, Trouble, Wait};
-use crate::routing::{Place, Router};
+use crate::routing::budget::{Backoff, Effect, Retry, RetryBudget};
+use crate::routing::{Router, Target};
 use crate::tso::{Timestamp, Tso};
 use background::Background;
 use bytes::Bytes;
-use resolve::Fates;
+use resolve::StatusCache;
 use std::sync::Arc;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::Context;
@@ -60,7 +60,7 @@ pub struct TransactionClient {
 struct Shared {
     router: Router,
     tso: Arc<Tso>,
-    fates: Fates,
+    statuses: StatusCache,
     background: Background,
 }
 
@@ -69,7 +69,7 @@ impl TransactionClient {
         let shared = Shared {
             router,
             tso,
-            fates: Fates::default(),
+            statuses: StatusCache::default(),
             background: Background::default(),
         };
         Self {
@@ -139,8 +139,8 @@ impl TransactionClient {
             };
             match done {
                 Err(error) if error.is_retryable() => {
-                    let trouble = Trouble::not_done(Wait::Grow, error.to_string());
-                    budget.pause(trouble).await?;
+                    let retry = Retry::not_executed(Backoff::Exponential, error.to_string());
+                    budget.backoff(retry).await?;
                 }
                 done => return done,
             }
@@ -152,26 +152,26 @@ impl Shared {
     /// Sends a request to the region of a wire key.
     async fn point<T: TryFrom<StoreResponse, Error = StoreResponse>>(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         key: &Bytes,
         make: impl Fn(Box<Context>) -> StoreRequest,
     ) -> Result<T> {
-        let place = Place::At(self.router.keyspace.place(key));
+        let target = Target::At(self.router.keyspace.routing_key(key));
         let (_, response) = self
             .router
-            .send(budget, &place, |context, _| make(context))
+            .send(budget, &target, |context, _| make(context))
             .await?;
         expect(budget, response)
     }
 
-    fn shown(&self, key: Bytes) -> Bytes {
-        self.router.keyspace.application(key).unwrap_or_default()
+    fn user_key(&self, key: Bytes) -> Bytes {
+        self.router.keyspace.user_key(key).unwrap_or_default()
     }
 }
 
 /// Converts `OutcomeUnknown` to `Unavailable`, for requests that cannot commit the transaction by
 /// themselves.
-fn harmless(error: Error) -> Error {
+fn without_effect(error: Error) -> Error {
     match error {
         Error::OutcomeUnknown {
             call,

@@ -7,10 +7,10 @@
 //! Such a lock is rolled back alone, and the status of the key that it names is never cached.
 
 use super::Shared;
-use super::settle::Settled;
+use super::settle::AsyncStatus;
 use crate::error::Result;
 use crate::planted::{self, Planted};
-use crate::routing::budget::{Budget, Trouble, Wait};
+use crate::routing::budget::{Backoff, Retry, RetryBudget};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -23,24 +23,24 @@ use yadkv_proto::kvrpcpb::{
 };
 
 /// Transactions whose status is cached. A smaller cache asks the same primary again for each of its locks.
-const FATES_MAX: usize = 4096;
+const STATUS_CACHE_MAX: usize = 4096;
 /// A transaction with more keys has all its locks in a region resolved by one request.
-pub(super) const SMALL: u64 = 16;
+pub(super) const SMALL_TXN_KEYS: u64 = 16;
 const LOGICAL_BITS: u32 = 18;
 /// A transaction with locks lives an hour at most, because it holds back GC.
 const LIFE_MAX_MS: u64 = 3_600_000;
 
 /// Commit timestamps of ended transactions by `start_ts`; 0 means rolled back.
 #[derive(Default)]
-pub(super) struct Fates(Mutex<BTreeMap<u64, u64>>);
+pub(super) struct StatusCache(Mutex<BTreeMap<u64, u64>>);
 
-impl Fates {
-    fn note(&self, start: u64, commit: u64) {
-        let mut fates = self.0.lock();
-        fates.insert(start, commit);
-        if fates.len() > FATES_MAX {
+impl StatusCache {
+    fn insert(&self, start: u64, commit: u64) {
+        let mut statuses = self.0.lock();
+        statuses.insert(start, commit);
+        if statuses.len() > STATUS_CACHE_MAX {
             // The oldest transaction is the least likely to be encountered again.
-            fates.pop_first();
+            statuses.pop_first();
         }
     }
 }
@@ -60,12 +60,12 @@ enum Status {
     /// The commit timestamp, or 0 if the transaction was rolled back.
     Ended(u64),
     /// The transaction may still be running.
-    Lives(Met),
+    Alive(Resolution),
     /// The primary lock uses async commit, so the secondary locks decide.
-    ByLocks(Box<LockInfo>),
+    AsyncCommit(Box<LockInfo>),
 }
 
-fn is_over(lock: &LockInfo, now: u64) -> bool {
+fn has_expired(lock: &LockInfo, now: u64) -> bool {
     now == u64::MAX
         || (lock.lock_version >> LOGICAL_BITS).saturating_add(lock.lock_ttl) < now >> LOGICAL_BITS
 }
@@ -76,48 +76,48 @@ fn is_pessimistic(lock: &LockInfo) -> bool {
 
 /// The result of an attempt to resolve a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Met {
-    Gone,
+pub(super) enum Resolution {
+    Resolved,
     /// The transaction will commit above the reader's timestamp, so the reader may ignore the lock.
-    Later,
+    Pushed,
     /// The transaction may still be running, so the caller must wait.
-    Lives,
+    Alive,
 }
 
 impl Shared {
     /// Makes one attempt to resolve a lock.
-    pub(super) async fn meet(
+    pub(super) async fn try_resolve(
         self: &Arc<Self>,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         lock: &LockInfo,
         caller: Caller,
-    ) -> Result<Met> {
-        let known = self.fates.0.lock().get(&lock.lock_version).copied();
+    ) -> Result<Resolution> {
+        let known = self.statuses.0.lock().get(&lock.lock_version).copied();
         let commit = match known {
             Some(commit) => commit,
-            None => match self.ask(budget, lock, caller).await? {
+            None => match self.determine_status(budget, lock, caller).await? {
                 Ok(commit) => commit,
-                Err(met) => return Ok(met),
+                Err(resolution) => return Ok(resolution),
             },
         };
-        let keys = match lock.txn_size > SMALL || matches!(caller, Caller::Store) {
+        let keys = match lock.txn_size > SMALL_TXN_KEYS || matches!(caller, Caller::Store) {
             true => Vec::new(),
             false => vec![lock.key.clone()],
         };
         if is_pessimistic(lock) {
             self.roll_back_pessimistic(budget, lock, keys).await?;
         } else {
-            self.fates.note(lock.lock_version, commit);
+            self.statuses.insert(lock.lock_version, commit);
             // It makes no difference if another resolver removed the lock first.
-            self.end(budget, lock, keys, commit).await?;
+            self.resolve_locks(budget, lock, keys, commit).await?;
         }
-        Ok(Met::Gone)
+        Ok(Resolution::Resolved)
     }
 
     /// Removes a pessimistic lock, or without keys all such locks in its region. Locks that the transaction has taken since stay.
     async fn roll_back_pessimistic(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         lock: &LockInfo,
         keys: Vec<Bytes>,
     ) -> Result<()> {
@@ -135,7 +135,7 @@ impl Shared {
         }
     }
 
-    async fn holds(&self, budget: &mut Budget, lock: &LockInfo) -> Result<bool> {
+    async fn is_still_locked(&self, budget: &mut RetryBudget, lock: &LockInfo) -> Result<bool> {
         let present = self.lock_at(budget, &lock.key).await?;
         Ok(present.is_some_and(|present| present.lock_version == lock.lock_version))
     }
@@ -145,57 +145,62 @@ impl Shared {
     ///
     /// Returns false if the store rejects the status and the lock is already gone. A slow resolver
     /// can get a wrong status after GC has removed the primary's records.
-    pub(super) async fn end(
+    pub(super) async fn resolve_locks(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         lock: &LockInfo,
         keys: Vec<Bytes>,
         commit: u64,
     ) -> Result<bool> {
-        let make = |context| resolving(context, keys.clone(), lock.lock_version, commit);
+        let make = |context| resolve_request(context, keys.clone(), lock.lock_version, commit);
         let response: ResolveLockResponse = self.point(budget, &lock.key, make).await?;
         let Some(error) = response.error else {
             return Ok(true);
         };
-        match self.holds(budget, lock).await {
+        match self.is_still_locked(budget, lock).await {
             Ok(false) => Ok(false),
             _ => Err(budget.refused(format!("cannot resolve a lock: {error:?}"))),
         }
     }
 
     /// Returns the commit timestamp (0 if rolled back), or the resolution for a live transaction.
-    async fn ask(
+    async fn determine_status(
         self: &Arc<Self>,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         lock: &LockInfo,
         caller: Caller,
-    ) -> Result<std::result::Result<u64, Met>> {
+    ) -> Result<std::result::Result<u64, Resolution>> {
         let mut now = self.tso.timestamp().await?.version();
         if (now - lock.lock_version.min(now)) >> LOGICAL_BITS > LIFE_MAX_MS {
             // The transaction has expired regardless of its heartbeats.
             now = u64::MAX;
         }
-        let (reads, is_declared_expired) = match caller {
-            Caller::Transaction(reads) => (reads, false),
+        let (read_ts, is_declared_expired) = match caller {
+            Caller::Transaction(read_ts) => (read_ts, false),
             Caller::Store => (0, lock.lock_ttl == 0),
         };
-        let status = match self.status(budget, lock, (reads, now), false).await? {
-            Status::ByLocks(primary) => {
-                let has_expired = is_declared_expired
-                    || is_over(&primary, now)
+        let status = match self.status(budget, lock, (read_ts, now), false).await? {
+            Status::AsyncCommit(primary) => {
+                let is_expired = is_declared_expired
+                    || has_expired(&primary, now)
                     || planted::is(Planted::AsyncCommitDecidedEarly);
-                match self.settle(budget, &primary, has_expired).await? {
-                    Settled::Ended(commit) => Status::Ended(commit),
-                    Settled::Open => Status::Lives(Met::Lives),
-                    Settled::InTwo => self.status(budget, lock, (reads, now), true).await?,
+                match self
+                    .recover_async_commit(budget, &primary, is_expired)
+                    .await?
+                {
+                    AsyncStatus::Ended(commit) => Status::Ended(commit),
+                    AsyncStatus::Open => Status::Alive(Resolution::Alive),
+                    AsyncStatus::TwoPhase => {
+                        self.status(budget, lock, (read_ts, now), true).await?
+                    }
                 }
             }
             status => status,
         };
         Ok(match status {
             Status::Ended(commit) => Ok(commit),
-            Status::Lives(met) => Err(met),
-            Status::ByLocks(_) => Err(Met::Lives),
+            Status::Alive(resolution) => Err(resolution),
+            Status::AsyncCommit(_) => Err(Resolution::Alive),
         })
     }
 
@@ -203,20 +208,20 @@ impl Shared {
     /// lock.
     async fn status(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         lock: &LockInfo,
-        (reads, now): (u64, u64),
-        in_two: bool,
+        (read_ts, now): (u64, u64),
+        force_2pc: bool,
     ) -> Result<Status> {
         let request = |context| CheckTxnStatusRequest {
             context: Some(context),
             primary_key: lock.primary_lock.clone(),
             lock_ts: lock.lock_version,
-            caller_start_ts: reads,
+            caller_start_ts: read_ts,
             current_ts: now,
             // The primary's prewrite may still be in flight.
-            rollback_if_not_exist: is_over(lock, now),
-            force_sync_commit: in_two,
+            rollback_if_not_exist: has_expired(lock, now),
+            force_sync_commit: force_2pc,
             resolving_pessimistic_lock: is_pessimistic(lock),
             verify_is_primary: true,
             ..Default::default()
@@ -229,7 +234,7 @@ impl Shared {
         let action = response.action();
         if let Some(error) = response.error {
             return match error.txn_not_found {
-                Some(_) => Ok(Status::Lives(Met::Lives)),
+                Some(_) => Ok(Status::Alive(Resolution::Alive)),
                 // The transaction has another primary by now, so it has abandoned this lock.
                 None if error.primary_mismatch.is_some() && is_pessimistic(lock) => {
                     Ok(Status::Ended(0))
@@ -240,37 +245,41 @@ impl Shared {
             };
         }
         Ok(match response.lock_info {
-            Some(primary) if primary.use_async_commit && !in_two => Status::ByLocks(primary),
-            Some(_) if action == Action::MinCommitTsPushed && reads != 0 => {
-                Status::Lives(Met::Later)
+            Some(primary) if primary.use_async_commit && !force_2pc => Status::AsyncCommit(primary),
+            Some(_) if action == Action::MinCommitTsPushed && read_ts != 0 => {
+                Status::Alive(Resolution::Pushed)
             }
-            Some(_) => Status::Lives(Met::Lives),
+            Some(_) => Status::Alive(Resolution::Alive),
             None => Status::Ended(response.commit_version),
         })
     }
 
     /// Tries to resolve a lock, and backs off if its transaction is alive.
-    pub(super) async fn pass(
+    pub(super) async fn resolve_or_wait(
         self: &Arc<Self>,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         lock: &LockInfo,
-        reads: u64,
-    ) -> Result<Met> {
-        let met = self.meet(budget, lock, Caller::Transaction(reads)).await?;
-        if met == Met::Lives {
+        read_ts: u64,
+    ) -> Result<Resolution> {
+        let resolution = self
+            .try_resolve(budget, lock, Caller::Transaction(read_ts))
+            .await?;
+        if resolution == Resolution::Alive {
             let text = format!(
                 "transaction {} of another client holds key {:?}",
                 lock.lock_version,
-                self.shown(lock.key.clone())
+                self.user_key(lock.key.clone())
             );
-            budget.pause(Trouble::not_done(Wait::Grow, text)).await?;
+            budget
+                .backoff(Retry::not_executed(Backoff::Exponential, text))
+                .await?;
         }
-        Ok(met)
+        Ok(resolution)
     }
 }
 
 /// Builds a `ResolveLock` request.
-pub(super) fn resolving(
+pub(super) fn resolve_request(
     mut context: Box<Context>,
     keys: Vec<Bytes>,
     start_version: u64,

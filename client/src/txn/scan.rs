@@ -5,7 +5,7 @@
 
 use super::change::Change;
 use super::snapshot::Snapshot;
-use super::{TransactionResult, harmless};
+use super::{TransactionResult, without_effect};
 use crate::cursor::Cursor;
 use crate::error::Error;
 use crate::raw::{Pair, ScanOptions, expect, range};
@@ -21,7 +21,7 @@ const CALL: &str = "transaction scan";
 
 struct Scan {
     snapshot: Snapshot,
-    own: BTreeMap<Bytes, Change>,
+    buffered: BTreeMap<Bytes, Change>,
     options: ScanOptions,
     cursor: Cursor,
     remaining: usize,
@@ -58,7 +58,7 @@ impl Snapshot {
 
 pub(super) fn scan(
     snapshot: Snapshot,
-    own: BTreeMap<Bytes, Change>,
+    buffered: BTreeMap<Bytes, Change>,
     (start, end): (Bytes, Bytes),
     options: ScanOptions,
 ) -> BoxStream<'static, TransactionResult<Pair>> {
@@ -68,11 +68,11 @@ pub(super) fn scan(
     };
     let range = match range.is_empty() {
         true => range,
-        false => snapshot.shared.router.keyspace.command_range(&range),
+        false => snapshot.shared.router.keyspace.wire_range(&range),
     };
     let scan = Scan {
         snapshot,
-        own,
+        buffered,
         cursor: Cursor::new(range, options.reverse),
         remaining: options.limit.unwrap_or(usize::MAX),
         options,
@@ -96,8 +96,8 @@ impl Scan {
         loop {
             let limit = self.cursor.limit(self.remaining);
             let shared = &self.snapshot.shared;
-            let place = self.cursor.place(&shared.router.keyspace);
-            let sent = shared.router.send(&mut budget, &place, |context, _| {
+            let target = self.cursor.target(&shared.router.keyspace);
+            let sent = shared.router.send(&mut budget, &target, |context, _| {
                 let (start_key, end_key) = self.cursor.bounds();
                 ScanRequest {
                     context: self.snapshot.context(context),
@@ -113,24 +113,24 @@ impl Scan {
             });
             let (route, response) = match sent.await {
                 Err(Error::TooLarge { .. }) if limit > 1 => {
-                    self.cursor.ask_for_less(limit);
+                    self.cursor.shrink_page(limit);
                     continue;
                 }
-                sent => sent.map_err(harmless)?,
+                sent => sent.map_err(without_effect)?,
             };
             let response: ScanResponse = expect(&budget, response)?;
             if let Some(error) = response.error {
                 return Err(self.snapshot.failed(CALL, *error));
             }
             if let Some(error) = response.pairs.iter().find_map(|pair| pair.error.clone()) {
-                self.snapshot.get_past(&mut budget, *error).await?;
+                self.snapshot.handle_key_error(&mut budget, *error).await?;
                 continue;
             }
             let keyspace = &self.snapshot.shared.router.keyspace;
             let covered = self
                 .cursor
                 .advance(keyspace, &response.pairs, limit, &route);
-            let mut page = self.laid_over(response.pairs, &covered);
+            let mut page = self.overlay_writes(response.pairs, &covered);
             page.truncate(self.remaining);
             self.remaining -= page.len();
             return Ok(Some(page));
@@ -138,14 +138,14 @@ impl Scan {
     }
 
     /// Merges the buffered writes in `covered` into a page.
-    fn laid_over(&self, pairs: Vec<KvPair>, covered: &KeyRange) -> Vec<Pair> {
+    fn overlay_writes(&self, pairs: Vec<KvPair>, covered: &KeyRange) -> Vec<Pair> {
         let mut all: BTreeMap<Bytes, Bytes> = pairs
             .into_iter()
             .map(|pair| (pair.key, pair.value))
             .collect();
-        let own = self.own.range(covered.start.clone()..);
+        let buffered = self.buffered.range(covered.start.clone()..);
         for (key, change) in
-            own.take_while(|(key, _)| covered.end.is_empty() || **key < covered.end)
+            buffered.take_while(|(key, _)| covered.end.is_empty() || **key < covered.end)
         {
             match change.value() {
                 Some(_) if self.options.keys_only => all.insert(key.clone(), Bytes::new()),
@@ -153,13 +153,13 @@ impl Scan {
                 None => all.remove(key),
             };
         }
-        let shown = |(key, value)| Pair {
-            key: self.snapshot.shared.shown(key),
+        let user_key = |(key, value)| Pair {
+            key: self.snapshot.shared.user_key(key),
             value,
         };
         match self.options.reverse {
-            true => all.into_iter().rev().map(shown).collect(),
-            false => all.into_iter().map(shown).collect(),
+            true => all.into_iter().rev().map(user_key).collect(),
+            false => all.into_iter().map(user_key).collect(),
         }
     }
 }

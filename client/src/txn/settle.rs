@@ -8,10 +8,10 @@
 //!
 //! The primary is resolved first and the other keys in the background, so that the next resolver finds the status at once.
 
-use super::resolve::{Caller, resolving};
-use super::{Shared, TransactionClient, harmless};
+use super::resolve::{Caller, resolve_request};
+use super::{Shared, TransactionClient, without_effect};
 use crate::error::Result;
-use crate::routing::budget::{Budget, Effect};
+use crate::routing::budget::{Effect, RetryBudget};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
@@ -22,45 +22,45 @@ use yadkv_proto::kvrpcpb::{
 
 const CALL: &str = "transaction settlement";
 /// Secondary keys that a waiting caller reads in each attempt. If the transaction has ended only at others, it waits for the TTL.
-const LOOKS_MAX: usize = 256;
+const PROBES_MAX: usize = 256;
 
-pub(super) enum Settled {
+pub(super) enum AsyncStatus {
     /// The commit timestamp, or 0 if the transaction was rolled back.
     Ended(u64),
     /// The client may still prewrite keys.
     Open,
     /// A prewrite fell back to 2PC, so the primary alone decides.
-    InTwo,
+    TwoPhase,
 }
 
 impl Shared {
     /// Determines the status of an async-commit transaction, and resolves its locks if it has
     /// ended.
-    pub(super) async fn settle(
+    pub(super) async fn recover_async_commit(
         self: &Arc<Self>,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         primary: &LockInfo,
-        has_expired: bool,
-    ) -> Result<Settled> {
-        let status = match has_expired {
+        is_expired: bool,
+    ) -> Result<AsyncStatus> {
+        let status = match is_expired {
             true => self.check_secondaries(primary).await?,
             // A live client usually finishes within the first backoff.
-            false if !budget.has_waited() => Settled::Open,
-            false => self.look(budget, primary).await?,
+            false if !budget.has_waited() => AsyncStatus::Open,
+            false => self.probe_secondaries(budget, primary).await?,
         };
-        let Settled::Ended(commit) = status else {
+        let AsyncStatus::Ended(commit) = status else {
             return Ok(status);
         };
         let first = vec![primary.key.clone()];
-        if !self.end(budget, primary, first, commit).await? {
+        if !self.resolve_locks(budget, primary, first, commit).await? {
             // Another resolver finished first with a different status, which the next attempt
             // reads.
-            return Ok(Settled::Open);
+            return Ok(AsyncStatus::Open);
         }
         let (shared, others) = (self.clone(), primary.secondaries.clone());
         let start = primary.lock_version;
         let end_others = async move {
-            let make = |context, keys| resolving(context, keys, start, commit);
+            let make = |context, keys| resolve_request(context, keys, start, commit);
             let sent = shared
                 .router
                 .send_sharded(CALL, Effect::Checked, others, make);
@@ -68,37 +68,41 @@ impl Shared {
             let _ = sent.await;
         };
         self.router.runtime.spawn(end_others.boxed());
-        Ok(Settled::Ended(commit))
+        Ok(AsyncStatus::Ended(commit))
     }
 
     /// Looks for a secondary key at which the transaction has ended, and changes nothing.
-    async fn look(&self, budget: &Budget, primary: &LockInfo) -> Result<Settled> {
+    async fn probe_secondaries(
+        &self,
+        budget: &RetryBudget,
+        primary: &LockInfo,
+    ) -> Result<AsyncStatus> {
         let start = primary.lock_version;
         let keys: Vec<Bytes> = primary
             .secondaries
             .iter()
-            .take(LOOKS_MAX)
+            .take(PROBES_MAX)
             .cloned()
             .collect();
-        let looks = stream::iter(keys).map(async |key: Bytes| {
+        let probes = stream::iter(keys).map(async |key: Bytes| {
             let mut budget = budget.clone();
             match self.lock_at(&mut budget, &key).await? {
                 Some(lock) if lock.lock_version == start => Ok(None),
                 _ => self.ended_at(&mut budget, &key, start).await,
             }
         });
-        let looks: Vec<Option<u64>> = looks
+        let probes: Vec<Option<u64>> = probes
             .buffered(self.router.options.concurrency.max(1))
             .try_collect()
             .await?;
-        let ended = looks.into_iter().flatten().next();
-        Ok(ended.map_or(Settled::Open, Settled::Ended))
+        let ended = probes.into_iter().flatten().next();
+        Ok(ended.map_or(AsyncStatus::Open, AsyncStatus::Ended))
     }
 
     /// Returns the lock on a key, if any.
     pub(super) async fn lock_at(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         key: &Bytes,
     ) -> Result<Option<LockInfo>> {
         let request = |context| ScanLockRequest {
@@ -116,7 +120,12 @@ impl Shared {
 
     /// Returns the transaction's commit timestamp at a key, 0 for a rollback record, or `None` if
     /// there is neither.
-    async fn ended_at(&self, budget: &mut Budget, key: &Bytes, start: u64) -> Result<Option<u64>> {
+    async fn ended_at(
+        &self,
+        budget: &mut RetryBudget,
+        key: &Bytes,
+        start: u64,
+    ) -> Result<Option<u64>> {
         let request = |context| MvccGetByKeyRequest {
             context: Some(context),
             key: key.clone(),
@@ -127,15 +136,15 @@ impl Shared {
             return Err(budget.refused(response.error));
         }
         let writes = response.info.map_or(Vec::new(), |info| info.writes);
-        let own = writes.into_iter().find(|write| write.start_ts == start);
-        Ok(own.map(|own| match own.r#type() {
+        let record = writes.into_iter().find(|write| write.start_ts == start);
+        Ok(record.map(|record| match record.r#type() {
             Op::Rollback => 0,
-            _ => own.commit_ts,
+            _ => record.commit_ts,
         }))
     }
 
     /// Decides by `CheckSecondaryLocks`, after which a key that is not locked can never be.
-    async fn check_secondaries(&self, primary: &LockInfo) -> Result<Settled> {
+    async fn check_secondaries(&self, primary: &LockInfo) -> Result<AsyncStatus> {
         let make = |context, keys| {
             CheckSecondaryLocksRequest {
                 context: Some(context),
@@ -148,7 +157,7 @@ impl Shared {
         let others = primary.secondaries.clone();
         let sent = self.router.send_all(&mut budget, others, make).await;
         let (mut locks, mut ended) = (Vec::new(), None);
-        for (keys, answer) in sent.map_err(harmless)? {
+        for (keys, answer) in sent.map_err(without_effect)? {
             let response: CheckSecondaryLocksResponse = crate::raw::expect(&budget, answer)?;
             if let Some(error) = response.error {
                 return Err(budget.refused(format!("cannot check the secondary locks: {error:?}")));
@@ -160,9 +169,9 @@ impl Shared {
         }
         let times = locks.iter().map(|lock| lock.min_commit_ts);
         Ok(match ended {
-            Some(commit) => Settled::Ended(commit),
-            None if locks.iter().any(|lock| !lock.use_async_commit) => Settled::InTwo,
-            None => Settled::Ended(times.fold(primary.min_commit_ts, u64::max)),
+            Some(commit) => AsyncStatus::Ended(commit),
+            None if locks.iter().any(|lock| !lock.use_async_commit) => AsyncStatus::TwoPhase,
+            None => AsyncStatus::Ended(times.fold(primary.min_commit_ts, u64::max)),
         })
     }
 }
@@ -172,7 +181,7 @@ impl TransactionClient {
     #[doc(hidden)]
     pub async fn settle(&self, lock: LockInfo) -> Result<()> {
         let mut budget = self.shared.router.budget(CALL, Effect::Checked);
-        let attempt = self.shared.meet(&mut budget, &lock, Caller::Store);
+        let attempt = self.shared.try_resolve(&mut budget, &lock, Caller::Store);
         attempt.await.map(drop)
     }
 }

@@ -3,9 +3,9 @@
 //! A lock may belong to a transaction that commits at or below the snapshot's timestamp, so a read
 //! that encounters one resolves it and retries.
 
-use super::resolve::Met;
-use super::{Shared, TransactionError, TransactionResult, harmless};
-use crate::routing::budget::{Budget, Effect};
+use super::resolve::Resolution;
+use super::{Shared, TransactionError, TransactionResult, without_effect};
+use crate::routing::budget::{Effect, RetryBudget};
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -29,7 +29,7 @@ pub struct Snapshot {
     pub(super) shared: Arc<Shared>,
     timestamp: Timestamp,
     /// Transactions that will commit above this snapshot, whose locks reads may ignore.
-    later: Arc<Mutex<Vec<u64>>>,
+    pushed: Arc<Mutex<Vec<u64>>>,
 }
 
 impl Snapshot {
@@ -37,7 +37,7 @@ impl Snapshot {
         Self {
             shared,
             timestamp,
-            later: Arc::default(),
+            pushed: Arc::default(),
         }
     }
 
@@ -53,7 +53,7 @@ impl Snapshot {
     }
 
     pub(super) fn context(&self, mut context: Box<Context>) -> Option<Box<Context>> {
-        context.resolved_locks.clone_from(&self.later.lock());
+        context.resolved_locks.clone_from(&self.pushed.lock());
         Some(context)
     }
 
@@ -67,7 +67,7 @@ impl Snapshot {
     /// ```
     pub async fn get(&self, key: impl Into<Bytes>) -> TransactionResult<Option<Bytes>> {
         let call = "transaction get";
-        let key = self.shared.router.keyspace.command(&key.into());
+        let key = self.shared.router.keyspace.wire_key(&key.into());
         let mut budget = self.shared.router.budget(call, Effect::Read);
         loop {
             let request = |context| GetRequest {
@@ -82,7 +82,7 @@ impl Snapshot {
                 .await?;
             match response.error {
                 None => return Ok((!response.not_found).then_some(response.value)),
-                Some(error) => self.get_past(&mut budget, *error).await?,
+                Some(error) => self.handle_key_error(&mut budget, *error).await?,
             }
         }
     }
@@ -103,13 +103,13 @@ impl Snapshot {
         let keyspace = &self.shared.router.keyspace;
         let keys: Vec<Bytes> = keys
             .into_iter()
-            .map(|key| keyspace.command(&key.into()))
+            .map(|key| keyspace.wire_key(&key.into()))
             .collect();
-        let found = self.get_commands(keys.clone()).await?;
+        let found = self.get_wire_keys(keys.clone()).await?;
         Ok(keys.iter().map(|key| found.get(key).cloned()).collect())
     }
 
-    pub(super) async fn get_commands(
+    pub(super) async fn get_wire_keys(
         &self,
         mut keys: Vec<Bytes>,
     ) -> TransactionResult<BTreeMap<Bytes, Bytes>> {
@@ -153,32 +153,32 @@ impl Snapshot {
                 }
             }
             if let Some(error) = locked {
-                self.get_past(&mut budget, error).await?;
+                self.handle_key_error(&mut budget, error).await?;
             }
         }
         Ok(found)
     }
 
     /// Resolves the lock that blocked a read, so that it can be retried. Other errors are returned.
-    pub(super) async fn get_past(
+    pub(super) async fn handle_key_error(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         error: KeyError,
     ) -> TransactionResult<()> {
         let Some(lock) = &error.locked else {
             return Err(self.failed(budget.call, error));
         };
-        let met = self
+        let resolution = self
             .shared
-            .pass(budget, lock, self.timestamp.version())
+            .resolve_or_wait(budget, lock, self.timestamp.version())
             .await;
-        if met.map_err(harmless)? == Met::Later {
-            self.later.lock().push(lock.lock_version);
+        if resolution.map_err(without_effect)? == Resolution::Pushed {
+            self.pushed.lock().push(lock.lock_version);
         }
         Ok(())
     }
 
     pub(super) fn failed(&self, call: &'static str, error: KeyError) -> TransactionError {
-        TransactionError::of(call, error, &Bytes::new(), |key| self.shared.shown(key))
+        TransactionError::of(call, error, &Bytes::new(), |key| self.shared.user_key(key))
     }
 }

@@ -155,7 +155,7 @@ impl Transaction {
     /// ```
     pub async fn get(&self, key: impl Into<Bytes>) -> TransactionResult<Option<Bytes>> {
         let key = key.into();
-        match self.own(&key) {
+        match self.buffered(&key) {
             Some(change) => Ok(change.value().cloned()),
             None => self.snapshot().await?.get(key).await,
         }
@@ -176,12 +176,12 @@ impl Transaction {
     ) -> TransactionResult<Vec<Option<Bytes>>> {
         let keys: Vec<Bytes> = keys.into_iter().map(Into::into).collect();
         let keyspace = &self.0.shared.router.keyspace;
-        let others = keys.iter().filter(|key| self.own(key).is_none());
-        let others = others.map(|key| keyspace.command(key)).collect();
-        let found = self.snapshot().await?.get_commands(others).await?;
-        let value = |key: &Bytes| match self.own(key) {
+        let others = keys.iter().filter(|key| self.buffered(key).is_none());
+        let others = others.map(|key| keyspace.wire_key(key)).collect();
+        let found = self.snapshot().await?.get_wire_keys(others).await?;
+        let value = |key: &Bytes| match self.buffered(key) {
             Some(change) => change.value().cloned(),
-            None => found.get(&keyspace.command(key)).cloned(),
+            None => found.get(&keyspace.wire_key(key)).cloned(),
         };
         Ok(keys.iter().map(value).collect())
     }
@@ -205,21 +205,21 @@ impl Transaction {
         options: ScanOptions,
     ) -> BoxStream<'static, TransactionResult<Pair>> {
         let writes = self.0.writes.lock();
-        let own = writes.changes.iter();
-        let own = own.filter(|(_, change)| **change != Change::Lock);
-        let own = own
+        let buffered = writes.changes.iter();
+        let buffered = buffered.filter(|(_, change)| **change != Change::Lock);
+        let buffered = buffered
             .map(|(key, change)| (key.clone(), change.clone()))
             .collect();
         let (this, range) = (self.clone(), (start.into(), end.into()));
         let pairs = async move {
             let snapshot = this.snapshot().await?.clone();
-            Ok::<_, TransactionError>(super::scan::scan(snapshot, own, range, options))
+            Ok::<_, TransactionError>(super::scan::scan(snapshot, buffered, range, options))
         };
         stream::once(pairs).try_flatten().boxed()
     }
 
-    pub(super) fn own(&self, key: &[u8]) -> Option<Change> {
-        let key = self.0.shared.router.keyspace.command(key);
+    pub(super) fn buffered(&self, key: &[u8]) -> Option<Change> {
+        let key = self.0.shared.router.keyspace.wire_key(key);
         let change = self.0.writes.lock().changes.get(&key).cloned();
         change.filter(|change| *change != Change::Lock)
     }
@@ -247,7 +247,7 @@ impl Transaction {
     /// ```
     pub fn insert(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> TransactionResult<()> {
         let (key, value) = (key.into(), value.into());
-        match self.own(&key) {
+        match self.buffered(&key) {
             // This transaction has deleted the key, so a stored value does not matter.
             Some(Change::Delete) => self.change(&key, Change::Put(value)),
             Some(Change::Put(_) | Change::Insert(_)) => {
@@ -284,7 +284,7 @@ impl Transaction {
     /// ```
     pub fn lock(&self, key: impl Into<Bytes>) -> TransactionResult<()> {
         let key = key.into();
-        match self.own(&key) {
+        match self.buffered(&key) {
             Some(_) => Ok(()),
             None => self.change(&key, Change::Lock),
         }
@@ -299,7 +299,7 @@ impl Transaction {
             );
             return Err(Error::Refused { call, reason }.into());
         }
-        let key = self.0.shared.router.keyspace.command(key);
+        let key = self.0.shared.router.keyspace.wire_key(key);
         let mut writes = self.0.writes.lock();
         if writes.has_ended {
             return Err(ended(call));
