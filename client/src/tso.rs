@@ -6,8 +6,8 @@
 
 use crate::error::{Error, Result};
 use crate::options::Options;
-use crate::routing::budget::{Effect, RetryBudget};
 use crate::routing::pd::PdClient;
+use crate::routing::retry::{Effect, RetryBudget};
 use crate::runtime::Runtime;
 use futures::FutureExt;
 use futures::channel::oneshot;

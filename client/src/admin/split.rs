@@ -10,8 +10,8 @@
 use super::AdminClient;
 use crate::error::{Error, Result};
 use crate::routing::Target;
-use crate::routing::budget::{Effect, Failure};
 use crate::routing::cache::Route;
+use crate::routing::retry::{Effect, Failure};
 use bytes::Bytes;
 use std::sync::Arc;
 use yadkv_proto::api::{CUTS_MAX, StoreResponse};

@@ -1,7 +1,7 @@
 //! Chooses between the `BatchCommands` stream and a unary call for each store request.
 
 use super::call_error;
-use super::link::Connection;
+use super::connection::Connection;
 use crate::runtime::CallError;
 use tonic::Code;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
@@ -60,10 +60,10 @@ framed!(
 );
 
 pub(super) async fn unary(
-    link: &Connection,
+    connection: &Connection,
     request: StoreRequest,
 ) -> Result<StoreResponse, CallError> {
-    let (channel, generation) = link.channel().await?;
+    let (channel, generation) = connection.channel().await?;
     let mut operations = OperationsClient::new(channel.clone());
     let mut client = TikvClient::new(channel)
         .max_decoding_message_size(usize::MAX)
@@ -94,8 +94,8 @@ pub(super) async fn unary(
     );
     result.map_err(|status| {
         if status.code() == Code::Unavailable {
-            link.mark_broken(generation);
+            connection.mark_broken(generation);
         }
-        call_error(link, &status)
+        call_error(connection, &status)
     })
 }

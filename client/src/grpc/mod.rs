@@ -11,17 +11,17 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod calls;
-mod link;
-mod links;
+mod connection;
 mod pd;
+mod pool;
 mod stream;
 
 use crate::TlsFiles;
 use crate::runtime::{CallError, Runtime};
+use connection::Connection;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use link::Connection;
-use links::Pool;
+use pool::Pool;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -58,7 +58,7 @@ pub struct GrpcRuntime {
 }
 
 struct StoreConnection {
-    link: Arc<Connection>,
+    connection: Arc<Connection>,
     frames: BatchSender,
 }
 
@@ -80,15 +80,15 @@ impl GrpcRuntime {
         }
     }
 
-    fn link(&self, address: &str) -> Arc<Connection> {
+    fn connection(&self, address: &str) -> Arc<Connection> {
         Arc::new(Connection::new(address, &self.tls))
     }
 
     fn store_connection(&self, address: &str) -> StoreConnection {
-        let link = self.link(address);
+        let connection = self.connection(address);
         StoreConnection {
-            frames: BatchSender::new(&self.handle, link.clone()),
-            link,
+            frames: BatchSender::new(&self.handle, connection.clone()),
+            connection,
         }
     }
 }
@@ -140,9 +140,9 @@ impl Runtime for GrpcRuntime {
         request: PdRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
-        let make = || pd::PdConnection::new(self.link(address));
-        let link = self.pds.with(address, make, Arc::clone);
-        async move { within(timeout, link.call(request)).await }.boxed()
+        let make = || pd::PdConnection::new(self.connection(address));
+        let connection = self.pds.with(address, make, Arc::clone);
+        async move { within(timeout, connection.call(request)).await }.boxed()
     }
 
     fn store(
@@ -152,28 +152,30 @@ impl Runtime for GrpcRuntime {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
         let make = || self.store_connection(address);
-        self.stores
-            .with(address, make, |link| call_store(link, request, timeout))
+        self.stores.with(address, make, |connection| {
+            call_store(connection, request, timeout)
+        })
     }
 }
 
 fn call_store(
-    link: &Arc<StoreConnection>,
+    connection: &Arc<StoreConnection>,
     request: StoreRequest,
     timeout: Duration,
 ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
     match calls::framed(request) {
         // Enqueueing immediately keeps the command out of the returned future.
-        Ok(command) => match link.frames.enqueue(command) {
+        Ok(command) => match connection.frames.enqueue(command) {
             Ok(answer) => answer.within(timeout).boxed(),
             Err(call) => {
-                let link = link.clone();
-                async move { link.frames.call_when_ready(call, timeout).await }.boxed()
+                let connection = connection.clone();
+                async move { connection.frames.call_when_ready(call, timeout).await }.boxed()
             }
         },
         Err(request) => {
-            let link = link.clone();
-            async move { within(timeout, calls::unary(&link.link, *request)).await }.boxed()
+            let connection = connection.clone();
+            async move { within(timeout, calls::unary(&connection.connection, *request)).await }
+                .boxed()
         }
     }
 }
@@ -193,8 +195,8 @@ fn timed_out(timeout: Duration) -> CallError {
 }
 
 /// Classifies a gRPC status by whether the request may have been executed.
-fn call_error(link: &Connection, status: &Status) -> CallError {
-    let text = format!("{:?}: {}", status.code(), link.explain(status));
+fn call_error(connection: &Connection, status: &Status) -> CallError {
+    let text = format!("{:?}: {}", status.code(), connection.explain(status));
     match status.code() {
         Code::Unimplemented => CallError::NotServed(text),
         Code::InvalidArgument

@@ -4,7 +4,7 @@
 //! response can never reach the wrong caller.
 
 use super::call_error;
-use super::link::Connection;
+use super::connection::Connection;
 use crate::runtime::CallError;
 use std::sync::Arc;
 use tokio::sync::{Mutex, mpsc};
@@ -17,7 +17,7 @@ use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::{TsoRequest, TsoResponse};
 
 pub(super) struct PdConnection {
-    link: Arc<Connection>,
+    connection: Arc<Connection>,
     tso: Mutex<Option<TsoStream>>,
 }
 
@@ -27,15 +27,15 @@ struct TsoStream {
 }
 
 impl PdConnection {
-    pub(super) fn new(link: Arc<Connection>) -> Self {
+    pub(super) fn new(connection: Arc<Connection>) -> Self {
         Self {
-            link,
+            connection,
             tso: Mutex::new(None),
         }
     }
 
     pub(super) async fn call(&self, request: PdRequest) -> Result<PdResponse, CallError> {
-        let (channel, generation) = self.link.channel().await?;
+        let (channel, generation) = self.connection.channel().await?;
         let result = match request {
             PdRequest::Tso(request) => self.timestamps(channel, request).await,
             request => unary(channel, request).await,
@@ -43,9 +43,9 @@ impl PdConnection {
         result.map_err(|failure| match failure {
             Failure::Status(status) => {
                 if status.code() == Code::Unavailable {
-                    self.link.mark_broken(generation);
+                    self.connection.mark_broken(generation);
                 }
-                call_error(&self.link, &status)
+                call_error(&self.connection, &status)
             }
             Failure::Stream(error) => error,
         })

@@ -8,7 +8,7 @@
 //! the stream ends, pending commands fail with `Lost` and the next command opens a new stream.
 //! Commands that were still queued can fail only with `NotSent` or their timeout.
 
-use super::link::Connection;
+use super::connection::Connection;
 use super::{call_error, calls, timed_out};
 use crate::runtime::CallError;
 use parking_lot::Mutex;
@@ -51,10 +51,10 @@ pub(super) struct BatchSender {
 }
 
 impl BatchSender {
-    pub(super) fn new(handle: &tokio::runtime::Handle, link: Arc<Connection>) -> Self {
+    pub(super) fn new(handle: &tokio::runtime::Handle, connection: Arc<Connection>) -> Self {
         let (queue, calls) = mpsc::channel(QUEUE_MAX);
         // The task ends when the queue's sender is dropped.
-        handle.spawn(send_all(link, calls));
+        handle.spawn(send_all(connection, calls));
         Self { queue }
     }
 
@@ -105,7 +105,7 @@ struct Stream {
     next_id: u64,
 }
 
-async fn send_all(link: Arc<Connection>, mut calls: mpsc::Receiver<Call>) {
+async fn send_all(connection: Arc<Connection>, mut calls: mpsc::Receiver<Call>) {
     let mut stream: Option<Stream> = None;
     let mut batch = Vec::with_capacity(FRAME_COMMANDS_MAX);
     while calls.recv_many(&mut batch, FRAME_COMMANDS_MAX).await > 0 {
@@ -118,9 +118,9 @@ async fn send_all(link: Arc<Connection>, mut calls: mpsc::Receiver<Call>) {
         }
         batch.retain(|call| !call.reply.is_closed());
         if stream.as_ref().is_none_or(Stream::ended) {
-            match link.channel().await {
+            match connection.channel().await {
                 Ok((channel, generation)) => {
-                    stream = Some(Stream::open(channel, link.clone(), generation));
+                    stream = Some(Stream::open(channel, connection.clone(), generation));
                 }
                 Err(error) => {
                     fail(batch.drain(..).map(|call| call.reply), &error);
@@ -150,11 +150,11 @@ fn fail(replies: impl Iterator<Item = Reply>, error: &CallError) {
 }
 
 impl Stream {
-    fn open(channel: Channel, link: Arc<Connection>, generation: u64) -> Self {
+    fn open(channel: Channel, connection: Arc<Connection>, generation: u64) -> Self {
         let (frames, outgoing) = mpsc::channel(FRAMES_MAX);
         let pending: Pending = Arc::new(Mutex::new(Some(FxHashMap::default())));
         let receiver = Receiver {
-            link,
+            connection,
             generation,
             pending: pending.clone(),
         };
@@ -221,7 +221,7 @@ fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
 
 /// The task that dispatches the responses of one stream.
 struct Receiver {
-    link: Arc<Connection>,
+    connection: Arc<Connection>,
     generation: u64,
     pending: Pending,
 }
@@ -231,12 +231,12 @@ impl Receiver {
         let error = match self.receive(channel, outgoing).await {
             Ok(()) => CallError::Lost("the store ended the stream".into()),
             // Even after a rejection, some pending commands may have been executed.
-            Err(status) => match call_error(&self.link, &status) {
+            Err(status) => match call_error(&self.connection, &status) {
                 CallError::NotServed(text) => CallError::NotServed(text),
                 error => CallError::Lost(error.to_string()),
             },
         };
-        self.link.mark_broken(self.generation);
+        self.connection.mark_broken(self.generation);
         let pending = self.pending.lock().take().unwrap_or_default();
         fail(pending.into_values(), &error);
     }

@@ -2,7 +2,7 @@
 
 use super::{RawClient, no_error, no_pair_error};
 use crate::error::{Error, Result};
-use crate::routing::budget::Effect;
+use crate::routing::retry::Effect;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use yadkv_proto::api::StoreResponse;

@@ -12,7 +12,7 @@ pub use range::Checksum;
 pub use scan::ScanOptions;
 
 use crate::error::{Error, Result};
-use crate::routing::budget::{Effect, RetryBudget};
+use crate::routing::retry::{Effect, RetryBudget};
 use crate::routing::{Router, Target};
 use bytes::Bytes;
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 use super::{RawClient, expect, no_error, range};
 use crate::error::Result;
 use crate::routing::Target;
-use crate::routing::budget::{Effect, RetryBudget};
+use crate::routing::retry::{Effect, RetryBudget};
 use bytes::Bytes;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::key::{KeyRange, min_end};

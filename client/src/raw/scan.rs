@@ -7,7 +7,7 @@ use super::{Pair, RawClient, expect, no_pair_error, range};
 use crate::cursor::Cursor;
 use crate::error::{Error, Result};
 use crate::routing::Router;
-use crate::routing::budget::Effect;
+use crate::routing::retry::Effect;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};

@@ -4,23 +4,23 @@
 //! the presumed leader. A region error corrects the cache, and a transport failure selects the next
 //! peer. The router then backs off and retries until the call's deadline.
 
-pub(crate) mod budget;
 pub(crate) mod cache;
 #[cfg(test)]
 mod merge_tests;
 pub(crate) mod pd;
 mod region_error;
+pub(crate) mod retry;
 mod shard;
 
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::options::Options;
 use crate::runtime::{CallError, Runtime};
-use budget::{Backoff, Effect, Failure, Retry, RetryBudget};
 use bytes::Bytes;
 use cache::{RegionCache, Route};
 use parking_lot::Mutex;
 use pd::PdClient;
+use retry::{Backoff, Effect, Failure, Retry, RetryBudget};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use yadkv_proto::api::{GetPrevRegion, GetPrevRegionResponse, StoreRequest, StoreResponse};

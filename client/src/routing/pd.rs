@@ -6,7 +6,7 @@
 //!
 //! Concurrent failures share one discovery, and members of another cluster are ignored.
 
-use super::budget::{Backoff, Retry, RetryBudget};
+use super::retry::{Backoff, Retry, RetryBudget};
 use crate::error::Error;
 use crate::runtime::{CallError, Runtime};
 use futures::StreamExt;

@@ -4,8 +4,8 @@
 //! After any other error, including an unknown one, it may have been executed.
 
 use super::Router;
-use super::budget::{Backoff, Failure, Retry, RetryBudget};
 use super::cache::Route;
+use super::retry::{Backoff, Failure, Retry, RetryBudget};
 use crate::error::Error;
 use std::cmp::Ordering;
 use std::time::Duration;

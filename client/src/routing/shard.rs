@@ -4,8 +4,8 @@
 //! region and `Options::concurrency` in total are in flight, because more would only delay other
 //! clients.
 
-use super::budget::{Backoff, Effect, Failure, Retry, RetryBudget};
 use super::cache::Route;
+use super::retry::{Backoff, Effect, Failure, Retry, RetryBudget};
 use super::{Router, Target};
 use crate::error::{Error, Result};
 use bytes::Bytes;

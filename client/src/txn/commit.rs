@@ -14,12 +14,12 @@
 //! an earlier attempt is still in flight, because that attempt will encounter the same conflict.
 
 use super::change::Change;
-use super::resolve::{Resolution, SMALL_TXN_KEYS};
+use super::lock_resolver::{Resolution, SMALL_TXN_KEYS};
 use super::transaction::{Inner, Locks, Transaction, ended};
 use super::{Shared, TransactionError, TransactionResult, without_effect};
 use crate::error::Error;
 use crate::raw::expect;
-use crate::routing::budget::{Effect, RetryBudget};
+use crate::routing::retry::{Effect, RetryBudget};
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use futures::future::{Either, select};

@@ -11,10 +11,9 @@ mod background;
 mod change;
 mod commit;
 mod error;
-mod for_update;
-mod resolve;
+mod lock_resolver;
+mod pessimistic;
 mod scan;
-mod settle;
 mod snapshot;
 mod transaction;
 
@@ -25,12 +24,12 @@ pub use transaction::{Savepoint, Transaction};
 
 use crate::error::{Error, Result};
 use crate::raw::expect;
-use crate::routing::budget::{Backoff, Effect, Retry, RetryBudget};
+use crate::routing::retry::{Backoff, Effect, Retry, RetryBudget};
 use crate::routing::{Router, Target};
 use crate::tso::{Timestamp, Tso};
 use background::Background;
 use bytes::Bytes;
-use resolve::StatusCache;
+use lock_resolver::StatusCache;
 use std::sync::Arc;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::Context;

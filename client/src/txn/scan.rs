@@ -9,7 +9,7 @@ use super::{TransactionResult, without_effect};
 use crate::cursor::Cursor;
 use crate::error::Error;
 use crate::raw::{Pair, ScanOptions, expect, range};
-use crate::routing::budget::Effect;
+use crate::routing::retry::Effect;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};

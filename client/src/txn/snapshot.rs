@@ -3,9 +3,9 @@
 //! A lock may belong to a transaction that commits at or below the snapshot's timestamp, so a read
 //! that encounters one resolves it and retries.
 
-use super::resolve::Resolution;
+use super::lock_resolver::Resolution;
 use super::{Shared, TransactionError, TransactionResult, without_effect};
-use crate::routing::budget::{Effect, RetryBudget};
+use crate::routing::retry::{Effect, RetryBudget};
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -31,8 +31,8 @@ impl<T> Pool<T> {
         make: impl FnOnce() -> T,
         call: impl FnOnce(&Arc<T>) -> R,
     ) -> R {
-        if let Some(link) = self.known.load().get(address) {
-            return call(link);
+        if let Some(connection) = self.known.load().get(address) {
+            return call(connection);
         }
         call(&self.add(address, make))
     }
@@ -40,18 +40,18 @@ impl<T> Pool<T> {
     fn add(&self, address: &str, make: impl FnOnce() -> T) -> Arc<T> {
         let _guard = self.adding.lock();
         let known = self.known.load();
-        if let Some(link) = known.get(address) {
-            return link.clone();
+        if let Some(connection) = known.get(address) {
+            return connection.clone();
         }
-        let link = Arc::new(make());
-        let mut links = BTreeMap::from([(address.to_owned(), link.clone())]);
-        for (address, link) in known.iter() {
-            if known.len() < CONNECTIONS_MAX || Arc::strong_count(link) > 1 {
-                links.insert(address.clone(), link.clone());
+        let connection = Arc::new(make());
+        let mut pool = BTreeMap::from([(address.to_owned(), connection.clone())]);
+        for (address, connection) in known.iter() {
+            if known.len() < CONNECTIONS_MAX || Arc::strong_count(connection) > 1 {
+                pool.insert(address.clone(), connection.clone());
             }
         }
-        self.known.store(Arc::new(links));
-        link
+        self.known.store(Arc::new(pool));
+        connection
     }
 }
 
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn concurrent_threads_share_one_connection() {
-        let (links, made, together) = (Pool::new(), AtomicUsize::new(0), Barrier::new(4));
+        let (pool, made, together) = (Pool::new(), AtomicUsize::new(0), Barrier::new(4));
         let make = || {
             std::thread::yield_now();
             made.fetch_add(1, Ordering::Relaxed)
@@ -71,7 +71,7 @@ mod tests {
         let call_all = || {
             for address in 0..200 {
                 together.wait();
-                links.with(&address.to_string(), make, |_| ());
+                pool.with(&address.to_string(), make, |_| ());
             }
         };
         std::thread::scope(|threads| (0..4).for_each(|_| drop(threads.spawn(call_all))));
@@ -80,14 +80,14 @@ mod tests {
 
     #[test]
     fn a_full_pool_drops_idle_connections() {
-        let links = Pool::new();
-        let held = links.with("held", || 0, Arc::clone);
+        let pool = Pool::new();
+        let held = pool.with("held", || 0, Arc::clone);
         for address in 1..CONNECTIONS_MAX {
-            links.with(&address.to_string(), || address, |_| ());
+            pool.with(&address.to_string(), || address, |_| ());
         }
-        assert_eq!(links.known.load().len(), CONNECTIONS_MAX);
-        links.with("one more", || CONNECTIONS_MAX, |_| ());
-        assert!(links.known.load().keys().eq(["held", "one more"]));
-        assert!(links.with("held", || 1, |link| Arc::ptr_eq(link, &held)));
+        assert_eq!(pool.known.load().len(), CONNECTIONS_MAX);
+        pool.with("one more", || CONNECTIONS_MAX, |_| ());
+        assert!(pool.known.load().keys().eq(["held", "one more"]));
+        assert!(pool.with("held", || 1, |connection| Arc::ptr_eq(connection, &held)));
     }
 }

@@ -7,7 +7,7 @@
 use super::commit::{HEARTBEAT_INTERVAL, heartbeat, ttl_ms};
 use super::transaction::{Inner, ended};
 use super::{Transaction, TransactionError, TransactionResult, without_effect};
-use crate::routing::budget::Effect;
+use crate::routing::retry::Effect;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::try_join_all;

@@ -8,10 +8,10 @@
 //!
 //! The primary is resolved first and the other keys in the background, so that the next resolver finds the status at once.
 
-use super::resolve::{Caller, resolve_request};
-use super::{Shared, TransactionClient, without_effect};
+use super::{Caller, resolve_request};
 use crate::error::Result;
-use crate::routing::budget::{Effect, RetryBudget};
+use crate::routing::retry::{Effect, RetryBudget};
+use crate::txn::{Shared, TransactionClient, without_effect};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::sync::Arc;

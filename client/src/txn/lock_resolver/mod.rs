@@ -1,16 +1,18 @@
 //! The lock resolver: looks up the status of the transaction that holds a lock, and removes the lock if that transaction has ended.
 //!
 //! The status comes from the transaction's primary key. If the transaction is alive, a reader pushes its `min_commit_ts` and reads
-//! past the lock, and a writer waits. An async-commit primary lock is handled by [`super::settle`].
+//! past the lock, and a writer waits. An async-commit primary lock is handled by [`async_commit`].
 //!
 //! A pessimistic lock proves nothing about its transaction, because client-go may have chosen another primary since it took the lock.
 //! Such a lock is rolled back alone, and the status of the key that it names is never cached.
 
+mod async_commit;
+
 use super::Shared;
-use super::settle::AsyncStatus;
 use crate::error::Result;
 use crate::planted::{self, Planted};
-use crate::routing::budget::{Backoff, Retry, RetryBudget};
+use crate::routing::retry::{Backoff, Retry, RetryBudget};
+use async_commit::AsyncStatus;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
