@@ -4,8 +4,8 @@ use prost_types::field_descriptor_proto::Label;
 use std::error::Error;
 use std::path::PathBuf;
 
-/// Large messages: one is in every request, the others in hardly any answer. Behind a pointer, what holds them moves
-/// through queues and futures at a tenth of the size.
+/// Large message types that are boxed, so that requests and responses stay cheap to move through
+/// queues and futures.
 const BOXED: [&str; 8] = [
     ".kvrpcpb.Context",
     ".errorpb.Error",
@@ -16,7 +16,7 @@ const BOXED: [&str; 8] = [
     ".yadkvpb.StateMessage",
     ".yadkvpb.CheckMessage",
 ];
-/// Likewise single fields: hardly any message between stores, or command of a log, has them.
+/// Large, rarely set fields that are boxed for the same reason.
 const BOXED_FIELDS: [&str; 3] = [
     ".yadkvpb.Envelope.region",
     ".yadkvpb.Command.operation.prepare_merge",

@@ -1,23 +1,17 @@
-//! Every unary call of the two services as one value, so that a request can be routed, retried, framed or
-//! simulated without knowing which it is.
+//! Enums of all store and PD requests, so that routing, retries and the simulation can treat them
+//! uniformly.
 //!
-//! *Place*: the gRPC services turn a method call or a batch-stream command into a [`StoreRequest`] or
-//! [`PdRequest`]; the cores answer with the response of the same name; the SDK sends the same values, over
-//! gRPC or over the simulated network.
-//!
-//! *Invariants*: the response to a request has the variant of the same name.
-//!
-//! *Next stop*: `storage-node/core`, where a [`StoreRequest`] is answered.
+//! A request's response is the variant with the same name.
 
 use crate::{keyspacepb, kvrpcpb, pdpb, yadkvpb};
 use prost::Message;
 
-/// Under this name a store tells in its heartbeats how long syncs of its log take, microseconds (`StoreStats::op_latencies`).
+/// The key in `StoreStats::op_latencies` for the latency of Raft log syncs, in microseconds.
 pub const LOG_SYNC: &str = "log sync";
-/// Likewise for how long a write to its log has hung, if one does.
+/// The key in `StoreStats::op_latencies` for the age of a hung Raft log write, in microseconds.
 pub const LOG_HANG: &str = "log hang";
 
-/// Keys at which a region is cut at once.
+/// The maximum number of split keys in one request.
 pub const CUTS_MAX: usize = 1024;
 
 macro_rules! calls {
@@ -28,7 +22,7 @@ macro_rules! calls {
         #[allow(clippy::large_enum_variant)]
         pub enum $request { $($name($in)),* }
 
-        #[doc = concat!("The answer to the [`", stringify!($request), "`] of the same name.")]
+        #[doc = concat!("The response to the [`", stringify!($request), "`] of the same name.")]
         #[derive(Clone, Debug, PartialEq)]
         #[allow(clippy::large_enum_variant)]
         pub enum $response { $($name($out)),* }
@@ -37,12 +31,12 @@ macro_rules! calls {
             /// The names of all calls.
             pub const NAMES: &'static [&'static str] = &[$(stringify!($name)),*];
 
-            /// The call's name, as metrics and logs show it.
+            /// Returns the name that metrics and logs use.
             pub fn name(&self) -> &'static str {
                 Self::NAMES[self.number()]
             }
 
-            /// The place of its name in [`Self::NAMES`]: quicker to look up by.
+            /// Returns the call's index in [`Self::NAMES`].
             pub fn number(&self) -> usize {
                 enum Number { $($name),* }
                 match self { $(Self::$name(_) => Number::$name as usize),* }
@@ -50,7 +44,7 @@ macro_rules! calls {
         }
 
         impl $response {
-            /// The call's name.
+            /// Returns the name that metrics and logs use.
             pub fn name(&self) -> &'static str {
                 match self { $(Self::$name(_) => stringify!($name)),* }
             }
@@ -77,7 +71,7 @@ macro_rules! calls {
 
 calls! {
     // ANCHOR: store-calls
-    /// A call that a store answers.
+    /// A request to a store.
     StoreRequest / StoreResponse {
         RawGet(kvrpcpb::RawGetRequest) -> kvrpcpb::RawGetResponse,
         RawBatchGet(kvrpcpb::RawBatchGetRequest) -> kvrpcpb::RawBatchGetResponse,
@@ -119,7 +113,7 @@ calls! {
 }
 
 calls! {
-    /// A call that a placement driver answers; stream conversations appear as one value a message.
+    /// A request to PD. Each message of a stream is one request.
     PdRequest / PdResponse {
         GetMembers(pdpb::GetMembersRequest) -> pdpb::GetMembersResponse,
         GetClusterInfo(pdpb::GetClusterInfoRequest) -> pdpb::GetClusterInfoResponse,
@@ -173,19 +167,19 @@ calls! {
 macro_rules! sizes {
     ($($name:ident),* $(,)?) => {
         impl StoreRequest {
-            /// Bytes of the request on the wire.
+            /// Returns the encoded size.
             pub fn encoded_len(&self) -> usize {
                 match self { $(Self::$name(request) => request.encoded_len(),)* }
             }
         }
 
         impl StoreResponse {
-            /// Bytes of the response on the wire.
+            /// Returns the encoded size.
             pub fn encoded_len(&self) -> usize {
                 match self { $(Self::$name(response) => response.encoded_len(),)* }
             }
 
-            /// Adds those bytes.
+            /// Appends the encoded response.
             pub fn encode(&self, bytes: &mut Vec<u8>) {
                 match self { $(Self::$name(response) => response.encode_raw(bytes),)* }
             }
@@ -200,25 +194,25 @@ sizes! {
     KvPessimisticRollback, SplitRegion, CheckRegion, Sweep, UnsafeDestroyRange, GetStoreSafeTs, GetHealthFeedback,
 }
 
-/// The largest request by far travels behind a pointer.
+/// Prewrite is boxed because it is by far the largest request.
 impl From<kvrpcpb::PrewriteRequest> for StoreRequest {
     fn from(request: kvrpcpb::PrewriteRequest) -> Self {
         Box::new(request).into()
     }
 }
 
-/// GetPrevRegion takes the message of GetRegion; the wrapper keeps the two calls apart.
+/// A `GetPrevRegion` request, which shares its message type with `GetRegion`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GetPrevRegion(pub pdpb::GetRegionRequest);
 
-/// GetPrevRegion answers with the message of GetRegion.
+/// A `GetPrevRegion` response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GetPrevRegionResponse(pub pdpb::GetRegionResponse);
 
-/// LoadKeyspaceByID answers with the message of LoadKeyspace.
+/// A `LoadKeyspaceByID` response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LoadKeyspaceById(pub keyspacepb::LoadKeyspaceResponse);
 
-/// GetRegionByID answers with the message of GetRegion.
+/// A `GetRegionByID` response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GetRegionById(pub pdpb::GetRegionResponse);

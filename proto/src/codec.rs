@@ -1,15 +1,11 @@
-//! The memcomparable form of a key (`proto/README.md`, Which keys travel where), and what may be a border among them.
+//! The memcomparable key encoding, and the rules for region boundaries ("borders" in item names).
 //!
-//! *Place*: stores map transactional and V2 keys into region space with [`encode`]; whoever cuts regions asks
-//! [`is_legal_border`]; the SDK reads borders through [`ceil`].
+//! Transactional keys and API V2 keys are encoded to form routing keys. The encoding splits a key
+//! into groups of 8 bytes, each followed by the marker `FF`. The last group has 0 to 7 bytes, is
+//! padded with zeros, and has the marker `FF - padding`. So `encode("")` is
+//! `00 00 00 00 00 00 00 00 F7`.
 //!
-//! *Bytes*: groups of 8, each followed by `FF`; the last group (0 to 7 bytes) is zero-padded to 8 and
-//! followed by `FF - padding`. `encode("")` = `00 00 00 00 00 00 00 00 F7`.
-//!
-//! *Invariants*: order and prefix-freeness are kept: `a < b` iff `encode(a) < encode(b)`, and no encoding is
-//! a proper prefix of another.
-//!
-//! *Next stop*: `engine`.
+//! The encoding preserves order, and no encoding is a proper prefix of another.
 
 use crate::key::KeyRange;
 use crate::metapb::Region;
@@ -18,21 +14,21 @@ use bytes::{BufMut, Bytes, BytesMut};
 const GROUP: usize = 8;
 const MARK_FULL: u8 = 0xFF;
 
-/// Why some bytes are no memcomparable encoding.
+/// An invalid memcomparable encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The bytes end inside a group or right after a full one.
-    #[error("memcomparable key ends early: refuse the key")]
+    #[error("memcomparable key is truncated")]
     Short,
-    /// A mark or padding byte cannot stand where it stands.
-    #[error("memcomparable key has a bad mark or padding at byte {0}: refuse the key")]
+    /// The marker at this offset, or its padding, is invalid.
+    #[error("memcomparable key has a bad marker or padding at byte {0}")]
     Malformed(usize),
     /// Bytes follow the last group.
-    #[error("memcomparable key has bytes after its end, from byte {0}: refuse the key")]
+    #[error("memcomparable key has bytes after its end, from byte {0}")]
     Trailing(usize),
 }
 
-/// Length of the encoding of a key of `length` bytes.
+/// Returns the encoded length of a key of `length` bytes.
 pub const fn encoded_len(length: usize) -> usize {
     (length / GROUP + 1) * (GROUP + 1)
 }
@@ -60,7 +56,7 @@ pub fn decode(encoded: &[u8]) -> Result<Bytes, DecodeError> {
     Ok(out.freeze())
 }
 
-/// [`decode`] behind what is in `out` already; after an error, part of the key is there.
+/// Appends the decoded key to `out`. An error may leave part of the key there.
 pub fn decode_into(encoded: &[u8], out: &mut BytesMut) -> Result<(), DecodeError> {
     let mut position = 0;
     loop {
@@ -90,12 +86,13 @@ pub fn decode_into(encoded: &[u8], out: &mut BytesMut) -> Result<(), DecodeError
     }
 }
 
-/// Whether `bytes` are exactly one encoding.
+/// Returns whether `bytes` are exactly one encoding.
 pub fn is_encoded(bytes: &[u8]) -> bool {
     decode(bytes).is_ok()
 }
 
-/// The part of region space that belongs to a keyspace of API V2: `r` has its raw keys, `x` its transactional ones. DEFAULT is 0.
+/// Returns the routing key range of an API V2 keyspace. The mode is `r` for raw keys or `x` for
+/// transactional keys.
 pub fn keyspace(mode: u8, id: u16) -> KeyRange {
     let begins = |id: u32| {
         let [_, high, middle, low] = id.to_be_bytes();
@@ -104,18 +101,18 @@ pub fn keyspace(mode: u8, id: u16) -> KeyRange {
     KeyRange::new(begins(id.into()), begins(u32::from(id) + 1))
 }
 
-/// The part that all of them have.
+/// Returns the range that all keyspaces of one mode occupy.
 pub fn keyspaces(mode: u8) -> KeyRange {
     KeyRange::new(encode(&[mode, 0]), encode(&[mode, 1]))
 }
 
-/// Where the regions of a keyspace begin, and those behind it.
+/// Returns the start and end of a keyspace's raw range, then those of its transactional range.
 pub fn keyspace_borders(id: u16) -> [Bytes; 4] {
     let (raw, transactional) = (keyspace(b'r', id), keyspace(b'x', id));
     [raw.start, raw.end, transactional.start, transactional.end]
 }
 
-/// Length of the encoding that `bytes` begin with. There is one at most.
+/// Returns the length of the encoding that is a prefix of `bytes`, if there is one.
 pub fn encoding_in_front(bytes: &[u8]) -> Option<usize> {
     let groups = bytes.chunks_exact(GROUP + 1);
     let full = groups.take_while(|group| group[GROUP] == MARK_FULL).count();
@@ -124,10 +121,10 @@ pub fn encoding_in_front(bytes: &[u8]) -> Option<usize> {
     is_encoded(last).then_some(length)
 }
 
-/// Whether a region may begin or end at `border`.
+/// Returns whether a key may be a region boundary.
 ///
-/// A key stored under an encoded key (a version, a raw V2 pair) begins with the encoding; a border behind it would cut
-/// between keys that belong together. And V2 clients decode the borders of their keyspace: nothing but encodings there.
+/// A boundary must not extend an encoding, because it could separate the rows of one user key.
+/// Within a keyspace it must be an encoding, because API V2 clients decode boundaries.
 pub fn is_legal_border(border: &[u8]) -> bool {
     match encoding_in_front(border) {
         Some(length) => length == border.len(),
@@ -139,8 +136,10 @@ fn is_in(border: &[u8], part: impl Fn(u8) -> KeyRange) -> bool {
     matches!(border, [mode @ (b'r' | b'x'), 0, ..] if part(*mode).contains(border))
 }
 
-/// A region as everybody is shown it: as it is. Only a border inside a keyspace that is no encoding, which clusters
-/// begun with release 0.1 may have, becomes the encoding above it: it parts the keyspace's keys in the same way.
+/// Returns a region as clients see it.
+///
+/// Boundaries are unchanged, with one exception. A cluster created by the first release may have an
+/// undecodable boundary in the `DEFAULT` keyspace, which is rounded up with [`ceil`].
 pub fn shown(mut region: Region) -> Region {
     for border in [&mut region.start_key, &mut region.end_key] {
         *border = shown_border(border);
@@ -148,7 +147,7 @@ pub fn shown(mut region: Region) -> Region {
     region
 }
 
-/// One border of [`shown`].
+/// Applies [`shown`] to one boundary.
 pub fn shown_border(border: &Bytes) -> Bytes {
     if is_in(border, |mode| keyspace(mode, 0)) && encoding_in_front(border).is_none() {
         return ceil(border);
@@ -156,10 +155,10 @@ pub fn shown_border(border: &Bytes) -> Bytes {
     border.clone()
 }
 
-/// The least encoding that is not below `border`.
+/// Returns the smallest encoding that is not below `boundary`. An empty boundary remains empty.
 ///
-/// No encoding lies between the two, so encoded keys are tiled identically by both. There always is one, since
-/// a long enough row of full `FF` groups is above any bytes. Empty (an infinite border) stays empty.
+/// No encoding lies between the two, so they partition encoded keys identically. A result always
+/// exists, because enough full groups of `FF` sort above any input.
 pub fn ceil(border: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(border.len() + 2 * (GROUP + 1));
     let mut rest = border;
@@ -167,14 +166,14 @@ pub fn ceil(border: &[u8]) -> Bytes {
         return Bytes::new();
     }
     loop {
-        // The same data bytes can always be kept: a full group may go on with anything.
+        // The data bytes can always be kept, because any group may follow a full one.
         let data_len = rest.len().min(GROUP);
         out.put_slice(&rest[..data_len]);
         out.put_bytes(0, GROUP - data_len);
         let group = &out[out.len() - GROUP..];
         let zeros = group.iter().rev().take_while(|byte| **byte == 0).count();
         let Some((wanted, after)) = rest[data_len..].split_first() else {
-            // Nothing of the border is left: the least mark is the one with the most padding.
+            // The input is exhausted, and the smallest marker is the one with the most padding.
             put_end(&mut out, zeros);
             return out.freeze();
         };
@@ -187,14 +186,14 @@ pub fn ceil(border: &[u8]) -> Bytes {
             rest = after;
             continue;
         }
-        // A last group with exactly the wanted mark is below the border if the border goes on behind it.
+        // If more input follows, ending with the same marker would sort below it.
         let wanted_padding = usize::from(MARK_FULL - wanted) - usize::from(!after.is_empty());
         put_end(&mut out, zeros.min(wanted_padding));
         return out.freeze();
     }
 }
 
-/// Ends an encoding after 8 data bytes: with a mark of at most `padding`, or else with one more group.
+/// Ends an encoding after 8 data bytes. Without padding, that takes one more group.
 fn put_end(out: &mut BytesMut, padding: usize) {
     out.put_u8(MARK_FULL - padding as u8);
     if padding == 0 {
@@ -202,7 +201,7 @@ fn put_end(out: &mut BytesMut, padding: usize) {
     }
 }
 
-/// The least group that ends an encoding: no data.
+/// Appends the empty final group.
 fn put_least_group(out: &mut BytesMut) {
     out.put_bytes(0, GROUP);
     out.put_u8(MARK_FULL - GROUP as u8);

@@ -1,17 +1,11 @@
-//! Which of two views of a region is newer (`proto/README.md`, Epochs).
+//! Compares region epochs (see `proto/README.md`, Epochs).
 //!
-//! *Place*: stores check a request's epoch against it, the placement driver decides by it which heartbeat
-//! counts, the SDK which cached route survives.
-//!
-//! *Invariants*: a region's epoch never goes backwards in either part; two views with different parts
-//! moving in opposite directions cannot both be true.
-//!
-//! *Next stop*: [`crate::key`].
+//! Neither `version` nor `conf_ver` of a region ever decreases.
 
 use crate::metapb::RegionEpoch;
 use std::cmp::Ordering;
 
-/// Epoch of every first region: conf_ver 1, version 1.
+/// The epoch of the regions created at bootstrap.
 pub const FIRST: RegionEpoch = RegionEpoch {
     conf_ver: 1,
     version: 1,
@@ -23,7 +17,7 @@ pub fn compare(left: &RegionEpoch, right: &RegionEpoch) -> Ordering {
 }
 
 // ANCHOR: stale
-/// Whether `candidate` is older than `known` in any part, that is: stale.
+/// Returns whether either component of `candidate` is below that of `known`.
 pub fn is_stale(candidate: &RegionEpoch, known: &RegionEpoch) -> bool {
     candidate.version < known.version || candidate.conf_ver < known.conf_ver
 }

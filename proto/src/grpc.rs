@@ -1,11 +1,7 @@
-//! How messages enter gRPC's buffers, and how much of them a store takes at once.
+//! HTTP/2 settings, and the codec that the generated gRPC clients and servers use.
 //!
-//! *Place*: the generated clients and servers name [`SizedCodec`]; tonic calls it for every message.
-//!
-//! *Invariants*: the bytes are prost's. Only the room is made beforehand: a buffer that grows while a frame of
-//! 128 KiB is written into it copies what is there four times.
-//!
-//! *Next stop*: [`crate::api`].
+//! The codec writes the same bytes as prost's, but reserves its buffer up front to avoid copying
+//! large messages repeatedly.
 
 use prost::Message;
 use std::marker::PhantomData;
@@ -13,24 +9,26 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic_prost::ProstDecoder;
 
-/// A stream's window of HTTP/2 in stores, in bytes: large enough that frames of many clients never wait for an update.
+/// A store's flow-control window per stream, in bytes. It is large enough that batches do not wait
+/// for window updates.
 pub const STREAM_WINDOW: u32 = 4 << 20;
-/// A connection's.
+/// A store's flow-control window per connection, in bytes.
 pub const CONNECTION_WINDOW: u32 = 16 << 20;
-/// Bytes that stores and clients take in one piece: each piece of 16 KiB, as HTTP/2 begins with, costs its sender a system
-/// call.
+/// The maximum HTTP/2 frame size. Each frame costs the sender a system call, and the default is
+/// only 16 KiB.
 pub const PIECE: u32 = 256 << 10;
 
-/// Bytes that a call's two buffers begin with. Tonic's 8 KiB, for hundreds of calls at once, are more than the processor's caches hold.
+/// The initial size of a call's two buffers. With tonic's 8 KiB, hundreds of concurrent calls
+/// overflow the CPU caches.
 const BUFFER_BYTES: usize = 256;
-/// Messages of a stream that are ready are put together up to so many bytes: tonic's own choice.
+/// Ready stream messages are coalesced up to this size, which is tonic's default.
 const TOGETHER_BYTES: usize = 32 << 10;
 
 fn buffers() -> BufferSettings {
     BufferSettings::new(BUFFER_BYTES, TOGETHER_BYTES)
 }
 
-/// Protobuf over gRPC.
+/// A protobuf codec that uses [`SizedEncoder`].
 #[derive(Clone, Debug)]
 pub struct SizedCodec<T, U>(PhantomData<(T, U)>);
 
@@ -59,7 +57,7 @@ where
     }
 }
 
-/// Makes room for all of a message before it writes it.
+/// An encoder that reserves a message's full size before writing it.
 #[derive(Clone, Debug)]
 pub struct SizedEncoder<T>(PhantomData<T>);
 

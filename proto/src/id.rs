@@ -1,11 +1,6 @@
-//! Identities and positions as newtypes, so that an index is never passed where an id is meant.
+//! Newtypes for ids, Raft terms and log indexes, which are plain `u64` on the wire and on disk.
 //!
-//! *Place*: used by every crate; the wire and the disk carry the bare `u64`.
-//!
-//! *Invariants*: 0 is "none" for every id (the protocol's convention); ids are given out by the placement
-//! driver once and never again.
-//!
-//! *Next stop*: [`crate::epoch`].
+//! PD never reuses an id.
 
 use std::fmt;
 
@@ -16,7 +11,7 @@ macro_rules! newtype {
         pub struct $name(pub u64);
 
         impl $name {
-            /// "None" on the wire.
+            /// The protocol's value for "none".
             pub const NONE: Self = Self(0);
         }
 
@@ -49,12 +44,12 @@ newtype!(
     Term, "t"
 );
 newtype!(
-    /// A position in a Raft log, from 1; 0 is before the first entry.
+    /// A Raft log index. The first entry has index 1.
     Index, "i"
 );
 
 impl Index {
-    /// The position after this one.
+    /// Returns the following index.
     pub fn next(self) -> Self {
         Self(self.0 + 1)
     }

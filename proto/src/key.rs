@@ -1,26 +1,19 @@
-//! Ranges of keys, half open, where an empty end is plus infinity.
-//!
-//! *Place*: region borders, scans and range deletes everywhere.
-//!
-//! *Invariants*: a [`KeyRange`] made by [`KeyRange::new`] may be empty, and every operation on it keeps the
-//! rule "empty start = minus infinity, empty end = plus infinity".
-//!
-//! *Next stop*: [`crate::codec`].
+//! Half-open key ranges, in which an empty bound is unbounded.
 
 use crate::metapb::Region;
 use bytes::Bytes;
 
-/// `[start, end)`; an empty `end` is plus infinity.
+/// The range `[start, end)`, which may be empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeyRange {
-    /// First key inside; empty is minus infinity.
+    /// The inclusive lower bound.
     pub start: Bytes,
-    /// First key after; empty is plus infinity.
+    /// The exclusive upper bound. An empty key means infinity.
     pub end: Bytes,
 }
 
 impl KeyRange {
-    /// The range between two borders.
+    /// Creates a range without checking the order of its bounds.
     pub fn new(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self {
             start: start.into(),
@@ -28,7 +21,7 @@ impl KeyRange {
         }
     }
 
-    /// The range of a region.
+    /// Returns the range of a region.
     pub fn of(region: &Region) -> Self {
         Self {
             start: region.start_key.clone(),
@@ -36,29 +29,29 @@ impl KeyRange {
         }
     }
 
-    /// Whether `key` lies inside.
+    /// Returns whether `key` lies in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         key >= &self.start[..] && (self.end.is_empty() || key < &self.end[..])
     }
 
-    /// Whether no key can lie inside.
+    /// Returns whether the range contains no key.
     pub fn is_empty(&self) -> bool {
         !self.end.is_empty() && self.start >= self.end
     }
 
-    /// Whether every key of `other` lies inside.
+    /// Returns whether `other` lies entirely within this range.
     pub fn covers(&self, other: &Self) -> bool {
         self.start <= other.start
             && (self.end.is_empty() || (!other.end.is_empty() && other.end <= self.end))
     }
 
-    /// Whether some key lies inside both.
+    /// Returns whether the ranges have a key in common.
     pub fn overlaps(&self, other: &Self) -> bool {
         let end = min_end(&self.end, &other.end);
         end.is_empty() || (&self.start).max(&other.start) < end
     }
 
-    /// The keys inside both; empty (`is_empty`) if there are none.
+    /// Returns the intersection, which may be empty.
     pub fn intersect(&self, other: &Self) -> Self {
         let start = self.start.clone().max(other.start.clone());
         Self {
@@ -68,7 +61,7 @@ impl KeyRange {
     }
 }
 
-/// The smaller of two range ends, where empty is plus infinity.
+/// Returns the smaller of two upper bounds, where an empty one is infinity.
 pub fn min_end<'a>(left: &'a Bytes, right: &'a Bytes) -> &'a Bytes {
     if left.is_empty() || (!right.is_empty() && right < left) {
         right

@@ -1,13 +1,9 @@
-//! Errors of keys by kind, whichever response carries them.
-//!
-//! *Place*: stores count them.
-//!
-//! *Next stop*: `storage-node/core/src/txn/errors.rs`, where they are made.
+//! Classifies the key errors of transactional responses, for metrics.
 
 use crate::api::StoreResponse;
 use crate::kvrpcpb::{KeyError, KvPair};
 
-/// All kinds, by what a transaction does next: wait for somebody's lock, begin again, or give up.
+/// The names of all kinds of key errors.
 pub const KINDS: [&str; 10] = [
     "locked",
     "conflict",
@@ -21,7 +17,7 @@ pub const KINDS: [&str; 10] = [
     "other",
 ];
 
-/// The kind of an error: one of [`KINDS`].
+/// Returns the error's name from [`KINDS`].
 pub fn kind(error: &KeyError) -> &'static str {
     let is = [
         error.locked.is_some(),
@@ -38,11 +34,11 @@ pub fn kind(error: &KeyError) -> &'static str {
     found.map_or("other", |(_, kind)| kind)
 }
 
-/// Visits the errors of keys in a response.
+/// Calls `visit` for each key error in a response.
 pub fn visit(response: &StoreResponse, visit: &mut dyn FnMut(&KeyError)) {
     let mut in_pairs = |pairs: &[KvPair], whole: Option<&KeyError>| {
         let errors = pairs.iter().filter_map(|pair| pair.error.as_deref());
-        // One that concerns the whole request stands in both places.
+        // A request-level error is repeated in the pairs, and must be visited only once.
         errors
             .chain(whole.filter(|_| pairs.is_empty()))
             .for_each(&mut *visit);

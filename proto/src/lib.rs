@@ -1,17 +1,10 @@
-//! The served protocol, our own messages, and the small types that every crate shares.
+//! The wire protocol, yadkv's own protobuf messages, and the basic types that all crates share.
 //!
-//! *Place*: the bottom of the house. Every other crate uses it; it uses none of them.
+//! Each `.proto` package becomes one module. `tags.txt` lists the field numbers and types of TiKV's
+//! protocol, and a test compares the `.proto` files with it. The receiver of a message is
+//! responsible for size limits.
 //!
-//! *Types to know*: [`id`] (what identifies a region, peer, store, term, log position), [`key`] (ranges of
-//! region space), [`epoch`] (which view of a region is newer), [`codec`] (the memcomparable form of a key
-//! and what may be a border), [`time`] (the two clocks).
-//!
-//! *Generated code*: one module per `.proto` package. The files in `proto/proto` are ours; the table
-//! `tags.txt` says what numbers and types the public protocol fixes, and a test compares the two.
-//!
-//! *Limits*: nothing here allocates beyond its input; sizes are checked by whoever receives a message.
-//!
-//! *Next stop*: `engine`, where keys meet a disk.
+//! The SDK re-exports this crate, so its public names must stay stable.
 
 pub mod api;
 pub mod codec;

@@ -1,13 +1,9 @@
-//! What a store's answer says instead of an answer, in one word.
-//!
-//! *Place*: stores and the SDK count errors by it.
-//!
-//! *Next stop*: [`crate::api`].
+//! Classifies region errors, for the metrics of stores and the SDK.
 
 use crate::api::StoreResponse;
 use crate::errorpb::Error;
 
-/// All kinds, by what the receiver does: ask another store, ask again later, or ask for something else.
+/// The names of all kinds of region errors.
 pub const KINDS: [&str; 12] = [
     "not_leader",
     "region_not_found",
@@ -23,7 +19,7 @@ pub const KINDS: [&str; 12] = [
     "other",
 ];
 
-/// The kind of an error: one of [`KINDS`].
+/// Returns the error's name from [`KINDS`].
 pub fn kind(error: &Error) -> &'static str {
     let is = [
         error.not_leader.is_some(),
@@ -45,7 +41,7 @@ pub fn kind(error: &Error) -> &'static str {
 macro_rules! region_errors {
     ($($name:ident),* $(,)?) => {
         impl StoreResponse {
-            /// The region error in it, if there is one.
+            /// Returns the response's region error, if any.
             pub fn region_error(&self) -> Option<&Error> {
                 match self {
                     $(Self::$name(response) => response.region_error.as_deref(),)*
@@ -53,7 +49,7 @@ macro_rules! region_errors {
                 }
             }
 
-            /// Takes it out.
+            /// Removes and returns the response's region error, if any.
             pub fn take_region_error(&mut self) -> Option<Box<Error>> {
                 match self {
                     $(Self::$name(response) => response.region_error.take(),)*

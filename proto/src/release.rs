@@ -1,45 +1,43 @@
-//! Versions that stores tell: TiKV's, by which clients decide what they may ask for, and their own beside it.
+//! Version reporting and the feature gates of rolling upgrades.
 //!
-//! *Place*: a store registers with both; the placement driver shows its own one to people.
-//!
-//! *Source*: client-java refuses API V2 below 6.1.0, and resolves locks in an older way below 4.0.0.
-//!
-//! *Next stop*: [`crate::metapb::Store`].
+//! A store registers with a TiKV version, by which clients choose features, and carries its yadkv
+//! version in the `git_hash` field.
 
 use crate::metapb::Store;
 
-/// The release of TiKV whose behaviour clients may expect: the first one with API V2.
+/// The TiKV version that stores report. client-java refuses API V2 below 6.1.0, and uses an older
+/// lock resolver below 4.0.0.
 pub const TIKV: &str = "6.1.0";
 
-/// Kinds of log entries that this release can apply, counted up with each that an older one would stop at. Stores tell it;
-/// the placement driver tells them the lowest of all, and none proposes what is above it.
+/// The feature level of the Raft entries that this release's stores can apply. PD distributes the
+/// cluster's minimum, and no store proposes an entry above it.
 ///
 /// | level | adds |
 /// |---|---|
-/// | 1 | everything of release 0.1 |
+/// | 1 | the entries of the first release |
 /// | 2 | transactions |
 pub const ENTRIES: u32 = 2;
 
-/// Kinds of commands that this release's placement driver can apply, likewise. Members tell each other.
+/// The feature level of the commands that this release's PD can apply, which members exchange.
 ///
 /// | level | adds |
 /// |---|---|
-/// | 0 | everything of release 0.1 |
-/// | 1 | an owner of the V1 key space |
-/// | 2 | a safe point that rises by itself, and barriers |
-/// | 3 | keyspaces beside DEFAULT |
-/// | 4 | borders that stay where a person has cut |
-/// | 5 | settings that all members share, and rules for replicas |
-/// | 6 | members that come and go |
+/// | 0 | the commands of the first release |
+/// | 1 | the owner of the API V1 key space |
+/// | 2 | the automatic GC safe point, and GC barriers |
+/// | 3 | keyspaces other than `DEFAULT` |
+/// | 4 | protection of manual splits from merging |
+/// | 5 | shared settings and placement rules |
+/// | 6 | PD membership changes |
 pub const COMMANDS: u32 = 6;
 
-/// What the placement driver tells stores of the cluster: its own release, and the lowest level of all that apply entries;
-/// 0 while some server cannot tell.
+/// Formats the cluster version that PD sends to stores: its own release and the minimum entry
+/// level, which is 0 while any server's level is unknown.
 pub fn cluster(own: &str, entries: u32) -> String {
     format!("{own}/{entries}")
 }
 
-/// The level in that.
+/// Parses the entry level from the result of [`cluster`].
 pub fn entries_of_cluster(told: &str) -> u32 {
     let level = told
         .split_once('/')
@@ -47,10 +45,10 @@ pub fn entries_of_cluster(told: &str) -> u32 {
     level.unwrap_or(0)
 }
 
-/// Before our version in the field for the commit of a build.
+/// The prefix of the yadkv version in `git_hash`.
 const OWN: &str = "yadkv-";
 
-/// The description of a store of release `own`.
+/// Sets the version fields of a store that runs release `own`.
 pub fn tell(own: &str, store: Store) -> Store {
     Store {
         version: TIKV.into(),
@@ -59,7 +57,7 @@ pub fn tell(own: &str, store: Store) -> Store {
     }
 }
 
-/// The release that a store runs. Release 0.1 told its own version alone.
+/// Returns a store's yadkv version. The first release reported it in `version`.
 pub fn own(store: &Store) -> &str {
     let told = store.git_hash.strip_prefix(OWN);
     told.map_or(&store.version, |told| {
@@ -67,7 +65,7 @@ pub fn own(store: &Store) -> &str {
     })
 }
 
-/// The kinds of log entries that a store can apply ([`ENTRIES`]).
+/// Returns a store's entry level (see [`ENTRIES`]).
 pub fn entries(store: &Store) -> u32 {
     let told = store.git_hash.strip_prefix(OWN);
     let level = told.and_then(|told| told.split_once('/')?.1.parse().ok());

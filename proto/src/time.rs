@@ -1,11 +1,7 @@
-//! The two clocks, as values that are passed in: no core reads a clock.
+//! Time values, which servers and the simulation pass to the cores.
 //!
-//! *Place*: servers read the operating system's clocks and hand [`Now`] down; the simulation makes it up.
-//!
-//! [`Moment`] is for durations (leases, elections, deadlines) and never steps; [`Now::wall_ms`] is for what
-//! people and other machines see (expiry, timestamps) and may step either way.
-//!
-//! *Next stop*: `consensus::lease`, where the difference matters most.
+//! A [`Moment`] is monotonic and measures leases, elections and deadlines. The wall clock is used
+//! for TTLs and timestamps, and may jump in either direction.
 
 use std::time::Duration;
 
@@ -16,7 +12,7 @@ use std::time::Duration;
 pub struct Moment(pub u64);
 
 impl Moment {
-    /// The moment `duration` later; saturates at the end of time.
+    /// Adds a duration, saturating at the maximum.
     pub fn after(self, duration: Duration) -> Self {
         Self(
             self.0
@@ -24,7 +20,7 @@ impl Moment {
         )
     }
 
-    /// Time since `earlier`; zero if `earlier` is in fact later.
+    /// Returns the time since `earlier`, or zero if that is later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -33,7 +29,7 @@ impl Moment {
 /// Both clocks, read together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// For durations.
+    /// The monotonic clock.
     pub moment: Moment,
     /// Wall clock, milliseconds since the Unix epoch.
     pub wall_ms: u64,

@@ -1,56 +1,50 @@
-//! What a region has to do, in one unit: a get. Stores count it, the placement driver spreads it.
+//! Region load, which stores report in region heartbeats and PD balances.
 //!
-//! ```text
-//! heartbeat of a region's leader     interval      since when it counted, seconds since the epoch
-//!                                    query_stats   Get: keys looked up; Put: commands written
-//!                                    bytes_read, bytes_written
-//! ```
-//!
-//! *Next stop*: `yadkv_placement_core::load`.
+//! Load is measured in units of one point read.
 
 use crate::pdpb::{QueryStats, RegionHeartbeatRequest, TimeInterval};
 use std::ops::Sub;
 use std::time::Duration;
 
-/// Bytes that cost as much as a get.
+/// The number of bytes that cost as much as a point read.
 const BYTES: f64 = 4096.0;
-/// What a write costs its leader, and each other replica: over three of them as much as six gets (`benches/RESULTS.md`).
+/// The cost of a write on the leader. With two followers, a write costs six reads in total.
 const WRITE_LED: f64 = 3.0;
 const WRITE_FOLLOWED: f64 = 1.5;
 
-/// Requests, and bytes of keys and values.
+/// A region's request counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Keys looked up.
+    /// The number of keys read.
     pub reads: u64,
-    /// Bytes found.
+    /// The bytes of keys and values read.
     pub read_bytes: u64,
-    /// Commands written.
+    /// The number of write commands.
     pub writes: u64,
-    /// Their bytes.
+    /// The bytes of keys and values written.
     pub written_bytes: u64,
 }
 
-/// Gets that cost as much.
+/// A region's load, in equivalent point reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Work {
-    /// Reads, for the replica that leads.
+    /// The leader's read load.
     pub reads: f64,
-    /// Writes, likewise.
+    /// The leader's write load.
     pub writes: f64,
-    /// Writes, for each other one.
+    /// Each follower's write load.
     pub follows: f64,
 }
 
 impl Work {
-    /// All that the replica has that leads.
+    /// Returns the leader's total load.
     pub fn leads(self) -> f64 {
         self.reads + self.writes
     }
 }
 
 impl Counts {
-    /// What they cost.
+    /// Converts the counters to load.
     pub fn work(self) -> Work {
         let (writes, written) = (self.writes as f64, self.written_bytes as f64 / BYTES);
         Work {
@@ -60,7 +54,8 @@ impl Counts {
         }
     }
 
-    /// Puts them into a heartbeat that is sent `now_ms` after the epoch, and was `since` after the one before.
+    /// Writes the counters into a heartbeat, for the interval of length `since` that ends at the
+    /// Unix time `now_ms`.
     pub fn tell(self, heartbeat: &mut RegionHeartbeatRequest, since: Duration, now_ms: u64) {
         let end = now_ms / 1000;
         let seconds = (since.as_secs_f64().round() as u64).max(1);
@@ -77,7 +72,7 @@ impl Counts {
         heartbeat.bytes_written = self.written_bytes;
     }
 
-    /// What a heartbeat says, and over how long; none if it does not.
+    /// Reads the counters and the length of their interval from a heartbeat, if it has them.
     pub fn told(heartbeat: &RegionHeartbeatRequest) -> Option<(Self, Duration)> {
         let (interval, requests) = (heartbeat.interval?, heartbeat.query_stats?);
         let seconds = interval.end_timestamp.checked_sub(interval.start_timestamp);
@@ -110,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_told_is_heard() {
+    fn counters_survive_a_heartbeat() {
         let counts = Counts {
             reads: 5000,
             read_bytes: 8192,

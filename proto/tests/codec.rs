@@ -1,4 +1,4 @@
-//! The memcomparable encoding and the borders shown to encoded callers, against what they must be for all keys.
+//! Property tests of the memcomparable encoding and of boundary rounding.
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use yadkv_proto::codec::{
     ceil, decode, encode, encoded_len, is_encoded, is_legal_border, shown_border,
 };
 
-/// Bytes that matter: padding, the marks and their neighbours, and one that is nothing of it.
+/// Generates padding, markers, their neighbours, and one ordinary byte.
 fn byte() -> impl Strategy<Value = u8> {
     prop::sample::select(vec![0u8, 0, 0, 1, 0x61, 0xF6, 0xF7, 0xF8, 0xFE, 0xFF, 0xFF])
 }
@@ -16,7 +16,7 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
     proptest::collection::vec(byte(), 0..30)
 }
 
-/// Any bytes, an encoding, or an encoding cut, changed or continued.
+/// Generates arbitrary bytes, or an encoding that may be truncated, changed or extended.
 fn border() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         key(),
@@ -36,7 +36,8 @@ fn border() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// Keys whose encodings are near `border`: its data bytes cut anywhere, the last one raised or not, then zeros.
+/// Returns keys whose encodings are close to `boundary`: each prefix of its data, with the last
+/// byte optionally incremented, followed by zeros.
 fn near(border: &[u8]) -> Vec<Vec<u8>> {
     let data: Vec<u8> = border
         .iter()
@@ -83,7 +84,7 @@ proptest! {
         prop_assert_eq!(left == right, a.starts_with(&b));
     }
 
-    /// Whatever decodes is the encoding of what it decodes to: there is one form only.
+    /// Every key has exactly one encoding.
     #[test]
     fn decoding_takes_encodings_only(bytes in border()) {
         if let Ok(key) = decode(&bytes) {
@@ -97,7 +98,6 @@ proptest! {
         prop_assert_eq!(is_legal_border(&border), !cut);
     }
 
-    /// ceil is the least encoding not below: it is one, it is not below, and none of many others lies between.
     #[test]
     fn ceil_is_the_least_encoding_not_below(border in border(), other in key()) {
         prop_assume!(!border.is_empty());
@@ -113,7 +113,8 @@ proptest! {
         prop_assert!(found);
     }
 
-    /// An encoded caller finds the same region by the borders it is shown as a store does by the true ones.
+    /// A client that uses rounded boundaries selects the same region as a store that uses the real
+    /// ones.
     #[test]
     fn ceil_tiles_encoded_keys_identically(
         borders in proptest::collection::btree_set(border(), 0..6),
@@ -127,7 +128,6 @@ proptest! {
             let (start, end) = (ceil(&pair[0]), ceil(&pair[1]));
             for key in keys.iter().chain(&near) {
                 let key = encode(key);
-                // An empty start is minus infinity, an empty end plus infinity, shown or true.
                 prop_assert_eq!(inside(&key, &pair[0], &pair[1]), inside(&key, &start, &end));
             }
         }
@@ -150,7 +150,7 @@ fn the_bytes_are_those_of_the_specification() {
     }
 }
 
-/// What V2 clients are shown they can decode; everything else is shown as it is.
+/// API V2 clients must be able to decode their boundaries. All others remain unchanged.
 #[test]
 fn borders_inside_a_keyspace_are_encodings() {
     for (border, legal, as_shown) in [
@@ -176,7 +176,7 @@ fn borders_round_up_to_the_next_encoding() {
     let cases: [(&[u8], &[u8]); 7] = [
         (b"", b""),
         (b"user", b"user\x00\x00\x00\x00\xFB"),
-        // Eight bytes shared, the ninth no mark: the least that keeps them is what follows a full group.
+        // The ninth byte is not a marker, so the first group must be full.
         (
             b"username42",
             b"username\xFF\x00\x00\x00\x00\x00\x00\x00\x00\xF7",
@@ -185,9 +185,9 @@ fn borders_round_up_to_the_next_encoding() {
             b"12345678\xFF",
             b"12345678\xFF\x00\x00\x00\x00\x00\x00\x00\x00\xF7",
         ),
-        // A mark that says more padding than there are zeros.
+        // The marker claims more padding than there are zeros.
         (b"1234567\x00\xF8", b"1234567\x00\xFE"),
-        // Behind an encoding: the next mark.
+        // An extended encoding rounds up to the next marker.
         (
             b"a\x00\x00\x00\x00\x00\x00\x00\xF8v",
             b"a\x00\x00\x00\x00\x00\x00\x00\xF9",

@@ -7,7 +7,7 @@ use yadkv_proto::epoch::{compare, is_stale};
 use yadkv_proto::key::{KeyRange, min_end};
 use yadkv_proto::metapb::RegionEpoch;
 
-/// All keys that a range can tell apart when its borders are single bytes below 8 (or empty).
+/// Returns enough keys to distinguish all ranges whose bounds are empty or one byte below 8.
 fn universe() -> Vec<Vec<u8>> {
     let mut keys = vec![vec![]];
     for byte in 0..9u8 {
@@ -67,7 +67,7 @@ proptest! {
         if compare(&a, &b) != Ordering::Greater && compare(&b, &c) != Ordering::Greater {
             prop_assert_ne!(compare(&a, &c), Ordering::Greater);
         }
-        // What grew in one part and shrank in none is newer and never stale.
+        // An epoch is stale exactly if one of its components is smaller.
         if a.version >= b.version && a.conf_ver >= b.conf_ver {
             prop_assert_ne!(compare(&a, &b), Ordering::Less);
             prop_assert!(!is_stale(&a, &b));

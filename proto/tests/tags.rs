@@ -1,5 +1,5 @@
-//! The public protocol as `tags.txt` lists it, against the `.proto` files as they compile: every name, number and
-//! type, both ways. A number that differs would make every client misread us without an error.
+//! Compares every name, number and type in the `.proto` files with `tags.txt`. A wrong field number
+//! would make clients misread responses without any error.
 #![allow(clippy::unwrap_used)]
 
 use prost_types::field_descriptor_proto::{Label, Type};
@@ -9,10 +9,10 @@ use prost_types::{
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-/// Our own packages: nobody else speaks them.
+/// The packages that are not part of TiKV's protocol.
 const OURS: [&str; 3] = ["yadkvpb", "storagepb", "placementpb"];
 
-/// One line a fact: `message NAME`, `field NAME NUMBER NAME: TYPE`, `enum …`, `value …`, `method …`.
+/// One line for each message, field, enum, value, service and method.
 type Facts = BTreeSet<String>;
 
 fn listed() -> Facts {

@@ -43,7 +43,7 @@ const KEYS_MAX: usize = 256;
 /// The limit on the total size of those keys.
 const KEYS_BYTES_MAX: usize = 8 << 10;
 
-/// How long a prewrite waits for a live lock while its transaction holds pessimistic locks. The holder may be waiting for one of
+/// The longest wait of a prewrite for a live lock while its transaction holds pessimistic locks. The holder may be waiting for one of
 /// those, and the deadlock detector does not see a client that backs off.
 const WAIT_WITH_LOCKS_MAX: Duration = Duration::from_secs(1);
 
