@@ -1,37 +1,28 @@
-//! What is said of a metric.
-//!
-//! *Place*: [`crate::Meters`] keeps one for each metric.
-//!
-//! *Next stop*: [`crate::Meters`].
+//! The documentation of a metric.
 
-/// What a metric is to Prometheus.
+/// The Prometheus metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It only rises, and begins at 0 with the process.
     Counter,
-    /// It is as it is now.
     Gauge,
-    /// How often values of each size came.
     Histogram,
 }
 
-/// One metric.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
-    /// Its whole name.
+    /// The full name, including the prefix.
     pub name: String,
-    /// What it is.
     pub kind: Kind,
-    /// What it is divided by.
+    /// The name of the metric's label, if it has one.
     pub label: Option<&'static str>,
-    /// What is measured.
+    /// The help text.
     pub what: &'static str,
-    /// What an operator asks it.
+    /// The operator's question that the metric answers.
     pub question: &'static str,
 }
 
 impl Description {
-    /// The names under which Prometheus has it.
+    /// Returns the names of the series that the metric exports.
     pub fn series(&self) -> Vec<String> {
         match self.kind {
             Kind::Counter | Kind::Gauge => vec![self.name.clone()],

@@ -1,22 +1,12 @@
-//! Meters that say what they measure: counters, gauges and histograms with their documentation.
+//! Prometheus metrics that carry their own documentation.
 //!
-//! *Place*: servers and the SDK make one [`Meters`] each and hand it to the modules that count; its [`Meters::text`] is what
-//! Prometheus reads; [`Meters::descriptions`] is what the page of metrics, the dashboards and the alert rules are checked
-//! against.
+//! Each server and the SDK has one [`Meters`] registry. The metrics reference is generated from its
+//! [descriptions](Meters::descriptions), and the dashboards and alert rules are checked against
+//! them.
 //!
-//! *Types to know*: [`Meters`], [`Description`].
-//!
-//! *Life of a measurement*: counted where it happens (an atomic addition), or taken just before it is shown
-//! ([`Meters::before_text`]) where it is a state that somebody else holds.
-//!
-//! *Invariants*: a name begins with the component and ends in its unit, if it has one; times are in seconds, sizes in bytes.
-//! Each metric answers a question that an operator has: without one there is no way to make it.
-//!
-//! *Limits*: labels come from closed sets, never from keys, addresses or regions.
-//!
-//! *Source*: Prometheus, "Metric and label naming" and "Histograms and summaries".
-//!
-//! *Next stop*: the servers' `metrics`.
+//! Names follow Prometheus's "Metric and label naming": they start with the component and end in
+//! the unit, which is seconds or bytes. Labels have a fixed set of values, and never contain keys,
+//! addresses or region ids.
 
 mod describe;
 mod process;
@@ -35,18 +25,17 @@ use prometheus::{HistogramOpts, Opts, TextEncoder, exponential_buckets};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a metric is about: what is measured, and the question that it answers.
+/// A metric's name and documentation.
 #[derive(Clone, Copy, Debug)]
 pub struct About {
-    /// Name, after the component's.
+    /// The name without the component's prefix.
     pub name: &'static str,
-    /// What is measured.
+    /// The help text.
     pub what: &'static str,
-    /// What an operator asks it.
+    /// The operator's question that the metric answers. Every metric must have one.
     pub question: &'static str,
 }
 
-/// A short way to write an [`About`].
 pub const fn about(name: &'static str, what: &'static str, question: &'static str) -> About {
     About {
         name,
@@ -57,7 +46,9 @@ pub const fn about(name: &'static str, what: &'static str, question: &'static st
 
 type Refresh = Box<dyn Fn() + Send + Sync>;
 
-/// The meters of one component. Cheap to clone.
+/// The metrics registry of one component. It is cheap to clone.
+///
+/// Registration fails if a name is malformed or already taken, which shows at the first start.
 #[derive(Clone)]
 pub struct Meters {
     prefix: &'static str,
@@ -67,12 +58,12 @@ pub struct Meters {
 }
 
 impl Meters {
-    /// Meters whose names begin with `prefix` and an underscore; of a registry of their own.
+    /// Creates a registry whose names start with `prefix` and an underscore.
     pub fn new(prefix: &'static str) -> Self {
         Self::within(prefix, Registry::new())
     }
 
-    /// The same, in a registry that others have, too.
+    /// Uses an existing Prometheus registry.
     pub fn within(prefix: &'static str, registry: Registry) -> Self {
         Self {
             prefix,
@@ -82,9 +73,6 @@ impl Meters {
         }
     }
 
-    /// A number that only rises.
-    ///
-    /// Errors, here and below: the name is taken or malformed; a mistake of whoever wrote it, seen at the first start.
     pub fn counter(&self, about: About) -> Result<IntCounter, Error> {
         self.add(
             Kind::Counter,
@@ -94,13 +82,12 @@ impl Meters {
         )
     }
 
-    /// Numbers that only rise, one for each value of `label`.
     pub fn counters(&self, about: About, label: &'static str) -> Result<IntCounterVec, Error> {
         let made = IntCounterVec::new(self.opts(about), &[label])?;
         self.add(Kind::Counter, about, Some(label), made)
     }
 
-    /// Seconds that add up.
+    /// Registers a counter of fractional seconds.
     pub fn seconds(&self, about: About) -> Result<Counter, Error> {
         self.add(
             Kind::Counter,
@@ -110,13 +97,11 @@ impl Meters {
         )
     }
 
-    /// The same, for each value of `label`.
     pub fn seconds_by(&self, about: About, label: &'static str) -> Result<CounterVec, Error> {
         let made = CounterVec::new(self.opts(about), &[label])?;
         self.add(Kind::Counter, about, Some(label), made)
     }
 
-    /// A number as it is now.
     pub fn gauge(&self, about: About) -> Result<IntGauge, Error> {
         self.add(
             Kind::Gauge,
@@ -126,43 +111,40 @@ impl Meters {
         )
     }
 
-    /// Numbers as they are now, one for each value of `label`.
     pub fn gauges(&self, about: About, label: &'static str) -> Result<IntGaugeVec, Error> {
         let made = IntGaugeVec::new(self.opts(about), &[label])?;
         self.add(Kind::Gauge, about, Some(label), made)
     }
 
-    /// Times in seconds: 22 buckets from 10 µs to 21 s, each twice the one before.
+    /// Registers a latency histogram with 22 doubling buckets from 10 µs to 21 s.
     pub fn times(&self, about: About) -> Result<Histogram, Error> {
         let opts = self.histogram(about, times()?);
         self.add(Kind::Histogram, about, None, Histogram::with_opts(opts)?)
     }
 
-    /// The same, for each value of `label`.
     pub fn times_by(&self, about: About, label: &'static str) -> Result<HistogramVec, Error> {
         let made = HistogramVec::new(self.histogram(about, times()?), &[label])?;
         self.add(Kind::Histogram, about, Some(label), made)
     }
 
-    /// How many of something there are at once: 15 buckets from 1 to 16,384, each twice the one before.
+    /// Registers a histogram of counts with 15 doubling buckets from 1 to 16,384.
     pub fn amounts(&self, about: About) -> Result<Histogram, Error> {
         let opts = self.histogram(about, exponential_buckets(1.0, 2.0, 15)?);
         self.add(Kind::Histogram, about, None, Histogram::with_opts(opts)?)
     }
 
-    /// Has `refresh` called each time before the meters are shown: it sets gauges to what somebody else knows. It must not
-    /// block.
+    /// Registers a callback that updates metrics before each scrape. It must not block.
     pub fn before_text(&self, refresh: impl Fn() + Send + Sync + 'static) {
         self.refreshes.lock().push(Box::new(refresh));
     }
 
-    /// Everything as Prometheus reads it.
+    /// Renders all metrics in Prometheus's text format.
     pub fn text(&self) -> Result<String, Error> {
         self.refreshes.lock().iter().for_each(|refresh| refresh());
         TextEncoder::new().encode_to_string(&self.registry.gather())
     }
 
-    /// What there is, in the order in which it was made.
+    /// Returns the descriptions in registration order.
     pub fn descriptions(&self) -> Vec<Description> {
         self.described.lock().clone()
     }
@@ -202,18 +184,18 @@ fn times() -> Result<Vec<f64>, Error> {
     exponential_buckets(0.000_01, 2.0, 22)
 }
 
-/// A number as gauges have it.
+/// Converts a number to a gauge value, saturating at `i64::MAX`.
 pub fn level(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
 }
 
-/// Has a counter show what somebody else has counted since the start. For [`Meters::before_text`], which calls one at a
-/// time.
+/// Advances a counter to a total that is kept elsewhere. It is not atomic, so call it only from
+/// scrape callbacks, which run one at a time.
 pub fn catch_up(counter: &IntCounter, total: u64) {
     counter.inc_by(total.saturating_sub(counter.get()));
 }
 
-/// The same, of microseconds.
+/// Advances a counter of seconds to a total in microseconds.
 pub fn catch_up_micros(counter: &Counter, total: u64) {
     let seconds = Duration::from_micros(total).as_secs_f64();
     counter.inc_by((seconds - counter.get()).max(0.0));
@@ -224,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_measured_is_shown_and_described() {
+    fn metrics_are_exported_and_described() {
         let meters = Meters::new("yadkv_test");
         let put = about("puts_total", "Puts.", "What is asked for?");
         let puts = meters.counters(put, "end").expect("a new name");

@@ -1,33 +1,27 @@
-//! What the process as a whole uses, under the names that Prometheus' own libraries give.
-//!
-//! *Place*: servers add it once to their meters.
-//!
-//! *Source*: Prometheus, "Writing client libraries", process metrics.
-//!
-//! *Next stop*: [`crate::Meters`].
+//! The standard process metrics from Prometheus's "Writing client libraries".
 
 use crate::{Description, Error, Kind, Meters};
 use prometheus::process_collector::ProcessCollector;
 
-/// Name, kind, what, question: the crate has them without the last two.
+/// The name, type, help text and question of each metric that `ProcessCollector` exports.
 const PROCESS: [(&str, Kind, &str, &str); 7] = [
     (
         "process_cpu_seconds_total",
         Kind::Counter,
-        "Processor time of the process.",
-        "Does it need more processors?",
+        "CPU time of the process.",
+        "Does the server need more CPUs?",
     ),
     (
         "process_resident_memory_bytes",
         Kind::Gauge,
-        "Memory of the process.",
-        "Will the operating system end it?",
+        "Resident memory of the process.",
+        "Is the process at risk of an OOM kill?",
     ),
     (
         "process_virtual_memory_bytes",
         Kind::Gauge,
-        "Addresses of the process.",
-        "Does it map more than a limit allows?",
+        "Virtual memory of the process.",
+        "Is the process near an address space limit?",
     ),
     (
         "process_open_fds",
@@ -38,7 +32,7 @@ const PROCESS: [(&str, Kind, &str, &str); 7] = [
     (
         "process_max_fds",
         Kind::Gauge,
-        "Files and connections that may be open.",
+        "Limit on open file descriptors.",
         "Will connections be refused?",
     ),
     (
@@ -50,13 +44,13 @@ const PROCESS: [(&str, Kind, &str, &str); 7] = [
     (
         "process_start_time_seconds",
         Kind::Gauge,
-        "When the process started, since the Unix epoch.",
+        "Start time of the process, in seconds since the Unix epoch.",
         "Was it restarted?",
     ),
 ];
 
 impl Meters {
-    /// Adds processor time, memory, files and threads of this process.
+    /// Registers the CPU, memory, file descriptor and thread metrics of this process.
     pub fn add_process(&self) -> Result<(), Error> {
         self.registry
             .register(Box::new(ProcessCollector::for_self()))?;

@@ -1,14 +1,11 @@
-//! What a tokio runtime does.
-//!
-//! *Place*: servers add theirs once to their meters.
-//!
-//! *Next stop*: [`crate::Meters`].
+//! Metrics of the tokio runtime.
 
 use crate::{Error, Meters, about, catch_up_micros, level};
 use tokio::runtime::Handle;
 
 impl Meters {
-    /// Adds tasks, waiting tasks and busy time of the runtime that this is called in; outside of one they stay 0.
+    /// Registers the current runtime's task count, queue depth and busy time. They stay 0 outside a
+    /// runtime.
     pub fn add_runtime(&self) -> Result<(), Error> {
         let tasks = self.gauge(about(
             "runtime_tasks",
@@ -18,12 +15,12 @@ impl Meters {
         let queue = self.gauge(about(
             "runtime_queue_length",
             "Tasks that wait for a thread of the runtime.",
-            "Are there too few processors for the connections?",
+            "Is network handling short of CPU?",
         ))?;
         let busy = self.seconds(about(
             "runtime_busy_seconds_total",
             "Time in which threads of the runtime ran tasks.",
-            "How much of the processors goes to connections?",
+            "How much CPU does network handling use?",
         ))?;
         let Ok(runtime) = Handle::try_current() else {
             return Ok(());

@@ -1,28 +1,22 @@
-//! Addresses that others are told: the same checks for both servers.
+//! Validation of the addresses that servers advertise.
 //!
-//! *Place*: the servers' `config` modules, before and after an address is bound.
-//!
-//! *Why*: a server may listen on all interfaces (`0.0.0.0`, `[::]`). Whoever is told that address reaches itself, so others
-//! have to be told another one.
-//!
-//! *Next stop*: [`crate::live`].
+//! A server may listen on a wildcard address such as `0.0.0.0`, but must not advertise it, because
+//! other hosts would connect to themselves.
 
 use std::net::IpAddr;
 
-/// An address that cannot be told to others.
+/// An address that cannot be advertised.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} = {value} is not allowed: use {allowed}")]
 pub struct Unusable {
     /// Dotted name of the setting.
     pub field: String,
-    /// What was given.
     pub value: String,
-    /// What may be given.
     pub allowed: String,
 }
 
-/// What others are told of a server: what is advertised, else what it listens on. `section` has the settings `addr` and
-/// `advertise_addr`; port 0 is one that the operating system is yet to choose.
+/// Returns `advertise_addr` if it is set, and otherwise the listen address, whose port may still
+/// be 0. `section` names the settings in errors.
 pub fn told(section: &str, advertised: &str, listened: &str) -> Result<String, Unusable> {
     if !advertised.is_empty() {
         return reachable(&format!("{section}.advertise_addr"), advertised);
@@ -35,13 +29,13 @@ pub fn told(section: &str, advertised: &str, listened: &str) -> Result<String, U
     let (host, _) = parted(listened).ok_or_else(|| unusable("host:port".into()))?;
     match is_everywhere(host) {
         true => Err(unusable(format!(
-            "an address that others reach, or tell them one with --set={section}.advertise_addr=HOST:PORT"
+            "an address that other hosts can reach, or advertise one with --set={section}.advertise_addr=HOST:PORT"
         ))),
         false => Ok(listened.to_owned()),
     }
 }
 
-/// An address that others use: a host, which is not all interfaces, and a port.
+/// Checks that an address has a non-wildcard host and a non-zero port.
 pub fn reachable(field: &str, address: &str) -> Result<String, Unusable> {
     let fits = |(host, port): (&str, u16)| port != 0 && !is_everywhere(host);
     match parted(address).is_some_and(fits) {
@@ -49,12 +43,11 @@ pub fn reachable(field: &str, address: &str) -> Result<String, Unusable> {
         false => Err(Unusable {
             field: field.to_owned(),
             value: address.to_owned(),
-            allowed: "host:port, as others reach it".to_owned(),
+            allowed: "a host:port that other hosts can reach".to_owned(),
         }),
     }
 }
 
-/// Host and port.
 fn parted(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let named = !host.is_empty() && !host.contains(char::is_whitespace) && !host.contains('/');
@@ -74,7 +67,7 @@ mod tests {
     fn nobody_is_sent_to_all_interfaces() {
         for everywhere in ["0.0.0.0:2379", "[::]:2379"] {
             let refused = told("pd", "", everywhere).map_err(|error| error.to_string());
-            let text = refused.expect_err("nobody can use it");
+            let text = refused.expect_err("a wildcard is rejected");
             assert!(text.contains("--set=pd.advertise_addr=HOST:PORT"), "{text}");
             assert_eq!(told("pd", "db1:7", everywhere), Ok("db1:7".to_owned()));
             assert!(told("pd", everywhere, "db1:7").is_err());

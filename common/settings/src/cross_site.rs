@@ -11,7 +11,7 @@
 //!
 //! gRPC clients, `curl` and Prometheus send neither header, so they work under any host name.
 //!
-//! *Limits*: browsers send no `Origin` with a same-origin `GET`, so without TLS a page that uses DNS rebinding can still read.
+//! Browsers send no `Origin` with a same-origin `GET`, so without TLS a page that uses DNS rebinding can still read.
 
 use axum::Router;
 use axum::extract::{Request, State};

@@ -1,22 +1,8 @@
-//! Settings of the servers: how they are written, shown, and changed while a server runs.
+//! Configuration support that PD and the stores share: parsing, online changes, and the access
+//! checks of their HTTP endpoints.
 //!
-//! *Place*: `cli` reads files and `--set` with [`written`]; both servers keep what is in force in a [`live::Live`] and show it
-//! on a [`page`]; `yadkv ctl config` asks for it.
-//!
-//! Both check the addresses that others are told with [`address`], and refuse requests from foreign web pages with [`cross_site`].
-//!
-//! *Types to know*: [`live::Live`], [`live::Changeable`], [`local::LocalOnly`].
-//!
-//! *Life of a change*:
-//! ```text
-//! region.split_size=1MiB ─▶ a setting that may change? ─▶ read as the file is ─▶ all settings validated together
-//!   ─▶ whoever goes by them is told ─▶ in force, until the process starts anew: the file is the operator's
-//! ```
-//!
-//! *Invariants*: several settings of one change are taken all, or none; what a server would not start with it does not
-//! take online either.
-//!
-//! *Next stop*: [`written`].
+//! An online change passes the same validation as a start. It lasts until the server restarts,
+//! because servers never write the operator's configuration file.
 
 pub mod address;
 pub mod cross_site;

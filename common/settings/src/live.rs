@@ -1,17 +1,7 @@
-//! The settings in force, and their change.
+//! A server's effective configuration, and online changes to it.
 //!
-//! *Types to know*: [`Live`]; [`Changeable`], one setting that may change while the server runs.
-//!
-//! *Life of a change*: every setting of it is one that may change, and is read as a file's → the settings in force with them
-//! in their places are validated → whoever must take them is told → they are in force, and whoever watches sees them.
-//!
-//! Settings that several servers share come to each of them by [`Live::follow`], whoever has set them.
-//!
-//! *Invariants*: one change at a time; all of it, or nothing.
-//!
-//! *Limits and failure*: a [`Refusal`] names setting, value and what is allowed.
-//!
-//! *Next stop*: [`crate::page`].
+//! Changes are serialized and atomic. Each one is parsed like a configuration file, validated
+//! together with the other settings, applied by the server, and only then published to watchers.
 
 use crate::written::Written;
 use futures::future::BoxFuture;
@@ -26,7 +16,7 @@ use toml::Table;
 pub struct Changeable<C> {
     /// `section.field`.
     pub name: &'static str,
-    /// Copies it from another configuration.
+    /// Copies this setting between configurations.
     pub take: fn(to: &mut C, from: &C),
 }
 
@@ -41,61 +31,50 @@ macro_rules! changeable {
     };
 }
 
-/// Why a change was not taken: nothing has changed. Shown to whoever wanted it.
+/// A rejected change, none of which was applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Nothing by that name.
-    #[error("{0} is no setting of this server: `yadkv ctl config show` lists them")]
+    #[error("{0} is not a setting of this server: `yadkv ctl config show` lists them")]
     Unknown(String),
-    /// It may not change.
+    /// The setting cannot be changed online.
     #[error(
-        "{name} = {value} cannot be set while the server runs: put it in its file and start it anew"
+        "{name} = {value} cannot be set while the server runs: change the configuration file and restart"
     )]
-    Restart {
-        /// The setting.
-        name: String,
-        /// What was wanted.
-        value: String,
-    },
-    /// It cannot be read.
+    Restart { name: String, value: String },
     #[error("{name} = {value} is not allowed: {reason}")]
     Value {
-        /// The setting.
         name: String,
-        /// What was wanted.
         value: String,
-        /// What is wrong with it.
         reason: String,
     },
-    /// With the others in force it is out of range: as validation says it.
+    /// The resulting configuration failed validation.
     #[error("{0}")]
     Range(String),
-    /// The server cannot take it now: try again.
+    /// The server cannot apply the change now. The caller may retry.
     #[error("{0}")]
     Busy(String),
 }
 
-/// A setting as it is shown.
+/// A setting as `GET /config` reports it.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Row {
     /// `section.field`.
     pub name: String,
-    /// In force.
     pub value: Value,
-    /// Whether it may change while the server runs.
+    /// True if the setting can be changed without a restart.
     pub online: bool,
-    /// What it was when the server started, if that was something else.
+    /// The value at startup, if it differs.
     pub start: Option<Value>,
 }
 
-/// Tells whoever must take the settings, of which these were named, before they count as in force; says how long they last.
+/// Applies a new configuration, given the names that changed. Returns a message that says how long
+/// the change lasts.
 pub type Tell<C> =
     dyn Fn(C, Vec<String>) -> BoxFuture<'static, Result<&'static str, Refusal>> + Send + Sync;
 
-/// How long a change lasts that only this server knows of.
-pub const LASTS: &str = "until the server starts anew; put it in its file to keep it";
+/// The message for a change that is not persisted.
+pub const LASTS: &str = "until the server restarts; add it to the configuration file to keep it";
 
-/// What a server's settings are, and were.
 pub struct Live<C: 'static> {
     start: C,
     now: watch::Sender<C>,
@@ -106,7 +85,7 @@ pub struct Live<C: 'static> {
 }
 
 impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
-    /// The settings of the start, which of them may change, what all of them must fulfil, and who is told of a change.
+    /// Starts with the configuration `start`. `apply` is called for each valid change.
     pub fn new(
         start: C,
         changeable: &'static [Changeable<C>],
@@ -123,12 +102,12 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
         }
     }
 
-    /// What is in force now, and a way to see when that changes.
+    /// Subscribes to the effective configuration.
     pub fn watch(&self) -> watch::Receiver<C> {
         self.now.subscribe()
     }
 
-    /// All settings, in the order of their names.
+    /// Returns all settings, sorted by name.
     pub fn show(&self) -> Result<Vec<Row>, serde_json::Error> {
         let start = named(&self.start)?;
         let now = named(&*self.now.borrow())?;
@@ -142,7 +121,8 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
         Ok(rows.map(row).collect())
     }
 
-    /// Takes all of these settings, or none, and says how long they last. The last one of a name counts.
+    /// Applies all the settings or none, and returns how long the change lasts. For a repeated
+    /// name, the last value wins.
     pub async fn change(&self, wanted: &[Written]) -> Result<&'static str, Refusal> {
         let _one = self.one.lock().await;
         let mut changed = self.now.borrow().clone();
@@ -156,8 +136,8 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
         Ok(lasts)
     }
 
-    /// Takes settings that several servers share, and for those of them that nobody has set what the start said. What this
-    /// server does not know, or does not allow, stays as it was.
+    /// Adopts the cluster-wide settings. A shared setting that is absent from `shared`, or invalid
+    /// on this server, has its startup value. Unknown settings are ignored.
     pub async fn follow<F>(
         &self,
         shared: &[Written],
@@ -181,14 +161,14 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
             (self.validate)(&with).map_err(Refusal::Range)?;
             Ok::<C, Refusal>(with)
         };
-        // Some fit only together.
+        // Some values are valid only in combination, so try them together first.
         match taken(shared, &changed) {
             Ok(with) => changed = with,
             Err(_) => {
                 for one in shared.chunks(1) {
                     match taken(one, &changed) {
                         Ok(with) => changed = with,
-                        Err(refusal) => tracing::warn!(%refusal, "a shared setting is not taken"),
+                        Err(refusal) => tracing::warn!(%refusal, "ignoring a shared setting"),
                     }
                 }
             }
@@ -202,7 +182,7 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
         self.changeable.iter().find(|one| one.name == name)
     }
 
-    /// Reads one setting as a file's and puts it in its place.
+    /// Parses one setting and stores it in `changed`.
     fn place(&self, written: &Written, changed: &mut C) -> Result<(), Refusal> {
         let name = written.name.clone();
         let value = match &written.value {
@@ -224,7 +204,7 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
         let read = read.map_err(|reason| Refusal::Value {
             name,
             value,
-            // Of several lines the first says what is wrong.
+            // The first line of a TOML error holds the cause.
             reason: reason.lines().next().unwrap_or_default().to_owned(),
         })?;
         (setting.take)(changed, &read);
@@ -232,7 +212,7 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
     }
 }
 
-/// The fields of every section, by name.
+/// Flattens a configuration into `section.field` names and values.
 pub fn named<C: Serialize>(config: &C) -> Result<Vec<(String, Value)>, serde_json::Error> {
     let Value::Object(sections) = serde_json::to_value(config)? else {
         return Ok(Vec::new());
@@ -271,7 +251,7 @@ pub(crate) mod tests {
         pub(crate) tick: u64,
     }
 
-    /// `lag` is at least `log`.
+    /// Creates a configuration in which `lag` must be at least `log`.
     pub(crate) fn live(tell: Box<Tell<Config>>) -> Live<Config> {
         let validate = |config: &Config| match config.region.lag >= config.region.log {
             true => Ok(()),
@@ -307,11 +287,11 @@ pub(crate) mod tests {
             ),
             (
                 &["region.lag=9", "region.tick=1"],
-                "region.tick = 1 cannot be set while the server runs: put it in its file and start it anew",
+                "region.tick = 1 cannot be set while the server runs: change the configuration file and restart",
             ),
             (
                 &["region.lag=9", "region.none=1"],
-                "region.none is no setting of this server: `yadkv ctl config show` lists them",
+                "region.none is not a setting of this server: `yadkv ctl config show` lists them",
             ),
             (&["region.lag=9", "region.log=much"], "region.log = much is"),
             (&["region.lag=-1"], "region.lag = -1 is not allowed"),
@@ -320,7 +300,7 @@ pub(crate) mod tests {
             assert!(refusal.to_string().starts_with(reason), "{refusal}");
             assert_eq!(*watch.borrow(), Config::default(), "{wanted:?}");
         }
-        // Each alone would be refused, or is what the other needs.
+        // The new `log` is valid only together with the new `lag`.
         let wanted = written(&["region.log=4", "region.log=10", "region.lag=10"]);
         live.change(&wanted).await.unwrap();
         assert!(watch.has_changed().unwrap());
@@ -345,7 +325,7 @@ pub(crate) mod tests {
         live.change(&written(&["region.lag=5"])).await.unwrap();
         for (shared, log, lag) in [
             (&["region.log=10", "region.lag=10"][..], 10, 10),
-            // Of a later release, and out of range: the others are in force.
+            // An unknown setting and an invalid one do not block the valid one.
             (&["region.new=1", "region.lag=3", "region.log=4"], 0, 3),
             (&[], 0, 0),
         ] {

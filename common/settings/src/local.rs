@@ -1,16 +1,7 @@
-//! Who may use pages that change a server or cost it much: whoever is on its machine.
+//! Restricts endpoints that change a server or are expensive to loopback clients.
 //!
-//! *Place*: around such routes, on every port that has them.
-//!
-//! *Why*: the ports speak without asking who calls; what metrics and maps show may be read by whoever reaches them, but
-//! settings and profiles are the operator's. He is on the machine, or opens them with the setting that the refusal names.
-//!
-//! *Invariants*: a caller whose address is not known is not near. A request that a web site makes in a browser on the machine
-//! has the header `Origin`: it is refused whatever its address, and whatever the setting.
-//!
-//! *Limits*: behind a proxy on the machine everybody is near.
-//!
-//! *Next stop*: [`crate::page`].
+//! A client with an unknown address counts as remote. A request with an `Origin` header comes from
+//! a web page and is always rejected. Behind a local proxy, every client appears to be local.
 
 use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
@@ -19,31 +10,31 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use std::net::SocketAddr;
 
-/// Who may.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalOnly {
-    /// Others as well.
+    /// Allows remote clients too.
     pub open: bool,
-    /// The setting that says so.
+    /// The setting that controls `open`, for error messages.
     pub setting: &'static str,
 }
 
 impl LocalOnly {
-    /// Puts the rule around routes. They need the caller's address as `ConnectInfo<SocketAddr>`.
+    /// Applies the restriction to routes, which need the client's address as
+    /// `ConnectInfo<SocketAddr>`.
     pub fn guard<S: Clone + Send + Sync + 'static>(self, routes: Router<S>) -> Router<S> {
         routes.route_layer(middleware::from_fn_with_state(self, check))
     }
 
     fn judge(self, request: &Request) -> Result<(), String> {
         if request.headers().contains_key(header::ORIGIN) {
-            return Err("web sites may not use this page\n".into());
+            return Err("web pages may not use this endpoint\n".into());
         }
         let caller = request.extensions().get::<ConnectInfo<SocketAddr>>();
         let local_only = caller.is_some_and(|caller| caller.0.ip().to_canonical().is_loopback());
         match self.open || local_only {
             true => Ok(()),
             false => Err(format!(
-                "this page answers to its own machine only: ask there, or set {} = true\n",
+                "this endpoint accepts only loopback clients: call it on the server's host, or set {} = true\n",
                 self.setting
             )),
         }

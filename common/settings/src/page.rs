@@ -1,17 +1,9 @@
-//! The page `/config`.
+//! The `/config` HTTP endpoint, which `yadkv ctl config` uses.
 //!
-//! | request | answer |
-//! |---|---|
-//! | `GET /config` | `{"settings": [{"name", "value", "online", "start"}]}`: in force, whether it may change while the server runs, and what it was at the start if that was something else |
-//! | `PUT /config`, `POST /config` | `{"region.split_size": "1MiB", …}`, or `NAME=VALUE` in lines or with `&` between them; takes all or none, answers with those settings and how long they last |
-//!
-//! *Place*: on a store's status port and a placement driver's port; `yadkv ctl config` asks for it.
-//!
-//! *Limits and failure*: [`BODY_BYTES_MAX`] of settings. 400 with setting, value and what is allowed, 503 if the server cannot
-//! take them now, 403 for whoever is not [local](crate::local): nothing has changed then. A caller who goes away changes what he
-//! asked for all the same.
-//!
-//! *Next stop*: the settings themselves, in `config.rs` of either server.
+//! `GET` returns the effective settings. `PUT` and `POST` change them atomically, given a JSON
+//! object or `NAME=VALUE` pairs separated by newlines or `&`. A change fails without effect with
+//! 400 if it is invalid, 403 if the client is not [local](crate::local), and 503 if the server is
+//! busy.
 
 use crate::live::{Live, Refusal, Row};
 use crate::local::LocalOnly;
@@ -25,12 +17,12 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Far more than all settings.
+/// The request size limit, which is far above the size of all settings.
 const BODY_BYTES_MAX: usize = 16 << 10;
 
 type Answer = Result<Json<Value>, (StatusCode, String)>;
 
-/// The page of these settings; `near` says who may change them.
+/// Returns the endpoint's routes. `local_only` restricts changes but not reads.
 pub fn routes<C, S>(live: Arc<Live<C>>, local_only: LocalOnly) -> Router<S>
 where
     C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
@@ -69,7 +61,7 @@ where
         }
         Ok((rows, lasts))
     };
-    // To its end, even if the caller goes away.
+    // A separate task completes the change even if the client disconnects.
     let changed = tokio::spawn(changing).await;
     let changed =
         changed.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
@@ -83,7 +75,7 @@ where
     Ok(Json(json!({ "settings": rows, "lasts": lasts })))
 }
 
-/// What a body asks for.
+/// Parses a request body.
 fn settings(body: &str) -> Result<Vec<Written>, String> {
     let body = body.trim();
     let wanted: Vec<Written> = match body.starts_with('{') {
@@ -163,7 +155,7 @@ mod tests {
             }
             assert_eq!(code, 200, "{body}: {said}");
             assert!(said.contains(&format!(r#""value":{lag}"#)), "{said}");
-            assert!(said.contains("put it in its file"), "{said}");
+            assert!(said.contains("add it to the configuration file"), "{said}");
         }
         let (_, shown) = ask(&app, Method::GET, here, "").await;
         assert!(shown.contains(r#""start":0,"value":9"#), "{shown}");

@@ -1,26 +1,23 @@
-//! Sizes as settings show them: exact, in the largest unit that leaves no rest.
+//! Lossless serialization of byte sizes, for `#[serde(with = "yadkv_settings::size")]`.
 //!
-//! *Place*: `#[serde(with = "yadkv_settings::size")]` beside each size. What a server shows as in force may be put into its
-//! file as it is; the usual form, with one decimal, would say 976.6 KiB of 1,000,001 bytes.
-//!
-//! *Next stop*: [`crate::page`].
+//! A reported value can be pasted into a configuration file. `ByteSize` itself would round
+//! 1,000,001 bytes to 976.6 KiB.
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Deserializer, Serializer};
 
 const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
 
-/// Writes a size.
 pub fn serialize<S: Serializer>(size: &ByteSize, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&show(*size))
 }
 
-/// Reads one: bytes as a number, or text with a unit.
+/// Accepts a number of bytes, or a string with a unit.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ByteSize, D::Error> {
     ByteSize::deserialize(deserializer)
 }
 
-/// `256MiB`.
+/// Formats a size in the largest unit that divides it, such as `256MiB`.
 pub fn show(size: ByteSize) -> String {
     let (mut amount, mut unit) = (size.as_u64(), 0);
     while amount > 0 && amount.is_multiple_of(1024) && unit + 1 < UNITS.len() {

@@ -1,36 +1,26 @@
-//! One setting as it is written: `section.field=value`, on command lines and in changes online.
-//!
-//! *Invariants*: a value is read as in a TOML file if it is one, else as text, so that sizes and times need no quotes.
-//!
-//! *Next stop*: [`crate::live`].
+//! Parses `section.field=value` assignments from `--set` and from online changes.
 
 use toml::{Table, Value};
 
-/// The text is no setting: shown to whoever wrote it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WrittenError {
-    /// No value.
     #[error("{0}: use KEY=VALUE")]
     NoValue(String),
-    /// A name without a section.
     #[error("{0}: names look like section.field")]
     NoSection(String),
-    /// The file has something else there.
+    /// The configuration file uses the section's name for a plain value.
     #[error("{0}: the file has a value where a section belongs")]
     NoTable(String),
 }
 
-/// A setting and its wanted value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Written {
     /// `section.field`.
     pub name: String,
-    /// As a file has it.
     pub value: Value,
 }
 
 impl Written {
-    /// Reads `section.field=value`.
     pub fn parse(text: &str) -> Result<Self, WrittenError> {
         let (name, value) = split(text)?;
         let (name, value) = (name.trim(), value.trim());
@@ -43,7 +33,7 @@ impl Written {
         })
     }
 
-    /// Puts it into a file's table, over what is there.
+    /// Stores the value in a parsed configuration file, overriding any existing one.
     pub fn put(self, table: &mut Table) -> Result<(), WrittenError> {
         let Some((section, field)) = self.name.split_once('.') else {
             return Err(WrittenError::NoSection(self.name));
@@ -59,13 +49,12 @@ impl Written {
     }
 }
 
-/// The two halves of `KEY=VALUE`.
 pub fn split(text: &str) -> Result<(&str, &str), WrittenError> {
     text.split_once('=')
         .ok_or_else(|| WrittenError::NoValue(text.into()))
 }
 
-/// A TOML value if it is one (numbers, booleans, lists), else text.
+/// Parses a TOML value and falls back to a string, so that sizes and durations need no quotes.
 fn read(written: &str) -> Value {
     let document = format!("value = {written}").parse::<Table>().ok();
     document
@@ -89,7 +78,7 @@ mod tests {
         );
         assert_eq!(value("schedule.balance=true"), Value::Boolean(true));
         assert_eq!(value("store.addr=\"a\""), Value::String("a".into()));
-        // Not two settings.
+        // A newline must not inject a second setting.
         let two = value("store.addr=1\nx = 2");
         assert_eq!(two, Value::String("1\nx = 2".into()));
         for bad in ["store.addr", "addr=1"] {

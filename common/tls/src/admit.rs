@@ -1,14 +1,7 @@
-//! Who may ask for what, once a connection is made.
+//! HTTP middleware that limits clients without a certificate to the probe endpoints.
 //!
-//! *Place*: around all routes of a port that shows pages: the status port of a store, the port of a placement driver.
-//!
-//! *Why*: probes and Prometheus have to be let in without a certificate where that is too much to ask of them
-//! ([`crate::ClientAuth::ExceptProbes`]); on a port that speaks gRPC as well, what they are there for is known only with their
-//! first request.
-//!
-//! *Invariants*: a request whose connection is not known gets nowhere.
-//!
-//! *Next stop*: `yadkv_settings::near`, which asks for the address that is noted here.
+//! Under [`crate::ClientAuth::ExceptProbes`] the handshake accepts such clients, because the path
+//! is known only with the first request. A request without connection information is rejected.
 
 use crate::Caller;
 use axum::extract::{ConnectInfo, Request};
@@ -18,10 +11,10 @@ use axum::response::{IntoResponse, Response};
 use std::net::SocketAddr;
 use tonic::Status;
 
-/// What may be seen without a certificate: nothing of it changes anything or shows data.
+/// The endpoints that need no certificate. They are read-only and expose no user data.
 pub const PROBES: [&str; 4] = ["/live", "/ready", "/health", "/metrics"];
 
-/// Lets a request through if its connection may ask for it, and notes who asks as `ConnectInfo<SocketAddr>`.
+/// Authorizes a request, and attaches the client's address as `ConnectInfo<SocketAddr>`.
 pub async fn admit(mut request: Request, next: Next) -> Response {
     let extensions = request.extensions();
     let noted = extensions.get::<ConnectInfo<Caller>>();

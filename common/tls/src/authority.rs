@@ -1,8 +1,6 @@
-//! A CA that makes certificates: for the playground and for tests, which have nobody else to sign them.
+//! A throwaway certificate authority for the playground and tests.
 //!
-//! *Limits*: keys are of the curve P-256. The CA's own key is never written anywhere: when it is gone, so is the CA.
-//!
-//! *Next stop*: [`crate::settings`].
+//! It issues P-256 certificates. Its own key is never written to disk.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, Error,
@@ -15,29 +13,26 @@ use std::path::Path;
 use std::time::Duration;
 use time::OffsetDateTime;
 
-/// How far clocks may lie apart: certificates begin so much before they were made.
+/// Certificates are backdated by this much to tolerate clock skew.
 const CLOCKS_APART_MAX: time::Duration = time::Duration::hours(1);
 
-/// Signs certificates.
 #[derive(Debug)]
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 /// A certificate with its key, both as PEM.
 #[derive(Clone, Debug)]
 pub struct Pair {
-    /// The certificate.
     pub cert: String,
-    /// The private key.
     pub key: String,
 }
 
-/// Something is wrong with a name, or the operating system gives no random numbers.
+/// A name is invalid, or the operating system provides no randomness.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot make a certificate: {0}")]
 pub struct AuthorityError(#[from] Error);
 
 impl Authority {
-    /// A new CA, valid for `time` from now on.
+    /// Creates a CA that is valid for `time`.
     pub fn new(name: &str, time: Duration) -> Result<Self, AuthorityError> {
         let mut params = params(name, &[])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -47,13 +42,13 @@ impl Authority {
         Ok(Self(CertifiedIssuer::self_signed(params, key)?))
     }
 
-    /// Its certificate, as PEM: what others trust.
+    /// Returns the CA certificate as PEM.
     pub fn pem(&self) -> String {
         self.0.pem()
     }
 
-    /// A certificate for who is reached at `hosts` (names or addresses), as server and as client, valid for `time` from now
-    /// on.
+    /// Issues a server and client certificate for `hosts` (DNS names or IP addresses), valid for
+    /// `time`.
     pub fn issue(
         &self,
         name: &str,
@@ -64,7 +59,7 @@ impl Authority {
         self.issue_until(name, hosts, end)
     }
 
-    /// Likewise one that has expired so long ago.
+    /// Issues a certificate that expired `ago`.
     pub fn issue_expired(
         &self,
         name: &str,
@@ -108,17 +103,17 @@ fn params(name: &str, hosts: &[&str]) -> Result<CertificateParams, AuthorityErro
 }
 
 impl Pair {
-    /// Puts certificate and key into the place of what was there; only the owner reads the key.
+    /// Replaces the certificate and key files. Only the owner may read the key.
     pub fn write(&self, cert: &Path, key: &Path) -> io::Result<()> {
         replace(key, &self.key, 0o600)?;
         replace(cert, &self.cert, 0o644)
     }
 }
 
-/// Puts a file into the place of another one, at once.
+/// Replaces a file atomically.
 pub fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let beside = path.with_extension("new");
-    // One of an attempt that was interrupted may have another mode.
+    // A file left by an interrupted attempt may have different permissions.
     match fs::remove_file(&beside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

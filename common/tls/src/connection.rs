@@ -1,14 +1,8 @@
-//! One connection, plain or with TLS, whoever made it.
+//! An inbound or outbound connection, with or without TLS.
 //!
-//! *Place*: [`crate::Incoming`] and [`crate::Connector`] make it; tonic, axum and hyper read and write it.
-//!
-//! *Invariants*: an error before the first byte of the other side says in words what that side made of us: with TLS 1.3 the
-//! one who connects hears of its refusal only after its handshake is done.
-//!
-//! *Limits*: [`READ_BYTES`] of what was received wait in front of the cipher: without them each read of the socket would
-//! bring 4 KiB at most.
-//!
-//! *Next stop*: [`crate::incoming`].
+//! In TLS 1.3 a client learns that its certificate was rejected only after its handshake has
+//! completed. An outbound connection therefore translates an error in its first read into a
+//! handshake error message.
 
 use crate::{ClientAuth, PEERS, PEERS_FIRST, words};
 use parking_lot::Mutex;
@@ -23,43 +17,40 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
-/// Bytes that one read of the socket may bring.
+/// The size of the read buffer below TLS, which would otherwise read at most 4 KiB per system call.
 const READ_BYTES: usize = 32 << 10;
 
-/// What TLS reads from.
 pub(crate) type Buffered = BufReader<TcpStream>;
 
 pub(crate) fn buffered(stream: TcpStream) -> Buffered {
     BufReader::with_capacity(READ_BYTES, stream)
 }
 
-/// A connection.
 #[derive(Debug)]
 pub struct Connection {
     carrier: Carrier,
-    /// Whom we dialled, until it has said something.
+    /// Set on an outbound connection until the first read.
     silent: Option<Dialled>,
-    /// Whether it is one between peers, not HTTP.
+    /// True for the store-to-store protocol, false for HTTP.
     is_of_peer: bool,
-    /// Whether it came without a certificate to a server that shows such callers only pages for probes.
+    /// True if the client has no certificate and may use only the probe endpoints.
     only_probes: bool,
 }
 
-/// Who is at the other end of a connection that came.
+/// The client of an inbound connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// Where it is; none if the connection has ended.
+    /// The remote address, or `None` if the connection is closed.
     pub address: Option<SocketAddr>,
-    /// Whether it may see pages for probes and nothing else.
+    /// True if the client may use only the probe endpoints.
     pub only_probes: bool,
 }
 
-/// A server that has not said anything yet.
+/// A server that has not sent any data yet.
 #[derive(Debug)]
 pub(crate) struct Dialled {
     pub(crate) address: Arc<str>,
-    /// Where it is noted that it lets us not in. Calls learn it from there: those that come when the connection has ended
-    /// hear only that it has.
+    /// Keeps the reason for a rejection, because later calls see only a closed connection.
     pub(crate) refusal: Arc<Mutex<Option<String>>>,
 }
 
@@ -88,7 +79,7 @@ impl Connection {
         }
     }
 
-    /// Marks it as one that came to a server with such a rule.
+    /// Classifies an inbound connection by its certificate and ALPN protocol.
     pub(crate) fn under(self, rule: ClientAuth) -> Self {
         let (certified, is_of_peer) = match &self.carrier {
             Carrier::Plain(_) => (true, self.is_of_peer),
@@ -108,7 +99,7 @@ impl Connection {
         }
     }
 
-    /// Marks a plain one by what it begins with.
+    /// Classifies a plain-text connection by its first byte.
     pub(crate) fn beginning_with(self, first: u8) -> Self {
         Self {
             is_of_peer: first == PEERS_FIRST,
@@ -116,12 +107,12 @@ impl Connection {
         }
     }
 
-    /// Whether it is one between peers ([`crate::Speaks::Peers`]).
+    /// Returns whether the connection uses the store-to-store protocol.
     pub fn is_of_peer(&self) -> bool {
         self.is_of_peer
     }
 
-    /// Marks it as one that we made.
+    /// Marks the connection as outbound.
     pub(crate) fn to(self, dialled: Dialled) -> Self {
         Self {
             silent: Some(dialled),
@@ -129,7 +120,7 @@ impl Connection {
         }
     }
 
-    /// Has the caller's runtime watch the socket from now on. After an error all is as it was.
+    /// Moves the socket to the current tokio runtime. An error leaves it unchanged.
     pub fn move_here(&mut self) -> Result<()> {
         let socket = match &mut self.carrier {
             Carrier::Plain(stream) => stream,
@@ -146,7 +137,7 @@ impl Connection {
         }
     }
 
-    /// The first words of the other side, or that it hangs up without any.
+    /// Checks the first read for signs of a rejected certificate or a TLS mismatch.
     fn first_words(&mut self, read: Result<&[u8]>) -> Result<()> {
         let Some(Dialled { address, refusal }) = self.silent.take() else {
             return read.map(|_| ());

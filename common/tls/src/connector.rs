@@ -1,14 +1,7 @@
-//! Connections that we make.
+//! Outbound connections.
 //!
-//! *Place*: tonic's endpoints ask it through [`tower::Service`], who fetches pages through [`Connector::dial`].
-//!
-//! *Life of a connection*: name looked up, TCP → handshake, if there is TLS: the certificate has to be signed by our CA and to
-//! be for the host that was dialled, a name or an address → [`Connection`].
-//!
-//! *Limits and failure*: how long it may take is the caller's to say (`connect_timeout`). What went wrong is a
-//! [`ConnectError`], after which nothing was sent.
-//!
-//! *Next stop*: [`crate::words`].
+//! With TLS, the server's certificate must be signed by a configured CA and match the dialled host
+//! name or address. The caller sets the connect timeout.
 
 use crate::connection::{Dialled, buffered};
 use crate::{Connection, Speaks, Tls, words};
@@ -27,32 +20,29 @@ use tonic::Status;
 use tonic::transport::Uri;
 use tower::{Service, ServiceExt};
 
-/// Why there is no connection.
+/// A failure to connect, after which no request was sent.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The address makes no sense: correct it.
-    #[error("{0} is no address: use host:port")]
+    #[error("{0} is not an address: use host:port")]
     Address(String),
-    /// Nobody listens there, or nobody can be reached: try again, or elsewhere.
+    /// The server is unreachable. Retry, or try another server.
     #[error("{address}: {}", words::cause(source.as_ref()))]
     Tcp {
-        /// Who was dialled.
         address: String,
-        /// What the operating system says.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// One of the two does not trust the other: correct files or settings here or there.
+    /// The TLS handshake failed. Correct the certificates or settings of either side.
     #[error("{0}")]
     Tls(String),
 }
 
-/// Makes connections. Cheap to clone; clones know the same.
+/// Opens connections, directly or as tonic's [`tower::Service`]. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Connector {
     tls: Tls,
     speaks: Speaks,
     tcp: HttpConnector,
-    /// Why the last one ended before its server said anything, if it did.
+    /// The reason why the server rejected the last connection, if it did.
     refusal: Arc<Mutex<Option<String>>>,
 }
 
@@ -69,8 +59,8 @@ impl Connector {
         }
     }
 
-    /// Breaks a connection whose other side confirms nothing of what was sent for so long (`TCP_USER_TIMEOUT` of tcp(7);
-    /// elsewhere than on Linux, the system's own patience).
+    /// Sets `TCP_USER_TIMEOUT`, which closes a connection whose data stays unacknowledged for this
+    /// long. It has no effect outside Linux.
     pub fn gives_up_after(mut self, patience: Duration) -> Self {
         #[cfg(target_os = "linux")]
         self.tcp.set_tcp_user_timeout(Some(patience));
@@ -87,12 +77,12 @@ impl Connector {
         self.connect(uri).await
     }
 
-    /// Why a call failed over a connection of this connector. Not for one that dials several servers.
+    /// Describes a failed call. The connector must be used for only one server.
     pub fn explain(&self, status: &Status) -> String {
         self.refusal().unwrap_or_else(|| words::of_status(status))
     }
 
-    /// Why the server let us not in, if that is why the last connection ended.
+    /// Returns the reason why the server rejected the last connection, if it did.
     pub fn refusal(&self) -> Option<String> {
         self.refusal.lock().clone()
     }
@@ -126,7 +116,7 @@ async fn handshake(
     address: &str,
     stream: TcpStream,
 ) -> Result<Connection, ConnectError> {
-    // IPv6 addresses stand in brackets in a URL.
+    // A URL encloses an IPv6 address in brackets.
     let name = host.trim_start_matches('[').trim_end_matches(']');
     let name = ServerName::try_from(name.to_owned());
     let name = name.map_err(|_| ConnectError::Address(address.to_owned()))?;

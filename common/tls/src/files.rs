@@ -1,13 +1,7 @@
-//! Certificate files: read, checked, and made into what handshakes need.
+//! Loads and validates certificate files, and builds the rustls configurations.
 //!
-//! *Place*: [`super::reload`] loads them at the start and whenever they have changed.
-//!
-//! *Invariants*: what does not load whole is not used at all. An error names the file and says what is wrong with it.
-//!
-//! *Limits and failure*: our own certificate has to be valid now; those of the CA file are trusted whatever their dates. A
-//! file is at most [`FILE_BYTES_MAX`].
-//!
-//! *Next stop*: [`super::reload`].
+//! The files are used only if all of them load. The process's own certificate must be valid now,
+//! but the dates of CA certificates are not checked.
 
 use crate::{ClientAuth, Settings, Speaks};
 use rustls::client::Resumption;
@@ -25,66 +19,32 @@ use std::time::{Duration, SystemTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::time::ASN1Time;
 
-/// Many CAs with their chains; a file beyond it is not one of certificates.
+/// The size limit of a PEM file, which allows for many CAs and their chains.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// Why certificate files cannot be used; tell the operator.
+/// An unusable certificate file, which the operator must correct.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// Files are named, but not all that belong together.
     #[error("{0} is not set, though other files of tls.* are: set it as well, or none of them")]
     NotSet(&'static str),
-    /// The operating system does not give a file.
     #[error("{path}: {source}")]
     Unreadable {
-        /// The file.
         path: PathBuf,
-        /// What it said.
         source: std::io::Error,
     },
-    /// A file without what is looked for.
     #[error("{path}: there is no {what} in it: is it a PEM file?")]
-    Nothing {
-        /// The file.
-        path: PathBuf,
-        /// What is looked for.
-        what: &'static str,
-    },
-    /// A file with something of the right kind that makes no sense.
+    Nothing { path: PathBuf, what: &'static str },
     #[error("{path}: {reason}")]
-    Malformed {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        reason: String,
-    },
-    /// Key and certificate are not a pair.
-    #[error("the key {key} does not fit the certificate {cert}")]
-    NoPair {
-        /// File of the key.
-        key: PathBuf,
-        /// File of the certificate.
-        cert: PathBuf,
-    },
-    /// The certificate is of the past.
+    Malformed { path: PathBuf, reason: String },
+    #[error("the key {key} does not match the certificate {cert}")]
+    NoPair { key: PathBuf, cert: PathBuf },
     #[error("{path}: the certificate expired on {on}: get a new one")]
-    Expired {
-        /// The file.
-        path: PathBuf,
-        /// The last moment it was valid.
-        on: String,
-    },
-    /// The certificate is of the future.
+    Expired { path: PathBuf, on: String },
     #[error("{path}: the certificate is not valid before {from}: is this machine's clock right?")]
-    NotYetValid {
-        /// The file.
-        path: PathBuf,
-        /// The first moment it is valid.
-        from: String,
-    },
+    NotYetValid { path: PathBuf, from: String },
 }
 
-/// One configuration for each kind of conversation.
+/// One configuration for each application protocol.
 pub(crate) struct PerSpeech<T>([Arc<T>; 4]);
 
 impl<T> PerSpeech<T> {
@@ -97,18 +57,17 @@ impl<T> PerSpeech<T> {
     }
 }
 
-/// A set of files, loaded.
 pub(crate) struct Material {
-    /// For those who connect to us; none for a client.
+    /// The configuration of inbound connections, which a client does not have.
     pub(crate) server: Option<PerSpeech<ServerConfig>>,
-    /// For those we connect to.
+    /// The configuration of outbound connections.
     pub(crate) client: PerSpeech<ClientConfig>,
-    /// When our certificate ends, if we have one.
+    /// The expiry of the process's own certificate, if it has one.
     pub(crate) valid_until: Option<SystemTime>,
 }
 
 impl Material {
-    /// Loads what a server needs, for both directions.
+    /// Loads a server's configuration for inbound and outbound connections.
     pub(crate) fn of_server(settings: &Settings) -> Result<Self, LoadError> {
         if let Some(field) = settings.missing() {
             return Err(LoadError::NotSet(field));
@@ -122,7 +81,6 @@ impl Material {
         })
     }
 
-    /// Loads what a client needs.
     pub(crate) fn of_client(settings: &Settings) -> Result<Self, LoadError> {
         if let Some(field) = settings.missing_to_connect() {
             return Err(LoadError::NotSet(field));
@@ -184,7 +142,7 @@ fn roots(path: &Path) -> Result<RootCertStore, LoadError> {
     Ok(roots)
 }
 
-/// Our certificate with its key, and how long it is valid.
+/// Loads the certificate and key, and returns them with the expiry time.
 fn pair(settings: &Settings) -> Result<(Arc<CertifiedKey>, SystemTime), LoadError> {
     let (cert, key) = (&settings.cert, &settings.key);
     let chain = certificates(cert)?;
@@ -226,7 +184,7 @@ fn check_dates(path: &Path, leaf: &CertificateDer<'_>) -> Result<SystemTime, Loa
             on: validity.not_after.to_string(),
         });
     }
-    // Not before now, so not negative.
+    // The expiry lies in the future, so it is not negative.
     let seconds = u64::try_from(validity.not_after.timestamp()).unwrap_or(0);
     Ok(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
 }
@@ -235,7 +193,8 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Sessions are not taken up again: connections are long, and every one is to be judged by today's files.
+/// Disables session resumption, so that every connection is verified against the current files.
+/// Connections are long-lived, so this costs little.
 fn server(
     settings: &Settings,
     roots: &Arc<RootCertStore>,
@@ -254,7 +213,7 @@ fn server(
         let builder = builder.clone();
         let builder = match (settings.client_auth, speaks) {
             (ClientAuth::None, _) => builder.with_no_client_auth(),
-            // Only ports with pages have some for probes.
+            // Only ports that serve HTTP have probe endpoints.
             (ClientAuth::ExceptProbes, Speaks::Pages | Speaks::Both) => {
                 builder.with_client_cert_verifier(lenient.clone())
             }

@@ -1,17 +1,8 @@
-//! Connections that come to us.
+//! A listener for tonic and axum that performs TLS handshakes concurrently.
 //!
-//! *Place*: tonic serves [`Incoming::into_stream`]; axum takes [`Incoming`] itself as a listener.
-//!
-//! *Life of a connection*: accepted → its handshake in a task of its own, if there is TLS, or a look at its first byte where
-//! peers come as well as HTTP/2 → handed on. One that fails is told why by an alert, logged, and forgotten.
-//!
-//! *Invariants*: no failure of a connection ends the listener or holds up another connection.
-//!
-//! *Limits and failure*: [`HANDSHAKES_MAX`] at a time ([`SILENT_MAX`] without TLS), [`HANDSHAKE_MAX`] each; beyond, connections wait in the operating
-//! system's queue. Failures are warned of now and then ([`Pace`]), with the number of those in between; all are in the log
-//! at level debug. When the process has no more descriptors, it waits [`ACCEPT_AGAIN_AFTER`].
-//!
-//! *Next stop*: [`crate::connection`].
+//! Each handshake runs in its own task, so a slow or failing client affects no other. At the
+//! concurrency limit, new connections wait in the kernel's backlog. Failures are logged as
+//! rate-limited warnings, and the suppressed ones at debug level.
 
 #[cfg(feature = "axum")]
 use crate::Caller;
@@ -30,32 +21,27 @@ use tokio_rustls::TlsAcceptor;
 #[cfg(feature = "axum")]
 use tonic::transport::server::Connected;
 
-/// Handshakes under way at a time.
+/// The limit on concurrent TLS handshakes.
 const HANDSHAKES_MAX: usize = 1024;
-/// Plain connections at a time that have not said anything: they cost next to nothing.
+/// The limit on plain-text connections that await their first byte, which are much cheaper.
 const SILENT_MAX: usize = 65_536;
-/// How long one may take.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// How long one that was refused may go on sending: a socket that is closed before it was read takes the alert back.
+/// A rejected connection is drained for this long, because closing it with unread data would
+/// discard the TLS alert.
 const LINGER_MAX: Duration = Duration::from_secs(1);
-/// Time between two tries to accept when that fails.
+/// The backoff after `accept` fails, usually for lack of file descriptors.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// A connection and who is at its other end.
 type Accepted = (Connection, SocketAddr);
-/// What became of a handshake.
 type Shaken = (Result<Connection, Failure>, SocketAddr);
 
-/// Why a handshake failed.
 #[derive(Debug)]
 enum Failure {
-    /// Somebody looked whether the port is open.
+    /// The client closed the connection without a handshake, as a TCP health check does.
     Nothing,
-    /// Anything else, in words.
     Refused(String),
 }
 
-/// The connections of one listener.
 #[derive(Debug)]
 pub struct Incoming {
     listener: TcpListener,
@@ -76,12 +62,12 @@ impl Incoming {
         }
     }
 
-    /// Where it listens.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// All that come, without end; dropping it closes the port and gives up what has not shaken hands.
+    /// Returns an endless stream of connections. Dropping it closes the port and aborts pending
+    /// handshakes.
     pub fn into_stream(self) -> impl Stream<Item = io::Result<Connection>> + Send {
         futures::stream::unfold(self, async |mut incoming| {
             let (connection, _) = incoming.accept().await;
@@ -89,12 +75,12 @@ impl Incoming {
         })
     }
 
-    /// The next one that is fine. Nothing is lost when it is not waited for.
+    /// Returns the next established connection. It is cancel safe.
     pub async fn accept(&mut self) -> Accepted {
         loop {
             tokio::select! {
                 Some(shaken) = self.handshakes.join_next() => {
-                    // A panic ends the process elsewhere.
+                    // The panic hook already ends the process if a task panics.
                     let Ok((shaken, peer)) = shaken else { continue };
                     match shaken {
                         Ok(connection) => return (connection, peer),
@@ -109,7 +95,7 @@ impl Incoming {
                             continue;
                         }
                     };
-                    // It is only slower without.
+                    // A failure costs only latency.
                     let _ = stream.set_nodelay(true);
                     if !self.tls.is_on() && self.speaks != Speaks::Grpc {
                         return (Connection::plain(stream), peer);
@@ -130,7 +116,9 @@ impl Incoming {
 
     fn tell(&mut self, failure: &Failure, peer: SocketAddr) {
         let reason = match failure {
-            Failure::Nothing => return tracing::debug!(%peer, "a connection without a word"),
+            Failure::Nothing => {
+                return tracing::debug!(%peer, "a connection closed before its handshake");
+            }
             Failure::Refused(reason) => reason,
         };
         match self.warnings.warn() {
@@ -140,7 +128,7 @@ impl Incoming {
     }
 }
 
-/// A connection that is gone again is nothing; without descriptors there is no use in haste.
+/// Backs off after an `accept` error, unless it concerns only one connection.
 async fn pause_after(error: &io::Error) {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     if matches!(
@@ -163,17 +151,18 @@ async fn handshake(tls: Tls, speaks: Speaks, stream: TcpStream) -> Result<Connec
                 let shaken = shake(server.of(speaks), stream).await;
                 shaken.map(|connection| connection.under(tls.client_auth()))
             }
-            None => Err(Failure::Refused("this process is no server".into())),
+            None => Err(Failure::Refused(
+                "this process has no server certificate".into(),
+            )),
         }
     });
     shaken.await.unwrap_or_else(|_| {
-        let reason =
-            format!("it did not end its handshake, or said nothing, within {HANDSHAKE_MAX:?}");
+        let reason = format!("the client did not complete its handshake within {HANDSHAKE_MAX:?}");
         Err(Failure::Refused(reason))
     })
 }
 
-/// Plain text, which says by its first byte what it is.
+/// Detects the protocol of a plain-text connection from its first byte.
 async fn listen(stream: TcpStream) -> Result<Connection, Failure> {
     let mut first = [0];
     match stream.peek(&mut first).await {
@@ -193,7 +182,7 @@ async fn shake(config: Arc<ServerConfig>, stream: TcpStream) -> Result<Connectio
         return Err(Failure::Nothing);
     }
     let reason = words::of_client(&error);
-    // The alert is under way.
+    // Give the client time to read the alert.
     let lingering = async {
         let mut sink = [0; 1024];
         let _ = stream.shutdown().await;

@@ -1,24 +1,11 @@
-//! TLS for everything that listens or dials.
+//! Mutual TLS for the servers, the SDK and the CLI.
 //!
-//! *Place*: servers, the SDK and the tools make one [`Tls`] of their [`Settings`]; all their connections, both ways, are
-//! made by it. Without settings it hands out plain TCP.
+//! A process builds one [`Tls`] from its [`Settings`] and uses it for all inbound ([`Incoming`])
+//! and outbound ([`Connector`]) connections. Without certificate files it uses plain TCP.
 //!
-//! *Types to know*: [`Tls`], [`Incoming`] (connections that came), [`Connector`] (connections to be made), [`Connection`].
-//!
-//! *Life of a connection*:
-//! ```text
-//!   Connector: TCP → are the files new? → handshake, is it whom we dialled? → Connection → gRPC or HTTP
-//!   Incoming:  TCP → are the files new? → handshake, has it a certificate of our CA? → Connection → gRPC or HTTP
-//! ```
-//!
-//! *Invariants*: a connection that could not prove who is at its other end carries nothing, unless the settings let it look
-//! at probes ([`admit`]) or ask for no proof. What is wrong is said in words, on both sides ([`words`]): nobody has to know what an alert is.
-//!
-//! *Limits and failure*: handshakes are bounded in number and time. Files that change are taken for the next connections,
-//! those that cannot be used are refused and the old ones stay ([`Tls`]). There is no list of revoked certificates: one that
-//! got into wrong hands ends with the CA that signed it.
-//!
-//! *Next stop*: [`settings`].
+//! Both sides verify each other unless [`ClientAuth`] relaxes that. Changed files are reloaded for
+//! new connections. There are no revocation lists, so revoking a certificate means replacing its
+//! CA.
 
 #[cfg(feature = "axum")]
 pub mod admit;
@@ -41,28 +28,28 @@ pub use pace::Pace;
 pub use reload::{Tls, host_and_port};
 pub use settings::{ClientAuth, Settings};
 
-/// What is spoken over a connection; both ends agree on it in the handshake (ALPN).
+/// The application protocol of a connection, negotiated with ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Speaks {
-    /// gRPC, which is HTTP/2. Who listens for it takes [`Speaks::Peers`] as well.
+    /// gRPC over HTTP/2. A gRPC listener also accepts [`Speaks::Peers`].
     Grpc,
-    /// Pages over HTTP/1.1.
+    /// HTTP/1.1.
     Pages,
-    /// Either, as the client likes.
+    /// gRPC or HTTP/1.1, at the client's choice.
     Both,
-    /// What servers of one kind say to each other, without HTTP. The first byte is [`PEERS_FIRST`].
+    /// The store-to-store protocol, which does not use HTTP.
     Peers,
 }
 
-/// What a connection between peers begins with, where nothing else tells it from HTTP/2.
+/// The first byte of a store-to-store connection, which distinguishes it from HTTP/2 without TLS.
 pub const PEERS_FIRST: u8 = b'Y';
-/// Its name in the handshake.
+/// The ALPN name of the store-to-store protocol.
 const PEERS: &str = "yadkv-peers";
 
 impl Speaks {
     const ALL: [Self; 4] = [Self::Grpc, Self::Pages, Self::Both, Self::Peers];
 
-    /// Names in the handshake of who listens.
+    /// Returns the ALPN names that a listener accepts.
     fn taken(self) -> Vec<Vec<u8>> {
         match self {
             Self::Grpc => names(&["h2", PEERS]),
@@ -72,7 +59,7 @@ impl Speaks {
         }
     }
 
-    /// Names in the handshake of who dials.
+    /// Returns the ALPN names that a client offers.
     fn offered(self) -> Vec<Vec<u8>> {
         match self {
             Self::Grpc => names(&["h2"]),

@@ -1,16 +1,10 @@
-//! What a process knows about TLS, kept as new as its files.
+//! A process's TLS configuration, which reloads changed certificate files.
 //!
-//! *Place*: [`crate::Incoming`] and [`crate::Connector`] ask [`Tls`] for the configuration of each handshake.
+//! A new connection checks the files if [`crate::Settings::reload_interval`] has passed. Open
+//! connections are unaffected. If the new files do not load, the old ones stay in use, one warning
+//! is logged, and every later check retries: the files may be half replaced or not yet valid.
 //!
-//! *Life of a change*: files are exchanged → the next connection, [`crate::Settings::reload_interval`] after the last look,
-//! finds other files → they are loaded whole → this connection and all later ones use them; those that are open go on.
-//!
-//! *Invariants*: there is always one set that was loaded whole. One that does not load leaves the old one in use, is warned
-//! of once, and is tried again at each look: it may be half exchanged, or of the near future.
-//!
-//! *Limits and failure*: one look at a time, in a thread that may block: a disk that hangs holds up one handshake, not all.
-//!
-//! *Next stop*: [`crate::incoming`], [`crate::connector`].
+//! One check runs at a time, on a blocking thread, so a hung disk stalls only one handshake.
 
 use crate::files::{LoadError, Material};
 use crate::{ClientAuth, Connector, Incoming, Settings, Speaks};
@@ -23,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tonic::transport::{Endpoint, Uri};
 
-/// How a process listens and dials: plain, or with TLS. Cheap to clone.
+/// The TLS configuration of a process, which may be off. It is cheap to clone.
 #[derive(Clone, Default)]
 pub struct Tls(Option<Arc<Shared>>);
 
@@ -34,18 +28,17 @@ struct Shared {
     look: Arc<Mutex<Look>>,
 }
 
-/// What the last look at the files found.
 struct Look {
     next: Instant,
-    /// Of the files in use.
+    /// The files in use.
     used: Stamps,
-    /// Of files that were refused, and told of.
+    /// The files that failed to load and have been reported.
     refused: Option<Stamps>,
-    /// Whether the end of the certificate in use was told.
+    /// True once the current certificate's expiry has been logged.
     end_told: bool,
 }
 
-/// What tells one content of the three files from another without reading them: time of change, length, inode.
+/// The modification time, length and inode of the three files.
 type Stamps = [Option<(i64, i64, u64, u64)>; 3];
 
 fn stamps(settings: &Settings) -> Stamps {
@@ -66,17 +59,17 @@ impl std::fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Plain text, both ways.
+    /// Returns a configuration for plain text.
     pub fn off() -> Self {
         Self::default()
     }
 
-    /// For a server, which listens and dials; plain text if no file is named.
+    /// Loads a server's configuration. TLS is off if no file is set.
     pub fn server(settings: &Settings) -> Result<Self, LoadError> {
         Self::load(settings, Material::of_server)
     }
 
-    /// For who only dials; plain text if no file is named.
+    /// Loads a client's configuration. TLS is off if no file is set.
     pub fn client(settings: &Settings) -> Result<Self, LoadError> {
         Self::load(settings, Material::of_client)
     }
@@ -88,7 +81,7 @@ impl Tls {
         if !settings.is_on() {
             return Ok(Self::off());
         }
-        // Before the files are read: a change while they are is seen at the next look.
+        // Taking the metadata first lets the next check notice a change during the load.
         let used = stamps(settings);
         let material = load(settings)?;
         let look = Look {
@@ -105,24 +98,23 @@ impl Tls {
         }))))
     }
 
-    /// Whether it is TLS.
+    /// Returns whether TLS is enabled.
     pub fn is_on(&self) -> bool {
         self.0.is_some()
     }
 
-    /// What is asked of who connects.
     pub(crate) fn client_auth(&self) -> ClientAuth {
         self.0
             .as_ref()
             .map_or(ClientAuth::None, |shared| shared.settings.client_auth)
     }
 
-    /// When the certificate that was loaded last ends; none without one.
+    /// Returns the expiry of the current certificate, if there is one.
     pub fn valid_until(&self) -> Option<SystemTime> {
         self.0.as_ref()?.current.load().valid_until
     }
 
-    /// `https`, or `http`.
+    /// Returns `https` or `http`.
     pub fn scheme(&self) -> &'static str {
         match self.is_on() {
             true => "https",
@@ -130,30 +122,30 @@ impl Tls {
         }
     }
 
-    /// The connections that come to a listener.
+    /// Wraps a listener.
     pub fn incoming(&self, listener: TcpListener, speaks: Speaks) -> Incoming {
         Incoming::new(listener, self.clone(), speaks)
     }
 
-    /// Makes connections for gRPC.
+    /// Returns a connector for gRPC.
     pub fn connector(&self) -> Connector {
         Connector::new(self.clone(), Speaks::Grpc)
     }
 
-    /// Makes connections to a peer.
+    /// Returns a connector for the store-to-store protocol.
     pub fn peers(&self) -> Connector {
         Connector::new(self.clone(), Speaks::Peers)
     }
 
-    /// Makes connections for pages over HTTP/1.1.
+    /// Returns a connector for HTTP/1.1.
     pub fn pages(&self) -> Connector {
         Connector::new(self.clone(), Speaks::Pages)
     }
 
-    /// A server to call at `host:port`, or at a URL, over [`Tls::connector`].
+    /// Returns the endpoint for a `host:port` or URL, for use with [`Tls::connector`].
     pub fn endpoint(&self, address: &str) -> Result<Endpoint, tonic::transport::Error> {
         let address = host_and_port(address);
-        // What is dialled is told by the connector; the origin is what calls name.
+        // The connector adds TLS, so only the origin that requests carry has the real scheme.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
         let origin = format!("{}://{address}", self.scheme()).parse::<Uri>();
         Ok(match origin {
@@ -162,23 +154,23 @@ impl Tls {
         })
     }
 
-    /// What the next handshake uses; none for plain text.
+    /// Returns the configuration for the next handshake, or `None` for plain text.
     pub(crate) async fn current(&self) -> Option<Arc<Material>> {
         let shared = self.0.as_ref()?;
-        // Whoever comes while another one looks goes on with what there is.
+        // While one task reloads, the others use the current configuration.
         if let Ok(look) = shared.look.clone().try_lock_owned()
             && look.next <= Instant::now()
         {
             let shared = shared.clone();
             let looking = tokio::task::spawn_blocking(move || shared.look_again(look));
-            // It ends early only together with the process.
+            // The task fails only when the process is ending.
             let _ = looking.await;
         }
         Some(shared.current.load_full())
     }
 }
 
-/// `host:port` of an address or URL.
+/// Returns the `host:port` of an address or URL.
 pub fn host_and_port(address: &str) -> &str {
     let address = address.trim();
     let stripped = ["http://", "https://"]
@@ -188,7 +180,7 @@ pub fn host_and_port(address: &str) -> &str {
 }
 
 impl Shared {
-    /// Holds the lock until it is over, also when nobody waits for it any more: a disk that hangs costs one thread.
+    /// Holds the lock even if the caller is cancelled, so that a hung disk blocks only one thread.
     fn look_again(&self, mut look: OwnedMutexGuard<Look>) {
         look.next = Instant::now() + self.settings.reload_interval;
         let now = stamps(&self.settings);
@@ -206,7 +198,7 @@ impl Shared {
                     tracing::info!(?ca, ?cert, "new certificate files are in use");
                 }
                 Err(error) if look.refused != Some(now) => {
-                    tracing::warn!(%error, "new certificate files are of no use, the old ones stay");
+                    tracing::warn!(%error, "cannot load the new certificate files; keeping the old ones");
                     look.refused = Some(now);
                 }
                 Err(_) => {}
@@ -215,7 +207,10 @@ impl Shared {
         let end = self.current.load().valid_until;
         if !look.end_told && end.is_some_and(|end| end < SystemTime::now()) {
             let cert = &self.settings.cert;
-            tracing::warn!(?cert, "our certificate has expired: others refuse us");
+            tracing::warn!(
+                ?cert,
+                "our certificate has expired: peers will reject new connections"
+            );
             look.end_told = true;
         }
     }

@@ -1,44 +1,38 @@
-//! Settings under `tls.*`, the same for placement drivers, stores and clients.
-//!
-//! *Place*: part of each server's configuration; the SDK and the tools fill them from their options and flags.
-//!
-//! *Invariants*: either none of the files is named, then all is plain text, or enough of them: [`Settings::missing`].
-//!
-//! *Next stop*: `reload`, which makes a [`crate::Tls`] of them.
+//! The `tls.*` settings, which PD, stores and clients share.
 
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// `tls.*`
+/// The `[tls]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// PEM file of the CAs that others' certificates have to be signed by; several while one takes the place of another.
-    /// Empty: no TLS.
+    /// The PEM file of trusted CA certificates, which may hold several during a rotation. TLS is
+    /// off if no file is set.
     pub ca: PathBuf,
-    /// PEM file of our certificate, with those between it and the CA, if any.
+    /// The PEM file of this process's certificate and any intermediate certificates.
     pub cert: PathBuf,
-    /// PEM file of its private key, not encrypted.
+    /// The PEM file of the unencrypted private key.
     pub key: PathBuf,
-    /// Whether who connects has to have a certificate as well.
+    /// The policy for client certificates: `required`, `except-probes` or `none`.
     pub client_auth: ClientAuth,
-    /// How often files are looked at again, when connections are made; default 5 s, 10 ms to 1 h. Too short: every connection
-    /// reads them; too long: a new certificate is taken late.
+    /// The minimum time between checks for changed files, from 10 ms to 1 h. A short interval slows
+    /// down new connections, and a long one delays a new certificate.
     #[serde(with = "humantime_serde")]
     pub reload_interval: Duration,
 }
 
-/// Who may connect to a server.
+/// A server's policy for client certificates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ClientAuth {
-    /// Only who has a certificate that our CA signed.
+    /// Every client needs a certificate from a trusted CA.
     #[default]
     Required,
-    /// Likewise, but pages for probes and Prometheus (`admit::PROBES`) may be seen without.
+    /// Clients without a certificate may use only the health and metrics endpoints.
     ExceptProbes,
-    /// Anybody; what they send is encrypted, who they are is not known.
+    /// Connections are encrypted, but clients are not authenticated.
     None,
 }
 
@@ -55,24 +49,22 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Bounds of `reload_interval`.
     pub const RELOAD_INTERVAL_MIN: Duration = Duration::from_millis(10);
-    /// The upper one.
     pub const RELOAD_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
-    /// Whether any file is named.
+    /// Returns whether any file is set.
     pub fn is_on(&self) -> bool {
         self.files().iter().any(|(_, named)| *named)
     }
 
-    /// The first file that is not named although others are: a server needs all three.
+    /// Returns the first setting that a server lacks. A server needs all three files or none.
     pub fn missing(&self) -> Option<&'static str> {
         let files = self.files();
         let missing = files.iter().find(|(_, named)| !named);
         missing.filter(|_| self.is_on()).map(|(field, _)| *field)
     }
 
-    /// Likewise for who only connects: it may do without a certificate of its own.
+    /// Returns the setting that a client lacks. Its own certificate is optional.
     pub fn missing_to_connect(&self) -> Option<&'static str> {
         let [ca, cert, key] = self.files().map(|(_, named)| named);
         match (cert, key) {
@@ -83,7 +75,6 @@ impl Settings {
         }
     }
 
-    /// Whether the interval is one of those that make sense.
     pub fn interval_is_fine(&self) -> bool {
         (Self::RELOAD_INTERVAL_MIN..=Self::RELOAD_INTERVAL_MAX).contains(&self.reload_interval)
     }

@@ -1,13 +1,9 @@
-//! What went wrong in a handshake, in words for who reads an error or a log.
-//!
-//! *Invariants*: the words say who is meant, what is wrong, and where it helps what to do.
-//!
-//! *Next stop*: the servers' `node`.
+//! Translates TLS errors into messages that name the party, the cause and the remedy.
 
 use rustls::{AlertDescription, CertificateError, Error};
 use std::io;
 
-/// Why a server that we dial is not trusted, or does not take us.
+/// Describes a failed outbound handshake.
 pub(crate) fn of_server(address: &str, error: &io::Error) -> String {
     let Some(reason) = tls_error(error) else {
         return match error.kind() {
@@ -37,7 +33,7 @@ pub(crate) fn of_server(address: &str, error: &io::Error) -> String {
     }
 }
 
-/// Why a server hangs up before it has said anything, after a handshake that was fine for us.
+/// Describes a server's rejection that arrives after the client's handshake has completed.
 pub(crate) fn of_refusal(address: &str, error: &io::Error) -> String {
     match tls_error(error) {
         Some(Error::AlertReceived(alert)) => of_alert(address, *alert),
@@ -46,7 +42,7 @@ pub(crate) fn of_refusal(address: &str, error: &io::Error) -> String {
     }
 }
 
-/// Why one that dialled us is not let in.
+/// Describes a failed inbound handshake.
 pub(crate) fn of_client(error: &io::Error) -> String {
     let Some(reason) = tls_error(error) else {
         return format!("it hung up in the TLS handshake: {error}");
@@ -65,19 +61,19 @@ pub(crate) fn of_client(error: &io::Error) -> String {
     }
 }
 
-/// Whether these are the first bytes of a TLS record that tells of a failure.
+/// Returns whether the bytes begin a TLS alert record.
 pub(crate) fn is_tls(first: &[u8]) -> bool {
     const ALERT: u8 = 0x15;
     const VERSION: u8 = 0x03;
     first.first() == Some(&ALERT) && first.get(1).is_none_or(|byte| *byte == VERSION)
 }
 
-/// What a client without TLS is told when it meets a server with it.
+/// Describes a plain-text client's attempt to use a TLS server.
 pub(crate) fn wants_tls(address: &str) -> String {
     format!("{address} speaks TLS only: set tls.* (--tls-ca, --tls-cert, --tls-key)")
 }
 
-/// The cause at the end of a chain of errors: what tonic and hyper say themselves is only "transport error".
+/// Returns an error's root cause. tonic and hyper themselves say only "transport error".
 pub fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut last = error;
     while let Some(next) = last.source() {
@@ -86,7 +82,7 @@ pub fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     last.to_string()
 }
 
-/// A status with its cause.
+/// Formats a gRPC status with its root cause.
 pub fn of_status(status: &tonic::Status) -> String {
     let cause = std::error::Error::source(status).map(cause);
     match (status.message(), cause) {
@@ -97,7 +93,6 @@ pub fn of_status(status: &tonic::Status) -> String {
     }
 }
 
-/// What TLS says, inside of what the stream says.
 fn tls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
@@ -110,7 +105,7 @@ fn of_certificate(wrong: &CertificateError) -> String {
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "is not valid yet: are the clocks right?".into()
         }
-        // Two CAs of the same name differ in the signature only.
+        // A different CA with the same name yields `BadSignature`.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "is not signed by our CA (tls.ca)".into()
         }

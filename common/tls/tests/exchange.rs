@@ -1,4 +1,4 @@
-//! Files that change while a server runs, and files that are of no use.
+//! Tests of certificate rotation and of invalid certificate files.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -29,7 +29,7 @@ async fn one_ca_takes_the_place_of_another() {
             .unwrap_err()
             .contains("refuses our certificate")
     );
-    // First everybody trusts both.
+    // First, the server trusts both CAs.
     place.write("server-ca.pem", &both);
     until(&after, address, Result::is_ok).await;
     assert!(
@@ -38,11 +38,11 @@ async fn one_ca_takes_the_place_of_another() {
             .unwrap_err()
             .contains("not signed by our CA")
     );
-    // Then there are new certificates.
+    // Then it gets a certificate from the new CA.
     pair(&new).write(&settings.cert, &settings.key).unwrap();
     until(&demanding, address, Result::is_ok).await;
     talk(&before, address).await.unwrap();
-    // Then the old one is forgotten.
+    // Finally, it stops trusting the old CA.
     place.write("server-ca.pem", &new.pem());
     until(&before, address, Result::is_err).await;
     talk(&after, address).await.unwrap();
@@ -59,9 +59,9 @@ async fn what_is_of_no_use_changes_nothing() {
     let address = serve(&Tls::server(&settings).unwrap()).await;
     let old = place.client("old", &ca.pem(), Some(&pair(&ca)));
     let next = place.client("next", &(ca.pem() + &new.pem()), Some(&pair(&new)));
-    let expired = ca.issue_expired("somebody", &["127.0.0.1"], DAY).unwrap();
+    let expired = ca.issue_expired("node", &["127.0.0.1"], DAY).unwrap();
     let good = pair(&ca);
-    // The CA file is fine each time, and would let the next client in.
+    // The CA file is valid in every case, and would admit the next client if it were loaded.
     place.write("server-ca.pem", &(ca.pem() + &new.pem()));
     for (cert, key) in [
         ("no certificate", &good.key),
@@ -70,7 +70,7 @@ async fn what_is_of_no_use_changes_nothing() {
     ] {
         place.write("server.pem", cert);
         place.write("server-key.pem", key);
-        // Each word is a look: the files are old enough by then.
+        // Each connection triggers a reload, because the interval has passed.
         for _ in 0..20 {
             tokio::time::sleep(settings.reload_interval).await;
             talk(&old, address).await.unwrap();
@@ -94,7 +94,7 @@ fn files_of_no_use_are_named() {
     let good = place.settings("good", &ca.pem(), Some(&pair(&ca)));
     let other = place.settings("other", &ca.pem(), Some(&pair(&ca)));
     let expired = ca
-        .issue_expired("somebody", &["127.0.0.1"], Duration::from_secs(5))
+        .issue_expired("node", &["127.0.0.1"], Duration::from_secs(5))
         .unwrap();
     let expired = place.settings("expired", &ca.pem(), Some(&expired));
     place.write("text.pem", "certificates are elsewhere");
@@ -142,7 +142,7 @@ fn files_of_no_use_are_named() {
         (with(&good.ca, &good.cert, &other.key), "good.pem"),
         (
             with(&good.ca, &good.cert, &other.key),
-            "other-key.pem does not fit",
+            "other-key.pem does not match",
         ),
         (expired.clone(), "expired.pem: the certificate expired on"),
         (

@@ -1,4 +1,4 @@
-//! The same over gRPC: what is wrong is found in the status of a call.
+//! Tests that the status of a gRPC call explains a TLS failure.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -49,7 +49,7 @@ async fn a_status_says_what_is_wrong() {
     call(&Tls::off(), plain).await.unwrap();
     let stranger = place.client("stranger", &ca.pem(), Some(&pair(&other)));
     let misled = place.client("misled", &other.pem(), Some(&pair(&ca)));
-    let nobody = place.client("nobody", &ca.pem(), None);
+    let nobody = place.client("anonymous", &ca.pem(), None);
     for (tls, address, words) in [
         (
             &stranger,
@@ -70,8 +70,8 @@ async fn a_status_says_what_is_wrong() {
     }
 }
 
-/// With TLS 1.3 a client is through with its handshake before the server has looked at its certificate: a connection that
-/// was made may end before the first call, which then hears only that it has.
+/// In TLS 1.3 the server may reject a connection after the client's handshake and before its first
+/// call, which then sees only a closed connection.
 #[tokio::test]
 async fn a_refusal_that_no_call_has_heard_is_kept() {
     let (place, ca, other) = (

@@ -1,4 +1,4 @@
-//! Who is let in, who is not, and what those are told.
+//! Tests of accepted and rejected handshakes, and of their error messages.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -27,7 +27,7 @@ async fn those_of_one_ca_talk() {
         ..settings
     };
     let address = serve(&Tls::server(&open).unwrap()).await;
-    let nobody = place.client("nobody", &ca.pem(), None);
+    let nobody = place.client("anonymous", &ca.pem(), None);
     talk(&nobody, address).await.unwrap();
     let plain = serve(&Tls::off()).await;
     talk(&Tls::off(), plain).await.unwrap();
@@ -40,11 +40,11 @@ async fn who_cannot_be_trusted_hears_why() {
         authority(),
         Authority::new("another CA", DAY).unwrap(),
     );
-    // Only its signature tells it from ours.
+    // This CA has the same name and a different key.
     let double = authority();
     let server = place.settings("server", &ca.pem(), Some(&pair(&ca)));
     let address = serve(&Tls::server(&server).unwrap()).await;
-    let elsewhere = ca.issue("somebody", &["db.example.net"], DAY).unwrap();
+    let elsewhere = ca.issue("node", &["db.example.net"], DAY).unwrap();
     let elsewhere = place.settings("elsewhere", &ca.pem(), Some(&elsewhere));
     let elsewhere = serve(&Tls::server(&elsewhere).unwrap()).await;
     let ours = || Some(pair(&ca));
@@ -98,7 +98,7 @@ async fn who_cannot_be_trusted_hears_why() {
 async fn who_is_of_the_past_hears_it() {
     let (place, ca) = (Place::new(), authority());
     let soon = || {
-        ca.issue("somebody", &["127.0.0.1"], Duration::from_secs(2))
+        ca.issue("node", &["127.0.0.1"], Duration::from_secs(2))
             .unwrap()
     };
     let lasting = place.settings("lasting", &ca.pem(), Some(&pair(&ca)));
@@ -182,7 +182,7 @@ async fn who_says_nothing_holds_up_nobody_and_is_given_up() {
     talk(&tls, address).await.unwrap();
 }
 
-/// A port for gRPC takes peers too, and tells them from clients; who says nothing holds up neither.
+/// A gRPC port distinguishes stores from clients, and an idle connection blocks neither.
 #[tokio::test]
 async fn peers_and_clients_come_to_one_port() {
     let (place, ca) = (Place::new(), authority());
@@ -204,7 +204,7 @@ async fn peers_and_clients_come_to_one_port() {
             };
             let (_dialled, (mut came, _)) = tokio::join!(dialling, incoming.accept());
             assert_eq!(came.is_of_peer(), of_peer, "{tls:?}");
-            // A look at it has taken nothing away.
+            // Protocol detection has not consumed the byte.
             assert_eq!(came.read_u8().await.unwrap(), first);
         }
     }
@@ -214,7 +214,8 @@ async fn peers_and_clients_come_to_one_port() {
 fn a_connection_that_has_moved_outlives_the_runtime_that_accepted_it() {
     let (place, ca) = (Place::new(), authority());
     let settings = place.settings("server", &ca.pem(), Some(&pair(&ca)));
-    // Of one thread: nobody learns that the socket takes bytes before the first write after the move.
+    // On a single thread, the runtime cannot see the socket become writable before the first write
+    // after the move.
     let runtime = || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         builder.enable_all().build().unwrap()

@@ -1,4 +1,4 @@
-//! A server that shows pages for probes to who has no certificate, and nothing else.
+//! Tests that clients without a certificate can use only the probe endpoints.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -24,7 +24,7 @@ fn pages() -> Router {
     pages.route("/config", get(async || "secret"))
 }
 
-/// Pages alone, as a store's status port has them.
+/// Serves only HTTP, like a store's status port.
 async fn alone(tls: &Tls) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -35,7 +35,7 @@ async fn alone(tls: &Tls) -> SocketAddr {
     address
 }
 
-/// Pages beside gRPC, as a placement driver has them.
+/// Serves HTTP and gRPC on one port, like PD.
 async fn beside_grpc(tls: &Tls) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -83,7 +83,7 @@ async fn who_has_no_certificate_sees_probes_and_nothing_else() {
     };
     let server = Tls::server(&settings).unwrap();
     let known = place.client("known", &ca.pem(), Some(&pair(&ca)));
-    let nobody = place.client("nobody", &ca.pem(), None);
+    let nobody = place.client("anonymous", &ca.pem(), None);
     let stranger = place.client("stranger", &ca.pem(), Some(&pair(&other)));
     let both = beside_grpc(&server).await;
     for address in [alone(&server).await, both] {
@@ -92,7 +92,7 @@ async fn who_has_no_certificate_sees_probes_and_nothing_else() {
                 let answer = page(client, address, path).await.unwrap();
                 assert!(answer.ends_with("fine"), "{path}: {answer}");
             }
-            // A certificate that nobody here signed is no better for what it might see without.
+            // An untrusted certificate is rejected even where none is needed.
             let refused = page(&stranger, address, path).await.unwrap_err();
             assert!(refused.contains("not signed by the CA there"), "{refused}");
         }
@@ -134,7 +134,7 @@ async fn a_port_without_pages_asks_everybody() {
     tokio::spawn(service.serve_with_incoming(incoming));
     let known = place.client("known", &ca.pem(), Some(&pair(&ca)));
     call(&known, address).await.unwrap();
-    let nobody = place.client("nobody", &ca.pem(), None);
+    let nobody = place.client("anonymous", &ca.pem(), None);
     let refused = call(&nobody, address).await.unwrap_err();
     let said = yadkv_tls::words::of_status(&refused);
     assert!(said.contains("asks for a certificate"), "{said}");

@@ -1,6 +1,4 @@
-//! Certificates in a folder, a server that says everything twice, and a word with it.
-//!
-//! *Next stop*: `handshakes`, `exchange`.
+//! Test certificates, an echo server and its client.
 #![allow(clippy::unwrap_used, dead_code)]
 
 use std::net::SocketAddr;
@@ -12,12 +10,9 @@ use tokio::net::TcpListener;
 use yadkv_tls::authority::{Authority, Pair, replace};
 use yadkv_tls::{Connection, Settings, Speaks, Tls};
 
-/// Long enough for any of these tests.
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
-/// How long a condition may take.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Where files lie.
 pub(crate) struct Place(pub(crate) TempDir);
 
 impl Place {
@@ -33,7 +28,7 @@ impl Place {
         replace(&self.file(name), text, 0o600).unwrap();
     }
 
-    /// Writes what one side needs, and names it.
+    /// Writes one party's files and returns its settings.
     pub(crate) fn settings(&self, who: &str, ca: &str, pair: Option<&Pair>) -> Settings {
         let ca_file = format!("{who}-ca.pem");
         self.write(&ca_file, ca);
@@ -50,7 +45,6 @@ impl Place {
         settings
     }
 
-    /// A client's side of it.
     pub(crate) fn client(&self, who: &str, ca: &str, pair: Option<&Pair>) -> Tls {
         Tls::client(&self.settings(who, ca, pair)).unwrap()
     }
@@ -60,10 +54,10 @@ pub(crate) fn authority() -> Authority {
     Authority::new("the cluster's CA", DAY).unwrap()
 }
 
-/// A certificate for what listens on loopback.
+/// Issues a certificate for loopback.
 pub(crate) fn pair(authority: &Authority) -> Pair {
     authority
-        .issue("somebody", &["127.0.0.1", "localhost"], DAY)
+        .issue("node", &["127.0.0.1", "localhost"], DAY)
         .unwrap()
 }
 
@@ -93,14 +87,14 @@ async fn echo(mut connection: Connection) -> std::io::Result<()> {
     }
 }
 
-/// Connects, says something, and hears it again; or what went wrong, in words.
+/// Connects and checks one echo.
 pub(crate) async fn talk(tls: &Tls, address: impl ToString) -> Result<(), String> {
     let connected = tls.pages().dial(&address.to_string()).await;
     let mut connection = connected.map_err(|error| error.to_string())?;
     let said = vec![7; 100_000];
     let (mut reader, mut writer) = tokio::io::split(&mut connection);
     let saying = async {
-        // What ends it is seen by who reads.
+        // The reader reports any failure.
         let _ = writer.write_all(&said).await;
         let _ = writer.flush().await;
     };
@@ -111,7 +105,7 @@ pub(crate) async fn talk(tls: &Tls, address: impl ToString) -> Result<(), String
     Ok(())
 }
 
-/// Talks until it goes as `wanted`.
+/// Repeats the echo until its result satisfies `wanted`.
 pub(crate) async fn until(
     tls: &Tls,
     address: SocketAddr,
