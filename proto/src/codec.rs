@@ -12,7 +12,7 @@ use crate::metapb::Region;
 use bytes::{BufMut, Bytes, BytesMut};
 
 const GROUP: usize = 8;
-const MARK_FULL: u8 = 0xFF;
+const MARKER_FULL: u8 = 0xFF;
 
 /// An invalid memcomparable encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,13 +39,13 @@ pub fn encode(key: &[u8]) -> Bytes {
     let mut groups = key.chunks_exact(GROUP);
     for group in &mut groups {
         out.put_slice(group);
-        out.put_u8(MARK_FULL);
+        out.put_u8(MARKER_FULL);
     }
     let rest = groups.remainder();
     let padding = GROUP - rest.len();
     out.put_slice(rest);
     out.put_bytes(0, padding);
-    out.put_u8(MARK_FULL - padding as u8);
+    out.put_u8(MARKER_FULL - padding as u8);
     out.freeze()
 }
 
@@ -63,13 +63,13 @@ pub fn decode_into(encoded: &[u8], out: &mut BytesMut) -> Result<(), DecodeError
         let group = encoded
             .get(position..position + GROUP + 1)
             .ok_or(DecodeError::Short)?;
-        let (data, mark) = (&group[..GROUP], group[GROUP]);
+        let (data, marker) = (&group[..GROUP], group[GROUP]);
         position += GROUP + 1;
-        if mark == MARK_FULL {
+        if marker == MARKER_FULL {
             out.put_slice(data);
             continue;
         }
-        let padding = usize::from(MARK_FULL - mark);
+        let padding = usize::from(MARKER_FULL - marker);
         if padding > GROUP {
             return Err(DecodeError::Malformed(position - 1));
         }
@@ -115,7 +115,9 @@ pub fn keyspace_borders(id: u16) -> [Bytes; 4] {
 /// Returns the length of the encoding that is a prefix of `bytes`, if there is one.
 pub fn encoding_in_front(bytes: &[u8]) -> Option<usize> {
     let groups = bytes.chunks_exact(GROUP + 1);
-    let full = groups.take_while(|group| group[GROUP] == MARK_FULL).count();
+    let full = groups
+        .take_while(|group| group[GROUP] == MARKER_FULL)
+        .count();
     let length = (full + 1) * (GROUP + 1);
     let last = bytes.get(length - GROUP - 1..length)?;
     is_encoded(last).then_some(length)
@@ -125,15 +127,15 @@ pub fn encoding_in_front(bytes: &[u8]) -> Option<usize> {
 ///
 /// A boundary must not extend an encoding, because it could separate the rows of one user key.
 /// Within a keyspace it must be an encoding, because API V2 clients decode boundaries.
-pub fn is_legal_border(border: &[u8]) -> bool {
-    match encoding_in_front(border) {
-        Some(length) => length == border.len(),
-        None => !is_in(border, keyspaces),
+pub fn is_legal_border(boundary: &[u8]) -> bool {
+    match encoding_in_front(boundary) {
+        Some(length) => length == boundary.len(),
+        None => !is_in(boundary, keyspaces),
     }
 }
 
-fn is_in(border: &[u8], part: impl Fn(u8) -> KeyRange) -> bool {
-    matches!(border, [mode @ (b'r' | b'x'), 0, ..] if part(*mode).contains(border))
+fn is_in(boundary: &[u8], part: impl Fn(u8) -> KeyRange) -> bool {
+    matches!(boundary, [mode @ (b'r' | b'x'), 0, ..] if part(*mode).contains(boundary))
 }
 
 /// Returns a region as clients see it.
@@ -141,27 +143,27 @@ fn is_in(border: &[u8], part: impl Fn(u8) -> KeyRange) -> bool {
 /// Boundaries are unchanged, with one exception. A cluster created by the first release may have an
 /// undecodable boundary in the `DEFAULT` keyspace, which is rounded up with [`ceil`].
 pub fn shown(mut region: Region) -> Region {
-    for border in [&mut region.start_key, &mut region.end_key] {
-        *border = shown_border(border);
+    for boundary in [&mut region.start_key, &mut region.end_key] {
+        *boundary = shown_border(boundary);
     }
     region
 }
 
 /// Applies [`shown`] to one boundary.
-pub fn shown_border(border: &Bytes) -> Bytes {
-    if is_in(border, |mode| keyspace(mode, 0)) && encoding_in_front(border).is_none() {
-        return ceil(border);
+pub fn shown_border(boundary: &Bytes) -> Bytes {
+    if is_in(boundary, |mode| keyspace(mode, 0)) && encoding_in_front(boundary).is_none() {
+        return ceil(boundary);
     }
-    border.clone()
+    boundary.clone()
 }
 
 /// Returns the smallest encoding that is not below `boundary`. An empty boundary remains empty.
 ///
 /// No encoding lies between the two, so they partition encoded keys identically. A result always
 /// exists, because enough full groups of `FF` sort above any input.
-pub fn ceil(border: &[u8]) -> Bytes {
-    let mut out = BytesMut::with_capacity(border.len() + 2 * (GROUP + 1));
-    let mut rest = border;
+pub fn ceil(boundary: &[u8]) -> Bytes {
+    let mut out = BytesMut::with_capacity(boundary.len() + 2 * (GROUP + 1));
+    let mut rest = boundary;
     if rest.is_empty() {
         return Bytes::new();
     }
@@ -177,8 +179,8 @@ pub fn ceil(border: &[u8]) -> Bytes {
             put_end(&mut out, zeros);
             return out.freeze();
         };
-        if *wanted == MARK_FULL {
-            out.put_u8(MARK_FULL);
+        if *wanted == MARKER_FULL {
+            out.put_u8(MARKER_FULL);
             if after.is_empty() {
                 put_least_group(&mut out);
                 return out.freeze();
@@ -187,7 +189,7 @@ pub fn ceil(border: &[u8]) -> Bytes {
             continue;
         }
         // If more input follows, ending with the same marker would sort below it.
-        let wanted_padding = usize::from(MARK_FULL - wanted) - usize::from(!after.is_empty());
+        let wanted_padding = usize::from(MARKER_FULL - wanted) - usize::from(!after.is_empty());
         put_end(&mut out, zeros.min(wanted_padding));
         return out.freeze();
     }
@@ -195,7 +197,7 @@ pub fn ceil(border: &[u8]) -> Bytes {
 
 /// Ends an encoding after 8 data bytes. Without padding, that takes one more group.
 fn put_end(out: &mut BytesMut, padding: usize) {
-    out.put_u8(MARK_FULL - padding as u8);
+    out.put_u8(MARKER_FULL - padding as u8);
     if padding == 0 {
         put_least_group(out);
     }
@@ -204,5 +206,5 @@ fn put_end(out: &mut BytesMut, padding: usize) {
 /// Appends the empty final group.
 fn put_least_group(out: &mut BytesMut) {
     out.put_bytes(0, GROUP);
-    out.put_u8(MARK_FULL - GROUP as u8);
+    out.put_u8(MARKER_FULL - GROUP as u8);
 }

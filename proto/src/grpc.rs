@@ -22,10 +22,10 @@ pub const PIECE: u32 = 256 << 10;
 /// overflow the CPU caches.
 const BUFFER_BYTES: usize = 256;
 /// Ready stream messages are coalesced up to this size, which is tonic's default.
-const TOGETHER_BYTES: usize = 32 << 10;
+const COALESCE_BYTES: usize = 32 << 10;
 
 fn buffers() -> BufferSettings {
-    BufferSettings::new(BUFFER_BYTES, TOGETHER_BYTES)
+    BufferSettings::new(BUFFER_BYTES, COALESCE_BYTES)
 }
 
 /// A protobuf codec that uses [`SizedEncoder`].

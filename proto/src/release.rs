@@ -38,8 +38,8 @@ pub fn cluster(own: &str, entries: u32) -> String {
 }
 
 /// Parses the entry level from the result of [`cluster`].
-pub fn entries_of_cluster(told: &str) -> u32 {
-    let level = told
+pub fn entries_of_cluster(version: &str) -> u32 {
+    let level = version
         .split_once('/')
         .and_then(|(_, level)| level.parse().ok());
     level.unwrap_or(0)
@@ -59,16 +59,16 @@ pub fn tell(own: &str, store: Store) -> Store {
 
 /// Returns a store's yadkv version. The first release reported it in `version`.
 pub fn own(store: &Store) -> &str {
-    let told = store.git_hash.strip_prefix(OWN);
-    told.map_or(&store.version, |told| {
-        told.split_once('/').map_or(told, |(own, _)| own)
+    let version = store.git_hash.strip_prefix(OWN);
+    version.map_or(&store.version, |version| {
+        version.split_once('/').map_or(version, |(own, _)| own)
     })
 }
 
 /// Returns a store's entry level (see [`ENTRIES`]).
 pub fn entries(store: &Store) -> u32 {
-    let told = store.git_hash.strip_prefix(OWN);
-    let level = told.and_then(|told| told.split_once('/')?.1.parse().ok());
+    let version = store.git_hash.strip_prefix(OWN);
+    let level = version.and_then(|version| version.split_once('/')?.1.parse().ok());
     level.unwrap_or(1)
 }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 /// The number of bytes that cost as much as a point read.
 const BYTES: f64 = 4096.0;
 /// The cost of a write on the leader. With two followers, a write costs six reads in total.
-const WRITE_LED: f64 = 3.0;
-const WRITE_FOLLOWED: f64 = 1.5;
+const LEADER_WRITE_COST: f64 = 3.0;
+const FOLLOWER_WRITE_COST: f64 = 1.5;
 
 /// A region's request counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,8 +49,8 @@ impl Counts {
         let (writes, written) = (self.writes as f64, self.written_bytes as f64 / BYTES);
         Work {
             reads: self.reads as f64 + self.read_bytes as f64 / BYTES,
-            writes: WRITE_LED * writes + written,
-            follows: WRITE_FOLLOWED * writes + written,
+            writes: LEADER_WRITE_COST * writes + written,
+            follows: FOLLOWER_WRITE_COST * writes + written,
         }
     }
 

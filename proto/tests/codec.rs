@@ -17,29 +17,29 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 }
 
 /// Generates arbitrary bytes, or an encoding that may be truncated, changed or extended.
-fn border() -> impl Strategy<Value = Vec<u8>> {
+fn boundary() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         key(),
         key().prop_map(|key| encode(&key).to_vec()),
         (key(), any::<prop::sample::Index>(), key()).prop_map(|(key, at, tail)| {
-            let mut border = encode(&key).to_vec();
-            border.truncate(at.index(border.len() + 1));
-            border.extend(tail);
-            border
+            let mut boundary = encode(&key).to_vec();
+            boundary.truncate(at.index(boundary.len() + 1));
+            boundary.extend(tail);
+            boundary
         }),
         (key(), any::<prop::sample::Index>(), byte()).prop_map(|(key, at, byte)| {
-            let mut border = encode(&key).to_vec();
-            let at = at.index(border.len());
-            border[at] = byte;
-            border
+            let mut boundary = encode(&key).to_vec();
+            let at = at.index(boundary.len());
+            boundary[at] = byte;
+            boundary
         }),
     ]
 }
 
 /// Returns keys whose encodings are close to `boundary`: each prefix of its data, with the last
 /// byte optionally incremented, followed by zeros.
-fn near(border: &[u8]) -> Vec<Vec<u8>> {
-    let data: Vec<u8> = border
+fn near(boundary: &[u8]) -> Vec<Vec<u8>> {
+    let data: Vec<u8> = boundary
         .iter()
         .enumerate()
         .filter(|(at, _)| at % 9 != 8)
@@ -86,28 +86,28 @@ proptest! {
 
     /// Every key has exactly one encoding.
     #[test]
-    fn decoding_takes_encodings_only(bytes in border()) {
+    fn decoding_takes_encodings_only(bytes in boundary()) {
         if let Ok(key) = decode(&bytes) {
             prop_assert_eq!(encode(&key), bytes);
         }
     }
 
     #[test]
-    fn a_border_is_legal_unless_an_encoding_is_a_proper_prefix(border in border()) {
-        let cut = (0..border.len()).any(|length| is_encoded(&border[..length]));
-        prop_assert_eq!(is_legal_border(&border), !cut);
+    fn a_boundary_is_legal_unless_it_extends_an_encoding(boundary in boundary()) {
+        let cut = (0..boundary.len()).any(|length| is_encoded(&boundary[..length]));
+        prop_assert_eq!(is_legal_border(&boundary), !cut);
     }
 
     #[test]
-    fn ceil_is_the_least_encoding_not_below(border in border(), other in key()) {
-        prop_assume!(!border.is_empty());
-        let shown = ceil(&border);
+    fn ceil_is_the_least_encoding_not_below(boundary in boundary(), other in key()) {
+        prop_assume!(!boundary.is_empty());
+        let shown = ceil(&boundary);
         prop_assert!(is_encoded(&shown), "{shown:?}");
-        prop_assert!(shown[..] >= border[..]);
+        prop_assert!(shown[..] >= boundary[..]);
         let mut found = false;
-        for key in near(&border).into_iter().chain([other]) {
+        for key in near(&boundary).into_iter().chain([other]) {
             let encoded = encode(&key);
-            prop_assert!(!(encoded[..] >= border[..] && encoded < shown), "{key:?} lies between");
+            prop_assert!(!(encoded[..] >= boundary[..] && encoded < shown), "{key:?} lies between");
             found |= encoded == shown;
         }
         prop_assert!(found);
@@ -117,13 +117,13 @@ proptest! {
     /// ones.
     #[test]
     fn ceil_tiles_encoded_keys_identically(
-        borders in proptest::collection::btree_set(border(), 0..6),
+        boundaries in proptest::collection::btree_set(boundary(), 0..6),
         keys in proptest::collection::vec(key(), 1..20),
     ) {
         let mut all = vec![Vec::new()];
-        all.extend(borders.into_iter().filter(|border| !border.is_empty()));
+        all.extend(boundaries.into_iter().filter(|boundary| !boundary.is_empty()));
         all.push(Vec::new());
-        let near: Vec<_> = all.iter().flat_map(|border| near(border)).step_by(7).collect();
+        let near: Vec<_> = all.iter().flat_map(|boundary| near(boundary)).step_by(7).collect();
         for pair in all.windows(2) {
             let (start, end) = (ceil(&pair[0]), ceil(&pair[1]));
             for key in keys.iter().chain(&near) {
@@ -152,8 +152,8 @@ fn the_bytes_are_those_of_the_specification() {
 
 /// API V2 clients must be able to decode their boundaries. All others remain unchanged.
 #[test]
-fn borders_inside_a_keyspace_are_encodings() {
-    for (border, legal, as_shown) in [
+fn boundaries_inside_a_keyspace_are_encodings() {
+    for (boundary, legal, as_shown) in [
         (&b"r\0\0\0a"[..], false, Some(encode(b"r\0\0\0a"))),
         (b"x\0\0\x01\0", false, Some(encode(b"x\0\0\x01"))),
         (&encode(b"r\0\0\0a"), true, None),
@@ -165,14 +165,14 @@ fn borders_inside_a_keyspace_are_encodings() {
         (b"r", true, None),
         (b"", true, None),
     ] {
-        assert_eq!(is_legal_border(border), legal, "{border:?}");
-        let border = Bytes::copy_from_slice(border);
-        assert_eq!(shown_border(&border), as_shown.unwrap_or(border));
+        assert_eq!(is_legal_border(boundary), legal, "{boundary:?}");
+        let boundary = Bytes::copy_from_slice(boundary);
+        assert_eq!(shown_border(&boundary), as_shown.unwrap_or(boundary));
     }
 }
 
 #[test]
-fn borders_round_up_to_the_next_encoding() {
+fn boundaries_round_up_to_the_next_encoding() {
     let cases: [(&[u8], &[u8]); 7] = [
         (b"", b""),
         (b"user", b"user\x00\x00\x00\x00\xFB"),
@@ -197,7 +197,7 @@ fn borders_round_up_to_the_next_encoding() {
             b"\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\x00\x00\x00\x00\x00\x00\x00\xF8",
         ),
     ];
-    for (border, shown) in cases {
-        assert_eq!(ceil(border), shown, "{border:?}");
+    for (boundary, shown) in cases {
+        assert_eq!(ceil(boundary), shown, "{boundary:?}");
     }
 }

@@ -17,12 +17,12 @@ fn universe() -> Vec<Vec<u8>> {
     keys
 }
 
-fn border() -> impl Strategy<Value = Vec<u8>> {
+fn boundary() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![1 => Just(vec![]), 3 => (0..8u8).prop_map(|byte| vec![byte])]
 }
 
 fn range() -> impl Strategy<Value = KeyRange> {
-    (border(), border()).prop_map(|(start, end)| KeyRange::new(start, end))
+    (boundary(), boundary()).prop_map(|(start, end)| KeyRange::new(start, end))
 }
 
 fn set(range: &KeyRange) -> Vec<Vec<u8>> {
@@ -50,7 +50,7 @@ proptest! {
     }
 
     #[test]
-    fn the_smaller_end_ends_first(left in border(), right in border()) {
+    fn the_smaller_end_ends_first(left in boundary(), right in boundary()) {
         let (left, right) = (left.into(), right.into());
         let end = min_end(&left, &right).clone();
         let smaller = KeyRange::new(bytes::Bytes::new(), end);

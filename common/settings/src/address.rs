@@ -26,8 +26,8 @@ pub fn told(section: &str, advertised: &str, listened: &str) -> Result<String, U
         value: listened.to_owned(),
         allowed,
     };
-    let (host, _) = parted(listened).ok_or_else(|| unusable("host:port".into()))?;
-    match is_everywhere(host) {
+    let (host, _) = split_host_port(listened).ok_or_else(|| unusable("host:port".into()))?;
+    match is_wildcard(host) {
         true => Err(unusable(format!(
             "an address that other hosts can reach, or advertise one with --set={section}.advertise_addr=HOST:PORT"
         ))),
@@ -37,8 +37,8 @@ pub fn told(section: &str, advertised: &str, listened: &str) -> Result<String, U
 
 /// Checks that an address has a non-wildcard host and a non-zero port.
 pub fn reachable(field: &str, address: &str) -> Result<String, Unusable> {
-    let fits = |(host, port): (&str, u16)| port != 0 && !is_everywhere(host);
-    match parted(address).is_some_and(fits) {
+    let fits = |(host, port): (&str, u16)| port != 0 && !is_wildcard(host);
+    match split_host_port(address).is_some_and(fits) {
         true => Ok(address.to_owned()),
         false => Err(Unusable {
             field: field.to_owned(),
@@ -48,13 +48,13 @@ pub fn reachable(field: &str, address: &str) -> Result<String, Unusable> {
     }
 }
 
-fn parted(address: &str) -> Option<(&str, u16)> {
+fn split_host_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let named = !host.is_empty() && !host.contains(char::is_whitespace) && !host.contains('/');
     Some((host, port.parse().ok()?)).filter(|_| named)
 }
 
-fn is_everywhere(host: &str) -> bool {
+fn is_wildcard(host: &str) -> bool {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
 }
@@ -64,13 +64,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_sent_to_all_interfaces() {
-        for everywhere in ["0.0.0.0:2379", "[::]:2379"] {
-            let refused = told("pd", "", everywhere).map_err(|error| error.to_string());
+    fn a_wildcard_address_is_never_advertised() {
+        for wildcard in ["0.0.0.0:2379", "[::]:2379"] {
+            let refused = told("pd", "", wildcard).map_err(|error| error.to_string());
             let text = refused.expect_err("a wildcard is rejected");
             assert!(text.contains("--set=pd.advertise_addr=HOST:PORT"), "{text}");
-            assert_eq!(told("pd", "db1:7", everywhere), Ok("db1:7".to_owned()));
-            assert!(told("pd", everywhere, "db1:7").is_err());
+            assert_eq!(told("pd", "db1:7", wildcard), Ok("db1:7".to_owned()));
+            assert!(told("pd", wildcard, "db1:7").is_err());
         }
         assert_eq!(told("pd", "", "[::1]:0"), Ok("[::1]:0".to_owned()));
     }

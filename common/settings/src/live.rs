@@ -80,7 +80,7 @@ pub struct Live<C: 'static> {
     now: watch::Sender<C>,
     changeable: &'static [Changeable<C>],
     validate: fn(&C) -> Result<(), String>,
-    tell: Box<Tell<C>>,
+    apply: Box<Tell<C>>,
     one: Mutex<()>,
 }
 
@@ -90,14 +90,14 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
         start: C,
         changeable: &'static [Changeable<C>],
         validate: fn(&C) -> Result<(), String>,
-        tell: Box<Tell<C>>,
+        apply: Box<Tell<C>>,
     ) -> Self {
         Self {
             now: watch::Sender::new(start.clone()),
             start,
             changeable,
             validate,
-            tell,
+            apply,
             one: Mutex::new(()),
         }
     }
@@ -127,11 +127,11 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
         let _one = self.one.lock().await;
         let mut changed = self.now.borrow().clone();
         for written in wanted {
-            self.place(written, &mut changed)?;
+            self.assign(written, &mut changed)?;
         }
         (self.validate)(&changed).map_err(Refusal::Range)?;
         let names = wanted.iter().map(|written| written.name.clone());
-        let lasts = (self.tell)(changed.clone(), names.collect()).await?;
+        let lasts = (self.apply)(changed.clone(), names.collect()).await?;
         self.now.send_replace(changed);
         Ok(lasts)
     }
@@ -142,7 +142,7 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
         &self,
         shared: &[Written],
         is_shared: fn(&str) -> bool,
-        tell: impl FnOnce(C) -> F,
+        apply: impl FnOnce(C) -> F,
     ) -> Result<(), Refusal>
     where
         F: Future<Output = Result<(), Refusal>>,
@@ -154,10 +154,10 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
         }
         let taken = |settings: &[Written], changed: &C| {
             let mut with = changed.clone();
-            let placed = settings
+            let assigned = settings
                 .iter()
-                .try_for_each(|one| self.place(one, &mut with));
-            placed?;
+                .try_for_each(|one| self.assign(one, &mut with));
+            assigned?;
             (self.validate)(&with).map_err(Refusal::Range)?;
             Ok::<C, Refusal>(with)
         };
@@ -173,7 +173,7 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
                 }
             }
         }
-        tell(changed.clone()).await?;
+        apply(changed.clone()).await?;
         self.now.send_replace(changed);
         Ok(())
     }
@@ -183,7 +183,7 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
     }
 
     /// Parses one setting and stores it in `changed`.
-    fn place(&self, written: &Written, changed: &mut C) -> Result<(), Refusal> {
+    fn assign(&self, written: &Written, changed: &mut C) -> Result<(), Refusal> {
         let name = written.name.clone();
         let value = match &written.value {
             toml::Value::String(text) => text.clone(),
@@ -252,7 +252,7 @@ pub(crate) mod tests {
     }
 
     /// Creates a configuration in which `lag` must be at least `log`.
-    pub(crate) fn live(tell: Box<Tell<Config>>) -> Live<Config> {
+    pub(crate) fn live(apply: Box<Tell<Config>>) -> Live<Config> {
         let validate = |config: &Config| match config.region.lag >= config.region.log {
             true => Ok(()),
             false => Err("region.lag: at least region.log".into()),
@@ -261,11 +261,11 @@ pub(crate) mod tests {
             Config::default(),
             changeable![region.log, region.lag],
             validate,
-            tell,
+            apply,
         )
     }
 
-    pub(crate) fn nobody() -> Box<Tell<Config>> {
+    pub(crate) fn accept_all() -> Box<Tell<Config>> {
         Box::new(|_, _| Box::pin(async { Ok(LASTS) }))
     }
 
@@ -277,8 +277,8 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn all_of_a_change_or_nothing_is_taken() {
-        let live = live(nobody());
+    async fn a_change_is_atomic() {
+        let live = live(accept_all());
         let watch = live.watch();
         for (wanted, reason) in [
             (
@@ -320,8 +320,8 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_shared_takes_the_place_of_the_start() {
-        let live = live(nobody());
+    async fn shared_settings_override_startup_values() {
+        let live = live(accept_all());
         live.change(&written(&["region.lag=5"])).await.unwrap();
         for (shared, log, lag) in [
             (&["region.log=10", "region.lag=10"][..], 10, 10),
@@ -338,10 +338,10 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_told_is_not_in_force() {
+    async fn a_change_that_fails_to_apply_is_not_published() {
         let busy = Arc::new(AtomicBool::new(true));
         let asked = busy.clone();
-        let tell = move |_: Config, _| -> BoxFuture<'static, Result<&'static str, Refusal>> {
+        let apply = move |_: Config, _| -> BoxFuture<'static, Result<&'static str, Refusal>> {
             let busy = asked.load(Ordering::Relaxed);
             Box::pin(async move {
                 match busy {
@@ -350,7 +350,7 @@ pub(crate) mod tests {
                 }
             })
         };
-        let live = live(Box::new(tell));
+        let live = live(Box::new(apply));
         let wanted = written(&["region.lag=9"]);
         let refused = live.change(&wanted).await;
         assert_eq!(refused, Err(Refusal::Busy("later".into())));

@@ -25,7 +25,7 @@ impl LocalOnly {
         routes.route_layer(middleware::from_fn_with_state(self, check))
     }
 
-    fn judge(self, request: &Request) -> Result<(), String> {
+    fn authorize(self, request: &Request) -> Result<(), String> {
         if request.headers().contains_key(header::ORIGIN) {
             return Err("web pages may not use this endpoint\n".into());
         }
@@ -42,7 +42,7 @@ impl LocalOnly {
 }
 
 async fn check(State(local_only): State<LocalOnly>, request: Request, next: Next) -> Response {
-    match local_only.judge(&request) {
+    match local_only.authorize(&request) {
         Ok(()) => next.run(request).await,
         Err(reason) => (StatusCode::FORBIDDEN, reason).into_response(),
     }
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn only_its_own_machine_is_near() {
+    fn only_loopback_clients_are_local() {
         let setting = "pd.open_pages";
         let (local_only, open) = ([false, true])
             .map(|open| LocalOnly { open, setting })
@@ -85,18 +85,18 @@ mod tests {
         ] {
             let request = request(from, origin);
             assert_eq!(
-                LocalOnly::judge(local_only, &request).is_ok(),
+                LocalOnly::authorize(local_only, &request).is_ok(),
                 is_local,
                 "{from:?}"
             );
             assert_eq!(
-                LocalOnly::judge(open, &request).is_ok(),
+                LocalOnly::authorize(open, &request).is_ok(),
                 !origin,
                 "{from:?}"
             );
         }
         let refusal = local_only
-            .judge(&request(Some("10.0.0.1"), false))
+            .authorize(&request(Some("10.0.0.1"), false))
             .unwrap_err();
         assert!(refusal.contains("set pd.open_pages = true"), "{refusal}");
     }

@@ -101,7 +101,7 @@ fn settings(body: &str) -> Result<Vec<Written>, String> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::live::tests::{live, nobody};
+    use crate::live::tests::{accept_all, live};
     use axum::body::{Body, to_bytes};
     use axum::extract::ConnectInfo;
     use axum::http::{Method, Request};
@@ -123,12 +123,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everybody_sees_and_the_machine_itself_changes() {
+    async fn any_client_reads_but_only_a_local_one_writes() {
         let local_only = LocalOnly {
             open: false,
             setting: "store.open_pages",
         };
-        let app: Router = routes(Arc::new(live(nobody())), local_only);
+        let app: Router = routes(Arc::new(live(accept_all())), local_only);
         let (here, away) = ([127, 0, 0, 1], [10, 0, 0, 1]);
         let (code, shown) = ask(&app, Method::GET, away, "").await;
         assert_eq!(code, 200);
@@ -148,14 +148,20 @@ mod tests {
             (r#"{"region.lag": [1]}"#, "400"),
             (r#"{"region.lag": null}"#, "400"),
         ] {
-            let (code, said) = ask(&app, Method::PUT, here, body).await;
+            let (code, response) = ask(&app, Method::PUT, here, body).await;
             if lag == "400" {
-                assert_eq!(code, 400, "{body}: {said}");
+                assert_eq!(code, 400, "{body}: {response}");
                 continue;
             }
-            assert_eq!(code, 200, "{body}: {said}");
-            assert!(said.contains(&format!(r#""value":{lag}"#)), "{said}");
-            assert!(said.contains("add it to the configuration file"), "{said}");
+            assert_eq!(code, 200, "{body}: {response}");
+            assert!(
+                response.contains(&format!(r#""value":{lag}"#)),
+                "{response}"
+            );
+            assert!(
+                response.contains("add it to the configuration file"),
+                "{response}"
+            );
         }
         let (_, shown) = ask(&app, Method::GET, here, "").await;
         assert!(shown.contains(r#""start":0,"value":9"#), "{shown}");

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_is_read_back() {
+    fn sizes_round_trip() {
         for (bytes, shown) in [
             (0, "0B"),
             (1_000_001, "1000001B"),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use time::OffsetDateTime;
 
 /// Certificates are backdated by this much to tolerate clock skew.
-const CLOCKS_APART_MAX: time::Duration = time::Duration::hours(1);
+const CLOCK_SKEW_MAX: time::Duration = time::Duration::hours(1);
 
 #[derive(Debug)]
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
@@ -77,7 +77,7 @@ impl Authority {
         end: OffsetDateTime,
     ) -> Result<Pair, AuthorityError> {
         let mut params = params(name, hosts)?;
-        params.not_before = params.not_before.min(end - CLOCKS_APART_MAX);
+        params.not_before = params.not_before.min(end - CLOCK_SKEW_MAX);
         params.not_after = end;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![
@@ -98,7 +98,7 @@ fn params(name: &str, hosts: &[&str]) -> Result<CertificateParams, AuthorityErro
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    params.not_before = OffsetDateTime::now_utc() - CLOCKS_APART_MAX;
+    params.not_before = OffsetDateTime::now_utc() - CLOCK_SKEW_MAX;
     Ok(params)
 }
 
@@ -112,9 +112,9 @@ impl Pair {
 
 /// Replaces a file atomically.
 pub fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let beside = path.with_extension("new");
+    let temporary = path.with_extension("new");
     // A file left by an interrupted attempt may have different permissions.
-    match fs::remove_file(&beside) {
+    match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
@@ -122,8 +122,8 @@ pub fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
         .write(true)
         .create_new(true)
         .mode(mode)
-        .open(&beside)?;
+        .open(&temporary)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&beside, path)
+    fs::rename(&temporary, path)
 }

@@ -28,7 +28,7 @@ pub(crate) fn buffered(stream: TcpStream) -> Buffered {
 
 #[derive(Debug)]
 pub struct Connection {
-    carrier: Carrier,
+    transport: Transport,
     /// Set on an outbound connection until the first read.
     silent: Option<Dialled>,
     /// True for the store-to-store protocol, false for HTTP.
@@ -55,7 +55,7 @@ pub(crate) struct Dialled {
 }
 
 #[derive(Debug)]
-enum Carrier {
+enum Transport {
     Plain(TcpStream),
     Tls(Box<TlsStream<Buffered>>),
 }
@@ -63,7 +63,7 @@ enum Carrier {
 impl Connection {
     pub(crate) fn plain(stream: TcpStream) -> Self {
         Self {
-            carrier: Carrier::Plain(stream),
+            transport: Transport::Plain(stream),
             silent: None,
             is_of_peer: false,
             only_probes: false,
@@ -72,7 +72,7 @@ impl Connection {
 
     pub(crate) fn tls(stream: impl Into<TlsStream<Buffered>>) -> Self {
         Self {
-            carrier: Carrier::Tls(Box::new(stream.into())),
+            transport: Transport::Tls(Box::new(stream.into())),
             silent: None,
             is_of_peer: false,
             only_probes: false,
@@ -80,10 +80,10 @@ impl Connection {
     }
 
     /// Classifies an inbound connection by its certificate and ALPN protocol.
-    pub(crate) fn under(self, rule: ClientAuth) -> Self {
-        let (certified, is_of_peer) = match &self.carrier {
-            Carrier::Plain(_) => (true, self.is_of_peer),
-            Carrier::Tls(stream) => {
+    pub(crate) fn accepted_under(self, rule: ClientAuth) -> Self {
+        let (certified, is_of_peer) = match &self.transport {
+            Transport::Plain(_) => (true, self.is_of_peer),
+            Transport::Tls(stream) => {
                 let session = stream.get_ref().1;
                 let agreed = session.alpn_protocol();
                 (
@@ -122,31 +122,31 @@ impl Connection {
 
     /// Moves the socket to the current tokio runtime. An error leaves it unchanged.
     pub fn move_here(&mut self) -> Result<()> {
-        let socket = match &mut self.carrier {
-            Carrier::Plain(stream) => stream,
-            Carrier::Tls(stream) => stream.get_mut().0.get_mut(),
+        let socket = match &mut self.transport {
+            Transport::Plain(stream) => stream,
+            Transport::Tls(stream) => stream.get_mut().0.get_mut(),
         };
         *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
         Ok(())
     }
 
     fn socket(&self) -> &TcpStream {
-        match &self.carrier {
-            Carrier::Plain(stream) => stream,
-            Carrier::Tls(stream) => stream.get_ref().0.get_ref(),
+        match &self.transport {
+            Transport::Plain(stream) => stream,
+            Transport::Tls(stream) => stream.get_ref().0.get_ref(),
         }
     }
 
     /// Checks the first read for signs of a rejected certificate or a TLS mismatch.
-    fn first_words(&mut self, read: Result<&[u8]>) -> Result<()> {
+    fn check_first_read(&mut self, read: Result<&[u8]>) -> Result<()> {
         let Some(Dialled { address, refusal }) = self.silent.take() else {
             return read.map(|_| ());
         };
-        let (kind, reason) = match (read, &self.carrier) {
-            (Ok(first), Carrier::Plain(_)) if words::is_tls(first) => {
+        let (kind, reason) = match (read, &self.transport) {
+            (Ok(first), Transport::Plain(_)) if words::is_tls(first) => {
                 (ErrorKind::InvalidData, words::wants_tls(&address))
             }
-            (Err(error), Carrier::Tls(_)) => (error.kind(), words::of_refusal(&address, &error)),
+            (Err(error), Transport::Tls(_)) => (error.kind(), words::of_refusal(&address, &error)),
             (read, _) => return read.map(|_| ()),
         };
         *refusal.lock() = Some(reason.clone());
@@ -161,14 +161,14 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
         let before = buffer.filled().len();
-        let polled = match &mut self.carrier {
-            Carrier::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Carrier::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
+        let polled = match &mut self.transport {
+            Transport::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            Transport::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
         };
         if self.silent.is_none() {
             return polled;
         }
-        polled.map(|read| self.first_words(read.map(|()| &buffer.filled()[before..])))
+        polled.map(|read| self.check_first_read(read.map(|()| &buffer.filled()[before..])))
     }
 }
 
@@ -178,9 +178,9 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<Result<usize>> {
-        match &mut self.carrier {
-            Carrier::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Carrier::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+        match &mut self.transport {
+            Transport::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            Transport::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
 
@@ -189,30 +189,30 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
-        match &mut self.carrier {
-            Carrier::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-            Carrier::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+        match &mut self.transport {
+            Transport::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+            Transport::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.carrier {
-            Carrier::Plain(stream) => stream.is_write_vectored(),
-            Carrier::Tls(stream) => stream.is_write_vectored(),
+        match &self.transport {
+            Transport::Plain(stream) => stream.is_write_vectored(),
+            Transport::Tls(stream) => stream.is_write_vectored(),
         }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
-        match &mut self.carrier {
-            Carrier::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Carrier::Tls(stream) => Pin::new(stream).poll_flush(context),
+        match &mut self.transport {
+            Transport::Plain(stream) => Pin::new(stream).poll_flush(context),
+            Transport::Tls(stream) => Pin::new(stream).poll_flush(context),
         }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
-        match &mut self.carrier {
-            Carrier::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Carrier::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+        match &mut self.transport {
+            Transport::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            Transport::Tls(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }
 }

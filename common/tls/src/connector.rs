@@ -40,20 +40,20 @@ pub enum ConnectError {
 #[derive(Clone, Debug)]
 pub struct Connector {
     tls: Tls,
-    speaks: Speaks,
+    protocol: Speaks,
     tcp: HttpConnector,
     /// The reason why the server rejected the last connection, if it did.
     refusal: Arc<Mutex<Option<String>>>,
 }
 
 impl Connector {
-    pub(crate) fn new(tls: Tls, speaks: Speaks) -> Self {
+    pub(crate) fn new(tls: Tls, protocol: Speaks) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.enforce_http(false);
         Self {
             tls,
-            speaks,
+            protocol,
             tcp,
             refusal: Arc::default(),
         }
@@ -61,11 +61,11 @@ impl Connector {
 
     /// Sets `TCP_USER_TIMEOUT`, which closes a connection whose data stays unacknowledged for this
     /// long. It has no effect outside Linux.
-    pub fn gives_up_after(mut self, patience: Duration) -> Self {
+    pub fn gives_up_after(mut self, timeout: Duration) -> Self {
         #[cfg(target_os = "linux")]
-        self.tcp.set_tcp_user_timeout(Some(patience));
+        self.tcp.set_tcp_user_timeout(Some(timeout));
         #[cfg(not(target_os = "linux"))]
-        let _ = patience;
+        let _ = timeout;
         self
     }
 
@@ -100,8 +100,8 @@ impl Connector {
         let stream = stream.into_inner();
         let connection = match self.tls.current().await {
             None => Connection::plain(stream),
-            Some(material) => {
-                let config = material.client.of(self.speaks);
+            Some(loaded) => {
+                let config = loaded.client.of(self.protocol);
                 self::handshake(config, &host, &address, stream).await?
             }
         };
@@ -120,8 +120,8 @@ async fn handshake(
     let name = host.trim_start_matches('[').trim_end_matches(']');
     let name = ServerName::try_from(name.to_owned());
     let name = name.map_err(|_| ConnectError::Address(address.to_owned()))?;
-    let shaken = TlsConnector::from(config).connect(name, buffered(stream));
-    match shaken.await {
+    let handshake_result = TlsConnector::from(config).connect(name, buffered(stream));
+    match handshake_result.await {
         Ok(stream) => Ok(Connection::tls(stream)),
         Err(error) => Err(ConnectError::Tls(words::of_server(address, &error))),
     }

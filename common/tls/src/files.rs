@@ -37,7 +37,7 @@ pub enum LoadError {
     #[error("{path}: {reason}")]
     Malformed { path: PathBuf, reason: String },
     #[error("the key {key} does not match the certificate {cert}")]
-    NoPair { key: PathBuf, cert: PathBuf },
+    KeyMismatch { key: PathBuf, cert: PathBuf },
     #[error("{path}: the certificate expired on {on}: get a new one")]
     Expired { path: PathBuf, on: String },
     #[error("{path}: the certificate is not valid before {from}: is this machine's clock right?")]
@@ -45,28 +45,28 @@ pub enum LoadError {
 }
 
 /// One configuration for each application protocol.
-pub(crate) struct PerSpeech<T>([Arc<T>; 4]);
+pub(crate) struct PerProtocol<T>([Arc<T>; 4]);
 
-impl<T> PerSpeech<T> {
+impl<T> PerProtocol<T> {
     fn new(make: impl Fn(Speaks) -> T) -> Self {
-        Self(Speaks::ALL.map(|speaks| Arc::new(make(speaks))))
+        Self(Speaks::ALL.map(|protocol| Arc::new(make(protocol))))
     }
 
-    pub(crate) fn of(&self, speaks: Speaks) -> Arc<T> {
-        self.0[speaks as usize].clone()
+    pub(crate) fn of(&self, protocol: Speaks) -> Arc<T> {
+        self.0[protocol as usize].clone()
     }
 }
 
-pub(crate) struct Material {
+pub(crate) struct LoadedConfig {
     /// The configuration of inbound connections, which a client does not have.
-    pub(crate) server: Option<PerSpeech<ServerConfig>>,
+    pub(crate) server: Option<PerProtocol<ServerConfig>>,
     /// The configuration of outbound connections.
-    pub(crate) client: PerSpeech<ClientConfig>,
+    pub(crate) client: PerProtocol<ClientConfig>,
     /// The expiry of the process's own certificate, if it has one.
     pub(crate) valid_until: Option<SystemTime>,
 }
 
-impl Material {
+impl LoadedConfig {
     /// Loads a server's configuration for inbound and outbound connections.
     pub(crate) fn of_server(settings: &Settings) -> Result<Self, LoadError> {
         if let Some(field) = settings.missing() {
@@ -159,7 +159,7 @@ fn pair(settings: &Settings) -> Result<(Arc<CertifiedKey>, SystemTime), LoadErro
     };
     let pair = CertifiedKey::from_der(chain, private, &ring::default_provider());
     let pair = pair.map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => LoadError::NoPair {
+        rustls::Error::InconsistentKeys(_) => LoadError::KeyMismatch {
             key: key.clone(),
             cert: cert.clone(),
         },
@@ -199,32 +199,32 @@ fn server(
     settings: &Settings,
     roots: &Arc<RootCertStore>,
     pair: &Arc<CertifiedKey>,
-) -> Result<PerSpeech<ServerConfig>, LoadError> {
+) -> Result<PerProtocol<ServerConfig>, LoadError> {
     let unusable = |error: &dyn std::fmt::Display| malformed(&settings.ca, error);
     let builder = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| unusable(&error))?;
     let verifier = || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
-    let demanding = verifier().build().map_err(|error| unusable(&error))?;
+    let strict = verifier().build().map_err(|error| unusable(&error))?;
     let lenient = verifier().allow_unauthenticated().build();
     let lenient = lenient.map_err(|error| unusable(&error))?;
     let own = Arc::new(SingleCertAndKey::from(pair.clone()));
-    Ok(PerSpeech::new(|speaks| {
+    Ok(PerProtocol::new(|protocol| {
         let builder = builder.clone();
-        let builder = match (settings.client_auth, speaks) {
+        let builder = match (settings.client_auth, protocol) {
             (ClientAuth::None, _) => builder.with_no_client_auth(),
             // Only ports that serve HTTP have probe endpoints.
             (ClientAuth::ExceptProbes, Speaks::Pages | Speaks::Both) => {
                 builder.with_client_cert_verifier(lenient.clone())
             }
             (ClientAuth::Required | ClientAuth::ExceptProbes, _) => {
-                builder.with_client_cert_verifier(demanding.clone())
+                builder.with_client_cert_verifier(strict.clone())
             }
         };
         let mut config = builder.with_cert_resolver(own.clone());
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        config.alpn_protocols = speaks.taken();
+        config.alpn_protocols = protocol.accepted();
         config
     }))
 }
@@ -233,7 +233,7 @@ fn client(
     settings: &Settings,
     roots: &Arc<RootCertStore>,
     pair: Option<&Arc<CertifiedKey>>,
-) -> Result<PerSpeech<ClientConfig>, LoadError> {
+) -> Result<PerProtocol<ClientConfig>, LoadError> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| malformed(&settings.ca, error))?
@@ -246,9 +246,9 @@ fn client(
         }
     };
     config.resumption = Resumption::disabled();
-    Ok(PerSpeech::new(|speaks| {
+    Ok(PerProtocol::new(|protocol| {
         let mut config = config.clone();
-        config.alpn_protocols = speaks.offered();
+        config.alpn_protocols = protocol.offered();
         config
     }))
 }

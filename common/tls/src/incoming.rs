@@ -25,15 +25,15 @@ use tonic::transport::server::Connected;
 const HANDSHAKES_MAX: usize = 1024;
 /// The limit on plain-text connections that await their first byte, which are much cheaper.
 const SILENT_MAX: usize = 65_536;
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A rejected connection is drained for this long, because closing it with unread data would
 /// discard the TLS alert.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 /// The backoff after `accept` fails, usually for lack of file descriptors.
-const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 type Accepted = (Connection, SocketAddr);
-type Shaken = (Result<Connection, Failure>, SocketAddr);
+type HandshakeResult = (Result<Connection, Failure>, SocketAddr);
 
 #[derive(Debug)]
 enum Failure {
@@ -46,17 +46,17 @@ enum Failure {
 pub struct Incoming {
     listener: TcpListener,
     tls: Tls,
-    speaks: Speaks,
-    handshakes: JoinSet<Shaken>,
+    protocol: Speaks,
+    handshakes: JoinSet<HandshakeResult>,
     warnings: Pace,
 }
 
 impl Incoming {
-    pub(crate) fn new(listener: TcpListener, tls: Tls, speaks: Speaks) -> Self {
+    pub(crate) fn new(listener: TcpListener, tls: Tls, protocol: Speaks) -> Self {
         Self {
             listener,
             tls,
-            speaks,
+            protocol,
             handshakes: JoinSet::new(),
             warnings: Pace::default(),
         }
@@ -79,29 +79,29 @@ impl Incoming {
     pub async fn accept(&mut self) -> Accepted {
         loop {
             tokio::select! {
-                Some(shaken) = self.handshakes.join_next() => {
+                Some(handshake_result) = self.handshakes.join_next() => {
                     // The panic hook already ends the process if a task panics.
-                    let Ok((shaken, peer)) = shaken else { continue };
-                    match shaken {
+                    let Ok((handshake_result, peer)) = handshake_result else { continue };
+                    match handshake_result {
                         Ok(connection) => return (connection, peer),
-                        Err(failure) => self.tell(&failure, peer),
+                        Err(failure) => self.log_failure(&failure, peer),
                     }
                 }
                 accepted = self.listener.accept(), if self.handshakes.len() < self.handshakes_max() => {
                     let (stream, peer) = match accepted {
                         Ok(accepted) => accepted,
                         Err(error) => {
-                            pause_after(&error).await;
+                            back_off_after(&error).await;
                             continue;
                         }
                     };
                     // A failure costs only latency.
                     let _ = stream.set_nodelay(true);
-                    if !self.tls.is_on() && self.speaks != Speaks::Grpc {
+                    if !self.tls.is_on() && self.protocol != Speaks::Grpc {
                         return (Connection::plain(stream), peer);
                     }
-                    let (tls, speaks) = (self.tls.clone(), self.speaks);
-                    self.handshakes.spawn(async move { (handshake(tls, speaks, stream).await, peer) });
+                    let (tls, protocol) = (self.tls.clone(), self.protocol);
+                    self.handshakes.spawn(async move { (handshake(tls, protocol, stream).await, peer) });
                 }
             }
         }
@@ -114,7 +114,7 @@ impl Incoming {
         }
     }
 
-    fn tell(&mut self, failure: &Failure, peer: SocketAddr) {
+    fn log_failure(&mut self, failure: &Failure, peer: SocketAddr) {
         let reason = match failure {
             Failure::Nothing => {
                 return tracing::debug!(%peer, "a connection closed before its handshake");
@@ -129,7 +129,7 @@ impl Incoming {
 }
 
 /// Backs off after an `accept` error, unless it concerns only one connection.
-async fn pause_after(error: &io::Error) {
+async fn back_off_after(error: &io::Error) {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     if matches!(
         error.kind(),
@@ -138,32 +138,33 @@ async fn pause_after(error: &io::Error) {
         return;
     }
     tracing::warn!(%error, "cannot accept connections");
-    tokio::time::sleep(ACCEPT_AGAIN_AFTER).await;
+    tokio::time::sleep(ACCEPT_BACKOFF).await;
 }
 
-async fn handshake(tls: Tls, speaks: Speaks, stream: TcpStream) -> Result<Connection, Failure> {
-    let shaken = tokio::time::timeout(HANDSHAKE_MAX, async {
-        let Some(material) = tls.current().await else {
-            return listen(stream).await;
+async fn handshake(tls: Tls, protocol: Speaks, stream: TcpStream) -> Result<Connection, Failure> {
+    let handshake_result = tokio::time::timeout(HANDSHAKE_TIMEOUT, async {
+        let Some(loaded) = tls.current().await else {
+            return detect_protocol(stream).await;
         };
-        match &material.server {
+        match &loaded.server {
             Some(server) => {
-                let shaken = shake(server.of(speaks), stream).await;
-                shaken.map(|connection| connection.under(tls.client_auth()))
+                let handshake_result = accept_tls(server.of(protocol), stream).await;
+                handshake_result.map(|connection| connection.accepted_under(tls.client_auth()))
             }
             None => Err(Failure::Refused(
                 "this process has no server certificate".into(),
             )),
         }
     });
-    shaken.await.unwrap_or_else(|_| {
-        let reason = format!("the client did not complete its handshake within {HANDSHAKE_MAX:?}");
+    handshake_result.await.unwrap_or_else(|_| {
+        let reason =
+            format!("the client did not complete its handshake within {HANDSHAKE_TIMEOUT:?}");
         Err(Failure::Refused(reason))
     })
 }
 
 /// Detects the protocol of a plain-text connection from its first byte.
-async fn listen(stream: TcpStream) -> Result<Connection, Failure> {
+async fn detect_protocol(stream: TcpStream) -> Result<Connection, Failure> {
     let mut first = [0];
     match stream.peek(&mut first).await {
         Ok(1) => Ok(Connection::plain(stream).beginning_with(first[0])),
@@ -172,7 +173,7 @@ async fn listen(stream: TcpStream) -> Result<Connection, Failure> {
     }
 }
 
-async fn shake(config: Arc<ServerConfig>, stream: TcpStream) -> Result<Connection, Failure> {
+async fn accept_tls(config: Arc<ServerConfig>, stream: TcpStream) -> Result<Connection, Failure> {
     let accepted = TlsAcceptor::from(config).accept(buffered(stream));
     let (error, mut stream) = match accepted.into_fallible().await {
         Ok(stream) => return Ok(Connection::tls(stream)),

@@ -50,7 +50,7 @@ impl Speaks {
     const ALL: [Self; 4] = [Self::Grpc, Self::Pages, Self::Both, Self::Peers];
 
     /// Returns the ALPN names that a listener accepts.
-    fn taken(self) -> Vec<Vec<u8>> {
+    fn accepted(self) -> Vec<Vec<u8>> {
         match self {
             Self::Grpc => names(&["h2", PEERS]),
             Self::Pages => names(&["http/1.1"]),
@@ -63,7 +63,7 @@ impl Speaks {
     fn offered(self) -> Vec<Vec<u8>> {
         match self {
             Self::Grpc => names(&["h2"]),
-            other => other.taken(),
+            other => other.accepted(),
         }
     }
 }

@@ -7,7 +7,7 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub struct Pace {
     last: Option<Instant>,
-    unmentioned: u64,
+    suppressed: u64,
 }
 
 impl Pace {
@@ -16,10 +16,10 @@ impl Pace {
     pub fn warn(&mut self) -> Option<u64> {
         let now = Instant::now();
         if self.last.is_some_and(|last| now < last + WARN_EVERY) {
-            self.unmentioned += 1;
+            self.suppressed += 1;
             return None;
         }
         self.last = Some(now);
-        Some(std::mem::take(&mut self.unmentioned))
+        Some(std::mem::take(&mut self.suppressed))
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! One check runs at a time, on a blocking thread, so a hung disk stalls only one handshake.
 
-use crate::files::{LoadError, Material};
+use crate::files::{LoadError, LoadedConfig};
 use crate::{ClientAuth, Connector, Incoming, Settings, Speaks};
 use arc_swap::ArcSwap;
 use std::os::unix::fs::MetadataExt;
@@ -23,30 +23,30 @@ pub struct Tls(Option<Arc<Shared>>);
 
 struct Shared {
     settings: Settings,
-    load: fn(&Settings) -> Result<Material, LoadError>,
-    current: ArcSwap<Material>,
-    look: Arc<Mutex<Look>>,
+    load: fn(&Settings) -> Result<LoadedConfig, LoadError>,
+    current: ArcSwap<LoadedConfig>,
+    state: Arc<Mutex<ReloadState>>,
 }
 
-struct Look {
+struct ReloadState {
     next: Instant,
     /// The files in use.
-    used: Stamps,
+    used: Fingerprints,
     /// The files that failed to load and have been reported.
-    refused: Option<Stamps>,
+    refused: Option<Fingerprints>,
     /// True once the current certificate's expiry has been logged.
-    end_told: bool,
+    expiry_logged: bool,
 }
 
 /// The modification time, length and inode of the three files.
-type Stamps = [Option<(i64, i64, u64, u64)>; 3];
+type Fingerprints = [Option<(i64, i64, u64, u64)>; 3];
 
-fn stamps(settings: &Settings) -> Stamps {
-    let stamp = |path: &Path| {
+fn fingerprints(settings: &Settings) -> Fingerprints {
+    let fingerprint = |path: &Path| {
         let found = std::fs::metadata(path).ok()?;
         Some((found.mtime(), found.mtime_nsec(), found.len(), found.ino()))
     };
-    [&settings.ca, &settings.cert, &settings.key].map(|path| stamp(path))
+    [&settings.ca, &settings.cert, &settings.key].map(|path| fingerprint(path))
 }
 
 impl std::fmt::Debug for Tls {
@@ -66,35 +66,35 @@ impl Tls {
 
     /// Loads a server's configuration. TLS is off if no file is set.
     pub fn server(settings: &Settings) -> Result<Self, LoadError> {
-        Self::load(settings, Material::of_server)
+        Self::load(settings, LoadedConfig::of_server)
     }
 
     /// Loads a client's configuration. TLS is off if no file is set.
     pub fn client(settings: &Settings) -> Result<Self, LoadError> {
-        Self::load(settings, Material::of_client)
+        Self::load(settings, LoadedConfig::of_client)
     }
 
     fn load(
         settings: &Settings,
-        load: fn(&Settings) -> Result<Material, LoadError>,
+        load: fn(&Settings) -> Result<LoadedConfig, LoadError>,
     ) -> Result<Self, LoadError> {
         if !settings.is_on() {
             return Ok(Self::off());
         }
         // Taking the metadata first lets the next check notice a change during the load.
-        let used = stamps(settings);
-        let material = load(settings)?;
-        let look = Look {
+        let used = fingerprints(settings);
+        let loaded = load(settings)?;
+        let state = ReloadState {
             next: Instant::now() + settings.reload_interval,
             used,
             refused: None,
-            end_told: false,
+            expiry_logged: false,
         };
         Ok(Self(Some(Arc::new(Shared {
             settings: settings.clone(),
             load,
-            current: ArcSwap::from_pointee(material),
-            look: Arc::new(Mutex::new(look)),
+            current: ArcSwap::from_pointee(loaded),
+            state: Arc::new(Mutex::new(state)),
         }))))
     }
 
@@ -123,8 +123,8 @@ impl Tls {
     }
 
     /// Wraps a listener.
-    pub fn incoming(&self, listener: TcpListener, speaks: Speaks) -> Incoming {
-        Incoming::new(listener, self.clone(), speaks)
+    pub fn incoming(&self, listener: TcpListener, protocol: Speaks) -> Incoming {
+        Incoming::new(listener, self.clone(), protocol)
     }
 
     /// Returns a connector for gRPC.
@@ -155,16 +155,16 @@ impl Tls {
     }
 
     /// Returns the configuration for the next handshake, or `None` for plain text.
-    pub(crate) async fn current(&self) -> Option<Arc<Material>> {
+    pub(crate) async fn current(&self) -> Option<Arc<LoadedConfig>> {
         let shared = self.0.as_ref()?;
         // While one task reloads, the others use the current configuration.
-        if let Ok(look) = shared.look.clone().try_lock_owned()
-            && look.next <= Instant::now()
+        if let Ok(state) = shared.state.clone().try_lock_owned()
+            && state.next <= Instant::now()
         {
             let shared = shared.clone();
-            let looking = tokio::task::spawn_blocking(move || shared.look_again(look));
+            let reloading = tokio::task::spawn_blocking(move || shared.reload_if_changed(state));
             // The task fails only when the process is ending.
-            let _ = looking.await;
+            let _ = reloading.await;
         }
         Some(shared.current.load_full())
     }
@@ -181,37 +181,37 @@ pub fn host_and_port(address: &str) -> &str {
 
 impl Shared {
     /// Holds the lock even if the caller is cancelled, so that a hung disk blocks only one thread.
-    fn look_again(&self, mut look: OwnedMutexGuard<Look>) {
-        look.next = Instant::now() + self.settings.reload_interval;
-        let now = stamps(&self.settings);
-        if now != look.used {
+    fn reload_if_changed(&self, mut state: OwnedMutexGuard<ReloadState>) {
+        state.next = Instant::now() + self.settings.reload_interval;
+        let now = fingerprints(&self.settings);
+        if now != state.used {
             match (self.load)(&self.settings) {
-                Ok(material) => {
-                    self.current.store(Arc::new(material));
-                    *look = Look {
-                        next: look.next,
+                Ok(loaded) => {
+                    self.current.store(Arc::new(loaded));
+                    *state = ReloadState {
+                        next: state.next,
                         used: now,
                         refused: None,
-                        end_told: false,
+                        expiry_logged: false,
                     };
                     let (ca, cert) = (&self.settings.ca, &self.settings.cert);
                     tracing::info!(?ca, ?cert, "new certificate files are in use");
                 }
-                Err(error) if look.refused != Some(now) => {
+                Err(error) if state.refused != Some(now) => {
                     tracing::warn!(%error, "cannot load the new certificate files; keeping the old ones");
-                    look.refused = Some(now);
+                    state.refused = Some(now);
                 }
                 Err(_) => {}
             }
         }
         let end = self.current.load().valid_until;
-        if !look.end_told && end.is_some_and(|end| end < SystemTime::now()) {
+        if !state.expiry_logged && end.is_some_and(|end| end < SystemTime::now()) {
             let cert = &self.settings.cert;
             tracing::warn!(
                 ?cert,
                 "our certificate has expired: peers will reject new connections"
             );
-            look.end_told = true;
+            state.expiry_logged = true;
         }
     }
 }

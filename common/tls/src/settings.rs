@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn the_missing_setting_is_named() {
         let named = |ca: &str, cert: &str, key: &str| Settings {
             ca: ca.into(),
             cert: cert.into(),

@@ -5,7 +5,7 @@ mod support;
 
 use std::net::SocketAddr;
 use std::time::Duration;
-use support::{Place, authority, pair};
+use support::{CertDir, authority, pair};
 use tokio::net::TcpListener;
 use tonic::Status;
 use tonic::transport::Server;
@@ -37,35 +37,39 @@ async fn call(tls: &Tls, address: SocketAddr) -> Result<(), Status> {
 
 #[tokio::test]
 async fn a_status_says_what_is_wrong() {
-    let (place, ca, other) = (
-        Place::new(),
+    let (dir, ca, other) = (
+        CertDir::new(),
         authority(),
         Authority::new("another CA", support::DAY).unwrap(),
     );
-    let settings = place.settings("server", &ca.pem(), Some(&pair(&ca)));
+    let settings = dir.settings("server", &ca.pem(), Some(&pair(&ca)));
     let server = Tls::server(&settings).unwrap();
     let (secure, plain) = (serve(&server).await, serve(&Tls::off()).await);
     call(&server, secure).await.unwrap();
     call(&Tls::off(), plain).await.unwrap();
-    let stranger = place.client("stranger", &ca.pem(), Some(&pair(&other)));
-    let misled = place.client("misled", &other.pem(), Some(&pair(&ca)));
-    let nobody = place.client("anonymous", &ca.pem(), None);
+    let stranger = dir.client("stranger", &ca.pem(), Some(&pair(&other)));
+    let misled = dir.client("misled", &other.pem(), Some(&pair(&ca)));
+    let anonymous = dir.client("anonymous", &ca.pem(), None);
     for (tls, address, words) in [
         (
             &stranger,
             secure,
             "refuses our certificate: it is not signed by the CA there",
         ),
-        (&nobody, secure, "asks for a certificate and we have none"),
+        (
+            &anonymous,
+            secure,
+            "asks for a certificate and we have none",
+        ),
         (&misled, secure, "is not signed by our CA"),
         (&Tls::off(), secure, "speaks TLS only"),
         (&server, plain, "speaks plain text, no TLS"),
     ] {
         let status = call(tls, address).await.unwrap_err();
-        let said = words::of_status(&status);
+        let message = words::of_status(&status);
         assert!(
-            said.contains(words),
-            "{said:?} without {words:?}: {status:?}"
+            message.contains(words),
+            "{message:?} without {words:?}: {status:?}"
         );
     }
 }
@@ -73,15 +77,15 @@ async fn a_status_says_what_is_wrong() {
 /// In TLS 1.3 the server may reject a connection after the client's handshake and before its first
 /// call, which then sees only a closed connection.
 #[tokio::test]
-async fn a_refusal_that_no_call_has_heard_is_kept() {
-    let (place, ca, other) = (
-        Place::new(),
+async fn a_rejection_before_the_first_call_is_remembered() {
+    let (dir, ca, other) = (
+        CertDir::new(),
         authority(),
         Authority::new("another CA", support::DAY).unwrap(),
     );
-    let settings = place.settings("server", &ca.pem(), Some(&pair(&ca)));
+    let settings = dir.settings("server", &ca.pem(), Some(&pair(&ca)));
     let address = serve(&Tls::server(&settings).unwrap()).await;
-    let stranger = place.client("stranger", &ca.pem(), Some(&pair(&other)));
+    let stranger = dir.client("stranger", &ca.pem(), Some(&pair(&other)));
     let connector = stranger.connector();
     let endpoint = stranger.endpoint(&address.to_string()).unwrap();
     let connecting = endpoint.connect_with_connector(connector.clone());

@@ -4,19 +4,19 @@
 mod support;
 
 use std::time::{Duration, Instant};
-use support::{DAY, Place, authority, pair, serve, talk, until};
+use support::{CertDir, DAY, authority, pair, serve, talk, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use yadkv_tls::authority::Authority;
 use yadkv_tls::{ClientAuth, PEERS_FIRST, Settings, Speaks, Tls};
 
 #[tokio::test]
-async fn those_of_one_ca_talk() {
-    let (place, ca) = (Place::new(), authority());
-    let settings = place.settings("server", &ca.pem(), Some(&pair(&ca)));
+async fn certificates_of_the_same_ca_are_accepted() {
+    let (dir, ca) = (CertDir::new(), authority());
+    let settings = dir.settings("server", &ca.pem(), Some(&pair(&ca)));
     let server = Tls::server(&settings).unwrap();
     let address = serve(&server).await;
-    let client = place.client("client", &ca.pem(), Some(&pair(&ca)));
+    let client = dir.client("client", &ca.pem(), Some(&pair(&ca)));
     talk(&client, address).await.unwrap();
     talk(&client, format!("localhost:{}", address.port()))
         .await
@@ -27,25 +27,25 @@ async fn those_of_one_ca_talk() {
         ..settings
     };
     let address = serve(&Tls::server(&open).unwrap()).await;
-    let nobody = place.client("anonymous", &ca.pem(), None);
-    talk(&nobody, address).await.unwrap();
+    let anonymous = dir.client("anonymous", &ca.pem(), None);
+    talk(&anonymous, address).await.unwrap();
     let plain = serve(&Tls::off()).await;
     talk(&Tls::off(), plain).await.unwrap();
 }
 
 #[tokio::test]
-async fn who_cannot_be_trusted_hears_why() {
-    let (place, ca, other) = (
-        Place::new(),
+async fn an_untrusted_certificate_is_explained() {
+    let (dir, ca, other) = (
+        CertDir::new(),
         authority(),
         Authority::new("another CA", DAY).unwrap(),
     );
     // This CA has the same name and a different key.
     let double = authority();
-    let server = place.settings("server", &ca.pem(), Some(&pair(&ca)));
+    let server = dir.settings("server", &ca.pem(), Some(&pair(&ca)));
     let address = serve(&Tls::server(&server).unwrap()).await;
     let elsewhere = ca.issue("node", &["db.example.net"], DAY).unwrap();
-    let elsewhere = place.settings("elsewhere", &ca.pem(), Some(&elsewhere));
+    let elsewhere = dir.settings("elsewhere", &ca.pem(), Some(&elsewhere));
     let elsewhere = serve(&Tls::server(&elsewhere).unwrap()).await;
     let ours = || Some(pair(&ca));
     let cases = [
@@ -87,7 +87,7 @@ async fn who_cannot_be_trusted_hears_why() {
         ),
     ];
     for (number, (address, ca, pair, words)) in cases.into_iter().enumerate() {
-        let client = place.client(&format!("client-{number}"), &ca, pair.as_ref());
+        let client = dir.client(&format!("client-{number}"), &ca, pair.as_ref());
         let refused = talk(&client, address).await.unwrap_err();
         let words = words.replace("PORT", &address.port().to_string());
         assert!(refused.contains(&words), "{refused:?} without {words:?}");
@@ -95,17 +95,17 @@ async fn who_cannot_be_trusted_hears_why() {
 }
 
 #[tokio::test]
-async fn who_is_of_the_past_hears_it() {
-    let (place, ca) = (Place::new(), authority());
+async fn an_expired_certificate_is_explained() {
+    let (dir, ca) = (CertDir::new(), authority());
     let soon = || {
         ca.issue("node", &["127.0.0.1"], Duration::from_secs(2))
             .unwrap()
     };
-    let lasting = place.settings("lasting", &ca.pem(), Some(&pair(&ca)));
+    let lasting = dir.settings("lasting", &ca.pem(), Some(&pair(&ca)));
     let lasting = Tls::server(&lasting).unwrap();
-    let fading = place.settings("fading", &ca.pem(), Some(&soon()));
+    let fading = dir.settings("fading", &ca.pem(), Some(&soon()));
     let fading = Tls::server(&fading).unwrap();
-    let client = place.client("client", &ca.pem(), Some(&soon()));
+    let client = dir.client("client", &ca.pem(), Some(&soon()));
     let (here, there) = (serve(&lasting).await, serve(&fading).await);
     let says = |words: &'static str| {
         move |result: &Result<(), String>| {
@@ -125,8 +125,8 @@ async fn who_is_of_the_past_hears_it() {
 
 #[tokio::test]
 async fn plain_text_and_tls_do_not_wait_for_each_other() {
-    let (place, ca) = (Place::new(), authority());
-    let settings = place.settings("server", &ca.pem(), Some(&pair(&ca)));
+    let (dir, ca) = (CertDir::new(), authority());
+    let settings = dir.settings("server", &ca.pem(), Some(&pair(&ca)));
     let tls = Tls::server(&settings).unwrap();
     let address = serve(&tls).await;
     let refused = talk(&Tls::off(), address).await.unwrap_err();
@@ -158,9 +158,9 @@ async fn plain_text_and_tls_do_not_wait_for_each_other() {
 }
 
 #[tokio::test]
-async fn who_says_nothing_holds_up_nobody_and_is_given_up() {
-    let (place, ca) = (Place::new(), authority());
-    let settings = place.settings("server", &ca.pem(), Some(&pair(&ca)));
+async fn idle_connections_block_no_handshake_and_time_out() {
+    let (dir, ca) = (CertDir::new(), authority());
+    let settings = dir.settings("server", &ca.pem(), Some(&pair(&ca)));
     let tls = Tls::server(&settings).unwrap();
     let address = serve(&tls).await;
     let mut silent = Vec::new();
@@ -176,7 +176,7 @@ async fn who_says_nothing_holds_up_nobody_and_is_given_up() {
     );
     for mut stream in silent {
         let mut byte = [0];
-        let read = tokio::time::timeout(support::PATIENCE, stream.read(&mut byte));
+        let read = tokio::time::timeout(support::TIMEOUT, stream.read(&mut byte));
         assert!(matches!(read.await.unwrap(), Ok(0) | Err(_)));
     }
     talk(&tls, address).await.unwrap();
@@ -185,8 +185,8 @@ async fn who_says_nothing_holds_up_nobody_and_is_given_up() {
 /// A gRPC port distinguishes stores from clients, and an idle connection blocks neither.
 #[tokio::test]
 async fn peers_and_clients_come_to_one_port() {
-    let (place, ca) = (Place::new(), authority());
-    let settings = place.settings("server", &ca.pem(), Some(&pair(&ca)));
+    let (dir, ca) = (CertDir::new(), authority());
+    let settings = dir.settings("server", &ca.pem(), Some(&pair(&ca)));
     for tls in [Tls::server(&settings).unwrap(), Tls::off()] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut incoming = tls.incoming(listener, Speaks::Grpc);
@@ -212,8 +212,8 @@ async fn peers_and_clients_come_to_one_port() {
 
 #[test]
 fn a_connection_that_has_moved_outlives_the_runtime_that_accepted_it() {
-    let (place, ca) = (Place::new(), authority());
-    let settings = place.settings("server", &ca.pem(), Some(&pair(&ca)));
+    let (dir, ca) = (CertDir::new(), authority());
+    let settings = dir.settings("server", &ca.pem(), Some(&pair(&ca)));
     // On a single thread, the runtime cannot see the socket become writable before the first write
     // after the move.
     let runtime = || {

@@ -6,7 +6,7 @@ mod support;
 use axum::Router;
 use axum::routing::get;
 use std::net::SocketAddr;
-use support::{Place, authority, pair};
+use support::{CertDir, authority, pair};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tonic::service::Routes;
@@ -71,24 +71,24 @@ async fn call(tls: &Tls, address: SocketAddr) -> Result<(), tonic::Status> {
 }
 
 #[tokio::test]
-async fn who_has_no_certificate_sees_probes_and_nothing_else() {
-    let (place, ca, other) = (
-        Place::new(),
+async fn a_client_without_a_certificate_reaches_only_probes() {
+    let (dir, ca, other) = (
+        CertDir::new(),
         authority(),
         Authority::new("another CA", support::DAY).unwrap(),
     );
     let settings = Settings {
         client_auth: ClientAuth::ExceptProbes,
-        ..place.settings("server", &ca.pem(), Some(&pair(&ca)))
+        ..dir.settings("server", &ca.pem(), Some(&pair(&ca)))
     };
     let server = Tls::server(&settings).unwrap();
-    let known = place.client("known", &ca.pem(), Some(&pair(&ca)));
-    let nobody = place.client("anonymous", &ca.pem(), None);
-    let stranger = place.client("stranger", &ca.pem(), Some(&pair(&other)));
+    let known = dir.client("known", &ca.pem(), Some(&pair(&ca)));
+    let anonymous = dir.client("anonymous", &ca.pem(), None);
+    let stranger = dir.client("stranger", &ca.pem(), Some(&pair(&other)));
     let both = beside_grpc(&server).await;
     for address in [alone(&server).await, both] {
         for path in PROBES {
-            for client in [&known, &nobody] {
+            for client in [&known, &anonymous] {
                 let answer = page(client, address, path).await.unwrap();
                 assert!(answer.ends_with("fine"), "{path}: {answer}");
             }
@@ -107,23 +107,23 @@ async fn who_has_no_certificate_sees_probes_and_nothing_else() {
             "/%6cive",
             "/",
         ] {
-            let answer = page(&nobody, address, path).await.unwrap();
+            let answer = page(&anonymous, address, path).await.unwrap();
             assert!(answer.starts_with("HTTP/1.1 401 "), "{path}: {answer}");
             assert!(answer.contains("set tls.cert"), "{path}: {answer}");
         }
     }
     call(&known, both).await.unwrap();
-    let refused = call(&nobody, both).await.unwrap_err();
+    let refused = call(&anonymous, both).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unauthenticated, "{refused:?}");
     assert!(refused.message().contains("set tls.cert"), "{refused:?}");
 }
 
 #[tokio::test]
-async fn a_port_without_pages_asks_everybody() {
-    let (place, ca) = (Place::new(), authority());
+async fn a_grpc_only_port_always_requires_a_certificate() {
+    let (dir, ca) = (CertDir::new(), authority());
     let settings = Settings {
         client_auth: ClientAuth::ExceptProbes,
-        ..place.settings("server", &ca.pem(), Some(&pair(&ca)))
+        ..dir.settings("server", &ca.pem(), Some(&pair(&ca)))
     };
     let server = Tls::server(&settings).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -132,10 +132,10 @@ async fn a_port_without_pages_asks_everybody() {
     let incoming = server.incoming(listener, Speaks::Grpc).into_stream();
     let service = Server::builder().add_service(health);
     tokio::spawn(service.serve_with_incoming(incoming));
-    let known = place.client("known", &ca.pem(), Some(&pair(&ca)));
+    let known = dir.client("known", &ca.pem(), Some(&pair(&ca)));
     call(&known, address).await.unwrap();
-    let nobody = place.client("anonymous", &ca.pem(), None);
-    let refused = call(&nobody, address).await.unwrap_err();
-    let said = yadkv_tls::words::of_status(&refused);
-    assert!(said.contains("asks for a certificate"), "{said}");
+    let anonymous = dir.client("anonymous", &ca.pem(), None);
+    let refused = call(&anonymous, address).await.unwrap_err();
+    let message = yadkv_tls::words::of_status(&refused);
+    assert!(message.contains("asks for a certificate"), "{message}");
 }

@@ -11,11 +11,11 @@ use yadkv_tls::authority::{Authority, Pair, replace};
 use yadkv_tls::{Connection, Settings, Speaks, Tls};
 
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) struct Place(pub(crate) TempDir);
+pub(crate) struct CertDir(pub(crate) TempDir);
 
-impl Place {
+impl CertDir {
     pub(crate) fn new() -> Self {
         Self(TempDir::new().unwrap())
     }
@@ -29,8 +29,8 @@ impl Place {
     }
 
     /// Writes one party's files and returns its settings.
-    pub(crate) fn settings(&self, who: &str, ca: &str, pair: Option<&Pair>) -> Settings {
-        let ca_file = format!("{who}-ca.pem");
+    pub(crate) fn settings(&self, name: &str, ca: &str, pair: Option<&Pair>) -> Settings {
+        let ca_file = format!("{name}-ca.pem");
         self.write(&ca_file, ca);
         let mut settings = Settings {
             ca: self.file(&ca_file),
@@ -38,15 +38,15 @@ impl Place {
             ..Settings::default()
         };
         if let Some(pair) = pair {
-            settings.cert = self.file(&format!("{who}.pem"));
-            settings.key = self.file(&format!("{who}-key.pem"));
+            settings.cert = self.file(&format!("{name}.pem"));
+            settings.key = self.file(&format!("{name}-key.pem"));
             pair.write(&settings.cert, &settings.key).unwrap();
         }
         settings
     }
 
-    pub(crate) fn client(&self, who: &str, ca: &str, pair: Option<&Pair>) -> Tls {
-        Tls::client(&self.settings(who, ca, pair)).unwrap()
+    pub(crate) fn client(&self, name: &str, ca: &str, pair: Option<&Pair>) -> Tls {
+        Tls::client(&self.settings(name, ca, pair)).unwrap()
     }
 }
 
@@ -91,17 +91,17 @@ async fn echo(mut connection: Connection) -> std::io::Result<()> {
 pub(crate) async fn talk(tls: &Tls, address: impl ToString) -> Result<(), String> {
     let connected = tls.pages().dial(&address.to_string()).await;
     let mut connection = connected.map_err(|error| error.to_string())?;
-    let said = vec![7; 100_000];
+    let message = vec![7; 100_000];
     let (mut reader, mut writer) = tokio::io::split(&mut connection);
     let saying = async {
         // The reader reports any failure.
-        let _ = writer.write_all(&said).await;
+        let _ = writer.write_all(&message).await;
         let _ = writer.flush().await;
     };
-    let mut heard = vec![0; said.len()];
+    let mut heard = vec![0; message.len()];
     let ((), read) = tokio::join!(saying, reader.read_exact(&mut heard));
     read.map_err(|error| error.to_string())?;
-    assert_eq!(said, heard);
+    assert_eq!(message, heard);
     Ok(())
 }
 
@@ -111,7 +111,7 @@ pub(crate) async fn until(
     address: SocketAddr,
     wanted: impl Fn(&Result<(), String>) -> bool,
 ) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let result = talk(tls, address).await;
         if wanted(&result) {
