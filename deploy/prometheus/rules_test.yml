@@ -34,8 +34,8 @@ tests:
               job: yadkv-store
               instance: broken
             exp_annotations:
-              summary: broken (yadkv-store) does not answer Prometheus
-              description: The process has ended, cannot be reached, or is too busy to answer. Nobody sees how it is.
+              summary: broken (yadkv-store) cannot be scraped
+              description: The process is down, unreachable or overloaded, so its other alerts cannot fire.
               runbook_url: operate/runbooks/target-down.html
   - name: a server that ends again and again
     interval: 1m

@@ -1,13 +1,4 @@
-//! Everything that is measured, by whom.
-//!
-//! *Place*: servers and the SDK describe their metrics; the [`crate::page`] shows them, [`crate::expression`] looks names
-//! up.
-//!
-//! *Types to know*: [`Component`], [`Topic`].
-//!
-//! *Invariants*: every metric has a topic, and every topic a metric: a test here says so.
-//!
-//! *Next stop*: [`crate::page`].
+//! The catalogue of all metrics, grouped by component and topic.
 
 use crate::Error;
 use yadkv_metrics::Description;
@@ -15,29 +6,26 @@ use yadkv_metrics::Description;
 /// One kind of process.
 #[derive(Clone, Debug)]
 pub struct Component {
-    /// What it is called.
     pub title: &'static str,
-    /// Where its metrics are found.
+    /// A sentence that says where the metrics are exported.
     pub place: &'static str,
-    /// Its metrics.
     pub topics: Vec<Topic>,
 }
 
-/// Metrics that belong together.
 #[derive(Clone, Debug)]
 pub struct Topic {
-    /// What they are about.
     pub title: &'static str,
-    /// In the order in which they were made.
+    /// The metrics in registration order.
     pub metrics: Vec<Description>,
 }
 
-/// A topic, and how names of its metrics begin behind the component's own part. The first topic that fits has it.
+/// A topic and the name prefixes of its metrics, after the component's prefix. The first match
+/// wins.
 type Naming = (&'static str, &'static [&'static str]);
 
 const STORE: &[Naming] = &[
     (
-        "Requests of clients",
+        "Client requests",
         &["request_", "lease_reads", "index_reads"],
     ),
     ("Transactions", &["transaction_", "swept_"]),
@@ -55,7 +43,7 @@ const STORE: &[Naming] = &[
 ];
 const PD: &[Naming] = &[
     (
-        "The cluster, as the leader knows it",
+        "Cluster state",
         &[
             "stores",
             "regions",
@@ -65,13 +53,13 @@ const PD: &[Naming] = &[
             "operators",
         ],
     ),
-    ("Old states of transactions", &["safe_point_", "garbage_"]),
+    ("MVCC garbage collection", &["safe_point_", "garbage_"]),
     (
         "Calls",
         &["request_", "refused", "forwarded", "waiting_", "tso_"],
     ),
     (
-        "The members",
+        "Members",
         &[
             "leads", "term", "leader_", "log_", "raft_", "state_", "map_",
         ],
@@ -80,14 +68,13 @@ const PD: &[Naming] = &[
     ("Connections", &["runtime_"]),
 ];
 const CLIENT: &[Naming] = &[
-    ("Calls of the application", &["call_", "failed_"]),
+    ("SDK calls", &["call_", "failed_"]),
     ("Requests to servers", &["request_"]),
 ];
 
-/// How the names of a process's own metrics begin: the same for every program that Prometheus knows.
+/// The prefix of Prometheus's standard process metrics.
 const PROCESS: &str = "process_";
 
-/// All of them.
 pub fn components() -> Result<Vec<Component>, Error> {
     let store = yadkv_storage_node::resources::describe()?;
     let pd = yadkv_placement_driver::metrics::describe()?;
@@ -98,32 +85,31 @@ pub fn components() -> Result<Vec<Component>, Error> {
     let pd = pd.into_iter().filter(|one| !one.name.starts_with(PROCESS));
     Ok(vec![
         Component {
-            title: "A placement driver",
-            place: "`/metrics` on its port. What the cluster is like is shown by the member that leads, and by no other.",
+            title: "Placement driver",
+            place: "Served at `/metrics` on PD's port. Only the leader exports the cluster state.",
             topics: sorted(yadkv_placement_driver::metrics::PREFIX, PD, pd.collect()),
         },
         Component {
-            title: "A store",
-            place: "`/metrics` on its status port.",
+            title: "Store",
+            place: "Served at `/metrics` on the store's status port.",
             topics: sorted(yadkv_storage_node::metrics::PREFIX, STORE, store),
         },
         Component {
-            title: "The process of a server",
-            place: "Beside the others on both pages.",
+            title: "Server process",
+            place: "Exported by both PD and stores.",
             topics: vec![Topic {
-                title: "What the operating system counts",
+                title: "Operating system resources",
                 metrics: process,
             }],
         },
         Component {
-            title: "A client",
-            place: "In the application's own registry, if it asks for them: see `client/src/metrics.rs`.",
+            title: "Rust SDK",
+            place: "Registered in the application's own registry with `yadkv_client::metrics::ClientMetrics`.",
             topics: sorted(yadkv_client::metrics::PREFIX, CLIENT, client),
         },
     ])
 }
 
-/// Every description, in one list.
 pub fn descriptions() -> Result<Vec<Description>, Error> {
     let topics = components()?.into_iter().flat_map(|one| one.topics);
     Ok(topics.flat_map(|topic| topic.metrics).collect())
@@ -155,7 +141,7 @@ fn sorted(prefix: &str, namings: &[Naming], metrics: Vec<Description>) -> Vec<To
     topics
 }
 
-/// The topic of what fits nowhere.
+/// The topic of metrics that match no other. A test requires it to stay unused.
 const UNSORTED: &str = "Others";
 
 #[cfg(test)]

@@ -1,15 +1,6 @@
-//! Whether a query means anything here: it can be read, and every metric and label in it exists.
+//! Validates PromQL queries: they must parse, and use only metrics and labels that exist.
 //!
-//! *Place*: the tests of this crate judge every panel and rule by it; the integration test asks a Prometheus the same.
-//!
-//! *Types to know*: [`Known`], what there is; [`Mistake`].
-//!
-//! *Life of a query*: Grafana's variables replaced ([`without_variables`]) → parsed → each selector's name looked up, then
-//! the labels that it and whatever is around it name.
-//!
-//! *Limits*: values of labels are not judged, since code makes them as it runs: the integration test does.
-//!
-//! *Next stop*: [`crate::grafana`].
+//! Label values arise at run time, so the end-to-end monitoring test checks those.
 
 use promql_parser::parser::{self, Expr, LabelModifier, VectorSelector};
 use promql_parser::util::{ExprVisitor, walk_expr};
@@ -17,57 +8,40 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use yadkv_metrics::{Description, Kind};
 
-/// What Prometheus adds to whatever it scrapes.
+/// The labels that Prometheus adds to every scraped series.
 const TARGET: [&str; 2] = ["job", "instance"];
 
-/// What is wrong with a query.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Mistake {
-    /// It is no PromQL.
     #[error("{query}: {reason}")]
-    Unreadable {
-        /// As it was judged.
-        query: String,
-        /// What the parser says.
-        reason: String,
-    },
+    Unreadable { query: String, reason: String },
     /// No process exports the metric.
     #[error("{query}: there is no metric {name}")]
-    Metric {
-        /// As it was judged.
-        query: String,
-        /// What was asked for.
-        name: String,
-    },
-    /// The metric is not divided by the label.
+    Metric { query: String, name: String },
+    /// None of the metrics has the label.
     #[error("{query}: nothing here has a label {label}")]
-    Label {
-        /// As it was judged.
-        query: String,
-        /// What was asked for.
-        label: String,
-    },
+    Label { query: String, label: String },
 }
 
-/// Every series that there can be, with its labels.
+/// The name and labels of every series.
 #[derive(Clone, Debug)]
 pub struct Known(BTreeMap<String, BTreeSet<String>>);
 
-/// The query as it is asked for all servers, with this span of time for rates.
+/// Substitutes Grafana's variables, selecting all servers.
 pub fn without_variables(query: &str, rate_interval: &str) -> String {
     query
         .replace("$__rate_interval", rate_interval)
         .replace("$instance", ".+")
 }
 
-/// Every selector of a query, as a query of its own: without the range, without what is done to it.
+/// Returns each selector of a query as an instant query of its own.
 pub fn selectors(query: &str) -> Result<Vec<String>, Mistake> {
     let found = Seen::of(&parse(query)?).selectors;
     Ok(found.iter().map(ToString::to_string).collect())
 }
 
 impl Known {
-    /// What these describe, and what Prometheus knows by itself: `up`, and which alerts there are.
+    /// Collects the described metrics, and Prometheus's own `up` and `ALERTS`.
     pub fn new(descriptions: &[Description]) -> Self {
         let mut known = BTreeMap::new();
         let labels = |own: &[&str]| -> BTreeSet<String> {
@@ -88,7 +62,7 @@ impl Known {
         Self(known)
     }
 
-    /// Judges a query without variables.
+    /// Validates a query that has no Grafana variables.
     pub fn judge(&self, query: &str) -> Result<(), Mistake> {
         let seen = Seen::of(&parse(query)?);
         for selector in &seen.selectors {
@@ -129,7 +103,7 @@ fn parse(query: &str) -> Result<Expr, Mistake> {
     })
 }
 
-/// What a walk over a query finds.
+/// The selectors and groupings of a query.
 #[derive(Default)]
 struct Seen {
     selectors: Vec<VectorSelector>,

@@ -1,36 +1,22 @@
-//! The part of Grafana's JSON that the dashboards use.
+//! The subset of Grafana's dashboard JSON model that yadkv uses.
 //!
-//! *Place*: [`crate::dashboards`] builds of it; Grafana reads what comes out.
-//!
-//! *Types to know*: [`Dashboard`], [`Panel`], [`Query`].
-//!
-//! *Life of a panel*: made by a function of its kind ([`Panel::series`] …) → told its unit, limits and queries → given its
-//! place by [`Dashboard::new`], which fills rows from left to right.
-//!
-//! *Invariants*: panels do not overlap; every panel and query names the data source by the variable `datasource`.
-//!
-//! *Source*: the JSON model in Grafana's documentation; the version is that of the Grafana in `deploy/compose.yaml`.
-//!
-//! *Next stop*: [`crate::dashboards`].
+//! Every panel and query selects its data source through the variable `datasource`.
 
 use crate::Error;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-/// Of Grafana 12.
+/// The schema of Grafana 12, the version in `deploy/compose.yaml`.
 const SCHEMA_VERSION: u32 = 41;
 /// Columns of the grid.
 pub const WIDTH: u32 = 24;
 
-/// One dashboard.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Dashboard {
-    /// Its name in addresses, and that of its file.
+    /// The id in URLs, which is also the file name.
     pub uid: &'static str,
-    /// Its name for people.
     pub title: &'static str,
-    /// What it is for.
     pub description: String,
     tags: [&'static str; 1],
     timezone: &'static str,
@@ -41,44 +27,33 @@ pub struct Dashboard {
     time: Value,
     templating: Value,
     links: Value,
-    /// What it shows, each at its place.
     pub panels: Vec<Panel>,
 }
 
-/// One question and its answer.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Panel {
     id: u32,
     #[serde(rename = "type")]
     kind: &'static str,
-    /// A question.
     pub title: &'static str,
-    /// How to read the answer.
     pub description: &'static str,
     datasource: Source,
-    /// Where it is.
     pub grid_pos: Place,
     field_config: Fields,
     options: Value,
-    /// What is asked.
     pub targets: Vec<Query>,
 }
 
 /// A rectangle of the grid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Place {
-    /// Columns.
     pub w: u32,
-    /// Rows.
     pub h: u32,
-    /// First column.
     pub x: u32,
-    /// First row.
     pub y: u32,
 }
 
-/// One query of a panel.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Query {
@@ -87,9 +62,9 @@ pub struct Query {
     /// PromQL, with variables.
     pub expr: String,
     legend_format: &'static str,
-    /// What it gives: `time_series`, `heatmap` or `table`.
+    /// One of `time_series`, `heatmap` and `table`.
     format: &'static str,
-    /// Whether only the present counts.
+    /// True for an instant query.
     instant: bool,
     range: bool,
 }
@@ -112,25 +87,19 @@ struct Fields {
     overrides: [u32; 0],
 }
 
-/// What a panel's numbers are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// Things.
     Number,
-    /// Things a second.
     PerSecond,
-    /// Seconds.
     Seconds,
-    /// Bytes.
     Bytes,
-    /// Bytes a second.
     BytesPerSecond,
-    /// 1 is all.
+    /// A fraction between 0 and 1.
     Share,
 }
 
 impl Unit {
-    /// Grafana's name.
+    /// Returns Grafana's id for the unit.
     fn name(self) -> &'static str {
         match self {
             Self::Number => "short",
@@ -144,7 +113,6 @@ impl Unit {
 }
 
 impl Panel {
-    /// Numbers over time.
     pub fn series(title: &'static str, description: &'static str, unit: Unit) -> Self {
         let mut panel = Self::new("timeseries", (title, description), (12, 8), unit);
         panel.options = json!({
@@ -159,7 +127,6 @@ impl Panel {
         panel
     }
 
-    /// Numbers as they are now.
     pub fn stat(title: &'static str, description: &'static str, unit: Unit) -> Self {
         let mut panel = Self::new("stat", (title, description), (6, 5), unit);
         panel.options = json!({
@@ -169,14 +136,12 @@ impl Panel {
         panel
     }
 
-    /// What is there now, a row each.
     pub fn table(title: &'static str, description: &'static str) -> Self {
         let mut panel = Self::new("table", (title, description), (12, 8), Unit::Number);
         panel.options = json!({ "showHeader": true });
         panel
     }
 
-    /// How often values of each size came, over time.
     pub fn heatmap(title: &'static str, description: &'static str, unit: Unit) -> Self {
         let mut panel = Self::new("heatmap", (title, description), (12, 8), unit);
         panel.options = json!({
@@ -217,7 +182,7 @@ impl Panel {
         self.field_config.defaults.insert(field.into(), value);
     }
 
-    /// Asks one more thing; `legend` may name labels in `{{…}}`.
+    /// Adds a query. `legend` may refer to labels as `{{name}}`.
     #[must_use]
     pub fn ask(mut self, legend: &'static str, expr: impl Into<String>) -> Self {
         let letter = b'A' + u8::try_from(self.targets.len()).unwrap_or(25).min(25);
@@ -272,7 +237,8 @@ impl Panel {
 }
 
 impl Dashboard {
-    /// A dashboard whose `instances` are those of a metric, to choose from; none: it is about the whole cluster.
+    /// Creates a dashboard. With `instances`, it offers a selector of the servers that export that
+    /// metric.
     pub fn new(
         uid: &'static str,
         title: &'static str,
@@ -297,7 +263,7 @@ impl Dashboard {
             uid,
             title,
             description: format!(
-                "{description} Made by `cargo run -p yadkv-monitoring`: change it there."
+                "{description} Generated by `cargo run -p yadkv-monitoring`; do not edit."
             ),
             tags: ["yadkv"],
             timezone: "browser",
@@ -312,7 +278,6 @@ impl Dashboard {
         }
     }
 
-    /// As it is written.
     pub fn text(&self) -> Result<String, Error> {
         Ok(serde_json::to_string_pretty(self)? + "\n")
     }

@@ -1,6 +1,4 @@
-//! Writes the dashboards, the alert rules and the page of metrics to where they are checked in.
-//!
-//! *Next stop*: the library of this crate.
+//! Writes the generated monitoring files into the repository.
 
 use std::process::ExitCode;
 use yadkv_monitoring::{Error, files, root};
@@ -9,7 +7,7 @@ fn main() -> ExitCode {
     match write() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("nothing more is written: {error}");
+            eprintln!("cannot generate the monitoring files: {error}");
             ExitCode::FAILURE
         }
     }

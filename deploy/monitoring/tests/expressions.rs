@@ -1,11 +1,11 @@
-//! Every query of every panel and rule can be read, and asks for what is there.
+//! Tests that every panel and rule has a valid query.
 #![allow(clippy::unwrap_used)]
 
 use yadkv_monitoring::catalogue::descriptions;
 use yadkv_monitoring::expression::{Known, Mistake, without_variables};
 use yadkv_monitoring::{dashboards, rules};
 
-/// Every query, with where it is.
+/// Returns the location and text of every query.
 fn queries() -> Vec<(String, String)> {
     let mut all = Vec::new();
     for dashboard in dashboards::all() {
@@ -30,7 +30,6 @@ fn every_query_asks_for_what_is_there() {
     }
 }
 
-/// Whatever is renamed, the queries that ask for it are found.
 #[test]
 fn a_renamed_metric_is_seen() {
     let mut descriptions = descriptions().unwrap();

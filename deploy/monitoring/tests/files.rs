@@ -1,4 +1,4 @@
-//! The files that are made here are checked in as they are made, and dashboards can be read.
+//! Tests that the generated files are current and that the dashboards are well formed.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -20,21 +20,20 @@ fn what_is_checked_in_is_what_would_be_made() {
     for entry in std::fs::read_dir(root().join(dashboards::FOLDER)).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         let path = format!("{}/{name}", dashboards::FOLDER);
-        assert!(made.contains(&path), "nobody makes {path}: remove it");
+        assert!(made.contains(&path), "{path} is not generated: remove it");
     }
 }
 
-/// What is wrong with the panels of a dashboard.
 fn complaints(panels: &[Panel]) -> Vec<String> {
     let mut found = Vec::new();
     let mut titles = BTreeSet::new();
     for (number, panel) in panels.iter().enumerate() {
         let (title, place) = (panel.title, panel.grid_pos);
         if !title.ends_with('?') || !titles.insert(title) {
-            found.push(format!("{title}: is no question of its own"));
+            found.push(format!("{title}: is not a unique question"));
         }
         if panel.description.is_empty() || panel.targets.is_empty() {
-            found.push(format!("{title}: is not explained, or not answered"));
+            found.push(format!("{title}: lacks a description or a query"));
         }
         if place.x + place.w > WIDTH || place.w == 0 || place.h == 0 {
             found.push(format!("{title}: is outside"));
@@ -44,7 +43,7 @@ fn complaints(panels: &[Panel]) -> Vec<String> {
             let beside = place.x + place.w <= over.x || over.x + over.w <= place.x;
             let below = place.y + place.h <= over.y || over.y + over.h <= place.y;
             if !beside && !below {
-                found.push(format!("{title}: lies over {}", other.title));
+                found.push(format!("{title}: overlaps {}", other.title));
             }
         }
     }
@@ -67,7 +66,7 @@ fn panels_are_few_ask_and_do_not_overlap() {
     panels[2].grid_pos.x -= 1;
     panels[3].grid_pos.x = WIDTH;
     let found = complaints(&panels).join("\n");
-    for sign in ["no question", "lies over", "outside"] {
+    for sign in ["not a unique question", "overlaps", "outside"] {
         assert!(found.contains(sign), "{sign}: {found}");
     }
 }

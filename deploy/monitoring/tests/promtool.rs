@@ -1,4 +1,4 @@
-//! Prometheus' own tool reads the rules and the configuration, and runs the unit tests of the rules.
+//! Checks the Prometheus configuration and runs the rules' unit tests with `promtool`.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
@@ -8,7 +8,7 @@ use yadkv_monitoring::{root, rules};
 
 const TESTS: &str = "deploy/prometheus/rules_test.yml";
 
-/// What it says; whether it agrees.
+/// Runs `promtool`, and returns its success and output.
 fn promtool(arguments: &[&str]) -> (bool, String) {
     let output = Command::new("promtool")
         .args(arguments)
@@ -42,7 +42,7 @@ fn alerts_fire_when_they_should() {
     assert!(fine, "{said}");
 }
 
-/// A test that asks for nothing would be fine with everything.
+/// `promtool` would also pass if an alert had no test.
 #[test]
 fn every_alert_is_seen_to_fire_and_not_to_fire() {
     let text = std::fs::read_to_string(root().join(TESTS)).unwrap();

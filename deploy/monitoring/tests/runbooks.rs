@@ -1,23 +1,18 @@
-//! Every alert has a page that says what to do, every page an alert, and what the pages name is there.
+//! Tests that alerts and runbooks correspond, and that runbooks name existing panels and metrics.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_monitoring::rules::{self, Alert, RUNBOOKS, Severity};
 use yadkv_monitoring::{dashboards, root};
 
-const HEADINGS: [&str; 4] = [
-    "## What it means",
-    "## How to look",
-    "## What to do",
-    "## When it is over",
-];
+const HEADINGS: [&str; 4] = ["## Meaning", "## Diagnosis", "## Mitigation", "## Recovery"];
 
 fn alerts() -> Vec<Alert> {
     let groups = rules::groups().into_iter();
     groups.flat_map(|group| group.alerts).collect()
 }
 
-/// Pages by name.
+/// Returns the runbooks by name.
 fn pages() -> BTreeMap<String, String> {
     let entries = std::fs::read_dir(root().join(RUNBOOKS)).unwrap();
     let page = |entry: std::io::Result<std::fs::DirEntry>| {
@@ -28,7 +23,7 @@ fn pages() -> BTreeMap<String, String> {
     entries.map(page).collect()
 }
 
-/// Texts in a page between two marks, with a line's end as a space.
+/// Returns the spans between pairs of `mark`, with normalized whitespace.
 fn between(page: &str, mark: char) -> Vec<String> {
     let page = page.replace('\n', " ");
     let parts = page.split(mark).skip(1).step_by(2);
@@ -61,7 +56,7 @@ fn every_alert_has_a_page_and_every_page_an_alert() {
     }
 }
 
-/// Names in italics are dashboards and panels; metrics are spelled as they are.
+/// Runbooks put dashboard and panel titles in italics, and metric names in code spans.
 #[test]
 fn pages_name_panels_and_metrics_that_there_are() {
     let mut names: BTreeSet<&str> = BTreeSet::new();

@@ -1,6 +1,4 @@
-//! Where the time of a request goes, from its arrival to its answer, in the order in which it goes there.
-//!
-//! *Next stop*: [`crate::rules`].
+//! The latency dashboard, which follows a request through a store.
 
 use super::overview::SINGLE_KEY;
 use super::{chosen, mean, quantile, rate};
@@ -8,16 +6,14 @@ use crate::grafana::{Dashboard, Panel, Unit};
 
 const CHOSEN: &str = "instance=~\"$instance\"";
 
-/// The dashboard.
 pub fn dashboard() -> Dashboard {
     let mut panels = seen_from_outside();
     panels.extend(writes());
     panels.extend(threads());
     Dashboard::new(
         "yadkv-hot-path",
-        "yadkv: where does the time of a request go?",
-        "A put waits for its region, its log's disk, a second store, and apply; a get for none of them while the leader's \
-         lease holds.",
+        "yadkv: where does request latency come from?",
+        "A write waits for its region, the Raft log fsync, a quorum and apply. A lease read waits for none of them.",
         Some("yadkv_store_peers"),
         panels,
     )
@@ -26,8 +22,8 @@ pub fn dashboard() -> Dashboard {
 fn seen_from_outside() -> Vec<Panel> {
     vec![
         Panel::series(
-            "What does the application wait for?",
-            "Calls of applications that measure them (ClientMetrics) with all their attempts: 99 % take at most this long.",
+            "Which SDK calls are slow?",
+            "p99 latency including retries, from applications that export ClientMetrics.",
             Unit::Seconds,
         )
         .ask(
@@ -35,8 +31,8 @@ fn seen_from_outside() -> Vec<Panel> {
             quantile(0.99, "yadkv_client_call_seconds", "", "call"),
         ),
         Panel::heatmap(
-            "How long do requests for one key take?",
-            "From arrival at the store to the answer. Two bands: reads under the lease below, writes above.",
+            "How long do single-key requests take?",
+            "Latency within the store. The lower band is lease reads, and the upper band is writes.",
             Unit::Seconds,
         )
         .ask(
@@ -46,21 +42,21 @@ fn seen_from_outside() -> Vec<Panel> {
             ),
         ),
         Panel::series(
-            "Are reads served without asking other stores?",
-            "Under the lease: no message, no disk but for the data. The others wait for a majority.",
+            "Are reads served under the leader lease?",
+            "A lease read is local. A ReadIndex read waits for a quorum.",
             Unit::PerSecond,
         )
         .ask(
-            "under the lease",
+            "lease reads",
             format!("sum(rate({}[$__rate_interval]))", chosen("yadkv_store_lease_reads_total")),
         )
         .ask(
-            "confirmed by a majority",
+            "ReadIndex reads",
             format!("sum(rate({}[$__rate_interval]))", chosen("yadkv_store_index_reads_total")),
         ),
         Panel::series(
             "Where do requests wait?",
-            "queued: for earlier writes of the region; proposed: for a majority; reads: to be confirmed; parked: for a leader.",
+            "Requests wait for earlier writes (queued), a quorum (proposed), ReadIndex (reads) or a leader (parked).",
             Unit::Number,
         )
         .ask(
@@ -76,9 +72,8 @@ fn seen_from_outside() -> Vec<Panel> {
 fn writes() -> Vec<Panel> {
     vec![
         Panel::series(
-            "Which step of a write takes long?",
-            "99 % of each step take at most this long. A write waits for the log twice at most, here and on another store, \
-             within the time from proposal to commit.",
+            "Which step of a write is slow?",
+            "p99 of each step. The time from proposal to commit includes the log writes of the leader and a follower.",
             Unit::Seconds,
         )
         .ask(
@@ -98,8 +93,8 @@ fn writes() -> Vec<Panel> {
             quantile(0.99, "yadkv_store_apply_seconds", CHOSEN, ""),
         ),
         Panel::series(
-            "Are commands packed into few entries?",
-            "Commands of an entry, on average. It rises with the load; at 1 every command pays for its own entry.",
+            "Are proposals batched?",
+            "Mean commands per Raft entry. It rises with load, and 1 means no batching.",
             Unit::Number,
         )
         .ask(
@@ -111,14 +106,14 @@ fn writes() -> Vec<Panel> {
             ),
         ),
         Panel::series(
-            "Are the writes of many regions packed together?",
+            "Do regions share fsyncs?",
             "Regions whose entries share one write and one fsync, on average.",
             Unit::Number,
         )
         .ask("{{instance}}", mean("yadkv_store_raft_batch_regions")),
         Panel::series(
-            "How much is applied?",
-            "Entries and pairs a second, on all replicas together.",
+            "What is the apply throughput?",
+            "Entries and pairs per second, on all replicas together.",
             Unit::PerSecond,
         )
         .ask(
@@ -135,8 +130,8 @@ fn writes() -> Vec<Panel> {
 fn threads() -> Vec<Panel> {
     vec![
         Panel::series(
-            "Which threads are too few?",
-            "What waits for a worker, for a thread that reads from the disk, and for a thread of the connections.",
+            "Which thread pool is saturated?",
+            "Queue lengths of the Raft workers, the read pool and the network runtime.",
             Unit::Number,
         )
         .ask("{{instance}}: {{queue}}", chosen("yadkv_store_queue_length"))
@@ -145,8 +140,8 @@ fn threads() -> Vec<Panel> {
             chosen("yadkv_store_runtime_queue_length"),
         ),
         Panel::series(
-            "How many processors do the stores take?",
-            "All of the process, and the part of it that connections take.",
+            "How much CPU do the stores use?",
+            "Cores used by the whole process, and by its network runtime.",
             Unit::Number,
         )
         .ask(

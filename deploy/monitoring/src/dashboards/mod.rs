@@ -1,11 +1,5 @@
-//! The dashboards: is the cluster well ([`overview`]), one store ([`store`]), the placement drivers
-//! ([`placement_driver`]), where the time of a request goes ([`hot_path`]), and whether transactions get on ([`transactions`]).
-//!
-//! *Place*: [`crate::files`] writes them to [`FOLDER`], where Grafana finds them.
-//!
-//! *Invariants*: a panel's title is a question, and its description says how to read the answer.
-//!
-//! *Next stop*: [`overview`], then [`crate::rules`].
+//! The Grafana dashboards. Each panel's title is a question, and its description says how to read
+//! the answer.
 
 pub mod hot_path;
 pub mod overview;
@@ -15,12 +9,10 @@ pub mod transactions;
 
 use crate::grafana::Dashboard;
 
-/// Where they are.
 pub const FOLDER: &str = "deploy/grafana/dashboards";
-/// Panels of one dashboard: more than this nobody reads in a hurry.
+/// The panel limit of a dashboard, which keeps it readable during an incident.
 pub const PANELS_MAX: usize = 12;
 
-/// All of them.
 pub fn all() -> Vec<Dashboard> {
     vec![
         overview::dashboard(),
@@ -31,7 +23,7 @@ pub fn all() -> Vec<Dashboard> {
     ]
 }
 
-/// A quantile of a histogram, for each of `by`; `matchers` are those of its buckets.
+/// Builds the query for a histogram's quantile, filtered by `matchers` and grouped by `by`.
 fn quantile(quantile: f64, histogram: &str, matchers: &str, by: &str) -> String {
     let by = if by.is_empty() {
         "le".to_owned()
@@ -43,19 +35,19 @@ fn quantile(quantile: f64, histogram: &str, matchers: &str, by: &str) -> String 
     )
 }
 
-/// How fast a counter rises on the chosen servers, for each of `by`.
+/// Builds the query for a counter's rate on the selected servers, grouped by `by`.
 fn rate(counter: &str, by: &str) -> String {
     format!("sum by ({by}) (rate({counter}{{instance=~\"$instance\"}}[$__rate_interval]))")
 }
 
-/// The mean of a histogram on the chosen servers, for each of them.
+/// Builds the query for a histogram's mean on each selected server.
 fn mean(histogram: &str) -> String {
     let sum = rate(&format!("{histogram}_sum"), "instance");
     let count = rate(&format!("{histogram}_count"), "instance");
     format!("{sum} / {count}")
 }
 
-/// A metric of the chosen servers.
+/// Restricts a metric to the selected servers.
 fn chosen(metric: &str) -> String {
     format!("{metric}{{instance=~\"$instance\"}}")
 }

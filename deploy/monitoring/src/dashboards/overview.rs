@@ -1,22 +1,19 @@
-//! Whether the cluster is well, on one screen.
-//!
-//! *Next stop*: [`super::store`].
+//! The overview dashboard, which shows cluster health on one screen.
 
 use super::quantile;
 use crate::grafana::{Dashboard, Panel, Unit};
 
-/// Calls for one key: what is measured of them does not depend on how much was asked for.
+/// Matches single-key calls, whose latency does not depend on a batch or range size.
 pub const SINGLE_KEY: &str = "call=~\"RawGet|RawPut|RawDelete|RawGetKeyTtl|RawCompareAndSwap\"";
 
-/// The dashboard.
 pub fn dashboard() -> Dashboard {
     let mut panels = states();
     panels.extend(requests());
     panels.extend(balance());
     Dashboard::new(
         "yadkv-overview",
-        "yadkv: is the cluster well?",
-        "The whole cluster. The first row is green when nobody has to do anything.",
+        "yadkv: is the cluster healthy?",
+        "The whole cluster. The first row is green when no action is needed.",
         None,
         panels,
     )
@@ -25,23 +22,22 @@ pub fn dashboard() -> Dashboard {
 fn states() -> Vec<Panel> {
     vec![
         Panel::stat(
-            "Does a server not answer?",
-            "Servers that Prometheus asked without an answer. Which ones: the page Targets of Prometheus.",
+            "Is a server unreachable?",
+            "Servers that Prometheus cannot scrape. Its Targets page lists them.",
             Unit::Number,
         )
         .red_from(1.0)
-        .ask("silent servers", "sum(1 - up{job=~\"yadkv-(pd|store)\"})"),
+        .ask("unreachable servers", "sum(1 - up{job=~\"yadkv-(pd|store)\"})"),
         Panel::stat(
-            "Is there one leader of the placement drivers?",
-            "1 is right. With 0 nothing is mended, no region is found anew and no timestamp is given; see the dashboard of \
-             the placement drivers.",
+            "Does PD have one leader?",
+            "It should be 1. Without a leader there are no timestamps, region lookups or repairs. See the PD dashboard.",
             Unit::Number,
         )
         .green_at(1)
         .ask("leaders", "sum(yadkv_pd_leads)"),
         Panel::stat(
             "Is data unavailable?",
-            "Regions that nobody leads, as far as the placement driver knows. `yadkv ctl region --state no-leader` lists them.",
+            "Regions for which PD knows no leader. `yadkv ctl region --state no-leader` lists them.",
             Unit::Number,
         )
         .red_from(1.0)
@@ -50,9 +46,8 @@ fn states() -> Vec<Panel> {
             "max(yadkv_pd_regions{state=\"without_leader\"})",
         ),
         Panel::stat(
-            "Is a store gone?",
-            "Stores that the placement driver does not hear: Disconnected for a while, Down for so long that their replicas \
-             are made anew elsewhere. `yadkv ctl store` shows them.",
+            "Is a store down?",
+            "A store without heartbeats is first Disconnected and then Down, when PD replaces its replicas. `yadkv ctl store` lists them.",
             Unit::Number,
         )
         .red_from(1.0)
@@ -62,8 +57,7 @@ fn states() -> Vec<Panel> {
         ),
         Panel::series(
             "Is data one failure away from being unavailable?",
-            "Regions with a peer that is down, that lags, or that is missing. A few that lag for seconds are no trouble; any \
-             that stay are.",
+            "Regions with a down, lagging or missing peer. Brief lag is normal, but a persistent count is not.",
             Unit::Number,
         )
         .ask(
@@ -72,7 +66,7 @@ fn states() -> Vec<Panel> {
         ),
         Panel::table(
             "Which alerts fire?",
-            "Each has a page in the guide, Operating, that says what to do. Nothing is shown when all is well.",
+            "Each alert has a runbook in the manual. The table is empty when the cluster is healthy.",
         )
         .ask(
             "",
@@ -84,8 +78,8 @@ fn states() -> Vec<Panel> {
 fn requests() -> Vec<Panel> {
     vec![
         Panel::series(
-            "What are the stores asked for?",
-            "Requests a second by call. Calls that nobody makes are left out.",
+            "What is the request throughput?",
+            "Requests per second by call. Unused calls are hidden.",
             Unit::PerSecond,
         )
         .ask(
@@ -93,23 +87,21 @@ fn requests() -> Vec<Panel> {
             "sum by (call) (rate(yadkv_store_request_seconds_count[$__rate_interval])) > 0",
         ),
         Panel::series(
-            "How long do clients wait for a key?",
-            "From a request's arrival at a store to its answer, of calls for one key; the network is not in it. Where the time \
-             goes: the dashboard of the hot path.",
+            "What is the single-key latency?",
+            "Latency within the store, without the network. The latency dashboard breaks it down.",
             Unit::Seconds,
         )
         .ask(
-            "half of them, at most",
+            "p50",
             quantile(0.5, "yadkv_store_request_seconds", SINGLE_KEY, ""),
         )
         .ask(
-            "99 % of them, at most",
+            "p99",
             quantile(0.99, "yadkv_store_request_seconds", SINGLE_KEY, ""),
         ),
         Panel::series(
             "Why are requests refused?",
-            "not_leader, epoch_not_match and the like tell a client of a new route: they come with every change and go. \
-             server_is_busy and disk_full stay until somebody does something.",
+            "Routing errors such as not_leader and epoch_not_match are transient. Persistent server_is_busy or disk_full errors need action.",
             Unit::PerSecond,
         )
         .ask(
@@ -123,25 +115,23 @@ fn balance() -> Vec<Panel> {
     vec![
         Panel::series(
             "Are leaders spread evenly?",
-            "Regions that each store leads: it answers their requests. They are spread within minutes after a store has come \
-             back.",
+            "Leaders per store. PD rebalances them within minutes after a store returns.",
             Unit::Number,
         )
         .ask("store {{store}}", "max by (store) (yadkv_pd_store_leaders)"),
         Panel::series(
-            "Is the cluster being mended or rebalanced?",
-            "Operators that run: replicas that move, leaders that change; `yadkv ctl operator list` shows them. And how far \
-             stores are from their fair shares, in percent: after a store has come or gone that falls, and stays low.",
+            "Is the cluster being repaired or rebalanced?",
+            "Running operators (`yadkv ctl operator list`), and the imbalance between stores in percent, which should fall after a store is added or removed.",
             Unit::Number,
         )
         .ask("running", "max(yadkv_pd_operators)")
         .ask(
-            "{{what}}, % uneven",
+            "{{what}}, % imbalance",
             "max by (what) (yadkv_pd_uneven_percent)",
         ),
         Panel::series(
             "How full are the disks?",
-            "Of the disk of each store's data. Writes are refused when less than 256 MiB are free.",
+            "Usage of each store's data disk. Writes are refused when less than 256 MiB are free.",
             Unit::Share,
         )
         .ask(

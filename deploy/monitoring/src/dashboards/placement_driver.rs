@@ -1,20 +1,17 @@
-//! Whether the placement drivers can be relied on.
-//!
-//! *Next stop*: [`super::hot_path`].
+//! The dashboard of the placement driver.
 
 use super::{chosen, mean, quantile, rate};
 use crate::grafana::{Dashboard, Panel, Unit};
 
 const CHOSEN: &str = "instance=~\"$instance\"";
 
-/// The dashboard.
 pub fn dashboard() -> Dashboard {
     let mut panels = members();
     panels.extend(calls());
     Dashboard::new(
         "yadkv-pd",
-        "yadkv: can the placement drivers be relied on?",
-        "The members, their log and who asks them for what. What they know of the cluster is on the overview.",
+        "yadkv: is PD healthy?",
+        "PD's members, Raft log and requests. The cluster state is on the overview.",
         Some("yadkv_pd_leads"),
         panels,
     )
@@ -23,15 +20,14 @@ pub fn dashboard() -> Dashboard {
 fn members() -> Vec<Panel> {
     vec![
         Panel::series(
-            "Who leads?",
-            "1 for the member in office. It should be the same one for days.",
+            "Which member is the leader?",
+            "1 for the leader. It should be the same one for days.",
             Unit::Number,
         )
         .ask("{{instance}}", chosen("yadkv_pd_leads")),
         Panel::series(
-            "Is the leader lost again and again?",
-            "Times that each member learned of another leader or term, in an hour. More than a few without a restart: a slow \
-             disk, or a network that loses messages.",
+            "Is leadership stable?",
+            "Leader or term changes per hour. More than a few without a restart indicate a slow disk or packet loss.",
             Unit::Number,
         )
         .ask(
@@ -46,22 +42,22 @@ fn members() -> Vec<Panel> {
             Unit::Seconds,
         )
         .ask(
-            "{{instance}}: 99 % at most",
+            "{{instance}}: p99",
             quantile(0.99, "yadkv_pd_log_write_seconds", CHOSEN, "instance"),
         )
         .ask(
-            "{{instance}}: half at most",
+            "{{instance}}: p50",
             quantile(0.5, "yadkv_pd_log_write_seconds", CHOSEN, "instance"),
         ),
         Panel::series(
-            "Does a member know less than the others?",
-            "Regions in each member's map. One that is behind for long lacks the network or the disk to follow.",
+            "Is a member lagging?",
+            "Regions in each member's map. A member that stays behind has a slow network or disk.",
             Unit::Number,
         )
         .ask("{{instance}}", chosen("yadkv_pd_map_regions")),
         Panel::series(
-            "Does a member need the whole state?",
-            "Transfers of it, by outcome: after a long absence one is sent and installed; any that fail leave a member behind.",
+            "Does a member need a snapshot?",
+            "Raft snapshots by outcome. One is normal after a long absence, but failures leave the member behind.",
             Unit::PerSecond,
         )
         .ask(
@@ -83,15 +79,14 @@ fn members() -> Vec<Panel> {
 fn calls() -> Vec<Panel> {
     vec![
         Panel::series(
-            "Who asks for what?",
-            "Calls a second. Heartbeats come from stores, the others from clients; many look-ups of regions are clients that \
-             start, or routes that are stale.",
+            "What is the call throughput?",
+            "Calls per second. Many region lookups indicate starting clients or stale region caches.",
             Unit::PerSecond,
         )
         .ask("{{call}}", rate("yadkv_pd_request_seconds_count", "call")),
         Panel::series(
-            "Is it slow, and at what?",
-            "99 % of the calls take at most this long.",
+            "Which calls are slow?",
+            "p99 latency by call.",
             Unit::Seconds,
         )
         .ask(
@@ -107,27 +102,26 @@ fn calls() -> Vec<Panel> {
         .ask("{{instance}}", chosen("yadkv_pd_waiting_calls")),
         Panel::series(
             "Do callers go to the wrong member?",
-            "Calls that were passed on to the leader, and calls that nobody served.",
+            "Calls that were forwarded to the leader, and calls that were rejected.",
             Unit::PerSecond,
         )
         .ask(
-            "{{instance}}: passed on",
+            "{{instance}}: forwarded",
             rate("yadkv_pd_forwarded_total", "instance"),
         )
         .ask(
-            "{{instance}}: not served",
+            "{{instance}}: rejected",
             rate("yadkv_pd_refused_total", "instance"),
         ),
         Panel::series(
             "Do clients ask for timestamps in batches?",
-            "Timestamps of a question, on average; nothing while nobody asks.",
+            "Mean timestamps per TSO request. It is empty without requests.",
             Unit::Number,
         )
         .ask("{{instance}}", mean("yadkv_pd_tso_batch")),
         Panel::series(
-            "Do stores do what they are told?",
-            "Operators that ended, by how. timeout: a store did not do its part in time; cancel: the region has changed \
-             meanwhile.",
+            "Do operators succeed?",
+            "Finished operators by status. A timeout means that a step took too long, and a cancel that the region changed.",
             Unit::PerSecond,
         )
         .ask(

@@ -1,21 +1,18 @@
-//! What a store is short of.
-//!
-//! *Next stop*: [`super::placement_driver`].
+//! The dashboard of store resources.
 
 use super::{chosen, quantile, rate};
 use crate::grafana::{Dashboard, Panel, Unit};
 
 const CHOSEN: &str = "instance=~\"$instance\"";
 
-/// The dashboard.
 pub fn dashboard() -> Dashboard {
     let mut panels = disk();
     panels.extend(work());
     panels.extend(replicas());
     Dashboard::new(
         "yadkv-store",
-        "yadkv: what is a store short of?",
-        "Disk, memory and threads of the chosen stores, and how their replicas are.",
+        "yadkv: what limits a store?",
+        "Disk, memory, threads and replica health of the selected stores.",
         Some("yadkv_store_peers"),
         panels,
     )
@@ -26,16 +23,15 @@ fn disk() -> Vec<Panel> {
     vec![
         Panel::series(
             "Is the disk slow?",
-            "Time until the disk has a batch of log entries (fsync). Every write waits for it; on a good disk it is a few \
-             milliseconds at most.",
+            "Raft log fsync latency, which every write waits for. A good disk takes at most a few milliseconds.",
             Unit::Seconds,
         )
         .ask(
-            "{{instance}}: 99 % at most",
+            "{{instance}}: p99",
             quantile(0.99, "yadkv_store_raft_log_sync_seconds", CHOSEN, "instance"),
         )
         .ask(
-            "{{instance}}: half at most",
+            "{{instance}}: p50",
             quantile(0.5, "yadkv_store_raft_log_sync_seconds", CHOSEN, "instance"),
         )
         .ask(
@@ -44,7 +40,7 @@ fn disk() -> Vec<Panel> {
         ),
         Panel::series(
             "What is written to the disk?",
-            "Logs, flushes of memtables, and compactions: a byte of a client is written by all three.",
+            "Raft log, memtable flushes and compactions. Each byte from a client passes through all three.",
             Unit::BytesPerSecond,
         )
         .ask(
@@ -56,7 +52,7 @@ fn disk() -> Vec<Panel> {
             rate("yadkv_store_engine_written_bytes_total", "instance, by"),
         ),
         Panel::series(
-            "What takes the disk?",
+            "What uses the disk space?",
             "Data and logs of the store, and what is free on the disk.",
             Unit::Bytes,
         )
@@ -64,8 +60,7 @@ fn disk() -> Vec<Panel> {
         .ask("{{instance}}: free", chosen("yadkv_store_disk_free_bytes")),
         Panel::series(
             "Which memory budget is used up?",
-            "1 is all of a budget of store.memory. block_cache, row_cache and log_entries are caches, full on a store that \
-             works. Any other that stays at 1 refuses requests or drops messages.",
+            "Usage of each budget within store.memory. The caches (block_cache, row_cache, log_entries) are normally full. Any other full budget rejects requests or drops messages.",
             Unit::Share,
         )
         .ask(
@@ -83,8 +78,7 @@ fn work() -> Vec<Panel> {
     vec![
         Panel::series(
             "Is a thread at its limit?",
-            "Share of the time that each worker, and apply, had work; at 1 it is the limit of the store: more workers \
-             (store.workers), or another store.",
+            "Utilization of each Raft worker and of the apply thread. At 100 %, raise store.workers or add a store.",
             Unit::Share,
         )
         .ask(
@@ -97,8 +91,7 @@ fn work() -> Vec<Panel> {
         ),
         Panel::series(
             "Does apply keep up?",
-            "Regions with committed entries that wait. Those with entries left in the log are so far behind that they are read \
-             from there again.",
+            "Regions with committed but unapplied entries. Entries that do not fit in memory are reread from the log.",
             Unit::Number,
         )
         .ask(
@@ -110,12 +103,12 @@ fn work() -> Vec<Panel> {
             chosen("yadkv_store_apply_queue_left_regions"),
         ),
         Panel::series(
-            "Does RocksDB hold writes up?",
-            "Share of the time that it did. Files of level 0, which every read searches, tell of it before.",
+            "Does RocksDB stall writes?",
+            "Fraction of time in write stalls. A growing number of level-0 files is an early warning.",
             Unit::Share,
         )
         .ask(
-            "{{instance}}: held up",
+            "{{instance}}: stalled",
             rate("yadkv_store_engine_stall_seconds_total", "instance"),
         )
         .ask(
@@ -123,9 +116,8 @@ fn work() -> Vec<Panel> {
             chosen("yadkv_store_engine_writes_stopped"),
         ),
         Panel::series(
-            "Do reads find in memory what they need?",
-            "Share of the gets that found their row in the row cache, and of the blocks that all other reads needed and \
-             found in the block cache; nothing while nobody reads.",
+            "What are the cache hit rates?",
+            "Hit rates of the row cache for gets and of the block cache for other reads. It is empty without reads.",
             Unit::Share,
         )
         .ask(
@@ -149,7 +141,7 @@ fn replicas() -> Vec<Panel> {
     vec![
         Panel::series(
             "Do followers lose their leaders?",
-            "Campaigns, and leaders that came of them. Both rise when a store goes, and are nearly 0 otherwise.",
+            "Elections and leader changes. Both rise when a store fails, and are otherwise near 0.",
             Unit::PerSecond,
         )
         .ask(
@@ -162,8 +154,7 @@ fn replicas() -> Vec<Panel> {
         ),
         Panel::series(
             "Are messages dropped?",
-            "By reason. Those about room tell of a store, or a network, that is too slow; those about members and regions come \
-             with every change and go.",
+            "Dropped Raft messages by reason. Full queues indicate a slow store or network. Drops after membership or region changes are transient.",
             Unit::PerSecond,
         )
         .ask(
@@ -172,19 +163,18 @@ fn replicas() -> Vec<Panel> {
         ),
         Panel::series(
             "Do replicas move?",
-            "Snapshots that are sent, received and installed now. Many for long: moves wait for network or disk.",
+            "Snapshots being sent, received and installed. A persistently high count indicates a network or disk bottleneck.",
             Unit::Number,
         )
         .ask("{{instance}}: {{kind}}", chosen("yadkv_store_snapshots")),
         Panel::stat(
-            "Is the data sound?",
-            "Files with damaged bytes, replicas that apply no more because of them, and comparisons that found replicas \
-             that differ, since the start of the process.",
+            "Is any data corrupt?",
+            "Corrupt SST files, replicas halted by them, and failed consistency checks since the process started.",
             Unit::Number,
         )
         .red_from(1.0)
         .ask(
-            "damaged files",
+            "corrupt files",
             format!("sum({})", chosen("yadkv_store_damaged_files")),
         )
         .ask(
@@ -192,7 +182,7 @@ fn replicas() -> Vec<Panel> {
             format!("sum(yadkv_store_peers{{role=\"halted\", {CHOSEN}}})"),
         )
         .ask(
-            "different replicas",
+            "inconsistent replicas",
             format!("sum(yadkv_store_region_checks_total{{found=\"different\", {CHOSEN}}})"),
         ),
     ]

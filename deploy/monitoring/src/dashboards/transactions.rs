@@ -1,6 +1,4 @@
-//! Transactions: whether they get on, and what keeps them.
-//!
-//! *Next stop*: [`crate::rules`].
+//! The dashboard of transactions, lock contention and MVCC GC.
 
 use super::{chosen, quantile, rate};
 use crate::grafana::{Dashboard, Panel, Unit};
@@ -17,26 +15,24 @@ fn rate_of(counter: &str) -> String {
     format!("sum(rate({counter}{{instance=~\"$instance\"}}[$__rate_interval]))")
 }
 
-/// The dashboard.
 pub fn dashboard() -> Dashboard {
     Dashboard::new(
         "yadkv-transactions",
-        "yadkv: do transactions get on?",
-        "A transaction locks its keys (prewrite), then commits them: two writes a region. Whoever meets a lock waits for it, \
-         or ends it if its client is gone.",
+        "yadkv: are transactions making progress?",
+        "A transaction prewrites its keys and then commits them. A client that encounters a lock waits for it, or resolves it once it has expired.",
         Some("yadkv_store_peers"),
         vec![
             Panel::series(
                 "How much do transactions write?",
-                "Requests a second. Commits follow prewrites; far fewer of them mean that transactions are refused.",
+                "Requests per second. A prewrite has no commit if it failed or used one-phase commit.",
                 Unit::PerSecond,
             )
             .ask("prewrites", calls("KvPrewrite"))
             .ask("commits", calls("KvCommit"))
             .ask("rollbacks", calls("KvBatchRollback")),
             Panel::series(
-                "Which step takes long?",
-                "99 % of each take at most this long, from arrival at the store to the answer.",
+                "Which step is slow?",
+                "p99 latency within the store.",
                 Unit::Seconds,
             )
             .ask(
@@ -44,8 +40,8 @@ pub fn dashboard() -> Dashboard {
                 quantile(0.99, "yadkv_store_request_seconds", STEPS, "call"),
             ),
             Panel::series(
-                "Do they fight for the same keys?",
-                "locked: another one holds the key; conflict: another one was quicker, begin again; the others should be rare.",
+                "Are keys contended?",
+                "Key errors by kind. Contention causes locked and conflict, and the other kinds should be rare.",
                 Unit::PerSecond,
             )
             .ask(
@@ -53,32 +49,31 @@ pub fn dashboard() -> Dashboard {
                 rate("yadkv_store_transaction_refusals_total", "kind"),
             ),
             Panel::series(
-                "Do clients die in the middle?",
-                "Whoever meets a lock asks for the fate of its transaction, and ends the lock if that is over. Without locks that \
-                 were left behind there is little to end.",
+                "Do clients leave locks behind?",
+                "Lock resolver activity. Resolutions are rare unless clients die during their transactions.",
                 Unit::PerSecond,
             )
-            .ask("asked", calls("KvCheckTxnStatus"))
-            .ask("ended", calls("KvResolveLock")),
+            .ask("status checks", calls("KvCheckTxnStatus"))
+            .ask("resolutions", calls("KvResolveLock")),
             Panel::series(
                 "Do transactions last long?",
-                "Signs of life, one a second from each commit that takes longer than that: large ones, or such that wait for locks.",
+                "Transaction heartbeats. The SDK sends one per second for each large or waiting transaction.",
                 Unit::PerSecond,
             )
-            .ask("signs of life", calls("KvTxnHeartBeat")),
+            .ask("heartbeats", calls("KvTxnHeartBeat")),
             Panel::series(
-                "Does the past go?",
-                "How far back old states are kept; it should be little more than gc.life. `yadkv ctl gc` shows what keeps them.",
+                "Is the GC safe point advancing?",
+                "The safe point's age, which should be slightly above gc.life. `yadkv ctl gc` shows what blocks it.",
                 Unit::Seconds,
             )
-            .ask("kept for", "max(yadkv_pd_safe_point_age_seconds)"),
+            .ask("safe point age", "max(yadkv_pd_safe_point_age_seconds)"),
             Panel::series(
-                "How much of it is there?",
-                "Old states and other leftovers of transactions, and how many are deleted a second.",
+                "How much garbage is there?",
+                "Old MVCC versions and other garbage rows, and the rate at which GC deletes them.",
                 Unit::Number,
             )
-            .ask("left", "max(yadkv_pd_garbage_rows)")
-            .ask("deleted a second", rate_of("yadkv_store_swept_rows_total")),
+            .ask("garbage rows", "max(yadkv_pd_garbage_rows)")
+            .ask("deleted per second", rate_of("yadkv_store_swept_rows_total")),
             Panel::series(
                 "Do commands wait for a thread?",
                 "Reads that miss the cache and transactional commands share the read threads.",
