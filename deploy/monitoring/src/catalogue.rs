@@ -21,9 +21,9 @@ pub struct Topic {
 
 /// A topic and the name prefixes of its metrics, after the component's prefix. The first match
 /// wins.
-type Naming = (&'static str, &'static [&'static str]);
+type TopicPrefixes = (&'static str, &'static [&'static str]);
 
-const STORE: &[Naming] = &[
+const STORE: &[TopicPrefixes] = &[
     (
         "Client requests",
         &["request_", "lease_reads", "index_reads"],
@@ -41,7 +41,7 @@ const STORE: &[Naming] = &[
     ("RocksDB", &["engine_"]),
     ("Connections", &["runtime_"]),
 ];
-const PD: &[Naming] = &[
+const PD: &[TopicPrefixes] = &[
     (
         "Cluster state",
         &[
@@ -67,7 +67,7 @@ const PD: &[Naming] = &[
     ("Clocks", &["clock_"]),
     ("Connections", &["runtime_"]),
 ];
-const CLIENT: &[Naming] = &[
+const CLIENT: &[TopicPrefixes] = &[
     ("SDK calls", &["call_", "failed_"]),
     ("Requests to servers", &["request_"]),
 ];
@@ -115,18 +115,16 @@ pub fn descriptions() -> Result<Vec<Description>, Error> {
     Ok(topics.flat_map(|topic| topic.metrics).collect())
 }
 
-fn sorted(prefix: &str, namings: &[Naming], metrics: Vec<Description>) -> Vec<Topic> {
+fn sorted(prefix: &str, rules: &[TopicPrefixes], metrics: Vec<Description>) -> Vec<Topic> {
     let mut rest = metrics;
     let mut topics = Vec::new();
-    for (title, beginnings) in namings {
+    for (title, prefixes) in rules {
         let fits = |one: &Description| {
             let own = one.name.strip_prefix(prefix);
             let own = own
                 .and_then(|own| own.strip_prefix('_'))
                 .unwrap_or_default();
-            beginnings
-                .iter()
-                .any(|beginning| own.starts_with(beginning))
+            prefixes.iter().any(|beginning| own.starts_with(beginning))
         };
         let (metrics, others) = rest.into_iter().partition(fits);
         rest = others;
@@ -161,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_runtime_does_is_described() {
+    fn runtime_metrics_are_described() {
         let names = descriptions().unwrap().into_iter().map(|one| one.name);
         let names: Vec<_> = names.filter(|name| name.contains("_runtime_")).collect();
         assert_eq!(names.len(), 6, "{names:?}");

@@ -12,9 +12,9 @@ use yadkv_metrics::{Description, Kind};
 const TARGET: [&str; 2] = ["job", "instance"];
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Mistake {
+pub enum QueryError {
     #[error("{query}: {reason}")]
-    Unreadable { query: String, reason: String },
+    Syntax { query: String, reason: String },
     /// No process exports the metric.
     #[error("{query}: there is no metric {name}")]
     Metric { query: String, name: String },
@@ -35,8 +35,8 @@ pub fn without_variables(query: &str, rate_interval: &str) -> String {
 }
 
 /// Returns each selector of a query as an instant query of its own.
-pub fn selectors(query: &str) -> Result<Vec<String>, Mistake> {
-    let found = Seen::of(&parse(query)?).selectors;
+pub fn selectors(query: &str) -> Result<Vec<String>, QueryError> {
+    let found = References::of(&parse(query)?).selectors;
     Ok(found.iter().map(ToString::to_string).collect())
 }
 
@@ -63,13 +63,13 @@ impl Known {
     }
 
     /// Validates a query that has no Grafana variables.
-    pub fn judge(&self, query: &str) -> Result<(), Mistake> {
-        let seen = Seen::of(&parse(query)?);
+    pub fn validate(&self, query: &str) -> Result<(), QueryError> {
+        let seen = References::of(&parse(query)?);
         for selector in &seen.selectors {
             let name = selector.name.clone().unwrap_or_default();
             let Some(labels) = self.0.get(&name) else {
                 let query = query.into();
-                return Err(Mistake::Metric { query, name });
+                return Err(QueryError::Metric { query, name });
             };
             let named = selector.matchers.matchers.iter().map(|one| &one.name);
             check(query, labels, named)?;
@@ -86,18 +86,18 @@ fn check<'a>(
     query: &str,
     labels: &BTreeSet<String>,
     mut named: impl Iterator<Item = &'a String>,
-) -> Result<(), Mistake> {
+) -> Result<(), QueryError> {
     match named.find(|label| !labels.contains(*label)) {
         None => Ok(()),
-        Some(label) => Err(Mistake::Label {
+        Some(label) => Err(QueryError::Label {
             query: query.into(),
             label: label.clone(),
         }),
     }
 }
 
-fn parse(query: &str) -> Result<Expr, Mistake> {
-    parser::parse(query).map_err(|reason| Mistake::Unreadable {
+fn parse(query: &str) -> Result<Expr, QueryError> {
+    parser::parse(query).map_err(|reason| QueryError::Syntax {
         query: query.into(),
         reason,
     })
@@ -105,13 +105,13 @@ fn parse(query: &str) -> Result<Expr, Mistake> {
 
 /// The selectors and groupings of a query.
 #[derive(Default)]
-struct Seen {
+struct References {
     selectors: Vec<VectorSelector>,
     /// Labels that a `by`, `without`, `on` or `ignoring` names, and the metrics that it is about.
     groupings: Vec<(Vec<String>, Vec<String>)>,
 }
 
-impl Seen {
+impl References {
     fn of(query: &Expr) -> Self {
         let mut seen = Self::default();
         match walk_expr(&mut seen, query) {
@@ -131,7 +131,7 @@ impl Seen {
     }
 }
 
-impl ExprVisitor for Seen {
+impl ExprVisitor for References {
     type Error = Infallible;
 
     fn pre_visit(&mut self, part: &Expr) -> Result<bool, Infallible> {
@@ -170,23 +170,23 @@ mod tests {
     const QUERY: &str = "histogram_quantile(0.99, sum by (le, call) (rate(yadkv_test_seconds_bucket{instance=~\"$instance\"}[$__rate_interval])))";
 
     #[test]
-    fn a_renamed_metric_is_seen() {
+    fn a_renamed_metric_is_detected() {
         let query = without_variables(QUERY, "1m");
-        assert_eq!(known("seconds").judge(&query), Ok(()));
-        let renamed = known("time").judge(&query).unwrap_err();
+        assert_eq!(known("seconds").validate(&query), Ok(()));
+        let renamed = known("time").validate(&query).unwrap_err();
         let name = "yadkv_test_seconds_bucket".into();
-        assert_eq!(renamed, Mistake::Metric { query, name });
+        assert_eq!(renamed, QueryError::Metric { query, name });
     }
 
     #[test]
-    fn what_is_not_there_is_seen() {
+    fn unknown_metrics_and_labels_are_rejected() {
         let known = known("seconds");
-        for fine in [
+        for valid in [
             "up{job=\"a\"} == 0 or ALERTS{alertstate=\"firing\"}",
             "yadkv_test_level > on (job, instance) 1.5 * sum by (job, instance) (yadkv_test_seconds_count{call=\"a\"})",
             "predict_linear(yadkv_test_level[6h], 3600) < 0 and on (instance) yadkv_test_level > 1",
         ] {
-            assert_eq!(known.judge(fine), Ok(()));
+            assert_eq!(known.validate(valid), Ok(()));
         }
         for (query, sign) in [
             (
@@ -204,8 +204,8 @@ mod tests {
             ),
             ("{job=\"a\"}", "no metric"),
         ] {
-            let said = known.judge(query).unwrap_err().to_string();
-            assert!(said.contains(sign), "{query}: {said}");
+            let output = known.validate(query).unwrap_err().to_string();
+            assert!(output.contains(sign), "{query}: {output}");
         }
     }
 

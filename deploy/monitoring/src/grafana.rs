@@ -39,7 +39,7 @@ pub struct Panel {
     pub title: &'static str,
     pub description: &'static str,
     datasource: Source,
-    pub grid_pos: Place,
+    pub grid_pos: GridPosition,
     field_config: Fields,
     options: Value,
     pub targets: Vec<Query>,
@@ -47,7 +47,7 @@ pub struct Panel {
 
 /// A rectangle of the grid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Place {
+pub struct GridPosition {
     pub w: u32,
     pub h: u32,
     pub x: u32,
@@ -95,7 +95,7 @@ pub enum Unit {
     Bytes,
     BytesPerSecond,
     /// A fraction between 0 and 1.
-    Share,
+    Fraction,
 }
 
 impl Unit {
@@ -107,7 +107,7 @@ impl Unit {
             Self::Seconds => "s",
             Self::Bytes => "bytes",
             Self::BytesPerSecond => "Bps",
-            Self::Share => "percentunit",
+            Self::Fraction => "percentunit",
         }
     }
 }
@@ -166,7 +166,7 @@ impl Panel {
             title,
             description,
             datasource: SOURCE,
-            grid_pos: Place { w, h, x: 0, y: 0 },
+            grid_pos: GridPosition { w, h, x: 0, y: 0 },
             field_config: Fields {
                 defaults: Map::new(),
                 overrides: [],
@@ -184,7 +184,7 @@ impl Panel {
 
     /// Adds a query. `legend` may refer to labels as `{{name}}`.
     #[must_use]
-    pub fn ask(mut self, legend: &'static str, expr: impl Into<String>) -> Self {
+    pub fn query(mut self, legend: &'static str, expr: impl Into<String>) -> Self {
         let letter = b'A' + u8::try_from(self.targets.len()).unwrap_or(25).min(25);
         let now = self.kind == "table";
         self.targets.push(Query {

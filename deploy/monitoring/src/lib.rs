@@ -28,26 +28,26 @@ pub enum Error {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Made {
+pub struct GeneratedFile {
     /// The path from the repository root.
     pub path: String,
     pub text: String,
 }
 
 /// Generates the content of every file.
-pub fn files() -> Result<Vec<Made>, Error> {
+pub fn files() -> Result<Vec<GeneratedFile>, Error> {
     let mut files = vec![
-        Made {
+        GeneratedFile {
             path: page::PATH.into(),
             text: page::text(&catalogue::components()?),
         },
-        Made {
+        GeneratedFile {
             path: rules::PATH.into(),
             text: rules::text(&rules::groups())?,
         },
     ];
     for dashboard in dashboards::all() {
-        files.push(Made {
+        files.push(GeneratedFile {
             path: format!("{}/{}.json", dashboards::FOLDER, dashboard.uid),
             text: dashboard.text()?,
         });

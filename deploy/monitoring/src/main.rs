@@ -16,13 +16,13 @@ fn main() -> ExitCode {
 fn write() -> Result<(), Error> {
     for file in files()? {
         let path = root().join(&file.path);
-        let told = |error: std::io::Error| {
+        let with_path = |error: std::io::Error| {
             std::io::Error::new(error.kind(), format!("{}: {error}", path.display()))
         };
         if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder).map_err(told)?;
+            std::fs::create_dir_all(folder).map_err(with_path)?;
         }
-        std::fs::write(&path, file.text).map_err(told)?;
+        std::fs::write(&path, file.text).map_err(with_path)?;
         eprintln!("{}", file.path);
     }
     Ok(())

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use yadkv_monitoring::catalogue::descriptions;
-use yadkv_monitoring::expression::{Known, Mistake, without_variables};
+use yadkv_monitoring::expression::{Known, QueryError, without_variables};
 use yadkv_monitoring::{dashboards, rules};
 
 /// Returns the location and text of every query.
@@ -23,15 +23,15 @@ fn queries() -> Vec<(String, String)> {
 }
 
 #[test]
-fn every_query_asks_for_what_is_there() {
+fn every_query_uses_existing_metrics() {
     let known = Known::new(&descriptions().unwrap());
     for (place, query) in queries() {
-        assert_eq!(known.judge(&query), Ok(()), "{place}");
+        assert_eq!(known.validate(&query), Ok(()), "{place}");
     }
 }
 
 #[test]
-fn a_renamed_metric_is_seen() {
+fn a_renamed_metric_is_detected() {
     let mut descriptions = descriptions().unwrap();
     let renamed =
         |one: &&mut yadkv_metrics::Description| one.name == "yadkv_store_raft_log_sync_seconds";
@@ -40,7 +40,7 @@ fn a_renamed_metric_is_seen() {
     let known = Known::new(&descriptions);
     let found: Vec<_> = queries()
         .into_iter()
-        .filter_map(|(place, query)| Some((place, known.judge(&query).err()?)))
+        .filter_map(|(place, query)| Some((place, known.validate(&query).err()?)))
         .collect();
     let places = [
         "yadkv-store: Is the disk slow?",
@@ -50,7 +50,7 @@ fn a_renamed_metric_is_seen() {
     for place in places {
         let mut found = found.iter();
         let found = found.find(|(other, _)| other.starts_with(place));
-        let Some((_, Mistake::Metric { name, .. })) = found else {
+        let Some((_, QueryError::Metric { name, .. })) = found else {
             panic!("{place}: {found:?}");
         };
         assert!(

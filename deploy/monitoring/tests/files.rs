@@ -7,7 +7,7 @@ use yadkv_monitoring::grafana::{Panel, WIDTH};
 use yadkv_monitoring::{files, root};
 
 #[test]
-fn what_is_checked_in_is_what_would_be_made() {
+fn the_generated_files_are_current() {
     for file in files().unwrap() {
         let there = std::fs::read_to_string(root().join(&file.path)).unwrap_or_default();
         assert!(
@@ -16,11 +16,14 @@ fn what_is_checked_in_is_what_would_be_made() {
             file.path
         );
     }
-    let made: BTreeSet<String> = files().unwrap().into_iter().map(|file| file.path).collect();
+    let generated: BTreeSet<String> = files().unwrap().into_iter().map(|file| file.path).collect();
     for entry in std::fs::read_dir(root().join(dashboards::FOLDER)).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         let path = format!("{}/{name}", dashboards::FOLDER);
-        assert!(made.contains(&path), "{path} is not generated: remove it");
+        assert!(
+            generated.contains(&path),
+            "{path} is not generated: remove it"
+        );
     }
 }
 
@@ -51,7 +54,7 @@ fn complaints(panels: &[Panel]) -> Vec<String> {
 }
 
 #[test]
-fn panels_are_few_ask_and_do_not_overlap() {
+fn panels_are_few_documented_and_do_not_overlap() {
     for dashboard in dashboards::all() {
         let count = dashboard.panels.len();
         assert!(

@@ -26,20 +26,20 @@ fn promtool(arguments: &[&str]) -> (bool, String) {
 
 #[test]
 fn rules_and_configuration_are_sound() {
-    let (fine, said) = promtool(&["check", "rules", rules::PATH]);
+    let (is_ok, output) = promtool(&["check", "rules", rules::PATH]);
     let count: usize = rules::groups().iter().map(|group| group.alerts.len()).sum();
     assert!(
-        fine && said.contains(&format!("{count} rules found")),
-        "{said}"
+        is_ok && output.contains(&format!("{count} rules found")),
+        "{output}"
     );
-    let (fine, said) = promtool(&["check", "config", "deploy/prometheus/prometheus.yml"]);
-    assert!(fine && said.contains("1 rule files found"), "{said}");
+    let (is_ok, output) = promtool(&["check", "config", "deploy/prometheus/prometheus.yml"]);
+    assert!(is_ok && output.contains("1 rule files found"), "{output}");
 }
 
 #[test]
 fn alerts_fire_when_they_should() {
-    let (fine, said) = promtool(&["test", "rules", TESTS]);
-    assert!(fine, "{said}");
+    let (is_ok, output) = promtool(&["test", "rules", TESTS]);
+    assert!(is_ok, "{output}");
 }
 
 /// `promtool` would also pass if an alert had no test.
@@ -48,8 +48,8 @@ fn every_alert_is_seen_to_fire_and_not_to_fire() {
     let text = std::fs::read_to_string(root().join(TESTS)).unwrap();
     let tests: Value = serde_saphyr::from_str(&text).unwrap();
     let mut seen: BTreeMap<String, [bool; 2]> = BTreeMap::new();
-    let stories = tests["tests"].as_array().unwrap().iter();
-    for check in stories.flat_map(|story| story["promql_expr_test"].as_array().unwrap()) {
+    let cases = tests["tests"].as_array().unwrap().iter();
+    for check in cases.flat_map(|case| case["promql_expr_test"].as_array().unwrap()) {
         let expr = check["expr"].as_str().unwrap();
         let name = expr.split('"').nth(1).unwrap().to_owned();
         let fires = !check["exp_samples"].as_array().unwrap().is_empty();

@@ -58,7 +58,7 @@ fn every_alert_has_a_page_and_every_page_an_alert() {
 
 /// Runbooks put dashboard and panel titles in italics, and metric names in code spans.
 #[test]
-fn pages_name_panels_and_metrics_that_there_are() {
+fn runbooks_name_existing_panels_and_metrics() {
     let mut names: BTreeSet<&str> = BTreeSet::new();
     let dashboards = dashboards::all();
     for dashboard in &dashboards {

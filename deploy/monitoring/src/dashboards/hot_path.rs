@@ -1,10 +1,10 @@
 //! The latency dashboard, which follows a request through a store.
 
 use super::overview::SINGLE_KEY;
-use super::{chosen, mean, quantile, rate};
+use super::{mean, quantile, rate, selected};
 use crate::grafana::{Dashboard, Panel, Unit};
 
-const CHOSEN: &str = "instance=~\"$instance\"";
+const SELECTED: &str = "instance=~\"$instance\"";
 
 pub fn dashboard() -> Dashboard {
     let mut panels = seen_from_outside();
@@ -26,7 +26,7 @@ fn seen_from_outside() -> Vec<Panel> {
             "p99 latency including retries, from applications that export ClientMetrics.",
             Unit::Seconds,
         )
-        .ask(
+        .query(
             "{{call}}",
             quantile(0.99, "yadkv_client_call_seconds", "", "call"),
         ),
@@ -35,10 +35,10 @@ fn seen_from_outside() -> Vec<Panel> {
             "Latency within the store. The lower band is lease reads, and the upper band is writes.",
             Unit::Seconds,
         )
-        .ask(
+        .query(
             "{{le}}",
             format!(
-                "sum by (le) (rate(yadkv_store_request_seconds_bucket{{{SINGLE_KEY}, {CHOSEN}}}[$__rate_interval]))"
+                "sum by (le) (rate(yadkv_store_request_seconds_bucket{{{SINGLE_KEY}, {SELECTED}}}[$__rate_interval]))"
             ),
         ),
         Panel::series(
@@ -46,24 +46,24 @@ fn seen_from_outside() -> Vec<Panel> {
             "A lease read is local. A ReadIndex read waits for a quorum.",
             Unit::PerSecond,
         )
-        .ask(
+        .query(
             "lease reads",
-            format!("sum(rate({}[$__rate_interval]))", chosen("yadkv_store_lease_reads_total")),
+            format!("sum(rate({}[$__rate_interval]))", selected("yadkv_store_lease_reads_total")),
         )
-        .ask(
+        .query(
             "ReadIndex reads",
-            format!("sum(rate({}[$__rate_interval]))", chosen("yadkv_store_index_reads_total")),
+            format!("sum(rate({}[$__rate_interval]))", selected("yadkv_store_index_reads_total")),
         ),
         Panel::series(
             "Where do requests wait?",
             "Requests wait for earlier writes (queued), a quorum (proposed), ReadIndex (reads) or a leader (parked).",
             Unit::Number,
         )
-        .ask(
+        .query(
             "{{where}}",
             format!(
                 "sum by (where) ({})",
-                chosen("yadkv_store_raft_waiting_requests")
+                selected("yadkv_store_raft_waiting_requests")
             ),
         ),
     ]
@@ -76,28 +76,28 @@ fn writes() -> Vec<Panel> {
             "p99 of each step. The time from proposal to commit includes the log writes of the leader and a follower.",
             Unit::Seconds,
         )
-        .ask(
+        .query(
             "log: write",
-            quantile(0.99, "yadkv_store_raft_log_write_seconds", CHOSEN, ""),
+            quantile(0.99, "yadkv_store_raft_log_write_seconds", SELECTED, ""),
         )
-        .ask(
+        .query(
             "log: sync",
-            quantile(0.99, "yadkv_store_raft_log_sync_seconds", CHOSEN, ""),
+            quantile(0.99, "yadkv_store_raft_log_sync_seconds", SELECTED, ""),
         )
-        .ask(
+        .query(
             "from proposal to commit",
-            quantile(0.99, "yadkv_store_raft_commit_seconds", CHOSEN, ""),
+            quantile(0.99, "yadkv_store_raft_commit_seconds", SELECTED, ""),
         )
-        .ask(
+        .query(
             "apply",
-            quantile(0.99, "yadkv_store_apply_seconds", CHOSEN, ""),
+            quantile(0.99, "yadkv_store_apply_seconds", SELECTED, ""),
         ),
         Panel::series(
             "Are proposals batched?",
             "Mean commands per Raft entry. It rises with load, and 1 means no batching.",
             Unit::Number,
         )
-        .ask(
+        .query(
             "{{instance}}",
             format!(
                 "{} / {}",
@@ -110,17 +110,17 @@ fn writes() -> Vec<Panel> {
             "Regions whose entries share one write and one fsync, on average.",
             Unit::Number,
         )
-        .ask("{{instance}}", mean("yadkv_store_raft_batch_regions")),
+        .query("{{instance}}", mean("yadkv_store_raft_batch_regions")),
         Panel::series(
             "What is the apply throughput?",
             "Entries and pairs per second, on all replicas together.",
             Unit::PerSecond,
         )
-        .ask(
+        .query(
             "{{instance}}: entries",
             rate("yadkv_store_apply_entries_total", "instance"),
         )
-        .ask(
+        .query(
             "{{instance}}: pairs",
             rate("yadkv_store_apply_keys_total", "instance"),
         ),
@@ -134,21 +134,21 @@ fn threads() -> Vec<Panel> {
             "Queue lengths of the Raft workers, the read pool and the network runtime.",
             Unit::Number,
         )
-        .ask("{{instance}}: {{queue}}", chosen("yadkv_store_queue_length"))
-        .ask(
+        .query("{{instance}}: {{queue}}", selected("yadkv_store_queue_length"))
+        .query(
             "{{instance}}: connections",
-            chosen("yadkv_store_runtime_queue_length"),
+            selected("yadkv_store_runtime_queue_length"),
         ),
         Panel::series(
             "How much CPU do the stores use?",
             "Cores used by the whole process, and by its network runtime.",
             Unit::Number,
         )
-        .ask(
+        .query(
             "{{instance}}",
             "sum by (instance) (rate(process_cpu_seconds_total{job=\"yadkv-store\", instance=~\"$instance\"}[$__rate_interval]))",
         )
-        .ask(
+        .query(
             "{{instance}}: connections",
             rate("yadkv_store_runtime_busy_seconds_total", "instance"),
         ),

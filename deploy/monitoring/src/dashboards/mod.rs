@@ -48,6 +48,6 @@ fn mean(histogram: &str) -> String {
 }
 
 /// Restricts a metric to the selected servers.
-fn chosen(metric: &str) -> String {
+fn selected(metric: &str) -> String {
     format!("{metric}{{instance=~\"$instance\"}}")
 }

@@ -27,21 +27,21 @@ fn states() -> Vec<Panel> {
             Unit::Number,
         )
         .red_from(1.0)
-        .ask("unreachable servers", "sum(1 - up{job=~\"yadkv-(pd|store)\"})"),
+        .query("unreachable servers", "sum(1 - up{job=~\"yadkv-(pd|store)\"})"),
         Panel::stat(
             "Does PD have one leader?",
             "It should be 1. Without a leader there are no timestamps, region lookups or repairs. See the PD dashboard.",
             Unit::Number,
         )
         .green_at(1)
-        .ask("leaders", "sum(yadkv_pd_leads)"),
+        .query("leaders", "sum(yadkv_pd_leads)"),
         Panel::stat(
             "Is data unavailable?",
             "Regions for which PD knows no leader. `yadkv ctl region --state no-leader` lists them.",
             Unit::Number,
         )
         .red_from(1.0)
-        .ask(
+        .query(
             "regions without leader",
             "max(yadkv_pd_regions{state=\"without_leader\"})",
         ),
@@ -51,7 +51,7 @@ fn states() -> Vec<Panel> {
             Unit::Number,
         )
         .red_from(1.0)
-        .ask(
+        .query(
             "{{state}}",
             "max by (state) (yadkv_pd_stores{state=~\"Disconnected|Down\"})",
         ),
@@ -60,7 +60,7 @@ fn states() -> Vec<Panel> {
             "Regions with a down, lagging or missing peer. Brief lag is normal, but a persistent count is not.",
             Unit::Number,
         )
-        .ask(
+        .query(
             "{{state}}",
             "max by (state) (yadkv_pd_regions{state=~\"with_.*\"})",
         ),
@@ -68,7 +68,7 @@ fn states() -> Vec<Panel> {
             "Which alerts fire?",
             "Each alert has a runbook in the manual. The table is empty when the cluster is healthy.",
         )
-        .ask(
+        .query(
             "",
             "sum by (alertname, severity, instance) (ALERTS{alertname=~\"Yadkv.*\", alertstate=\"firing\"})",
         ),
@@ -82,7 +82,7 @@ fn requests() -> Vec<Panel> {
             "Requests per second by call. Unused calls are hidden.",
             Unit::PerSecond,
         )
-        .ask(
+        .query(
             "{{call}}",
             "sum by (call) (rate(yadkv_store_request_seconds_count[$__rate_interval])) > 0",
         ),
@@ -91,11 +91,11 @@ fn requests() -> Vec<Panel> {
             "Latency within the store, without the network. The latency dashboard breaks it down.",
             Unit::Seconds,
         )
-        .ask(
+        .query(
             "p50",
             quantile(0.5, "yadkv_store_request_seconds", SINGLE_KEY, ""),
         )
-        .ask(
+        .query(
             "p99",
             quantile(0.99, "yadkv_store_request_seconds", SINGLE_KEY, ""),
         ),
@@ -104,7 +104,7 @@ fn requests() -> Vec<Panel> {
             "Routing errors such as not_leader and epoch_not_match are transient. Persistent server_is_busy or disk_full errors need action.",
             Unit::PerSecond,
         )
-        .ask(
+        .query(
             "{{kind}}",
             "sum by (kind) (rate(yadkv_store_request_errors_total[$__rate_interval]))",
         ),
@@ -118,23 +118,23 @@ fn balance() -> Vec<Panel> {
             "Leaders per store. PD rebalances them within minutes after a store returns.",
             Unit::Number,
         )
-        .ask("store {{store}}", "max by (store) (yadkv_pd_store_leaders)"),
+        .query("store {{store}}", "max by (store) (yadkv_pd_store_leaders)"),
         Panel::series(
             "Is the cluster being repaired or rebalanced?",
             "Running operators (`yadkv ctl operator list`), and the imbalance between stores in percent, which should fall after a store is added or removed.",
             Unit::Number,
         )
-        .ask("running", "max(yadkv_pd_operators)")
-        .ask(
+        .query("running", "max(yadkv_pd_operators)")
+        .query(
             "{{what}}, % imbalance",
             "max by (what) (yadkv_pd_uneven_percent)",
         ),
         Panel::series(
             "How full are the disks?",
             "Usage of each store's data disk. Writes are refused when less than 256 MiB are free.",
-            Unit::Share,
+            Unit::Fraction,
         )
-        .ask(
+        .query(
             "{{instance}}",
             "1 - yadkv_store_disk_free_bytes / yadkv_store_disk_size_bytes",
         ),

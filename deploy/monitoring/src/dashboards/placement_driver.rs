@@ -1,9 +1,9 @@
 //! The dashboard of the placement driver.
 
-use super::{chosen, mean, quantile, rate};
+use super::{mean, quantile, rate, selected};
 use crate::grafana::{Dashboard, Panel, Unit};
 
-const CHOSEN: &str = "instance=~\"$instance\"";
+const SELECTED: &str = "instance=~\"$instance\"";
 
 pub fn dashboard() -> Dashboard {
     let mut panels = members();
@@ -24,16 +24,16 @@ fn members() -> Vec<Panel> {
             "1 for the leader. It should be the same one for days.",
             Unit::Number,
         )
-        .ask("{{instance}}", chosen("yadkv_pd_leads")),
+        .query("{{instance}}", selected("yadkv_pd_leads")),
         Panel::series(
             "Is leadership stable?",
             "Leader or term changes per hour. More than a few without a restart indicate a slow disk or packet loss.",
             Unit::Number,
         )
-        .ask(
+        .query(
             "{{instance}}",
             format!(
-                "sum by (instance) (increase(yadkv_pd_leader_changes_total{{{CHOSEN}}}[1h]))"
+                "sum by (instance) (increase(yadkv_pd_leader_changes_total{{{SELECTED}}}[1h]))"
             ),
         ),
         Panel::series(
@@ -41,26 +41,26 @@ fn members() -> Vec<Panel> {
             "Time to write a batch of log entries, with its fsync. Timestamps and every change wait for it.",
             Unit::Seconds,
         )
-        .ask(
+        .query(
             "{{instance}}: p99",
-            quantile(0.99, "yadkv_pd_log_write_seconds", CHOSEN, "instance"),
+            quantile(0.99, "yadkv_pd_log_write_seconds", SELECTED, "instance"),
         )
-        .ask(
+        .query(
             "{{instance}}: p50",
-            quantile(0.5, "yadkv_pd_log_write_seconds", CHOSEN, "instance"),
+            quantile(0.5, "yadkv_pd_log_write_seconds", SELECTED, "instance"),
         ),
         Panel::series(
             "Is a member lagging?",
             "Regions in each member's map. A member that stays behind has a slow network or disk.",
             Unit::Number,
         )
-        .ask("{{instance}}", chosen("yadkv_pd_map_regions")),
+        .query("{{instance}}", selected("yadkv_pd_map_regions")),
         Panel::series(
             "Does a member need a snapshot?",
             "Raft snapshots by outcome. One is normal after a long absence, but failures leave the member behind.",
             Unit::PerSecond,
         )
-        .ask(
+        .query(
             "{{instance}}: {{outcome}}",
             rate("yadkv_pd_state_transfers_total", "instance, outcome"),
         ),
@@ -69,7 +69,7 @@ fn members() -> Vec<Panel> {
             "By reason: inbox_full is a member that does not keep up, queue_full one that cannot be reached.",
             Unit::PerSecond,
         )
-        .ask(
+        .query(
             "{{instance}}: {{reason}}",
             rate("yadkv_pd_raft_dropped_messages_total", "instance, reason"),
         ),
@@ -83,15 +83,15 @@ fn calls() -> Vec<Panel> {
             "Calls per second. Many region lookups indicate starting clients or stale region caches.",
             Unit::PerSecond,
         )
-        .ask("{{call}}", rate("yadkv_pd_request_seconds_count", "call")),
+        .query("{{call}}", rate("yadkv_pd_request_seconds_count", "call")),
         Panel::series(
             "Which calls are slow?",
             "p99 latency by call.",
             Unit::Seconds,
         )
-        .ask(
+        .query(
             "{{call}}",
-            quantile(0.99, "yadkv_pd_request_seconds", CHOSEN, "call"),
+            quantile(0.99, "yadkv_pd_request_seconds", SELECTED, "call"),
         ),
         Panel::series(
             "Do calls wait?",
@@ -99,17 +99,17 @@ fn calls() -> Vec<Panel> {
              stays means that there is no leader.",
             Unit::Number,
         )
-        .ask("{{instance}}", chosen("yadkv_pd_waiting_calls")),
+        .query("{{instance}}", selected("yadkv_pd_waiting_calls")),
         Panel::series(
             "Do callers go to the wrong member?",
             "Calls that were forwarded to the leader, and calls that were rejected.",
             Unit::PerSecond,
         )
-        .ask(
+        .query(
             "{{instance}}: forwarded",
             rate("yadkv_pd_forwarded_total", "instance"),
         )
-        .ask(
+        .query(
             "{{instance}}: rejected",
             rate("yadkv_pd_refused_total", "instance"),
         ),
@@ -118,13 +118,13 @@ fn calls() -> Vec<Panel> {
             "Mean timestamps per TSO request. It is empty without requests.",
             Unit::Number,
         )
-        .ask("{{instance}}", mean("yadkv_pd_tso_batch")),
+        .query("{{instance}}", mean("yadkv_pd_tso_batch")),
         Panel::series(
             "Do operators succeed?",
             "Finished operators by status. A timeout means that a step took too long, and a cancel that the region changed.",
             Unit::PerSecond,
         )
-        .ask(
+        .query(
             "{{status}}",
             rate("yadkv_pd_operators_ended_total", "status"),
         ),

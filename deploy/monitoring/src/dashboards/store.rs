@@ -1,9 +1,9 @@
 //! The dashboard of store resources.
 
-use super::{chosen, quantile, rate};
+use super::{quantile, rate, selected};
 use crate::grafana::{Dashboard, Panel, Unit};
 
-const CHOSEN: &str = "instance=~\"$instance\"";
+const SELECTED: &str = "instance=~\"$instance\"";
 
 pub fn dashboard() -> Dashboard {
     let mut panels = disk();
@@ -26,28 +26,28 @@ fn disk() -> Vec<Panel> {
             "Raft log fsync latency, which every write waits for. A good disk takes at most a few milliseconds.",
             Unit::Seconds,
         )
-        .ask(
+        .query(
             "{{instance}}: p99",
-            quantile(0.99, "yadkv_store_raft_log_sync_seconds", CHOSEN, "instance"),
+            quantile(0.99, "yadkv_store_raft_log_sync_seconds", SELECTED, "instance"),
         )
-        .ask(
+        .query(
             "{{instance}}: p50",
-            quantile(0.5, "yadkv_store_raft_log_sync_seconds", CHOSEN, "instance"),
+            quantile(0.5, "yadkv_store_raft_log_sync_seconds", SELECTED, "instance"),
         )
-        .ask(
+        .query(
             "{{instance}}: hangs for",
-            format!("yadkv_store_disk_hung_seconds{{{CHOSEN}}}"),
+            format!("yadkv_store_disk_hung_seconds{{{SELECTED}}}"),
         ),
         Panel::series(
             "What is written to the disk?",
             "Raft log, memtable flushes and compactions. Each byte from a client passes through all three.",
             Unit::BytesPerSecond,
         )
-        .ask(
+        .query(
             "{{instance}}: log",
             rate("yadkv_store_raft_log_written_bytes_total", "instance"),
         )
-        .ask(
+        .query(
             "{{instance}}: {{by}}",
             rate("yadkv_store_engine_written_bytes_total", "instance, by"),
         ),
@@ -56,19 +56,19 @@ fn disk() -> Vec<Panel> {
             "Data and logs of the store, and what is free on the disk.",
             Unit::Bytes,
         )
-        .ask("{{instance}}: {{engine}}", chosen("yadkv_store_disk_bytes"))
-        .ask("{{instance}}: free", chosen("yadkv_store_disk_free_bytes")),
+        .query("{{instance}}: {{engine}}", selected("yadkv_store_disk_bytes"))
+        .query("{{instance}}: free", selected("yadkv_store_disk_free_bytes")),
         Panel::series(
             "Which memory budget is used up?",
             "Usage of each budget within store.memory. The caches (block_cache, row_cache, log_entries) are normally full. Any other full budget rejects requests or drops messages.",
-            Unit::Share,
+            Unit::Fraction,
         )
-        .ask(
+        .query(
             "{{instance}}: {{budget}}",
             format!(
                 "max by ({share}) ({} / {})",
-                chosen("yadkv_store_memory_bytes"),
-                chosen("yadkv_store_memory_limit_bytes")
+                selected("yadkv_store_memory_bytes"),
+                selected("yadkv_store_memory_limit_bytes")
             ),
         ),
     ]
@@ -79,13 +79,13 @@ fn work() -> Vec<Panel> {
         Panel::series(
             "Is a thread at its limit?",
             "Utilization of each Raft worker and of the apply thread. At 100 %, raise store.workers or add a store.",
-            Unit::Share,
+            Unit::Fraction,
         )
-        .ask(
+        .query(
             "{{instance}}: worker {{worker}}",
             rate("yadkv_store_worker_busy_seconds_total", "instance, worker"),
         )
-        .ask(
+        .query(
             "{{instance}}: apply",
             rate("yadkv_store_apply_seconds_sum", "instance"),
         ),
@@ -94,43 +94,43 @@ fn work() -> Vec<Panel> {
             "Regions with committed but unapplied entries. Entries that do not fit in memory are reread from the log.",
             Unit::Number,
         )
-        .ask(
+        .query(
             "{{instance}}: waiting",
-            chosen("yadkv_store_apply_queue_regions"),
+            selected("yadkv_store_apply_queue_regions"),
         )
-        .ask(
+        .query(
             "{{instance}}: left in the log",
-            chosen("yadkv_store_apply_queue_left_regions"),
+            selected("yadkv_store_apply_queue_left_regions"),
         ),
         Panel::series(
             "Does RocksDB stall writes?",
             "Fraction of time in write stalls. A growing number of level-0 files is an early warning.",
-            Unit::Share,
+            Unit::Fraction,
         )
-        .ask(
+        .query(
             "{{instance}}: stalled",
             rate("yadkv_store_engine_stall_seconds_total", "instance"),
         )
-        .ask(
+        .query(
             "{{instance}}: stopped",
-            chosen("yadkv_store_engine_writes_stopped"),
+            selected("yadkv_store_engine_writes_stopped"),
         ),
         Panel::series(
             "What are the cache hit rates?",
             "Hit rates of the row cache for gets and of the block cache for other reads. It is empty without reads.",
-            Unit::Share,
+            Unit::Fraction,
         )
-        .ask(
+        .query(
             "{{instance}}: rows",
             format!(
-                "sum by (instance) (rate(yadkv_store_engine_row_lookups_total{{result=\"hit\", {CHOSEN}}}[$__rate_interval])) / {}",
+                "sum by (instance) (rate(yadkv_store_engine_row_lookups_total{{result=\"hit\", {SELECTED}}}[$__rate_interval])) / {}",
                 rate("yadkv_store_engine_row_lookups_total", "instance")
             ),
         )
-        .ask(
+        .query(
             "{{instance}}: blocks",
             format!(
-                "sum by (instance) (rate(yadkv_store_engine_block_reads_total{{from=\"cache\", {CHOSEN}}}[$__rate_interval])) / {}",
+                "sum by (instance) (rate(yadkv_store_engine_block_reads_total{{from=\"cache\", {SELECTED}}}[$__rate_interval])) / {}",
                 rate("yadkv_store_engine_block_reads_total", "instance")
             ),
         ),
@@ -144,11 +144,11 @@ fn replicas() -> Vec<Panel> {
             "Elections and leader changes. Both rise when a store fails, and are otherwise near 0.",
             Unit::PerSecond,
         )
-        .ask(
+        .query(
             "{{instance}}: campaigns",
             rate("yadkv_store_raft_elections_total", "instance"),
         )
-        .ask(
+        .query(
             "{{instance}}: new leaders",
             rate("yadkv_store_raft_leader_changes_total", "instance"),
         ),
@@ -157,7 +157,7 @@ fn replicas() -> Vec<Panel> {
             "Dropped Raft messages by reason. Full queues indicate a slow store or network. Drops after membership or region changes are transient.",
             Unit::PerSecond,
         )
-        .ask(
+        .query(
             "{{instance}}: {{reason}}",
             rate("yadkv_store_raft_dropped_messages_total", "instance, reason"),
         ),
@@ -166,24 +166,24 @@ fn replicas() -> Vec<Panel> {
             "Snapshots being sent, received and installed. A persistently high count indicates a network or disk bottleneck.",
             Unit::Number,
         )
-        .ask("{{instance}}: {{kind}}", chosen("yadkv_store_snapshots")),
+        .query("{{instance}}: {{kind}}", selected("yadkv_store_snapshots")),
         Panel::stat(
             "Is any data corrupt?",
             "Corrupt SST files, replicas halted by them, and failed consistency checks since the process started.",
             Unit::Number,
         )
         .red_from(1.0)
-        .ask(
+        .query(
             "corrupt files",
-            format!("sum({})", chosen("yadkv_store_damaged_files")),
+            format!("sum({})", selected("yadkv_store_damaged_files")),
         )
-        .ask(
+        .query(
             "halted replicas",
-            format!("sum(yadkv_store_peers{{role=\"halted\", {CHOSEN}}})"),
+            format!("sum(yadkv_store_peers{{role=\"halted\", {SELECTED}}})"),
         )
-        .ask(
+        .query(
             "inconsistent replicas",
-            format!("sum(yadkv_store_region_checks_total{{found=\"different\", {CHOSEN}}})"),
+            format!("sum(yadkv_store_region_checks_total{{found=\"different\", {SELECTED}}})"),
         ),
     ]
 }

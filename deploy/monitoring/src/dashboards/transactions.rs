@@ -1,6 +1,6 @@
 //! The dashboard of transactions, lock contention and MVCC GC.
 
-use super::{chosen, quantile, rate};
+use super::{quantile, rate, selected};
 use crate::grafana::{Dashboard, Panel, Unit};
 
 const STEPS: &str =
@@ -27,15 +27,15 @@ pub fn dashboard() -> Dashboard {
                 "Requests per second. A prewrite has no commit if it failed or used one-phase commit.",
                 Unit::PerSecond,
             )
-            .ask("prewrites", calls("KvPrewrite"))
-            .ask("commits", calls("KvCommit"))
-            .ask("rollbacks", calls("KvBatchRollback")),
+            .query("prewrites", calls("KvPrewrite"))
+            .query("commits", calls("KvCommit"))
+            .query("rollbacks", calls("KvBatchRollback")),
             Panel::series(
                 "Which step is slow?",
                 "p99 latency within the store.",
                 Unit::Seconds,
             )
-            .ask(
+            .query(
                 "{{call}}",
                 quantile(0.99, "yadkv_store_request_seconds", STEPS, "call"),
             ),
@@ -44,7 +44,7 @@ pub fn dashboard() -> Dashboard {
                 "Key errors by kind. Contention causes locked and conflict, and the other kinds should be rare.",
                 Unit::PerSecond,
             )
-            .ask(
+            .query(
                 "{{kind}}",
                 rate("yadkv_store_transaction_refusals_total", "kind"),
             ),
@@ -53,33 +53,33 @@ pub fn dashboard() -> Dashboard {
                 "Lock resolver activity. Resolutions are rare unless clients die during their transactions.",
                 Unit::PerSecond,
             )
-            .ask("status checks", calls("KvCheckTxnStatus"))
-            .ask("resolutions", calls("KvResolveLock")),
+            .query("status checks", calls("KvCheckTxnStatus"))
+            .query("resolutions", calls("KvResolveLock")),
             Panel::series(
                 "Do transactions last long?",
                 "Transaction heartbeats. The SDK sends one per second for each large or waiting transaction.",
                 Unit::PerSecond,
             )
-            .ask("heartbeats", calls("KvTxnHeartBeat")),
+            .query("heartbeats", calls("KvTxnHeartBeat")),
             Panel::series(
                 "Is the GC safe point advancing?",
                 "The safe point's age, which should be slightly above gc.life. `yadkv ctl gc` shows what blocks it.",
                 Unit::Seconds,
             )
-            .ask("safe point age", "max(yadkv_pd_safe_point_age_seconds)"),
+            .query("safe point age", "max(yadkv_pd_safe_point_age_seconds)"),
             Panel::series(
                 "How much garbage is there?",
                 "Old MVCC versions and other garbage rows, and the rate at which GC deletes them.",
                 Unit::Number,
             )
-            .ask("garbage rows", "max(yadkv_pd_garbage_rows)")
-            .ask("deleted per second", rate_of("yadkv_store_swept_rows_total")),
+            .query("garbage rows", "max(yadkv_pd_garbage_rows)")
+            .query("deleted per second", rate_of("yadkv_store_swept_rows_total")),
             Panel::series(
                 "Do commands wait for a thread?",
                 "Reads that miss the cache and transactional commands share the read threads.",
                 Unit::Number,
             )
-            .ask("{{instance}}: {{queue}}", chosen("yadkv_store_queue_length")),
+            .query("{{instance}}: {{queue}}", selected("yadkv_store_queue_length")),
         ],
     )
 }
