@@ -1,8 +1,4 @@
-//! `cargo xtask tidy`: the rules of this repository that the compiler does not know.
-//!
-//! *Place*: `make test` runs it.
-//!
-//! *Next stop*: [`tidy`].
+//! `cargo xtask tidy` checks the repository rules that the compiler cannot. `make test` runs it.
 
 mod tidy;
 

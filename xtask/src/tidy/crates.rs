@@ -1,12 +1,9 @@
-//! Which crate may use which: dependencies point down the list, never up and never sideways.
-//!
-//! *Next stop*: [`super::guide`]; `ARCHITECTURE.md` explains the order.
+//! Checks the dependencies between crates against the layers in `ARCHITECTURE.md`.
 
 use std::path::Path;
 use toml::{Table, Value};
 
-/// Each crate with the crates of this workspace that it may use (development dependencies included, but for
-/// the integration crate, which stands above all).
+/// Each crate's folder and name, and the workspace crates that it may use, also in tests.
 const MAY_USE: &[(&str, &str, &[&str])] = &[
     ("common/metrics", "yadkv-metrics", &[]),
     ("proto", "yadkv-proto", &[]),
@@ -119,7 +116,18 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
             "yadkv-simulation",
             "yadkv-storage-core",
             "yadkv-tls",
-            "yadkv-tls",
+        ],
+    ),
+    ("benches/slow-disk", "yadkv-slow-disk", &[]),
+    (
+        "benches/cluster",
+        "yadkv-cluster-benches",
+        &[
+            "yadkv-client",
+            "yadkv-metrics",
+            "yadkv-proto",
+            "yadkv-simulation",
+            "yadkv-tests",
         ],
     ),
 ];
@@ -128,6 +136,7 @@ pub(super) fn check(root: &Path, complaints: &mut Vec<String>) {
     for (folder, name, allowed) in MAY_USE {
         let path = root.join(folder).join("Cargo.toml");
         let Ok(text) = std::fs::read_to_string(&path) else {
+            complaints.push(format!("{folder}: has no Cargo.toml; update MAY_USE"));
             continue;
         };
         let manifest: Table = match text.parse() {

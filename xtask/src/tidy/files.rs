@@ -1,6 +1,4 @@
-//! Module docs, unfinished marks.
-//!
-//! *Next stop*: [`super::cycles`].
+//! Checks that every source has a module doc and no markers of unfinished work.
 
 use super::Source;
 
@@ -9,7 +7,7 @@ pub(super) fn check(source: &Source, complaints: &mut Vec<String>) {
     if !source.text.starts_with("//!") {
         complaints.push(format!("{path}: begins without a module doc (//!)"));
     }
-    // Spelled apart, so that this file does not complain about itself.
+    // The markers are split so that this file passes its own check.
     let marks = [
         concat!("FIX", "ME"),
         concat!("TO", "DO"),
@@ -27,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_without_doc_is_seen() {
+    fn a_file_without_doc_is_reported() {
         let source = Source {
             path: "a.rs".into(),
             text: "fn a() {}\n".into(),

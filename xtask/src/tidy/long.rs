@@ -1,6 +1,4 @@
-//! Files and functions that are long: places to look for two jobs in one.
-//!
-//! *Next stop*: [`super::files`].
+//! Lists long files and functions, which may have more than one job.
 
 use super::Source;
 use proc_macro2::Span;
@@ -9,7 +7,7 @@ use syn::visit::{self, Visit};
 
 const FILE_LINES: usize = 800;
 const LINES: usize = 70;
-/// In tests, where a function is often one table of commands or answers.
+/// The limit for test functions, which are often tables of cases.
 const TEST_LINES: usize = 120;
 
 pub(super) fn list(source: &Source, long: &mut Vec<String>) {
@@ -17,7 +15,7 @@ pub(super) fn list(source: &Source, long: &mut Vec<String>) {
     if lines > FILE_LINES {
         long.push(format!("{}: {lines} lines", source.path.display()));
     }
-    // What does not parse is for the compiler.
+    // The compiler reports syntax errors.
     if let Ok(file) = syn::parse_file(&source.text) {
         Lengths { source, long }.visit_file(&file);
     }
@@ -73,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_function_is_seen() {
+    fn a_long_function_is_reported() {
         let body = "    call();\n".repeat(70);
         let source = Source {
             path: "a.rs".into(),

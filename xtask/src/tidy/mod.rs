@@ -1,20 +1,12 @@
-//! Each check is a function from the sources to complaints; all run, all complaints are shown.
+//! Runs all repository checks and prints their complaints.
 //!
-//! | check | rule |
-//! |---|---|
-//! | [`files`] | a module doc first, no unfinished marks |
-//! | [`crates`] | dependencies point down the house's list |
-//! | [`cycles`] | the modules of a crate do not need each other in a circle, but for those that are known |
-//! | [`guide`] | the guide's includes, links and chapters lead somewhere, and every anchor is used |
-//!
-//! Long files and functions are listed ([`mod@long`]), and are no complaint: a file has one job, and that decides, not a count.
-//!
-//! *Next stop*: [`files`].
+//! Long files and functions are listed but do not fail the run, because length alone does not show
+//! that a file has two jobs.
 
-mod cycles;
 mod crates;
+mod cycles;
+mod docs;
 mod files;
-mod guide;
 mod long;
 
 use std::path::{Path, PathBuf};
@@ -27,7 +19,6 @@ struct Source {
     text: String,
 }
 
-/// Runs every check; says what is long.
 pub(crate) fn run() -> ExitCode {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
@@ -43,7 +34,7 @@ pub(crate) fn run() -> ExitCode {
     }
     cycles::check(&sources, &mut complaints);
     crates::check(root, &mut complaints);
-    guide::check(root, &mut complaints);
+    docs::check(root, &mut complaints);
     for line in &long {
         eprintln!("long: {line}");
     }

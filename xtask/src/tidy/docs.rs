@@ -1,32 +1,22 @@
-//! The guide: what it includes, what is marked for it, and where its links lead.
+//! Checks the manual's includes, links and source paths, and those of the other Markdown files.
 //!
-//! *Place*: a page of `docs` shows code of the repository by the name of an anchor, which two comments in the
-//! source begin and end. For an anchor that is gone mdBook shows nothing, without a word; this check says it.
+//! Pages include code by named anchors, never by line numbers. mdBook silently renders nothing for
+//! a missing anchor, so this check reports it, along with unused anchors and pages that
+//! `SUMMARY.md` omits.
 //!
-//! *Types to know*: [`Tree`], all texts by their path, so that the tests need no disk.
-//!
-//! *Life of a check*: texts are collected → anchors of every source are paired → includes, links and paths of every page
-//! are looked up → anchors that no page has asked for, and pages that no chapter leads to, are left.
-//!
-//! *Invariants*: code enters by anchor, never by line numbers and never whole; an anchor's name is used once a file.
-//!
-//! *Limits*: what is known of Markdown is what the pages use: fenced blocks, code in one line, links of the form
-//! `[text](target)`, headings that begin with `#`.
-//!
-//! *Next stop*: `docs/SUMMARY.md`.
+//! The parser knows only fenced blocks, inline code, `[text](target)` links and `#` headings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Where the pages are.
 const PAGES: &str = "docs/";
 const SUMMARY: &str = "docs/SUMMARY.md";
-/// What begins and what ends an anchor; spelled apart, so that this file has none.
+/// The anchor markers, split so that this file contains none.
 const BEGIN: &str = concat!("ANCHOR", ":");
 const END: &str = concat!("ANCHOR", "_END:");
 const INCLUDE: &str = "{{#include ";
 
-/// Texts by path, relative to the root, with `/` between folders.
+/// File contents by their path from the repository root.
 type Tree = BTreeMap<String, String>;
 
 pub(super) fn check(root: &Path, complaints: &mut Vec<String>) {
@@ -38,7 +28,7 @@ pub(super) fn check(root: &Path, complaints: &mut Vec<String>) {
 fn inspect(tree: &Tree, complaints: &mut Vec<String>) {
     let mut wanted = BTreeSet::new();
     let mut linked = BTreeSet::new();
-    for (path, text) in pages(tree) {
+    for (path, text) in tree.iter().filter(|(path, _)| path.ends_with(".md")) {
         let page = Page { tree, path, text };
         page.check_includes(&mut wanted, complaints);
         page.check_links(&mut linked, complaints);
@@ -47,7 +37,7 @@ fn inspect(tree: &Tree, complaints: &mut Vec<String>) {
     for (path, text) in tree.iter().filter(|(path, _)| !path.starts_with(PAGES)) {
         for name in anchors(path, text, complaints) {
             if !wanted.contains(&(path.clone(), name.clone())) {
-                complaints.push(format!("{path}: no page of the guide has anchor {name}"));
+                complaints.push(format!("{path}: no page includes anchor {name}"));
             }
         }
     }
@@ -62,7 +52,6 @@ fn pages(tree: &Tree) -> impl Iterator<Item = (&String, &String)> {
     tree.iter().filter(move |(path, _)| is_page(path))
 }
 
-/// A page of the guide among all texts.
 struct Page<'a> {
     tree: &'a Tree,
     path: &'a str,
@@ -70,7 +59,7 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    /// Every include names a file and an anchor in it; notes which.
+    /// Checks that every include names an existing anchor, and records it in `wanted`.
     fn check_includes(
         &self,
         wanted: &mut BTreeSet<(String, String)>,
@@ -104,7 +93,8 @@ impl Page<'_> {
         }
     }
 
-    /// Every link within the book leads to a page, and to a heading if it names one; notes the chapters.
+    /// Checks link targets and headings, and records the summary's links in `linked`. A page of the
+    /// manual may link only within the manual.
     fn check_links(&self, linked: &mut BTreeSet<String>, complaints: &mut Vec<String>) {
         for (line, text) in prose(self.text) {
             let text = without_code(text);
@@ -119,9 +109,10 @@ impl Page<'_> {
                     true => self.path.to_owned(),
                     false => joined(self.path, file),
                 };
-                let page = self.tree.get(&file).filter(|_| file.starts_with(PAGES));
+                let is_allowed = file.starts_with(PAGES) || !self.path.starts_with(PAGES);
+                let page = self.tree.get(&file).filter(|_| is_allowed);
                 let Some(page) = page else {
-                    complaints.push(format!("{place}: {target} is no page of the guide"));
+                    complaints.push(format!("{place}: {target} is not a page of the manual"));
                     continue;
                 };
                 if !heading.is_empty() && !headings(page).contains(heading) {
@@ -134,7 +125,7 @@ impl Page<'_> {
         }
     }
 
-    /// Every source that is named by its path exists.
+    /// Checks that every source path in inline code exists.
     fn check_paths(&self, complaints: &mut Vec<String>) {
         for (line, text) in prose(self.text) {
             for code in text.split('`').skip(1).step_by(2) {
@@ -149,7 +140,7 @@ impl Page<'_> {
     }
 }
 
-/// The names of a source's anchors, each of which begins once and ends once behind that.
+/// Returns a source's anchor names, and checks that each begins and ends once.
 fn anchors(path: &str, text: &str, complaints: &mut Vec<String>) -> BTreeSet<String> {
     let mut ended: BTreeMap<String, bool> = BTreeMap::new();
     for (line, text) in numbered(text) {
@@ -178,7 +169,7 @@ fn has_anchor(text: &str, name: &str) -> bool {
         && lines.any(|line| named(line, END) == Some(name))
 }
 
-/// The name that follows a mark, if the line has it.
+/// Returns the anchor name after `mark`, if the line has one.
 fn named<'a>(line: &'a str, mark: &str) -> Option<&'a str> {
     let (_, rest) = line.split_once(mark)?;
     let rest = rest.trim_start();
@@ -187,7 +178,7 @@ fn named<'a>(line: &'a str, mark: &str) -> Option<&'a str> {
     (end > 0).then_some(&rest[..end])
 }
 
-/// The anchors that mdBook gives to the headings of a page.
+/// Returns the ids that mdBook gives to a page's headings.
 fn headings(text: &str) -> BTreeSet<String> {
     let titles = prose(text).filter_map(|(_, line)| {
         let title = line.trim_start_matches('#');
@@ -205,7 +196,7 @@ fn headings(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// A path as it is seen from the folder of a page.
+/// Resolves a path relative to a page.
 fn joined(page: &str, relative: &str) -> String {
     let mut parts: Vec<&str> = page.split('/').collect();
     parts.pop();
@@ -225,7 +216,7 @@ fn numbered(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.lines().enumerate().map(|(at, line)| (at + 1, line))
 }
 
-/// The lines outside of fenced blocks.
+/// Returns the lines outside fenced blocks.
 fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut fenced = false;
     numbered(text).filter(move |(_, line)| {
@@ -239,7 +230,7 @@ fn without_code(line: &str) -> String {
     line.split('`').step_by(2).collect()
 }
 
-/// Whatever may have anchors, or is a page.
+/// Reads all pages, and all sources that may contain anchors.
 fn collect(root: &Path, folder: &Path, tree: &mut Tree) {
     let Ok(entries) = std::fs::read_dir(folder) else {
         return;
@@ -257,11 +248,10 @@ fn collect(root: &Path, folder: &Path, tree: &mut Tree) {
         }
         let extension = name.rsplit_once('.').map(|(_, extension)| extension);
         let taken = match extension {
-            None | Some("rs" | "proto" | "toml") => true,
-            Some("md") => relative.starts_with(PAGES),
+            None | Some("rs" | "proto" | "toml" | "go" | "java" | "py" | "xml" | "md") => true,
             Some(_) => false,
         };
-        if extension == Some("png") && relative.starts_with(PAGES) {
+        if matches!(extension, Some("png" | "svg")) {
             // A picture has neither headings nor links.
             tree.insert(relative, String::new());
         } else if taken && let Ok(text) = std::fs::read_to_string(&path) {
@@ -278,8 +268,8 @@ mod tests {
         format!("// {BEGIN} {name}\nfn a() {{}}\n// {END} {name}\n")
     }
 
-    /// What is said of a summary, one page and one source.
-    fn said(page: &str, source: &str) -> Vec<String> {
+    /// Returns the complaints about a manual with one page and one source.
+    fn complaints_about(page: &str, source: &str) -> Vec<String> {
         let mut tree = Tree::new();
         tree.insert(SUMMARY.into(), "# Guide\n\n- [One](one.md)\n".into());
         tree.insert("docs/one.md".into(), page.into());
@@ -296,17 +286,20 @@ mod tests {
     #[test]
     fn a_page_that_includes_an_anchor_is_fine() {
         let page = include("a/b.rs:one");
-        assert_eq!(said(&page, &source("one")), Vec::<String>::new());
+        assert_eq!(
+            complaints_about(&page, &source("one")),
+            Vec::<String>::new()
+        );
     }
 
     #[test]
-    fn what_an_include_lacks_is_seen() {
-        let gone = said(&include("a/c.rs:one"), "");
+    fn a_broken_include_is_reported() {
+        let gone = complaints_about(&include("a/c.rs:one"), "");
         assert_eq!(gone, ["docs/one.md:2: a/c.rs does not exist"]);
-        let gone = said(&include("a/b.rs:one"), "fn a() {}\n");
+        let gone = complaints_about(&include("a/b.rs:one"), "fn a() {}\n");
         assert_eq!(gone, ["docs/one.md:2: a/b.rs has no anchor one"]);
         let half = source("one").replace(END, "");
-        let half = said(&include("a/b.rs:one"), &half);
+        let half = complaints_about(&include("a/b.rs:one"), &half);
         assert_eq!(
             half,
             [
@@ -315,17 +308,17 @@ mod tests {
             ]
         );
         for target in ["a/b.rs", "a/b.rs:1:9"] {
-            let lines = said(&include(target), "");
+            let lines = complaints_about(&include(target), "");
             assert_eq!(lines.len(), 1, "{lines:?}");
             assert!(lines[0].contains("name an anchor"), "{lines:?}");
         }
     }
 
     #[test]
-    fn an_anchor_that_nobody_uses_or_that_comes_twice_is_seen() {
-        let unused = said("", &source("one"));
-        assert_eq!(unused, ["a/b.rs: no page of the guide has anchor one"]);
-        let twice = said(&include("a/b.rs:one"), &source("one").repeat(2));
+    fn an_unused_or_duplicate_anchor_is_reported() {
+        let unused = complaints_about("", &source("one"));
+        assert_eq!(unused, ["a/b.rs: no page includes anchor one"]);
+        let twice = complaints_about(&include("a/b.rs:one"), &source("one").repeat(2));
         assert_eq!(twice, ["a/b.rs:4: anchor one begins again"]);
     }
 
@@ -333,21 +326,21 @@ mod tests {
     fn links_and_paths_lead_somewhere() {
         let page = "# A Title, here\n\n[x](#a-title-here) [y](SUMMARY.md) [z](https://example.org/no)\n`a/b.rs`\n\n\
                     ```text\n[no](link.md)\n```\n";
-        assert_eq!(said(page, ""), Vec::<String>::new());
+        assert_eq!(complaints_about(page, ""), Vec::<String>::new());
         let page = "[x](two.md)\n[y](#gone)\n[z](../../a/b.rs)\n`a/c.rs`\n";
         assert_eq!(
-            said(page, ""),
+            complaints_about(page, ""),
             [
-                "docs/one.md:1: two.md is no page of the guide",
+                "docs/one.md:1: two.md is not a page of the manual",
                 "docs/one.md:2: docs/one.md has no heading #gone",
-                "docs/one.md:3: ../../a/b.rs is no page of the guide",
+                "docs/one.md:3: ../../a/b.rs is not a page of the manual",
                 "docs/one.md:4: a/c.rs does not exist",
             ]
         );
     }
 
     #[test]
-    fn a_page_without_chapter_is_seen() {
+    fn a_page_without_chapter_is_reported() {
         let mut tree = Tree::new();
         tree.insert(SUMMARY.into(), "# Guide\n".into());
         tree.insert("docs/one.md".into(), String::new());
