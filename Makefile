@@ -4,10 +4,10 @@
 PACKAGES := build-essential ca-certificates clang curl libclang-dev pkg-config
 TEST_PACKAGES := strace e2fsprogs util-linux shellcheck prometheus
 BENCH_PACKAGES := etcd-server redis-server
-# What builds the guide; the version that its pages were read with.
+# The mdBook version that builds the manual.
 MDBOOK_VERSION := 0.5.4
 
-# What `make bench` measures; after `make optimised`: `make bench PROGRAM=target/optimised/yadkv`.
+# The binary that `make bench` measures. After `make optimised`, use PROGRAM=target/optimised/yadkv.
 PROGRAM := target/release/yadkv
 
 # Parts of the names of tests to leave out. Without root, use `make test SKIP=a_disk_that`.
@@ -18,14 +18,13 @@ export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)
 
 .PHONY: playground test test-long lint setup rocksdb setup-test setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
 
-# For the first look: optimised where puts and gets come by, and without the published client that `yadkv bench` compares
-# with. Any other `cargo build --release` has everything.
+# A quick release build that optimises the request path and omits the upstream TiKV client, which
+# only `yadkv bench` uses.
 playground: rocksdb
 	cargo build --release --config .cargo/playground.toml --package yadkv --no-default-features
 	./target/release/yadkv playground
 
-# Programs and tests in one build: apart, they would be given different features of tokio and others, which then are
-# compiled, and kept, twice.
+# Binaries and tests are built together, so that they share one feature set of each dependency.
 test: setup-test
 	cargo build --workspace --lib --bins --tests
 	cargo test --workspace --no-fail-fast -- $(addprefix --skip ,$(SKIP))
@@ -47,7 +46,7 @@ lint: rocksdb
 setup:
 	@xtask/scripts/install-packages $(PACKAGES) $(TEST_PACKAGES)
 
-# RocksDB, and jemalloc beside it, for every build here, plain `cargo` commands too.
+# Compiles RocksDB and jemalloc once, for all later cargo commands.
 rocksdb: setup
 	@printf '%s\n' xtask/scripts/jemalloc xtask/scripts/rocksdb | xargs -P 2 -n 1 env
 
@@ -71,7 +70,7 @@ rolling-restart: rocksdb
 	cargo build --release --package yadkv --package yadkv-cluster-benches
 	./target/release/figures rolling-restart
 
-# OLDER=PROGRAM: that of the release the servers run at first.
+# OLDER is the binary of the release to upgrade from.
 rolling-upgrade: rocksdb
 	cargo build --release --package yadkv --package yadkv-cluster-benches
 	OLDER="$(OLDER)" ./target/release/figures rolling-upgrade
@@ -83,7 +82,7 @@ soak: rocksdb
 planted-bugs: setup
 	cargo test --package yadkv-simulation --features planted-bugs --test planted_bugs
 
-# What people run on TiKV, where building it takes longer than all other checks.
+# Tests with TiKV applications that take too long to build for `make test`.
 programs: rocksdb
 	cargo build --package yadkv
 	cargo test --package yadkv-tests --test programs -- --ignored

@@ -1,8 +1,8 @@
-# A cluster on one machine, with Prometheus and Grafana beside it:
+# A cluster on one machine, with Prometheus and Grafana:
 #   docker compose -f deploy/compose.yaml up --build --detach --wait
 #   docker compose -f deploy/compose.yaml exec pd-0 yadkv ctl cluster
-# To try things out: three stores on one disk survive nothing that the disk does not. Clients run in the network of
-# the cluster, since they go to the stores by name.
+# Use it only for evaluation, because all three stores share one disk. Clients must run in the
+# cluster's network, because they connect to the stores by name.
 name: yadkv
 
 x-server: &server
@@ -99,7 +99,7 @@ services:
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     environment:
-      # Whoever reaches the port, which is this machine alone, may look without a password.
+      # Anonymous viewing is allowed. The port is published only on loopback.
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_AUTH_ANONYMOUS_ORG_ROLE: Viewer
       GF_ANALYTICS_REPORTING_ENABLED: "false"

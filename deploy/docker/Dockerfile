@@ -5,14 +5,14 @@ ARG RUST_VERSION=1.95
 ARG DEBIAN=bookworm
 
 FROM rust:${RUST_VERSION}-slim-${DEBIAN} AS build
-# What the Makefile installs for a build; RocksDB is compiled.
+# The build dependencies, as in the Makefile.
 # hadolint ignore=DL3008
 RUN apt-get update \
     && apt-get install -y --no-install-recommends build-essential clang libclang-dev pkg-config \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-# The caches keep the dependencies from build to build, RocksDB with its five minutes among them.
+# The cache mounts keep RocksDB and the other dependencies between builds.
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,target=/root/.cache/yadkv,sharing=locked \
     --mount=type=cache,target=/src/target,sharing=locked \
@@ -40,7 +40,7 @@ COPY --chmod=0755 deploy/docker/healthcheck /usr/local/bin/healthcheck
 COPY LICENSE /usr/share/doc/yadkv/copyright
 USER 10001:10001
 WORKDIR /data
-# The first asks for a graceful stop, in which a store gives its leaders away.
+# SIGTERM starts a graceful shutdown, in which a store transfers its leaders.
 STOPSIGNAL SIGTERM
 EXPOSE 2379 20160 20180
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=3 CMD ["healthcheck"]

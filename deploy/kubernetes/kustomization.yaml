@@ -6,7 +6,7 @@ resources:
   - namespace.yaml
   - pd.yaml
   - store.yaml
-# The one image of all pods: where you have pushed it, and which version.
+# The repository and tag of the image.
 images:
   - name: yadkv
     newName: yadkv

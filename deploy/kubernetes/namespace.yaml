@@ -1,4 +1,4 @@
-# Nothing in here needs more than the strictest of the published pod security standards allows.
+# All pods satisfy the "restricted" Pod Security Standard.
 apiVersion: v1
 kind: Namespace
 metadata:

@@ -1,7 +1,8 @@
-# The placement drivers. Their number is fixed from the first start on: each writes the list of all members down, and
-# refuses to start with another one.
+# The placement driver. `replicas` cannot change after the first start, because each member persists
+# the initial member list.
 
-# A name for each member, also for one that is not ready: to elect a leader they have to find each other.
+# Members that are not ready also get a DNS name, because they must find each other to elect a
+# leader.
 apiVersion: v1
 kind: Service
 metadata:
@@ -22,7 +23,8 @@ spec:
       port: 2379
       targetPort: pd
 ---
-# What clients are told: --pd yadkv:2379. They learn of all members, regions and stores from there.
+# The service for clients (--pd yadkv:2379), through which they discover members, regions and
+# stores.
 apiVersion: v1
 kind: Service
 metadata:
@@ -42,7 +44,7 @@ spec:
       port: 2379
       targetPort: pd
 ---
-# A drained machine takes one member at a time: two of three go on.
+# A node drain evicts one member at a time, which preserves the quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -70,9 +72,9 @@ metadata:
 spec:
   replicas: 3
   serviceName: yadkv-pd
-  # All at once at the first start: a member is ready once it sees a leader, which takes two of them.
+  # Pods start in parallel, because a member is ready only once a quorum has elected a leader.
   podManagementPolicy: Parallel
-  # An update takes one pod after the other, and waits until it was ready for this many seconds.
+  # A rolling update continues once the restarted pod has been ready for this long.
   updateStrategy:
     type: RollingUpdate
   minReadySeconds: 10
@@ -148,7 +150,7 @@ spec:
           ports:
             - name: pd
               containerPort: 2379
-          # Opening the data may take long after a crash; nothing else is judged until then.
+          # Recovery after a crash may be slow. The other probes wait for this one.
           startupProbe:
             httpGet:
               path: /live

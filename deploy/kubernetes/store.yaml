@@ -1,8 +1,9 @@
-# The storage nodes. More of them: raise `replicas`. Fewer: first `yadkv ctl store remove ID` for the one with the
-# highest number, wait until it is gone from `yadkv ctl store`, then lower `replicas`.
+# The storage nodes. To scale out, raise `replicas`. To scale in, run `yadkv ctl store remove ID`
+# for the pod with the highest ordinal, wait until it is gone from `yadkv ctl store`, and then lower
+# `replicas`.
 
-# A name for each store, which clients and other stores reach it by; also for one that is not ready, since the others
-# have to send it what it lacks.
+# Clients and peers reach each store by its DNS name. A store that is not ready needs one too, to
+# catch up.
 apiVersion: v1
 kind: Service
 metadata:
@@ -26,7 +27,7 @@ spec:
       port: 20180
       targetPort: status
 ---
-# A drained machine takes one store at a time: every region keeps two of three replicas.
+# A node drain evicts one store at a time, so every region keeps its quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -54,10 +55,10 @@ metadata:
 spec:
   replicas: 3
   serviceName: yadkv-store
-  # All at once at the first start: the cluster waits for three stores.
+  # Pods start in parallel, because the bootstrap waits for three stores.
   podManagementPolicy: Parallel
-  # An update takes one pod after the other: a store that is told to stop gives its leaders away first, and the next
-  # one is told only when this one was ready again for this many seconds.
+  # A store transfers its leaders before it stops. A rolling update continues once the restarted pod
+  # has been ready for this long.
   updateStrategy:
     type: RollingUpdate
   minReadySeconds: 15
@@ -78,7 +79,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A graceful stop takes at most 10 s; the rest is for what waits for a slow disk.
+      # A graceful shutdown takes at most 10 s. The rest is a margin for a slow disk.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -135,7 +136,7 @@ spec:
               containerPort: 20160
             - name: status
               containerPort: 20180
-          # Opening the data and its logs may take minutes after a crash; nothing else is judged until then.
+          # Recovery after a crash may take minutes. The other probes wait for this one.
           startupProbe:
             httpGet:
               path: /live

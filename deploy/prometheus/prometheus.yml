@@ -1,8 +1,8 @@
-# What Prometheus asks in the cluster of deploy/compose.yaml.
+# The scrape configuration for the cluster of deploy/compose.yaml.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
-# Made from the code; tested by rules_test.yml beside it.
+# The rules are generated, and rules_test.yml tests them.
 rule_files: [rules.yml]
 scrape_configs:
   - job_name: yadkv-pd

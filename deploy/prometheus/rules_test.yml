@@ -1,10 +1,10 @@
 # Unit tests of rules.yml: `promtool test rules deploy/prometheus/rules_test.yml`, a part of `make test`.
-# Each story has a server, or a cluster, that is broken beside one that is fine: the alert comes when it should, not
-# before, and for the broken one alone.
+# Each case has a broken and a healthy server or cluster. The alert must fire on time, and only for
+# the broken one.
 rule_files: [rules.yml]
 evaluation_interval: 1m
 tests:
-  - name: a server that does not answer
+  - name: an unreachable server
     interval: 1m
     input_series:
       - series: 'up{job="yadkv-store", instance="broken"}'
@@ -37,7 +37,7 @@ tests:
               summary: broken (yadkv-store) cannot be scraped
               description: The process is down, unreachable or overloaded, so its other alerts cannot fire.
               runbook_url: operate/runbooks/target-down.html
-  - name: a server that ends again and again
+  - name: a restart loop
     interval: 1m
     input_series:
       - series: 'process_start_time_seconds{job="yadkv-store", instance="broken"}'
@@ -58,7 +58,7 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="YadkvRestarts", alertstate="firing"})
         eval_time: 80m
         exp_samples: []
-  - name: a store that takes more memory than it may
+  - name: a store above its memory budget
     interval: 1m
     input_series:
       - series: 'process_resident_memory_bytes{job="yadkv-store", instance="broken"}'
@@ -156,7 +156,7 @@ tests:
         exp_samples:
           - labels: '{job="broken"}'
             value: 1
-  - name: regions that are not mended
+  - name: regions that are not repaired
     interval: 1m
     input_series:
       - series: 'yadkv_pd_regions{job="broken", instance="0", state="with_down_peer"}'
@@ -194,7 +194,7 @@ tests:
         exp_samples:
           - labels: '{job="broken"}'
             value: 1
-  - name: old states that are kept for hours, and for as long as they should be
+  - name: a stalled and a healthy GC safe point
     interval: 1m
     input_series:
       - series: 'yadkv_pd_safe_point_age_seconds{job="broken", instance="0"}'
@@ -210,7 +210,7 @@ tests:
         exp_samples:
           - labels: '{job="broken"}'
             value: 1
-  - name: leaders that are lost again and again, and a restart of all
+  - name: repeated elections, and a restart of all stores
     interval: 1m
     input_series:
       - series: 'yadkv_store_raft_elections_total{job="broken", instance="0"}'
@@ -254,7 +254,7 @@ tests:
         exp_samples:
           - labels: '{instance="broken"}'
             value: 1
-  - name: damaged files and halted replicas
+  - name: corrupt files and halted replicas
     interval: 1m
     input_series:
       - series: 'yadkv_store_damaged_files{job="yadkv-store", instance="file"}'
@@ -399,7 +399,7 @@ tests:
         exp_samples:
           - labels: '{instance="broken"}'
             value: 1
-  - name: RocksDB that holds writes up
+  - name: RocksDB write stalls
     interval: 1m
     input_series:
       - series: 'yadkv_store_engine_stall_seconds_total{job="yadkv-store", instance="slowed"}'
@@ -421,7 +421,7 @@ tests:
             value: 1
           - labels: '{instance="stopped"}'
             value: 1
-  - name: a store that refuses, and one whose clients are told of new routes
+  - name: overload errors, and routing errors
     interval: 1m
     input_series:
       - series: 'yadkv_store_request_errors_total{job="yadkv-store", instance="broken", kind="server_is_busy"}'
@@ -481,7 +481,7 @@ tests:
         exp_samples:
           - labels: '{instance="broken"}'
             value: 1
-  - name: messages that find no room, and some that come too late
+  - name: messages dropped by full queues, and stale messages
     interval: 1m
     input_series:
       - series: 'yadkv_store_raft_dropped_messages_total{job="yadkv-store", instance="worker", reason="no room before the worker"}'

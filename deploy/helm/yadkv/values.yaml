@@ -1,27 +1,28 @@
-# The image of all pods: where you have pushed it. The tag is the version of the chart's application if it is empty.
+# The image of all pods. An empty tag means the chart's appVersion.
 image:
   repository: yadkv
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# What is logged: error, warn, info, debug or trace, also for single modules.
+# The log filter: error, warn, info, debug or trace, optionally per module.
 log: info
 
-# Certificates: the name of a secret with ca.crt, tls.crt and tls.key, as cert-manager makes them; plain text if it is empty.
-# The certificate has to allow both uses, of servers and clients, and to name *.RELEASE-pd.NAMESPACE.svc,
-# *.RELEASE-store.NAMESPACE.svc and RELEASE.NAMESPACE.svc, where RELEASE is what the objects are called after, and localhost and
-# 127.0.0.1 for commands that are run in a pod. Fixed from the first start on, but for its contents: new ones are taken without
-# a restart.
+# The name of a TLS secret with ca.crt, tls.crt and tls.key, as cert-manager creates it. Empty means
+# plain text. The certificate must allow server and client use. It must name
+# *.RELEASE-pd.NAMESPACE.svc, *.RELEASE-store.NAMESPACE.svc and RELEASE.NAMESPACE.svc, where RELEASE
+# is the base name of the objects, and also localhost and 127.0.0.1 for commands in a pod. The value
+# cannot change after the first start, but the secret's contents are reloaded without a restart.
 tls:
   secret: ""
 
-# required: never two members, nor two stores, on one machine. preferred: rather not; for trials on few machines.
+# "required" never puts two PD members, or two stores, on one node. "preferred" allows it, for small
+# test clusters.
 antiAffinity: required
 
 # The placement drivers.
 pd:
-  # Fixed from the first start on: each member writes the list of all down, and refuses to start with another one.
+  # This cannot change after the first start, because each member persists the initial member list.
   replicas: 3
   # Passed as --set NAME=VALUE; `yadkv pd --print-default-config` shows all names. Values are text.
   settings:
@@ -34,7 +35,7 @@ pd:
   extraVolumeMounts: []
   # A graceful stop takes at most 10 s.
   terminationGracePeriodSeconds: 30
-  # A rolling update goes on when the restarted pod was ready for so long.
+  # A rolling update continues once the restarted pod has been ready for this long.
   minReadySeconds: 10
   resources:
     requests:
@@ -52,10 +53,10 @@ pd:
 
 # The storage nodes.
 store:
-  # Fewer: `yadkv ctl store remove ID` for the one with the highest number comes first.
+  # Before lowering this, run `yadkv ctl store remove ID` for the pod with the highest ordinal.
   replicas: 3
-  # Likewise; `yadkv store --print-default-config`. The memory limit below has to be well above store.memory, and the
-  # volume above store.log_size.
+  # See `yadkv store --print-default-config`. The memory limit must be well above store.memory, and
+  # the volume larger than store.log_size.
   settings:
     store.log_size: 16GiB
     store.memory: 1GiB

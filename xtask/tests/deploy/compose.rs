@@ -1,11 +1,9 @@
-//! The cluster of `deploy/compose.yaml`.
+//! Tests of `deploy/compose.yaml`.
 //!
-//! *Types to know*: [`File`] and [`Service`] have the fields of the Compose specification that the file uses; any
-//! other name is refused. The specification's reference loader, which Docker Compose uses, validates the file too.
-//!
-//! *Next stop*: [`crate::settings`].
+//! [`File`] and [`Service`] accept only the Compose fields that the file uses. The specification's
+//! reference loader validates it too.
 
-use crate::files::{below, one_yaml, root, run, said, string, strings, text, version};
+use crate::files::{below, one_yaml, output_text, root, run, string, strings, text, version};
 use crate::settings::{Start, given};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -56,7 +54,7 @@ struct Build {
     dockerfile: String,
 }
 
-/// How the servers of the file are started.
+/// Returns the command lines of the file's servers.
 pub(crate) fn starts() -> Vec<Start> {
     let file = one_yaml(PATH);
     let services = file["services"].as_object().unwrap().iter();
@@ -68,7 +66,6 @@ pub(crate) fn starts() -> Vec<Start> {
     servers.map(start).collect()
 }
 
-/// What is wrong with the file.
 fn complaints(value: &Value) -> Vec<String> {
     let file: File = match serde_json::from_value(value.clone()) {
         Ok(file) => file,
@@ -138,16 +135,20 @@ fn the_file_is_sound() {
 #[test]
 fn the_reference_loader_accepts_the_file() {
     let output = run("compose-spec", &[PATH]);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     let broken = format!("{}/compose.yaml", env!("CARGO_TARGET_TMPDIR"));
     std::fs::write(&broken, text(PATH).replace("read_only", "readonly")).unwrap();
     let output = run("compose-spec", &[&broken]);
     assert!(!output.status.success());
-    assert!(said(&output).contains("readonly"), "{}", said(&output));
+    assert!(
+        output_text(&output).contains("readonly"),
+        "{}",
+        output_text(&output)
+    );
 }
 
 #[test]
-fn prometheus_asks_every_server() {
+fn prometheus_scrapes_every_server() {
     let prometheus = one_yaml("deploy/prometheus/prometheus.yml");
     let mut asked = Vec::new();
     for job in prometheus["scrape_configs"].as_array().unwrap() {
@@ -207,14 +208,14 @@ fn grafana_finds_prometheus_and_its_dashboards() {
     for dashboard in dashboards {
         let text = crate::files::text(&dashboard);
         let value: Value = serde_json::from_str(&text).unwrap();
-        // What is chosen at first is what is provisioned.
+        // The default data source must be the provisioned one.
         let chosen = string(&value, "/templating/list/0/current/value");
         assert_eq!(chosen, source, "{dashboard}");
     }
 }
 
 #[test]
-fn mistakes_are_seen() {
+fn errors_are_reported() {
     type Change = fn(&mut Value);
     let plants: [(&str, Change, &str); 5] = [
         (

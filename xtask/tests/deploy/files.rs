@@ -1,14 +1,11 @@
 //! Reads the files under test, and runs the programs that check them.
 //!
-//! *Limits and failure*: YAML with a key twice in one mapping is refused, as Kubernetes would take the last.
-//!
-//! *Next stop*: [`crate::kubernetes`].
+//! Duplicate YAML keys are rejected, because Kubernetes would silently use the last one.
 
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// The root of the repository.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
@@ -16,31 +13,29 @@ pub(crate) fn root() -> PathBuf {
         .to_path_buf()
 }
 
-/// A file's text, by its path from the root.
+/// Reads a file by its path from the repository root.
 pub(crate) fn text(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// All documents of a YAML text, without empty ones.
+/// Parses the non-empty documents of a YAML text.
 pub(crate) fn documents(place: &str, text: &str) -> Vec<Value> {
     let all: Vec<Value> =
         serde_saphyr::from_multiple(text).unwrap_or_else(|error| panic!("{place}: {error}"));
     all.into_iter().filter(|one| !one.is_null()).collect()
 }
 
-/// All documents of a YAML file.
 pub(crate) fn yaml(path: &str) -> Vec<Value> {
     documents(path, &text(path))
 }
 
-/// The only document of a YAML file.
 pub(crate) fn one_yaml(path: &str) -> Value {
     let mut all = yaml(path);
     assert_eq!(all.len(), 1, "{path}: one document");
     all.remove(0)
 }
 
-/// Files below a folder, from the root, sorted.
+/// Returns the sorted paths of all files below a folder.
 pub(crate) fn below(folder: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_string()];
@@ -58,27 +53,26 @@ pub(crate) fn below(folder: &str) -> Vec<String> {
     found
 }
 
-/// The text at a place in a value; panics with the place if there is none.
+/// Returns the string at a JSON pointer, or panics.
 pub(crate) fn string<'a>(value: &'a Value, pointer: &str) -> &'a str {
     let found = value.pointer(pointer).and_then(Value::as_str);
     found.unwrap_or_else(|| panic!("{pointer}: no text in {value}"))
 }
 
-/// The texts of a list; none if there is no list.
+/// Returns the strings of an optional array.
 pub(crate) fn strings(value: Option<&Value>) -> Vec<String> {
     let list = value.and_then(Value::as_array);
     let texts = list.into_iter().flatten().filter_map(Value::as_str);
     texts.map(str::to_string).collect()
 }
 
-/// The workspace's own `Cargo.toml`, or that of a crate.
 pub(crate) fn manifest(path: &str) -> toml::Table {
     text(path)
         .parse()
         .unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// The version of everything here.
+/// Returns the workspace version.
 pub(crate) fn version() -> String {
     manifest("Cargo.toml")["workspace"]["package"]["version"]
         .as_str()
@@ -97,8 +91,8 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> Output {
     output.unwrap_or_else(|error| panic!("cannot run {program} ({error}): run `make setup-test`"))
 }
 
-/// Everything that a program said.
-pub(crate) fn said(output: &Output) -> String {
+/// Returns a program's standard output and standard error.
+pub(crate) fn output_text(output: &Output) -> String {
     let (out, err) = (&output.stdout, &output.stderr);
     format!(
         "{}{}",
@@ -127,7 +121,7 @@ fn a_missing_program_fails_the_test() {
 }
 
 #[test]
-fn a_key_that_comes_twice_is_seen() {
+fn a_key_that_comes_twice_is_reported() {
     let read: Result<Vec<Value>, _> = serde_saphyr::from_multiple("a: 1\nb: 2\na: 3\n");
     assert!(read.is_err());
 }

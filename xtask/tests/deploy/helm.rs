@@ -1,25 +1,23 @@
-//! The chart: what its values, their schema and its templates say of each other; rendered, the plain manifests.
+//! Tests of the Helm chart.
 //!
-//! *Life of a check*: every value that a template names is there, every value that is there is named,
-//! and the schema has just these. Helm then lints and renders the chart: with default values it gives the plain
-//! manifests, but for the labels in [`OWN_LABELS`]; with others it still gives what Kubernetes takes.
-//!
-//! *Next stop*: [`crate::compose`].
+//! The values file, its schema and the templates must name the same values. With default values the
+//! chart must render the plain manifests, apart from [`OWN_LABELS`]. With other values it must
+//! still render valid objects.
 
-use crate::files::{below, documents, one_yaml, run, said, text, version};
+use crate::files::{below, documents, one_yaml, output_text, run, text, version};
 use crate::kubernetes::{complaints, differences, fit, name, plain};
 use crate::settings;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 const CHART: &str = "deploy/helm/yadkv";
-/// What only objects of a chart have.
+/// The labels that only the chart adds.
 const OWN_LABELS: &[&str] = &[
     "helm.sh/chart",
     "app.kubernetes.io/managed-by",
     "app.kubernetes.io/version",
 ];
-/// Values that are taken as they are: templates name none of what is in them.
+/// Values that the templates copy without naming their fields.
 const OPAQUE: &[&str] = &[
     "settings",
     "extraArgs",
@@ -36,7 +34,7 @@ fn values() -> Value {
     one_yaml(&format!("{CHART}/values.yaml"))
 }
 
-/// Places of all values, in dots.
+/// Collects the dotted paths of all values.
 fn places(value: &Value, place: &str, found: &mut BTreeSet<String>) {
     let last = place.rsplit('.').next().unwrap_or_default();
     match value {
@@ -50,7 +48,7 @@ fn places(value: &Value, place: &str, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Places that templates name; what helpers take from either part (`.values`) counts for both.
+/// Returns the value paths that templates use. A helper's `.values` counts for both PD and stores.
 fn named(templates: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let ends = |c: char| !(c.is_ascii_alphanumeric() || c == '.');
@@ -60,12 +58,12 @@ fn named(templates: &str) -> BTreeSet<String> {
             found.extend(parts.iter().map(|part| format!("{part}{place}")));
         }
     }
-    // The parts themselves are handed to helpers.
+    // These two are passed to helpers as a whole.
     found.retain(|place| place != "pd" && place != "store");
     found
 }
 
-/// Where the schema has other values than the file.
+/// Collects the differences between the schema and the values file.
 fn schema_complaints(schema: &Value, value: &Value, place: &str, found: &mut Vec<String>) {
     let kind = match value {
         Value::Object(_) => "object",
@@ -133,7 +131,7 @@ fn the_chart_is_of_this_version() {
 
 /// Renders the chart with other values, and returns its objects or Helm's error.
 fn rendered(arguments: &[&str]) -> Result<Vec<Value>, String> {
-    // Not the version that Helm was built for.
+    // The Kubernetes version must not depend on the Helm build.
     let first = [
         "template",
         "yadkv",
@@ -145,7 +143,7 @@ fn rendered(arguments: &[&str]) -> Result<Vec<Value>, String> {
     let output = run("helm", &all);
     match output.status.success() {
         true => Ok(documents(CHART, &String::from_utf8_lossy(&output.stdout))),
-        false => Err(said(&output)),
+        false => Err(output_text(&output)),
     }
 }
 
@@ -157,7 +155,7 @@ fn the_chart_gives_the_plain_manifests() {
         labels.retain(|label, _| !OWN_LABELS.contains(&label.as_str()));
     }
     let mut plain = plain();
-    // Helm is told which namespace to make.
+    // Helm creates the namespace itself.
     plain.retain(|object| object["kind"] != "Namespace");
     for list in [&mut objects, &mut plain] {
         list.sort_by_key(name);
@@ -166,10 +164,10 @@ fn the_chart_gives_the_plain_manifests() {
     differences("", &Value::from(plain), &Value::from(objects), &mut found);
     assert_eq!(found, [""; 0]);
     let output = run("helm", &["lint", "--strict", CHART]);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
 }
 
-/// Everything that a pod needs for them, or nothing: what is left out is found only where it runs.
+/// A missing part of the TLS set-up would otherwise show only in a running pod.
 #[test]
 fn a_secret_turns_certificates_on_everywhere() {
     let objects = rendered(&["--set", "tls.secret=certificates"]).unwrap();

@@ -1,8 +1,6 @@
-//! The container image as far as it can be judged unbuilt, the health check inside it, and all shell scripts.
-//!
-//! *Next stop*: none; the walk ends here.
+//! Static checks of the Dockerfile and all shell scripts, and tests of the image's health check.
 
-use crate::files::{below, manifest, root, run, said, text, version};
+use crate::files::{below, manifest, output_text, root, run, text, version};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Output};
@@ -19,7 +17,6 @@ fn last_stage(dockerfile: &str) -> Vec<String> {
     all[from.unwrap_or(0)..].to_vec()
 }
 
-/// What is wrong with a Dockerfile.
 fn complaints(dockerfile: &str) -> Vec<String> {
     let stage = last_stage(dockerfile);
     let mut found = Vec::new();
@@ -82,9 +79,13 @@ fn check_commands(dockerfile: &str) -> Output {
 fn the_commands_of_the_image_are_clean() {
     let dockerfile = text(DOCKERFILE);
     let output = check_commands(&dockerfile);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     let output = check_commands(&format!("{dockerfile}\nRUN cd /nowhere; rm -r ./*\n"));
-    assert!(said(&output).contains("SC2164"), "{}", said(&output));
+    assert!(
+        output_text(&output).contains("SC2164"),
+        "{}",
+        output_text(&output)
+    );
 }
 
 #[test]
@@ -102,7 +103,7 @@ fn everything_that_is_built_reaches_the_builder() {
 }
 
 #[test]
-fn mistakes_in_the_image_are_seen() {
+fn errors_in_the_image_are_reported() {
     let dockerfile = text(DOCKERFILE);
     for (of, by) in [
         ("USER 10001:10001", "USER root"),
@@ -115,7 +116,7 @@ fn mistakes_in_the_image_are_seen() {
     }
 }
 
-/// What the health check makes of one answer: whether it is content, and what was asked.
+/// Runs the health check against one HTTP response. Returns its success and its request line.
 fn checked(answer: &'static str) -> (bool, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
@@ -130,7 +131,7 @@ fn checked(answer: &'static str) -> (bool, String) {
         String::from_utf8(asked).unwrap()
     });
     let output = Command::new(root().join(HEALTHCHECK)).arg(&port).output();
-    // Lets the server end if nobody came.
+    // Unblocks the server if the health check never connected.
     drop(TcpStream::connect(format!("127.0.0.1:{port}")));
     let asked = server.join().unwrap();
     let first = asked.lines().next().unwrap_or_default().to_string();
@@ -157,9 +158,13 @@ fn shell_scripts_are_clean() {
     scripts.extend([HEALTHCHECK.into(), ".ci/run".into()]);
     let arguments: Vec<_> = scripts.iter().map(String::as_str).collect();
     let output = run("shellcheck", &arguments);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     let broken = format!("{}/broken.sh", env!("CARGO_TARGET_TMPDIR"));
     std::fs::write(&broken, "#!/bin/sh\ncd /nowhere\nrm -r ./*\n").unwrap();
     let output = run("shellcheck", &[&broken]);
-    assert!(said(&output).contains("SC2164"), "{}", said(&output));
+    assert!(
+        output_text(&output).contains("SC2164"),
+        "{}",
+        output_text(&output)
+    );
 }

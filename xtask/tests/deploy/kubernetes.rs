@@ -1,16 +1,10 @@
-//! The plain manifests: each object against the published API, and all of them against each other.
+//! Validates the plain Kubernetes manifests against the API types and against each other.
 //!
-//! *Life of an object*: YAML → the type that is generated from Kubernetes' published OpenAPI description → YAML.
-//! What is lost on the way is no field of that type, what is gained is a field that has to be there and is not; a
-//! value of another kind does not get through at all.
-//!
-//! *Limits*: the oldest description that the generated types have, so that no field is newer than that. What the API
-//! server judges beyond types (ranges, names, words that must be one of a few) is judged by nobody here, except where
-//! a test below does.
-//!
-//! *Next stop*: [`crate::helm`].
+//! Each object makes a round trip through the type generated from Kubernetes's OpenAPI description.
+//! A lost field is unknown, and a gained field is required. The oldest available API version is
+//! used. The API server's further validation, such as ranges and enums, is mostly not covered.
 
-use crate::files::{below, one_yaml, run, said, string, strings, version, yaml};
+use crate::files::{below, one_yaml, output_text, run, string, strings, version, yaml};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -19,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 const FOLDER: &str = "deploy/kubernetes";
-/// How long a graceful stop of a server takes at most.
+/// The maximum duration of a server's graceful shutdown.
 const GRACEFUL_STOP_SECONDS: u64 = 10;
 
 /// All objects of the plain manifests.
@@ -35,7 +29,7 @@ pub(crate) fn name(object: &Value) -> String {
     format!("{kind}/{name}")
 }
 
-/// What is wrong with an object, by the published API.
+/// Validates an object against its API type.
 pub(crate) fn complaints(object: &Value) -> Vec<String> {
     let kind = (
         object["apiVersion"].as_str().unwrap_or_default(),
@@ -61,7 +55,7 @@ fn through<T: DeserializeOwned + Serialize>(object: &Value) -> Result<Value, Str
     serde_json::to_value(typed).map_err(|error| error.to_string())
 }
 
-/// Where two values differ, in words of [`complaints`].
+/// Collects the fields that a round trip has lost, gained or changed.
 pub(crate) fn differences(place: &str, given: &Value, typed: &Value, found: &mut Vec<String>) {
     match (given, typed) {
         (Value::Object(given), Value::Object(typed)) => {
@@ -85,7 +79,7 @@ pub(crate) fn differences(place: &str, given: &Value, typed: &Value, found: &mut
     }
 }
 
-/// Whether what objects say of each other holds: selectors, services, ports, volumes.
+/// Checks the references between objects: selectors, services, ports and volumes.
 pub(crate) fn fit(objects: &[Value]) -> Vec<String> {
     let mut found = Vec::new();
     let sets: Vec<_> = of_kind(objects, "StatefulSet").collect();
@@ -233,7 +227,7 @@ fn has_port(set: &Value, port: &Value) -> bool {
 }
 
 #[test]
-fn objects_are_as_the_published_api_wants_them() {
+fn objects_match_the_kubernetes_api() {
     let objects = plain();
     assert_eq!(objects.len(), 8, "namespace, services, budgets, sets");
     for object in &objects {
@@ -269,10 +263,10 @@ fn the_kustomization_names_every_file_and_this_version() {
         );
     }
     let output = run("kubectl", &["kustomize", FOLDER]);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
 }
 
-/// An object of the manifests with one change.
+/// Returns the manifests with one object changed.
 fn changed(wanted: &str, pointer: &str, change: impl FnOnce(&mut Value)) -> Vec<Value> {
     let mut objects = plain();
     let object = objects.iter_mut().find(|object| name(object) == wanted);
@@ -281,7 +275,7 @@ fn changed(wanted: &str, pointer: &str, change: impl FnOnce(&mut Value)) -> Vec<
 }
 
 #[test]
-fn mistakes_in_types_are_seen() {
+fn errors_in_types_are_reported() {
     type Change = fn(&mut Value);
     let plants: [(&str, Change, &str); 4] = [
         (
@@ -316,7 +310,7 @@ fn mistakes_in_types_are_seen() {
 }
 
 #[test]
-fn objects_that_miss_each_other_are_seen() {
+fn objects_that_miss_each_other_are_reported() {
     type Change = fn(&mut Value);
     let plants: [(&str, &str, Change); 5] = [
         ("Service/yadkv-store", "/spec/selector", |selector| {

@@ -1,13 +1,7 @@
-//! Flags and settings that deployment files name, against the sources that define them.
+//! Checks the flags and settings in deployment files against the servers' source code.
 //!
-//! *Life of a name*: the fields of the servers' `Config` structs, read as text → `section.field` with the kind of its
-//! value → looked up for each `--set` and each line of a settings file. Flags likewise, from the struct that the
-//! command line is parsed into. So the servers, and RocksDB with them, need not be built for it.
-//!
-//! *Limits*: kinds of values are checked, not ranges and relations. A section whose struct is in another file than the
-//! rest is not known, a value of a type that is new is not judged.
-//!
-//! *Next stop*: [`crate::units`].
+//! The `Config` and argument structs are parsed as text, so the servers need not be built. Value
+//! types are checked but ranges are not. A section's struct must be in the same file as `Config`.
 
 use crate::files::{manifest, root, string, strings};
 use crate::{compose, kubernetes};
@@ -15,7 +9,7 @@ use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use toml::Value;
 
-/// What a server is started with, and where that is written.
+/// A server's command line in a deployment file.
 pub(crate) struct Start {
     /// File and object.
     pub(crate) place: String,
@@ -38,22 +32,22 @@ pub(crate) fn starts(objects: &[Json]) -> Vec<Start> {
 enum Kind {
     Text,
     Number,
-    Truth,
+    Boolean,
     List,
     Size,
     Time,
-    /// Of a type that is not known here: not judged.
+    /// An unknown type, which is not checked.
     Any,
 }
 
-/// What a server knows: setting to kind.
+/// A server's flags and settings.
 pub(crate) struct Names {
     flags: Vec<String>,
     settings: BTreeMap<String, Kind>,
 }
 
 impl Names {
-    /// Those of `pd` or `store`.
+    /// Reads the names of `pd` or `store`.
     pub(crate) fn of(server: &str) -> Self {
         let folder = match server {
             "pd" => "placement-driver",
@@ -82,7 +76,6 @@ impl Names {
         }
     }
 
-    /// What is wrong with a setting.
     fn complaint(&self, name: &str, value: &Value) -> Option<String> {
         let Some(kind) = self.settings.get(name) else {
             return Some(format!("{name}: no such setting"));
@@ -91,7 +84,7 @@ impl Names {
             (Kind::Any, _)
             | (Kind::Text, Value::String(_))
             | (Kind::Number, Value::Integer(_))
-            | (Kind::Truth, Value::Boolean(_)) => true,
+            | (Kind::Boolean, Value::Boolean(_)) => true,
             (Kind::List, Value::Array(list)) => list.iter().all(|one| one.is_str()),
             (Kind::Size, Value::String(text)) => has_unit(text, &["B", "KiB", "MiB", "GiB", "TiB"]),
             (Kind::Time, Value::String(text)) => has_unit(text, &["ms", "s", "m", "min", "h", "d"]),
@@ -100,7 +93,6 @@ impl Names {
         (!fits).then(|| format!("{name}: {value} is no {kind:?}"))
     }
 
-    /// What is wrong with the settings of a file.
     pub(crate) fn file(&self, table: &toml::Table) -> Vec<String> {
         let mut found = Vec::new();
         for (section, fields) in table {
@@ -115,7 +107,6 @@ impl Names {
     }
 }
 
-/// What is wrong with how a server is started.
 pub(crate) fn complaints(start: &Start) -> Vec<String> {
     let server = start.arguments.first().map_or("", String::as_str);
     if !["pd", "store"].contains(&server) {
@@ -143,7 +134,7 @@ pub(crate) fn complaints(start: &Start) -> Vec<String> {
     found.into_iter().map(place).collect()
 }
 
-/// Flags with their values, of `--flag=value` and `--flag value`.
+/// Parses `--flag=value` and `--flag value`.
 fn flags(arguments: &[String]) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut rest = arguments.iter();
@@ -157,7 +148,7 @@ fn flags(arguments: &[String]) -> Vec<(String, String)> {
     found
 }
 
-/// The values of one flag, or of one setting.
+/// Returns the value of a flag or setting.
 pub(crate) fn given(start: &Start, flag: &str) -> Option<String> {
     let all = flags(start.arguments.get(1..).unwrap_or_default());
     let mut found = all.iter().filter_map(|(name, value)| match name.as_str() {
@@ -170,7 +161,7 @@ pub(crate) fn given(start: &Start, flag: &str) -> Option<String> {
     found.next_back()
 }
 
-/// As the command line reads it: a TOML value if it is one, else text.
+/// Parses a value as `--set` does: as TOML, or else as a string.
 fn written(value: &str) -> Value {
     let table = format!("value = {value}").parse::<toml::Table>().ok();
     table
@@ -183,7 +174,7 @@ fn has_unit(text: &str, units: &[&str]) -> bool {
     digits.parse::<u64>().is_ok() && units.contains(&text[digits.len()..].trim())
 }
 
-/// `host:port`; Kubernetes puts names for `$(…)`.
+/// Accepts `host:port`, where the host may contain Kubernetes variables.
 fn is_address(text: &str) -> bool {
     let (host, port) = text.rsplit_once(':').unwrap_or_default();
     !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
@@ -192,7 +183,7 @@ fn is_address(text: &str) -> bool {
 fn kind(of: &str) -> Kind {
     match of {
         "String" | "PathBuf" => Kind::Text,
-        "bool" => Kind::Truth,
+        "bool" => Kind::Boolean,
         "ByteSize" => Kind::Size,
         "Duration" => Kind::Time,
         "Vec" => Kind::List,
@@ -201,7 +192,7 @@ fn kind(of: &str) -> Kind {
     }
 }
 
-/// The structs of a source: fields with the last name of their type, in order.
+/// Returns each struct's fields, with the last path segment of their types.
 fn structs(path: &str) -> BTreeMap<String, Vec<(String, String)>> {
     let text = std::fs::read_to_string(root().join(path)).unwrap();
     let file = syn::parse_file(&text).unwrap();
@@ -260,7 +251,7 @@ fn servers_know_every_setting_in_the_values_of_the_chart() {
 }
 
 #[test]
-fn wrong_names_and_values_are_seen() {
+fn wrong_names_and_values_are_reported() {
     let plants = [
         ("--adr=0.0.0.0:1", "--adr: no such flag"),
         ("--addr=0.0.0.0", "no host:port"),

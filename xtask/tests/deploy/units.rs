@@ -1,11 +1,9 @@
-//! The systemd units, and the Debian package that carries them.
+//! Tests of the systemd units and the Debian package.
 //!
-//! *Limits*: no unit is started here. `systemd-analyze` reads them as systemd would and weighs
-//! what a server can still reach; the package's lists are compared with the files, not built.
-//!
-//! *Next stop*: [`crate::image`].
+//! `systemd-analyze` verifies the units and rates their sandboxing. No unit is started, and the
+//! package is not built.
 
-use crate::files::{below, manifest, root, run, said, text};
+use crate::files::{below, manifest, output_text, root, run, text};
 use crate::settings::Start;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,7 +11,7 @@ use std::process::Output;
 use toml::Value;
 
 const FOLDER: &str = "deploy/systemd";
-/// What keeps a server that was taken over from the rest of the machine.
+/// The sandboxing options that contain a compromised server.
 const HARDENING: &[(&str, &str)] = &[
     ("NoNewPrivileges", "yes"),
     ("CapabilityBoundingSet", ""),
@@ -27,7 +25,7 @@ const HARDENING: &[(&str, &str)] = &[
     ("Restart", "on-failure"),
     ("LimitNOFILE", "1048576"),
 ];
-/// The most that `systemd-analyze security` may count, in tenths: "OK" ends at 20.
+/// The highest accepted exposure score of `systemd-analyze security`, in tenths.
 const EXPOSURE_MAX: &str = "--threshold=20";
 
 fn paths() -> Vec<String> {
@@ -36,13 +34,13 @@ fn paths() -> Vec<String> {
     paths
 }
 
-/// Keys and values, the last of each.
+/// Returns the last value of each key.
 fn keys(unit: &str) -> BTreeMap<&str, &str> {
     let lines = unit.lines().filter(|line| !line.starts_with('#'));
     lines.filter_map(|line| line.split_once('=')).collect()
 }
 
-/// How the units start their servers.
+/// Returns the units' command lines.
 pub(crate) fn starts() -> Vec<Start> {
     let start = |path: String| {
         let unit = text(&path);
@@ -57,7 +55,6 @@ pub(crate) fn starts() -> Vec<Start> {
     paths().into_iter().map(start).collect()
 }
 
-/// What is wrong with a unit.
 fn complaints(unit: &str) -> Vec<String> {
     let keys = keys(unit);
     let mut found = Vec::new();
@@ -115,18 +112,18 @@ fn systemd_accepts_the_units() {
     };
     let paths: Vec<_> = copies.iter().map(String::as_str).collect();
     let output = verify(&paths);
-    // It names unknown keys, and succeeds; what it says of other units is not ours.
+    // `verify` succeeds despite unknown keys, and also reports on unrelated units.
     let ours = |output: &Output| {
-        let said = said(output);
-        let lines = said.lines().filter(|line| line.contains("yadkv-"));
+        let output_text = output_text(output);
+        let lines = output_text.lines().filter(|line| line.contains("yadkv-"));
         lines.map(str::to_string).collect::<Vec<_>>()
     };
     assert_eq!(ours(&output), [""; 0]);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     for path in &paths {
         let arguments = ["security", "--offline=true", EXPOSURE_MAX, path];
         let output = run("systemd-analyze", &arguments);
-        assert!(output.status.success(), "{path}: {}", said(&output));
+        assert!(output.status.success(), "{path}: {}", output_text(&output));
     }
     let broken = folder.join("yadkv-broken.service");
     let unit = std::fs::read_to_string(paths[0]).unwrap();
@@ -139,7 +136,7 @@ fn systemd_accepts_the_units() {
 }
 
 #[test]
-fn mistakes_in_units_are_seen() {
+fn errors_in_units_are_reported() {
     let unit = text(&paths()[0]);
     for (of, by) in [
         ("ProtectSystem=strict", "ProtectSystem=full"),
@@ -152,7 +149,6 @@ fn mistakes_in_units_are_seen() {
     }
 }
 
-/// What is wrong with the package's metadata.
 fn package_complaints(deb: &toml::Table) -> Vec<String> {
     let mut found = Vec::new();
     let assets = deb["assets"].as_array().unwrap();
@@ -218,7 +214,7 @@ fn the_debian_package_has_all_files() {
 }
 
 #[test]
-fn mistakes_in_the_package_are_seen() {
+fn errors_in_the_package_are_reported() {
     let mut deb = package();
     let assets = deb["assets"].as_array_mut().unwrap();
     let at = assets

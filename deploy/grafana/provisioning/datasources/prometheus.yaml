@@ -1,4 +1,4 @@
-# Where dashboards get their figures: the Prometheus of deploy/compose.yaml.
+# The dashboards' data source, which is the Prometheus of deploy/compose.yaml.
 apiVersion: 1
 datasources:
   - name: Prometheus

@@ -1,4 +1,4 @@
-{{/* What all objects are called after: the release, with the chart's name unless it is part of that. */}}
+{{/* The base name of all objects: the release name, plus the chart name unless it contains that. */}}
 {{- define "yadkv.name" -}}
 {{- if contains .Chart.Name .Release.Name -}}
 {{- .Release.Name | trunc 48 | trimSuffix "-" -}}
@@ -7,14 +7,14 @@
 {{- end -}}
 {{- end -}}
 
-{{/* What pods are selected by; never to be changed. Takes {root, component}. */}}
+{{/* The selector labels, which must never change. Takes {root, component}. */}}
 {{- define "yadkv.selector" -}}
 app.kubernetes.io/name: {{ .root.Chart.Name }}
 app.kubernetes.io/instance: {{ .root.Release.Name }}
 app.kubernetes.io/component: {{ .component }}
 {{- end -}}
 
-{{/* Labels of the objects themselves; not of pods, which a new version of the chart shall not restart. */}}
+{{/* The object labels. Pods do not get them, so that a new chart version does not restart pods. */}}
 {{- define "yadkv.labels" -}}
 {{ include "yadkv.selector" . }}
 app.kubernetes.io/version: {{ .root.Chart.AppVersion | quote }}
@@ -22,7 +22,7 @@ app.kubernetes.io/managed-by: {{ .root.Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace "+" "_" }}
 {{- end -}}
 
-{{/* All placement drivers, as every server is told: the names that the headless service gives. */}}
+{{/* The addresses of all PD members, from the headless service. */}}
 {{- define "yadkv.pd" -}}
 {{- $name := include "yadkv.name" . -}}
 {{- $members := list -}}
@@ -100,7 +100,7 @@ volumes:
 {{- end }}
 {{- end -}}
 
-{{/* What every container ends its arguments with, and is told of its pod. Takes {root, component, values}. */}}
+{{/* The trailing arguments and the environment of every container. Takes {root, component, values}. */}}
 {{- define "yadkv.settings" -}}
 {{- range $setting, $value := .values.settings }}
 - --set={{ $setting }}={{ $value }}
@@ -139,7 +139,7 @@ volumes:
 {{- end }}
 {{- end -}}
 
-{{/* What probes ask with: nothing for plain text. Takes the root. */}}
+{{/* The scheme of the probes, which is empty without TLS. Takes the root. */}}
 {{- define "yadkv.scheme" -}}
 {{- if .Values.tls.secret }}
 scheme: HTTPS

@@ -1,6 +1,7 @@
 {{- $name := include "yadkv.name" . -}}
 {{- $part := dict "root" . "component" "pd" "values" .Values.pd -}}
-# A name for each member, also for one that is not ready: to elect a leader they have to find each other.
+# Members that are not ready also get a DNS name, because they must find each other to elect a
+# leader.
 apiVersion: v1
 kind: Service
 metadata:
@@ -17,7 +18,7 @@ spec:
       port: 2379
       targetPort: pd
 ---
-# What clients are told.
+# The service for clients.
 apiVersion: v1
 kind: Service
 metadata:
@@ -54,7 +55,7 @@ metadata:
 spec:
   replicas: {{ .Values.pd.replicas }}
   serviceName: {{ $name }}-pd
-  # All at once at the first start: a member is ready once it sees a leader, which takes a majority.
+  # Pods start in parallel, because a member is ready only once a quorum has elected a leader.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate

@@ -1,7 +1,7 @@
 {{- $name := include "yadkv.name" . -}}
 {{- $part := dict "root" . "component" "store" "values" .Values.store -}}
-# A name for each store, which clients and other stores reach it by; also for one that is not ready, since the others
-# have to send it what it lacks.
+# Clients and peers reach each store by its DNS name. A store that is not ready needs one too, to
+# catch up.
 apiVersion: v1
 kind: Service
 metadata:
@@ -42,9 +42,9 @@ metadata:
 spec:
   replicas: {{ .Values.store.replicas }}
   serviceName: {{ $name }}-store
-  # All at once at the first start: the cluster waits for its first stores.
+  # Pods start in parallel, because the bootstrap waits for several stores.
   podManagementPolicy: Parallel
-  # A store that is told to stop gives its leaders away first; the next one is told when this one is ready again.
+  # A store transfers its leaders before it stops. The update continues when it is ready again.
   updateStrategy:
     type: RollingUpdate
   minReadySeconds: {{ .Values.store.minReadySeconds }}
