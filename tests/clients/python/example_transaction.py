@@ -1,0 +1,13 @@
+"""The manual's Python example of a transaction. Its argument is a PD address."""
+
+# ANCHOR: example
+import sys
+
+from tikv_client import TransactionClient
+
+client = TransactionClient.connect([sys.argv[1]])
+transaction = client.begin()
+transaction.put(b"ada", b"9")
+transaction.put(b"bob", b"1")
+transaction.commit()
+# ANCHOR_END: example
