@@ -1,49 +1,44 @@
-//! Pairs on their way into an answer, and why there is none.
+//! The result buffer and the errors of reads.
 //!
-//! *Place*: [`crate::raw::read`] and [`crate::txn::read`] fill an [`Answer`].
-//!
-//! *Limits and failure*: one above [`ANSWER_BYTES_MAX`] asks for room as it grows, and is refused without.
-//!
-//! *Next stop*: [`crate::respond`].
+//! A result that grows beyond [`RESPONSE_BYTES_MAX`] must reserve memory from its [`Caller`], and
+//! fails if it cannot.
 
 use crate::config::ANSWER_BYTES_MAX;
 use crate::respond::{Caller, NoRoom};
 use bytes::{Bytes, BytesMut};
 use yadkv_proto::kvrpcpb::KvPair;
 
-/// The request itself is wrong; the text says how. Answered in the response's `error`.
+/// An invalid request. The message goes into the response's `error` field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);
 
-/// Why a read gave no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The request is wrong: tell the caller.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// A point key outside the region: the caller refreshes its route.
+    /// The key is outside the region. The client refreshes its route.
     #[error("{}", .0.message)]
     Region(yadkv_proto::errorpb::Error),
-    /// The answer would be larger than any may be: the caller asks for less.
-    #[error("the answer is too large after {0} bytes: ask for fewer pairs at once")]
+    /// The response exceeds the absolute limit. The client must request less.
+    #[error("the response is too large after {0} bytes; request fewer pairs")]
     TooLarge(usize),
-    /// Other large answers take the room: the caller asks again later.
-    #[error("other large answers are under way")]
+    /// Other large responses use up the memory budget. The client retries later.
+    #[error("too many large responses are in flight")]
     NoRoomNow,
-    /// Nobody waits for the answer.
-    #[error("the caller has gone")]
+    /// The client no longer waits.
+    #[error("the client cancelled the request")]
     Abandoned,
-    /// The engine failed or holds damaged data: tell the caller, and the operator.
+    /// An engine failure or corruption, which concerns both the client and the operator.
     #[error(transparent)]
     Engine(#[from] yadkv_engine::Error),
 }
 
-/// Bytes that the pairs of an answer are first packed into; each next block has twice as many.
+/// Size of a packer's first block. Each further block doubles, up to the maximum.
 const BLOCK_BYTES_MIN: usize = 16 << 10;
 const BLOCK_BYTES_MAX: usize = 256 << 10;
 
-/// Pairs side by side in few blocks of memory: one for each key and value would cost more than its bytes.
+/// Copies pairs into a few shared blocks, which avoids an allocation per key and value.
 #[derive(Default)]
 pub(crate) struct Packer {
     block: BytesMut,
@@ -51,7 +46,7 @@ pub(crate) struct Packer {
 }
 
 impl Packer {
-    /// A pair, of which as many as `expected` may come, this one among them.
+    /// Copies one pair. `expected` is the most pairs that may still come, including this one.
     pub(crate) fn pack(&mut self, key: &[u8], value: &[u8], expected: u32) -> (Bytes, Bytes) {
         let needed = key.len() + value.len();
         if self.block.capacity() < needed {
@@ -68,7 +63,7 @@ impl Packer {
     }
 }
 
-/// Pairs on their way into an answer, and the memory they take.
+/// The pairs of a response, with their memory use.
 pub(crate) struct Answer<'a> {
     pub(crate) caller: &'a dyn Caller,
     pub(crate) pairs: Vec<KvPair>,
@@ -77,7 +72,6 @@ pub(crate) struct Answer<'a> {
 }
 
 impl<'a> Answer<'a> {
-    /// An empty one for somebody who waits.
     pub(crate) fn new(caller: &'a dyn Caller) -> Self {
         Self {
             caller,
@@ -95,7 +89,7 @@ impl<'a> Answer<'a> {
         })
     }
 
-    /// A pair that may have an error instead of its value.
+    /// Adds a pair, which may carry an error instead of a value.
     pub(crate) fn push_pair(&mut self, pair: KvPair) -> Result<(), ReadError> {
         self.bytes += size_of::<KvPair>() + pair.key.len() + pair.value.len();
         if self.bytes > ANSWER_BYTES_MAX {

@@ -1,14 +1,11 @@
-//! Which other stores are alive: each tells the others, for all its replicas that have nothing else to say.
+//! Store liveness: one heartbeat between stores replaces the Raft heartbeats of all hibernating
+//! regions.
 //!
-//! *Place*: the first worker of a store sends beats, and takes them in; all workers look before they believe in a leader that
-//! rests ([`crate::peer`], sleep).
+//! The first Raft worker sends and receives the heartbeats. Every worker consults this table before
+//! it relies on a hibernating leader. The table has one entry for each store ever heard from.
 //!
-//! *Invariants*: a beat tells that a process goes on and that its disk does not hang. It renews no lease: that takes a majority
-//! of the region.
-//!
-//! *Limits*: one entry for each store that was ever heard.
-//!
-//! *Next stop*: [`crate::store`], sleep.
+//! A heartbeat shows that the process runs and that its disk is not stalled. It renews no lease,
+//! because that needs a quorum of the region.
 
 use arc_swap::ArcSwap;
 use imbl::OrdMap;
@@ -18,35 +15,34 @@ use std::time::Duration;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::time::Moment;
 
-/// Ticks between two beats.
+/// Ticks between liveness heartbeats.
 pub const TICKS: u64 = 3;
-/// Silence after which a store counts as gone.
+/// The time without a heartbeat after which a store counts as down.
 pub const SILENT_MAX: Duration = Duration::from_secs(2);
-/// The same while somebody waits for it: some beats, and about as long as others wait for a leader's heartbeat.
+/// The shorter timeout that applies while a request waits: a few heartbeats, about one election
+/// timeout.
 pub const SILENT_MAX_ASKED: Duration = Duration::from_millis(900);
 
-/// What was heard of a store.
 #[derive(Debug)]
 struct Pulse {
     boot_id: AtomicU64,
     last: AtomicU64,
 }
 
-/// What was heard of a store, at one moment.
+/// The last heartbeat of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Beat {
-    /// Another one after each start of its process.
+    /// Changes whenever the store's process restarts.
     pub boot_id: u64,
-    /// How long ago.
+    /// The time since the heartbeat.
     pub silence: Duration,
 }
 
-/// What was heard of all other stores.
+/// The last heartbeat of every other store.
 #[derive(Debug, Default)]
 pub struct Beats(ArcSwap<OrdMap<StoreId, Arc<Pulse>>>);
 
 impl Beats {
-    /// A store is alive.
     pub fn heard(&self, store: StoreId, boot_id: u64, now: Moment) {
         if let Some(known) = self.0.load().get(&store) {
             known.boot_id.store(boot_id, Ordering::Relaxed);
@@ -60,19 +56,17 @@ impl Beats {
         self.0.rcu(|stores| stores.update(store, pulse.clone()));
     }
 
-    /// What was heard of a store; none if nothing ever was.
+    /// Returns `None` if the store has never sent a heartbeat.
     pub fn of(&self, store: StoreId, now: Moment) -> Option<Beat> {
         self.0.load().get(&store).map(|pulse| pulse.at(now))
     }
 
-    /// Likewise of all.
     pub fn all(&self, now: Moment) -> Vec<(StoreId, Beat)> {
         let stores = self.0.load();
         let all = stores.iter().map(|(store, pulse)| (*store, pulse.at(now)));
         all.collect()
     }
 
-    /// Whether a store was heard lately.
     pub fn lives(&self, store: StoreId, now: Moment) -> bool {
         self.of(store, now)
             .is_some_and(|beat| beat.silence < SILENT_MAX)

@@ -1,24 +1,22 @@
-//! The settings of the deterministic part, with their limits.
+//! Settings and limits of the storage core.
 //!
-//! *Place*: the server fills it from `region.*` and `store.*` settings; every module reads it.
-//!
-//! *Invariants*: [`Config::validate`] holds before a store opens.
-//!
-//! *Next stop*: [`crate::layout`].
+//! The server fills [`Config`] from the `region.*` and `store.*` settings, and validates it before
+//! the store opens.
 
 use crate::split::measure::Limits;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Longest key of a point request, bytes. Range bounds are exempt (clients send longer ones for "no bound").
+/// Maximum key length of a point request. Range bounds are exempt, because clients send longer ones
+/// to mean "unbounded".
 pub const KEY_BYTES_MAX: usize = 8 << 10;
-/// Bytes of keys and values in an answer above which it needs room of its own ([`crate::respond::Caller::has_room`]). A
-/// page of a scan is never cut short: clients take a short one for the region's end. Too small: large values are read one
-/// after the other; too large: a few readers take the store's memory.
+/// The response size above which a read must reserve memory. A scan page cannot be truncated
+/// instead, because clients take a short page for the end of the region. A smaller value serialises
+/// large reads; a larger one lets a few readers exhaust memory.
 pub const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// Longest time to live, seconds (about 34,000 years): keeps the sum with any clock within 64 bits.
+/// Maximum TTL in seconds (about 34,000 years). It keeps any expiry time within 64 bits.
 pub const TTL_S_MAX: u64 = 1 << 40;
-/// What packing adds to a command: entry header, versions, lengths.
+/// Allowance for the header, versions and lengths that a Raft entry adds to its commands.
 pub const ENTRY_OVERHEAD_BYTES: usize = 64 << 10;
 
 /// See [`Config::tick`].
@@ -27,63 +25,66 @@ const TICK_RANGE: RangeInclusive<Duration> = Duration::from_millis(90)..=Duratio
 /// Settings of a store's core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Most bytes of one command, and so of one Raft entry; default 8 MiB, 64 KiB to 16 MiB. Larger requests
-    /// are refused. Too small: batches fail; too large: one entry stalls its region.
+    /// Maximum size of a command, and so of a Raft entry. Default 8 MiB; 64 KiB to 16 MiB. A small
+    /// value rejects large batches; a large one lets one entry stall its region.
     pub entry_bytes_max: usize,
-    /// Bytes of commands packed into one entry before the next is begun; default 1 MiB, at most
-    /// `entry_bytes_max`. Too small: more entries; too large: coarse flow control.
+    /// Target size of an entry that batches commands. Default 1 MiB; at most `entry_bytes_max`. A
+    /// small value means more entries; a large one coarsens flow control.
     pub pack_bytes: usize,
-    /// Bytes of commands one region queues before it refuses with ServerIsBusy; default 32 MiB. Too small:
-    /// needless refusals; too large: memory under overload.
+    /// Bytes of commands that a region queues before it returns `ServerIsBusy`. Default 32 MiB. A
+    /// small value rejects needlessly; a large one uses more memory under overload.
     pub queued_bytes_max: usize,
-    /// Bytes of committed entries of one region that apply has not reached, after which its leader proposes no more;
-    /// default 32 MiB. Too small: writes wait for apply although it keeps up; too large: a leader whose apply is slow
-    /// keeps callers waiting for what is far behind in it.
+    /// Bytes of committed but unapplied entries at which a leader stops proposing. Default 32 MiB.
+    /// A small value throttles writes although apply keeps up; a large one adds latency when apply
+    /// is slow.
     pub unapplied_bytes_max: u64,
-    /// Bytes of entries that wait for apply in memory, over all regions; default 64 MiB. What comes beyond is read from
-    /// the log again. Too small: the disk is read while apply is a little behind; too large: memory while it is far.
+    /// Bytes of entries that the apply queue holds in memory across all regions; the rest are read
+    /// back from the log. Default 64 MiB. A small value causes disk reads on a slight backlog; a
+    /// large one uses more memory.
     pub apply_queue_bytes: usize,
-    /// Bytes of entries that apply writes at once, about; default 8 MiB. Too small: more writes; too large: one region
-    /// that is far behind holds up the others.
+    /// Approximate size of an apply batch. Default 8 MiB. A small value means more writes; a large
+    /// one lets a lagging region delay the others.
     pub apply_bytes: usize,
-    /// How long a request waits for a region without leader; default 1 s, at most 5 s. Too small: elections
-    /// reach clients; too large: clients' deadlines pass.
+    /// The time that a request waits for a leader. Default 1 s; at most 5 s. A small value exposes
+    /// elections to clients; a large one exceeds their deadlines.
     pub park: Duration,
-    /// Most requests parked by one region; default 4,096.
+    /// Maximum parked requests per region. Default 4,096.
     pub parked_max: usize,
-    /// Longest time between two heartbeats of a region to the placement driver; default 60 s.
+    /// Maximum interval between a region's heartbeats to PD. Default 60 s.
     pub region_heartbeat: Duration,
-    /// Most bytes of the Raft logs on disk before writes are refused with DiskFull; default 64 GiB. Logs keep what a
-    /// store lacks that is away, so this bounds the disk.
+    /// Total size of the Raft logs at which writes fail with `DiskFull`. Default 64 GiB. It bounds
+    /// the entries retained for an unavailable store.
     pub log_bytes_max: u64,
-    /// Bytes of keys and values after which a region is cut, once it has half as many again; default 256 MiB, 16 KiB
-    /// to 64 GiB. Smaller: more regions, each with its cost when idle. Larger: longer moves, fewer hands for one range.
+    /// Target region size; a region splits at 1.5 times this. Default 256 MiB; 16 KiB to 64 GiB.
+    /// Smaller regions add idle overhead; larger ones move more slowly and allow less parallelism.
     pub split_bytes: u64,
-    /// Pairs after which a region is cut, likewise; default 2.5 million, 16 or more.
+    /// Target keys per region, with the same threshold factor. Default 2.5 million; at least 16.
     pub split_keys: u64,
-    /// Entries that every replica has and that stay in the log; default 2048, 16 or more. Smaller: a store that was
-    /// away for a moment reads from disk. Larger: more disk, longer restarts.
+    /// Fully replicated entries to retain in the log. Default 2,048; at least 16. With fewer,
+    /// catching up after a short outage reads the disk; more take disk space and slow restarts.
     pub log_entries: u64,
-    /// Bytes of entries after which they leave the log whatever their number; default 32 MiB, 64 KiB or more.
+    /// Log size that triggers compaction regardless of the entry count. Default 32 MiB; at least 64
+    /// KiB.
     pub log_bytes: u64,
-    /// Entries after which a peer that lacks more than `log_entries` of them is left behind: it will be sent a snapshot
-    /// instead; default 1 million, at least `log_entries`. Smaller: short absences cost a copy of the region. Larger:
-    /// logs grow while a store is away.
+    /// Log length at which compaction stops waiting for a peer that lags by more than
+    /// `log_entries`; that peer then needs a snapshot. Default 1 million; at least `log_entries`. A
+    /// small value makes short outages cost a snapshot; a large one lets logs grow.
     pub lag_entries: u64,
-    /// Bytes of entries after which it is left behind whatever their number; default 256 MiB, at least `log_bytes`.
+    /// The same limit in bytes. Default 256 MiB; at least `log_bytes`.
     pub lag_bytes: u64,
-    /// Time after which the leader of a region compares its replicas, again and again; default 24 h, 10 s or more. Each
-    /// time all of the region is read on every store.
+    /// Interval between consistency checks, each of which reads the whole region on every replica.
+    /// Default 24 h; at least 10 s.
     pub check_interval: Duration,
-    /// Time without a request after which a region rests: its replicas say nothing to each other until somebody wants it.
-    /// Default 10 s, 100 ms or more. Too small: a quiet moment costs the next reader a round of messages; too large:
-    /// processor time for regions that nobody uses.
+    /// Idle time after which a region hibernates (`region.rest_after`). Default 10 s; at least 100
+    /// ms. With a small value, a short pause costs the next read a round trip; a large one spends
+    /// CPU on idle regions.
     pub rest_after: Duration,
-    /// Regions in one round of a worker from which on its leaders send to their slowest followers in portions; default 24, 0: never.
-    /// Too small: although there is time to spare, a follower that stands still holds writes up for a moment; too large: fewer
-    /// writes into many regions.
+    /// Regions per worker round from which leaders batch appends to their slowest follower. Default
+    /// 24; 0 disables it. With a small value, a stalled follower briefly delays writes even under
+    /// light load; a large one lowers write throughput across many regions.
     pub thrifty_from: usize,
-    /// Raft tick; default 100 ms, 90 to 150: the lease (550 ms) must be well below 8 ticks, and above 3.
+    /// The Raft tick. Default 100 ms; 90 to 150 ms, because the 550 ms lease must be above 3 ticks
+    /// and well below 8.
     pub tick: Duration,
 }
 
@@ -114,20 +115,17 @@ impl Default for Config {
     }
 }
 
-/// A setting outside its range; tell the operator.
+/// A setting that is out of range.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} = {value} is not allowed: use {allowed}")]
 pub struct ConfigError {
-    /// The setting's name.
     pub field: &'static str,
-    /// What it was set to.
     pub value: String,
-    /// What it may be set to.
     pub allowed: &'static str,
 }
 
 impl Config {
-    /// When a region is too large.
+    /// Returns the size limits for splitting.
     pub fn limits(&self) -> Limits {
         Limits {
             bytes: self.split_bytes,
@@ -135,15 +133,15 @@ impl Config {
         }
     }
 
-    /// Takes from `wanted` what may change while a store runs; returns whether anything did. The rest stays as it was at
-    /// the start, since something was built, or promised to others, with it:
+    /// Copies the settings that can change online, and returns whether any did. The others keep
+    /// their startup values:
     ///
-    /// - `entry_bytes_max`: Raft takes in entries up to it, and followers with another limit would drop what they are sent;
-    /// - `apply_queue_bytes`, `apply_bytes`: the queue of apply has its room since the start;
-    /// - `tick`: leases are judged by it, on this store and on those that follow.
+    /// - `entry_bytes_max`: a follower with a lower limit would drop the leader's entries.
+    /// - `apply_queue_bytes`, `apply_bytes`: the apply queue is sized at startup.
+    /// - `tick`: leases depend on it, on this store and on the followers.
     ///
-    /// Everything that is taken only decides when a leader proposes or sends something, how much waits, or what the placement driver
-    /// hears when: entries are applied without it, so stores may differ in it.
+    /// Online settings affect only queue limits and when a leader proposes, sends or reports. They
+    /// do not affect apply, so they may differ between stores.
     pub fn take_changeable(&mut self, wanted: &Self) -> bool {
         let before = self.clone();
         *self = Self {
@@ -276,7 +274,7 @@ impl Config {
     }
 }
 
-/// Refuses a setting that is out of range; the server's are checked by it as well.
+/// Returns an error for `field` unless `ok` is true. The server uses it for its settings too.
 pub fn check(
     ok: bool,
     field: &'static str,
@@ -304,7 +302,7 @@ mod tests {
             entry_bytes_max: 1,
             ..Config::default()
         };
-        let error = config.validate().expect_err("one byte is no entry");
+        let error = config.validate().expect_err("the entry size is too small");
         assert_eq!(
             error.to_string(),
             "region.entry_size = 1 is not allowed: use 64KiB to 16MiB"
@@ -326,6 +324,6 @@ mod tests {
             ..Config::default()
         };
         assert_eq!(config, expected);
-        assert!(!config.take_changeable(&wanted), "it has them already");
+        assert!(!config.take_changeable(&wanted), "already applied");
     }
 }

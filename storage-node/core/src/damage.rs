@@ -1,22 +1,16 @@
-//! Damaged data files: whose data lies in them, and when they may go.
+//! Recovery from corrupt SST files in the data engine.
 //!
-//! *Place*: the server looks every second and tells workers and placement driver; whoever installs and destroys replicas
-//! calls [`sweep`].
+//! 1. A read hits the corruption and returns `ServerIsBusy`.
+//! 2. Every second, the server reports the overlapping regions to the workers and PD ([`report`]).
+//! 3. Their leaders on this store transfer leadership, and PD replaces the replicas.
+//! 4. Once no live replica overlaps the file, including one that is applying a snapshot,
+//!    [`discard_files`] removes it.
 //!
-//! *A merge* can halt a replica that has no damage itself: its own log says that it applies the log of the region that
-//! becomes part of it, whose replica here has. [`named`] has both.
+//! Until then the store accepts a new replica only if it replaces existing ones. A merge can also
+//! halt an intact target replica, which has to apply the log of a corrupt source.
 //!
-//! *Life of a damaged file*: a read meets it, and is answered "busy" → [`look`] names the regions that may have data in it
-//! → their leaders here hand over, the placement driver puts their replicas elsewhere → none lives here any more →
-//! [`sweep`] takes the file away → replicas may come here again.
-//!
-//! *Invariants*: a file is taken away only while no replica that lives, or is being installed, has keys between its first
-//! and its last one. No new replica comes while a damaged file is there, but one that takes the place of others here.
-//!
-//! *Limits and failure*: the store's own records cannot be had elsewhere: damage in them stops the node. The Raft logs are
-//! another matter (`ARCHITECTURE.md`, How data would be lost).
-//!
-//! *Next stop*: `engine`.
+//! The store's metadata is not replicated, so corruption in it stops the node. Raft log corruption
+//! is detected by the log engine.
 
 use crate::layout::META;
 use crate::planted::{self, Planted};
@@ -28,16 +22,14 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::{PeerState, RegionRecord};
 
-/// What is damaged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Damage {
-    /// The files.
     pub files: Vec<DamagedFile>,
-    /// Regions whose replica here may have data in one of them.
+    /// Regions whose local replica overlaps one of the files.
     pub regions: BTreeSet<RegionId>,
 }
 
-/// Looks what is damaged. An error stops the node.
+/// Finds the corrupt files and the regions that they overlap. An error is fatal for the node.
 pub fn look(kv: &dyn Engine) -> Result<Damage, StoreError> {
     let files = kv.damaged()?;
     if files.is_empty() {
@@ -45,7 +37,7 @@ pub fn look(kv: &dyn Engine) -> Result<Damage, StoreError> {
     }
     if let Some(file) = files.iter().find(|file| file.family == META) {
         let reason =
-            "the store's own records are in it: empty the directory and let the store begin anew";
+            "the file holds store metadata; empty the data directory and restart as a new store";
         return Err(StoreError::Engine(Error::Corrupt {
             place: file.name.clone(),
             reason: reason.to_owned(),
@@ -61,8 +53,7 @@ pub fn look(kv: &dyn Engine) -> Result<Damage, StoreError> {
     Ok(Damage { files, regions })
 }
 
-/// What the placement driver is told: regions whose replica here has to be replaced, those included that apply nothing
-/// any more.
+/// Returns the replicas that PD must replace: those from [`find`], and those that have halted.
 pub fn named(kv: &dyn Engine, directory: &Directory) -> Result<Damage, StoreError> {
     let mut damage = look(kv)?;
     let halted = directory.halted();
@@ -70,14 +61,14 @@ pub fn named(kv: &dyn Engine, directory: &Directory) -> Result<Damage, StoreErro
     Ok(damage)
 }
 
-/// Takes damaged files away that nobody needs; those that stay although nobody does, of which `kept` were found out
-/// before. Not beside an installation.
+/// Discards the corrupt files if no replica needs them, and returns those that the engine cannot
+/// remove. `kept` is the previous result. Must not run concurrently with snapshot installation.
 pub fn sweep(kv: &dyn Engine, kept: &[DamagedFile]) -> Result<Vec<DamagedFile>, StoreError> {
     let Damage { files, regions } = look(kv)?;
     let mut stay = Vec::new();
     if regions.is_empty() || planted::is(Planted::DamagedFileDiscardedEarly) {
         if files.iter().any(|file| !kept.contains(file)) {
-            // A table goes at once and for good: so must be what says that nobody lives in it.
+            // Deleting a file is immediately durable, so the tombstones must be durable first.
             kv.sync()?;
         }
         for file in files {

@@ -1,25 +1,18 @@
-//! How much room a store has on its disk.
+//! Free disk space levels, which the server measures and passes to the workers and the dispatcher.
 //!
-//! *Place*: the server looks and tells the workers ([`crate::message::Input::DiskSpace`]) and, for those who write,
-//! [`crate::front::Front`].
-//!
-//! *Life of a disk that fills*: [`DiskSpace::Plenty`] → [`DiskSpace::Scarce`]: writes are refused, leadership goes to other stores,
-//! snapshots are refused; what other leaders send is still written, from the reserve → [`DiskSpace::None`]: that is dropped
-//! too, as if the network had lost it. Votes and hard states are small and go on. Each step ends when there is room again.
-//!
-//! *Limits and failure*: what is written between two looks comes out of the reserve as well. A disk that is used up all the
-//! same fails a write, and the process begins again when there is room.
-//!
-//! *Next stop*: the peer's `handover`.
+//! Writes between two measurements also come out of the reserve. If the disk fills up anyway, a
+//! write fails and the process restarts once there is space.
 
-/// Room on the disk.
+/// The free space level. Its restrictions end as soon as space is available again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskSpace {
-    /// More than the reserve.
+    /// More than the reserve is free.
     #[default]
     Plenty,
-    /// The reserve is touched.
+    /// The reserve is in use. The store rejects writes and snapshots and transfers leadership away,
+    /// but still appends entries from other leaders.
     Scarce,
-    /// Most of the reserve is gone.
+    /// Most of the reserve is used. Appends are dropped as if the network had lost them. Votes and
+    /// hard states are small and are still written.
     None,
 }

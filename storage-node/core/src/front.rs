@@ -1,15 +1,11 @@
-//! The door of a store: what a request needs, decided without the worker.
+//! The request dispatcher, the entry point of a store.
 //!
-//! *Place*: gRPC services (one call or one command of a frame) → [`Front::submit`] → answered at once, read
-//! here under the lease, or sent to the worker of its region.
+//! [`Dispatcher::submit`] validates a request on the service thread. It then responds directly,
+//! starts a lease read, schedules a transactional command, or routes the request to its region's
+//! Raft worker.
 //!
-//! *Life of a request*: known kind? → sizes and names → a write becomes a command, a read gets a policy.
-//!
-//! *Invariants*: whatever comes in is answered exactly once, by whoever holds its [`Responder`] last.
-//!
-//! *Limits*: a write is at most one entry; larger ones get RaftEntryTooLarge.
-//!
-//! *Next stop*: [`crate::raw::write`], then [`crate::store`].
+//! Every request gets exactly one response, from the last owner of its [`Responder`]. A write must
+//! fit into one Raft entry, or it fails with `RaftEntryTooLarge`.
 
 use crate::config::Config;
 use crate::message::Input;
@@ -46,79 +42,68 @@ use yadkv_proto::yadkvpb::command::Operation;
 /// Lowest slow score: healthy.
 const SLOW_SCORE_HEALTHY: i32 = 1;
 
-/// What every service thread shares.
+/// The state that all service threads share.
 #[derive(Debug)]
 pub struct Front {
-    /// The cluster that this store belongs to.
     pub cluster: ClusterId,
-    /// This store.
     pub store: StoreId,
-    /// Its replicas.
     pub directory: Arc<Directory>,
-    /// Limits, as they were at the start: of those that may change while the store runs none is read here.
+    /// The settings at startup. The dispatcher reads none that can change online.
     pub config: Config,
     /// Set by the server while the Raft logs are over [`Config::log_bytes_max`] or the disk is nearly full.
     pub log_full: AtomicBool,
-    /// Workers that wait for their disk.
+    /// Detects a stalled disk.
     pub writes: Writes,
-    /// Who judges transactional commands.
     pub judges: Arc<dyn Judges>,
-    /// The kinds of log entries that every store of the cluster can apply (`release::ENTRIES` of `proto`); 0 while the
-    /// placement driver has not told.
+    /// The log entry level that every store can apply (`release::ENTRIES` in `proto`), or 0 until
+    /// PD has reported it.
     pub entries: AtomicU32,
-    /// Who the V1 key space belongs to.
     pub v1: V1,
-    /// How late it is.
     pub present: Present,
 }
 
-/// From this level on there are transactions.
+/// The log entry level that introduced transactions.
 const TRANSACT: u32 = 2;
 
 // ANCHOR: next
-/// What the caller of [`Front::submit`] does next.
+/// The next step for the caller of [`Dispatcher::submit`].
 #[derive(Debug)]
 pub enum Next {
-    /// Nothing: it is answered.
+    /// Nothing: the request has been answered or scheduled.
     Answered,
-    /// Evaluate, confirm and answer; if it cannot be confirmed, [`ReadTask`] goes to the worker.
+    /// Evaluate the read, confirm the lease and respond. If the lease is not valid, send the
+    /// [`ReadTask`] to the worker.
     Read(LeaseRead, ReadTask),
-    /// Hand to the worker that owns the region; if its inbox is full, [`Input::refuse_busy`].
+    /// Send the input to the region's worker, or call [`Input::reject_busy`] if its inbox is full.
     Send(RegionId, Input),
-    /// Ask the placement driver, and submit the request again.
+    /// Query PD, then submit the request again.
     Ask(Box<Question>),
 }
 // ANCHOR_END: next
 
-/// What only the placement driver knows.
+/// Information that a request needs from PD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum About {
-    /// Who owns the V1 key space: this one is about to write there.
+    /// The owner of the V1 key space, which the request claims for this kind of client.
     V1(V1Owner),
-    /// Whether a timestamp was given out already.
+    /// Confirmation that this timestamp is not in the future.
     Time(u64),
-    /// How late it is, for a region that may commit in one round trip from then on.
+    /// A timestamp to sync `max_ts`, which enables 1PC and async commit.
     Reads(Office),
 }
 
-/// A region that this replica leads.
+/// Leadership of one region in one term and epoch version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Office {
-    /// Which.
     pub region: RegionId,
-    /// Its borders are those of this version.
     pub version: u64,
-    /// Since when.
     pub term: Term,
 }
 
-/// A request that waits until something is known.
+/// A request that waits for a PD lookup.
 pub struct Question {
-    /// What it is.
     pub about: About,
-    /// The request.
     pub request: StoreRequest,
-    /// Who waits for it.
     pub reply: Reply,
 }
 
@@ -126,7 +111,7 @@ impl fmt::Debug for Question {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             formatter,
-            "Question({:?}, {})",
+            "PendingLookup({:?}, {})",
             self.about,
             self.request.name()
         )
@@ -134,7 +119,7 @@ impl fmt::Debug for Question {
 }
 
 impl Front {
-    /// Takes a request in.
+    /// Validates and routes a request.
     pub fn submit(&self, request: StoreRequest, reply: Reply, now: Now) -> Next {
         let Some((kind, context)) = describe(&request) else {
             reply.answer(self.answer(&request));
@@ -181,7 +166,7 @@ impl Front {
         }
     }
 
-    /// The office in which a transaction is to be committed in one round trip, if it cannot be told yet when.
+    /// Returns the leadership whose `max_ts` must be synced before this request can run, if any.
     fn unsynced(&self, request: &StoreRequest) -> Option<Office> {
         let StoreRequest::KvPrewrite(prewrite) = request else {
             return None;
@@ -200,13 +185,13 @@ impl Front {
         })
     }
 
-    /// Whether nobody has to ask for an office any more: it is over, or the answer is here.
+    /// Returns whether `max_ts` is synced or the leadership has ended.
     pub fn is_synced(&self, office: &Office) -> bool {
         self.held(office)
             .is_none_or(|view| view.horizon().is_synced(office.term))
     }
 
-    /// A timestamp came that was asked for in an office.
+    /// Syncs `max_ts` with a timestamp that was requested during this leadership.
     pub fn sync(&self, office: &Office, ts: u64) {
         if let Some(view) = self.held(office) {
             view.horizon().sync(office.term, ts);
@@ -218,7 +203,8 @@ impl Front {
         (view.version() == office.version && view.leads(office.term)).then_some(view)
     }
 
-    /// Refuses a request that there is no room for; those without a region need none.
+    /// Rejects a request that was not admitted. A request without a region needs no admission and
+    /// is answered normally.
     pub fn refuse(&self, request: &StoreRequest, reply: Reply, error: errorpb::Error) {
         reply.answer(match describe(request) {
             Some((kind, _)) => kind.refused(error),
@@ -226,7 +212,7 @@ impl Front {
         });
     }
 
-    /// Says what is wrong with a request.
+    /// Responds that the request is invalid.
     pub fn deny(&self, request: &StoreRequest, reply: Reply, reason: String) {
         reply.answer(match describe(request) {
             Some((kind, _)) => kind.invalid(reason),
@@ -253,12 +239,12 @@ impl Front {
         }
     }
 
-    /// Takes a read in that no lease confirms: the worker has to.
+    /// Routes a read without a valid lease to the worker.
     pub fn read_index(&self, task: ReadTask, now: Moment) -> Next {
         let context = describe(&task.request).map_or(&*NO_CONTEXT, |(_, context)| context);
         let region = RegionId(context.region_id);
         if self.writes.hang(now) {
-            // Another one leads by now, or soon.
+            // Another peer is, or soon will be, the leader.
             task.responder.refuse(refusal::not_leader(region, None));
             return Next::Answered;
         }
@@ -296,7 +282,7 @@ impl Front {
         }
         let region = RegionId(context.region_id);
         if self.writes.hang(now.moment) {
-            // Another one leads by now, or soon.
+            // Another peer is, or soon will be, the leader.
             responder.refuse(refusal::not_leader(region, None));
             return Next::Answered;
         }
@@ -317,7 +303,6 @@ impl Front {
         )
     }
 
-    /// A transactional command: judged by what is stored, then written.
     fn submit_judged(&self, request: StoreRequest, responder: Responder, now: Now) -> Next {
         let context = describe(&request).map_or(&*NO_CONTEXT, |(_, context)| context);
         if let Err(invalid) = keys::check_api(context) {
@@ -326,11 +311,12 @@ impl Front {
         }
         let region = RegionId(context.region_id);
         if self.entries.load(Ordering::Relaxed) < TRANSACT {
-            let reason = "transactions wait until every store of the cluster runs this release";
+            let reason = "transactions are unavailable until every store runs this release";
             responder.refuse(refusal::busy(reason));
             return Next::Answered;
         }
-        // What ends a transaction lets others go on, and frees room later.
+        // Commands that end a transaction stay allowed: they unblock others and eventually free
+        // space.
         let locks = matches!(responder.kind(), Kind::KvPrewrite | Kind::KvPessimisticLock);
         if locks && self.log_full.load(Ordering::Relaxed) {
             responder.refuse(self.full(region));
@@ -345,7 +331,7 @@ impl Front {
             return destroy_range(delete, &view, responder, now.moment);
         }
         if !is_right {
-            // The worker checks leadership before the epoch, as callers expect.
+            // The worker checks leadership before the epoch, as clients expect.
             let arrived = now.moment;
             let task = ReadTask {
                 request,
@@ -365,7 +351,7 @@ impl Front {
         }
     }
 
-    /// A command of which the worker has found out that it is to be judged here.
+    /// Rebuilds a transactional command after the worker has confirmed leadership for it.
     pub fn judging(&self, read: ConfirmedRead, now: Moment) -> Box<Judging> {
         let ConfirmedRead {
             view,
@@ -377,26 +363,27 @@ impl Front {
         Box::new(judging.confirmed())
     }
 
-    /// What a write is told while there is no room: callers stay with a store that is full, so only the leader is.
+    /// Returns the error for a write to a full disk. Clients retry `DiskFull` on the same store, so
+    /// only the leader returns it.
     fn full(&self, region: RegionId) -> errorpb::Error {
         let Some(view) = self.directory.get(region) else {
             return refusal::region_not_found(region.0);
         };
         match view.leader() {
             Some(leader) if leader.id == view.peer().id => {
-                refusal::disk_full(self.store, "the disk or store.log_size is used up")
+                refusal::disk_full(self.store, "the disk is full or store.log_size is reached")
             }
             leader => refusal::not_leader(region, leader),
         }
     }
 
-    /// Requests without a region.
+    /// Answers a request that is not addressed to a region.
     fn answer(&self, request: &StoreRequest) -> StoreResponse {
         match request {
-            // Servers do it region by region, before they come here.
+            // The server splits this request by region before it reaches the dispatcher.
             StoreRequest::UnsafeDestroyRange(_) => {
                 StoreResponse::UnsafeDestroyRange(UnsafeDestroyRangeResponse {
-                    error: "a store alone cannot destroy a range: delete it".into(),
+                    error: "a single store cannot destroy a range; use KvDeleteRange".into(),
                     ..Default::default()
                 })
             }
@@ -410,14 +397,14 @@ impl Front {
                     }),
                 })
             }
-            // No resolved timestamp is kept: 0 tells the caller to read from the leader.
+            // No safe timestamp is tracked. 0 makes the client read from the leader.
             _ => StoreResponse::GetStoreSafeTs(StoreSafeTsResponse { safe_ts: 0 }),
         }
     }
 }
 
-/// Everything in a range of transactional keys goes, whatever its time. What is judged meanwhile may rest on what goes: it is
-/// refused.
+/// Deletes all versions and locks in a range. Commands that are evaluated meanwhile could depend on
+/// the deleted data, so they are rejected.
 fn destroy_range(
     mut delete: DeleteRangeRequest,
     view: &Arc<RegionView>,
@@ -450,7 +437,8 @@ fn destroy_range(
     Next::Send(view.id(), Input::Write(task))
 }
 
-/// Keys become borders: raw V1 keys are stored as they are, all others encoded. The rest is for the worker.
+/// Converts split keys to stored form: raw V1 keys stay as they are, all others are encoded. The
+/// worker validates them.
 #[allow(deprecated, reason = "old clients name one key")]
 fn submit_split(mut split: SplitRegionRequest, responder: Responder) -> Next {
     let keys = match split.split_keys.is_empty() {

@@ -1,14 +1,8 @@
-//! What people may see of replicas: the question, and what is answered.
+//! Replica status for the HTTP status endpoints.
 //!
-//! *Place*: the server's status port asks with [`crate::message::Input::Inspect`]; the worker answers with what its peers
-//! tell of themselves.
-//!
-//! *Types to know*: [`Inspection`] asks, [`Replica`] is the answer; a leader also tells of its [`Follower`]s.
-//!
-//! *Limits and failure*: at most [`INSPECTED_MAX`] replicas a question, so that nobody else waits for long; the answer
-//! must not block. Whose question is dropped hears so by its reply being dropped.
-//!
-//! *Next stop*: the server's status port.
+//! The server sends an [`Inspection`] to a worker, which replies with up to [`INSPECTED_MAX`]
+//! replicas so that it is not held up for long. If the request is dropped, the server notices
+//! because the callback is dropped.
 
 use crate::split::measure::Amount;
 use std::ops::Add;
@@ -17,51 +11,43 @@ use yadkv_consensus::{Replication, Role};
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
 use yadkv_proto::metapb;
 
-/// One replica at one moment.
+/// The status of one replica.
 #[derive(Clone, Debug)]
 pub struct Replica {
-    /// The descriptor that it has applied.
+    /// The applied descriptor.
     pub region: metapb::Region,
-    /// Itself.
     pub peer: metapb::Peer,
-    /// What it is.
     pub role: Role,
-    /// Its term.
     pub term: Term,
-    /// Whom it takes for the leader; itself if it leads.
+    /// The known leader, which may be this peer.
     pub leader: Option<PeerId>,
-    /// Known to be committed.
     pub commit: Index,
-    /// Applied.
     pub applied: Index,
-    /// First position of its log.
+    /// The first log index.
     pub first: Index,
-    /// Last position of its log.
+    /// The last log index.
     pub last: Index,
-    /// The region that it waits to become part of.
+    /// The target of a prepared merge.
     pub waits_for: Option<RegionId>,
-    /// Nobody uses the region: its replicas say nothing to each other until somebody does.
     pub rests: bool,
-    /// Who waits for it.
     pub waiting: Waiting,
-    /// How large the region is, about; of the leader, if it knows.
+    /// The approximate region size, if this peer is the leader and knows it.
     pub size: Option<Amount>,
-    /// The other members; known to the leader.
+    /// The other peers. Only a leader fills this in.
     pub followers: Vec<Follower>,
 }
 
-/// Callers that wait for a replica.
+/// Counts of the requests that wait on a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Waiting {
     /// Writes to be proposed.
     pub queued: usize,
-    /// Their bytes.
     pub queued_bytes: usize,
     /// Entries proposed and not committed.
     pub proposed: usize,
     /// Reads to be confirmed or served.
     pub reads: usize,
-    /// Requests for a leader, or for the end of a merge.
+    /// Requests that wait for a leader or for the end of a merge.
     pub parked: usize,
 }
 
@@ -79,35 +65,30 @@ impl Add for Waiting {
     }
 }
 
-/// Another member, as its leader sees it.
+/// The leader's view of another peer.
 #[derive(Clone, Copy, Debug)]
 pub struct Follower {
-    /// The member.
     pub peer: metapb::Peer,
-    /// What it has on its disk.
+    /// The highest index that the peer has persisted.
     pub matched: Index,
-    /// How it is sent entries.
     pub replication: Replication,
-    /// Since when nothing was heard of it.
+    /// The time since its last message.
     pub silence: Duration,
-    /// Since when a snapshot is on its way to it.
+    /// The age of the snapshot in flight to it.
     pub snapshot: Option<Duration>,
 }
 
-/// Replicas in one answer: about a third of a millisecond of the worker's time.
+/// Maximum replicas per reply: about 0.3 ms of worker time.
 pub const INSPECTED_MAX: usize = 256;
 
-/// A replica, as far as there is something to see.
 #[derive(Clone, Debug)]
 pub enum Inspected {
-    /// It takes part.
     Lives(Box<Replica>),
-    /// It is being installed or destroyed.
+    /// The replica is applying a snapshot or being destroyed.
     Moves(RegionId),
 }
 
 impl Inspected {
-    /// Its region.
     pub fn region(&self) -> RegionId {
         match self {
             Self::Lives(replica) => RegionId(replica.region.id),
@@ -116,16 +97,15 @@ impl Inspected {
     }
 }
 
-/// Where the answer goes, replicas in the order of their regions. Must not block.
+/// Receives the replicas in order of region id. Must not block.
 pub type InspectionReply = Box<dyn FnOnce(Vec<Inspected>) + Send>;
 
-/// Somebody wants to see replicas.
+/// A request for one page of replica statuses.
 pub struct Inspection {
     /// The first region.
     pub from: RegionId,
-    /// How many; at most [`INSPECTED_MAX`].
+    /// At most [`INSPECTED_MAX`].
     pub limit: usize,
-    /// Who asks.
     pub reply: InspectionReply,
 }
 

@@ -1,22 +1,19 @@
-//! Where everything lies in the data engine (`kv/`).
+//! The key layout of the data engine (`kv/`).
 //!
-//! | family | key | value |
+//! | column family | key | value |
 //! |---|---|---|
 //! | `raw` | a raw V1 key as it is | raw value |
-//! | `raw2` | the memcomparable form of a V2 key (prefix included) | raw value |
-//! | `default`, `lock`, `write` | transactional data: [`crate::txn::record`] | |
+//! | `raw2` | the memcomparable form of a V2 key, including its prefix | raw value |
+//! | `default`, `lock`, `write` | see [`crate::mvcc::format`] | |
 //! | `meta` | `01` | `StoreRecord` |
 //! | `meta` | `02`, region id (8 bytes, big endian), `01` | `RegionRecord` |
 //! | `meta` | `02`, region id, `02` | `AppliedRecord` |
+//! | `meta` | `03` | `V1Record` |
 //!
-//! Raw value: one flag byte, then (flag 1) the expiry in milliseconds since the epoch, 8 bytes big endian,
-//! then the value.
+//! A raw value is one flag byte, then (if the flag is 1) the expiry in Unix milliseconds as 8
+//! big-endian bytes, then the value.
 //!
-//! *Place*: apply writes it, reads and recovery read it.
-//!
-//! *Invariants*: every record starts with its format version; golden tests pin the bytes.
-//!
-//! *Next stop*: [`crate::view`].
+//! Every record starts with its format version. Golden tests pin the bytes.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -36,15 +33,15 @@ pub const DEFAULT: Family = Family(2);
 pub const LOCK: Family = Family(3);
 /// Transactional commit records.
 pub const WRITE: Family = Family(4);
-/// The store's own records.
+/// Store and region metadata.
 pub const META: Family = Family(5);
-/// Names of the families, in the order of their numbers.
+/// Column family names, indexed by number.
 pub const FAMILIES: [&str; 6] = ["raw", "raw2", "default", "lock", "write", "meta"];
 
-/// Families that hold what belongs to regions.
+/// The column families that hold region data.
 pub const DATA: [Family; 5] = [RAW, RAW2, DEFAULT, LOCK, WRITE];
 
-/// Families of transactions; [`crate::txn::record`] says what is in them.
+/// The column families of [`crate::mvcc::format`].
 pub const TRANSACTIONAL: [Family; 3] = [DEFAULT, LOCK, WRITE];
 
 /// Format of every record.
@@ -62,20 +59,17 @@ const FLAG_EXPIRES: u8 = 1;
 /// A record that cannot be read; the store must not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// The bytes are not the record.
     #[error("{place}: {reason}")]
     Malformed {
-        /// Family and key.
+        /// The column family and key.
         place: String,
-        /// What is wrong.
         reason: String,
     },
     /// Written by a later release: upgrade first.
     #[error("{place}: format {format} is newer than this release reads (1)")]
     TooNew {
-        /// Family and key.
+        /// The column family and key.
         place: String,
-        /// The format found.
         format: u32,
     },
 }
@@ -136,7 +130,7 @@ pub fn region_record(region: &Region, peer: Peer, state: PeerState) -> Bytes {
     .into()
 }
 
-/// Whether a record is of a replica that answers: not of one that was destroyed, or is being installed.
+/// Returns whether the replica is neither destroyed nor applying a snapshot.
 pub fn lives(record: &RegionRecord) -> bool {
     matches!(record.state(), PeerState::Normal | PeerState::Merging)
 }
@@ -147,19 +141,17 @@ pub const REGION_KEYS: (&[u8], &[u8]) = (&[REGION_PREFIX], &[REGION_PREFIX + 1])
 /// A raw value as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RawValue {
-    /// What the caller stored.
     pub value: Bytes,
-    /// Milliseconds since the epoch from which on the value is gone; `None` never.
+    /// The expiry in Unix milliseconds, or `None` without a TTL.
     pub expires_ms: Option<u64>,
 }
 
 impl RawValue {
-    /// The stored form.
     pub fn encode(value: &[u8], expires_ms: Option<u64>) -> Bytes {
         Self::stored(Bytes::copy_from_slice(value), expires_ms).joined()
     }
 
-    /// The same without a copy.
+    /// Encodes a value without copying it.
     pub fn stored(value: Bytes, expires_ms: Option<u64>) -> Value {
         let Some(expires_ms) = expires_ms else {
             return Value::behind(&[0], value);
@@ -169,11 +161,10 @@ impl RawValue {
         Value::behind(&head, value)
     }
 
-    /// Reads the stored form.
     pub fn decode(mut stored: Bytes) -> Result<Self, RecordError> {
         let (value, expires_ms) = Self::look(&stored)?;
         let before = stored.len() - value.len();
-        // Unlike a slice of it, what is left needs no count of who shares it.
+        // Unlike `slice`, `advance` needs no reference count.
         stored.advance(before);
         Ok(Self {
             value: stored,
@@ -181,7 +172,7 @@ impl RawValue {
         })
     }
 
-    /// The parts of the stored form, where they are.
+    /// Returns the value and expiry of the stored form without copying.
     pub fn look(stored: &[u8]) -> Result<(&[u8], Option<u64>), RecordError> {
         let malformed = |reason: &str| RecordError::Malformed {
             place: "raw value".into(),
@@ -200,20 +191,19 @@ impl RawValue {
         }
     }
 
-    /// Whether the value is visible under a region clock.
+    /// Returns whether the value has not expired at the given region clock.
     pub fn is_live(&self, clock_ms: u64) -> bool {
         is_live(self.expires_ms, clock_ms)
     }
 }
 
-/// Whether what expires at some time is visible under a region clock.
+/// Returns whether an expiry is still ahead of the region clock.
 pub fn is_live(expires_ms: Option<u64>, clock_ms: u64) -> bool {
     expires_ms.is_none_or(|expires| expires > clock_ms)
 }
 
 /// A record with a format version.
 pub trait Record: Message + Default {
-    /// The version it carries.
     fn format(&self) -> u32;
 }
 
@@ -233,7 +223,7 @@ pub fn load<T: Record>(engine: &dyn Engine, key: &[u8]) -> Result<Option<T>, Loa
         .map_err(LoadError::from)
 }
 
-/// Reads a record from its bytes; `key` names the place in an error.
+/// Decodes a record. `key` is used only in error messages.
 pub fn parse<T: Record>(key: &[u8], bytes: Bytes) -> Result<T, RecordError> {
     let place = format!("kv family meta, key {key:02x?}");
     let record = T::decode(bytes).map_err(|error| RecordError::Malformed {
@@ -250,13 +240,11 @@ pub fn parse<T: Record>(key: &[u8], bytes: Bytes) -> Result<T, RecordError> {
     }
 }
 
-/// Why a record could not be loaded; the store must not start.
+/// A failure to load a record. The store must not start.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The engine failed.
     #[error(transparent)]
     Engine(#[from] yadkv_engine::Error),
-    /// The record is bad.
     #[error(transparent)]
     Record(#[from] RecordError),
 }

@@ -1,31 +1,41 @@
-//! The deterministic part of a storage node: many Raft groups over two engines, and the raw and transactional commands.
+//! The deterministic core of a storage node: Multi-Raft over a log engine and a data engine, with
+//! raw and transactional commands.
 //!
-//! *Place*: `storage-node/server` wraps it with threads, sockets and clocks; the simulation wraps it with an
-//! event queue. Both call the same functions in the same order.
+//! The crate has no threads, sockets or clocks. The server and the simulation supply them, and call
+//! the same functions in the same order.
 //!
-//! *Types to know*: [`front::Front`] decides what a request needs, [`store::Worker`] owns the replicas of its
-//! regions, [`apply::Applier`] turns committed entries into data, [`view::Directory`] is what readers may see
-//! of a region without asking its worker.
+//! # Layers
 //!
-//! *Life of a put*:
-//! ```text
-//! request → front (validate, build a command) → worker.handle (check, queue)
-//!   → worker.round (pack, propose, one batch for all touched regions) → [log write + fsync]
-//!   → worker.persisted (messages) → worker.round (committed entries) → applier.prepare → [kv write]
-//!   → prepared.finish (clock, replies) → worker.handle(Applied)
-//! ```
-//! The steps in brackets are done by the caller, between the calls.
+//! Each module uses only those in lower rows.
 //!
-//! *Life of a get*: [`read::LeaseRead`] without the worker, or through ReadIndex by the worker.
+//! | module | purpose |
+//! |---|---|
+//! | [`dispatch`] | validates and routes requests; start reading here |
+//! | [`txn`] | Percolator commands, their scheduler, deadlock reports and GC |
+//! | [`raftstore`] | Raft workers, peers, apply, lease reads, snapshots, split and merge |
+//! | [`raw`], [`mvcc`] | the two data models, evaluated on engine snapshots |
+//! | [`health`] | corruption, disk space and disk stalls |
+//! | [`region`] | region state that threads share, and the key layout |
+//! | [`request`] | responders, read results and region errors |
+//! | [`config`], [`planted`] | settings and queue bounds; injected bugs |
 //!
-//! *Invariants*: data and applied index change in one batch; a delegate is published only after an entry of
-//! its own term was applied; replies leave after the write they describe.
+//! # Write path
 //!
-//! *Limits and failure*: every queue has a bound in [`config::Config`]; an engine error is final for the node.
+//! 1. [`dispatch::Dispatcher`] validates a put and builds its command.
+//! 2. [`raftstore::worker::Worker`] queues it in `handle`. Its `round` proposes the queued commands
+//!    and returns one log batch for all touched regions.
+//! 3. The driver writes and syncs that batch and calls `persisted`. A later `round` yields the
+//!    committed entries.
+//! 4. [`raftstore::apply::Applier`] prepares one batch with both the data and the applied index,
+//!    and the driver writes it.
+//! 5. Only then does `finish` advance the region clock and respond. The worker receives the
+//!    progress as `Input::Applied`.
 //!
-//! *Next stop*: [`front`].
+//! Reads bypass the worker while the leader holds a lease, and use ReadIndex otherwise
+//! ([`raftstore::read`]). A failed engine write is fatal for the node.
 
-// Region errors are wire messages with one field a variant: large, rare, and moved a few times at most.
+// Region errors are protobuf messages with one field per variant. They are large, but rare and
+// seldom moved.
 #![allow(clippy::result_large_err, clippy::large_enum_variant)]
 
 pub mod answer;

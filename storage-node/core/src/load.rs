@@ -1,11 +1,8 @@
-//! What a region has to read, and where: counted by everybody who reads it, told by its leader.
+//! Read load counters and key samples of a region.
 //!
-//! *Place*: [`crate::read`] counts; [`crate::peer`] puts the sum into heartbeats, and asks for [`Span`]s when the placement
-//! driver wants the region cut because of its work.
-//!
-//! *Limits*: two additions a read; [`SPANS_MAX`] spans while they are wanted, each of two keys.
-//!
-//! *Next stop*: [`crate::split::busy`].
+//! Each read adds to two counters, which the leader reports in its PD heartbeats. When PD requests
+//! a load-based split, the region also samples key [`Span`]s for
+//! [`crate::raftstore::split::load_split`].
 
 use crate::raw::keys::KeySpace;
 use crate::txn::keys;
@@ -15,22 +12,19 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::{Context, KvPair};
 
-/// One in so many keys read, or commands written, leaves its span while they are wanted.
+/// While sampling, one span is taken per this many keys read or commands written.
 pub const EACH: u64 = 64;
-/// Spans that tell enough.
+/// The sample size.
 pub const SPANS_MAX: usize = 128;
 
-/// The first and the last stored key that a request found.
+/// The first and last stored key of a request, both inclusive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// The first.
     pub first: Bytes,
-    /// The last; the first once more if there is one only.
     pub last: Bytes,
 }
 
 impl Span {
-    /// One key.
     pub fn of(key: Bytes) -> Self {
         Self {
             first: key.clone(),
@@ -39,7 +33,8 @@ impl Span {
     }
 }
 
-/// On a line of its own: whoever reads changes it, and all others look at what lies beside.
+/// The counters have their own cache line, because every read writes them and loads the
+/// neighbouring fields.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct Reads {
@@ -65,24 +60,22 @@ impl Reads {
         }
     }
 
-    /// All that was read since the replica was opened: keys looked up, and bytes found.
+    /// Returns the keys looked up and the bytes returned since the replica was opened.
     pub fn sum(&self) -> (u64, u64) {
         let keys = self.keys.load(Ordering::Relaxed);
         (keys, self.bytes.load(Ordering::Relaxed))
     }
 
-    /// Begins to collect spans.
     pub fn want(&self) {
         self.spans().clear();
         self.wanted.store(true, Ordering::Relaxed);
     }
 
-    /// Whether there are as many as are wanted.
     pub fn are_enough(&self) -> bool {
         self.spans().len() >= SPANS_MAX
     }
 
-    /// Adds a span, unless there are enough.
+    /// Adds a span unless the sample is full.
     pub fn add(&self, span: Span) {
         let mut spans = self.spans();
         if spans.len() < SPANS_MAX {
@@ -90,7 +83,7 @@ impl Reads {
         }
     }
 
-    /// Ends that, and gives what there is.
+    /// Stops sampling and returns the sample.
     pub fn take(&self) -> Vec<Span> {
         self.wanted.store(false, Ordering::Relaxed);
         std::mem::take(&mut self.spans())
@@ -101,7 +94,7 @@ impl Reads {
     }
 }
 
-/// What a read has cost: keys that were looked up, and the bytes of what was found.
+/// Returns the number of keys that a read looked up and the bytes that it found.
 fn size(request: &StoreRequest, answer: &StoreResponse) -> (u64, u64) {
     let pairs = |looks: usize, pairs: &[KvPair]| {
         let bytes = pairs.iter().map(|pair| pair.key.len() + pair.value.len());
@@ -127,7 +120,8 @@ fn size(request: &StoreRequest, answer: &StoreResponse) -> (u64, u64) {
     (count as u64, bytes as u64)
 }
 
-/// What a read has found; none if that was nothing: nobody needs a border at keys that do not exist.
+/// Returns the span that a read found. Missing keys yield `None`, because splitting at them does
+/// not help.
 fn span(request: &StoreRequest, answer: &StoreResponse) -> Option<Span> {
     let raw = |context: &Option<Box<Context>>, cf: &str, key: &Bytes| {
         let space = KeySpace::of(context.as_deref()?, cf).ok()?;
@@ -141,7 +135,7 @@ fn span(request: &StoreRequest, answer: &StoreResponse) -> Option<Span> {
         let (first, last) = (first.clone().min(last.clone()), first.max(last));
         Some(Span { first, last })
     };
-    // Keys of one batch lie anywhere: one of them stands for all.
+    // The keys of a batch are scattered, so one of them represents it.
     let middle = |pairs: &[KvPair], stored: &dyn Fn(&Bytes) -> Option<Bytes>| {
         let pair = pairs.get(pairs.len() / 2)?;
         stored(&pair.key).map(Span::of)

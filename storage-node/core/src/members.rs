@@ -1,21 +1,19 @@
-//! Members of a region: what its descriptor means to Raft, and what a change makes of it.
+//! Membership changes (conf changes), as pure functions on a region descriptor.
 //!
-//! *Place*: a peer judges a change with [`next`] before it proposes it, apply judges it again; [`of`] is what a
-//! replica's node is opened with.
+//! The leader validates a change with [`apply`] before proposing it, and every replica computes the
+//! same result when it applies the entry. Adding a learner, promoting one and removing a peer are
+//! simple changes. A demotion, or several changes together, use joint consensus:
 //!
-//! *Life of a change of several members*:
 //! ```text
-//! enter   learner → IncomingVoter, voter → DemotingVoter     conf_ver + number of changes
-//! leave   IncomingVoter → voter, DemotingVoter → learner     conf_ver + number of those
+//! enter   learner to IncomingVoter, voter to DemotingVoter   conf_ver += number of changes
+//! leave   IncomingVoter to voter, DemotingVoter to learner   conf_ver += number of such peers
 //! ```
-//! One change at once goes without: a new learner, a learner that votes from now on, a learner or voter that leaves.
 //!
-//! *Invariants*: a change makes the same of the same descriptor on every replica. A store has one peer of a region. In
-//! a joint state nobody leaves and nobody joins; a voter is demoted before it leaves in one step with others.
+//! A joint change adds and removes no peers, so a voter that is replaced is demoted first. A store
+//! has at most one peer of a region.
 //!
-//! *Source*: Raft paper section 6; Raft thesis chapter 4; the roles are the protocol's, `proto/README.md`.
-//!
-//! *Next stop*: `consensus::members`.
+//! See section 6 of the Raft paper, chapter 4 of the Raft thesis, and `proto/README.md` for the
+//! roles.
 
 use crate::planted::{self, Planted};
 use yadkv_consensus::{MemberChange, Members, MembersChange};
@@ -24,12 +22,12 @@ use yadkv_proto::id::PeerId;
 use yadkv_proto::metapb::{Peer, PeerRole, Region};
 use yadkv_proto::pdpb::ChangePeer;
 
-/// The change does not fit the region; nothing is changed. The text says why.
+/// The reason why a change cannot be applied to the region.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Unfit(pub String);
 
-/// The members of a region as Raft sees them.
+/// Returns the Raft configuration of a descriptor.
 pub fn of(region: &Region) -> Members {
     let of_roles = |roles: &[PeerRole]| {
         let peers = region.peers.iter();
@@ -48,7 +46,7 @@ pub fn of(region: &Region) -> Members {
     }
 }
 
-/// Whether a region is between two sets of voters.
+/// Returns whether the region is in a joint state.
 pub fn is_joint(region: &Region) -> bool {
     region.peers.iter().any(|peer| is_transient(peer.role()))
 }
@@ -57,15 +55,15 @@ fn is_transient(role: PeerRole) -> bool {
     matches!(role, PeerRole::IncomingVoter | PeerRole::DemotingVoter)
 }
 
-/// What a region becomes: by no change it leaves its joint state, by one that is made at once, by several (or a
-/// demotion) it enters one.
+/// Returns the new descriptor and the Raft change. An empty `changes` leaves the joint state;
+/// several changes or a demotion enter it.
 pub fn next(region: &Region, changes: &[ChangePeer]) -> Result<(Region, MembersChange), Unfit> {
     let mut next = region.clone();
     let joint = is_joint(region);
     let (count, change) = match (changes, joint) {
         ([], true) => (leave(&mut next), MembersChange::Leave),
         ([], false) => return Err(unfit("there is no joint state to leave")),
-        (_, true) => return Err(unfit("the region is in a joint state: it is left first")),
+        (_, true) => return Err(unfit("the region is in a joint state; leave it first")),
         ([change], false) if !demotes(region, change) => {
             let change = simple(&mut next, change)?;
             (1, MembersChange::Simple(change))
@@ -78,7 +76,7 @@ pub fn next(region: &Region, changes: &[ChangePeer]) -> Result<(Region, MembersC
         }
     };
     if of(&next).voters.is_empty() {
-        return Err(unfit("the last voter cannot be taken away"));
+        return Err(unfit("the last voter cannot be removed or demoted"));
     }
     let epoch = next.region_epoch.get_or_insert_default();
     if !planted::is(Planted::MembersUnderOldEpoch) {
@@ -100,7 +98,8 @@ fn leave(region: &mut Region) -> u64 {
     count
 }
 
-/// Whether a change makes a learner of a voter: never at once, since the voter might be the leader.
+/// Returns whether the change demotes a voter. That needs joint consensus, because the voter may be
+/// the leader.
 fn demotes(region: &Region, change: &ChangePeer) -> bool {
     let Some(wanted) = change.peer else {
         return false;
@@ -118,10 +117,8 @@ fn simple(region: &mut Region, change: &ChangePeer) -> Result<MemberChange, Unfi
             region.peers[at].set_role(PeerRole::Voter);
             Ok(MemberChange::Voter(PeerId(id)))
         }
-        (ConfChangeType::AddNode, None) => {
-            Err(unfit("a new member learns first: add it as a learner"))
-        }
-        (ConfChangeType::AddNode, Some(_)) => Err(Unfit(format!("peer {id} votes already"))),
+        (ConfChangeType::AddNode, None) => Err(unfit("a new peer must be added as a learner")),
+        (ConfChangeType::AddNode, Some(_)) => Err(Unfit(format!("peer {id} is already a voter"))),
         (ConfChangeType::AddLearnerNode, None) => {
             let mut peer = wanted;
             peer.set_role(PeerRole::Learner);
@@ -129,13 +126,13 @@ fn simple(region: &mut Region, change: &ChangePeer) -> Result<MemberChange, Unfi
             Ok(MemberChange::Learner(PeerId(id)))
         }
         (ConfChangeType::AddLearnerNode, Some(_)) => {
-            Err(Unfit(format!("peer {id} is a member already")))
+            Err(Unfit(format!("peer {id} is already a member")))
         }
         (ConfChangeType::RemoveNode, Some(at)) => {
             region.peers.remove(at);
             Ok(MemberChange::Remove(PeerId(id)))
         }
-        (ConfChangeType::RemoveNode, None) => Err(Unfit(format!("peer {id} is no member"))),
+        (ConfChangeType::RemoveNode, None) => Err(Unfit(format!("peer {id} is not a member"))),
     }
 }
 
@@ -153,30 +150,30 @@ fn enter(region: &mut Region, change: &ChangePeer) -> Result<MemberChange, Unfit
             Ok(MemberChange::Learner(PeerId(id)))
         }
         (_, Some(_)) => Err(Unfit(format!(
-            "peer {id}: in one step with others, learners become voters and voters learners"
+            "peer {id}: a joint change can only promote learners and demote voters"
         ))),
-        (_, None) => Err(Unfit(format!("peer {id} is no member"))),
+        (_, None) => Err(Unfit(format!("peer {id} is not a member"))),
     }
 }
 
 fn wanted(change: &ChangePeer) -> Result<Peer, Unfit> {
     match change.peer {
         Some(peer) if peer.id != 0 && peer.store_id != 0 => Ok(peer),
-        _ => Err(unfit("a change names no peer and store")),
+        _ => Err(unfit("the change lacks a peer id or store id")),
     }
 }
 
-/// Where a peer stands in the descriptor.
+/// Returns the peer's index in the descriptor. Fails if only its id or only its store matches.
 fn known(region: &Region, wanted: Peer) -> Result<Option<usize>, Unfit> {
     for (at, peer) in region.peers.iter().enumerate() {
         match (peer.id == wanted.id, peer.store_id == wanted.store_id) {
             (true, true) => return Ok(Some(at)),
             (true, false) => {
-                let reason = format!("peer {} lives on store {}", peer.id, peer.store_id);
+                let reason = format!("peer {} is on store {}", peer.id, peer.store_id);
                 return Err(Unfit(reason));
             }
             (false, true) => {
-                let reason = format!("store {} has peer {} already", peer.store_id, peer.id);
+                let reason = format!("store {} already has peer {}", peer.store_id, peer.id);
                 return Err(Unfit(reason));
             }
             (false, false) => {}
@@ -275,19 +272,19 @@ mod tests {
             error.to_string()
         };
         let alone = region(&[PeerRole::Voter]);
-        let last = "the last voter cannot be taken away";
+        let last = "the last voter cannot be removed or demoted";
         assert_eq!(reason(&alone, RemoveNode, 10, 1), last);
         assert_eq!(reason(&alone, AddLearnerNode, 10, 1), last);
-        assert_eq!(reason(&alone, RemoveNode, 11, 2), "peer 11 is no member");
+        assert_eq!(reason(&alone, RemoveNode, 11, 2), "peer 11 is not a member");
         assert_eq!(
             reason(&alone, AddLearnerNode, 11, 1),
-            "store 1 has peer 10 already"
+            "store 1 already has peer 10"
         );
         assert_eq!(
             reason(&alone, AddLearnerNode, 10, 2),
-            "peer 10 lives on store 1"
+            "peer 10 is on store 1"
         );
-        assert_eq!(reason(&alone, AddNode, 10, 1), "peer 10 votes already");
+        assert_eq!(reason(&alone, AddNode, 10, 1), "peer 10 is already a voter");
         let unknown = reason(&alone, AddNode, 11, 2);
         assert!(unknown.contains("learner"), "{unknown}");
         assert!(next(&alone, &[ChangePeer::default()]).is_err());

@@ -1,11 +1,8 @@
-//! Everything that can happen to a store worker, and everything it can ask for.
+//! The inputs and outputs of a Raft worker.
 //!
-//! *Place*: services, transport, apply and the placement driver's stream produce [`Input`]; the loop around
-//! the worker carries [`Round`] and [`Effects`] out.
-//!
-//! *Invariants*: nothing of a [`Round`] but `send_now` and `effects` may leave before its batch is written.
-//!
-//! *Next stop*: [`crate::store::Worker`].
+//! Services, the transport, apply and PD produce [`Input`]s. The worker's driver executes each
+//! [`Round`] and its [`Effects`]. Only a round's `send_now` and `effects` may be released before
+//! its batch is written.
 
 use crate::apply::queue::ApplyTask;
 use crate::apply::{Adopted, Progress};
@@ -37,29 +34,26 @@ use yadkv_proto::pdpb::{ChangePeer, RegionHeartbeatRequest, RegionHeartbeatRespo
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::Envelope;
 
-/// The placement driver shall hear of a split; [`Input::SplitReported`] follows.
+/// A split to report to PD. Completes with [`Input::SplitReported`].
 #[derive(Debug)]
 pub struct SplitReport {
-    /// What was cut.
+    /// The parent region.
     pub region: RegionId,
-    /// Its version now.
+    /// Its epoch version after the split.
     pub version: u64,
-    /// All descriptors that took its place.
+    /// All resulting descriptors.
     pub regions: Vec<Region>,
 }
 
-/// Somebody shall look how large a region is; [`Input::Looked`] follows.
+/// A background size check. Completes with [`Input::SizeChecked`].
 #[derive(Debug)]
 pub struct SizeTask {
-    /// The region.
     pub region: Region,
-    /// What is to be found out.
     pub look: Look,
 }
 
 impl SizeTask {
-    /// Looks at what the store's data engine has of the region. Blocks, for as long as it takes to read all of it if the
-    /// task says so.
+    /// Runs the check. An exact one blocks while it scans the whole region.
     pub fn carry_out(&self, engine: &Arc<dyn Engine>) -> yadkv_engine::Result<Input> {
         let region = RegionId(self.region.id);
         let version = self.region.region_epoch.map_or(0, |epoch| epoch.version);
@@ -68,17 +62,17 @@ impl SizeTask {
     }
 }
 
-/// The placement driver wants other members in a region.
+/// A membership change from PD.
 #[derive(Debug)]
 pub struct ChangeTask {
-    /// The descriptor's epoch that it decided by: with another one nothing is changed.
+    /// The expected epoch. The task is ignored if it differs.
     pub epoch: RegionEpoch,
-    /// What shall change, together; nothing leaves a joint state.
+    /// The changes to make atomically. An empty list leaves the joint state.
     pub changes: Vec<ChangePeer>,
 }
 
 impl ChangeTask {
-    /// What an answer to a region's heartbeat says of its members, if it does.
+    /// Extracts the task from a region heartbeat response.
     pub fn of(answer: &RegionHeartbeatResponse) -> Option<Self> {
         let changes = match (&answer.change_peer_v2, &answer.change_peer) {
             (Some(several), _) => several.changes.clone(),
@@ -92,17 +86,17 @@ impl ChangeTask {
     }
 }
 
-/// The placement driver wants a region to become part of its neighbour.
+/// A request from PD to merge a region into its neighbour.
 #[derive(Clone, Debug)]
 pub struct MergeTask {
-    /// The descriptor's epoch that it decided by: with another one nothing is changed.
+    /// The expected epoch. The task is ignored if it differs.
     pub epoch: RegionEpoch,
-    /// The neighbour, as it is to be.
+    /// The expected descriptor of the target.
     pub target: Region,
 }
 
 impl MergeTask {
-    /// What an answer to a region's heartbeat says of a merge, if it does.
+    /// Extracts the task from a region heartbeat response.
     pub fn of(answer: &RegionHeartbeatResponse) -> Option<Self> {
         Some(Self {
             epoch: answer.region_epoch?,
@@ -111,37 +105,35 @@ impl MergeTask {
     }
 }
 
-/// A replica waits to become part of the region whose replica beside it is called.
+/// A merge source's request that the target peer on the same store propose `CommitMerge`.
 #[derive(Clone, Debug)]
 pub struct MergeCall {
-    /// The region that is called.
     pub target: RegionId,
-    /// The epoch that it must have.
+    /// The epoch that the target must have.
     pub expected: RegionEpoch,
-    /// The region that waits, as its PrepareMerge left it.
+    /// The source's descriptor after `PrepareMerge`.
     pub source: Region,
-    /// Position of that in its log, which is applied here.
+    /// The index of `PrepareMerge`, which is applied on this store.
     pub commit: Index,
-    /// What its replica here knows of its size.
+    /// The source's size estimate.
     pub size: Size,
 }
 
 impl MergeCall {
-    /// The region that waits.
     pub fn source_id(&self) -> RegionId {
         RegionId(self.source.id)
     }
 }
 
-/// The placement driver wants a region cut because it has too much to do, and leaves it to the region where.
+/// A request from PD to split a hot region. The leader chooses the split key.
 #[derive(Clone, Copy, Debug)]
 pub struct PartTask {
-    /// The descriptor's epoch that it decided by: with another one nothing is cut.
+    /// The expected epoch. The task is ignored if it differs.
     pub epoch: RegionEpoch,
 }
 
 impl PartTask {
-    /// What an answer to a region's heartbeat says of that, if it does.
+    /// Extracts the task from a region heartbeat response.
     pub fn of(answer: &RegionHeartbeatResponse) -> Option<Self> {
         let split = answer.split_region.as_ref()?;
         let epoch = answer.region_epoch?;
@@ -156,93 +148,84 @@ pub enum Input {
     Tick,
     /// A Raft message from another store.
     Raft(Envelope),
-    /// A write.
     Write(WriteTask),
     /// A read that needs ReadIndex.
     Read(ReadTask),
     /// Entries were applied.
     Applied(Vec<Progress>),
-    /// Cut a region.
+    /// Split a region at the given keys.
     Cut(CutTask),
-    /// Cut a region that has too much to do, where its parts have equally much.
+    /// Split a hot region into parts of equal load.
     Part(RegionId, PartTask),
-    /// Ids for that.
+    /// PD has allocated the ids for a split.
     Split(SplitTask),
-    /// The placement driver knows of the split that gave a region this version, or could not be told.
+    /// The report of the split to this epoch version has reached PD or has failed.
     SplitReported(RegionId, u64),
-    /// The data engine holds everything up to these positions durably.
+    /// The data engine is durable up to these applied indexes.
     Durable(Vec<(RegionId, Index)>),
-    /// Somebody looked how large a region is, as it was at this version of its epoch.
+    /// A size check that started at this epoch version has finished.
     Looked(RegionId, u64, Found),
-    /// Compare the replicas of a region.
+    /// Run a consistency check.
     Check(CheckTask),
-    /// What was read of a replica for that.
+    /// The local digest for a consistency check is ready.
     Digested(DigestTask, Answer),
-    /// Replicas that a split on another worker made.
+    /// Start the peers that a split on another worker created.
     Adopt(Vec<Adopted>),
-    /// First regions, as the placement driver assigned them. Known ones are left alone.
+    /// Create the bootstrap regions that PD assigned. Existing ones are skipped.
     Create(Vec<Region>),
-    /// Hand leadership to another replica.
     TransferLeader {
-        /// The region.
         region: RegionId,
-        /// The replica that shall lead.
         to: Peer,
     },
-    /// Change the members of a region.
     ChangePeers(RegionId, ChangeTask),
-    /// Let a region become part of its neighbour.
+    /// Merge a region into its neighbour.
     Merge(RegionId, MergeTask),
-    /// Take a neighbour in.
+    /// Absorb a prepared merge source.
     CommitMerge(Box<MergeCall>),
-    /// Let go of a replica whose region has become part of another one.
+    /// Release a replica whose region has been merged away.
     Yield {
-        /// The region.
         region: RegionId,
-        /// Those whose replicas here a snapshot is to replace: the one that it is of, and all that are part of it.
+        /// The local replicas that a snapshot will replace: its own region and those merged into
+        /// it.
         replaced: Arc<[RegionId]>,
     },
-    /// What became of a snapshot that was sent to a peer.
+    /// Sending a snapshot has finished.
     SnapshotSent {
-        /// The region.
         region: RegionId,
-        /// Who was to get it.
         to: PeerId,
-        /// Whether it is installed there.
+        /// True if the receiver installed it.
         arrived: bool,
     },
-    /// A snapshot was received whole; it is staged beside the data.
+    /// A snapshot has been received completely and staged.
     Snapshot(Box<Received>),
-    /// Replicas have been installed or destroyed.
+    /// Snapshots have been installed or peers destroyed.
     Moved(Vec<Moved>),
-    /// Where a region is, as the placement driver knew it at this moment or later.
+    /// PD's descriptor of a region, as of the given time or later.
     Located(Region, Moment),
-    /// The placement driver knows no such region; this one has its first key.
+    /// PD does not know the region. The given region now contains its start key.
     Vanished(RegionId, Region),
-    /// Regions whose data here may be damaged, all of them.
+    /// The complete set of regions whose local data may be corrupt.
     Damaged(BTreeSet<RegionId>),
-    /// How much room there is on the disk.
     DiskSpace(DiskSpace),
-    /// Writes to the disk hang, or do no longer.
+    /// A disk stall has begun or ended.
     Hangs(bool),
-    /// The store is about to stop: replicas that lead hand over.
+    /// The store is shutting down, so its leaders transfer leadership.
     Leave,
-    /// Other settings, which were validated: those are taken that may change ([`Config::take_changeable`]).
+    /// Validated settings for [`Config::update_online`].
     Configure(Box<Config>),
-    /// People want to see replicas.
     Inspect(Inspection),
-    /// A region that may rest is to have a lease soon.
+    /// Wake a region, so that it acquires a lease.
     Rouse(RegionId),
-    /// The logs of this store are large: shorten whatever can be.
+    /// The Raft logs are large: compact them as far as possible.
     ShortenLogs,
-    /// The placement driver has a new leader: tell it of every region led here.
+    /// PD has a new leader: report every region that this store leads.
     ReportAll,
     /// The transport could not reach a store.
     Unreachable(u64),
 }
 
 impl Input {
-    /// The region of a write or a message, which most inputs are.
+    /// Returns the region of a write or Raft message, the two common inputs.
     pub fn usual_region(&self) -> Option<RegionId> {
         match self {
             Self::Raft(envelope) => Some(RegionId(envelope.region_id)),
@@ -251,17 +234,17 @@ impl Input {
         }
     }
 
-    /// Answers a request whose inbox is full.
+    /// Rejects a request because the worker's inbox is full.
     pub fn refuse_busy(self) {
         self.refuse(refusal::busy("the region's inbox is full"));
     }
 
-    /// Answers a request that comes while the store stops: it was not tried.
+    /// Rejects a request without executing it, because the store is shutting down.
     pub fn refuse_stopping(self) {
         self.refuse(refusal::shutting_down());
     }
 
-    /// Answers whoever waits, if somebody does, with a region error.
+    /// Responds with a region error, if the input has a waiting caller.
     pub fn refuse(self, error: errorpb::Error) {
         match self {
             Self::Write(task) => task.responder.refuse(error),
@@ -279,21 +262,22 @@ impl Input {
     }
 }
 
-/// What the regions touched since the last round want written, and what may leave before that.
+/// One Raft `Ready` iteration over all regions touched since the previous one.
 #[derive(Debug, Default)]
 pub struct Round {
-    /// For the log engine, in one write.
+    /// The batch for the log engine.
     pub batch: WriteBatch,
-    /// Whether that write must reach the disk.
+    /// True if the batch needs an fsync.
     pub must_sync: bool,
-    /// Messages that may leave before the write.
+    /// Messages that may be sent before the write.
     pub send_now: Vec<Envelope>,
     pub(crate) unsynced: Vec<RegionRound>,
-    /// What became possible without waiting for the write.
+    /// Effects that do not depend on the write.
     pub effects: Effects,
 }
 
-/// A region's part of a round, by the node that made it: the region may have another one when the disk is done.
+/// One region's share of a round. It names the Raft node, which may be replaced before the sync
+/// completes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RegionRound {
     pub(crate) region: RegionId,
@@ -302,25 +286,23 @@ pub(crate) struct RegionRound {
 }
 
 impl Round {
-    /// Regions that have something to be written.
+    /// Returns the number of regions with something to persist.
     pub fn regions(&self) -> usize {
         self.unsynced.len()
     }
 }
 
-/// A question to the placement driver: where a region is.
+/// A request for PD's descriptor of a region.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Lookup {
-    /// The region.
     pub region: RegionId,
-    /// Its first key.
+    /// The region's start key.
     pub start: Bytes,
-    /// When it is asked.
+    /// The time of the request.
     pub asked: Moment,
 }
 
 impl Lookup {
-    /// Asks for the region of a replica.
     pub fn of(view: &RegionView, asked: Moment) -> Self {
         Self {
             region: view.id(),
@@ -330,7 +312,7 @@ impl Lookup {
     }
 }
 
-/// What a worker wants done.
+/// The work that a worker asks its driver to do.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// Messages to other stores.
@@ -339,38 +321,34 @@ pub struct Effects {
     pub apply: Vec<ApplyTask>,
     /// Reads that may be served now.
     pub reads: Vec<ConfirmedRead>,
-    /// Ids wanted from the placement driver.
+    /// Requests for split ids from PD.
     pub ids: Vec<IdRequest>,
-    /// Splits to tell the placement driver of.
+    /// Splits to report to PD.
     pub split_reports: Vec<SplitReport>,
-    /// The data engine shall be durable up to here: applied positions by region; [`Input::Durable`] follows.
+    /// Applied indexes to make durable in the data engine. Completes with [`Input::Durable`].
     pub flush: Vec<(RegionId, Index)>,
-    /// Regions whose size is wanted.
     pub looks: Vec<SizeTask>,
-    /// Data to be read for checks; may get lost.
+    /// Digests to compute for consistency checks. May be dropped.
     pub digests: Vec<DigestTask>,
-    /// Checks that are over.
+    /// Finished consistency checks.
     pub checks: Vec<Report>,
-    /// New replicas of other workers; must not get lost.
+    /// Peers from a split that belong to other workers. Must not be dropped.
     pub adopt: Vec<Adopted>,
-    /// Snapshots to be sent.
     pub snapshots: Vec<SendTask>,
-    /// Replicas to be installed or destroyed once everything handed over to apply before is applied; must not get
-    /// lost. [`Input::Moved`] follows.
+    /// Snapshots to install and peers to destroy, after all earlier apply tasks. Must not be
+    /// dropped. Completes with [`Input::LifecycleDone`].
     pub moves: Vec<Move>,
-    /// Replicas beside those that wait for them; may get lost.
+    /// Requests from merge sources to their local targets. May be dropped.
     pub merges: Vec<MergeCall>,
-    /// Regions whose replica here lets go, and with whom ([`Input::Yield`]); may get lost.
+    /// Arguments of [`Input::ReleaseSource`]. May be dropped.
     pub yields: Vec<(RegionId, Arc<[RegionId]>)>,
-    /// Replicas that nobody answers for from now on, behind what was handed over to apply before.
+    /// Replicas for apply to drop, after all earlier apply tasks.
     pub forget: Vec<RegionId>,
-    /// Moves of which the worker has heard that they are over: told to apply.
+    /// Lifecycle tasks whose completion the worker has processed, to be passed on to apply.
     pub settled: Vec<RegionId>,
-    /// Regions of which the placement driver is asked where they are; [`Input::Located`] or [`Input::Vanished`] follows,
-    /// if it answers.
+    /// Region lookups. PD's response arrives as [`Input::Located`] or [`Input::RegionGone`].
     pub lookups: Vec<Lookup>,
-    /// Heartbeats to the placement driver.
+    /// Region heartbeats for PD.
     pub reports: Vec<RegionHeartbeatRequest>,
-    /// What is counted.
     pub tally: Tally,
 }

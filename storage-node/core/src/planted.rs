@@ -1,83 +1,80 @@
-//! Bugs that tests must be able to find, switched on per thread.
+//! Injected bugs, which prove that the tests detect the violation of each safety rule.
 //!
-//! *Place*: consulted where the protecting rule is; only with the cargo feature `planted-bugs` can anything
-//! be switched on, and no shipped binary has it.
-//!
-//! *Next stop*: [`crate::peer`].
+//! A bug is enabled per thread and checked where its rule is enforced. This needs the
+//! `planted-bugs` feature, which no released binary has.
 
-/// A bug to plant.
+/// A bug to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
-    /// A region rests although values in it expire: its clock stands still.
+    /// A region hibernates with pending TTLs, which stops its clock.
     RestsWhileValuesExpire,
-    /// A leader that rests keeps its lease as long as the other stores are alive.
+    /// Store liveness heartbeats renew a hibernating leader's lease.
     BeatsRenewLeases,
-    /// Any store that falls silent wakes all regions that rest.
+    /// Any unresponsive store wakes all hibernating regions.
     SilenceWakesAll,
-    /// A region rests only if all its replicas are on stores that are alive.
+    /// A region hibernates only if all its stores are alive.
     RestsWithAllOnly,
-    /// A leader rests on although it is cut off from the others.
+    /// A partitioned leader keeps hibernating.
     RestsCutOff,
-    /// A store that starts anew while its regions rest is taken for the one that led them.
+    /// Hibernating peers do not notice that their leader's store has restarted.
     RestartUnnoticed,
-    /// A leader renews its lease while a split is committed that it has not applied.
+    /// A leader renews its lease while a split is committed but not applied.
     LeaseRenewedDuringSplit,
-    /// The epoch of a command is checked when it is proposed, and not again when it is applied; writes do not wait
-    /// for a split either.
+    /// Apply does not recheck a command's epoch, and writes do not wait for a split.
     EpochUncheckedAtApply,
-    /// The data engine is not synced before the replicas that a split made start.
+    /// The data engine is not synced before the peers of a split start.
     SplitNotSynced,
-    /// Entries leave the log before the data engine holds durably what they did.
+    /// The log is compacted beyond the durable applied index.
     LogTruncatedBeforeFlush,
-    /// An interrupted installation goes on without the reset of the log.
+    /// An interrupted snapshot installation resumes without resetting the log.
     LogKeptOnResume,
-    /// A snapshot's position is that of a moment after its data.
+    /// A snapshot's index is read later than its data.
     SnapshotAheadOfData,
-    /// A snapshot is laid over what the replica held.
+    /// A snapshot is ingested without deleting the old data.
     OldDataKept,
-    /// The reset of the log for a snapshot may be lost at a power loss, when the data is there already.
+    /// The log reset for a snapshot is not synced before the data is ingested.
     ResetNotSynced,
-    /// Members change under the old epoch.
+    /// A membership change does not increment `conf_ver`.
     MembersUnderOldEpoch,
     /// A leader serves under its lease while its PrepareMerge is committed.
     LeaseKeptByMerge,
-    /// The data engine is not synced before the log of a region that was taken in goes.
+    /// The data engine is not synced before a merge source's log is deleted.
     MergeNotSynced,
-    /// A region that waits for a merge goes on although its target may still take it in.
+    /// A merge source rolls back although its target may still commit the merge.
     RollbackWithoutProof,
-    /// What comes behind a check's entry is in the data that is compared.
+    /// A consistency check includes writes that follow its entry.
     CheckNotPaused,
-    /// A damaged file is taken away while a replica that lives has keys in it.
+    /// A corrupt file is discarded while a live replica overlaps it.
     DamagedFileDiscardedEarly,
-    /// A read that meets damage answers that there is nothing.
+    /// A read reports corrupt data as not found.
     DamageReadAsMissing,
-    /// A size that nobody knows is told as if it were known.
+    /// An unknown region size is reported as known.
     UnknownSizeTold,
-    /// Latches are free when a command is judged, not when its outcome is known.
+    /// Latches are released after evaluation, before the outcome is known.
     LatchFreedEarly,
-    /// A prewrite does not look how its transaction has ended before.
+    /// A prewrite ignores its transaction's commit and rollback records.
     RepeatedPrewriteLocks,
-    /// A rollback leaves no trace.
+    /// A rollback writes no rollback record.
     MarkForgotten,
-    /// A transaction is committed below what readers have pushed it to.
+    /// A commit ignores the `min_commit_ts` that readers have pushed.
     CommitBelowMinimum,
-    /// A read tells after it has looked at the engine how far it looks.
+    /// A read raises `max_ts` after reading the engine.
     MarkRaisedLate,
-    /// Readers do not look at what is being committed.
+    /// Reads ignore in-memory locks.
     ComingUnseen,
-    /// What is being committed is taken for applied once it is proposed.
+    /// In-memory locks are released on proposal instead of on apply.
     ComingDroppedEarly,
-    /// A new leader takes for unread what others have shown.
+    /// A new leader uses `max_ts` without syncing it.
     MarkNotSynced,
-    /// A transaction that may be committed by its locks is rolled back because its time is over.
+    /// `CheckTxnStatus` rolls back an expired async-commit primary.
     AsyncPrimaryRolledBack,
-    /// What was judged in one term is proposed in another.
+    /// A command evaluated in one term is proposed in another.
     VerdictKeptOverTerms,
-    /// A leader does not look whether it leads still when it refuses a transaction.
+    /// A read-only command result is sent without confirming the lease.
     VerdictUnconfirmed,
-    /// Of all locks of a transaction in a region the first ones are ended, and the client is told that all are.
+    /// A region-wide `ResolveLock` reports success after its first page.
     ResolvedOnePage,
-    /// A transaction that may be committed by its locks is rolled back by a client that does not know of such.
+    /// `Cleanup` rolls back an async-commit primary.
     CleanupOfAsyncPrimary,
     /// `ResolveLock` applies whatever status a client claims for a lock.
     ResolverTrusted,
@@ -85,25 +82,25 @@ pub enum Planted {
     StatusKeepsMaxTs,
     /// Lock waits expire only while their region is awake.
     WaitOutlivesHibernation,
-    /// A read looks at the state of a key before it looks for a lock.
+    /// A cached read loads the version before the lock.
     StateBeforeLock,
-    /// Whoever learns that a key is not locked does not see to it that it never will be.
+    /// `CheckSecondaryLocks` writes no rollback record on an unlocked key.
     SecondaryUnmarked,
     /// A lock is granted to a transaction that has ended at its key.
     StaleLockDecides,
-    /// After a merge commits take their time by what was read of one part.
+    /// A merged region keeps the target's `max_ts` without syncing it.
     MarkKeptOverMerge,
-    /// Whoever waits for a lock is not told that it is gone.
+    /// Releasing a lock does not wake its waiter.
     WaiterNotWoken,
-    /// A transaction begins that is older than what is kept.
+    /// A transaction may start below the safe point.
     OldStartAccepted,
-    /// A read does not look whether what it looks for may be gone.
+    /// Reads do not check the safe point.
     ReadBelowSafePoint,
-    /// A sweep does not keep others from the keys that it deals with.
+    /// GC takes no latches.
     SweepWithoutLatch,
-    /// What was written while the disk worked is taken for durable when it is done.
+    /// A sync is assumed to cover writes made while it was running.
     SyncCountsForLater,
-    /// The end of one sync is taken for that of all that are under way.
+    /// The completion of one sync is counted for all syncs in flight.
     SyncCountsForYounger,
 }
 
@@ -116,7 +113,7 @@ mod switch {
         static ACTIVE: Cell<Option<Planted>> = const { Cell::new(None) };
     }
 
-    /// Plants a bug into every store that this thread runs from now on; `None` removes it.
+    /// Injects a bug into every store on this thread. `None` removes it.
     pub fn set(bug: Option<Planted>) {
         ACTIVE.set(bug);
     }

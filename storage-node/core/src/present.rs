@@ -1,27 +1,25 @@
-//! How late it is by the placement driver's clock: a transaction that names a later time does not know it from there.
+//! Rejects timestamps from the future.
 //!
-//! *Why*: what is committed in the future is hidden from readers until then, and every transaction that changes the key
-//! meanwhile began too early. A client that counts in the wrong unit would take a key away for years.
+//! A version committed in the future is invisible until then, and conflicts with every writer
+//! meanwhile. A client that uses the wrong unit could block a key for years.
 //!
-//! *Life*: a command names a timestamp that may not have been given out yet → the placement driver is asked for one → the
-//! command goes on, or is refused. The answer runs on with this machine's clock, so that hardly anybody has to ask.
-//!
-//! *Next stop*: [`crate::front`].
+//! The store extrapolates PD's last timestamp with its monotonic clock. Only a request above that
+//! estimate needs a fresh timestamp from PD, and it is rejected if it is still too high.
 
 use crate::txn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::time::Moment;
 
-/// Bits of a timestamp below its milliseconds.
+/// Width of the logical part of a timestamp.
 const LOGICAL_BITS: u32 = 18;
-/// How far the two clocks may part before the placement driver is asked again.
+/// The clock drift that is tolerated before PD is asked again.
 const SLACK_MS: u64 = 50;
 
-/// The time that it is at most, as far as it is known.
+/// An estimated upper bound on the current TSO timestamp.
 #[derive(Debug, Default)]
 pub struct Present {
-    /// What the placement driver's clock is ahead of this machine's, in milliseconds.
+    /// The offset of PD's clock from the local monotonic clock.
     ahead_ms: AtomicU64,
 }
 
@@ -30,20 +28,20 @@ fn millis(moment: Moment) -> u64 {
 }
 
 impl Present {
-    /// Whether a timestamp can have been given out.
+    /// Returns whether PD may already have issued `ts`.
     pub fn covers(&self, ts: u64, now: Moment) -> bool {
         let ahead = self.ahead_ms.load(Ordering::Relaxed);
         ts >> LOGICAL_BITS <= ahead.saturating_add(millis(now)).saturating_add(SLACK_MS)
     }
 
-    /// Notes a fresh timestamp that was asked for at a moment.
+    /// Records a fresh timestamp and the time at which it was requested.
     pub fn learn(&self, ts: u64, asked: Moment) {
         let ahead = (ts >> LOGICAL_BITS).saturating_sub(millis(asked));
         self.ahead_ms.store(ahead, Ordering::Relaxed);
     }
 }
 
-/// The latest time that a command would write down, or have all later commits keep away from.
+/// Returns the highest timestamp that a request would store or raise `max_ts` to.
 pub fn named(request: &StoreRequest) -> u64 {
     match request {
         StoreRequest::KvPrewrite(prewrite) => {

@@ -1,24 +1,15 @@
-//! Reads: under the leader's lease without its worker, or confirmed by ReadIndex.
+//! Linearizable reads, by leader lease or by ReadIndex (Raft thesis, section 6.4).
 //!
-//! *Place*: [`crate::front`] begins a [`LeaseRead`]; the worker emits a [`ConfirmedRead`] once its index is
-//! applied; service threads, the read pool or the simulation evaluate both.
+//! A [`LeaseRead`] bypasses the Raft worker. Its steps must run in this order:
 //!
-//! *Life of a lease read*, in this order and no other:
-//! ```text
-//! 1 begin    load the delegate (its term is applied) and the region clock
-//! 2 evaluate read the engine
-//! 3 confirm  read the monotonic clock, then: same delegate still published, lease covers that clock
-//! ```
-//! If 3 fails the answer is thrown away and the worker is asked. With the clock read before the engine, a
-//! leader could be deposed in between and the read be stale.
+//! 1. `begin` loads the read delegate and the region clock.
+//! 2. `evaluate` reads the engine.
+//! 3. `confirm` takes a fresh monotonic time, and checks that the same delegate is still published
+//!    and that its lease covers that time.
 //!
-//! *Invariants*: an answer leaves only after `confirm` said yes.
-//!
-//! *Limits and failure*: a damaged value is refused with its key, never served.
-//!
-//! *Source*: Raft thesis 6.4.
-//!
-//! *Next stop*: [`crate::raw::read`].
+//! If the time were read before the engine, the leader could be deposed in between and return stale
+//! data. If step 3 fails, the result is discarded and the read goes to the worker, which emits a
+//! [`ConfirmedRead`] once the read index is applied.
 
 use crate::answer::ReadError;
 use crate::planted::{self, Planted};
@@ -36,7 +27,7 @@ use yadkv_proto::id::{StoreId, Term};
 use yadkv_proto::kvrpcpb::Context;
 use yadkv_proto::time::Moment;
 
-/// A read under the lease, begun.
+/// A lease read in progress.
 #[derive(Debug)]
 pub struct LeaseRead {
     view: Arc<RegionView>,
@@ -46,7 +37,7 @@ pub struct LeaseRead {
 
 impl LeaseRead {
     // ANCHOR: begin
-    /// Step 1; `None` if there is no delegate: ask the worker.
+    /// Step 1. Returns `None` if no delegate is published; the read then needs ReadIndex.
     pub fn begin(view: Arc<RegionView>) -> Option<Self> {
         let delegate = view.delegate()?;
         let clock_ms = view.clock_ms();
@@ -58,7 +49,7 @@ impl LeaseRead {
     }
     // ANCHOR_END: begin
 
-    /// Step 2 without touching the disk; `None` if the disk must be asked.
+    /// Step 2, from the cache alone. Returns `None` on a miss.
     pub fn evaluate_cached(
         &self,
         engine: &dyn Engine,
@@ -79,7 +70,7 @@ impl LeaseRead {
         Some(answer)
     }
 
-    /// The same for a transactional get, by what is known of a key at each look.
+    /// Step 2 for a transactional get, with the given cache lookup.
     pub fn evaluate_by(
         &self,
         look: impl Fn(Family, &[u8]) -> Result<Cached, Error>,
@@ -118,30 +109,28 @@ impl LeaseRead {
     // ANCHOR_END: confirm
 }
 
-/// A read whose index was confirmed by a majority and is applied here.
+/// A read whose index a quorum has confirmed and this replica has applied.
 #[derive(Debug)]
 pub struct ConfirmedRead {
-    /// The replica that serves it.
     pub view: Arc<RegionView>,
-    /// Term in which this replica has to lead still when it was read; `None` for a read of any replica.
+    /// The term in which this peer must still be the leader after the read, or `None` for a replica
+    /// read.
     pub office: Option<Term>,
-    /// What to read.
     pub request: StoreRequest,
-    /// Who waits.
     pub responder: Responder,
 }
 
 impl ConfirmedRead {
-    /// Whether it is a command to be judged, for which the worker was asked whether this replica leads.
+    /// Returns whether this is a transactional command that only needed leadership confirmed.
     pub fn is_judged(&self) -> bool {
         self.responder.kind().is_judged()
     }
 
-    /// Reads and answers, or refuses if another replica may lead by now.
+    /// Evaluates the read and responds, unless another peer may have become the leader.
     ///
-    /// A deposed leader may apply what the next one has committed but not applied. Shown here, it would be missing
-    /// from a lease read there, later. So it is with a part of the region that was cut off meanwhile: others may
-    /// lead it.
+    /// A deposed leader may apply an entry that its successor has committed but not yet applied. A
+    /// later lease read on the successor would then miss a write that this read returned. The same
+    /// holds for a range that has been split off.
     pub fn serve(self, engine: &dyn Engine) {
         let clock_ms = self.view.clock_ms();
         let response = evaluate(engine, &self.view, clock_ms, &self.responder, &self.request);
@@ -172,7 +161,7 @@ fn evaluate(
     let Some(caller) = responder.caller() else {
         return kind.refused(refusal::stale_command());
     };
-    // Before the engine is looked at: whatever is committed from here on is later than the read.
+    // Raise `max_ts` before taking the snapshot, so that later commits are above this read.
     let horizon = region.horizon();
     let late = planted::is(Planted::MarkRaisedLate);
     let reads_at = txn::read::reads_at(request);
@@ -209,7 +198,7 @@ fn evaluate(
             let found = past.written_by(get);
             found.map(StoreResponse::MvccGetByStartTs)
         }
-        other => Ok(kind.invalid(format!("{} is no read", other.name()))),
+        other => Ok(kind.invalid(format!("{} is not a read", other.name()))),
     };
     if let Some(ts) = reads_at.filter(|_| late) {
         horizon.show(ts);
@@ -226,12 +215,12 @@ fn evaluate(
     answer
 }
 
-/// The answer of a read that failed.
+/// Converts a read error into a response. Corruption becomes a retryable region error.
 pub(crate) fn failed(kind: Kind, error: ReadError) -> StoreResponse {
     match error {
         ReadError::Region(error) => kind.refused(error),
         ReadError::Engine(error @ yadkv_engine::Error::Corrupt { .. }) => {
-            tracing::error!(%error, "a read meets damaged data");
+            tracing::error!(%error, "read found corrupt data");
             kind.refused(refusal::damaged(&error.to_string()))
         }
         ReadError::TooLarge(_) => kind.refused(refusal::not_retried(error.to_string())),
@@ -240,16 +229,14 @@ pub(crate) fn failed(kind: Kind, error: ReadError) -> StoreResponse {
     }
 }
 
-/// How a read may be served.
+/// The way in which a read is confirmed.
 #[derive(Debug)]
 pub enum Policy {
-    /// By this lease, if it can be confirmed afterwards.
     Lease(LeaseRead),
-    /// By the worker, through ReadIndex.
     ReadIndex,
 }
 
-/// Decides how a read is served, or why not here.
+/// Chooses between a lease read and ReadIndex, or returns a region error.
 pub fn policy(
     view: Option<Arc<RegionView>>,
     store: StoreId,
@@ -264,7 +251,7 @@ pub fn policy(
         ));
     }
     if context.replica_read || view.check(store, context).is_err() {
-        // The worker checks leadership before the epoch, as callers expect.
+        // The worker checks leadership before the epoch, as clients expect.
         return Ok(Policy::ReadIndex);
     }
     Ok(LeaseRead::begin(view).map_or(Policy::ReadIndex, Policy::Lease))
@@ -279,7 +266,7 @@ mod tests {
     use yadkv_proto::kvrpcpb::RawGetRequest;
     use yadkv_proto::metapb::{Peer, Region};
 
-    /// What a read confirmed in term 7 answers when it is served.
+    /// Serves a confirmed read and returns its response.
     fn served(view: &Arc<RegionView>, office: Option<Term>) -> StoreResponse {
         let slot = Arc::new(Mutex::new(None));
         let fill = slot.clone();

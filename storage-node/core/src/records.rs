@@ -1,10 +1,7 @@
-//! The records of a store, as they are read and written whole: who it is, its regions, how far each is applied.
+//! Loads and stores the metadata records: store identity, region descriptors and apply states.
 //!
-//! *Place*: between [`crate::layout`], which says where a record lies, and everybody who needs one.
-//!
-//! *Limits and failure*: a record that is damaged or newer than this release stops the node, which says where it lies.
-//!
-//! *Next stop*: [`crate::store`], its `recover`.
+//! A record that is corrupt or newer than this release stops the node with an error that names its
+//! location.
 
 use crate::layout::{self, FORMAT, LoadError, META, REGION_KEYS};
 use bytes::Bytes;
@@ -14,46 +11,39 @@ use yadkv_engine::{Direction, Durability, Engine, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, Term};
 use yadkv_proto::storagepb::{AppliedRecord, RegionRecord, StoreRecord};
 
-/// A worker cannot go on, or a store cannot start: stop the node and tell the operator.
+/// A fatal error of a worker or of store startup.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// An engine failed.
     #[error(transparent)]
     Engine(#[from] yadkv_engine::Error),
-    /// A record is damaged.
+    /// A record is corrupt.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// A region's log does not fit its data.
+    /// A region's Raft log is inconsistent with its data.
     #[error("region {region}: {reason}")]
-    Region {
-        /// The region.
-        region: RegionId,
-        /// What does not fit.
-        reason: String,
-    },
+    Region { region: RegionId, reason: String },
 }
 
-/// How far a region is applied.
+/// The apply state of a region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// The region.
     pub region: RegionId,
-    /// Last applied entry.
+    /// The applied index.
     pub index: Index,
-    /// Its term.
+    /// The term of that entry.
     pub term: Term,
     /// Region clock, milliseconds since the epoch.
     pub clock_ms: u64,
     /// Latest expiry ever written; 0 if none.
     pub latest_expiry_ms: u64,
-    /// What transactions replaced at or before this timestamp may be gone.
+    /// The GC safe point. Versions superseded at or before it may have been deleted.
     pub safe_point: u64,
-    /// Rows that a sweep deletes, now or later.
+    /// The number of rows that GC will delete, now or at a later safe point.
     pub garbage: u64,
 }
 
 impl Applied {
-    /// The record that keeps it.
+    /// Encodes the state as an `AppliedRecord`.
     pub fn record(&self) -> bytes::Bytes {
         AppliedRecord {
             format: FORMAT,
@@ -69,12 +59,12 @@ impl Applied {
     }
 }
 
-/// Who a data engine belongs to; `None` if it is new.
+/// Loads the store identity. Returns `None` for a new engine.
 pub fn store_record(kv: &dyn Engine) -> Result<Option<StoreRecord>, StoreError> {
     Ok(layout::load(kv, layout::STORE_KEY)?)
 }
 
-/// Marks a data engine as this store's, or updates the mark; synced.
+/// Writes and syncs the store identity.
 pub fn write_store_record(kv: &dyn Engine, record: &StoreRecord) -> Result<(), StoreError> {
     let mut batch = WriteBatch::new();
     batch.put(
@@ -85,7 +75,6 @@ pub fn write_store_record(kv: &dyn Engine, record: &StoreRecord) -> Result<(), S
     Ok(kv.write(batch, Durability::Synced)?)
 }
 
-/// Applied state of a region on disk.
 pub fn load_applied(kv: &dyn Engine, region: RegionId) -> Result<Option<Applied>, LoadError> {
     let record: Option<AppliedRecord> = layout::load(kv, &layout::applied_key(region))?;
     Ok(record.map(|record| Applied {
@@ -99,7 +88,7 @@ pub fn load_applied(kv: &dyn Engine, region: RegionId) -> Result<Option<Applied>
     }))
 }
 
-/// How far a region would be applied if the machine lost its power now; `None` if nothing of it would be there.
+/// Returns the applied index that would survive a power loss, or `None` if the region would not.
 pub fn durable_index(kv: &dyn Engine, region: RegionId) -> Result<Option<Index>, StoreError> {
     let key = layout::applied_key(region);
     let Some(bytes) = kv.get_durable(META, &key)? else {

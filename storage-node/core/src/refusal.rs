@@ -1,13 +1,7 @@
-//! Region errors: the wire form of "not here", "not now" and "not like this".
+//! Constructors for region errors, which make a client refresh its route, back off or give up.
 //!
-//! *Place*: built by [`crate::view`], [`crate::peer`] and [`crate::apply`]; carried by every response.
-//!
-//! *Invariants*: `message` is always set; a leader hint is given only if it is a full peer and not this one
-//! (two replicas hinting at each other would make clients spin).
-//!
-//! *Source*: `proto/README.md`, Region errors.
-//!
-//! *Next stop*: [`crate::respond`].
+//! `message` is always set. A leader hint must be a full peer other than this one, because replicas
+//! that hint at each other would make clients spin. See "Region errors" in `proto/README.md`.
 
 use yadkv_proto::codec;
 use yadkv_proto::errorpb::{
@@ -33,7 +27,7 @@ pub fn store_not_match(request: u64, actual: StoreId) -> Error {
     }
 }
 
-/// No replica of the region lives here.
+/// This store has no replica of the region.
 pub fn region_not_found(region: u64) -> Error {
     Error {
         message: format!("region {region} is not on this store: refresh the route"),
@@ -42,7 +36,7 @@ pub fn region_not_found(region: u64) -> Error {
     }
 }
 
-/// The region is about to become part of its neighbour.
+/// The region is being merged into its neighbour.
 pub fn merging(region: RegionId) -> Error {
     Error {
         message: format!(
@@ -56,7 +50,7 @@ pub fn merging(region: RegionId) -> Error {
     }
 }
 
-/// Another replica of the region lives here.
+/// This store's replica has another peer id.
 pub fn mismatch_peer(request: u64, actual: u64) -> Error {
     Error {
         message: format!("request is for peer {request}, this is peer {actual}: refresh the route"),
@@ -68,14 +62,14 @@ pub fn mismatch_peer(request: u64, actual: u64) -> Error {
     }
 }
 
-/// This replica does not lead; `leader` if it is known for sure.
+/// This peer is not the leader. Pass `leader` only if it is known for certain.
 pub fn not_leader(region: RegionId, leader: Option<Peer>) -> Error {
     let message = match &leader {
         Some(peer) => format!(
             "region {}: the leader is peer {} on store {}",
             region.0, peer.id, peer.store_id
         ),
-        None => format!("region {}: no leader is known: ask again later", region.0),
+        None => format!("region {}: no leader is known; retry later", region.0),
     };
     Error {
         message,
@@ -87,10 +81,10 @@ pub fn not_leader(region: RegionId, leader: Option<Peer>) -> Error {
     }
 }
 
-/// The caller's view of the region is another one; `current` is the true one.
+/// The client's epoch differs. `current` holds the current descriptors.
 pub fn epoch_not_match(current: Vec<Region>) -> Error {
     Error {
-        message: "the region has another epoch: refresh the route".into(),
+        message: "region epoch does not match: refresh the route".into(),
         epoch_not_match: Some(EpochNotMatch {
             current_regions: current.into_iter().map(codec::shown).collect(),
         }),
@@ -126,7 +120,7 @@ pub fn stale_command() -> Error {
 
 /// The write may or may not take effect. Most clients read only `stale_command`, and send the write again.
 pub fn outcome_unknown() -> Error {
-    let message = "leadership changed while the write was under way: its outcome is unknown";
+    let message = "leadership changed while the write was in flight: its outcome is unknown";
     Error {
         message: message.into(),
         undetermined_result: Some(UndeterminedResult {
@@ -145,11 +139,12 @@ pub fn lock_being_resolved(start_ts: u64) -> Error {
     }
 }
 
-/// A commit was asked for of a transaction whose end is not known any more: clients tell their callers that it may have been committed.
+/// GC may have removed the outcome of a transaction that a client tries to commit. Clients report
+/// the result as undetermined.
 pub fn forgotten(start_ts: u64, safe_point: u64) -> Error {
     let message = format!(
-        "what became of the transaction that began at {start_ts} is not known any more, as of all that ended up to {safe_point}: \
-         read the keys that it was to change"
+        "the outcome of transaction {start_ts} is unknown because the GC safe point is \
+         {safe_point}; read its keys to find out whether it committed"
     );
     Error {
         message: message.clone(),
@@ -158,7 +153,7 @@ pub fn forgotten(start_ts: u64, safe_point: u64) -> Error {
     }
 }
 
-/// A bound is reached; come back later.
+/// A queue or budget is full. The client backs off.
 pub fn busy(reason: &str) -> Error {
     Error {
         message: format!("{reason}: try again later"),
@@ -171,7 +166,7 @@ pub fn busy(reason: &str) -> Error {
     }
 }
 
-/// What is read is damaged on this store: soon another one leads.
+/// The local data is corrupt. The client backs off until another peer is the leader.
 pub fn damaged(reason: &str) -> Error {
     busy(&format!("{reason}; the replica is being replaced"))
 }
@@ -180,7 +175,7 @@ pub fn damaged(reason: &str) -> Error {
 pub fn entry_too_large(region: u64, bytes: u64, bytes_max: u64) -> Error {
     Error {
         message: format!(
-            "the write has {bytes} bytes, an entry at most {bytes_max}: send less at once"
+            "the write has {bytes} bytes, but the Raft entry limit is {bytes_max}; send smaller writes"
         ),
         raft_entry_too_large: Some(RaftEntryTooLarge {
             region_id: region,
@@ -190,7 +185,7 @@ pub fn entry_too_large(region: u64, bytes: u64, bytes_max: u64) -> Error {
     }
 }
 
-/// A refusal that the client must not retry, such as of a response that is too large. `raft_entry_too_large` is the only region
+/// An error that the client must not retry, such as of a response that is too large. `raft_entry_too_large` is the only region
 /// error that every client hands to its caller.
 pub fn not_retried(message: String) -> Error {
     Error {
@@ -200,11 +195,11 @@ pub fn not_retried(message: String) -> Error {
     }
 }
 
-/// A new leader does not know yet when transactions may be committed at once.
+/// A new leader cannot use 1PC or async commit until it has synced `max_ts`.
 pub fn not_synced(region: RegionId) -> Error {
     Error {
         message: format!(
-            "region {}: its new leader does not know the time yet: ask again later",
+            "region {}: new leader has not synced max_ts with PD yet; retry",
             region.0
         ),
         max_timestamp_not_synced: Some(MaxTimestampNotSynced {}),
@@ -212,13 +207,10 @@ pub fn not_synced(region: RegionId) -> Error {
     }
 }
 
-/// A follower could not confirm how far it must have applied.
+/// A follower could not obtain a read index.
 pub fn read_index_not_ready(region: RegionId) -> Error {
     Error {
-        message: format!(
-            "region {}: the read could not be confirmed: ask again later",
-            region.0
-        ),
+        message: format!("region {}: read index is not ready; retry later", region.0),
         read_index_not_ready: Some(ReadIndexNotReady {
             region_id: region.0,
             reason: "leadership is changing".into(),
@@ -227,10 +219,10 @@ pub fn read_index_not_ready(region: RegionId) -> Error {
     }
 }
 
-/// Stale reads are not kept: read from the leader.
+/// Stale reads are not supported. The client falls back to the leader.
 pub fn data_is_not_ready(region: u64, peer: u64) -> Error {
     Error {
-        message: format!("region {region}: stale reads are not served: read from the leader"),
+        message: format!("region {region}: stale reads are not supported; read from the leader"),
         data_is_not_ready: Some(DataIsNotReady {
             region_id: region,
             peer_id: peer,
@@ -244,7 +236,7 @@ pub fn data_is_not_ready(region: u64, peer: u64) -> Error {
 pub fn disk_full(store: StoreId, reason: &str) -> Error {
     Error {
         message: format!(
-            "store {}: {reason}: writes are refused, reads go on",
+            "store {}: {reason}; writes are rejected, reads still work",
             store.0
         ),
         disk_full: Some(DiskFull {
@@ -255,7 +247,6 @@ pub fn disk_full(store: StoreId, reason: &str) -> Error {
     }
 }
 
-/// The store is going away.
 pub fn shutting_down() -> Error {
     Error {
         message: "the store is shutting down: refresh the route".into(),

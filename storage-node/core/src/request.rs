@@ -1,10 +1,5 @@
-//! What callers want of a region, on its way to the worker, and from there to the placement driver and back.
-//!
-//! *Place*: [`crate::front`] makes the first four; the worker takes them in with [`crate::message::Input`].
-//!
-//! *Invariants*: each holds its caller, who is answered once, whatever becomes of it.
-//!
-//! *Next stop*: [`crate::message`].
+//! Client requests in the form in which a Raft worker receives them. Each task owns its
+//! [`Responder`].
 
 use crate::respond::{Kind, Responder};
 use crate::view::JudgedIn;
@@ -18,47 +13,40 @@ use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::SplitPart;
 use yadkv_proto::yadkvpb::command::Operation;
 
-/// A write on its way to the log.
+/// A write to propose.
 #[derive(Debug)]
 pub struct WriteTask {
-    /// Where the caller sent it and what it believes of the region.
     pub context: Box<Context>,
-    /// What to do.
     pub operation: Operation,
-    /// Its size in an entry, about.
+    /// The approximate encoded size.
     pub bytes: usize,
-    /// Who waits.
     pub responder: Responder,
-    /// When it came in.
     pub arrived: Moment,
-    /// Under which right it was judged, if it was: under another one it is not proposed.
+    /// The token under which a transactional command was evaluated. The write is proposed only if
+    /// it is still current.
     pub judged: Option<JudgedIn>,
 }
 
 /// A read that the lease could not serve.
 #[derive(Debug)]
 pub struct ReadTask {
-    /// What to read.
     pub request: StoreRequest,
-    /// Who waits.
     pub responder: Responder,
-    /// When it came in.
     pub arrived: Moment,
 }
 
-/// A caller wants a region cut.
+/// A request to split a region at the given keys.
 #[derive(Debug)]
 pub struct CutTask {
-    /// Where the caller sent it and what it believes of the region.
     pub context: Box<Context>,
-    /// Where, as borders, in rising order.
+    /// The split keys in stored form, ascending.
     pub keys: Vec<Bytes>,
-    /// Who waits.
     pub responder: Responder,
 }
 
 impl CutTask {
-    /// What an answer to a region's heartbeat says of cuts, if it does. Who waits for them sees the new regions.
+    /// Extracts the task from a region heartbeat response. PD needs no response, because it sees
+    /// the new regions.
     pub fn of(answer: &RegionHeartbeatResponse) -> Option<Self> {
         let keys = answer.split_region.as_ref()?.keys.clone();
         let context = Context {
@@ -76,39 +64,35 @@ impl CutTask {
     }
 }
 
-/// A caller wants the replicas of a region compared.
+/// A request for a consistency check.
 #[derive(Debug)]
 pub struct CheckTask {
-    /// Where the caller sent it and what it believes of the region.
     pub context: Box<Context>,
-    /// Who waits.
     pub responder: Responder,
 }
 
-/// The placement driver shall give ids for cutting a region; the answer comes back as a [`SplitTask`].
+/// A request to PD for the ids of a split's new regions and peers.
 #[derive(Debug)]
 pub struct IdRequest {
-    /// The region as it is.
     pub region: Region,
-    /// Where it is to be cut, in rising order.
+    /// The split keys, ascending.
     pub keys: Vec<Bytes>,
-    /// Who waits, if it was not the region's size.
+    /// `None` for an automatic split.
     pub responder: Option<Responder>,
 }
 
-/// Ids for cutting a region.
+/// A split whose ids have been allocated.
 #[derive(Debug)]
 pub struct SplitTask {
-    /// The region as it was when they were asked for: with another epoch it is not cut.
+    /// The descriptor when the ids were requested. The split is dropped if the epoch has changed.
     pub region: Region,
     /// The new regions.
     pub parts: Vec<SplitPart>,
-    /// Who waits.
     pub responder: Option<Responder>,
 }
 
 impl IdRequest {
-    /// What comes back with these ids: one for each cut; `None` if there are more or fewer.
+    /// Pairs each split key with its ids. Returns `None` if the counts differ.
     pub fn with_ids(self, ids: Vec<SplitId>) -> Option<SplitTask> {
         if ids.len() != self.keys.len() {
             return None;
@@ -126,7 +110,7 @@ impl IdRequest {
     }
 }
 
-/// What a request without context is checked as: every check then says what is missing.
+/// Stands in for a missing context, so that the ordinary checks report what is missing.
 pub(crate) static NO_CONTEXT: LazyLock<Context> = LazyLock::new(Context::default);
 
 /// The kind and context of a request that is routed to a region; `None` for the others.

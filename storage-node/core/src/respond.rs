@@ -1,12 +1,7 @@
-//! Who waits for a request, and how an outcome becomes the response that this caller expects.
+//! Response callbacks.
 //!
-//! *Place*: [`crate::front`] makes a [`Responder`]; it travels with the command through worker and apply;
-//! whoever knows the outcome uses it up.
-//!
-//! *Invariants*: a responder answers exactly once; dropping one unanswered answers "outcome unknown", so no
-//! caller waits for ever.
-//!
-//! *Next stop*: [`crate::raw`].
+//! A [`Responder`] travels with its request through the worker and apply, and responds exactly
+//! once. If it is dropped first, it reports an unknown outcome, so that no client waits forever.
 
 use crate::check::report::Report;
 use crate::config::ANSWER_BYTES_MAX;
@@ -29,17 +24,16 @@ use yadkv_proto::kvrpcpb::{
 use yadkv_proto::metapb::Region;
 use yadkv_proto::yadkvpb::{CheckRegionResponse, SweepResponse};
 
-/// Whoever sent a request, as long work sees it. A closure that takes the response is one that always waits.
+/// The sender of a request. A plain closure is a caller that never cancels.
 pub trait Caller: Send {
-    /// Takes the response to where it waits.
     fn answer(self: Box<Self>, response: StoreResponse);
 
-    /// Whether it waits still: what nobody waits for is given up.
+    /// Returns false once the request is cancelled, so that long work can stop.
     fn waits(&self) -> bool {
         true
     }
 
-    /// Whether there is room for an answer of so many bytes; asked while it grows.
+    /// Reserves memory for a response of `bytes` in total. Called repeatedly as the response grows.
     fn has_room(&self, bytes: usize) -> Result<(), NoRoom> {
         match bytes <= ANSWER_BYTES_MAX {
             true => Ok(()),
@@ -54,19 +48,19 @@ impl<F: FnOnce(StoreResponse) + Send> Caller for F {
     }
 }
 
-/// Why an answer may not grow.
+/// The reason why a response may not grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoRoom {
-    /// Other large answers are under way: ask again later.
+    /// Other large responses are in flight. A retry may succeed.
     Now,
-    /// It is larger than any may be: ask for less.
+    /// The response exceeds the absolute limit.
     Ever,
 }
 
-/// Where the response of a request goes.
+/// The destination of a response.
 pub type Reply = Box<dyn Caller>;
 
-/// Which response a caller expects.
+/// The RPC of a request, which determines its response type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     RawGet,
@@ -103,26 +97,24 @@ pub enum Kind {
     Sweep,
 }
 
-/// What a write or split did when it was applied.
+/// The result of an applied command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// It took effect.
     Done,
-    /// A compare-and-swap was judged.
+    /// A compare-and-swap was evaluated.
     Swapped {
-        /// Whether the present value was as expected, and was replaced.
+        /// True if the value matched and was replaced.
         succeeded: bool,
         /// The value before, whether or not it was replaced.
         previous: Option<Bytes>,
     },
-    /// The region was cut into these, in key order.
+    /// The regions that the split produced, in key order.
     Split(Vec<Region>),
-    /// The replicas of the region were compared.
+    /// A consistency check has finished.
     Checked(Box<Report>),
 }
 
 impl Kind {
-    /// Whether the request changes data.
     pub fn is_write(self) -> bool {
         match self {
             Self::RawPut
@@ -136,7 +128,7 @@ impl Kind {
         }
     }
 
-    /// Whether it is a transactional command that may change something.
+    /// Returns whether this is a transactional command that may write.
     pub fn is_judged(self) -> bool {
         matches!(
             self,
@@ -155,7 +147,7 @@ impl Kind {
         )
     }
 
-    /// The response that carries a region error.
+    /// Builds a response with a region error.
     pub fn refused(self, error: errorpb::Error) -> StoreResponse {
         let region_error = Some(Box::new(error));
         macro_rules! with {
@@ -206,8 +198,8 @@ impl Kind {
         }
     }
 
-    /// The response that says the request itself is wrong, where clients look for that: in its `error`, else in that of
-    /// the first pair. A region error would be tried again, for up to 20 s.
+    /// Builds the response to an invalid request. The message goes into `error` or the first pair,
+    /// where clients expect it. They would retry a region error for up to 20 s.
     pub fn invalid(self, reason: String) -> StoreResponse {
         let error = reason;
         macro_rules! with {
@@ -287,7 +279,7 @@ impl Kind {
                 of_keys!(KvPessimisticRollback, PessimisticRollbackResponse)
             }
             Self::KvDeleteRange => with!(KvDeleteRange, DeleteRangeResponse),
-            // Some clients look here, some there.
+            // Clients differ in which of the two fields they check.
             Self::KvBatchGet => StoreResponse::KvBatchGet(BatchGetResponse {
                 error: Some(key_error(error.clone()).into()),
                 pairs: pairs(error),
@@ -345,13 +337,13 @@ impl Kind {
     }
 }
 
-/// What is held until an outcome is known.
+/// A guard that is held until a write's outcome is known.
 pub trait Held: Send {
-    /// It is known: the write took effect.
+    /// Called after the write is applied and before the response is sent.
     fn took_effect(&mut self) {}
 }
 
-/// An answer that was worked out before what it tells is applied, and what is held until then.
+/// A response that was computed before its write is applied.
 pub struct Prepared {
     answer: StoreResponse,
     entered: Option<Entered>,
@@ -359,7 +351,7 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    /// Holds something until the outcome is known, or nobody here can learn it.
+    /// Keeps `held` until the outcome is known, or until this store can no longer learn it.
     pub fn new(answer: StoreResponse, held: impl Held + 'static) -> Self {
         Self {
             answer,
@@ -376,7 +368,7 @@ impl Prepared {
     }
 }
 
-/// The caller of one request.
+/// The handle that responds to one request.
 pub struct Responder {
     kind: Kind,
     reply: Option<Reply>,
@@ -384,7 +376,6 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// A caller that expects `kind` and is reached through `reply`.
     pub fn new(kind: Kind, reply: Reply) -> Self {
         Self {
             kind,
@@ -393,43 +384,41 @@ impl Responder {
         }
     }
 
-    /// The same caller, who is answered so once the write took effect.
+    /// Sets the response to send once the write is applied.
     #[must_use]
     pub fn prepare(mut self, prepared: Prepared) -> Self {
         self.prepared = Some(Box::new(prepared));
         self
     }
 
-    /// What the caller expects.
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// Who waits; `None` once it is answered.
+    /// Returns `None` after the response has been sent.
     pub fn caller(&self) -> Option<&dyn Caller> {
         self.reply.as_deref()
     }
 
-    /// Answers.
     pub fn answer(mut self, response: StoreResponse) {
         if let Some(reply) = self.reply.take() {
             reply.answer(response);
         }
     }
 
-    /// Answers with a region error.
+    /// Responds with a region error.
     pub fn refuse(self, error: errorpb::Error) {
         let response = self.kind.refused(error);
         self.answer(response);
     }
 
-    /// Answers that the request itself is wrong.
+    /// Responds that the request is invalid.
     pub fn invalid(self, reason: String) {
         let response = self.kind.invalid(reason);
         self.answer(response);
     }
 
-    /// Answers that the write or split took effect.
+    /// Responds that the command was applied.
     pub fn done(mut self, outcome: Outcome) {
         if let Some(prepared) = self.prepared.take() {
             let Prepared {

@@ -1,30 +1,22 @@
-//! How large a region is, about, and when somebody has to look.
+//! Tracks a region's approximate size and decides when a size check is due.
 //!
-//! *Types to know*: [`Size`]. Every replica keeps one, so that whoever leads next knows what the last leader knew.
+//! Every replica keeps a [`SizeTracker`], so that a new leader starts with an estimate.
 //!
-//! *Life of a size*:
-//! ```text
-//! the replica is opened         unknown  → looked at soon, reading next to nothing → known, about
-//! the region begins empty       known exactly
-//! is cut                        each part gets its share, and is looked at as part of the whole → known, about
-//! takes a neighbour in          both together, if both are known
-//! entries are applied           what they put is added; what they delete is counted apart
-//! ```
+//! | event | effect |
+//! |---|---|
+//! | the replica opens | unknown until a cheap approximate check |
+//! | the region starts empty | known exactly |
+//! | split | each child gets an equal share, then an approximate check against the parent |
+//! | merge | the sum, if both sizes are known |
+//! | apply | puts are added; deletions are counted separately |
 //!
-//! *Life of an exact look*, which a leader wants: enough was written since the last one, and the region may be over its
-//! limit, or much of it was deleted → a [`crate::message::SizeTask`] for the background → what was found → the placement driver hears of it,
-//! and the region is cut if it is too large.
+//! A leader runs an exact check when enough has been written and the region may be over its limit,
+//! or when much has been deleted. It reports the result to PD, and splits the region if it is too
+//! large. One check runs at a time.
 //!
-//! *Invariants*: a size that nobody has looked at is never told as known. The estimate of a leader whose last look was exact
-//! is never below the truth by more than an eighth of the limit: overwritten values count twice until the next look,
-//! deleted ones until then.
-//!
-//! *Limits*: one look at a time; one that brings no answer within
-//! [`LOOK_MAX`], or [`GLANCE_MAX`] if it is not exact, is forgotten. Deletions have a region read once in
-//! [`DELETED_PACE`], or in [`DELETING_PACE`] while they go on; a split that did not happen, once in [`UNCUT_PACE`]. What has expired
-//! counts until the next exact look.
-//!
-//! *Next stop*: [`crate::split::look`].
+//! An unmeasured size is never reported as known. After an exact check, the estimate is never more
+//! than an eighth of the limit too low. Overwritten, deleted and expired values count until the
+//! next exact check.
 
 use crate::split::look::{Found, Look, Whole};
 use crate::split::measure::{Amount, Contents, Limits};
@@ -33,29 +25,30 @@ use std::time::Duration;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::time::Moment;
 
-/// How long an exact look may take.
+/// The time after which an exact check counts as lost.
 const LOOK_MAX: Duration = Duration::from_secs(300);
-/// How long another one may take, what is before it included.
+/// The same for an approximate check, including its time in the queue.
 const GLANCE_MAX: Duration = Duration::from_secs(10);
-/// A region is looked at again when this part of its limit was written, or this part of its keys deleted.
+/// A region is checked again after `1 / STEPS` of its limit is written, or of its keys are deleted.
 const STEPS: u64 = 8;
-/// Least time between two exact looks because of deletions: one of a range may be of nothing, and cost a walk through
-/// everything.
+/// Minimum interval between exact checks caused by deletions. A range deletion may delete nothing
+/// and still cost a full scan.
 const DELETED_PACE: Duration = Duration::from_secs(30);
-/// The same while deletions go on, as in a sweep: what a look finds is soon outdated, and it walks over all of them.
+/// The interval while deletions continue, as during GC. A check would scan all the tombstones and
+/// soon be outdated.
 const DELETING_PACE: Duration = Duration::from_secs(300);
-/// After so long without one they have ended.
+/// The time without a deletion after which deletions count as finished.
 const CALM: Duration = Duration::from_secs(3);
-/// From a look that found borders to the next, if the region is still whole: a split is not proposed while the office is handed
-/// over, for example, and no further write need come.
+/// The delay before rechecking a region that has split keys but did not split, for example during a
+/// leader transfer. No further write may come to trigger the check.
 const UNCUT_PACE: Duration = Duration::from_secs(20);
 
-/// What entries deleted.
+/// Counts of applied deletions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Deleted {
-    /// Keys, one by one, whether they were there or not.
+    /// Point deletions, whether or not the key existed.
     pub keys: u64,
-    /// Ranges, however much was in them.
+    /// Range deletions.
     pub ranges: u64,
 }
 
@@ -69,7 +62,7 @@ impl AddAssign for Deleted {
 impl Sub for Deleted {
     type Output = Self;
 
-    /// What is left; not below nothing.
+    /// Saturates at zero.
     fn sub(self, other: Self) -> Self {
         Self {
             keys: self.keys.saturating_sub(other.keys),
@@ -78,47 +71,43 @@ impl Sub for Deleted {
     }
 }
 
-/// What is known of a region's size.
+/// The size estimate of one region.
 #[derive(Clone, Debug, Default)]
 pub struct Size {
     measured: Measured,
-    /// Put since.
+    /// Puts since the last exact check.
     written: Amount,
-    /// Deleted since.
+    /// Deletions since the last exact check.
     deleted: Deleted,
-    /// When a key was deleted last.
     deleting: Moment,
-    /// The look that is under way.
+    /// The check in progress.
     looking: Option<Looking>,
-    /// When the last exact look began.
+    /// The start of the last exact check.
     read: Option<Moment>,
-    /// It found where to cut.
+    /// True if that check found split keys.
     has_borders: bool,
-    /// The limits have changed since the last exact look began: the next one comes however little was written.
+    /// True if the limits have changed since then, so that the next check needs no writes.
     limits_changed: bool,
 }
 
-/// What the last look found.
+/// The result of the last check.
 #[derive(Clone, Debug, Default)]
 enum Measured {
-    /// Nobody has looked.
     #[default]
     Never,
-    /// Nobody has looked since it was cut off this one.
+    /// Not checked since the split of this parent.
     Part(Whole),
-    /// It is about this.
     About(Amount),
-    /// It was this.
     Exactly(Amount),
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Looking {
     since: Moment,
-    /// The region's version then.
+    /// The epoch version at the start of the check.
     version: u64,
     exact: bool,
-    /// What had been put and deleted by then.
+    /// The counters at the start of the check.
     written: Amount,
     deleted: Deleted,
 }
@@ -131,7 +120,6 @@ impl Looking {
 }
 
 impl Size {
-    /// That of a region without data.
     pub(crate) fn nothing() -> Self {
         Self {
             measured: Measured::Exactly(Amount::default()),
@@ -139,12 +127,10 @@ impl Size {
         }
     }
 
-    /// Whether a look is under way.
     pub(crate) fn is_looked_at(&self) -> bool {
         self.looking.is_some()
     }
 
-    /// Another size is too large from now on.
     pub(crate) fn judge_anew(&mut self) {
         self.limits_changed = true;
     }
@@ -157,7 +143,8 @@ impl Size {
         }
     }
 
-    /// The estimate, which counts only what was written since the replica was opened if that is all there is to go by.
+    /// Returns the estimate. Without a measurement, it counts only the writes since the replica
+    /// opened.
     pub(crate) fn estimate(&self) -> Amount {
         let mut amount = match &self.measured {
             Measured::Never => Amount::default(),
@@ -168,13 +155,13 @@ impl Size {
         amount
     }
 
-    /// The estimate, if it is worth something.
+    /// Returns the estimate if it is based on a measurement.
     pub(crate) fn known(&self) -> Option<Amount> {
         let known = matches!(self.measured, Measured::About(_) | Measured::Exactly(_));
         known.then(|| self.estimate())
     }
 
-    /// That of each of `parts` regions that a region which covered `range` was cut into.
+    /// Returns the tracker for each of the `parts` children of a region that covered `range`.
     pub(crate) fn cut(&self, range: &KeyRange, parts: u64) -> Self {
         let measured = match self.known() {
             None => Measured::Never,
@@ -195,7 +182,8 @@ impl Size {
         }
     }
 
-    /// That of a region which has taken in a neighbour of size `source`, if its replica here has told that in time.
+    /// Returns the tracker after a merge. `source` is `None` if the source peer did not report in
+    /// time.
     pub(crate) fn joined(&self, source: Option<&Self>) -> Self {
         let measured = match (self.known(), source.and_then(Self::known)) {
             (Some(mut size), Some(other)) => {
@@ -205,7 +193,7 @@ impl Size {
             _ => Measured::Never,
         };
         let mut deleted = self.deleted;
-        // The engine's estimate counts what was deleted, and regions that are merged have often been emptied.
+        // The engine's estimate includes deleted data, and merged regions have often been emptied.
         deleted += source.map_or(Deleted { keys: 0, ranges: 1 }, |source| source.deleted);
         Self {
             measured,
@@ -214,7 +202,7 @@ impl Size {
         }
     }
 
-    /// The look that is due, if one is.
+    /// Returns the check that is due, if any.
     pub(crate) fn due(&self, leads: bool, limits: &Limits, now: Moment) -> Option<Look> {
         let exact = match &self.measured {
             Measured::Never => return Some(Look::About(None)),
@@ -224,7 +212,7 @@ impl Size {
         };
         let worth = limits.step(STEPS).are_reached(self.written) || self.limits_changed;
         let over = limits.is_over(self.estimate());
-        // Two of the three: it may be too large, that is news, and nobody has seen it.
+        // Require two of three conditions: over the limit, enough new writes, no exact measurement.
         let grown = match exact {
             true => over && worth,
             false => over || worth,
@@ -233,7 +221,7 @@ impl Size {
         (leads && (grown || uncut || self.has_shrunk(now))).then_some(Look::Exactly(*limits))
     }
 
-    /// Whether much of it may be gone.
+    /// Returns whether deletions warrant an exact check.
     fn has_shrunk(&self, now: Moment) -> bool {
         let keys = self.estimate().keys;
         let much = self.deleted.ranges > 0
@@ -263,18 +251,19 @@ impl Size {
 
     pub(crate) fn give_up_if_lost(&mut self, now: Moment) {
         if let Some(lost) = self.looking.take_if(|looking| looking.is_lost(now)) {
-            // It may have been the one with the new limits.
+            // The lost check may have been the first with new limits.
             self.limits_changed |= lost.exact;
         }
     }
 
-    /// Takes the answer of the look that is under way, if it is that: where to cut the region, if it was read.
+    /// Records the result if it belongs to the running check. Returns the scan result of an exact
+    /// check.
     pub(crate) fn take(&mut self, found: Found, version: u64) -> Option<Contents> {
         let exact = matches!(found, Found::Exactly(_));
         let own = |looking: &mut Looking| looking.version == version && looking.exact == exact;
         let before = self.looking.take_if(own)?;
         match found {
-            // What was written so far is in memory yet, for the most part, where nobody has looked.
+            // Keep `written`: those writes are mostly in the memtable, which the estimate excludes.
             Found::About(size) => {
                 self.measured = Measured::About(size);
                 None
@@ -312,7 +301,7 @@ mod tests {
         Deleted { keys, ranges: 0 }
     }
 
-    /// What a leader wants to be looked at.
+    /// Returns the check that is due on a leader.
     fn due(size: &Size) -> Option<Look> {
         size.due(true, &LIMITS, seconds(0))
     }
@@ -328,11 +317,11 @@ mod tests {
         })
     }
 
-    /// A look from its beginning to its end.
+    /// Starts and finishes a check.
     fn look(size: &mut Size, look: &Look, found: Found) {
         size.begin(look, VERSION, seconds(0));
         size.take(found, VERSION);
-        assert!(size.looking.is_none(), "it is the answer");
+        assert!(size.looking.is_none(), "the check finished");
     }
 
     #[test]
@@ -344,7 +333,7 @@ mod tests {
         size.changed(bytes(1), keys(0), seconds(0));
         assert!(reads(&size));
         assert_eq!(size.known(), Some(bytes(1201)));
-        // What could not be cut is not read again before it has grown.
+        // An unsplittable region is not scanned again until it grows.
         look(&mut size, &Look::Exactly(LIMITS), exactly(bytes(1201)));
         size.changed(bytes(99), keys(0), seconds(0));
         assert_eq!(due(&size), None);
@@ -378,7 +367,7 @@ mod tests {
         assert!(reads(&small));
         let large = about(1201);
         assert!(reads(&large));
-        assert_eq!(large.due(false, &LIMITS, seconds(0)), None, "a leader does");
+        assert_eq!(large.due(false, &LIMITS, seconds(0)), None, "leader only");
     }
 
     #[test]
@@ -387,7 +376,7 @@ mod tests {
         size.changed(bytes(10), keys(0), seconds(0));
         look(&mut size, &Look::About(None), Found::About(bytes(70)));
         assert_eq!(size.estimate(), bytes(80));
-        // An exact one has seen it.
+        // An exact check includes earlier writes.
         size.begin(&Look::Exactly(LIMITS), VERSION, seconds(0));
         size.changed(bytes(5), keys(0), seconds(0));
         size.take(exactly(bytes(80)), VERSION);
@@ -492,7 +481,11 @@ mod tests {
         assert_eq!(size.due(true, &LIMITS, seconds(20)), Some(read.clone()));
         assert_eq!(size.due(false, &LIMITS, seconds(20)), None);
         look(&mut size, &read, exactly(bytes(5000)));
-        assert_eq!(size.due(true, &LIMITS, seconds(1000)), None, "no borders");
+        assert_eq!(
+            size.due(true, &LIMITS, seconds(1000)),
+            None,
+            "no split keys"
+        );
     }
 
     #[test]

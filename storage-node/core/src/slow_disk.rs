@@ -1,38 +1,34 @@
-//! Whether the disk hangs: which workers wait for it, and since when.
+//! Disk stall detection.
 //!
-//! *Place*: each worker notes when the write of a round begins and ends, not the few of new replicas and early votes; [`crate::front::Front`] looks before it hands a
-//! request over, the other workers look at every tick.
+//! A stalled disk can block a worker for minutes. Other stores elect new leaders within seconds,
+//! but each request sent here would wait for its client's timeout. The dispatcher therefore rejects
+//! requests during a stall. Idle workers check on every tick, and transfer their leaders away
+//! before they block too.
 //!
-//! *Why*: a disk that hangs holds a worker for minutes. Other stores elect leaders within seconds, but a client that asks
-//! here would wait for its own timeout, once for every call. A worker that has nothing to write hears of it from the
-//! others, and hands over what it leads before a request makes it hang as well.
-//!
-//! *Next stop*: [`crate::front`].
+//! Workers record only the log write of each round, not the rare writes for new replicas and early
+//! votes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use yadkv_proto::time::Moment;
 
-/// A write that takes longer hangs: about as long as others wait before they elect a leader. Shorter, and a slow moment of
-/// a disk turns clients away; longer, and they wait in vain.
+/// The write duration that counts as a stall: about one election timeout. A shorter one rejects
+/// clients on a latency spike; a longer one keeps them waiting.
 pub const HANGS_AFTER: Duration = Duration::from_secs(1);
 
-/// The writes under way.
+/// The start time of each worker's write in progress, or 0.
 #[derive(Debug)]
 pub struct Writes(Vec<AtomicU64>);
 
 impl Writes {
-    /// Of so many workers, at least one.
     pub fn new(workers: usize) -> Self {
         Self((0..workers.max(1)).map(|_| AtomicU64::new(0)).collect())
     }
 
-    /// A worker begins to write.
     pub fn begin(&self, worker: u64, now: Moment) {
         self.set(worker, now.0);
     }
 
-    /// It is done.
     pub fn end(&self, worker: u64) {
         self.set(worker, 0);
     }
@@ -43,12 +39,12 @@ impl Writes {
         }
     }
 
-    /// Whether any worker hangs: they share the disk.
+    /// Returns whether any worker is stalled. All workers share the disk.
     pub fn hang(&self, now: Moment) -> bool {
         self.hung_for(now).is_some()
     }
 
-    /// For how long.
+    /// Returns the duration of the current stall.
     pub fn hung_for(&self, now: Moment) -> Option<Duration> {
         let since = self.0.iter().map(|slot| slot.load(Ordering::Relaxed));
         let first = since.filter(|since| *since != 0).min()?;

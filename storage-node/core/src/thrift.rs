@@ -1,35 +1,35 @@
-//! Which follower the leaders of a crowded worker send to in portions.
+//! Thrifty replication: the leaders of a saturated worker batch their appends to the slowest
+//! follower.
 //!
-//! *Place*: each [`crate::store::Worker`] has one, which its replicas ask when they propose.
+//! The follower is chosen by store rather than by region, so that each round writes to, and wakes,
+//! fewer stores. A worker alternates between two phases:
 //!
-//! *Why by store, not by region*: then a round writes to fewer stores, and fewer are woken. A choice by each region, anew
-//! at each tick, brought less than half as much.
+//! 1. While probing, leaders replicate to all followers, and the worker counts how often each store
+//!    acknowledges first.
+//! 2. Once most writes of a tick arrive in rounds of at least [`Config::thrifty_from`] regions,
+//!    each leader defers the follower whose store was ahead least often. This lasts until the
+//!    rounds shrink or [`PROBE_INTERVAL_TICKS`] have passed.
 //!
-//! *Life of a choice*: a race: everything is sent to everybody, and it is counted how often each store acknowledges before another →
-//! most writes of a tick were proposed in rounds of [`Config::thrifty_from`] regions or more → every leader puts off the follower whose
-//! store was ahead least → the rounds have become smaller, or [`TICKS`] have passed → the next race.
-//!
-//! *Limits and failure*: a store that has become slow is waited for until the next race. One that acknowledges nothing loses it.
-//!
-//! *Next stop*: `yadkv_consensus`'s `node::thrift`.
+//! A store that becomes slow delays writes until the next probe. A store that acknowledges nothing
+//! ranks last.
 
 use crate::config::Config;
 use std::collections::BTreeMap;
 use yadkv_proto::id::{PeerId, StoreId};
 use yadkv_proto::metapb::{PeerRole, Region};
 
-/// Between two races. Fewer: less is spared; more: a slow store is waited for longer.
+/// Ticks between probes. Fewer save less work; more react later to a slow store.
 const TICKS: u32 = 30;
 
-/// How the other stores did in the last race, or are doing in this one.
+/// A worker's ranking of the other stores.
 #[derive(Default)]
 pub struct Thrift {
     scores: BTreeMap<StoreId, Score>,
-    /// Until the next race; 0 while it is run.
+    /// Ticks until the next probe, or 0 while probing.
     ticks_left: u32,
-    /// Since the last round.
+    /// Writes since the last round.
     writes: i64,
-    /// Those in crowded rounds since the last tick, less those in others.
+    /// Writes in saturated rounds minus writes in other rounds, since the last tick.
     crowding: i64,
 }
 
@@ -44,29 +44,28 @@ impl Thrift {
         self.ticks_left == 0
     }
 
-    /// Whether most writes before the last tick were proposed in crowded rounds, and no race is run.
+    /// Returns whether the worker was saturated in the last tick and is not probing.
     pub(crate) fn is_crowded(&self) -> bool {
         !self.races()
     }
 
-    /// Whether acknowledgements are counted: in a race that somebody may lose.
+    /// Returns whether acknowledgements are counted, which is the case while a saturated worker
+    /// probes.
     pub(crate) fn counts(&self) -> bool {
         self.races() && self.crowding > 0
     }
 
-    /// A store has acknowledged an append, before another one or not.
+    /// Records an append acknowledgement and whether it was ahead of another store's.
     pub(crate) fn count(&mut self, store: StoreId, is_ahead: bool) {
         let score = self.scores.entry(store).or_default();
         score.acknowledged += 1;
         score.ahead += usize::from(is_ahead);
     }
 
-    /// A write waits for the next round.
     pub(crate) fn write(&mut self) {
         self.writes += 1;
     }
 
-    /// A round begins with so many regions.
     pub(crate) fn round(&mut self, regions: usize, config: &Config) {
         let writes = std::mem::take(&mut self.writes);
         let is_crowded = (1..=regions).contains(&config.thrifty_from);
@@ -84,7 +83,7 @@ impl Thrift {
         }
     }
 
-    /// The follower of a region that is put off; none during a race.
+    /// Returns the follower whose appends are deferred, or `None` while probing.
     pub(crate) fn slowest(&self, region: &Region, own: PeerId) -> Option<PeerId> {
         if self.races() {
             return None;
@@ -104,7 +103,7 @@ impl Thrift {
 mod tests {
     use super::*;
 
-    /// Whether acknowledgements are counted after a write in a round of so many regions.
+    /// Returns whether acknowledgements are counted after a write in a round of `regions`.
     fn counts(thrift: &mut Thrift, regions: usize, thrifty_from: usize) -> bool {
         let config = Config {
             thrifty_from,
@@ -123,6 +122,6 @@ mod tests {
         assert!(counts(&mut thrift, 24, 24));
         thrift.count(StoreId(2), true);
         thrift.tick();
-        assert!(!counts(&mut thrift, 24, 24), "the race is over");
+        assert!(!counts(&mut thrift, 24, 24), "the probe has ended");
     }
 }

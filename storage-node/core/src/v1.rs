@@ -1,14 +1,11 @@
-//! Who the V1 key space belongs to: raw calls or transactions, never both.
+//! Ownership of the V1 key space, which serves either raw or transactional clients, never both.
 //!
-//! *Why*: raw keys lie at themselves, transactional ones at their encodings, and each kind of client reads borders in its own way.
-//! No cut suits both.
+//! Raw keys are stored as they are and transactional keys are encoded. The two kinds of client
+//! decode region boundaries differently, so no split key suits both.
 //!
-//! *Life*: nobody here knows → the first V1 write asks the placement driver, which gives the space away once, for good → kept
-//! beside the data, so that a store serves that starts while there is no placement driver.
-//!
-//! *Source*: `proto/README.md`, Which keys travel where.
-//!
-//! *Next stop*: [`crate::front`].
+//! The first V1 write asks PD, which assigns the key space permanently. The store persists the
+//! owner, so that it can serve after a restart without PD. See `proto/README.md` for the key
+//! encodings.
 
 use crate::layout::{self, FORMAT, LoadError, META};
 use crate::respond::Kind;
@@ -22,34 +19,32 @@ use yadkv_proto::codec;
 use yadkv_proto::kvrpcpb::{ApiVersion, Context};
 use yadkv_proto::storagepb::{V1Owner, V1Record};
 
-/// The owner, as far as it is known here.
+/// The owner as known to this store.
 #[derive(Debug)]
 pub struct V1(AtomicI32);
 
-/// Whether a request may go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// It may.
     Granted,
-    /// The space belongs to the others.
+    /// The other kind of client owns the key space.
     Denied(&'static str),
-    /// It writes, for this owner, and nobody knows yet.
+    /// The owner is unknown, and the request would write as this owner.
     Unknown(V1Owner),
 }
 
 impl V1 {
-    /// One of which this is known; [`V1Owner::Nobody`] if nothing is.
+    /// Pass [`V1Owner::Nobody`] if the owner is unknown.
     pub fn new(owner: V1Owner) -> Self {
         Self(AtomicI32::new(owner as i32))
     }
 
-    /// What a store has written down.
+    /// Loads the persisted owner.
     pub fn load(kv: &dyn Engine) -> Result<Self, LoadError> {
         let record: Option<V1Record> = layout::load(kv, layout::V1_KEY)?;
         if let Some(record) = record {
             return Ok(Self::new(record.owner()));
         }
-        // A directory of before there were owners: raw keys say whose they are.
+        // The directory may predate the owner record. Existing raw keys then imply the owner.
         let mut owner = V1Owner::Nobody;
         let visit = &mut |_: &[u8], _: &[u8]| {
             owner = V1Owner::Raw;
@@ -60,12 +55,11 @@ impl V1 {
         Ok(Self::new(owner))
     }
 
-    /// Whether somebody owns it, as far as this store knows.
     pub fn is_known(&self) -> bool {
         self.0.load(Ordering::Relaxed) != V1Owner::Nobody as i32
     }
 
-    /// Notes who owns it, on disk first.
+    /// Persists the owner and then publishes it.
     pub fn learn(&self, kv: &dyn Engine, owner: V1Owner) -> Result<(), yadkv_engine::Error> {
         let record = V1Record {
             format: FORMAT,
@@ -79,7 +73,7 @@ impl V1 {
         Ok(())
     }
 
-    /// Whether a request may go on.
+    /// Checks a request against the owner.
     pub fn access(&self, kind: Kind, request: &StoreRequest, context: &Context) -> Access {
         let Some((wanted, writes)) = claim(kind, request, context) else {
             return Access::Granted;
@@ -99,20 +93,21 @@ impl V1 {
     }
 }
 
-/// For whom a request uses the V1 space, and whether it writes there; none if it does not.
+/// Returns the owner that a request implies and whether it writes, or `None` if any owner is
+/// acceptable.
 fn claim(kind: Kind, request: &StoreRequest, context: &Context) -> Option<(V1Owner, bool)> {
     if !matches!(context.api_version(), ApiVersion::V1 | ApiVersion::V1ttl) {
         return None;
     }
     match (kind, request) {
-        // Borders that are encodings suit everybody.
+        // Memcomparable split keys suit both kinds of client.
         (_, StoreRequest::SplitRegion(split)) => {
             let is_raw = |key: &Bytes| !codec::is_encoded(key);
             let cuts = split.is_raw_kv && split.split_keys.iter().any(is_raw);
             cuts.then_some((V1Owner::Raw, true))
         }
         (Kind::CheckRegion | Kind::Sweep, _) => None,
-        // Whoever cleans up, or looks what went wrong, does so everywhere.
+        // Lock cleanup and debug reads cover all key spaces.
         (
             Kind::KvScanLock | Kind::KvResolveLock | Kind::MvccGetByKey | Kind::MvccGetByStartTs,
             _,

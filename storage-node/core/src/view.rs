@@ -1,20 +1,8 @@
-//! What everybody on a store may see of its regions without asking the worker that owns them.
+//! The state of a replica that other threads can read without asking its Raft worker.
 //!
-//! *Place*: workers publish, [`crate::front`] and [`crate::read`] look, apply moves the region clock on.
-//!
-//! *Types to know*: [`Directory`] finds a [`RegionView`] by region id; a published [`Delegate`] is the right
-//! to read under the leader's lease.
-//!
-//! *Invariants*: a view is immutable but for its leader hint, office, clock and delegate; a changed descriptor is a
-//! new view. If the borders are others, the old one is retired first: nothing that was read through it is answered any
-//! more. A delegate is published only after an entry of its term was applied, and withdrawn before its
-//! peer lets go of the lease. The clock moves on only after the write that it describes.
-//!
-//! *Limits*: one view a replica.
-//!
-//! *Source*: lease reads: Raft thesis 6.4.1.
-//!
-//! *Next stop*: [`crate::read`].
+//! The worker publishes a new [`RegionView`] whenever the descriptor changes. If the key range
+//! changes, it first retires the old view, which fails all reads still in progress on it. Mutable
+//! state, such as the leader and the region clock, is shared between the views of a replica.
 
 use crate::beats::Beats;
 use crate::load::Reads;
@@ -41,7 +29,7 @@ use yadkv_proto::kvrpcpb::Context;
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::time::Moment;
 
-/// The right to serve reads of one region in one term, until its lease ends.
+/// Permission to serve local reads of one region in one term, until the lease expires.
 #[derive(Debug)]
 pub struct Delegate {
     /// The leader's term; an entry of it is applied.
@@ -50,7 +38,6 @@ pub struct Delegate {
 }
 
 impl Delegate {
-    /// A delegate whose lease ends at `until`.
     pub fn new(term: Term, until: Moment) -> Self {
         Self {
             term,
@@ -58,35 +45,35 @@ impl Delegate {
         }
     }
 
-    /// Moves the end of the lease on; an earlier end is ignored.
+    /// Extends the lease. An earlier expiry is ignored.
     pub fn extend(&self, until: Moment) {
-        // Most rounds move nothing, and a write would wait for all that the thread has written before.
+        // Most rounds do not extend the lease, and an atomic write would drain the CPU's store
+        // buffer.
         if self.lease_until() < until {
             self.lease_until.fetch_max(until.0, Ordering::SeqCst);
         }
     }
 
-    /// Whether the lease covers `now`.
     pub fn covers(&self, now: Moment) -> bool {
         now < self.lease_until()
     }
 
-    /// When the lease ends.
     pub fn lease_until(&self) -> Moment {
         Moment(self.lease_until.load(Ordering::SeqCst))
     }
 }
 
-/// The right to judge transactional commands. What was judged is proposed under the same right only.
+/// Permission to evaluate transactional commands. A result is proposed only if the token is
+/// unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JudgedIn {
     /// The leader's term; an entry of it is applied.
     pub term: Term,
-    /// Ranges of transactional keys that were deleted before.
+    /// The number of transactional range deletions so far.
     pub wipes: u64,
 }
 
-/// A range of transactional keys is being deleted: nothing is judged until this is dropped.
+/// Blocks command evaluation while a transactional range deletion is in progress.
 #[derive(Debug)]
 pub struct Wipe(Arc<RegionView>);
 
@@ -98,33 +85,33 @@ impl Drop for Wipe {
     }
 }
 
-/// What changes while a view lasts: one for all views of a replica, whichever readers see.
+/// Mutable state that all views of a replica share.
 #[derive(Debug, Default)]
 struct Vitals {
     leader: AtomicU64,
-    /// Term in which this replica leads; 0 while it does not.
+    /// The term in which this peer is the leader, or 0.
     office: AtomicU64,
-    /// Term in which this replica leads and has applied an entry; 0 while there is none.
+    /// The same term once an entry of it is applied, or 0.
     ready: AtomicU64,
-    /// Deletions of ranges of transactional keys that were begun, and that are over.
+    /// Counts of started and finished transactional range deletions.
     wipes: AtomicU64,
     wiped: AtomicU64,
     clock_ms: AtomicU64,
-    /// What transactions replaced at or before this timestamp may be gone.
     safe_point: AtomicU64,
     garbage: AtomicU64,
-    /// Its data goes, or others take its place.
+    /// Set before the replica's data is deleted or replaced.
     over: AtomicBool,
-    /// It applies nothing any more.
+    /// Set once the replica has stopped applying entries.
     halted: AtomicBool,
-    /// When the placement driver last knew the region as it is here; 0: never.
+    /// The last time at which PD confirmed the local epoch version, or 0.
     confirmed_at: AtomicU64,
-    /// When it was last seen how far transactions are resolved.
+    /// The time of the last GC lock scan.
     resolved_at: AtomicU64,
-    /// Since when it says that the region is over, if no leader was heard since; 0: it does not.
+    /// The time since which PD has reported the region gone and no leader has been heard from,
+    /// or 0.
     vanished: AtomicU64,
     reads: Reads,
-    /// The store's regions that are looked after, this one too if need be.
+    /// The store-wide set that this region joins when it is contended.
     contended: Arc<Contended>,
 }
 
@@ -141,15 +128,15 @@ struct RangeState {
     successors: OnceLock<Vec<Region>>,
 }
 
-/// What a replica leaves that has let go ([`crate::store`], merges): nobody answers for it, but others here may read its
-/// data and its log until a snapshot has taken their place.
+/// A released merge source. It has no peer any more, but other local replicas may read its data and
+/// log until a snapshot replaces them.
 #[derive(Debug)]
 pub struct Remains {
-    /// The region that it waited to become part of, if it knew.
+    /// The merge target, if the source knew it.
     pub target: Option<Region>,
-    /// It let go for a snapshot that is to replace these here: not all that are part of the same region by now.
+    /// The local replicas that the snapshot will replace. More regions may have been merged since.
     pub replaced: Arc<[RegionId]>,
-    /// Since when the placement driver says that the region is over, if it was asked; else the end of time.
+    /// The time since which PD has reported the region gone, or `u64::MAX`.
     pub vanished: AtomicU64,
 }
 
@@ -158,15 +145,14 @@ pub struct Remains {
 pub struct RegionView {
     region: Region,
     range: KeyRange,
-    /// What was cut off last.
+    /// The other regions of the last split.
     siblings: Vec<Region>,
-    /// Regions that have become part of it.
+    /// The regions that have been merged into this one.
     merged: Arc<[u64]>,
     peer: Peer,
     vitals: Arc<Vitals>,
     delegate: ArcSwapOption<Delegate>,
     range_state: Arc<RangeState>,
-    /// The replica has let go.
     remains: OnceLock<Remains>,
 }
 
@@ -181,14 +167,14 @@ impl RegionView {
         Self::with_vitals(region, peer, Arc::new(vitals))
     }
 
-    /// The same view, of a region that others have become part of.
+    /// Sets the regions that have been merged into this one.
     #[must_use]
     pub fn having_merged(mut self, merged: &[u64]) -> Self {
         self.merged = merged.into();
         self
     }
 
-    /// The view that follows this one once `siblings` are cut off; without delegate.
+    /// Returns the view after a split or merge. It has no delegate.
     pub fn followed_by(&self, region: Region, siblings: Vec<Region>) -> Self {
         let mut next = Self::with_vitals(region, self.peer, self.vitals.clone());
         next.siblings = siblings;
@@ -199,7 +185,7 @@ impl RegionView {
         next
     }
 
-    /// The view that follows this one when the members have changed; without delegate.
+    /// Returns the view after a membership change. It has no delegate.
     pub fn with_members(&self, region: Region) -> Self {
         let own = region.peers.iter().find(|peer| peer.id == self.peer.id);
         let own = own.copied().unwrap_or(self.peer);
@@ -225,34 +211,32 @@ impl RegionView {
         }
     }
 
-    /// The descriptor.
     pub fn region(&self) -> &Region {
         &self.region
     }
 
-    /// The descriptor and those that were cut off it last: what a caller with an older epoch wants to know.
+    /// Returns the descriptors for `EpochNotMatch`: this region and its siblings from the last
+    /// split.
     pub fn current_regions(&self) -> Vec<Region> {
         let mut regions = self.siblings.clone();
         regions.push(self.region.clone());
         regions
     }
 
-    /// Regions that have become part of it, as far back as it remembers.
+    /// Returns the most recent regions that were merged into this one.
     pub fn merged(&self) -> &[u64] {
         &self.merged
     }
 
-    /// Whether another region is part of it, as far back as it remembers ([`crate::apply`]).
+    /// Returns whether `region` is in [`Self::merged`].
     pub fn has_merged(&self, region: RegionId) -> bool {
         self.merged.contains(&region.0)
     }
 
-    /// The region's id.
     pub fn id(&self) -> RegionId {
         RegionId(self.region.id)
     }
 
-    /// The descriptor's range.
     pub fn range(&self) -> &KeyRange {
         &self.range
     }
@@ -270,30 +254,31 @@ impl RegionView {
         &self.peer
     }
 
-    /// The region clock of what is applied, milliseconds since the epoch. Read it before the engine.
+    /// Returns the applied region clock in Unix milliseconds. Load it before reading the engine.
     pub fn clock_ms(&self) -> u64 {
         self.vitals.clock_ms.load(Ordering::SeqCst)
     }
 
-    /// Moves the region clock on, after the write that carried it and before any reply to it.
+    /// Advances the region clock. Call this after the write that carried it and before any
+    /// response.
     pub fn advance_clock(&self, clock_ms: u64) {
         self.vitals.clock_ms.fetch_max(clock_ms, Ordering::SeqCst);
     }
 
-    /// What transactions replaced at or before this timestamp may be gone: to be asked after the engine was looked at.
+    /// Returns the GC safe point. Load it after reading the engine.
     pub fn safe_point(&self) -> u64 {
         self.vitals.safe_point.load(Ordering::SeqCst)
     }
 
-    /// Rows that a sweep deletes, now or later.
+    /// Returns the number of rows that GC will delete, now or at a later safe point.
     pub fn garbage(&self) -> u64 {
         self.vitals.garbage.load(Ordering::Relaxed)
     }
 
-    /// Notes both, before anything is deleted.
+    /// Publishes the safe point and the garbage count. Call this before deleting any version.
     pub fn note_garbage(&self, safe_point: u64, garbage: u64) {
         let known = &self.vitals.safe_point;
-        // Nearly every write finds it so: what nobody writes stays in every processor's cache.
+        // The values rarely change. Skipping the write keeps the cache line shared between CPUs.
         if known.load(Ordering::Relaxed) < safe_point {
             known.fetch_max(safe_point, Ordering::SeqCst);
         }
@@ -302,43 +287,44 @@ impl RegionView {
         }
     }
 
-    /// The leader as last heard of; `None` if unknown.
+    /// Returns the last known leader.
     pub fn leader(&self) -> Option<Peer> {
         let id = self.vitals.leader.load(Ordering::Relaxed);
         self.region.peers.iter().find(|peer| peer.id == id).copied()
     }
 
-    /// Notes the leader; 0 is unknown.
+    /// Records the leader; 0 means unknown.
     pub fn set_leader(&self, peer_id: u64) {
         self.vitals.leader.store(peer_id, Ordering::Relaxed);
     }
 
-    /// Whether this replica leads in `term`, and has applied nothing of a later one.
+    /// Returns whether this peer is the leader in `term` and has applied nothing of a later term.
     pub fn leads(&self, term: Term) -> bool {
         self.vitals.office.load(Ordering::SeqCst) == term.0
     }
 
-    /// Whether this replica leads and there is another one that could.
+    /// Returns whether this peer is the leader and the region has other peers.
     pub fn could_hand_over(&self) -> bool {
         self.vitals.office.load(Ordering::SeqCst) != 0 && self.region.peers.len() > 1
     }
 
-    /// Notes the term in which this replica leads, or (0) that it does not: before an entry of another leader is
-    /// handed over to apply.
+    /// Records the term in which this peer leads, or 0. Call this before submitting another
+    /// leader's entry to apply.
     pub fn set_office(&self, term: Term) {
         self.vitals.ready.store(0, Ordering::SeqCst);
         self.vitals.office.store(term.0, Ordering::SeqCst);
         self.latches().dismiss();
     }
 
-    /// An entry of the term in which this replica leads is applied: what is stored has everything from before.
+    /// Records that the leader has applied an entry of its term, and therefore all earlier writes.
     pub fn set_ready(&self, term: Term) {
         if self.vitals.ready.load(Ordering::Relaxed) != term.0 {
             self.vitals.ready.store(term.0, Ordering::SeqCst);
         }
     }
 
-    /// The right to judge transactional commands; to be looked at before the engine is.
+    /// Returns a token if transactional commands may be evaluated. Take it before reading the
+    /// engine.
     pub fn may_judge(&self) -> Option<JudgedIn> {
         let term = Term(self.vitals.ready.load(Ordering::SeqCst));
         let wiped = self.vitals.wiped.load(Ordering::SeqCst);
@@ -347,33 +333,30 @@ impl RegionView {
         (may && !self.is_over()).then_some(JudgedIn { term, wipes })
     }
 
-    /// A range of transactional keys is to be deleted.
     pub fn begin_wipe(self: Arc<Self>) -> Wipe {
         self.vitals.wipes.fetch_add(1, Ordering::SeqCst);
         Wipe(self)
     }
 
-    /// Transactional commands under way.
     pub fn latches(&self) -> &Arc<Latches> {
         &self.range_state.latches
     }
 
-    /// How far transactions have read, and what is being committed.
     pub fn horizon(&self) -> &Arc<Horizon> {
         &self.range_state.horizon
     }
 
-    /// What was read of it here.
     pub fn reads(&self) -> &Reads {
         &self.vitals.reads
     }
 
-    /// It was seen how far transactions are resolved.
+    /// Records the time of a GC lock scan.
     pub fn note_resolved(&self, now: Moment) {
         self.vitals.resolved_at.store(now.0, Ordering::Relaxed);
     }
 
-    /// Whether this replica leads a region that rests, and nobody has seen for so long how far transactions are resolved.
+    /// Returns whether this is a leader without a lease whose last GC lock scan is at least
+    /// `max_age` old.
     pub fn is_unseen(&self, now: Moment, patience: Duration) -> bool {
         let leads = self.vitals.office.load(Ordering::SeqCst) != 0;
         let rests = self.delegate().is_none_or(|delegate| !delegate.covers(now));
@@ -381,7 +364,6 @@ impl RegionView {
         leads && rests && now.since(seen) >= patience
     }
 
-    /// Transactions that may have to be settled.
     pub fn met(&self) -> &Met {
         &self.range_state.met
     }
@@ -402,17 +384,16 @@ impl RegionView {
         }
     }
 
-    /// Transactions meet here: the store looks after it from now on.
+    /// Adds the region to the set that the store polls for lock waits and queued locks.
     pub fn contend(&self) {
         self.vitals.contended.note(self.id());
     }
 
-    /// The published delegate.
     pub fn delegate(&self) -> Option<Arc<Delegate>> {
         self.delegate.load_full()
     }
 
-    /// Publishes the right to read in `term` until `until`, or extends it.
+    /// Publishes a delegate for `term`, or extends its lease.
     pub fn publish(&self, term: Term, until: Moment) {
         match &*self.delegate.load() {
             Some(delegate) if delegate.term == term => delegate.extend(until),
@@ -422,7 +403,7 @@ impl RegionView {
         }
     }
 
-    /// Has the processor fetch as much of it as raw writes and their messages read.
+    /// Prefetches the fields that raw writes and their Raft messages read.
     pub(crate) fn prefetch(&self) {
         prefetch::shared(&self.region.id);
         prefetch::shared(&self.region.region_epoch);
@@ -433,13 +414,13 @@ impl RegionView {
         prefetch::shared(&self.delegate);
     }
 
-    /// And what the keys of a write are compared with.
+    /// Prefetches the start and end keys.
     pub(crate) fn prefetch_borders(&self) {
         prefetch::shared(&self.range.start[..]);
         prefetch::shared(&self.range.end[..]);
     }
 
-    /// And where a leader's lease is published.
+    /// Prefetches the fields that a leader updates to publish its lease.
     pub(crate) fn prefetch_office(&self) {
         prefetch::shared(&self.vitals.ready);
         if let Some(delegate) = &*self.delegate.load() {
@@ -447,79 +428,77 @@ impl RegionView {
         }
     }
 
-    /// Takes the right to read back.
+    /// Withdraws the read delegate.
     pub fn withdraw(&self) {
-        // To change what is there it looks through what every thread reads; a follower withdraws in each of its rounds.
+        // An `ArcSwap` store scans every thread's slots, and a follower calls this in every round.
         if self.delegate.load().is_some() {
             self.delegate.store(None);
         }
     }
 
-    /// The region is cut into `successors`: withdraws the delegate, for good.
+    /// Permanently retires the view, because `successors` replace its key range.
     pub fn retire(&self, successors: Vec<Region>) {
         let first = self.range_state.successors.set(successors).is_ok();
-        assert!(first, "a view is followed once");
+        assert!(first, "a view is retired only once");
         self.withdraw();
         self.latches().dismiss();
     }
 
-    /// The replica is over: before any of its data is deleted. Nothing read from now on is answered.
+    /// Fails all further reads. Call this before deleting any of the replica's data.
     pub fn end(&self) {
         self.vitals.over.store(true, Ordering::SeqCst);
         self.withdraw();
         self.latches().dismiss();
     }
 
-    /// The replica applies nothing any more, in this life of the store: an entry has to read what is damaged.
+    /// Records that apply has stopped until the store restarts, because an entry needs corrupt
+    /// data.
     pub fn halt(&self) {
         self.vitals.halted.store(true, Ordering::SeqCst);
     }
 
-    /// Whether it applies nothing any more.
     pub fn is_halted(&self) -> bool {
         self.vitals.halted.load(Ordering::SeqCst)
     }
 
-    /// The placement driver, asked at this moment, knew the region under the version that it has here.
+    /// Records that a PD lookup started at `asked` returned the local epoch version.
     pub fn confirm(&self, asked: Moment) {
         self.vitals
             .confirmed_at
             .fetch_max(asked.0, Ordering::SeqCst);
     }
 
-    /// The placement driver says that the region is over, and nothing is left to be applied; or a leader of it was heard again.
+    /// Records that PD reports the region gone and nothing is left to apply. `None` clears this
+    /// after a message from a leader.
     pub fn vanish(&self, since: Option<Moment>) {
         let since = since.map_or(0, |since| since.0.max(1));
         self.vitals.vanished.store(since, Ordering::SeqCst);
     }
 
-    /// Since when it says so.
     pub fn vanished(&self) -> Option<Moment> {
         let since = self.vitals.vanished.load(Ordering::SeqCst);
         (since != 0).then_some(Moment(since))
     }
 
-    /// When it was asked last.
     pub fn confirmed_at(&self) -> Moment {
         Moment(self.vitals.confirmed_at.load(Ordering::SeqCst))
     }
 
-    /// Whether the replica is over; to be asked after its data was read.
+    /// Returns whether [`Self::close`] was called. Check it after reading the engine.
     pub fn is_over(&self) -> bool {
         self.vitals.over.load(Ordering::SeqCst)
     }
 
-    /// The replica lets go, after [`Self::end`]; the first time counts.
+    /// Marks a closed replica as a released merge source. Only the first call has an effect.
     pub fn leave(&self, remains: Remains) {
         let _ = self.remains.set(remains);
     }
 
-    /// What is left of it, if it has let go.
     pub fn remains(&self) -> Option<&Remains> {
         self.remains.get()
     }
 
-    /// What took this view's place, if something did.
+    /// Returns the regions that replaced a retired view.
     pub fn successors(&self) -> Option<&Vec<Region>> {
         self.range_state.successors.get()
     }
@@ -554,27 +533,26 @@ pub fn check_store(store: StoreId, context: &Context) -> Result<(), errorpb::Err
     }
 }
 
-/// All replicas on a store, and the other stores.
+/// The views of all replicas on a store, and the liveness of the other stores.
 #[derive(Debug, Default)]
 pub struct Directory {
-    /// By a hash: a search among hundreds of ids would miss the processor's cache at most of its steps.
+    /// A hash map, because a tree search among hundreds of ids would miss the CPU cache on most
+    /// steps.
     views: ArcSwap<GenericHashMap<RegionId, Arc<RegionView>, FxBuildHasher, DefaultSharedPtr>>,
     beats: Arc<Beats>,
     contended: Arc<Contended>,
 }
 
 impl Directory {
-    /// The view of a region.
     pub fn get(&self, region: RegionId) -> Option<Arc<RegionView>> {
         self.views.load().get(&region).cloned()
     }
 
-    /// Whether a region has a view.
     pub(crate) fn has(&self, region: RegionId) -> bool {
         self.views.load().contains_key(&region)
     }
 
-    /// Has the processor fetch the views of these regions, and what changes while they last.
+    /// Prefetches the views of these regions and their shared state.
     pub(crate) fn prefetch(&self, regions: impl Iterator<Item = RegionId>) {
         let views = self.views.load();
         let found = regions.filter_map(|region| views.get(&region).map(Arc::as_ref));
@@ -585,17 +563,15 @@ impl Directory {
         }
     }
 
-    /// Which other stores are alive.
     pub fn beats(&self) -> &Arc<Beats> {
         &self.beats
     }
 
-    /// Where its views note that they are to be looked after.
     pub fn attention(&self) -> &Arc<Contended> {
         &self.contended
     }
 
-    /// The views in which transactions wait for locks, or have met some that may have to be settled.
+    /// Returns the views that have lock waiters or locks queued for the resolver.
     pub fn contended(&self) -> Vec<Arc<RegionView>> {
         // The view is loaded under the set's lock. One loaded earlier could predate a split, and the region would then leave the
         // set although a command has just begun to wait in its new view.
@@ -612,7 +588,6 @@ impl Directory {
             .rcu(|views| views.update(view.id(), view.clone()));
     }
 
-    /// Takes a view out: there is no replica any more.
     pub fn remove(&self, region: RegionId) {
         self.views.rcu(|views| views.without(&region));
     }
@@ -624,7 +599,7 @@ impl Directory {
         views
     }
 
-    /// Regions whose replica here applies nothing any more.
+    /// Returns the replicas that have stopped applying entries.
     pub fn halted(&self) -> Vec<Arc<RegionView>> {
         let views = self.views.load();
         let halted = views.values().filter(|view| view.is_halted());

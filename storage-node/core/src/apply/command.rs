@@ -1,11 +1,7 @@
-//! One command of an entry, judged against the applied state.
+//! Applies one command of a committed entry.
 //!
-//! *Place*: [`super::Applier`] calls [`apply`] for each command in the order of the log.
-//!
-//! *Invariants*: the same command on the same state does the same on every replica; a command checked under
-//! another version changes nothing.
-//!
-//! *Next stop*: [`super::staged`].
+//! The result depends only on the command and the applied state, so it is the same on every
+//! replica. A command that was proposed under another epoch version changes nothing.
 
 use super::error::{ApplyError, Rejection};
 use super::replica::Replica;
@@ -24,7 +20,7 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{Command, CompareAndSwap, Space, SweepEnd};
 
-/// Carries one command out.
+/// Applies a command. The outer error stops apply; the inner one rejects only this command.
 pub(super) fn apply(
     staged: &mut Staged,
     replica: &mut Replica,
@@ -123,7 +119,7 @@ pub(super) fn apply(
     }
 }
 
-/// Carries a command out that changes the region itself.
+/// Applies an admin command that changes the descriptor.
 fn change_region(
     staged: &mut Staged,
     replica: &mut Replica,

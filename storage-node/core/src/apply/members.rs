@@ -1,17 +1,11 @@
-//! A committed change of members becomes a descriptor.
+//! Applies a membership change (Raft thesis, chapter 4).
 //!
-//! *Place*: [`super::command`] calls it. The record goes into the batch of the data before it. Nobody waits until that is
-//! durable: the log says durably that the change is committed, and a crash applies it again before anything else.
+//! The new descriptor joins the current batch without a sync. The commit index is already durable
+//! in the log, so a restart applies the change again before anything else.
 //!
-//! *Life of a removed replica*: tombstone and the end of its data here, in one batch → the worker lets go of it →
-//! durable → its log is wiped ([`crate::snapshot::install`]).
-//!
-//! *Invariants*: the replica that removes itself has nothing left that another replica of the same range could meet;
-//! the tombstone keeps its id, which never comes back.
-//!
-//! *Source*: Raft thesis chapter 4; `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`crate::members`].
+//! A peer that applies its own removal writes a tombstone and deletes its data in one batch, so a
+//! later replica of the range finds no leftovers. The tombstone keeps the peer id, which is never
+//! reused. The log is deleted once that batch is durable ([`crate::raftstore::snapshot::install`]).
 
 use super::error::{ApplyError, Rejection};
 use super::replica::{Change, MembersDone, Replica};
@@ -23,7 +17,6 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::PeerState;
 use yadkv_proto::yadkvpb::ChangePeers;
 
-/// Carries a change of members out.
 pub(super) fn apply(
     staged: &mut Staged,
     replica: &mut Replica,

@@ -1,7 +1,5 @@
-//! Committed merges become descriptors: what the source does, and what the target does.
-//!
-//! *Place*: [`super::command`] calls [`prepare`] and [`rollback`]; [`super::Applier`], which has both replicas, calls
-//! [`take_in`]. The records go into the batch of the data before them, which is synced before anybody hears of them.
+//! Applies `PrepareMerge`, `CommitMerge` and `RollbackMerge`. Each batch is synced before its
+//! result is published.
 //!
 //! ```text
 //! source, log     … writes … PrepareMerge (at C)                       nothing after it changes data
@@ -13,16 +11,12 @@
 //! after    target 9, version 9   [a ........................ p)     the larger version plus one
 //! ```
 //!
-//! *Invariants*: a CommitMerge counts only if the target has the epoch that the PrepareMerge named. So once the target
-//! has any other, without the source in [`Replica::merged`], it will never take the source in, and a rollback is safe.
-//! The target's region clock is the later one of both, so that no value revives.
+//! A `CommitMerge` takes effect only if the target has the epoch that `PrepareMerge` named. Once
+//! the target has another epoch and does not list the source in [`Replica::merged`], it can never
+//! absorb the source, so a rollback is safe. The merged region takes the later of the two region
+//! clocks, so that no expired value reappears.
 //!
-//! *Limits*: a region remembers the last [`MERGED_MAX`] that became part of it: a replica of a source that was away
-//! longer than that many merges is collected by the placement driver's word alone.
-//!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost; `proto/README.md`, Epochs.
-//!
-//! *Next stop*: [`crate::peer`], its merge.
+//! See "Epochs" in `proto/README.md`.
 
 use super::error::{ApplyError, Rejection};
 use super::replica::{Change, MergedDone, Replica};
@@ -34,18 +28,19 @@ use yadkv_proto::metapb::{PeerRole, Region};
 use yadkv_proto::storagepb::{Merging, PeerState};
 use yadkv_proto::yadkvpb::{PrepareMerge, RollbackMerge};
 
-/// Sources that a region remembers.
+/// The number of merged sources that a region remembers. A source replica that misses more merges
+/// is removed only after a PD lookup.
 const MERGED_MAX: usize = 64;
 
-/// Why two regions cannot be merged as they are; `None` if they can.
+/// Returns the reason why two regions cannot merge, if any.
 pub(crate) fn misfit(source: &Region, target: &Region) -> Option<&'static str> {
     let neighbours =
         |left: &Region, right: &Region| !left.end_key.is_empty() && left.end_key == right.start_key;
     if source.id == target.id {
-        return Some("a region is not merged with itself");
+        return Some("a region cannot merge with itself");
     }
     if !neighbours(source, target) && !neighbours(target, source) {
-        return Some("the regions are no neighbours");
+        return Some("the regions are not adjacent");
     }
     let voters = |region: &Region| {
         let peers = region.peers.iter();
@@ -56,11 +51,11 @@ pub(crate) fn misfit(source: &Region, target: &Region) -> Option<&'static str> {
     };
     match (voters(source), voters(target)) {
         (Some(here), Some(there)) if here == there => None,
-        _ => Some("they do not have voters, and nothing else, on the same stores"),
+        _ => Some("the regions must have only voters, on the same stores"),
     }
 }
 
-/// The source waits from here on.
+/// Puts the source into the `Merging` state.
 pub(super) fn prepare(
     staged: &mut Staged,
     replica: &mut Replica,
@@ -87,7 +82,7 @@ pub(super) fn prepare(
     Ok(Ok(()))
 }
 
-/// The source goes on.
+/// Returns the source to the `Normal` state.
 pub(super) fn rollback(
     staged: &mut Staged,
     replica: &mut Replica,
@@ -95,7 +90,7 @@ pub(super) fn rollback(
 ) -> Result<Result<(), Rejection>, ApplyError> {
     let prepared = replica.merging.as_ref().map(|merging| merging.commit);
     if prepared != Some(rollback.commit) {
-        return Ok(Err(Rejection::Invalid("it waits for no such merge".into())));
+        return Ok(Err(Rejection::Invalid("no such merge is prepared".into())));
     }
     replica.merging = None;
     let epoch = replica.region.region_epoch.get_or_insert_default();
@@ -112,7 +107,7 @@ fn changed(staged: &mut Staged, replica: &mut Replica, change: Change) {
     replica.changes.push(change);
 }
 
-/// The target takes in the source, which has applied its log up to the PrepareMerge.
+/// Merges the source, which has applied its log up to `PrepareMerge`, into the target.
 pub(super) fn take_in(
     staged: &mut Staged,
     replica: &mut Replica,
@@ -155,7 +150,7 @@ pub(super) fn take_in(
     Ok(())
 }
 
-/// The target with the source's range.
+/// Returns the target's descriptor, extended by the source's range.
 fn join(target: &Region, source: &Region) -> Region {
     let mut joined = target.clone();
     if source.start_key < target.start_key {

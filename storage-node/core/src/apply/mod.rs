@@ -1,23 +1,17 @@
-//! Committed entries become data.
+//! Apply: the replicated state machine, which turns committed entries into data (Raft paper,
+//! section 5.3).
 //!
-//! *Place*: workers hand over [`ApplyTask`]s; the caller writes [`Prepared::batch`] to the data engine and
-//! calls [`Prepared::finish`]; the [`Progress`] of each region goes back to its worker.
+//! Workers submit [`ApplyTask`]s through the [`queue`]. [`Applier::prepare`] stages the data and
+//! the applied index of many regions in one batch. The driver writes it and calls
+//! [`ApplyBatch::finish`], which advances the region clocks, responds to clients and returns each
+//! region's [`Progress`] for its worker.
 //!
-//! *Life of an entry*: handed down with its caller, or read from the log if apply was behind ([`queue`]) → decoded → its
-//! `now_ms` moves the region clock on → each command is judged under the version it was checked under → changes staged, outcome
-//! noted → data and applied position ([`crate::records::Applied`]) of all regions in one batch → written → clocks published →
-//! callers answered → worker told.
+//! A region's entries are applied exactly once and in order. Their effect depends only on the entry
+//! and the applied state: time comes from the entry's `now_ms`, never from a local clock.
 //!
-//! *Invariants*: entries of a region are applied once and in order (asserted); what an entry does depends on
-//! the entry and the applied state alone, never on a local clock; replies leave after the write.
-//!
-//! *Limits and failure*: a write holds about [`crate::config::Config::apply_bytes`] of entries. An entry that cannot be decoded was damaged or written by a later release: the
-//! region must not go on, [`ApplyError`] stops the node. One that has to read damaged data, or takes in a region whose replica is not here, ends what its replica applies,
-//! and nothing else: the replica is replaced ([`crate::damage`]).
-//!
-//! *Source*: Raft paper section 5.3 (state machine safety).
-//!
-//! *Next stop*: [`queue`], [`staged`], then `engine`.
+//! An undecodable entry is corrupt or comes from a later release, and stops the node. An entry that
+//! needs corrupt data or a missing merge source halts only its replica, which is then replaced
+//! ([`crate::health::corruption`]).
 
 mod command;
 mod error;
@@ -56,73 +50,73 @@ use yadkv_proto::metapb::{Region, RegionEpoch};
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{Command, CommitMerge, LogEntry, RegionEntry};
 
-/// Applies the entries of the regions it was given.
+/// The state machine of all regions on a store.
 pub struct Applier {
     engine: Arc<dyn Engine>,
     log: LogStore,
     directory: Arc<Directory>,
-    /// Found by a hash, in no order. Every task takes its replica out and puts it back: its place stays meanwhile.
+    /// A task takes its replica out and puts it back, leaving the slot in place.
     replicas: IndexMap<RegionId, Option<Box<Replica>>, FxBuildHasher>,
-    /// Being installed or destroyed.
+    /// Regions that are applying a snapshot or being destroyed.
     moving: BTreeSet<RegionId>,
-    /// Entries up to here were applied for a merge, ahead of the region's own tasks.
+    /// The index up to which a merge target has applied each source's log, ahead of the source's
+    /// own tasks.
     brought: BTreeMap<RegionId, Index>,
     parked: Parked,
-    /// Bytes of entries of one write, about.
+    /// Approximate entry bytes per batch.
     bytes_max: usize,
 }
 
-/// Changes that wait to be written, and who waits for them.
+/// A prepared write, with the responses that depend on it.
 pub struct Prepared {
-    /// For the data engine, in one write.
+    /// The batch for the data engine.
     pub batch: WriteBatch,
-    /// How it is written: buffered, since the log can replay it, unless its borders changed.
+    /// Synced after a split or merge step. Otherwise buffered, because the log can replay it.
     pub durability: Durability,
-    /// What did not fit any more: to be given back to [`queue::Queue`] before anything is taken from it.
+    /// Tasks that did not fit. Requeue them before taking more from the queue.
     pub rest: Vec<ApplyTask>,
     /// Number of entries in it.
     pub entries: u64,
     progress: Vec<(Arc<RegionView>, Progress)>,
-    /// Whose data is to be held as it is after the write, by their place in `progress`, and who compares it.
+    /// Consistency checks that need a snapshot after the write: the position in `progress`, the
+    /// descriptor, the entry's index and the comparing peer.
     checks: Vec<(usize, Region, (Index, PeerId))>,
     engine: Arc<dyn Engine>,
     answers: Answers,
 }
 
-/// Who hears what.
 type Answers = Vec<(Responder, Result<Outcome, Rejection>)>;
 
-/// What is being prepared.
+/// The batch under construction.
 struct Work {
     staged: Staged,
-    /// Some more than once.
+    /// May contain duplicates.
     touched: Vec<RegionId>,
     answers: Answers,
     entries: u64,
-    /// Of all entries.
+    /// The total size of the applied entries.
     bytes: usize,
-    /// What does not fit any more.
+    /// Tasks that did not fit.
     rest: Vec<ApplyTask>,
-    /// What fits in parts only: its next turn comes behind those.
+    /// A partly applied task. It is requeued behind the others.
     begun: Option<ApplyTask>,
 }
 
-/// Whether an entry was applied.
+/// The result of trying to apply one entry.
 enum Step {
     Done,
-    /// Nothing behind it before it is written.
+    /// Applied, but the next entry must wait until the batch is written.
     Pauses,
-    /// Not before this region, which it merges, is no longer on the move.
+    /// Not applied: this merge source has a lifecycle task in progress.
     WaitsFor(RegionId),
-    /// Not in this write: there is more to apply before it than fits.
+    /// Not applied: the merge source's remaining entries do not fit into this batch.
     Later,
-    /// Neither it nor any other: it has to read what is damaged or missing.
+    /// The replica has halted, because the entry needs corrupt or missing data.
     Halts,
 }
 
 impl Applier {
-    /// An applier without regions; `log` has the logs of those it will be given. A write holds about `bytes_max` of
-    /// entries, and at least one.
+    /// Creates an applier. A batch holds about `bytes_max` of entries, and at least one.
     pub fn new(
         engine: Arc<dyn Engine>,
         log: LogStore,
@@ -141,14 +135,14 @@ impl Applier {
         }
     }
 
-    /// The replica of a region is over, or begins anew from other state, until [`Applier::settled`]. What was prepared
-    /// of it is written.
+    /// Suspends a region for a lifecycle task, until [`Applier::resume`]. All prepared batches must
+    /// have been written.
     pub fn moves(&mut self, region: RegionId) {
         self.forget(region);
         self.moving.insert(region);
     }
 
-    /// Nobody answers for the replica of a region any more; what is on the disk of it stays.
+    /// Drops a replica from memory and from the registry. Its data stays on disk.
     pub fn forget(&mut self, region: RegionId) {
         self.replicas.swap_remove(&region);
         self.brought.remove(&region);
@@ -156,21 +150,20 @@ impl Applier {
         self.directory.remove(region);
     }
 
-    /// What the engines say of a region is true again: what waited for that goes on with the next
-    /// [`Applier::prepare`]. Whether something does.
+    /// Ends a region's suspension. Returns whether parked tasks are ready for [`Applier::prepare`].
     pub fn settled(&mut self, region: RegionId) -> bool {
         self.moving.remove(&region);
         self.parked.settled(region)
     }
 
-    /// After what was prepared is written: whether more can be prepared without a task.
+    /// Unparks the tasks that waited for the last batch. Returns whether any are ready.
     pub fn continues(&mut self) -> bool {
         self.parked.written()
     }
 
-    /// Works out what the tasks change.
+    /// Stages the tasks in a batch.
     pub fn prepare(&mut self, tasks: Vec<ApplyTask>) -> Result<Prepared, ApplyError> {
-        // At least a change for each entry, and the position of each region.
+        // Expect one write per entry, plus each region's apply state.
         let changes = tasks.iter().map(|task| task.entries.len() + 1).sum();
         let callers = tasks.iter().flat_map(|task| &task.responders);
         let mut work = Work {
@@ -203,14 +196,15 @@ impl Applier {
                 work.staged.put_meta(layout::applied_key(region), record);
             }
             let Some(view) = self.directory.get(region) else {
-                // Nobody answers for it, and nobody will.
+                // The replica has been unregistered and will not return.
                 self.replicas.swap_remove(&region);
                 continue;
             };
             if over {
                 view.end();
             }
-            // Before what goes is gone: readers look at it afterwards.
+            // Publish the safe point before the deletions are written. Readers check it after
+            // reading.
             view.note_garbage(replica.applied.safe_point, replica.applied.garbage);
             if let Some(check) = replica.check.take() {
                 checks.push((progress.len(), replica.region.clone(), check));
@@ -250,7 +244,7 @@ impl Applier {
         done
     }
 
-    /// Applies the entries of a task, as far as it goes; the rest is parked, or given back.
+    /// Applies as many of a task's entries as possible. The remainder is parked or requeued.
     fn entries(
         &mut self,
         replica: &mut Replica,
@@ -258,7 +252,7 @@ impl Applier {
         work: &mut Work,
     ) -> Result<(), ApplyError> {
         let mut entries = std::mem::take(&mut task.entries).into_iter().peekable();
-        // Nobody knows a replica that is no member any more.
+        // A removed or merged replica applies no further entries.
         let until = loop {
             if replica.is_over() || (entries.peek().is_none() && replica.applied.index >= task.last)
             {
@@ -305,7 +299,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Entries that apply left in the log.
+    /// Reads entries that the queue did not keep in memory.
     fn read(
         &self,
         region: RegionId,
@@ -316,7 +310,7 @@ impl Applier {
         read.map_err(|error| ApplyError::Log(error.to_string()))
     }
 
-    /// Applies one entry; one that has to read what is damaged, or missing, changes nothing.
+    /// Applies one entry atomically. On corrupt or missing data, undoes it and halts the replica.
     fn apply_entry(
         &mut self,
         replica: &mut Replica,
@@ -331,12 +325,13 @@ impl Applier {
                 error @ (ApplyError::Engine(yadkv_engine::Error::Corrupt { .. })
                 | ApplyError::SourceMissing { .. }),
             ) => {
-                tracing::error!(region = region.0, %error, "the replica applies nothing any more");
-                // A part of an entry must not stay.
+                tracing::error!(region = region.0, %error, "replica halted: cannot apply further entries");
+                // Undo the partly applied entry.
                 replica.applied = applied;
                 work.staged.forget_since(mark.0);
                 work.answers.truncate(mark.1);
-                // Whoever acts on it writes after this batch, so what they did never outlives it.
+                // Any reaction to the halt is written after this batch, so it cannot be durable
+                // without the flag.
                 replica.halted = true;
                 let key = layout::region_key(region);
                 work.staged.put_meta(key, replica.record());
@@ -349,7 +344,7 @@ impl Applier {
         }
     }
 
-    /// The replica of a region, to be put back.
+    /// Takes a replica out of the map, loading it if necessary. The caller puts it back.
     fn take(&mut self, region: RegionId) -> Result<Box<Replica>, ApplyError> {
         match self.replicas.get_mut(&region).and_then(Option::take) {
             Some(replica) => Ok(replica),
@@ -357,7 +352,6 @@ impl Applier {
         }
     }
 
-    /// Applies one entry.
     fn step(
         &mut self,
         replica: &mut Replica,
@@ -373,7 +367,8 @@ impl Applier {
             "region {region}: entries apply in order"
         );
         let (packed, changes_members) = unpack(region, entry)?;
-        // What a region that waits has applied after its PrepareMerge must not differ between its replicas.
+        // Freeze the clock after `PrepareMerge`: replicas apply different numbers of later entries,
+        // but must merge the same state.
         let clock_ms = match replica.merging {
             None => packed.now_ms.max(replica.applied.clock_ms),
             Some(_) => replica.applied.clock_ms,
@@ -395,7 +390,7 @@ impl Applier {
             for command in packed.commands {
                 let about_members = matches!(command.operation, Some(Operation::ChangePeers(_)));
                 if about_members != changes_members {
-                    let reason = "its kind and its commands do not fit".into();
+                    let reason = "the entry type does not match its commands".into();
                     return Err(ApplyError::Entry {
                         region,
                         index,
@@ -420,7 +415,7 @@ impl Applier {
         }
     }
 
-    /// The region takes another one in, if nothing has changed since.
+    /// Applies `CommitMerge` if the target's epoch is unchanged.
     fn merge(
         &mut self,
         replica: &mut Replica,
@@ -440,7 +435,7 @@ impl Applier {
         if let Step::Done = step {
             let mut brought = self.take(source)?;
             if merge::take_in(&mut work.staged, replica, &mut brought).is_ok() {
-                // What its own worker has handed over, or will, is done.
+                // The source's own tasks are now obsolete.
                 self.parked.forget(source);
             }
             self.replicas.insert(source, Some(brought));
@@ -448,7 +443,7 @@ impl Applier {
         Ok(step)
     }
 
-    /// Applies the log of a region up to its PrepareMerge, over as many writes as that takes.
+    /// Applies a merge source's log up to its `PrepareMerge`. This may take several batches.
     fn bring(
         &mut self,
         source: RegionId,
@@ -468,7 +463,7 @@ impl Applier {
         };
         work.touched.push(source);
         let before = replica.clone();
-        // A region that ends is not compared.
+        // A region that is being merged away needs no consistency check.
         replica.check = None;
         let mut stops = Step::Done;
         'brought: while replica.applied.index.0 < prepared.index {
@@ -500,14 +495,14 @@ impl Applier {
                 }
             }
         }
-        // Its own worker has handed these over as well, or will.
+        // The source's worker submits these entries too; they must be skipped then.
         self.brought.insert(source, replica.applied.index);
         self.replicas.insert(source, Some(replica));
         Ok(stops)
     }
 }
 
-/// What an entry carries, and whether it changes members.
+/// Decodes an entry, and returns whether it is a membership change.
 fn unpack(region: RegionId, entry: &LogEntry) -> Result<(RegionEntry, bool), ApplyError> {
     let refuse = |reason: String| ApplyError::Entry {
         region,
@@ -538,7 +533,8 @@ fn unpack(region: RegionId, entry: &LogEntry) -> Result<(RegionEntry, bool), App
 
 impl Prepared {
     // ANCHOR: finish
-    /// After the batch was written: publishes the clocks, answers the callers, tells what was applied.
+    /// Advances the region clocks, responds to clients and returns the progress. Call this after
+    /// writing the batch.
     pub fn finish(self) -> Vec<Progress> {
         let mut done = Vec::with_capacity(self.progress.len());
         let mut all = self.progress;

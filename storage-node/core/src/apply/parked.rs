@@ -1,25 +1,16 @@
-//! Regions whose next entry cannot be applied yet.
+//! Apply tasks that must wait while other regions proceed.
 //!
-//! *Place*: owned by [`super::Applier`]. A region that takes another one in needs that one as its log says; while the
-//! store installs a snapshot of it, the data is neither old nor new. And a check of the region's replicas wants its data
-//! as one entry left it: what comes behind that entry waits for the write.
+//! A merge target waits while its source is installing a snapshot or being destroyed, because the
+//! source's data is then inconsistent. The entries after a consistency check wait for the current
+//! batch, so that the check sees exactly its own index.
 //!
-//!
-//! *Life*: an entry has to wait → it and everything after it of this region is kept here, the others go on → the other
-//! region is settled, or the write done → what is kept comes first in the next batch.
-//!
-//! *Invariants*: the entries of a region keep their order. What is kept of a region that ends is given up, its callers
-//! hear that the outcome is unknown.
-//!
-//! *Limits*: one installation, or one write, long. What waits for an installation leaves its entries in the log.
-//!
-//! *Next stop*: [`super::merge`].
+//! Parked tasks keep their order and run first in the next batch. If their replica is removed,
+//! their clients get an unknown outcome.
 
 use super::queue::ApplyTask;
 use std::collections::BTreeMap;
 use yadkv_proto::id::RegionId;
 
-/// What waits, by region.
 #[derive(Default)]
 pub(super) struct Parked {
     waiting: BTreeMap<RegionId, Waiting>,
@@ -31,17 +22,17 @@ struct Waiting {
     task: ApplyTask,
 }
 
-/// What is waited for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Until {
-    /// What was prepared before is written.
+    /// The current batch is written.
     Written,
-    /// This region is no longer on the move.
+    /// This region's lifecycle task has finished.
     Settled(RegionId),
 }
 
 impl Parked {
-    /// A task waits, and all that come behind it.
+    /// Parks a task. A wait for a lifecycle task can be long, so its entries are evicted from
+    /// memory.
     pub(super) fn park(&mut self, mut task: ApplyTask, until: Until) {
         if let Until::Settled(_) = until {
             task.leave();
@@ -49,7 +40,7 @@ impl Parked {
         self.waiting.insert(task.region, Waiting { until, task });
     }
 
-    /// Keeps a task behind those of its region that wait; gives it back if there are none.
+    /// Appends a task to its region's parked task, or returns it if there is none.
     pub(super) fn join(&mut self, task: ApplyTask) -> Option<ApplyTask> {
         match self.waiting.get_mut(&task.region) {
             Some(waiting) => {
@@ -60,12 +51,12 @@ impl Parked {
         }
     }
 
-    /// A region is no longer on the move; whether somebody waited for that.
+    /// Unparks the tasks that waited for `source`. Returns whether any task is ready.
     pub(super) fn settled(&mut self, source: RegionId) -> bool {
         self.over(Until::Settled(source))
     }
 
-    /// What was prepared is written; whether somebody waited for that.
+    /// Unparks the tasks that waited for the batch. Returns whether any task is ready.
     pub(super) fn written(&mut self) -> bool {
         self.over(Until::Written)
     }
@@ -77,12 +68,12 @@ impl Parked {
         !self.resumed.is_empty()
     }
 
-    /// What may go on.
+    /// Takes the ready tasks.
     pub(super) fn resumed(&mut self) -> Vec<ApplyTask> {
         std::mem::take(&mut self.resumed)
     }
 
-    /// A region is over.
+    /// Drops the tasks of a region.
     pub(super) fn forget(&mut self, region: RegionId) {
         self.waiting.remove(&region);
         self.resumed.retain(|task| task.region != region);

@@ -1,28 +1,27 @@
-//! Has the processor fetch what the tasks of one write need first, and each entry before it is decoded.
+//! CPU prefetching for apply.
 //!
-//! *Why*: where many regions write little each, a task is one entry, and waiting for its replica takes as long as applying it.
-//!
-//! *Next stop*: `yadkv_engine::prefetch`.
+//! When many regions write little, a task has one entry, and the cache misses on its replica take
+//! as long as applying it.
 
 use super::Applier;
 use super::queue::ApplyTask;
 use super::replica::Replica;
 use yadkv_engine::prefetch;
 
-/// Of an entry: its first command, up to the value.
+/// The prefix of an entry that holds its first command, up to the value.
 const HEAD_BYTES: usize = 64;
 
-/// Of an entry that is about to be decoded, at most: more would be gone from the nearest cache before it is read.
+/// Maximum bytes to prefetch before decoding. More would be evicted from L1 before use.
 const ENTRY_BYTES: usize = 32 << 10;
 
-/// Each command says where the next one begins: without this their misses come one after another, and those of their values
-/// once more when they are copied.
+/// Prefetches an entry. Each command's length locates the next, so decoding would otherwise miss
+/// serially, and copying the values would miss again.
 pub(super) fn entry(packed: &[u8]) {
     prefetch::shared(&packed[..packed.len().min(ENTRY_BYTES)]);
 }
 
 impl Applier {
-    /// Each step needs what one before it has brought.
+    /// Prefetches in stages, each following the pointers that an earlier one loaded.
     pub(super) fn prefetch(&self, tasks: &[ApplyTask]) {
         // The misses of one task have no others to overlap with.
         if tasks.len() < 2 {

@@ -1,28 +1,21 @@
-//! What workers have handed down and apply has not taken yet.
+//! The queue from the Raft workers to apply.
 //!
-//! *Place*: workers add to it and never wait; the apply thread takes from it.
-//!
-//! *Types to know*: [`Queue`], [`ApplyTask`], [`Order`].
-//!
-//! *Life of a task*: committed entries of a region → joined with what waits of the same region → taken by apply, a batch
-//! at a time; what does not fit is given back, what fits in parts behind all others. What comes while
-//! [`Queue::bytes_max`] is used up leaves its entries behind: only the position of its last one is kept, and apply reads
-//! the log, where committed entries stay until they are applied.
+//! Workers never block on it, so slow apply cannot delay their heartbeats. The entries of a region
+//! are coalesced into one task. Beyond a byte budget, a task keeps only its last index, and apply
+//! reads the entries back from the log:
 //!
 //! ```text
 //! task of a region    entries 7 8 9 | in the log: 10 … 31    callers of 8, 12, 31
 //! ```
 //!
-//! *Turns*: followers hand down much at once, many of them at the same heartbeat. So tasks with callers have a line of their own, and
-//! the two lines take turns. A task without callers that is larger than a portion is taken in parts, each behind all others.
+//! The number of tasks is bounded by regions and barriers, and the number of callers by admission
+//! control.
 //!
-//! *Invariants*: tasks of a region keep their order, and so do orders behind what was handed down before them.
+//! Followers submit large tasks, often many on the same heartbeat. Tasks with waiting clients
+//! therefore have their own lane, and the two lanes alternate. A large task without clients is
+//! applied in slices, round-robin with the others.
 //!
-//! *Limits*: entries in memory are bounded in bytes; tasks by the regions of the store and the orders before them; callers
-//! by the requests that the store admits. So apply that is slow, or stands still, costs neither memory nor the heartbeats
-//! of a worker that would wait for it.
-//!
-//! *Next stop*: [`super::Applier`].
+//! A region's tasks keep their order, and a [`Barrier`] runs after everything submitted before it.
 
 use crate::respond::Responder;
 use crate::snapshot::install::Move;
@@ -32,74 +25,72 @@ use std::collections::VecDeque;
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::yadkvpb::LogEntry;
 
-/// Bytes of tasks without callers that are taken at once: whoever comes meanwhile waits for them.
+/// Minimum batch size for tasks without clients. Tasks with clients may wait behind one such batch.
 const UNAWAITED_BYTES: usize = 64 << 10;
-/// Or such a part of all that waits, so that they keep up.
+/// That batch grows to this fraction of the queue, so that followers keep up.
 const UNAWAITED_PART: usize = 8;
 
-/// Who waits for which entry, in the order of the log. No tree: most tasks have one entry, and joining two would go through both.
+/// The responders of each entry, in log order. A deque is cheaper to concatenate than a tree, and
+/// most tasks have one entry.
 pub type Callers = VecDeque<(Index, Vec<Responder>)>;
 
 /// Committed entries of one region, in order.
 #[derive(Debug)]
 pub struct ApplyTask {
-    /// The region.
     pub region: RegionId,
-    /// The first of the entries, or none.
+    /// The prefix of the entries that is in memory. It may be empty.
     pub entries: Vec<LogEntry>,
-    /// The last one. Those behind [`Self::entries`] are read from the log.
+    /// The last index. Entries after [`Self::entries`] are read from the log.
     pub last: Index,
     /// Callers of commands proposed here, by the entry that carries them: one per command, in order.
     pub responders: Callers,
 }
 
-/// What comes behind everything that was handed down before.
+/// An action that runs after all earlier tasks are applied.
 #[derive(Debug)]
 pub enum Order {
-    /// A replica is to be installed or destroyed.
+    /// Install a snapshot or destroy a peer.
     Move(Move),
-    /// That is over.
+    /// The worker has processed the end of the region's lifecycle task.
     Settled(RegionId),
-    /// Nobody answers for a replica any more.
+    /// Drop a replica that no longer has a peer.
     Forget(RegionId),
 }
 
-/// What apply does next.
+/// The next unit of work for apply.
 #[derive(Debug)]
 pub enum Next {
-    /// Applies these in one batch.
+    /// Tasks for one batch.
     Apply(Vec<ApplyTask>),
-    /// Carries this out.
     Carry(Order),
 }
 
-/// Everything that waits for apply.
 #[derive(Debug)]
 pub struct Queue {
     segments: VecDeque<Segment>,
     bytes: usize,
     bytes_max: usize,
-    /// Whether the tasks that were taken last had callers.
+    /// True if the last batch came from the lane with clients.
     served: bool,
 }
 
-/// Tasks, and the order that comes behind them.
+/// The tasks before one barrier.
 #[derive(Debug, Default)]
 struct Segment {
-    /// Regions whose task came with callers, and the others.
+    /// The two lanes: regions whose task arrived with clients, and the others.
     awaited: VecDeque<RegionId>,
     unawaited: VecDeque<RegionId>,
     tasks: IndexMap<RegionId, ApplyTask, FxBuildHasher>,
     order: Option<Order>,
 }
 
-/// Bytes that an entry is counted with.
+/// Returns the size of an entry for accounting.
 pub fn size(entry: &LogEntry) -> usize {
     entry.data.len() + entry.context.len()
 }
 
 impl ApplyTask {
-    /// All of these entries; none if there are none.
+    /// Returns `None` if `entries` is empty.
     pub fn new(region: RegionId, entries: Vec<LogEntry>, responders: Callers) -> Option<Self> {
         let last = Index(entries.last()?.index);
         Some(Self {
@@ -110,14 +101,15 @@ impl ApplyTask {
         })
     }
 
-    /// Takes out who waits for an entry. Callers of earlier ones may be left, if a merge has applied those.
+    /// Takes the responders of an entry. Those of earlier entries may remain if a merge applied
+    /// them.
     pub(super) fn take_callers(&mut self, index: Index) -> Vec<Responder> {
         let found = self.responders.binary_search_by_key(&index, |one| one.0);
         let taken = found.ok().and_then(|at| self.responders.remove(at));
         taken.map(|(_, callers)| callers).unwrap_or_default()
     }
 
-    /// Adds what comes right behind it; its entries stay in the log if some before them do.
+    /// Appends the next task. Its entries are evicted if earlier ones have been.
     pub(super) fn join(&mut self, mut later: Self) {
         if self.is_whole() {
             self.entries.append(&mut later.entries);
@@ -126,7 +118,8 @@ impl ApplyTask {
         self.responders.append(&mut later.responders);
     }
 
-    /// Of a task without callers keeps about so many bytes, and one entry at least; the rest, if it has more in memory.
+    /// Shortens a task without clients to about `bytes_max`, keeping at least one entry. Returns
+    /// the remainder, if more entries are in memory.
     fn cut(&mut self, bytes_max: usize) -> Option<Self> {
         if !self.responders.is_empty() {
             return None;
@@ -145,13 +138,12 @@ impl ApplyTask {
         })
     }
 
-    /// Whether all entries are in memory.
     fn is_whole(&self) -> bool {
         let last = self.entries.last();
         last.is_some_and(|entry| entry.index == self.last.0)
     }
 
-    /// Leaves the entries to the log.
+    /// Drops the in-memory entries. Apply reads them back from the log.
     pub(super) fn leave(&mut self) {
         self.entries = Vec::new();
     }
@@ -172,7 +164,7 @@ impl Segment {
 }
 
 impl Queue {
-    /// An empty queue that holds so many bytes of entries.
+    /// Creates a queue that keeps up to `bytes_max` of entries in memory.
     pub fn new(bytes_max: usize) -> Self {
         Self {
             segments: VecDeque::new(),
@@ -187,23 +179,22 @@ impl Queue {
         self.bytes
     }
 
-    /// Tasks that wait.
+    /// Returns the number of tasks.
     pub fn len(&self) -> usize {
         self.segments.iter().map(|one| one.tasks.len()).sum()
     }
 
-    /// Those of them that have entries in the log only.
+    /// Returns the number of tasks with evicted entries.
     pub fn left(&self) -> usize {
         let tasks = self.segments.iter().flat_map(|one| one.tasks.values());
         tasks.filter(|task| !task.is_whole()).count()
     }
 
-    /// Whether nothing waits.
     pub fn is_empty(&self) -> bool {
         self.segments.is_empty()
     }
 
-    /// Whether what comes next has no callers, and nothing that has is lined up beside it.
+    /// Returns whether the tasks before the next barrier are all in the lane without clients.
     pub fn can_wait(&self) -> bool {
         let first = self.segments.front();
         first.is_some_and(|first| first.awaited.is_empty() && !first.unawaited.is_empty())
@@ -231,7 +222,7 @@ impl Queue {
         }
     }
 
-    /// Takes back what was not applied, before anything else is taken; in this order, and behind regions that wait.
+    /// Requeues unapplied tasks behind the other regions. Call this before the next [`Self::next`].
     pub fn give_back(&mut self, tasks: Vec<ApplyTask>) {
         if !tasks.is_empty() && self.segments.is_empty() {
             self.segments.push_front(Segment::default());
@@ -256,7 +247,7 @@ impl Queue {
         }
     }
 
-    /// Adds an order behind everything that waits.
+    /// Adds a barrier behind all queued tasks.
     pub fn order(&mut self, order: Order) {
         self.open().order = Some(order);
     }
@@ -271,7 +262,8 @@ impl Queue {
             .expect("invariant: one was pushed if there was none")
     }
 
-    /// Takes tasks with about `bytes_max` of entries in memory, at least one; or an order, if it is its turn.
+    /// Takes at least one task and about `bytes_max` of in-memory entries, or the barrier that is
+    /// due.
     pub fn next(&mut self, bytes_max: usize) -> Option<Next> {
         let segment = self.segments.front_mut()?;
         self.served = !segment.awaited.is_empty() && (!self.served || segment.unawaited.is_empty());
@@ -396,7 +388,7 @@ mod tests {
         queue.add([awaited(6..7)]);
         assert_eq!(regions(&mut queue), [9]);
         queue.add([awaited(7..8)]);
-        assert!(!queue.can_wait(), "a caller waits behind the portion");
+        assert!(!queue.can_wait(), "a caller waits behind the batch");
         assert_eq!(regions(&mut queue), [1, 2]);
         assert_eq!(regions(&mut queue), [9]);
         assert_eq!(regions(&mut queue), [3, 4]);
@@ -405,7 +397,7 @@ mod tests {
         assert_eq!(
             regions(&mut queue).len(),
             10,
-            "portions grow with what waits"
+            "batches grow with the backlog"
         );
     }
 
@@ -432,7 +424,7 @@ mod tests {
             .push_back((Index(4 * portion), Vec::new()));
         queue.add([awaited]);
         let whole = (1, 2 * portion + 1, 5 * portion - 1);
-        assert_eq!(spans(&mut queue), [whole], "somebody waits by now");
+        assert_eq!(spans(&mut queue), [whole], "it now has a client");
         assert_eq!((queue.bytes(), queue.is_empty()), (0, true));
     }
 
@@ -460,7 +452,7 @@ mod tests {
         queue.add([task(1, 6..7)]);
         queue.order(Order::Forget(RegionId(1)));
         queue.add([task(1, 7..8)]);
-        assert_eq!(shown(queue.next(1000)), "Settled(RegionId(9))");
+        assert_eq!(shown(queue.next(1000)), "Resume(RegionId(9))");
         assert_eq!(shown(queue.next(1000)), "1: [6] to 6");
         assert_eq!(shown(queue.next(1000)), "Forget(RegionId(1))");
         assert_eq!(shown(queue.next(1000)), "1: [7] to 7");
@@ -474,7 +466,7 @@ mod tests {
         ) {
             let mut queue = Queue::new(bytes_max);
             let (mut given, mut taken) = ([0_u64; 4], [0_u64; 4]);
-            // Applies tasks; of each with more than two entries in memory the rest is given back.
+            // Applies a batch, and requeues each task's entries beyond its first two.
             let take = |queue: &mut Queue, bytes: usize, taken: &mut [u64; 4]| {
                 let Some(Next::Apply(mut tasks)) = queue.next(bytes) else { return false };
                 let mut rest = Vec::new();

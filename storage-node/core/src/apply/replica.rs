@@ -1,11 +1,7 @@
-//! A replica as apply sees it: its descriptor and how far its log is carried out.
+//! Apply's state of a replica, and the results that it reports to the worker.
 //!
-//! *Place*: [`super::Applier`] keeps one for each region it has met; commands are judged by it and change it.
-//!
-//! *Invariants*: it is what the entries so far made of the region. Readers and the worker hear of it only after
-//! the batch is written.
-//!
-//! *Next stop*: [`super::split`], [`super::members`].
+//! The state includes staged entries. Readers and the worker learn of them only after the batch is
+//! written.
 
 use super::error::ApplyError;
 use crate::check::Point;
@@ -23,90 +19,81 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::storagepb::{Merging, PeerState, RegionRecord};
 
-/// A new replica, made by a split; its records are on the disk.
+/// A peer that a split created. Its records are already on disk.
 #[derive(Debug)]
 pub struct Adopted {
-    /// Its region.
     pub region: Region,
-    /// Whether the replica it was cut off leads: then it campaigns at once.
+    /// True if the parent peer is the leader, so that the new peer campaigns immediately.
     pub campaign: bool,
-    /// What is known of its size.
     pub size: Size,
 }
 
-/// How far a region is applied, and what its worker has to know of it.
+/// A region's apply results since its previous report.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Progress {
-    /// The position.
     pub applied: Applied,
-    /// What was put since the last progress.
     pub written: Amount,
-    /// What was deleted since then.
     pub deleted: Deleted,
-    /// Bytes of the entries since then.
+    /// The total size of the applied entries.
     pub consumed: u64,
-    /// What the descriptor went through since then, oldest first.
+    /// Descriptor changes, oldest first.
     pub changes: Vec<Change>,
-    /// Entries up to here may leave the log once they are durable in the data engine.
+    /// The log may be truncated to this index once the data engine is durable up to it.
     pub truncate: Option<Index>,
-    /// The data right after a check's entry, if the last entry is one.
+    /// The snapshot for a consistency check, if the last entry requested one.
     pub check: Option<Box<Point>>,
 }
 
 /// A change of the descriptor that was applied.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
-    /// The region was cut.
     Split(SplitDone),
-    /// Its members are others.
     Members(MembersDone),
-    /// It waits to become part of another one.
     MergePrepared(Region, Merging),
-    /// It does not become part of another one after all.
     MergeRolledBack(Region),
-    /// Another region is part of it now.
+    /// This region has absorbed a merge source.
     Merged(MergedDone),
-    /// It is part of another one now: the replica is over, its tombstone written. Its data is the other one's.
+    /// This region was the source of a committed merge. Its tombstone is written, and its data
+    /// belongs to the target.
     TakenIn(Region),
 }
 
-/// A merge that was applied, on the side of the region that took the other one in.
+/// The target's result of a committed merge.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MergedDone {
-    /// The region now.
+    /// The new descriptor.
     pub region: Region,
-    /// What it took in.
     pub source: RegionId,
-    /// Position of the PrepareMerge in the log of that.
+    /// The index of `PrepareMerge` in the source's log.
     pub prepared: Index,
-    /// All that it has taken in lately.
+    /// The most recently merged sources.
     pub merged: Vec<u64>,
 }
 
-/// A change of members that was applied.
+/// An applied membership change.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MembersDone {
-    /// The region now. Without a peer on this store, the replica is over: its data is deleted already.
+    /// The new descriptor. If it lacks the local peer, that peer's data is already deleted.
     pub region: Region,
-    /// What Raft is told.
+    /// The change for the Raft node.
     pub change: MembersChange,
 }
 
 /// A split that was applied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SplitDone {
-    /// Position of its entry.
     pub index: Index,
-    /// The region itself, now.
+    /// The parent's new descriptor.
     pub region: Region,
     /// The new regions, in key order.
     pub parts: Vec<Region>,
-    /// Those of them that have to be started here: not those whose replica was destroyed here before.
+    /// The new regions to start on this store. It excludes those that already have a record, such
+    /// as a tombstone.
     pub created: Vec<RegionId>,
 }
 
 impl Progress {
-    /// Adds what came after.
+    /// Merges a later report into this one.
     pub fn absorb(&mut self, later: Self) {
         self.applied = later.applied;
         self.written += later.written;
@@ -119,7 +106,7 @@ impl Progress {
 }
 
 impl Change {
-    /// The descriptor after it.
+    /// Returns the descriptor after the change.
     pub fn region(&self) -> &Region {
         match self {
             Self::Split(done) => &done.region,
@@ -133,7 +120,7 @@ impl Change {
 }
 
 impl SplitDone {
-    /// The new replicas on this store, which campaign if the one they were cut off leads; `size` is known of each.
+    /// Returns the peers to start on this store, each with the size estimate `size`.
     pub fn created(self, campaign: bool, size: Size) -> impl Iterator<Item = Adopted> {
         let created = self.created;
         let parts = self.parts.into_iter();
@@ -145,7 +132,7 @@ impl SplitDone {
         })
     }
 
-    /// All descriptors that took the region's place, in key order.
+    /// Returns all resulting descriptors, in key order.
     pub fn regions(&self) -> Vec<Region> {
         let mut regions = self.parts.clone();
         regions.push(self.region.clone());
@@ -153,27 +140,27 @@ impl SplitDone {
     }
 }
 
-/// One replica.
 #[derive(Clone)]
 pub(super) struct Replica {
     pub(super) applied: Applied,
     pub(super) region: Region,
-    /// The one on this store.
+    /// The local peer.
     pub(super) peer: Peer,
-    /// The merge that it waits for.
+    /// The prepared merge, if any.
     pub(super) merging: Option<Merging>,
-    /// What became part of it lately, oldest first.
+    /// The most recently merged sources, oldest first.
     pub(super) merged: Vec<u64>,
-    /// It applies nothing any more: an entry has to read data that is damaged.
+    /// Set once an entry has needed corrupt data. No further entry is applied.
     pub(super) halted: bool,
-    /// It is part of another region.
+    /// Set once the region has been merged into another one.
     pub(super) taken_in: bool,
     pub(super) written: Amount,
     pub(super) deleted: Deleted,
     pub(super) consumed: u64,
     pub(super) changes: Vec<Change>,
     pub(super) truncate: Option<Index>,
-    /// The entry that asks for a check, and who compares: the last entry before a write.
+    /// The index of a consistency check and the comparing peer. It is the region's last entry in
+    /// the batch.
     pub(super) check: Option<(Index, PeerId)>,
 }
 
@@ -209,7 +196,7 @@ impl Replica {
             .map_or(0, |epoch| epoch.version)
     }
 
-    /// Its record, while it lives.
+    /// Encodes the `RegionRecord` of a live replica.
     pub(super) fn record(&self) -> Bytes {
         let state = match self.merging {
             Some(_) => PeerState::Merging,
@@ -229,7 +216,7 @@ impl Replica {
         .into()
     }
 
-    /// Whether the replica on this store is no member any more, or the region is no more.
+    /// Returns whether the local peer has been removed or the region merged away.
     pub(super) fn is_over(&self) -> bool {
         self.taken_in || self.region.peers.iter().all(|peer| peer.id != self.peer.id)
     }

@@ -1,25 +1,18 @@
-//! A committed split becomes descriptors.
+//! Applies a split. The batch is synced before the result is published.
 //!
-//! *Place*: [`super::command`] calls it. The records go into the batch of the data before them, and that batch is
-//! synced before anybody hears of the split.
-//!
-//! *Life of a part*: descriptor and first applied state here → the worker writes its first Raft state, unless there
-//! is one from an earlier life → its replica starts.
+//! This writes the descriptor and initial apply state of each new region. The worker then writes
+//! its Raft state and starts its peer.
 //!
 //! ```text
 //! before   region 2, version 7   [a ........................ z)
-//! after    region 9, version 9   [a ... f)                        new ids left of each cut
+//! after    region 9, version 9   [a ... f)                        new ids on the left
 //!          region 10, version 9          [f ... p)
-//!          region 2, version 9                   [p ......... z)  the old id keeps the right
+//!          region 2, version 9                   [p ......... z)  the parent keeps the right
 //! ```
 //!
-//! *Invariants*: the parts and the region tile what the region was; every version is the old one plus the number
-//! of parts; a part starts with the region clock of the whole, so that no value of it expires or revives; a part
-//! whose replica was destroyed here before the split was applied does not come back.
-//!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost; `proto/README.md`, Epochs.
-//!
-//! *Next stop*: `store::adopt`.
+//! The results tile the old range, and their version grows by the number of new regions ("Epochs"
+//! in `proto/README.md`). They inherit the region clock, so that no value expires early or
+//! reappears. A child whose local replica was already destroyed is not re-created.
 
 use super::error::{ApplyError, Rejection};
 use super::replica::{Change, Replica, SplitDone};
@@ -35,7 +28,7 @@ use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 use yadkv_proto::storagepb::RegionRecord;
 use yadkv_proto::yadkvpb::{Split, SplitPart};
 
-/// Carries a split out; the regions that take the place of the one, in key order.
+/// Applies a split and returns the resulting regions in key order.
 pub(super) fn apply(
     staged: &mut Staged,
     replica: &mut Replica,
@@ -96,22 +89,22 @@ pub(super) fn apply(
     Ok(Ok(regions))
 }
 
-/// Whether the parts can be cut off the region. The proposer has checked it; an entry says nothing else.
+/// Repeats the leader's validation of the split keys and ids.
 fn fits(region: &Region, parts: &[SplitPart]) -> Result<(), &'static str> {
     let mut start = &region.start_key;
     for part in parts {
         if part.end_key <= *start {
-            return Err("the cuts do not rise");
+            return Err("the split keys are not ascending");
         }
         if part.region_id == 0 || part.peer_ids.len() != region.peers.len() {
-            return Err("the ids do not fit the region's peers");
+            return Err("the ids do not match the region's peers");
         }
         start = &part.end_key;
     }
     match parts.is_empty() {
-        true => Err("there is no cut"),
+        true => Err("there is no split key"),
         false if !region.end_key.is_empty() && *start >= region.end_key => {
-            Err("a cut is outside of the region")
+            Err("a split key is outside the region")
         }
         false => Ok(()),
     }
@@ -123,7 +116,7 @@ fn cut(region: &Region, parts: &[SplitPart], epoch: RegionEpoch) -> (Vec<Region>
     let mut cut_off = Vec::with_capacity(parts.len());
     for part in parts {
         let peers = region.peers.iter().zip(&part.peer_ids);
-        // A copy: a slice would keep all that came over the network with it for as long as the region lives.
+        // Copy the key. A slice would pin its whole network buffer for the lifetime of the region.
         let end_key = Bytes::copy_from_slice(&part.end_key);
         cut_off.push(Region {
             id: part.region_id,

@@ -1,12 +1,6 @@
-//! Changes that are not written yet, readable by the conditional writes that come after them.
+//! A write batch that later commands, such as compare-and-swap, can read.
 //!
-//! *Place*: between [`super::command`] and the data engine.
-//!
-//! *Invariants*: [`Staged::get`] answers as if everything staged so far were written.
-//!
-//! *Limits*: the look-up index is built at the first conditional write of a batch and costs nothing before.
-//!
-//! *Next stop*: `engine::WriteBatch`.
+//! The lookup index is built on the first read, so batches of plain writes do not pay for it.
 
 use crate::layout::META;
 use bytes::Bytes;
@@ -15,7 +9,6 @@ use std::sync::Arc;
 use yadkv_engine::{Durability, Engine, Family, Operation, Value, WriteBatch};
 use yadkv_proto::key::KeyRange;
 
-/// A batch in the making.
 pub(super) struct Staged {
     engine: Arc<dyn Engine>,
     batch: WriteBatch,
@@ -35,7 +28,7 @@ struct Index {
 }
 
 impl Staged {
-    /// With room for so many changes.
+    /// Creates a batch with capacity for `changes` operations.
     pub(super) fn new(engine: Arc<dyn Engine>, changes: usize) -> Self {
         Self {
             engine,
@@ -61,7 +54,7 @@ impl Staged {
         self.batch.put(META, key, record);
     }
 
-    /// Nobody may hear of what is staged before it is on the disk.
+    /// Requires the batch to be synced before its results are published.
     pub(super) fn must_sync(&mut self) {
         self.durability = Durability::Synced;
     }
@@ -70,12 +63,12 @@ impl Staged {
         (self.batch, self.durability)
     }
 
-    /// Where the next change comes.
+    /// Returns the current position, for [`Self::rollback_to`].
     pub(super) fn mark(&self) -> usize {
         self.batch.operations().len()
     }
 
-    /// Forgets all changes since a mark.
+    /// Discards all changes after a savepoint.
     pub(super) fn forget_since(&mut self, mark: usize) {
         self.batch.truncate(mark);
         self.index = None;

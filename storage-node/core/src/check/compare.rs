@@ -1,13 +1,8 @@
-//! The leader's side of a check: collects digests, finds where they part.
+//! The leader's side of a consistency check.
 //!
-//! *Life*: proposed → the own replica has applied the entry ([`Comparison::start`]) → digests of all, or time is up →
-//! the same: over; else the pairs of the first stretch that differs → all, or time is up → over.
-//!
-//! *Invariants*: only answers to the question that is open are taken.
-//!
-//! *Limits*: [`WAIT_MAX`] a question.
-//!
-//! *Next stop*: [`super::digest`].
+//! The first stage collects every replica's range digests. If they differ, the second collects
+//! per-pair digests of the first differing range, to find the key. Each stage ignores replies to
+//! the other one, and waits at most [`WAIT_MAX`].
 
 use super::digest::{Part, Scope, first_difference};
 use super::report::{Difference, Report};
@@ -18,45 +13,41 @@ use yadkv_proto::id::{Index, PeerId, RegionId};
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::time::Moment;
 
-/// How long a replica may take to answer. It has to apply what comes before, and to read the region.
+/// The reply timeout. A replica has to apply all earlier entries and scan the region.
 pub const WAIT_MAX: Duration = Duration::from_secs(45);
 
-/// What a replica answers: its parts, or why it has none.
+/// A replica's digests, or the reason why it has none.
 pub type Answer = Result<Vec<Part>, String>;
 
-/// A check that this replica leads.
+/// A consistency check that this peer coordinates.
 pub struct Comparison {
     index: Index,
     since: Moment,
     caller: Option<Responder>,
-    /// The region as it was there, once that is known.
+    /// The descriptor at the check's index, once that is applied.
     region: Option<Region>,
     own: PeerId,
     answers: BTreeMap<PeerId, Answer>,
     stage: Stage,
 }
 
-/// The question that is open.
 enum Stage {
-    /// Digests of everything.
+    /// Collecting range digests of the whole region.
     Whole,
-    /// The pairs of a stretch; what was found out before.
+    /// Collecting per-pair digests of one range. Holds the first stage's report.
     Pairs(Scope, Box<Report>),
 }
 
-/// What a comparison does next.
+/// The next step of a comparison.
 #[derive(Debug)]
 pub enum Next {
-    /// It waits for answers.
     Wait,
-    /// These replicas are asked for the pairs of a stretch.
+    /// Request per-pair digests of this range from these peers.
     List(Scope, Vec<Peer>),
-    /// It is over.
     Over(Report),
 }
 
 impl Comparison {
-    /// An entry was proposed at `index`.
     pub fn new(index: Index, own: PeerId, caller: Option<Responder>, now: Moment) -> Self {
         Self {
             index,
@@ -69,28 +60,26 @@ impl Comparison {
         }
     }
 
-    /// Position of the entry.
     pub fn index(&self) -> Index {
         self.index
     }
 
-    /// Whether pairs are asked for.
+    /// Returns whether the comparison is in its second stage.
     pub fn lists_pairs(&self) -> bool {
         matches!(self.stage, Stage::Pairs(..))
     }
 
-    /// Whether the own replica has applied it.
     pub fn has_started(&self) -> bool {
         self.region.is_some()
     }
 
-    /// The own replica has applied it.
+    /// Starts the first stage, after the local replica has applied the entry.
     pub fn start(&mut self, region: Region, now: Moment) {
         self.region = Some(region);
         self.since = now;
     }
 
-    /// A replica answers, to the question for pairs or to the one before.
+    /// Records a reply. `is_pairs` tells the stage that it belongs to.
     pub fn answer(&mut self, from: PeerId, is_pairs: bool, answer: Answer, now: Moment) -> Next {
         if is_pairs == self.lists_pairs() {
             self.answers.entry(from).or_insert(answer);
@@ -98,7 +87,7 @@ impl Comparison {
         self.advance(now)
     }
 
-    /// Time has passed.
+    /// Finishes the stage if all replicas have replied or the timeout has passed.
     pub fn advance(&mut self, now: Moment) -> Next {
         let Some(region) = &self.region else {
             return Next::Wait;
@@ -118,7 +107,7 @@ impl Comparison {
         }
     }
 
-    /// Everybody who will has sent the digests of everything.
+    /// Compares the range digests of the first stage.
     fn judge(&mut self, answers: BTreeMap<PeerId, Answer>, now: Moment) -> Next {
         let region = self.region.clone().unwrap_or_default();
         let (mut compared, mut silent) = (Vec::new(), Vec::new());
@@ -130,7 +119,7 @@ impl Comparison {
                     lists.push((peer, parts));
                 }
                 Some(Err(reason)) => silent.push((peer, reason.clone())),
-                None => silent.push((peer, "it has not answered in time".into())),
+                None => silent.push((peer, "no response before the timeout".into())),
             }
         }
         lists.sort_by_key(|(peer, _)| (peer.id != self.own.0, peer.id));
@@ -159,20 +148,19 @@ impl Comparison {
         Next::List(scope, asked)
     }
 
-    /// Tells whoever asked.
     pub fn tell(mut self, report: &Report) {
         if let Some(caller) = self.caller.take() {
             caller.done(Outcome::Checked(Box::new(report.clone())));
         }
     }
 
-    /// It will not be carried out; who asked.
+    /// Cancels the check and returns its caller.
     pub fn abandon(mut self) -> Option<Responder> {
         self.caller.take()
     }
 }
 
-/// Replicas by equal lists, in the order of the first of each.
+/// Groups the replicas with equal digests, in order of first appearance.
 fn groups(lists: &[(Peer, &[Part])]) -> Vec<Vec<Peer>> {
     let mut groups: Vec<(&[Part], Vec<Peer>)> = Vec::new();
     for (peer, parts) in lists {
@@ -184,7 +172,7 @@ fn groups(lists: &[(Peer, &[Part])]) -> Vec<Vec<Peer>> {
     groups.into_iter().map(|(_, peers)| peers).collect()
 }
 
-/// The key itself, if the lists of pairs show it.
+/// Adds the exact key to the report, if the per-pair digests reveal it.
 fn locate(scope: Scope, mut report: Report, answers: &BTreeMap<PeerId, Answer>) -> Report {
     let lists = answers.values().filter_map(|answer| answer.as_deref().ok());
     let lists: Vec<&[Part]> = lists.collect();

@@ -1,18 +1,10 @@
-//! Data as a short list of hashes, and where two lists part.
+//! Hashes a region into a list of range digests, and finds the first difference between lists.
 //!
-//! *Place*: [`super::Point`] makes lists, [`super::compare`] compares them.
+//! A range ends after a key whose hash is a multiple of [`PAIRS_MEAN`], or at [`PAIRS_MAX`] or
+//! [`BYTES_MAX`]. With this content-defined chunking, a missing or extra pair does not shift later
+//! ranges. Equal data yields equal lists, and different data collides with probability 2^-64.
 //!
-//! *Where a part ends*: after a key whose hash is a multiple of [`PAIRS_MEAN`], so that a pair too many or too few in one
-//! replica changes the part that it lies in and none behind it; at the latest after [`PAIRS_MAX`] pairs or [`BYTES_MAX`].
-//!
-//! *Invariants*: equal data gives equal lists. Data that differs gives lists that differ, but for a chance of 2^-64.
-//!
-//! *Limits*: [`PARTS_MAX`] parts, the last one holds the rest. A list of pairs ends after [`PAIRS_MAX`] times two, or
-//! [`KEY_BYTES_MAX`] of keys.
-//!
-//! *Source*: cutting by content: Muthitacharoen and others, "A low-bandwidth network file system", 2001, section 3.1.
-//!
-//! *Next stop*: `engine`.
+//! See Muthitacharoen et al., "A low-bandwidth network file system", 2001, section 3.1.
 
 use crate::layout::{DATA, RAW, RAW2, RawValue};
 use bytes::Bytes;
@@ -22,37 +14,34 @@ use yadkv_engine::{Direction, Family, Result, Snapshot};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::{DigestPart, DigestScope};
 
-/// Pairs of a part, on average. Smaller: longer lists. Larger: more pairs to list where something differs.
+/// Mean pairs per range. Fewer lengthen the list; more lengthen the per-pair list of a differing
+/// range.
 const PAIRS_MEAN: u64 = 1024;
-/// Most pairs of a part.
+/// Maximum pairs per range. A per-pair list has at most twice as many.
 const PAIRS_MAX: u64 = 8 * PAIRS_MEAN;
-/// Bytes of keys and values after which a part ends.
+/// Bytes of keys and values after which a range ends.
 const BYTES_MAX: u64 = 16 << 20;
-/// Most parts of a list: 16 million pairs.
+/// Maximum ranges per list, about 16 million pairs. The last range takes the remainder.
 const PARTS_MAX: usize = 16 << 10;
-/// Bytes of a stored value that say when it expires.
+/// The length of a raw value's flag and expiry.
 const RAW_HEAD_BYTES: usize = 9;
 /// Bytes of keys after which a list of pairs ends.
 const KEY_BYTES_MAX: usize = 4 << 20;
 
-/// Neighbouring pairs of one family.
+/// The hash of consecutive pairs in one column family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// The family.
     pub family: Family,
-    /// Their first key.
+    /// The first key.
     pub first: Bytes,
-    /// How many.
     pub pairs: u64,
-    /// Of all keys and values.
     pub hash: u64,
 }
 
 impl Part {
-    /// From another store.
     pub fn of(part: DigestPart) -> Self {
         Self {
-            // No family has such a number: it differs from all.
+            // An invalid number maps to one that equals no real column family.
             family: Family(u8::try_from(part.family).unwrap_or(u8::MAX)),
             first: part.first,
             pairs: part.pairs,
@@ -60,7 +49,6 @@ impl Part {
         }
     }
 
-    /// For another store.
     pub fn into_message(self) -> DigestPart {
         DigestPart {
             family: u32::from(self.family.0),
@@ -75,17 +63,16 @@ impl Part {
     }
 }
 
-/// A stretch of one family.
+/// A key range in one column family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scope {
-    /// The family.
     pub family: Family,
-    /// From its first key on; an empty end is that of the region.
+    /// An empty end means the end of the region.
     pub range: KeyRange,
 }
 
 impl Scope {
-    /// From another store; `None` if there is no such family.
+    /// Returns `None` for an unknown column family.
     pub fn of(scope: DigestScope) -> Option<Self> {
         let mut data = DATA.into_iter();
         let family = data.find(|family| u32::from(family.0) == scope.family)?;
@@ -93,7 +80,6 @@ impl Scope {
         Some(Self { family, range })
     }
 
-    /// For another store.
     pub fn into_message(self) -> DigestScope {
         DigestScope {
             family: u32::from(self.family.0),
@@ -103,7 +89,7 @@ impl Scope {
     }
 }
 
-/// The parts of everything in a range.
+/// Returns the range digests of all data in `range`.
 pub fn whole(view: &dyn Snapshot, range: &KeyRange, clock_ms: u64) -> Result<Vec<Part>> {
     let mut parts = Vec::new();
     for family in DATA {
@@ -131,7 +117,7 @@ pub fn whole(view: &dyn Snapshot, range: &KeyRange, clock_ms: u64) -> Result<Vec
     Ok(parts)
 }
 
-/// Every pair of a stretch as a part of its own.
+/// Returns one digest for each pair in `scope`.
 pub fn pairs(view: &dyn Snapshot, scope: &Scope, clock_ms: u64) -> Result<Vec<Part>> {
     let Scope { family, range } = scope;
     let family = *family;
@@ -159,8 +145,7 @@ pub fn pairs(view: &dyn Snapshot, scope: &Scope, clock_ms: u64) -> Result<Vec<Pa
     Ok(parts)
 }
 
-/// Where lists part: the first family and key at which one of them has something that another lacks, and the end of what
-/// begins there. `None` if they are the same.
+/// Returns the first range in which the lists differ, or `None` if they are equal.
 pub fn first_difference(lists: &[&[Part]]) -> Option<Scope> {
     let longest = lists.iter().map(|list| list.len()).max()?;
     let differs = |number: &usize| {
@@ -187,7 +172,7 @@ pub fn first_difference(lists: &[&[Part]]) -> Option<Scope> {
     })
 }
 
-/// Whether readers may see it. What cannot be understood is not the same as nothing.
+/// Returns false for an expired raw value. An undecodable value counts as present.
 fn is_visible(family: Family, value: &[u8], clock_ms: u64) -> bool {
     if family != RAW && family != RAW2 {
         return true;
@@ -196,7 +181,6 @@ fn is_visible(family: Family, value: &[u8], clock_ms: u64) -> bool {
     RawValue::decode(head).map_or(true, |value| value.is_live(clock_ms))
 }
 
-/// A part that is being made.
 struct Open {
     part: Part,
     bytes: u64,
@@ -217,7 +201,7 @@ impl Open {
         }
     }
 
-    /// Whether the part ends with this pair.
+    /// Adds a pair and returns whether it ends the range.
     fn add(&mut self, key: &[u8], value: &[u8]) -> bool {
         for piece in [key, value] {
             self.hash.update(&(piece.len() as u64).to_le_bytes());
@@ -261,14 +245,14 @@ mod tests {
         memory
     }
 
-    /// The first key at which they differ, found as a check finds it.
+    /// Runs both stages and returns the first differing key.
     fn found(one: &Memory, other: &Memory) -> Option<Bytes> {
         let range = KeyRange::new(Bytes::new(), Bytes::new());
         let whole = |memory: &Memory| whole(&*memory.snapshot(), &range, 0).unwrap();
         let scope = first_difference(&[&whole(one), &whole(other)])?;
         let pairs = |memory: &Memory| pairs(&*memory.snapshot(), &scope, 0).unwrap();
         let place = first_difference(&[&pairs(one), &pairs(other)]);
-        Some(place.expect("the stretch differs").range.start)
+        Some(place.expect("the range differs").range.start)
     }
 
     proptest! {

@@ -1,23 +1,12 @@
-//! Whether the replicas of a region are the same.
+//! The consistency check, which verifies that the replicas of a region hold the same data.
 //!
-//! *Place*: [`crate::peer`] runs a check, whoever reads whole regions calls [`digest`].
+//! The leader proposes a check entry, periodically or on request. Each replica takes an engine
+//! snapshot at that index, hashes it in the background ([`digest`]) and sends the result to the
+//! leader ([`compare`]). Values that have expired by the region clock are skipped, because replicas
+//! drop them at different times.
 //!
-//! *Life of a check*:
-//! ```text
-//! asked for, or due → the leader proposes an entry → applied: every replica holds a view of its data at that position
-//!   → a background thread makes digests of it → sent to the leader → all the same: over
-//!   → else every replica lists the pairs of the first stretch that differs → the first key that differs
-//! ```
-//!
-//! *Types to know*: [`Point`] (a view and its position), [`digest::Part`], [`compare::Comparison`], [`report::Report`].
-//!
-//! *Invariants*: what is compared is what readers may see: values that have expired by the region clock at that position
-//! are left out, since each replica drops them when it likes.
-//!
-//! *Limits and failure*: a check changes nothing. Nobody can say which replica is right: that is for the operator, who is
-//! told which ones agree. A replica that cannot read its data, or does not answer in time, is named.
-//!
-//! *Next stop*: [`digest`].
+//! A check repairs nothing and cannot tell which replica is right. Its [`report`] lists the
+//! replicas that agree, and those that failed or timed out.
 
 pub mod compare;
 pub mod digest;
@@ -31,22 +20,18 @@ use yadkv_proto::id::{Index, PeerId};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::Region;
 
-/// The data of a replica right after a check's entry was applied.
+/// A replica's data, descriptor and region clock at the index of a check entry.
 #[derive(Clone)]
 pub struct Point {
-    /// The region then.
     pub region: Region,
-    /// Position of the entry.
     pub index: Index,
-    /// Region clock then.
     pub clock_ms: u64,
-    /// Who compares.
+    /// The peer that compares the digests.
     pub asked_by: PeerId,
     view: Arc<Mutex<Box<dyn Snapshot + Send>>>,
 }
 
 impl Point {
-    /// Of a view that was taken then.
     pub fn new(
         region: Region,
         (index, clock_ms): (Index, u64),
@@ -62,7 +47,6 @@ impl Point {
         }
     }
 
-    /// Makes the digests that a task asks for.
     pub fn digest(&self, task: &DigestTask) -> yadkv_engine::Result<Vec<Part>> {
         let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
         let range = KeyRange::of(&self.region);
@@ -90,15 +74,18 @@ impl PartialEq for Point {
 
 impl fmt::Debug for Point {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "Point({} at {})", self.region.id, self.index.0)
+        write!(
+            formatter,
+            "CheckSnapshot({} at {})",
+            self.region.id, self.index.0
+        )
     }
 }
 
-/// Somebody shall read a replica's data as a check found it; [`crate::message::Input::Digested`] follows.
+/// A background task that hashes a snapshot. Completes with `Input::Digested`.
 #[derive(Clone, Debug)]
 pub struct DigestTask {
-    /// The data.
     pub point: Point,
-    /// Each pair of this stretch; otherwise everything in parts.
+    /// The range to hash pair by pair, or `None` for range digests of the whole region.
     pub scope: Option<Scope>,
 }

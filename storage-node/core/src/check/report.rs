@@ -1,6 +1,4 @@
-//! How a check ended, as whoever asked is told.
-//!
-//! *Next stop*: [`super::compare`].
+//! The result of a consistency check.
 
 use crate::layout::FAMILIES;
 use bytes::Bytes;
@@ -9,25 +7,21 @@ use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::yadkvpb::{CheckDifference, CheckGroup, CheckRegionResponse, CheckSilence};
 
-/// How a check ended.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Report {
-    /// The region.
     pub region: RegionId,
-    /// The position at which its replicas were compared.
+    /// The log index at which the replicas were compared.
     pub index: Index,
-    /// Pairs of the leader.
+    /// The number of pairs on the leader.
     pub pairs: u64,
     /// Replicas whose data was read.
     pub compared: Vec<Peer>,
-    /// Replicas that have not answered, and why.
+    /// Replicas that sent no digests, with the reason.
     pub silent: Vec<(Peer, String)>,
-    /// Where they differ first, if they do.
     pub difference: Option<Difference>,
 }
 
 impl Report {
-    /// As whoever asked is told.
     pub fn into_response(self) -> CheckRegionResponse {
         let silence = |(peer, reason)| CheckSilence {
             peer: Some(peer),
@@ -52,14 +46,12 @@ impl Report {
     }
 }
 
-/// Where the replicas of a region differ first, and who agrees with whom.
+/// The first difference between the replicas.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Difference {
-    /// The family of the first pair that is not everywhere.
     pub family: Family,
-    /// Its key.
     pub key: Bytes,
-    /// Whether it is that pair: otherwise the first difference lies at that key or behind it.
+    /// True if `key` itself differs. Otherwise the difference is at or after it.
     pub exact: bool,
     /// Replicas with the same data, the leader's first.
     pub groups: Vec<Vec<Peer>>,

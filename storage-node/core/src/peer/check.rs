@@ -1,14 +1,8 @@
-//! A check of the region's replicas, on the side of the worker.
+//! The peer's part of [`crate::raftstore::consistency_check`]: proposes checks and exchanges
+//! digests.
 //!
-//! *Life of a check*: asked for, or due → an entry proposed → applied, on every replica: [`DigestTask`] for the
-//! background → its answer goes to the replica that asked, which compares ([`crate::check::compare`]).
-//!
-//! *Invariants*: one check at a time is led here; one view is held, the latest.
-//!
-//! *Limits and failure*: a view is let go of after [`HOLD_MAX`]. A check whose entry changes nothing, or whose leader
-//! steps down, is given up: its caller may ask again.
-//!
-//! *Next stop*: [`crate::check`].
+//! A leader runs one check at a time, and each replica keeps only its latest snapshot. A check is
+//! cancelled if its entry is rejected or its leader steps down; the caller may retry.
 
 use super::Peer;
 use crate::check::compare::{Answer, Comparison, Next};
@@ -30,20 +24,19 @@ use yadkv_proto::yadkvpb::check_message::What;
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{Check, CheckMessage, Command, Digests, Envelope, RegionEntry};
 
-/// How long a replica keeps the view of a check, for the second question.
+/// The time for which a replica keeps its snapshot for the second stage.
 const HOLD_MAX: Duration = Duration::from_secs(120);
 
-/// What is under way.
 #[derive(Default)]
 pub(super) struct Checks {
     leads: Option<Box<Comparison>>,
     held: Option<(Moment, Box<Point>)>,
-    /// When the next one is due, once that is known.
+    /// The time of the next periodic check, once scheduled.
     due: Option<Moment>,
 }
 
 impl Peer {
-    /// A caller wants the replicas compared.
+    /// Starts a check on request.
     pub fn check_replicas(&mut self, task: CheckTask, store: StoreId, now: Now) {
         match self.check(&task.context, store) {
             Ok(()) => self.propose_check(Some(task.responder), now),
@@ -51,11 +44,11 @@ impl Peer {
         }
     }
 
-    /// Has the replicas compared, if that is due.
+    /// Advances the running check and starts the periodic one when it is due.
     pub(super) fn check_if_due(&mut self, now: Now, config: &Config, effects: &mut Effects) {
         self.expire_view(now.moment);
         self.advance_check(now.moment, effects);
-        // The first one comes at another moment for each region.
+        // Stagger the first check by region.
         let first = now.moment.after(share(config.check_interval, self.id().0));
         let due = self.checks.due.get_or_insert(first);
         if *due <= now.moment {
@@ -66,28 +59,26 @@ impl Peer {
         }
     }
 
-    /// Whether this leader has replicas compared.
     pub(super) fn is_comparing(&self) -> bool {
         self.checks.leads.is_some()
     }
 
-    /// Lets go of a view that nobody asks about any more.
     pub(super) fn expire_view(&mut self, now: Moment) {
         let over = |(since, _): &mut (Moment, _)| now.since(*since) >= HOLD_MAX;
         self.checks.held.take_if(over);
     }
 
-    /// When this leader is to have them compared, as far as that is known.
+    /// Returns the time of this leader's next periodic check.
     pub(super) fn next_check(&self) -> Option<Moment> {
         self.checks.due.filter(|_| self.is_leader())
     }
 
-    /// The next check is due by another interval, from now on.
+    /// Reschedules the next check after the interval has changed.
     pub fn check_interval_changed(&mut self) {
         self.checks.due = None;
     }
 
-    /// Time has passed; nobody waits for a replica that is down.
+    /// Handles timeouts, and stops waiting for peers that are down.
     fn advance_check(&mut self, now: Moment, effects: &mut Effects) {
         let down = match self.checks.leads {
             Some(_) => self.down(),
@@ -95,7 +86,7 @@ impl Peer {
         };
         for stats in down {
             let peer = PeerId(stats.peer.unwrap_or_default().id);
-            let reason = format!("nothing is heard of it for {} s", stats.down_seconds);
+            let reason = format!("unresponsive for {} s", stats.down_seconds);
             let leads = self.checks.leads.as_deref_mut();
             let Some(leads) = leads.filter(|leads| leads.has_started()) else {
                 return;
@@ -113,7 +104,7 @@ impl Peer {
     fn propose_check(&mut self, caller: Option<Responder>, now: Now) {
         let busy = self.checks.leads.is_some() || self.holds_writes();
         if busy {
-            let error = refusal::busy("a check or a change of the region is under way");
+            let error = refusal::busy("a consistency check, split or merge is in progress");
             return caller
                 .into_iter()
                 .for_each(|caller| caller.refuse(error.clone()));
@@ -142,7 +133,7 @@ impl Peer {
         }
     }
 
-    /// Entries were applied, the last of them perhaps a check's.
+    /// Starts hashing if apply took a snapshot, or cancels a check whose entry had no effect.
     pub(super) fn check_applied(
         &mut self,
         point: Option<Box<Point>>,
@@ -173,7 +164,7 @@ impl Peer {
         }
     }
 
-    /// What was read of this replica.
+    /// Delivers the local digests to the comparing peer.
     pub fn digested(
         &mut self,
         task: &DigestTask,
@@ -200,7 +191,7 @@ impl Peer {
         self.send_check(asked_by, task.point.index, what, effects);
     }
 
-    /// Another replica asks or answers.
+    /// Handles a digest request or reply from another peer.
     pub fn check_message(
         &mut self,
         from: PeerId,
@@ -232,7 +223,7 @@ impl Peer {
                 scope: Some(scope),
             }),
             _ => {
-                let reason = "the view is gone".to_owned();
+                let reason = "the check's snapshot has been released".to_owned();
                 self.send_check(from, index, What::Failed(reason), effects);
             }
         }
@@ -300,7 +291,7 @@ impl Peer {
         });
     }
 
-    /// This replica does not lead any more, or is over.
+    /// Cancels the running check when the peer steps down or stops.
     pub(super) fn abandon_check(&mut self) {
         if let Some(caller) = self.checks.leads.take().and_then(|leads| leads.abandon()) {
             caller.refuse(self.not_leader());
@@ -308,7 +299,7 @@ impl Peer {
     }
 }
 
-/// A part of the interval that depends on the region: Fibonacci hashing spreads them over it.
+/// Returns a region's offset within the interval, by Fibonacci hashing.
 fn share(interval: Duration, region: u64) -> Duration {
     let part = region.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 48;
     interval.mul_f64(part as f64 / 65536.0)

@@ -1,14 +1,10 @@
-//! A replica that should not lead, with damaged data, beside one that stands still, on a disk without room or that hangs, or on
-//! a store that stops: it leads no longer than it has to.
+//! Transfers leadership away from a peer that should not lead: its data is corrupt, its disk is
+//! full or stalled, or its store is shutting down.
 //!
-//! *Why beside*: a region that waits to become part of its neighbour has the neighbour's leader called by its replica on the
-//! same store. One that stands still calls nobody.
+//! A leader next to a halted replica is evicted too. A merge source triggers `CommitMerge` on the
+//! target leader's store, which a halted replica cannot do.
 //!
-//! *Limits and failure*: while no other voter keeps up it goes on leading; what it cannot read or write it refuses. One that
-//! is given leadership back (the other store may be no better off) keeps it for [`AGAIN_AFTER`], or on a store that stops for
-//! [`LEAVING_AGAIN_AFTER`].
-//!
-//! *Next stop*: [`crate::damage`], [`crate::disk_space`], [`crate::slow_disk`].
+//! If no other voter is up to date, the peer stays the leader and rejects what it cannot serve.
 
 use super::Peer;
 use super::stale::SILENT_MAX;
@@ -17,44 +13,41 @@ use yadkv_proto::id::PeerId;
 use yadkv_proto::metapb::{self, PeerRole};
 use yadkv_proto::time::Moment;
 
-/// Shorter, and leadership goes back and forth between two stores that both want to be rid of it.
+/// Minimum time between transfers, so that leadership does not bounce between two unhealthy stores.
 const AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// The same on a store that stops: one that goes cannot wait. About the time that an order to hand over is good for.
+/// The same during shutdown: about the timeout of one transfer.
 const LEAVING_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// Why a replica should not lead.
+/// The reasons to evict this peer's leadership.
 #[derive(Debug, Default)]
 pub(super) struct Handover {
     damaged: bool,
     beside_halted: bool,
     cramped: bool,
     leaving: bool,
-    /// When it handed over last.
+    /// The time of the last transfer.
     last: Option<Moment>,
 }
 
 impl Peer {
-    /// Whether some of its data may be damaged.
     pub fn set_damaged(&mut self, damaged: bool) {
         self.handover.damaged = damaged;
     }
 
-    /// Whether a replica of a neighbour applies nothing any more here.
     pub fn set_beside_halted(&mut self, beside: bool) {
         self.handover.beside_halted = beside;
     }
 
-    /// Whether there is little room on the disk, or it hangs.
+    /// Records whether the disk is nearly full or stalled.
     pub fn set_cramped(&mut self, cramped: bool) {
         self.handover.cramped = cramped;
     }
 
-    /// Whether the store is about to stop.
     pub fn set_leaving(&mut self, leaving: bool) {
         self.handover.leaving = leaving;
     }
 
-    /// Whether it leads, and should not.
+    /// Returns whether this peer is the leader and should not be.
     pub fn should_hand_over(&self) -> bool {
         let Handover {
             damaged,
@@ -67,12 +60,13 @@ impl Peer {
         reason && self.is_leader()
     }
 
-    /// Whether a member keeps up and answers. In a quiet region one that is gone lacks nothing.
+    /// Returns whether a peer is up to date and responsive. In an idle region, even a dead peer is
+    /// up to date.
     pub(super) fn could_take_over(&self, peer: PeerId, now: Moment) -> bool {
         self.node.follows(peer) && self.silence(peer, now) < SILENT_MAX
     }
 
-    /// One of the other voters that stay and could take over.
+    /// Picks a transfer target among the voters that are not being demoted.
     pub(super) fn heir(&self, now: Moment) -> Option<metapb::Peer> {
         let own = self.view.peer().id;
         let fits = |peer: &&metapb::Peer| {
@@ -84,17 +78,16 @@ impl Peer {
         self.node.heir(peers.map(silent))
     }
 
-    /// Hands leadership over, if it has to.
     pub(super) fn hand_over_if_due(&mut self, now: Moment) {
         let reason = match &self.handover {
-            Handover { damaged: true, .. } => "damaged data",
-            _ if self.view.is_halted() => "damaged data of a region that becomes part of this one",
+            Handover { damaged: true, .. } => "corrupt data",
+            _ if self.view.is_halted() => "corrupt data in a merge source",
             Handover {
                 beside_halted: true,
                 ..
-            } => "damaged data of a neighbour, which may wait for this leader",
-            Handover { cramped: true, .. } => "a full or hung disk",
-            Handover { leaving: true, .. } => "the store stops",
+            } => "corrupt data in a neighbour that may merge into this region",
+            Handover { cramped: true, .. } => "full or stalled disk",
+            Handover { leaving: true, .. } => "store is shutting down",
             _ => {
                 self.handover.last = None;
                 return;
@@ -112,7 +105,7 @@ impl Peer {
             tracing::info!(
                 region = self.id().0,
                 to = heir.id,
-                "{reason}: leadership goes elsewhere"
+                "{reason}: transferring leadership"
             );
             self.handover.last = Some(now);
             self.transfer_leader(&heir, now);

@@ -1,8 +1,4 @@
-//! What a replica tells people of itself.
-//!
-//! *Place*: [`crate::store`] asks for it when somebody wants to know; nothing else depends on it.
-//!
-//! *Next stop*: [`crate::inspect`].
+//! Builds a peer's [`ReplicaStatus`].
 
 use super::Peer;
 use crate::inspect::{Follower, Replica, Waiting};
@@ -10,7 +6,6 @@ use yadkv_proto::id::{PeerId, RegionId};
 use yadkv_proto::time::Moment;
 
 impl Peer {
-    /// Everything that people may want to know of this replica.
     pub fn inspect(&self, now: Moment) -> Replica {
         let leads = self.is_leader();
         Replica {
@@ -34,7 +29,6 @@ impl Peer {
         }
     }
 
-    /// Who waits for this replica.
     pub fn waiting(&self) -> Waiting {
         Waiting {
             queued: self.queue.len(),

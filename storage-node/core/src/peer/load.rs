@@ -1,11 +1,8 @@
-//! How much a region has to do, for its leader's reports, and where it is cut if that is too much.
+//! Load reporting and load-based splitting on the leader.
 //!
-//! *Life of a cut*: the placement driver asks → spans of requests are collected → as soon as there are enough, or after
-//! [`WATCH_MAX`], [`busy::borders`] → cut there. Without a border the region stays whole: the placement driver sees that.
-//!
-//! *Invariants*: what is told was counted in one term and between the same borders.
-//!
-//! *Next stop*: `yadkv_placement_core::load`.
+//! Each reported interval lies within one term and epoch version. When PD requests a split, the
+//! leader samples requests until the sample is full or [`SAMPLING_TIMEOUT`] passes. If it finds no
+//! useful split key, the region stays whole, which PD observes.
 
 use super::Peer;
 use crate::load::{EACH, Reads, Span};
@@ -20,30 +17,28 @@ use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::time::Moment;
 use yadkv_proto::work::Counts;
 
-/// Least time over which work is counted: clocks on the wire count seconds.
+/// Minimum reporting interval, because the heartbeat's interval is in whole seconds.
 const COUNT_MIN: Duration = Duration::from_secs(5);
-/// Least time until news of it are told.
+/// Minimum time before a load change triggers a heartbeat.
 const NEWS_PACE: Duration = Duration::from_secs(10);
-/// Work a second that is worth telling by itself.
+/// Minimum load per second for a change to trigger a heartbeat.
 const NEWS_MIN: f64 = 1000.0;
-/// How long spans are collected.
 const WATCH_MAX: Duration = Duration::from_secs(20);
-/// Pairs that a part has at least: smaller ones cost more than they help.
+/// Minimum keys per child region. Smaller regions cost more than they help.
 const PART_KEYS: u64 = 64;
 
-/// What was counted, and told.
 #[derive(Default)]
 pub(super) struct Load {
     writes: u64,
     written_bytes: u64,
     told: Option<Told>,
-    /// Work a second that was told last.
+    /// The load per second in the last report.
     rate: f64,
-    /// Since when spans are collected.
+    /// The time at which sampling started.
     watched: Option<Moment>,
 }
 
-/// All that was counted until a report.
+/// The counters at the time of a report.
 struct Told {
     at: Moment,
     counts: Counts,
@@ -52,7 +47,6 @@ struct Told {
 }
 
 impl Load {
-    /// A command is taken in.
     pub(super) fn wrote(&mut self, task: &WriteTask, view: &RegionView) {
         self.writes += 1;
         self.written_bytes += task.bytes as u64;
@@ -63,7 +57,6 @@ impl Load {
         }
     }
 
-    /// Whether spans are collected.
     pub(super) fn is_watched(&self) -> bool {
         self.watched.is_some()
     }
@@ -80,7 +73,7 @@ impl Load {
 }
 
 impl Peer {
-    /// Says in a report what there was to do since the one before.
+    /// Adds the load since the previous report to a heartbeat.
     pub(super) fn tell_work(&mut self, report: &mut RegionHeartbeatRequest) {
         let clock = self.clock();
         let present = Told {
@@ -103,7 +96,7 @@ impl Peer {
         self.load.told = Some(present);
     }
 
-    /// Whether it is much more or less than was told.
+    /// Returns whether the load differs by more than half from the last report.
     pub(super) fn has_news_of_work(&self) -> bool {
         let now = self.last_tick();
         let told = self.load.told.as_ref();
@@ -116,7 +109,7 @@ impl Peer {
         rate.max(before) >= NEWS_MIN && (rate - before).abs() > before / 2.0
     }
 
-    /// The placement driver wants the region cut: begins to look where.
+    /// Starts sampling for a load-based split.
     pub fn find_busy_parts(&mut self, task: PartTask, now: Moment) {
         let is_same = self.view.region().region_epoch == Some(task.epoch);
         if self.is_leader() && is_same && self.load.watched.is_none() {
@@ -125,7 +118,7 @@ impl Peer {
         }
     }
 
-    /// Cuts the region if that was asked for and it is known where.
+    /// Splits the region once sampling has finished.
     pub(super) fn cut_if_busy(&mut self, now: Moment, effects: &mut Effects) {
         let Some(since) = self.load.watched else {
             return;
@@ -142,7 +135,7 @@ impl Peer {
             region = self.id().0,
             requests = spans.len(),
             borders = borders.len(),
-            "the region has too much to do"
+            "sampled hot region for a load-based split"
         );
         if !borders.is_empty() {
             self.cut_by_itself(borders, now, effects);

@@ -1,20 +1,10 @@
-//! Changes of a region's members, on the side of its worker.
+//! Proposes membership changes and handles their results (Raft thesis, chapter 4).
 //!
-//! *Life of a change*:
-//! ```text
-//! the placement driver's order → judged: epoch, members, health → proposed → committed → applied:
-//!   descriptor written, the next view published, Raft told → joint? then the leader leaves that state by itself
-//! ```
+//! A leader never removes or demotes itself, promotes a lagging learner, or starts a change that
+//! leaves no quorum of responsive, initialised voters. It leaves a joint state on its own.
 //!
-//! *Invariants*: a leader never removes or demotes itself; nobody votes from now on who does not keep up; a change
-//! that would leave too few voters that are heard of, and exist, is not begun.
-//!
-//! *Limits and failure*: one change at a time. What is refused is logged, and nothing is half done: the placement driver
-//! sees the descriptor in the next report and decides again.
-//!
-//! *Source*: Raft thesis chapter 4.
-//!
-//! *Next stop*: [`crate::members`].
+//! One change runs at a time. A rejected change is only logged: PD sees the unchanged descriptor in
+//! the next heartbeat and decides again.
 
 use super::Peer;
 use crate::apply::MembersDone;
@@ -31,13 +21,13 @@ use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{ChangePeers, Command, RegionEntry};
 
 impl Peer {
-    /// The placement driver wants other members.
+    /// Handles a membership change from PD.
     pub fn change_peers(&mut self, task: &ChangeTask, now: Now) {
         if self.view.region().region_epoch != Some(task.epoch) || !self.is_leader() {
             return;
         }
         if let Err(reason) = self.propose_members(&task.changes, now) {
-            tracing::info!(region = self.id().0, %reason, "change of members refused");
+            tracing::info!(region = self.id().0, %reason, "membership change rejected");
         }
     }
 
@@ -68,7 +58,7 @@ impl Peer {
                     region = self.id().0,
                     index = proposal.index.0,
                     ?change,
-                    "members change"
+                    "membership change proposed"
                 );
                 Ok(())
             }
@@ -76,7 +66,7 @@ impl Peer {
         }
     }
 
-    /// Whether this leader may begin a change.
+    /// Checks that the change is safe for this leader to propose.
     fn judge(&self, next: &Region, change: &MembersChange, now: Moment) -> Result<(), Unfit> {
         let own = PeerId(self.view.peer().id);
         let each = match change {
@@ -87,28 +77,30 @@ impl Peer {
         for change in each {
             match change {
                 MemberChange::Voter(peer) if !self.node.follows(*peer) => {
-                    let reason = format!("peer {} lags: it must not vote yet", peer.0);
+                    let reason = format!("peer {} is lagging and cannot be promoted yet", peer.0);
                     return Err(Unfit(reason));
                 }
                 MemberChange::Learner(peer) | MemberChange::Remove(peer) if *peer == own => {
-                    return Err(Unfit("the leader is not taken away: transfer first".into()));
+                    return Err(Unfit(
+                        "cannot remove or demote the leader; transfer leadership first".into(),
+                    ));
                 }
                 _ => {}
             }
         }
         let voters = members::of(next).voters;
-        // One that does not exist yet answers heartbeats, and can confirm nothing.
+        // An uninitialised peer answers heartbeats but cannot acknowledge entries.
         let serves = |peer: &&PeerId| {
             self.hears(**peer, now) && (**peer == own || !self.node.knows_nothing_of(**peer))
         };
         let serving = voters.iter().filter(serves).count();
         if serving * 2 <= voters.len() && *change != MembersChange::Leave {
-            return Err(Unfit("too few of the voters would be there".into()));
+            return Err(Unfit("the change would leave no responsive quorum".into()));
         }
         Ok(())
     }
 
-    /// Leaves a joint state, which nobody else may have an interest in.
+    /// Leaves a joint state without waiting for PD.
     pub(super) fn leave_joint(&mut self, now: Now) {
         let joint = self.is_leader() && members::is_joint(self.view.region());
         if !joint || self.node.is_changing() {
@@ -121,11 +113,10 @@ impl Peer {
             return;
         }
         if let Err(reason) = self.propose_members(&[], now) {
-            tracing::debug!(region = self.id().0, %reason, "the joint state stays for now");
+            tracing::debug!(region = self.id().0, %reason, "cannot leave the joint state yet");
         }
     }
 
-    /// A change was applied.
     pub(super) fn members_done(&mut self, done: MembersDone, now: Moment, effects: &mut Effects) {
         let epoch = done.region.region_epoch.unwrap_or_default();
         tracing::info!(
@@ -133,12 +124,12 @@ impl Peer {
             peer = self.view.peer().id,
             conf_ver = epoch.conf_ver,
             change = ?done.change,
-            "members changed"
+            "membership changed"
         );
         let members = members::of(&done.region);
         self.replace_view(self.view.with_members(done.region));
         if self.is_over() {
-            // The others may lead on only if they know that it is committed.
+            // The remaining peers can continue only if they know that the change is committed.
             return self.node.announce_commit();
         }
         self.node.change_members(&done.change, &members, now);
@@ -148,7 +139,7 @@ impl Peer {
         }
     }
 
-    /// Whether the replica on this store is no member any more, or the region is no more.
+    /// Returns whether this peer has been removed or its region merged away.
     pub fn is_over(&self) -> bool {
         let own = self.view.peer().id;
         self.merge.is_over() || self.view.region().peers.iter().all(|peer| peer.id != own)

@@ -1,26 +1,15 @@
-//! Becoming part of a neighbour, and taking one in, on the side of the worker.
+//! Region merge on the source and target peers.
 //!
-//! *Life of a merge*:
-//! ```text
-//! source's leader   order of the placement driver → writes wait until all that was proposed is applied and on the
-//!                   disk of every replica → PrepareMerge proposed → committed: no read under the lease any more
-//!                   → applied: queued writes refused, everybody else as well
-//! every store       source's replica: the target has the epoch that was named? → its replica here is called, again
-//!                   and again ([`crate::store`], merges) until the source is over
-//! target's leader   called by the source's replica beside it → CommitMerge proposed → applied: one region
-//! ```
-//! If the target gets another epoch first, the merge can never take place: the source's leader, which sees that or is
-//! told so by another replica, proposes the rollback.
+//! 1. The source leader holds back writes until all its entries are applied locally and persisted
+//!    on every replica. It then proposes `PrepareMerge`.
+//! 2. It gives up its lease before any peer can learn that the entry is committed, because the
+//!    target may then take over the range at any time. Once the entry is applied, the source
+//!    rejects all requests.
+//! 3. On every store, the source peer keeps asking the local target peer to commit the merge.
+//! 4. The target leader proposes `CommitMerge`.
 //!
-//! *Invariants*: a leader gives its lease up before anybody can know that its PrepareMerge is committed: then the target
-//! may take the range over at any moment.
-//!
-//! *Limits and failure*: an order that cannot be carried out within [`ASK_MAX`] is given up; the placement driver gives it
-//! again.
-//!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`crate::apply`], its merge.
+//! If the target's epoch changes first, the merge can never commit. The source leader proposes
+//! `RollbackMerge` when it sees that, or when a follower reports it.
 
 use super::Peer;
 use crate::apply::merge::misfit;
@@ -44,22 +33,20 @@ use yadkv_proto::yadkvpb::{
     Command, CommitMerge, Envelope, PrepareMerge, RegionEntry, RollbackMerge,
 };
 
-/// How long writes wait for a merge to be prepared.
+/// The time for which writes are held back before the request is dropped. PD then sends it again.
 const ASK_MAX: Duration = Duration::from_secs(1);
 
-/// What is under way.
 #[derive(Default)]
 pub(super) struct Merge {
-    /// The placement driver wants it, since when.
+    /// PD's pending request and its arrival time.
     asked: Option<Box<(Moment, MergeTask)>>,
-    /// A step that this leader proposed and that is not applied, and whether it is a PrepareMerge.
+    /// The index of an unapplied merge proposal, and whether it is `PrepareMerge`.
     proposed: Option<(Index, bool)>,
-    /// The region waits to become part of another one.
+    /// The applied `PrepareMerge` of this region.
     waits: Option<Box<Merging>>,
-    /// It has become part of another one.
+    /// Set once the region has been merged away.
     over: bool,
-    /// The region that waits to become part of this one, since which position of its log, and what the replica beside this
-    /// one knows of its size.
+    /// The local source that waits for this target: its id, `PrepareMerge` index and size.
     beside: Option<((RegionId, Index), Box<Size>)>,
 }
 
@@ -71,7 +58,6 @@ impl Merge {
         }
     }
 
-    /// Whether queued writes wait.
     pub(super) fn holds_writes(&self) -> bool {
         self.asked.is_some() || self.proposed.is_some() || self.waits.is_some()
     }
@@ -82,20 +68,20 @@ impl Merge {
 }
 
 impl Peer {
-    /// The placement driver wants the region to become part of a neighbour.
+    /// Handles PD's request to merge this region into a neighbour.
     pub fn merge(&mut self, task: MergeTask, now: Now) {
         let refuse = |reason: &str| {
             tracing::info!(
                 region = task.target.id,
                 reason,
-                "merge into this region refused"
+                "merge into this region rejected"
             );
         };
         if !self.is_leader() || self.view.region().region_epoch != Some(task.epoch) {
-            return refuse("the replica does not lead, or the region has changed");
+            return refuse("not the leader, or the epoch has changed");
         }
         if self.merge.holds_writes() || self.holds_writes() {
-            return refuse("another change of the region is under way");
+            return refuse("another split or merge is in progress");
         }
         if let Some(reason) = misfit(self.view.region(), &task.target) {
             return refuse(reason);
@@ -104,7 +90,7 @@ impl Peer {
         self.prepare_merge(now);
     }
 
-    /// Proposes the merge that was asked for, once everything before it is everywhere.
+    /// Proposes `PrepareMerge` once all earlier entries are on every replica.
     pub(super) fn prepare_merge(&mut self, now: Now) {
         let Some((since, task)) = self.merge.asked.as_deref() else {
             return;
@@ -114,7 +100,7 @@ impl Peer {
             tracing::info!(
                 region = self.id().0,
                 target = task.target.id,
-                "merge given up"
+                "merge abandoned"
             );
             self.merge.asked = None;
             return;
@@ -151,14 +137,14 @@ impl Peer {
         match self.node.propose(entry.encode_to_vec().into(), now.moment) {
             Ok(proposal) => self.merge.proposed = Some((proposal.index, prepares)),
             Err(error) => {
-                tracing::info!(region = self.id().0, %error, "a step of a merge is not proposed");
+                tracing::info!(region = self.id().0, %error, "merge proposal failed");
             }
         }
     }
 
-    /// A replica beside this one waits to become part of this region: proposes it if this one leads, and is as it was.
+    /// Proposes `CommitMerge` if this peer is the leader and has the expected epoch.
     pub fn commit_merge(&mut self, call: MergeCall, log: &LogStore, now: Now, config: &Config) {
-        // Here on every replica: each counts for itself.
+        // Followers record the size too, because each replica tracks its own estimate.
         self.merge.beside = Some(((call.source_id(), call.commit), Box::new(call.size.clone())));
         let as_expected = self.view.region().region_epoch == Some(call.expected);
         if !as_expected || !self.is_leader() || self.holds_writes() || self.merge.holds_writes() {
@@ -168,11 +154,11 @@ impl Peer {
         let prepared = match entries {
             Ok(mut entries) => entries.pop(),
             Err(error) => {
-                tracing::debug!(region = self.id().0, %error, "the source's log is not there");
+                tracing::debug!(region = self.id().0, %error, "cannot read the merge source's log");
                 return;
             }
         };
-        // What is queued was checked under this epoch, so it goes first.
+        // Queued writes were validated under this epoch, so they go first.
         self.propose_queued(now, config, None);
         let operation = Operation::CommitMerge(Box::new(CommitMerge {
             conf_ver: call.expected.conf_ver,
@@ -182,12 +168,11 @@ impl Peer {
         self.propose_merge(operation, now);
     }
 
-    /// What the region waits for.
     pub fn waits_for(&self) -> Option<&Merging> {
         self.merge.waits.as_deref()
     }
 
-    /// The target of the merge prepared at `commit` is no longer what it was.
+    /// Proposes a rollback of the merge prepared at `commit`, whose target has changed.
     pub fn merge_failed(&mut self, commit: u64, now: Now) {
         let waits = self.merge.waits.as_ref();
         let this = waits.is_some_and(|waits| waits.commit == commit);
@@ -196,7 +181,7 @@ impl Peer {
         }
     }
 
-    /// The same, seen here: acts on it, or tells the leader.
+    /// Rolls the merge back, or asks the leader to.
     pub(crate) fn give_merge_up(&mut self, now: Now, effects: &mut Effects) {
         let Some(commit) = self.merge.waits.as_ref().map(|waits| waits.commit) else {
             return;
@@ -217,9 +202,9 @@ impl Peer {
         });
     }
 
-    /// Whether a merge forbids to serve under the lease: its PrepareMerge is committed, as far as this leader knows.
+    /// Returns whether `PrepareMerge` is committed, which forbids lease reads.
     ///
-    /// One that an earlier leader proposed is applied before this one has a lease at all.
+    /// An entry from an earlier term is applied before this leader publishes a lease.
     pub(super) fn has_merge_committed(&self) -> bool {
         let committed = |(index, prepares): (Index, bool)| {
             prepares && index <= self.node.commit() && index > self.applied.index
@@ -228,13 +213,12 @@ impl Peer {
             && (self.merge.waits.is_some() || self.merge.proposed.is_some_and(committed))
     }
 
-    /// The refusal of everything while the region waits.
+    /// Returns the error for all requests while a merge is prepared.
     pub(super) fn refused_by_merge(&self) -> Option<errorpb::Error> {
         let waits = self.merge.waits.is_some();
         waits.then(|| refusal::merging(self.id()))
     }
 
-    /// A step of a merge was applied.
     pub(super) fn merge_done(&mut self, change: Change, effects: &mut Effects) {
         match change {
             Change::MergePrepared(region, merging) => {
@@ -257,7 +241,8 @@ impl Peer {
         }
     }
 
-    /// The region is part of another one. Its node may not even know of the last changes; what was cut off lives on.
+    /// Handles the region being merged away. Its Raft node may not know of the last changes, but
+    /// the children of any splits among them must still start.
     pub(super) fn taken_in(&mut self, changes: Vec<Change>, end: usize, effects: &mut Effects) {
         self.merge.over = true;
         for change in changes.into_iter().take(end) {
@@ -267,7 +252,7 @@ impl Peer {
         }
     }
 
-    /// The same range under another epoch.
+    /// Installs a descriptor with the same range and a new epoch.
     fn take_view(&mut self, region: Region, effects: &mut Effects) {
         self.replace_view(self.view.with_members(region));
         if self.is_leader() {
@@ -299,13 +284,13 @@ impl Peer {
         }
     }
 
-    /// Everything up to the applied position is known.
+    /// Clears a proposal that apply has passed.
     pub(super) fn merges_applied(&mut self) {
         let applied = self.applied.index;
         self.merge.proposed.take_if(|(index, _)| *index <= applied);
     }
 
-    /// This replica does not lead any more.
+    /// Drops the leader's merge state when it steps down.
     pub(super) fn abandon_merge(&mut self) {
         self.merge.asked = None;
         self.merge.proposed = None;

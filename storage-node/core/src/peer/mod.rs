@@ -1,25 +1,11 @@
-//! One replica of one region: the Raft node, who waits for it, and what it may publish.
+//! A peer: one replica of a region, with its Raft node and pending requests.
 //!
-//! *Place*: [`crate::store::Worker`] owns the peers of its regions and calls them; a peer calls
-//! `consensus::Node` and fills the worker's `Effects`.
+//! A worker owns its peers and collects their [`Effects`]. Each submodule implements one operation;
+//! start with `propose` and `ready`, which form the write path.
 //!
-//! *Types to know*: [`Peer`]. One operation a file: [`propose`](self) (writes into the log), `read_index`,
-//! `park` (requests of a leaderless region), `ready` (what Raft wants done), `report` (heartbeats to the
-//! placement driver), `load` (how much there is to do), `size` and `split`, `truncate` (the log),
-//! `members` (who belongs to it), `merge` (with a neighbour), `sending` (snapshots), `lonely` (a replica that hears of nobody),
-//! `check` (whether all replicas are the same), `handover` (one that should not lead), `sleep` (nothing to do), [`inspect`]
-//! (what people see), `prefetch` (before its turn).
-//!
-//! *Life of a write here*: `write` (checked: leadership, epoch, keys) → queued → `propose_queued` packs and
-//! proposes → the committed entry takes its callers along to apply.
-//!
-//! *Invariants*: a delegate is published only while the node has a lease and an entry of its term is applied;
-//! every caller is in exactly one of: queue, proposals, waiting reads, parked.
-//!
-//! *Limits and failure*: queues are bounded in bytes or number; beyond, ServerIsBusy. A leader that steps down
-//! answers its proposals when it learns their outcome, and after a limit that the outcome is unknown.
-//!
-//! *Next stop*: `consensus::Node`.
+//! A peer publishes a read delegate only while it has a lease and has applied an entry of its term.
+//! Every pending request is in exactly one place: the write queue, the proposals, the reads or the
+//! parked requests. A full queue returns `ServerIsBusy`.
 
 mod check;
 mod handover;
@@ -61,18 +47,19 @@ use yadkv_proto::storagepb::Merging;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
 
-/// One replica. What is large and seldom there lies behind pointers: all of it is fetched for each message.
+/// One replica of a region. Large, rarely used state is boxed, because the whole struct is
+/// prefetched for each message.
 pub struct Peer {
     view: Arc<RegionView>,
     node: Node,
     applied: Applied,
-    /// The last entry that was handed to apply.
+    /// The last index submitted to apply.
     handed: Index,
-    /// What was known to be committed when it took office last.
+    /// The commit index when this peer last became the leader.
     inherited: Index,
-    /// Bytes of committed entries that were handed to apply and are not applied, as far as this replica knows.
+    /// Bytes submitted to apply and not yet reported as applied.
     unapplied_bytes: u64,
-    /// The right to read that its view has: most rounds change nothing of it, and need not look there.
+    /// A copy of the published lease, so that most rounds need not touch the shared view.
     published: Option<(Term, Moment)>,
     queue: propose::Queue,
     proposals: propose::Proposals,
@@ -88,16 +75,14 @@ pub struct Peer {
     handover: handover::Handover,
     clock_proposed: Moment,
     heard: stale::Heard,
-    /// Other stores.
     beats: Arc<Beats>,
     sleep: sleep::Sleep,
-    /// Snapshots on their way, since when.
+    /// The start time of each snapshot in flight.
     sending: BTreeMap<PeerId, Moment>,
     tally: Tally,
 }
 
 impl Peer {
-    /// A replica around an opened node.
     pub fn new(
         view: Arc<RegionView>,
         node: Node,
@@ -134,37 +119,32 @@ impl Peer {
         }
     }
 
-    /// The region.
     pub fn id(&self) -> RegionId {
         self.view.id()
     }
 
-    /// What readers see of it.
     pub fn view(&self) -> &Arc<RegionView> {
         &self.view
     }
 
-    /// Its Raft node, for inspection.
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// How far it is applied.
     pub fn applied(&self) -> Applied {
         self.applied
     }
 
-    /// Whether apply has entries of it that may still change the region: cut parts off, for example.
+    /// Returns whether apply still has entries of this region, which could for example split it.
     pub fn has_unapplied(&self) -> bool {
         self.applied.index < self.handed && !self.view.is_halted()
     }
 
-    /// Whether this replica leads.
     pub fn is_leader(&self) -> bool {
         self.node.role() == Role::Leader
     }
 
-    /// Whether some step is due that only a round takes.
+    /// Returns whether the peer has work for the next round.
     pub fn wants_round(&self, config: &Config) -> bool {
         self.node.has_ready()
             || (self.is_leader() && !self.queue.is_empty() && self.may_propose(config))
@@ -196,18 +176,19 @@ impl Peer {
         self.rest_if_asked(now.moment, effects);
     }
 
-    /// Instead of a tick, in a follower that hears its leader: what else is due waits for a later one. Whether it is such a one.
+    /// Only counts a tick if this is a follower that hears its leader, deferring its periodic work.
+    /// Returns false if a full tick is needed.
     pub fn count_tick(&mut self) -> bool {
         self.node.count_tick()
     }
 
-    /// Starts an election at once (first regions, and parts of a split).
+    /// Starts an election immediately, after bootstrap or a split.
     pub fn campaign(&mut self, now: Moment) {
         self.node.campaign(now);
     }
 
-    /// Hands leadership to `to`; refused when it cannot be. A target that lags would stop the region's writes
-    /// until the attempt times out: the placement driver hears of it in a report and asks again later.
+    /// Transfers leadership to `to` if it is up to date. A lagging target would block writes until
+    /// the transfer times out; PD retries after the next heartbeat.
     pub fn transfer_leader(&mut self, to: &metapb::Peer, now: Moment) {
         let member = self.view.region().peers.iter().any(|peer| peer.id == to.id);
         if !member || !self.is_leader() || to.id == self.view.peer().id {
@@ -217,25 +198,26 @@ impl Peer {
             tracing::info!(
                 region = self.id().0,
                 to = to.id,
-                "leader transfer refused: the target lags or is silent"
+                "leader transfer rejected: the target is lagging or unresponsive"
             );
             return;
         }
         if let Err(error) = self.node.transfer_leader(PeerId(to.id), now) {
-            tracing::info!(region = self.id().0, to = to.id, %error, "leader transfer refused");
+            tracing::info!(region = self.id().0, to = to.id, %error, "leader transfer rejected");
         }
         self.publish_lease();
     }
 
-    /// A message of another replica, and at which timestamp its readers look; `Err` says why it was dropped.
+    /// Steps a Raft message. `read_ts` is the highest timestamp of the sender's replica reads,
+    /// or 0. An error means that the message was dropped.
     pub fn step(
         &mut self,
         message: RaftMessage,
-        reads_at: u64,
+        read_ts: u64,
         now: Moment,
     ) -> Result<(), yadkv_consensus::StepError> {
         let (from, leads) = (PeerId(message.from), acts_as_leader(&message));
-        if let Some(message) = self.hold(reads_at, message) {
+        if let Some(message) = self.hold(read_ts, message) {
             self.node.step(message, now)?;
         }
         self.heard(from, leads, now);
@@ -255,7 +237,7 @@ impl Peer {
         }
     }
 
-    /// Checks what the caller believes of this region, in the protocol's order: peer, leader, term, epoch.
+    /// Validates a request context in the protocol's order: peer, leader, term, epoch.
     fn check(
         &self,
         context: &Context,
@@ -276,7 +258,6 @@ impl Peer {
         self.refused_by_merge().map_or(Ok(()), Err)
     }
 
-    /// The region error of a replica that does not lead.
     fn not_leader(&self) -> errorpb::Error {
         refusal::not_leader(self.id(), self.leader_hint())
     }
@@ -299,7 +280,7 @@ impl Peer {
             let Some(to) = self.address(message.to) else {
                 continue;
             };
-            // Whoever has no replica yet needs to know of which region it would be.
+            // A store that has no replica yet needs the descriptor.
             let elects = is_vote_request(&message) && self.node.commit() <= FIRST_INDEX;
             let unheard = elects || self.node.knows_nothing_of(PeerId(to.id));
             out.push(Envelope {
@@ -322,7 +303,8 @@ impl Peer {
         }
     }
 
-    /// Lets go of everybody who waits: this replica is over, or begins anew from other state.
+    /// Stops the peer before it is destroyed or replaced by a snapshot, and fails all its pending
+    /// requests.
     pub fn end(mut self) {
         self.view.end();
         self.view.set_office(Term(0));

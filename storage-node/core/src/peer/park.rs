@@ -1,13 +1,9 @@
-//! Requests of a region without leader, or that is being merged, wait a moment: most elections and merges end within a
-//! client's patience.
+//! Parks requests while a region has no leader or is merging. Most elections and merges end within
+//! a client's timeout.
 //!
-//! *Life*: a request meets a replica that does not lead and knows no leader → parked → a leader appears:
-//! taken in again if it is this replica, else refused with the hint; or its time is up: refused. That of a region that
-//! waits to become part of another one is refused when it has: the route is another one then.
-//!
-//! *Limits*: `parked_max` requests a region and `park` time each; beyond, refused at once.
-//!
-//! *Next stop*: [`super::propose`](super).
+//! Once a leader is known, a parked request is either served or rejected with a leader hint. A
+//! request to a merge source is rejected after the merge, when the new route exists.
+//! [`Config::parked_max`] and [`Config::park`] bound the number and the wait.
 
 use super::Peer;
 use crate::config::Config;
@@ -84,14 +80,14 @@ impl Peer {
         }
     }
 
-    /// Refuses now, or when the placement driver knows of the split that is the reason.
+    /// Rejects a request. After a split, the error is delayed until PD knows the new regions.
     fn refuse_soon(&mut self, responder: Responder, error: errorpb::Error, config: &Config) {
         if let Some((responder, error)) = self.hold_refusal(responder, error, config) {
             responder.refuse(error);
         }
     }
 
-    /// A leader is known now.
+    /// Resubmits the parked requests once a leader is known.
     pub(super) fn unpark(&mut self, store: StoreId, config: &Config) {
         for request in std::mem::take(&mut self.parked.requests) {
             match request {

@@ -1,8 +1,8 @@
-//! What the processor fetches behind a replica's pointers before its turn: first what is near, then what that points to.
+//! CPU prefetching for a peer: first the data behind its pointers (near), then the data behind
+//! those (far).
 //!
-//! *Why not all*: a core waits for about ten lines at a time, so each that is asked for in vain delays others.
-//!
-//! *Next stop*: `yadkv_engine::prefetch`.
+//! Only hot fields are fetched. A core can have about ten cache misses outstanding, so a useless
+//! prefetch delays a useful one.
 
 use super::Peer;
 use yadkv_engine::prefetch;
@@ -34,7 +34,7 @@ impl Peer {
         self.node.prefetch_synced();
     }
 
-    /// A follower acknowledges then.
+    /// A follower needs the peer list to address its acknowledgement.
     pub(crate) fn prefetch_synced_far(&self) {
         if self.published.is_none() {
             prefetch::shared(&self.view.region().peers[..]);

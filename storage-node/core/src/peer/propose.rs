@@ -1,18 +1,18 @@
-//! Writes: checked, queued, packed into few entries, proposed, and matched with what was committed.
+//! Validates and queues writes, batches them into entries, and matches proposals with committed
+//! entries.
 //!
-//! *Life of a write*: `write` → queue → one entry together with its neighbours → proposal table, by
-//! (term, index) → its committed entry (callers go along to apply), or a committed entry of a later term (it was
-//! not carried out: NotLeader), or neither within [`OUTCOME_WAIT`] after the leader stepped down (its outcome is unknown).
+//! A region's commands enter the log in queue order. A proposal is tracked by term and index, and
+//! ends in one of three ways:
 //!
-//! *Invariants*: commands of one region enter the log in the order they were queued; the table is ordered by
-//! term, then index.
+//! - Its entry commits, and its responders go to apply.
+//! - An entry of a later term commits first. The write did not happen, so the client gets
+//!   `NotLeader`.
+//! - Neither happens within [`OUTCOME_WAIT`] after the leader steps down. The outcome is unknown.
 //!
-//! *Limits*: the queue holds at most `queued_bytes_max`; the log's own limit of uncommitted bytes makes the
-//! queue wait, not fail, and so do `unapplied_bytes_max` of entries that apply has not reached.
+//! The queue holds at most `queued_bytes_max`. Commands wait in it while too many bytes are
+//! uncommitted or unapplied.
 //!
-//! *Source*: Raft paper 5.3; retried writes: Raft thesis 6.3.
-//!
-//! *Next stop*: [`super::ready`](super).
+//! See section 5.3 of the Raft paper, and section 6.3 of the thesis for retried writes.
 
 use super::Peer;
 use crate::apply::queue::Callers;
@@ -34,8 +34,8 @@ use yadkv_proto::yadkvpb::{Command, LogEntry, RegionEntry};
 
 /// Shortest time between two clock entries of a region.
 const CLOCK_ENTRY_INTERVAL_MS: u64 = 1000;
-/// How long a former leader waits to learn the outcome of its proposals. A follower may take a second to commit an entry, and
-/// some clients give a call up after two.
+/// The time that a former leader waits for the outcome of its proposals. A follower may take a
+/// second to commit an entry, and some clients time out after two.
 const OUTCOME_WAIT: Duration = Duration::from_millis(1500);
 
 /// A checked command that waits to be proposed.
@@ -43,7 +43,7 @@ struct Queued {
     command: Command,
     bytes: usize,
     responder: Responder,
-    /// The only term in which it may be: what it was judged by may change in any other.
+    /// The term in which a transactional command was evaluated. It is invalid in any other.
     term: Option<Term>,
 }
 
@@ -75,7 +75,7 @@ impl Queue {
         self.bytes
     }
 
-    /// Takes commands for one entry of a term; those that were judged in another one are refused.
+    /// Takes the commands for one entry of `term`. Rejects those evaluated in another term.
     fn pack(&mut self, pack_bytes: usize, term: Term) -> Packed {
         let (mut packed, mut bytes) = (Packed::default(), 0);
         while let Some(next) = self.commands.front() {
@@ -114,7 +114,7 @@ impl Queue {
     }
 }
 
-/// An entry in the log, when it came there, and who waits for it.
+/// A proposed entry and its responders.
 struct Proposed {
     index: Index,
     term: Term,
@@ -124,7 +124,7 @@ struct Proposed {
     responders: Vec<Responder>,
 }
 
-/// Callers of proposed entries, by position.
+/// Pending proposals, ordered by term and index.
 #[derive(Default)]
 pub(super) struct Proposals {
     entries: VecDeque<Proposed>,
@@ -135,7 +135,7 @@ impl Proposals {
         self.entries.len()
     }
 
-    /// Notes who waits for a proposal, one for each command in it.
+    /// Records a proposal with one responder per command.
     pub(super) fn note(&mut self, proposal: Proposal, at: Moment, responders: Vec<Responder>) {
         self.entries.push_back(Proposed {
             index: proposal.index,
@@ -147,8 +147,8 @@ impl Proposals {
     }
 
     // ANCHOR: resolve
-    /// Callers of the commands in committed entries; callers whose entry lost its place are refused. `took` hears when each
-    /// of the others was proposed.
+    /// Returns the responders of the committed entries, and rejects proposals that were
+    /// overwritten. Calls `on_commit` with the time of each successful proposal.
     pub(super) fn resolve(
         &mut self,
         committed: &[LogEntry],
@@ -204,10 +204,10 @@ impl Proposed {
 }
 
 impl Peer {
-    /// Takes a write in.
+    /// Validates and queues a write.
     pub fn write(&mut self, task: WriteTask, store: StoreId, config: &Config) {
         match self.check(&task.context, store) {
-            // Judged again when it comes again.
+            // Do not park an evaluated command: its retry must be evaluated again.
             Err(error) if task.judged.is_some() => return task.responder.refuse(error),
             Err(error) => return self.refuse_or_park_write(task, error, config),
             Ok(()) => {}
@@ -241,7 +241,7 @@ impl Peer {
         });
     }
 
-    /// Packs and proposes what is queued, as far as the log takes it. A follower that is named may be put off.
+    /// Proposes queued commands until Raft pushes back. Appends to `slowest` may be deferred.
     pub(super) fn propose_queued(&mut self, now: Now, config: &Config, slowest: Option<PeerId>) {
         if !self.is_leader() {
             return self.refuse_queued();
@@ -291,18 +291,18 @@ impl Peer {
         }
     }
 
-    /// Has the processor fetch where writes wait.
     pub(super) fn prefetch_writes(&self) {
         prefetch::ends(&self.queue.commands);
         prefetch::ends(&self.proposals.entries);
     }
 
-    /// Whether writes may enter the log: not while apply is far behind, or the region changes.
+    /// Returns false while apply is far behind, or during a split or merge.
     pub(super) fn may_propose(&self, config: &Config) -> bool {
         self.unapplied_bytes < config.unapplied_bytes_max && !self.holds_writes()
     }
 
-    /// Nothing of the queue is in the log yet, so its callers may safely go to the new leader.
+    /// Rejects the queued writes. They are not in the log, so clients can safely retry on the new
+    /// leader.
     pub(super) fn refuse_queued(&mut self) {
         let error = self.not_leader();
         for responder in self.take_queued() {
@@ -310,14 +310,15 @@ impl Peer {
         }
     }
 
-    /// The callers of what is queued, which will not be proposed.
+    /// Empties the queue and returns its responders.
     pub(super) fn take_queued(&mut self) -> Vec<Responder> {
         self.queue.bytes = 0;
         let queued = self.queue.commands.drain(..);
         queued.map(|queued| queued.responder).collect()
     }
 
-    /// Moves the region clock on while values may expire and nothing else does.
+    /// Proposes an empty entry to advance the region clock while TTLs are pending and there are no
+    /// writes.
     pub(super) fn propose_clock(&mut self, now: Now) {
         let due = self.applied.latest_expiry_ms > self.applied.clock_ms
             && now.wall_ms
@@ -336,7 +337,7 @@ impl Peer {
             now_ms: now.wall_ms,
             commands: Vec::new(),
         };
-        // A refusal is made good by the next tick.
+        // A later tick retries on failure.
         let _ = self.node.propose(entry.encode_to_vec().into(), now.moment);
     }
 }
@@ -348,7 +349,8 @@ mod tests {
     use std::sync::{Arc, Mutex};
     use yadkv_proto::api::StoreResponse;
 
-    /// A raw put would only be repeated; what was judged in another term may rest on what has changed since.
+    /// An evaluation from another term may rest on data that has changed. A raw put has no such
+    /// dependency.
     #[test]
     fn what_was_judged_is_proposed_in_its_term_alone() {
         let refused = Arc::new(Mutex::new(Vec::new()));

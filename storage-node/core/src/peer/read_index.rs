@@ -1,22 +1,14 @@
-//! Reads confirmed by a majority: the leader's without lease, and every follower's.
+//! ReadIndex reads, for followers and for a leader without a lease (Raft thesis, section 6.4).
 //!
-//! *Life of a read*: `read` → waits for the round → all reads of one round share one ReadIndex token → the
-//! token comes back with an index → that index is applied here → served. A lost token (leadership moved)
-//! sends its reads round again. When this replica stops leading, reads that did not ask for any replica are taken
-//! in anew: refused, or parked.
+//! All reads of a round share one ReadIndex request. It is issued after they arrive, so its index
+//! covers every write acknowledged before them. They are served once that index is applied, after a
+//! second check of the epoch version. If a leader change loses the request, it is issued again.
 //!
-//! *Invariants*: the token is taken after the read came in, so the index covers every write answered before. The
-//! region's version is checked when the read comes in and again when its index is applied.
-//! Without `replica_read` a read is served by the leader alone, also if it lost office meanwhile.
+//! Without `replica_read`, only the leader serves a read; when it steps down, such reads are
+//! rejected or parked. A replica read may return a write that the leader has committed but not
+//! applied, which a later lease read can still miss. Reads of the same kind are monotonic.
 //!
-//! A read with `replica_read` may show what the leader has committed and not applied yet; a later read of the leader
-//! under its lease may then not show it. Reads of one kind never go back.
-//!
-//! *Limits*: reads wait at most [`READ_WAIT`]; at most `parked_max` of them, beyond ServerIsBusy.
-//!
-//! *Source*: Raft thesis 6.4.
-//!
-//! *Next stop*: [`crate::read`].
+//! At most `parked_max` reads wait, each for up to [`READ_WAIT`].
 
 use super::Peer;
 use crate::config::Config;
@@ -32,24 +24,23 @@ use yadkv_proto::id::{Index, StoreId};
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::RaftMessage;
 
-/// Longest wait for a confirmation: under the 2 s after which clients give a call up.
+/// The ReadIndex timeout. It is below the clients' 2 s RPC timeout.
 const READ_WAIT: Duration = Duration::from_millis(1800);
 
-/// Questions of followers that may wait.
+/// Maximum follower requests that wait for in-memory locks.
 const HELD_MAX: usize = 256;
 
-/// Reads on their way.
 #[derive(Default)]
 pub(super) struct Reads {
-    /// Not registered yet.
+    /// Reads without a ReadIndex request yet.
     fresh: Vec<ReadTask>,
-    /// Waiting for a token.
+    /// Reads that wait for their index.
     asked: BTreeMap<ReadToken, Vec<ReadTask>>,
     /// Confirmed, waiting until the index is applied.
     confirmed: Vec<(Index, Vec<ReadTask>)>,
-    /// The latest timestamp at which any of them looks at the past.
+    /// The highest MVCC timestamp of any registered read.
     pub(super) reads_at: u64,
-    /// Questions of followers whose readers look at what is being committed.
+    /// ReadIndex requests of followers that wait for in-memory locks, with their read timestamps.
     held: VecDeque<(u64, RaftMessage)>,
 }
 
@@ -58,7 +49,6 @@ impl Reads {
         !self.fresh.is_empty()
     }
 
-    /// Whether questions of followers wait.
     pub(super) fn holds_questions(&self) -> bool {
         !self.held.is_empty()
     }
@@ -71,7 +61,7 @@ impl Reads {
 }
 
 impl Peer {
-    /// Takes a read in.
+    /// Validates and queues a read.
     pub fn read(&mut self, task: ReadTask, store: StoreId, config: &Config) {
         let checked = match describe(&task.request) {
             Some((_, context)) => self.check(context, store),
@@ -92,8 +82,8 @@ impl Peer {
         if self.reads.fresh.is_empty() {
             return;
         }
-        // Not ready (no leader, or the leader has not committed in its term yet): the reads stay for the
-        // next round, until their time is up.
+        // This fails without a leader, or before it has committed in its term. The reads then wait
+        // for a later round.
         if let Ok(token) = self.node.read_index(now) {
             let tasks = std::mem::take(&mut self.reads.fresh);
             let latest = tasks.iter().filter_map(|task| reads_at(&task.request));
@@ -102,8 +92,9 @@ impl Peer {
         }
     }
 
-    /// A follower asks how far it must have applied for readers that look no further than a timestamp. What is being committed
-    /// by then has to be applied first; one that there is no room for is sent again.
+    /// Returns the message, unless in-memory locks block the follower's read timestamp. It is then
+    /// held until they are applied. If too many are held, it is dropped and the follower resends
+    /// it.
     pub(super) fn hold(&mut self, reads_at: u64, question: RaftMessage) -> Option<RaftMessage> {
         if reads_at == 0 || self.view.horizon().is_clear(reads_at) {
             return Some(question);
@@ -114,23 +105,23 @@ impl Peer {
         None
     }
 
-    /// Whether the first of them may go on.
+    /// Returns whether the oldest held request is unblocked.
     pub(super) fn lets_go(&self) -> bool {
         let first = self.reads.held.front();
         first.is_some_and(|(reads_at, _)| self.view.horizon().is_clear(*reads_at))
     }
 
-    /// Those go on that may.
+    /// Steps the held requests that are unblocked.
     pub(super) fn let_go(&mut self, now: Moment) {
         while self.lets_go()
             && let Some((_, question)) = self.reads.held.pop_front()
         {
-            // Of another term, it is sent again.
+            // The follower resends a request from another term.
             let _ = self.node.step(question, now);
         }
     }
 
-    /// Tokens that came back, and tokens that never will.
+    /// Processes the completed and lost ReadIndex requests.
     pub(super) fn confirm_reads(
         &mut self,
         ready: Vec<ReadReady>,
@@ -174,13 +165,14 @@ impl Peer {
         }
     }
 
-    /// Whether the region has other borders than those the read was checked under: a range would be cut short.
+    /// Returns whether the epoch version has changed since the read was validated. A scan could
+    /// then be truncated.
     fn has_changed_since(&self, task: &ReadTask) -> bool {
         let epoch = describe(&task.request).and_then(|(_, context)| context.region_epoch);
         epoch.map_or(0, |epoch| epoch.version) != self.view.version()
     }
 
-    /// This replica does not lead any more: only reads of any replica stay.
+    /// Resubmits all reads except replica reads after the leader steps down.
     pub(super) fn return_reads(&mut self, store: StoreId, config: &Config) {
         let mut returned = Vec::new();
         let mut take = |tasks: &mut Vec<ReadTask>| {

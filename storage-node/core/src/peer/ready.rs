@@ -1,14 +1,11 @@
-//! What Raft wants done, in the two steps around the log write.
+//! Handles Raft's `Ready`, in two steps around the log write.
 //!
-//! *Life of a round*: `round` proposes what is queued, takes the node's Ready (entries and hard state into the
-//! shared batch; messages that may leave first; entries that were durable before) → the caller writes →
-//! `synced`, at once or some rounds later (messages that had to wait). A replica that has nothing for the disk does not wait for what
-//! others have.
+//! [`Peer::round`] adds entries and hard state to the worker's batch, and emits the messages and
+//! committed entries that do not depend on it. [`Peer::synced`] releases the other messages,
+//! possibly some rounds later. A peer with nothing to persist does not wait for the disk.
 //!
-//! *Invariants*: the delegate is withdrawn before any message of the same round leaves, so a transfer's
-//! MsgTimeoutNow never overtakes it.
-//!
-//! *Next stop*: [`crate::apply`].
+//! The read delegate is withdrawn before any message of the same round is sent, so a leader
+//! transfer's `MsgTimeoutNow` never overtakes the withdrawal.
 
 use super::Peer;
 use crate::apply::queue::ApplyTask;
@@ -25,7 +22,8 @@ use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, LogEntry};
 
 impl Peer {
-    /// Before the log write, until which it takes no input. Whether it wants the next round.
+    /// Adds this peer's work to a round, and returns whether it needs another one. The peer must
+    /// get no input until the batch is written.
     pub fn round(
         &mut self,
         now: Now,
@@ -75,14 +73,15 @@ impl Peer {
         self.wants_round(config)
     }
 
-    /// All rounds up to this one are on the disk. What is committed by that comes with the next one.
+    /// Records that all rounds up to `number` are durable. Entries that this commits appear in the
+    /// next round.
     pub fn synced(&mut self, number: RoundNumber, now: Now, send: &mut Vec<Envelope>) {
         let messages = self.node.synced(number, now.moment);
         self.publish_lease();
         self.envelopes(messages, send);
     }
 
-    /// Entries were applied.
+    /// Processes the results from apply.
     pub fn entries_applied(&mut self, progress: Progress, now: Moment, effects: &mut Effects) {
         let applied = progress.applied;
         assert!(applied.index >= self.applied.index, "apply never goes back");
@@ -105,8 +104,8 @@ impl Peer {
         if self.is_over() {
             return;
         }
-        // Raft takes the next change of members from here on. A target that takes this region in may have had more applied
-        // than is known to be committed here.
+        // This lets Raft accept the next membership change. A merge target may have applied this
+        // region's log beyond the local commit index.
         self.node.applied(applied.index.min(self.node.commit()));
         self.splits_applied();
         self.merges_applied();
@@ -170,8 +169,8 @@ impl Peer {
         }
         if leader != 0 {
             self.unpark(store, config);
-            // A new leader proposes them in the round after this one: the node takes no input before it knows
-            // that this one is persisted. Anybody else sends them to the leader now.
+            // A new leader proposes the queued writes in the next round, because the node accepts
+            // no input until this one is persisted. Other peers redirect them now.
             if !self.is_leader() {
                 self.refuse_queued();
             }
@@ -179,7 +178,7 @@ impl Peer {
     }
 
     // ANCHOR: publish-lease
-    /// Publishes or withdraws the right to read under the lease.
+    /// Publishes or withdraws the read delegate according to the lease.
     pub(super) fn publish_lease(&mut self) {
         let term = self.node.term();
         let applied_own_term = self.applied.term == term;
@@ -205,7 +204,7 @@ impl Peer {
         self.published = None;
     }
 
-    /// The descriptor has changed. The right to read is published anew.
+    /// Installs a new view. Its lease must be published again.
     pub(super) fn replace_view(&mut self, next: RegionView) {
         self.withdraw();
         self.view = Arc::new(next);

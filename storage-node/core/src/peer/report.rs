@@ -1,16 +1,11 @@
-//! Heartbeats of a led region to the placement driver.
+//! Region heartbeats from the leader to PD.
 //!
-//! *Life*: when leadership is won, when an entry of the new term is applied, when the placement driver has a
-//! new leader itself, when a peer falls behind or has caught up, is silent or speaks again, when the region's size becomes
-//! known or turns out to be less than half of what was told, when it has much more or less to do, and every `region_heartbeat`.
+//! A leader reports every `region_heartbeat`, on election, after applying its first entry, and when
+//! PD's leader changes. It also reports when the pending or down peers change, when the size
+//! becomes known or halves, and when the load changes sharply.
 //!
-//! *Invariants*: `approximate_kv_size` is 0 if and only if the size is not known. `approximate_size` and `approximate_keys`
-//! are the estimate, whatever it is worth: placement drivers that know nothing else read those.
-//!
-//! *Limits*: one report a region and occasion, at most one a [`CHANGE_PACE`] because of its size or of peers that lag or are
-//! silent.
-//!
-//! *Next stop*: `placement-driver/core`.
+//! `approximate_kv_size` is 0 if and only if the size is unknown. `approximate_size` and
+//! `approximate_keys` always carry the estimate, for PD versions that read only those.
 
 use super::Peer;
 use crate::config::Config;
@@ -22,14 +17,15 @@ use yadkv_proto::metapb;
 use yadkv_proto::pdpb::{PeerStats, RegionHeartbeatRequest};
 use yadkv_proto::time::{Moment, Now};
 
-/// Least time between two reports of what changes by itself: a peer that comes and goes must not flood.
+/// Minimum interval between change-triggered heartbeats, so that a flapping peer cannot flood PD.
 const CHANGE_PACE: Duration = Duration::from_secs(1);
-/// Silence after which a peer counts as down: more than an election and than a stall of its disk.
+/// The time without a message after which a peer is down. It exceeds an election and a short disk
+/// stall.
 const DOWN_MIN: Duration = Duration::from_secs(5);
 
-/// What was reported of the region, and when.
+/// The contents and times of the last heartbeats.
 pub(super) struct Reports {
-    /// The last report on its own occasion.
+    /// The time of the last periodic heartbeat.
     last: Moment,
     /// Peers reported as lagging.
     pending: Vec<metapb::Peer>,
@@ -37,7 +33,7 @@ pub(super) struct Reports {
     down: Vec<u64>,
     /// The size that was reported as known.
     size: Option<u64>,
-    /// When a change of one of these was reported.
+    /// The time of the last change-triggered heartbeat.
     changed: Moment,
     /// The last tick.
     clock: Now,
@@ -60,7 +56,7 @@ impl Reports {
 }
 
 impl Peer {
-    /// Reports the region now.
+    /// Sends a heartbeat if this peer is the leader.
     pub fn report(&mut self, effects: &mut Effects) {
         if !self.is_leader() {
             return;
@@ -85,7 +81,7 @@ impl Peer {
         effects.reports.push(report);
     }
 
-    /// Bytes of the region, if they are known. Of an empty one 1: 0 stands for what is not known.
+    /// Returns the region size if it is known. An empty region reports 1, because 0 means unknown.
     pub fn known_size(&self) -> Option<u64> {
         let known = match planted::is(Planted::UnknownSizeTold) {
             true => Some(self.size.estimate()),
@@ -112,7 +108,7 @@ impl Peer {
             .collect()
     }
 
-    /// Peers that this leader has not heard of for long. One that is sent a snapshot may be busy with it.
+    /// Returns the unresponsive peers, except those that may be busy with a snapshot.
     pub(super) fn down(&self) -> Vec<PeerStats> {
         let own = self.view.peer().id;
         let peers = self.view.region().peers.iter();
@@ -137,17 +133,17 @@ impl Peer {
                 .ne(self.reports.down.iter().copied())
     }
 
-    /// When the last tick was: as good as now for silence, which lasts many of them.
+    /// Returns the time of the last tick, which is precise enough for timeouts of many ticks.
     pub(super) fn last_tick(&self) -> Moment {
         self.reports.clock.moment
     }
 
-    /// Likewise with the wall clock, which is 0 before the first one.
+    /// Returns both clocks at the last tick. The wall clock is 0 before the first one.
     pub(super) fn clock(&self) -> Now {
         self.reports.clock
     }
 
-    /// When the next report comes by itself.
+    /// Returns the time of the next periodic heartbeat.
     pub(super) fn next_report(&self, config: &Config) -> Moment {
         self.reports.last.after(config.region_heartbeat)
     }

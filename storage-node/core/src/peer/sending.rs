@@ -1,11 +1,7 @@
-//! Snapshots that this leader has begun to send.
+//! Tracks a leader's outgoing snapshots, at most one per peer.
 //!
-//! *Life*: Raft names a peer that needs what is no longer in the log → a [`SendTask`] → sent, refused or failed →
-//! [`Peer::snapshot_sent`] → Raft sends entries again, or asks once more.
-//!
-//! *Limits*: one a peer; one of which nothing is heard within [`SEND_MAX`] counts as failed.
-//!
-//! *Next stop*: [`crate::snapshot`].
+//! Raft requests a snapshot when a peer needs compacted entries. After the result, it resumes
+//! replication or requests another one.
 
 use super::Peer;
 use crate::message::Effects;
@@ -14,11 +10,11 @@ use std::time::Duration;
 use yadkv_proto::id::PeerId;
 use yadkv_proto::time::Moment;
 
-/// How long a snapshot may take. At the rate that stores send with, the largest region takes a fraction of it.
+/// The time after which a snapshot counts as failed. The largest region needs a fraction of it at
+/// the send rate.
 const SEND_MAX: Duration = Duration::from_secs(1800);
 
 impl Peer {
-    /// Raft wants these peers to be sent a snapshot.
     pub(super) fn send_snapshots(
         &mut self,
         peers: Vec<PeerId>,
@@ -41,7 +37,7 @@ impl Peer {
         }
     }
 
-    /// What became of one.
+    /// Reports the result of a snapshot to Raft.
     pub fn snapshot_sent(&mut self, to: PeerId, arrived: bool) {
         if self.sending.remove(&to).is_some() {
             self.expect(to, self.last_tick());

@@ -1,22 +1,17 @@
-//! A region with nothing to do rests: its replicas get no ticks and say nothing to each other. Beats between stores stand for
-//! all of them ([`crate::beats`]).
+//! Hibernation: the peers of an idle region get no ticks and exchange no messages.
+//! [`crate::region::store_liveness`] replaces their heartbeats.
 //!
-//! *Life of a rest*:
-//! ```text
-//! leader    nothing happened for `rest_after`, everybody alive has everything → says so to all, and rests
-//! others    nothing is under way here either → rest; it takes too long → say so to the leader, which is awake again
-//! all       a request or a message for the region, or the leader's store is silent or has started anew → awake
-//! ```
+//! 1. Once the region has been idle for `region.rest_after` and every live peer is up to date, the
+//!    leader announces hibernation (`Rest` on the wire) and hibernates. Peers on dead stores do not
+//!    prevent this.
+//! 2. Each follower hibernates when it is idle too. If that takes too long, it wakes the leader.
+//! 3. A request or message wakes a peer. So does a timeout or restart of the leader's store.
 //!
-//! *Why nobody has to agree*: one that did not hear it misses its leader after a second and asks for votes. That wakes those
-//! that rest, and they have a leader still. So what was lost costs a moment, and a busy network no answers.
+//! The announcement needs no acknowledgement. A follower that misses it starts an election after
+//! about a second, which wakes the others but does not depose their leader.
 //!
-//! *Invariants*: a leader that rests has no lease: the first read after it is confirmed by a majority. Values that expire
-//! keep their region awake, since its clock has to move on.
-//!
-//! *Limits*: a replica on a store that is gone keeps nobody awake.
-//!
-//! *Next stop*: [`crate::store`], sleep.
+//! A hibernating leader has no lease, so the first read needs ReadIndex. Pending TTLs prevent
+//! hibernation, because the region clock must advance.
 
 use super::Peer;
 use super::read_index::of_any_replica;
@@ -32,56 +27,55 @@ use yadkv_proto::metapb::{self, PeerRole};
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, Rest};
 
-/// Least time from waking up to the next rest: somebody may want a lease.
+/// Minimum time awake, so that a region woken for its lease can use it.
 const AWAKE_MIN: Duration = Duration::from_secs(2);
-/// Entries that may stay in the log of a region that rests: more leave it first.
+/// A log with this many applied entries must be compacted before hibernation.
 const ENTRIES_MAX: u64 = 64;
-/// How long a replica may finish what it does before it keeps its leader awake: shorter than others wait for a heartbeat.
+/// The time that a follower gets to become idle before it wakes the leader. It is below the
+/// election timeout.
 const FINISH_MAX: Duration = Duration::from_millis(400);
-/// A follower that rests asks after so many times `rest_after` whether its leader does still: it may have missed that it was
-/// removed.
+/// A hibernating follower probes its leader after this multiple of `region.rest_after`, in case it
+/// has missed its own removal.
 const ASK_AFTER: u32 = 60;
-/// How long it waits for the answer before it wakes up.
+/// The follower wakes if the probe is not answered within this time.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// How long ago a replica may have spoken whose store sends no beats: that runs a release without.
+/// A peer that sent a Raft message this recently, without store heartbeats, runs an older release
+/// that cannot hibernate.
 const SPOKE_MAX: Duration = Duration::from_secs(5);
 
-/// That a leader rests.
+/// A leader's announcement of hibernation.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     leader: metapb::Peer,
-    /// Which life of its store that is: another one knows nothing of it.
+    /// The boot id of the leader's store. A restart invalidates the announcement.
     life: u64,
     rest: Rest,
     since: Moment,
-    /// Whether this replica did as well. A heartbeat that was on its way may have woken it.
+    /// True if this peer has hibernated since. A heartbeat in flight may have woken it again.
     rested: bool,
 }
 
-/// Whether a replica rests.
 #[derive(Debug, Default)]
 pub(super) struct Sleep {
-    /// While it rests: the leader's store, and which of its lives.
+    /// The leader's store and boot id, while this peer hibernates.
     on: Option<(StoreId, u64)>,
-    /// What the leader said that rests, for a moment.
+    /// The leader's recent announcement.
     asked: Option<Asked>,
-    /// When that was, and whether this replica has asked since.
+    /// The time of the last announcement, and whether this peer has probed since.
     told: (Moment, bool),
-    /// The end of the log and the keys read when something happened last.
+    /// The last log index and the read count at the last activity.
     seen: (Index, u64),
-    /// When that was.
+    /// The time of that activity.
     since: Moment,
-    /// When it woke up.
     woke: Moment,
 }
 
 impl Peer {
-    /// Whether it needs no ticks.
     pub fn rests(&self) -> bool {
         self.sleep.on.is_some()
     }
 
-    /// Lets the region rest, if there is nothing to do.
+    /// Hibernates the leader of an idle region.
     pub(super) fn rest_if_due(&mut self, now: Moment, config: &Config, effects: &mut Effects) {
         let seen = (self.node.last_index(), self.view.reads().sum().0);
         if self.sleep.seen != seen {
@@ -98,8 +92,8 @@ impl Peer {
         let Some(others) = self.who_rests(now) else {
             return;
         };
-        let told = others.into_iter().map(|to| self.tell_of_rest(to, false));
-        effects.send.extend(told);
+        let messages = others.into_iter().map(|to| self.tell_of_rest(to, false));
+        effects.send.extend(messages);
         self.sleep.on = Some((StoreId(self.view.peer().store_id), 0));
     }
 
@@ -119,7 +113,7 @@ impl Peer {
         }
     }
 
-    /// All members on stores that are alive; none if one of them lacks something, or cannot rest.
+    /// Returns the other peers on live stores, or `None` if one lags or cannot hibernate.
     fn who_rests(&self, now: Moment) -> Option<Vec<metapb::Peer>> {
         let own = self.view.peer().id;
         let others = self.view.region().peers.iter();
@@ -137,7 +131,7 @@ impl Peer {
         Some(resting)
     }
 
-    /// Whether nothing here needs time to pass.
+    /// Returns whether nothing pending needs ticks.
     fn has_nothing_to_do(&self) -> bool {
         let entries =
             self.applied.index.0 - self.node.truncated_index().0.min(self.applied.index.0);
@@ -160,34 +154,35 @@ impl Peer {
             && self.view.latches().is_idle()
     }
 
-    /// The leader rests; or it is the leader who hears that another one cannot, or asks. Whether it has to be awake.
+    /// Handles an announcement on a follower, or an objection or probe on the leader. Returns
+    /// whether this peer must wake.
     pub fn hear_of_rest(
         &mut self,
         from: metapb::Peer,
-        rest: Rest,
+        message: Rest,
         now: Moment,
         effects: &mut Effects,
     ) -> bool {
         if self.is_leader() {
-            let agrees = self.is_at(rest);
-            if rest.asks && agrees && self.rests() {
+            let agrees = self.is_at(message);
+            if message.asks && agrees && self.rests() {
                 effects.send.push(self.tell_of_rest(from, false));
                 return false;
             }
-            return rest.asks || agrees;
+            return message.asks || agrees;
         }
         let leads = self.node.leader() == Some(PeerId(from.id));
         let beat = self.beats.of(StoreId(from.store_id), now);
         if let Some(beat) = beat.filter(|beat| beat.silence < SILENT_MAX)
             && leads
-            && self.is_at(rest)
+            && self.is_at(message)
         {
             self.node.heard_leader();
             self.sleep.told = (now, false);
             self.sleep.asked = Some(Asked {
                 leader: from,
                 life: beat.boot_id,
-                rest,
+                rest: message,
                 since: now,
                 rested: self.rests(),
             });
@@ -195,12 +190,12 @@ impl Peer {
         false
     }
 
-    /// Whether a rest is that of this term, and of the log as it is here.
-    fn is_at(&self, rest: Rest) -> bool {
-        (rest.term, rest.index) == (self.node.term().0, self.node.last_index().0)
+    /// Returns whether the message matches the local term and last index.
+    fn is_at(&self, message: Rest) -> bool {
+        (message.term, message.index) == (self.node.term().0, self.node.last_index().0)
     }
 
-    /// Rests as its leader does, once there is nothing to do here either.
+    /// Follows the leader into hibernation once this peer is idle.
     pub(super) fn rest_if_asked(&mut self, now: Moment, effects: &mut Effects) {
         let Some(asked) = self.sleep.asked else {
             return;
@@ -220,7 +215,7 @@ impl Peer {
         }
     }
 
-    /// Time passes again for this replica; whether it had not.
+    /// Wakes the peer and returns whether it was hibernating.
     pub fn wake(&mut self, now: Moment) -> bool {
         if !self.rests() {
             return false;
@@ -236,7 +231,7 @@ impl Peer {
         true
     }
 
-    /// Whether the leader of a region that rests is gone: its store is silent, or has started anew and has forgotten.
+    /// Returns whether the store of a hibernating follower's leader has timed out or restarted.
     pub fn has_lost_leader(&self, silent_max: Duration, now: Moment) -> bool {
         let Some((store, boot_id)) = self.sleep.on.filter(|_| !self.is_leader()) else {
             return false;
@@ -246,7 +241,8 @@ impl Peer {
         beat.is_none_or(|beat| beat.silence >= silent_max || anew(beat))
     }
 
-    /// Whether it has to wake up because of what became of other stores: who leads needs a majority of them.
+    /// Returns whether store liveness requires a wake-up: a follower has lost its leader, or a
+    /// leader its quorum.
     pub fn has_to_wake(&self, now: Moment) -> bool {
         if !self.is_leader() {
             return self.has_lost_leader(SILENT_MAX, now);
@@ -254,7 +250,7 @@ impl Peer {
         self.rests() && (!self.has_majority(now) || planted::is(Planted::SilenceWakesAll))
     }
 
-    /// Whether a majority of the voters is on stores that are alive: else nobody can lead, and has to find out.
+    /// Returns whether a quorum of voters is on live stores.
     fn has_majority(&self, now: Moment) -> bool {
         let own = self.view.peer().id;
         let peers = self.view.region().peers.iter();
@@ -265,7 +261,8 @@ impl Peer {
             || planted::is(Planted::RestsCutOff)
     }
 
-    /// Whether a request has to wake this replica: it leads, or asks who does; or the leader is gone that it would name.
+    /// Returns whether a request must wake this peer. A follower can redirect without waking,
+    /// unless it is a replica read or the leader is gone.
     pub fn is_wanted(&self, input: &Input, now: Moment) -> bool {
         let any_replica = match input {
             Input::Read(task) => of_any_replica(task),
@@ -274,22 +271,23 @@ impl Peer {
         self.is_leader() || any_replica || self.has_lost_leader(SILENT_MAX_ASKED, now)
     }
 
-    /// When something is due of it although it rests.
+    /// Returns the time of the next periodic task during hibernation.
     pub fn looked_after_at(&self, config: &Config) -> Moment {
         let asks = (!self.is_leader()).then(|| self.asks_at(config));
         let due = self.next_check().into_iter().chain(asks);
         due.fold(self.next_report(config), Moment::min)
     }
 
-    /// When a follower doubts that its leader rests, and when it is sure that it does not.
+    /// Returns the time at which a follower probes its leader or, after that, gives up on the
+    /// reply.
     fn asks_at(&self, config: &Config) -> Moment {
-        let (told, asked) = self.sleep.told;
-        let patience = if asked { ANSWER_MAX } else { Duration::ZERO };
-        let doubts = told.after(config.rest_after.saturating_mul(ASK_AFTER));
+        let (announced_at, probed) = self.sleep.told;
+        let patience = if probed { ANSWER_MAX } else { Duration::ZERO };
+        let doubts = announced_at.after(config.rest_after.saturating_mul(ASK_AFTER));
         doubts.after(patience)
     }
 
-    /// What is due of a replica that rests, without waking it; whether it has to wake up.
+    /// Runs the periodic tasks of a hibernating peer. Returns whether it must wake.
     pub fn look_after(&mut self, now: Now, config: &Config, effects: &mut Effects) -> bool {
         self.expire_view(now.moment);
         if !self.is_leader() && self.asks_at(config) <= now.moment {
@@ -303,14 +301,15 @@ impl Peer {
         self.next_check().is_some_and(|due| due <= now.moment)
     }
 
-    /// Planted: a leader goes on as if a majority had confirmed it.
+    /// An injected bug: renews the lease from store liveness alone.
     pub fn renew_by_beats(&self, now: Moment) {
         if self.is_leader() && !self.has_to_wake(now) {
             self.view.publish(self.node.term(), now.after(LEASE));
         }
     }
 
-    /// Whether a member was heard, or need not speak for itself because its region has rested.
+    /// Returns whether store liveness stands in for a peer's messages, during and shortly after
+    /// hibernation.
     pub(super) fn speaks_for(&self, peer: &metapb::Peer, now: Moment) -> bool {
         let rested = self.rests() || now.since(self.sleep.woke) < SILENT_MAX;
         rested && self.beats.lives(StoreId(peer.store_id), now)

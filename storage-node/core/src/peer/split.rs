@@ -1,23 +1,18 @@
-//! Cutting a region in two or more, on the side of its worker.
+//! Region split on the peer. One split runs at a time.
 //!
-//! *Life of a split*:
-//! ```text
-//! cut asked for, by hand or by size → the placement driver gives ids → proposed with the region's epoch
-//!   → queued writes wait → committed: the lease is not renewed → applied: view retired, the next one published,
-//!   new replicas started (the leader's campaign at once), the placement driver told, queued writes refused
-//!   → the caller is answered and refusals leave when the placement driver knows the split, or after [`ANNOUNCE_MAX`]
-//! ```
+//! 1. The leader gets ids from PD and proposes the split with the current epoch. Further writes
+//!    stay queued.
+//! 2. From commit until apply, it does not renew its lease: other stores may apply the split first,
+//!    and elect leaders for the new regions once the old lease expires (Raft thesis, section
+//!    6.4.1).
+//! 3. On apply, the peer replaces its view and starts the new peers. On the leader's store, they
+//!    campaign immediately.
+//! 4. The leader reports the split to PD. It then responds to the caller and rejects the queued
+//!    writes.
 //!
-//! *Invariants*: between commit and apply of a split the lease is not renewed: others may apply it first, and lead
-//! the new regions as soon as the lease that was is over. One split at a time.
-//!
-//! *Limits and failure*: ids that do not come within [`ASK_MAX`] are asked for again at the next occasion. A split
-//! whose region changed meanwhile is refused with the present epoch; nothing is half done. A caller is told "unknown" only if
-//! the office ends before the split is committed and on this disk, or the replica before it is applied.
-//!
-//! *Source*: Raft thesis 6.4.1 (leases); `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`crate::apply`].
+//! A split whose epoch has changed is rejected as a whole. The caller gets an unknown outcome only
+//! if leadership is lost before the entry is committed and locally durable, or if the peer stops
+//! before applying it.
 
 use super::Peer;
 use crate::apply::SplitDone;
@@ -38,21 +33,20 @@ use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{Command, RegionEntry, Split, SplitPart};
 
-/// How long callers with the old epoch are kept waiting until the placement driver knows the split: some clients
-/// ask it at once, and would learn the old borders again.
+/// The longest that responses wait for the report to PD. Some clients query PD immediately and
+/// would get the old boundaries again.
 const ANNOUNCE_MAX: Duration = Duration::from_millis(200);
-/// How long ids may be under way before they are asked for again.
+/// The time after which an automatic split may request ids again.
 const ASK_MAX: Duration = Duration::from_secs(10);
 
-/// What is under way.
 #[derive(Default)]
 pub(super) struct Splitting {
-    /// Ids were asked for, for a split that no caller waits for.
+    /// The time at which an automatic split requested ids.
     asked: Option<Moment>,
     proposed: Option<Proposed>,
-    /// Oldest first: those of the last [`ANNOUNCE_MAX`], and a tick, at most.
+    /// Reports in flight, oldest first. None is older than [`REPORT_TIMEOUT`] plus a tick.
     announcing: Vec<Announcing>,
-    /// The last one was applied here while this replica did not lead: perhaps nobody has told the placement driver.
+    /// True if the last split was applied as a follower, so PD may not know of it.
     untold: bool,
 }
 
@@ -62,14 +56,14 @@ struct Proposed {
     caller: Option<Responder>,
 }
 
-/// The placement driver is being told.
+/// A split report in flight, with the responses that wait for it.
 struct Announcing {
-    /// Of the region after the split. Reports overtake each other, and each has only its own new regions.
+    /// The epoch version after the split. It identifies the report, because reports can be
+    /// reordered and each has only its own new regions.
     version: u64,
     since: Moment,
-    /// Who asked for the split.
     caller: Option<(Responder, Vec<Region>)>,
-    /// Who came with the old borders.
+    /// Requests that carried the old epoch.
     refused: Vec<(Responder, errorpb::Error)>,
 }
 
@@ -85,13 +79,13 @@ impl Announcing {
 }
 
 impl Splitting {
-    /// Ends the wait for these reports.
+    /// Sends the responses of the matching reports.
     fn answer(&mut self, is_over: impl Fn(&Announcing) -> bool) {
         let over = self.announcing.extract_if(.., |told| is_over(told));
         over.for_each(Announcing::answer);
     }
 
-    /// Nobody here will learn what becomes of the proposal.
+    /// Reports an unknown outcome for the pending proposal.
     fn give_up(&mut self) {
         if let Some(caller) = self.proposed.take().and_then(|split| split.caller) {
             caller.refuse(refusal::outcome_unknown());
@@ -100,7 +94,7 @@ impl Splitting {
 }
 
 impl Peer {
-    /// A caller wants the region cut.
+    /// Validates a split request and asks PD for ids.
     pub fn cut(&mut self, task: CutTask, store: StoreId, effects: &mut Effects) {
         let CutTask {
             context,
@@ -120,7 +114,7 @@ impl Peer {
         });
     }
 
-    /// The region has grown, or has too much to do: cuts it at `keys`, unless that is under way.
+    /// Starts a split by size or load, unless one is in progress.
     pub(super) fn cut_by_itself(
         &mut self,
         keys: Vec<bytes::Bytes>,
@@ -140,7 +134,7 @@ impl Peer {
         });
     }
 
-    /// The ids are there: proposes the split.
+    /// Proposes a split whose ids have arrived.
     pub fn split(&mut self, task: SplitTask, now: Now, config: &Config) {
         self.splitting.asked = None;
         match self.propose_split(&task.region, task.parts, now, config) {
@@ -152,7 +146,7 @@ impl Peer {
                 tracing::debug!(
                     region = self.id().0,
                     reason = error.message,
-                    "split refused"
+                    "split rejected"
                 );
                 if let Some(caller) = task.responder {
                     caller.refuse(error);
@@ -176,9 +170,9 @@ impl Peer {
             return Err(refusal::epoch_not_match(self.view.current_regions()));
         }
         if self.splitting.proposed.is_some() || self.merge.holds_writes() {
-            return Err(refusal::busy("another change of the region is under way"));
+            return Err(refusal::busy("another split or merge is in progress"));
         }
-        // What is queued was checked under this epoch, so it goes first.
+        // Queued writes were validated under this epoch, so they go first.
         self.propose_queued(now, config, None);
         let command = Command {
             version: epoch.version,
@@ -198,15 +192,16 @@ impl Peer {
         Ok(proposal.index)
     }
 
-    /// Whether queued writes wait for a split or a merge.
+    /// Returns whether queued writes must wait for a split or merge.
     pub(super) fn holds_writes(&self) -> bool {
         let splits = self.splitting.proposed.is_some();
         (splits && !planted::is(Planted::EpochUncheckedAtApply)) || self.merge.holds_writes()
     }
 
-    /// Whether a split of this leader is committed and not applied: its lease must not grow.
+    /// Returns whether this leader's split is committed but not applied, which forbids renewing the
+    /// lease.
     ///
-    /// One that an earlier leader proposed is applied before this one has a lease at all.
+    /// An entry from an earlier term is applied before this leader publishes a lease.
     pub(super) fn has_unapplied_split(&self) -> bool {
         let committed = |split: &Proposed| {
             split.index <= self.node.commit() && split.index > self.applied.index
@@ -215,7 +210,7 @@ impl Peer {
             && self.splitting.proposed.as_ref().is_some_and(committed)
     }
 
-    /// Everything up to the applied position is known: a split under way that is not done by now was rejected.
+    /// Fails a proposal that apply has passed without splitting.
     pub(super) fn splits_applied(&mut self) {
         let applied = self.applied.index;
         let over = |split: &mut Proposed| split.index <= applied;
@@ -250,7 +245,7 @@ impl Peer {
         let caller = caller.and_then(|split| split.caller);
         // A leader reports it, and so does one that was deposed since the commit if its caller still waits.
         if campaign {
-            // The new replicas can elect this one only where they exist.
+            // The new peers can vote only after the followers have applied the split.
             self.node.announce_commit();
             effects.tally.splits += 1;
         } else if caller.is_none() {
@@ -278,7 +273,8 @@ impl Peer {
         }
     }
 
-    /// Keeps a refusal until the placement driver knows the last split; gives it back if there is no reason to.
+    /// Holds an `EpochNotMatch` until PD knows the last split. Returns the error if it need not
+    /// wait.
     pub(super) fn hold_refusal(
         &mut self,
         responder: Responder,
@@ -296,7 +292,7 @@ impl Peer {
         }
     }
 
-    /// The placement driver knows the split that gave the region this version, or could not be told.
+    /// Handles the success or failure of the report for `version`.
     pub fn split_announced(&mut self, version: u64) {
         self.splitting.answer(|told| told.version == version);
     }
@@ -306,8 +302,8 @@ impl Peer {
             .answer(|told| now.since(told.since) >= ANNOUNCE_MAX);
     }
 
-    /// This replica leads: tells the placement driver of the last split, if it applied that as a follower. Whoever led
-    /// then may have lost its office, or its life, before it did.
+    /// On becoming the leader, reports a split that was applied as a follower. The previous leader
+    /// may have failed before reporting it.
     pub(super) fn tell_split(&mut self, effects: &mut Effects) {
         if std::mem::take(&mut self.splitting.untold) {
             let report = self.split_report(self.view.current_regions());
@@ -315,7 +311,7 @@ impl Peer {
         }
     }
 
-    /// Whether the region is cut, or is to be.
+    /// Returns whether a split is in any stage, including sampling.
     pub(super) fn is_being_cut(&self) -> bool {
         let splitting = &self.splitting;
         splitting.asked.is_some()
@@ -324,9 +320,9 @@ impl Peer {
             || self.load.is_watched()
     }
 
-    /// This replica does not lead any more. A split that is committed is still waited for, and so are reports.
+    /// Handles stepping down. Committed splits and reports are still awaited.
     pub(super) fn abandon_split(&mut self) {
-        // An entry of the next leader that has taken its place may be committed, but is not on this disk yet.
+        // A committed index that is not yet durable here may hold the next leader's entry instead.
         let is_unsure = |split: &Proposed| split.index > self.node.durable_commit();
         if self.splitting.proposed.as_ref().is_some_and(is_unsure) {
             self.splitting.give_up();
@@ -334,7 +330,7 @@ impl Peer {
         self.splitting.asked = None;
     }
 
-    /// This replica is over: nothing more comes to it.
+    /// Responds to all waiting callers when the peer stops.
     pub(super) fn end_splits(&mut self) {
         self.splitting.give_up();
         self.splitting.answer(|_| true);

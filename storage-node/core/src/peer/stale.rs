@@ -1,14 +1,9 @@
-//! A replica that hears of no leader for long: it may have been removed while it could not be reached. And whom a leader
-//! does not hear.
+//! Tracks contact with the other peers, and detects a stale peer that has missed its own removal.
 //!
-//! *Life*: nothing of a leader for [`ALONE_MAX`] → the placement driver is asked where the region is →
-//! a newer descriptor without this replica means that it is over, and so does none at all when its keys are in a later
-//! region ([`crate::store`], merges).
-//!
-//! *Invariants*: only a descriptor that a leader applied, with a newer membership, ends a replica; its id never comes
-//! back, so that is final.
-//!
-//! *Next stop*: [`crate::store::receive`].
+//! A peer that hears from no leader for [`LEADER_MISSING_TIMEOUT`] looks its region up in PD. An
+//! applied descriptor with a higher `conf_ver` that lacks the peer proves its removal, permanently,
+//! because peer ids are never reused. If PD no longer knows the region, the worker checks whether
+//! it was merged.
 
 use super::Peer;
 use crate::message::{Effects, Lookup};
@@ -19,24 +14,25 @@ use yadkv_proto::id::PeerId;
 use yadkv_proto::metapb::{self, Region};
 use yadkv_proto::time::Moment;
 
-/// How long nothing may be heard before somebody is asked, and then again.
+/// The time without a leader before, and between, PD lookups.
 pub const ALONE_MAX: Duration = Duration::from_secs(10);
-/// Silence after which a member does not count as heard of: some heartbeats, and a stall of its disk.
+/// The time without a message after which a peer is unresponsive: a few heartbeats plus a disk
+/// stall.
 pub(super) const SILENT_MAX: Duration = Duration::from_secs(2);
-/// Peers that are answered without being members as far as is known here.
+/// Maximum remembered peers from a newer membership.
 const NEWER_MEMBERS_MAX: usize = 4;
 
-/// When this replica heard of others.
 pub(super) struct Heard {
-    /// Of a leader, or asked where there is one.
+    /// The time of the last leader message or PD lookup.
     leader: Moment,
-    /// Since when the placement driver says that the region is over, if nothing was heard of a leader since.
+    /// The time since which PD has reported the region gone. A leader's message clears it.
     vanished: Option<Moment>,
-    /// Members of a newer region than the one known here.
+    /// Senders from a newer membership than the local one.
     newer_members: Vec<metapb::Peer>,
-    /// Of each member, whatever it said. They are few, and every message looks here.
+    /// The time of each peer's last message. A vector is fastest for so few entries.
     members: Vec<(PeerId, Moment)>,
-    /// Since when this leader expects to hear of each member: it took office, or the member came. Empty on others.
+    /// The time from which a leader expects messages from each peer: its election, or the peer's
+    /// addition. Empty on followers.
     expected: BTreeMap<PeerId, Moment>,
 }
 
@@ -62,7 +58,6 @@ impl Heard {
 }
 
 impl Peer {
-    /// A message was taken in.
     pub(super) fn heard(&mut self, from: PeerId, leads: bool, now: Moment) {
         if leads {
             self.heard.leader = now;
@@ -80,7 +75,7 @@ impl Peer {
         }
     }
 
-    /// Whether a member was heard of lately. This replica hears itself.
+    /// Returns whether a peer has been in contact recently. This peer always has.
     pub(super) fn hears(&self, peer: PeerId, now: Moment) -> bool {
         let since = self.heard.of(peer);
         let member = self.view.region().peers.iter().find(|one| one.id == peer.0);
@@ -89,7 +84,8 @@ impl Peer {
             || member.is_some_and(|member| self.speaks_for(member, now))
     }
 
-    /// How long this leader has not heard of a member; zero on others, and for newer members.
+    /// Returns the time since the leader heard from a peer. Returns zero on followers and for peers
+    /// just added.
     pub(super) fn silence(&self, peer: PeerId, now: Moment) -> Duration {
         let Some(expected) = self.heard.expected.get(&peer) else {
             return Duration::ZERO;
@@ -106,14 +102,14 @@ impl Peer {
         now.since(*heard.max(expected))
     }
 
-    /// A member could not speak for itself, and is expected to from now on.
+    /// Restarts a peer's timeout after a period in which it could not send messages.
     pub(super) fn expect(&mut self, peer: PeerId, now: Moment) {
         if let Some(since) = self.heard.expected.get_mut(&peer) {
             *since = now;
         }
     }
 
-    /// Nobody could speak for himself while the region rested: these are expected to from now on, as a leader is.
+    /// Restarts the timeouts of the leader and of `members` after hibernation.
     pub(super) fn hear_again(&mut self, members: &[PeerId], now: Moment) {
         self.heard.leader = now;
         members.iter().for_each(|peer| self.expect(*peer, now));
@@ -128,7 +124,7 @@ impl Peer {
         }
     }
 
-    /// Somebody with a newer descriptor, who is no member of the one here, wants an answer.
+    /// Remembers a sender from a newer membership, so that it can be answered.
     pub fn meet(&mut self, stranger: metapb::Peer) {
         let known = &mut self.heard.newer_members;
         known.retain(|peer| peer.id != stranger.id);
@@ -138,7 +134,7 @@ impl Peer {
         known.push(stranger);
     }
 
-    /// A member, or a stranger that was met.
+    /// Finds a peer among the members and the remembered newer ones.
     pub(super) fn address(&self, id: u64) -> Option<metapb::Peer> {
         let members = self.view.region().peers.iter();
         let all = members.chain(&self.heard.newer_members);
@@ -157,12 +153,12 @@ impl Peer {
         }
     }
 
-    /// Since when the placement driver says that the region is over.
+    /// Returns the time since which PD has reported the region gone.
     pub fn vanished(&self) -> Option<Moment> {
         self.heard.vanished
     }
 
-    /// The placement driver says that the region is over: since when it has.
+    /// Records that PD reports the region gone, and returns the time of the first such report.
     pub fn vanished_since(&mut self, now: Moment) -> Moment {
         let since = *self.heard.vanished.get_or_insert(now);
         if !self.has_unapplied() {
@@ -171,7 +167,7 @@ impl Peer {
         since
     }
 
-    /// Whether a descriptor that was applied elsewhere says that this replica was removed.
+    /// Returns whether a descriptor applied elsewhere proves that this peer was removed.
     pub fn is_removed_by(&self, region: &Region) -> bool {
         let conf_ver = |region: &Region| region.region_epoch.map_or(0, |epoch| epoch.conf_ver);
         let own = self.view.peer().id;

@@ -1,23 +1,12 @@
-//! Shortening the log: what every replica needs no more and the data engine holds durably.
+//! Raft log compaction (Raft paper, section 7).
 //!
-//! *Life of a prefix*:
-//! ```text
-//! leader: everybody who keeps up has it, it is long enough → TruncateLog proposed
-//!   → applied, on every replica → the data engine is asked to be durable up to there → it is
-//!   → the next round's batch takes the prefix out, together with where the log begins now
-//! ```
+//! The leader proposes `TruncateLog` for a replicated prefix that is large or old enough. After
+//! applying it, each replica waits until the data engine is durable up to that index, so a power
+//! loss can always be replayed. It then deletes the prefix and records the new first index in one
+//! batch.
 //!
-//! *Invariants*: nothing leaves the log that the data engine could lose at a power loss. What a replica lacks stays as
-//! long as the log is below [`Config::lag_entries`] and [`Config::lag_bytes`], and the logs of the store are not large;
-//! after that the replica needs a snapshot.
-//!
-//! *Limits*: see [`Config::log_entries`] and [`Config::log_bytes`]; fewer entries stay for [`AGE_MAX`], and fewer than
-//! [`ENTRIES_MIN`] for ever, unless the logs of the store are large. A lost answer of the data engine is asked for
-//! again after [`ASK_MAX`].
-//!
-//! *Source*: Raft paper section 7; `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: `consensus::storage`.
+//! Entries for a lagging peer are kept until the log reaches [`Config::lag_entries`] or
+//! [`Config::lag_bytes`], or the store forces compaction. That peer then needs a snapshot.
 
 use super::Peer;
 use crate::config::Config;
@@ -32,32 +21,30 @@ use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{Command, RegionEntry, TruncateLog};
 
-/// Fewest entries worth an entry of their own.
+/// Minimum entries for compaction by age.
 const ENTRIES_MIN: u64 = 64;
-/// How long fewer entries than [`Config::log_entries`] stay.
+/// The age at which a log shorter than [`Config::log_entries`] is compacted.
 const AGE_MAX: Duration = Duration::from_secs(600);
-/// How long the data engine may take.
+/// The time after which a flush is requested again.
 const ASK_MAX: Duration = Duration::from_secs(60);
 
-/// What is known of the log's prefix.
 #[derive(Default)]
 pub(super) struct Truncation {
     /// Bytes of the entries in the log that were applied since the replica was started.
     bytes: u64,
-    /// The store's logs are large: even a few entries are worth it.
+    /// Set when the store's logs are large, so that even a short prefix is compacted.
     pressed: bool,
-    /// When a truncation was proposed last.
+    /// The time of the last proposal.
     proposed: Moment,
-    /// Entries up to here may leave once they are durable.
+    /// The index to truncate to once it is durable.
     wanted: Option<Index>,
-    /// When the data engine was asked.
+    /// The time of the pending flush request.
     asked: Option<Moment>,
-    /// What the data engine holds durably, at least.
+    /// A lower bound on the durable applied index.
     durable: Index,
 }
 
 impl Peer {
-    /// Proposes to shorten the log, if that is due.
     pub(super) fn propose_truncation(&mut self, now: Now, config: &Config) {
         let start = self.node.truncated_index();
         let all = self.applied.index.0.saturating_sub(start.0);
@@ -77,7 +64,7 @@ impl Peer {
         let due = entries >= config.log_entries
             || self.log_bytes_up_to(end) >= config.log_bytes
             || (old && entries >= ENTRIES_MIN)
-            // One is left by the last time.
+            // The previous `TruncateLog` entry always remains.
             || (self.truncation.pressed && entries > 1);
         if !due || entries == 0 || self.truncation.wanted.is_some() || self.holds_writes() {
             return;
@@ -91,7 +78,7 @@ impl Peer {
             now_ms: now.wall_ms,
             commands: vec![command],
         };
-        // A refusal is made good by the next tick.
+        // A later tick retries on failure.
         let proposed = self.node.propose(entry.encode_to_vec().into(), now.moment);
         if proposed.is_ok() {
             self.truncation.proposed = now.moment;
@@ -99,7 +86,7 @@ impl Peer {
         }
     }
 
-    /// Of all bytes, the part that the entries up to an index hold, about.
+    /// Estimates the size of the log up to `index`.
     fn log_bytes_up_to(&self, index: Index) -> u64 {
         let start = self.node.truncated_index().0;
         let all = self.applied.index.0.saturating_sub(start);
@@ -107,18 +94,18 @@ impl Peer {
         self.truncation.bytes * entries / all.max(1)
     }
 
-    /// The store's logs are large, whatever this region knows of its own: after a restart it does not know its bytes.
+    /// Forces compaction regardless of the local byte count, which a restart resets.
     pub fn shorten_log(&mut self) {
         self.truncation.pressed = true;
     }
 
-    /// What was applied says that entries may leave, and how large they were.
+    /// Records the applied bytes and any applied `TruncateLog` index.
     pub(super) fn truncation_applied(&mut self, index: Option<Index>, bytes: u64) {
         self.truncation.bytes += bytes;
         self.truncation.wanted = self.truncation.wanted.max(index);
     }
 
-    /// Asks for the data to be durable, if entries wait for that.
+    /// Requests a flush of the data engine if a truncation waits for one.
     pub(super) fn ask_for_durability(&mut self, now: Moment, effects: &mut Effects) {
         let late = |since: Moment| now.since(since) >= ASK_MAX;
         if self.truncation.asked.is_some_and(late) {
@@ -132,12 +119,11 @@ impl Peer {
         }
     }
 
-    /// Whether entries wait to leave the log.
     pub(super) fn wants_durability(&self) -> bool {
         self.truncation.wanted.is_some()
     }
 
-    /// Whether this leader has more than one entry in a log that is to be short.
+    /// Returns whether this is a leader with more than one applied entry in its log.
     pub fn has_log_to_shorten(&self) -> bool {
         let entries = self
             .applied
@@ -153,7 +139,7 @@ impl Peer {
         self.truncation.durable = self.truncation.durable.max(index);
     }
 
-    /// Whether a prefix is ready to leave.
+    /// Returns whether the pending truncation is covered by durable data.
     pub(super) fn may_truncate(&self) -> bool {
         let durable = match planted::is(Planted::LogTruncatedBeforeFlush) {
             true => self.applied.index,
@@ -162,7 +148,6 @@ impl Peer {
         self.truncation.wanted.is_some_and(|index| index <= durable)
     }
 
-    /// Takes it out of the log.
     pub(super) fn truncate_log(&mut self, batch: &mut WriteBatch) {
         if self.may_truncate()
             && let Some(index) = self.truncation.wanted.take()

@@ -1,16 +1,10 @@
-//! A caller's keys and the keys that are stored: the two raw key spaces.
+//! Converts between client keys and stored keys in the two raw key spaces.
 //!
-//! V1 keys are stored as they are. V2 keys (`r`, keyspace id in 3 bytes, user key) are stored, and compared
-//! with region borders, in memcomparable form.
+//! V1 keys are stored as they are. V2 keys (`r`, a 3-byte keyspace id, the user key) are stored and
+//! compared with region boundaries in memcomparable form, which preserves their order.
 //!
-//! *Place*: every raw request passes through it on the way in, scans on the way out.
-//!
-//! *Invariants*: `stored` keeps order, `shown` undoes it.
-//!
-//! *Limits*: a point key has at most 8 KiB, a keyspace's prefix not counted, and may be empty: the first one of all.
-//! Bounds may be empty (none) and of any length.
-//!
-//! *Next stop*: [`super::write`].
+//! A key may be empty, and has at most 8 KiB excluding the keyspace prefix. A range bound may have
+//! any length; an empty one is unbounded.
 
 use crate::answer::Invalid;
 use crate::config::KEY_BYTES_MAX;
@@ -24,7 +18,7 @@ use yadkv_proto::yadkvpb::Space;
 
 /// First byte of every raw V2 key.
 const V2_MARK: u8 = b'r';
-/// Bytes before a V2 user key: the mark and the keyspace id.
+/// Length of the V2 prefix: the mode byte and the keyspace id.
 const V2_PREFIX_LEN: usize = 4;
 
 /// One of the raw key spaces.
@@ -45,18 +39,17 @@ impl KeySpace {
             ApiVersion::V1 | ApiVersion::V1ttl => Space::RawV1,
             ApiVersion::V2 => Space::RawV2,
             ApiVersion::V3 => {
-                return Err(Invalid("API version 3 is not served: use 1 or 2".into()));
+                return Err(Invalid("API version 3 is not supported; use 1 or 2".into()));
             }
         };
         Ok(Self { space })
     }
 
-    /// The space as commands carry it.
+    /// Returns the key space as log entries encode it.
     pub fn space(self) -> Space {
         self.space
     }
 
-    /// The family that holds it.
     pub fn family(self) -> Family {
         layout::family(self.space)
     }
@@ -97,8 +90,8 @@ impl KeySpace {
         }
     }
 
-    /// The caller's form of a stored key, put together in `scratch` where it does not stand in the stored one; `None`
-    /// if the stored bytes are damaged.
+    /// Returns the client's form of a stored key, decoding into `scratch` if necessary. Returns
+    /// `None` if the key is corrupt.
     pub fn shown<'a>(self, stored: &'a [u8], scratch: &'a mut BytesMut) -> Option<&'a [u8]> {
         match self.space {
             Space::RawV1 => Some(stored),
@@ -153,7 +146,7 @@ mod tests {
             let key = Bytes::from([b"r\0\0\0".as_slice(), &key].concat());
             for version in [ApiVersion::V1, ApiVersion::V1ttl, ApiVersion::V2] {
                 let space = space(version);
-                let mut scratch = BytesMut::from("of the key before");
+                let mut scratch = BytesMut::from("previous key");
                 let stored = space.stored(&key).expect("valid");
                 prop_assert_eq!(space.shown(&stored, &mut scratch), Some(&key[..]));
             }

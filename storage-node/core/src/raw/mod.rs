@@ -1,17 +1,10 @@
-//! The raw commands as pure functions: a request becomes a command for the log, or is read from a snapshot.
+//! The raw (non-transactional) API, as pure functions.
 //!
-//! *Place*: [`crate::front`] calls [`mod@write`] and [`keys`]; [`crate::read`] calls [`read`];
-//! [`crate::apply`] judges the commands.
+//! [`mod@write`] converts a request into a Raft log operation, and [`read`] evaluates a request on
+//! an engine snapshot. The V1 and V2 key spaces ([`keys`]) are isolated from each other. An empty
+//! value is distinct from a missing one.
 //!
-//! *Types to know*: [`keys::KeySpace`] maps a caller's keys into the family that holds them.
-//!
-//! *Invariants*: one key space never sees another's keys; an empty value is a value.
-//!
-//! *Limits*: keys of point requests at most 8 KiB, a write at most one entry.
-//!
-//! *Source*: `proto/README.md`, Raw calls.
-//!
-//! *Next stop*: [`keys`], [`mod@write`], [`read`].
+//! See "Raw calls" in `proto/README.md`.
 
 pub mod keys;
 pub mod read;

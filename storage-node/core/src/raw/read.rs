@@ -1,20 +1,13 @@
-//! The raw reads, evaluated on an engine under a region clock.
+//! Raw reads on an engine snapshot. [`crate::raftstore::read`] confirms them by lease or ReadIndex.
 //!
-//! *Place*: [`crate::read`] calls it once it is known that the engine holds everything the reader must see.
+//! TTLs are checked against the region clock. The clock is read before the snapshot is taken, so a
+//! value that was live at that clock is never reported missing.
 //!
-//! *Life of a scan*: the caller's bounds → stored form → clamped to the region → walked on a snapshot →
-//! expired values left out → keys shown in the caller's form.
+//! A scan is clamped to the region, and only `limit` shortens its page, because clients take a
+//! short page for the end of the region. A read returns nothing partial: it fails as a whole if it
+//! exceeds the memory budget, is cancelled or finds corruption.
 //!
-//! *Invariants*: the clock was read before the snapshot was taken, so a value that was live at that clock is
-//! never reported gone; pages are cut by `limit` alone (clients take a short page for the region's end).
-//!
-//! *Limits and failure*: an answer above [`crate::config::ANSWER_BYTES_MAX`] asks for room as it grows, and is refused without; a read
-//! that nobody waits for any more ends; a damaged value or key ends it with an error that says where; nothing partial is
-//! returned.
-//!
-//! *Source*: `proto/README.md`, Raw calls; checksum: CRC-64/XZ.
-//!
-//! *Next stop*: `engine`.
+//! See "Raw calls" in `proto/README.md`.
 
 use super::keys::KeySpace;
 use crate::answer::{Answer, Invalid, ReadError};
@@ -33,25 +26,22 @@ use yadkv_proto::kvrpcpb::{
     RawGetResponse, RawScanRequest, RawScanResponse,
 };
 
-/// Bytes of pairs after which a read looks whether somebody waits for it.
+/// Scanned bytes after which a read checks whether its client still waits.
 const WATCH_BYTES: usize = 1 << 20;
-/// What a pair costs besides its bytes, for that.
+/// The overhead per pair that counts towards [`CANCEL_CHECK_BYTES`].
 const PAIR_BYTES: usize = 64;
-/// Pairs of an answer that room is made for before they are there.
+/// Maximum pairs to preallocate.
 const PAIRS_EXPECTED_MAX: u32 = 256;
 
-/// 16 bytes a step: three times as quick as one, for 30 KiB of tables.
+/// Slice-by-16 CRC, which trades 30 KiB of tables for speed.
 static CRC64: crc::Crc<u64, crc::Table<16>> = crc::Crc::<u64, crc::Table<16>>::new(&crc::CRC_64_XZ);
 
-/// What a read is evaluated on.
+/// Evaluates raw reads on one region.
 pub struct View<'a> {
-    /// An unchanging state of the engine.
     pub snapshot: &'a dyn Snapshot,
-    /// The region that is read.
     pub region: &'a RegionView,
     /// The region clock, read before the snapshot was taken.
     pub clock_ms: u64,
-    /// Who waits for the answer.
     pub caller: &'a dyn Caller,
 }
 
@@ -67,7 +57,7 @@ fn live(key: &[u8], stored: Bytes, clock_ms: u64) -> Result<Option<RawValue>, ya
     Ok(value.is_live(clock_ms).then_some(value))
 }
 
-/// A point read that may not touch the disk; `None` if the disk must be asked.
+/// Serves a point read from the cache. Returns `None` on a miss.
 pub fn get_cached(
     engine: &dyn Engine,
     region: &RegionView,
@@ -134,7 +124,6 @@ impl View<'_> {
         }
     }
 
-    /// RawGet.
     pub fn get(&self, request: &kvrpcpb::RawGetRequest) -> Result<RawGetResponse, ReadError> {
         let keys = key_space(request.context.as_deref(), &request.cf)?;
         Ok(get_response(self.point(keys, &request.key)?))
@@ -258,7 +247,8 @@ impl View<'_> {
         })
     }
 
-    /// RawChecksum: the exclusive or of each pair's CRC-64/XZ, so that order and borders do not matter.
+    /// RawChecksum: the XOR of each pair's CRC-64/XZ, which is independent of order and region
+    /// boundaries.
     pub fn checksum(&self, request: &RawChecksumRequest) -> Result<RawChecksumResponse, ReadError> {
         if request.algorithm != ChecksumAlgorithm::Crc64Xor as i32 {
             return Err(Invalid(format!(

@@ -1,13 +1,7 @@
-//! From a raw write request to the command that goes into the log.
+//! Converts raw write requests into Raft log operations.
 //!
-//! *Place*: [`crate::front`] calls [`operation`]; the worker checks the keys against its region and packs the
-//! command into an entry.
-//!
-//! *Invariants*: what is refused here never reaches the log; the command alone determines what apply does.
-//!
-//! *Limits*: time to live up to [`TTL_S_MAX`]; the size of the whole command is checked by the caller.
-//!
-//! *Next stop*: [`crate::peer`].
+//! This validates keys and TTLs. The dispatcher checks the total size, and the peer checks the keys
+//! against its region. The operation alone determines what apply does.
 
 use super::keys::KeySpace;
 use crate::answer::Invalid;
@@ -19,8 +13,7 @@ use yadkv_proto::kvrpcpb::{Context, RawBatchPutRequest, RawCasRequest};
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{CompareAndSwap, DeleteRange, Mutation, TransactRow, Write};
 
-/// The log operation of a raw write under its context; `Ok(None)` if the request writes nothing and may be
-/// answered at once.
+/// Returns the log operation for a raw write, or `None` if the request writes nothing.
 pub fn operation(request: StoreRequest, context: &Context) -> Result<Option<Operation>, Invalid> {
     match request {
         StoreRequest::RawPut(put) => {
@@ -58,7 +51,7 @@ pub fn operation(request: StoreRequest, context: &Context) -> Result<Option<Oper
             })))
         }
         StoreRequest::RawCompareAndSwap(cas) => compare_and_swap(cas, context).map(Some),
-        other => Err(Invalid(format!("{} is no raw write", other.name()))),
+        other => Err(Invalid(format!("{} is not a raw write", other.name()))),
     }
 }
 
@@ -68,7 +61,7 @@ fn batch_put(batch: RawBatchPutRequest, context: &Context) -> Result<Option<Oper
     let (pairs, ttls) = (batch.pairs.len(), batch.ttls.len());
     if ttls > 1 && ttls != pairs {
         return Err(Invalid(format!(
-            "{ttls} times to live for {pairs} pairs: give none, one or one each"
+            "{ttls} TTLs for {pairs} pairs; give none, one, or one per pair"
         )));
     }
     let ttl_of = |position: usize| {
@@ -131,7 +124,7 @@ fn checked_ttl(ttl_s: u64) -> Result<u64, Invalid> {
         return Ok(ttl_s);
     }
     Err(Invalid(format!(
-        "a time to live of {ttl_s} s overflows: at most {TTL_S_MAX} s are allowed"
+        "a TTL of {ttl_s} s overflows: at most {TTL_S_MAX} s are allowed"
     )))
 }
 
@@ -155,7 +148,7 @@ pub fn point_keys(operation: &Operation) -> impl Iterator<Item = &Bytes> {
     keys.chain(rows.iter().map(|row| &row.key)).chain(key)
 }
 
-/// Bytes that an operation adds to an entry, about.
+/// Returns the approximate encoded size of an operation.
 pub fn bytes(operation: &Operation) -> usize {
     const OVERHEAD: usize = 16;
     match operation {
@@ -178,7 +171,7 @@ pub fn bytes(operation: &Operation) -> usize {
         }
         Operation::DeleteRange(delete) => delete.start.len() + delete.end.len() + OVERHEAD,
         Operation::DestroyRange(destroy) => destroy.start.len() + destroy.end.len() + OVERHEAD,
-        // Its entry has nothing else in it.
+        // An admin command has an entry of its own.
         Operation::Split(split) => split.encoded_len(),
         Operation::TruncateLog(truncate) => truncate.encoded_len(),
         Operation::Check(check) => check.encoded_len(),

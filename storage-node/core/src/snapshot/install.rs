@@ -1,31 +1,25 @@
-//! Replicas come and go, one durable step after the other, many at once.
+//! Peer lifecycle tasks: crash-safe snapshot installation and peer destruction.
 //!
-//! *Place*: a worker lets go of a replica and hands a [`Move`] down to apply; the server's thread and the simulation
-//! take its steps once everything before is applied; the worker opens what it finds then.
+//! The worker stops the peer and submits a [`LifecycleTask`] behind its apply tasks, so nothing
+//! reads or writes the region meanwhile. Each step of an installation is durable before the next:
 //!
-//! *Life of an installation*:
-//!
-//! | step | engine | durable after it |
+//! | step | engine | result |
 //! |---|---|---|
-//! | mark | data | the region is `Applying`, with position and set; its old data is deleted |
-//! | reset | log | the log begins at the position; term and vote of the same replica stay |
-//! | take in | data | the pairs are there |
-//! | normal | data | the region is `Normal`, applied up to the position |
-//! | forget | files | the set is discarded |
+//! | mark | data | state `Applying`, with the index and staged file set; old data deleted |
+//! | reset log | log | the log starts at that index; the same peer keeps term and vote |
+//! | ingest | data | the staged SST files are part of the engine |
+//! | finish | data | state `Normal`, applied up to the index |
+//! | clean up | files | the staged set is discarded |
 //!
-//! *Life of a destruction*: tombstone and no data (data engine) → no log (log engine). A replica that removed itself by
-//! an entry of its log has its tombstone already.
+//! After a crash, an `Applying` region resumes at the log reset, before Raft can read a log that
+//! contradicts the snapshot. A snapshot is rejected before any write if it overlaps another region,
+//! or if its peer id is not above the tombstone's.
 //!
-//! *Invariants*: nobody reads or writes the region meanwhile; a replica that is marked is finished at the next start,
-//! from `reset` on, before Raft reads a log that may contradict the snapshot. Ids of replicas rise: an older one than
-//! the tombstone's is never installed. No two regions of a store overlap.
+//! Destruction writes the tombstone and deletes the data, unless apply has already done so, and
+//! then deletes the log.
 //!
-//! *Limits and failure*: all moves of a store take their steps together, since what makes a step durable, a flush of the
-//! data engine, costs the same for many. What does not fit is refused before anything is written.
-//!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`crate::store`], its `moves`.
+//! All tasks of a store advance together, because one flush of the data engine serves any number of
+//! them.
 
 use super::receive::{Head, Received};
 use crate::layout::{self, FORMAT, META};
@@ -42,30 +36,25 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::storagepb::{AppliedRecord, PeerState, RegionRecord};
 
-/// What a replica goes through.
 #[derive(Debug)]
 pub enum Move {
-    /// A snapshot takes its place, or makes it.
+    /// Create or replace a replica from a snapshot.
     Install(Box<Received>),
-    /// It is over.
     Destroy(RegionId),
 }
 
-/// A move is over: whatever the engines say of the region is true again.
+/// A finished task. The region's state on disk is consistent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moved {
-    /// The region.
     pub region: RegionId,
 }
 
-/// What moves work on.
+/// The engines that lifecycle tasks write to.
 #[derive(Clone)]
 pub struct Places {
-    /// Data engine.
     pub kv: Arc<dyn Engine>,
-    /// The same one, as it takes sets in.
+    /// The data engine's SST ingestion interface.
     pub intake: Arc<dyn Intake>,
-    /// All logs.
     pub log: LogStore,
 }
 
@@ -88,7 +77,7 @@ enum Wrote {
     Log,
 }
 
-/// Takes one step of every move, in order, and makes them durable; those that are over leave.
+/// Runs one step of every job and syncs the engines. Removes and returns the finished jobs.
 pub fn advance(moving: &mut Vec<Moving>, places: &Places) -> Result<Vec<Moved>, StoreError> {
     let (mut data, mut log) = (false, false);
     for one in &mut *moving {
@@ -111,12 +100,12 @@ pub fn advance(moving: &mut Vec<Moving>, places: &Places) -> Result<Vec<Moved>, 
     Ok(moved)
 }
 
-/// A move in progress.
+/// A lifecycle task in progress.
 pub struct Moving {
     region: RegionId,
     step: Step,
     what: What,
-    /// Why nothing was installed.
+    /// The reason why the snapshot was rejected.
     refusal: Option<String>,
 }
 
@@ -125,20 +114,18 @@ enum What {
     Destroy,
 }
 
-/// What is installed.
 struct Installation {
     region: Region,
     peer: Peer,
     applied: AppliedRecord,
     set: String,
-    /// What has become part of it.
+    /// The regions that have been merged into this one.
     merged: Vec<u64>,
-    /// Those of them whose replica here ends for it.
+    /// The local replicas of those regions, which the installation destroys.
     replaced: Vec<RegionId>,
 }
 
 impl Move {
-    /// The region.
     pub fn region(&self) -> RegionId {
         match self {
             Self::Install(received) => RegionId(received.head.region.id),
@@ -146,7 +133,7 @@ impl Move {
         }
     }
 
-    /// Begins it. Everything that was handed over to apply before is applied and forgotten.
+    /// Starts the task. Apply must have finished the region's earlier tasks and dropped its state.
     pub fn begin(self) -> Moving {
         let region = self.region();
         match self {
@@ -184,7 +171,7 @@ impl Move {
 }
 
 impl Moving {
-    /// Goes on with an installation that a crash interrupted; `None` if the record is of none.
+    /// Resumes an installation after a crash. Returns `None` unless the state is `Applying`.
     pub(crate) fn resume(record: &RegionRecord) -> Option<Self> {
         if record.state() != PeerState::Applying {
             return None;
@@ -211,13 +198,13 @@ impl Moving {
         })
     }
 
-    /// Takes one step; what it wrote is to be made durable before the next.
+    /// Runs one step, and returns the engine to sync before the next.
     fn step(&mut self, places: &Places) -> Result<Option<Wrote>, StoreError> {
         let (next, wrote) = match (&mut self.what, self.step) {
             (What::Install(this, _), Step::Mark) => match this.mark(places)? {
                 Ok(()) => (Step::Reset, Some(Wrote::Data)),
                 Err(reason) => {
-                    tracing::info!(region = self.region.0, reason, "snapshot refused");
+                    tracing::info!(region = self.region.0, reason, "snapshot rejected");
                     self.refusal = Some(reason);
                     (Step::Forget, None)
                 }
@@ -264,7 +251,7 @@ impl Installation {
         RegionId(self.region.id)
     }
 
-    /// Refuses, or makes room.
+    /// Clears the range and writes the `Applying` state, or returns the reason for rejection.
     fn mark(&mut self, places: &Places) -> Result<Result<(), String>, StoreError> {
         let range = KeyRange::of(&self.region);
         let mut batch = WriteBatch::new();
@@ -278,10 +265,10 @@ impl Installation {
                 let lives = lives && !planted::is(Planted::OldDataKept);
                 delete_data(&mut batch, &KeyRange::of(&region), lives);
             } else if layout::lives(&record) && self.replaced.contains(&RegionId(region.id)) {
-                // Nobody answers for it any more; what of its data is not in the snapshot was changed since.
+                // This merge source has been released, and the snapshot supersedes its data.
                 bury_in(&mut batch, &region, record.peer.unwrap_or_default());
             } else if lives && KeyRange::of(&region).overlaps(&range) {
-                let reason = format!("region {} lives here and has part of the range", region.id);
+                let reason = format!("the range overlaps local region {}", region.id);
                 return Ok(Err(reason));
             }
         }
@@ -304,7 +291,7 @@ impl Installation {
         Ok(Ok(()))
     }
 
-    /// Why the replica that is or was here must stay.
+    /// Returns the reason why the existing replica or tombstone must stay, if any.
     fn older_than(
         &self,
         places: &Places,
@@ -317,11 +304,11 @@ impl Installation {
             return Ok(gone.then(|| format!("peer {own} was destroyed here")));
         }
         if known != own {
-            return Ok(Some(format!("peer {known} of the region lives here")));
+            return Ok(Some(format!("this store has peer {known} of the region")));
         }
         let applied = records::load_applied(&*places.kv, self.id())?;
         let newer = applied.filter(|applied| applied.index.0 >= self.applied.index);
-        Ok(newer.map(|applied| format!("applied up to {} here", applied.index.0)))
+        Ok(newer.map(|applied| format!("already applied up to index {}", applied.index.0)))
     }
 
     fn reset(&self, places: &Places) -> Result<(), StoreError> {
@@ -358,8 +345,8 @@ impl Installation {
     }
 }
 
-/// Whether something of a range is there. A deletion of nothing would lie over what is taken in next, and keep it among
-/// the tables that are merged first.
+/// Returns whether the range may hold data. A needless range tombstone would overlap the ingested
+/// files and keep them in the levels that are compacted first.
 fn holds_data(kv: &dyn Engine, range: &KeyRange) -> bool {
     let snapshot = kv.snapshot();
     layout::DATA.into_iter().any(|family| {
@@ -382,8 +369,8 @@ fn delete_data(batch: &mut WriteBatch, range: &KeyRange, lives: bool) {
     }
 }
 
-/// Deletes what the record says is the region's. Its worker may know older borders: what was cut off since is another
-/// region's.
+/// Destroys a replica using its stored descriptor. The worker's may predate a split, and cover data
+/// of another region.
 fn bury(places: &Places, region: RegionId) -> Result<(), StoreError> {
     let record: Option<RegionRecord> = layout::load(&*places.kv, &layout::region_key(region))?;
     let Some(record) = record.filter(|record| record.state() != PeerState::Tombstone) else {
@@ -398,7 +385,7 @@ fn bury(places: &Places, region: RegionId) -> Result<(), StoreError> {
     Ok(places.kv.write(batch, Durability::Buffered)?)
 }
 
-/// The tombstone of a replica, and the end of its data.
+/// Adds a replica's tombstone and the deletion of its data to `batch`.
 fn bury_in(batch: &mut WriteBatch, region: &Region, peer: Peer) {
     let id = RegionId(region.id);
     delete_data(batch, &KeyRange::of(region), true);
@@ -407,7 +394,7 @@ fn bury_in(batch: &mut WriteBatch, region: &Region, peer: Peer) {
     batch.delete(META, layout::applied_key(id));
 }
 
-/// Forgets the log of a region that has no replica here.
+/// Deletes the Raft log of a region that has no local replica.
 pub(crate) fn wipe(
     places: &Places,
     region: RegionId,
@@ -418,7 +405,7 @@ pub(crate) fn wipe(
     Ok(places.log.engine().write(batch, durability)?)
 }
 
-/// Discards what earlier lives of the process staged and nobody needs; before any worker opens.
+/// Discards unreferenced staged files from earlier runs. Call this before any worker opens.
 pub fn clear(places: &Places) -> Result<(), StoreError> {
     let records = records::load_regions(&*places.kv)?;
     let wanted = |set: &String| records.iter().any(|record| record.staged == *set);

@@ -1,16 +1,7 @@
-//! The receiving half: chunks are checked and staged beside the data.
+//! Verifies and stages an incoming snapshot.
 //!
-//! *Place*: the server's receiving task and the simulation drive it; what comes out goes to the region's worker.
-//!
-//! *Life*: first chunk → [`Receiving::begin`] → [`Receiving::take`] until the last → [`Receiving::finish`]: the set is
-//! durable → [`Received`] → installed or refused, and the sender hears of it.
-//!
-//! *Invariants*: nothing touches the data before everything arrived and was checked.
-//!
-//! *Limits and failure*: a chunk out of order, with a wrong checksum, or with keys that the region does not have ends
-//! the transfer, and the set is discarded.
-//!
-//! *Next stop*: [`super::install`].
+//! The data engine is untouched until all chunks have been verified. A reordered chunk, a wrong
+//! checksum or a key outside the region aborts the transfer and discards the staged files.
 
 use super::FORMAT;
 use crate::layout;
@@ -23,16 +14,16 @@ use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::storagepb::AppliedRecord;
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotHead, SnapshotPairs};
 
-/// Why a snapshot is not taken. The sender hears the text.
+/// The reason for rejecting a snapshot. The sender receives the message.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// Not what a correct sender of this cluster sends.
+    /// The snapshot is corrupt or misaddressed.
     #[error("{0}")]
     Malformed(String),
-    /// It does not fit what is here now; later it may.
+    /// The snapshot conflicts with a local region. A retry may succeed.
     #[error("{0}")]
     Unfit(String),
-    /// The set cannot be written.
+    /// Staging failed.
     #[error(transparent)]
     Engine(#[from] yadkv_engine::Error),
 }
@@ -47,18 +38,16 @@ fn malformed(reason: impl Into<String>) -> ReceiveError {
     ReceiveError::Malformed(reason.into())
 }
 
-/// The parts of a head, all there.
+/// A validated snapshot header.
 #[derive(Clone, Debug)]
 pub struct Head {
     /// The receiver.
     pub to: Peer,
     /// The sender's term.
     pub term: u64,
-    /// The descriptor.
     pub region: Region,
-    /// The position.
     pub applied: AppliedRecord,
-    /// Regions that have become part of it.
+    /// The regions that have been merged into this one.
     pub merged: Vec<u64>,
 }
 
@@ -74,14 +63,14 @@ impl Head {
             return Err(malformed(reason + " (1): upgrade this store"));
         }
         if head.cluster_id != cluster.0 {
-            let reason = format!("of cluster {}, this is {cluster}", head.cluster_id);
+            let reason = format!("snapshot of cluster {}, this is {cluster}", head.cluster_id);
             return Err(malformed(reason));
         }
         let (Some(to), Some(region), Some(applied)) = (head.to, head.region, head.applied) else {
-            return Err(malformed("the head is not complete"));
+            return Err(malformed("incomplete snapshot header"));
         };
         if to.store_id != store.0 {
-            let reason = format!("for store {}, this is {store}", to.store_id);
+            let reason = format!("snapshot for store {}, this is {store}", to.store_id);
             return Err(malformed(reason));
         }
         let member = region.peers.contains(&to);
@@ -89,7 +78,7 @@ impl Head {
         let ordered = region.end_key.is_empty() || region.start_key < region.end_key;
         if !sound || !ordered || applied.index == 0 || applied.term == 0 || applied.term > head.term
         {
-            return Err(malformed("the head contradicts itself"));
+            return Err(malformed("inconsistent snapshot header"));
         }
         Ok(Self {
             to,
@@ -100,14 +89,13 @@ impl Head {
         })
     }
 
-    /// A name for its set that no other snapshot has which is staged at the same time.
+    /// Returns a name for the staged file set that is unique among concurrent snapshots.
     pub fn set(&self) -> String {
         let (peer, term, index) = (self.to.id, self.applied.term, self.applied.index);
         format!("{}-{peer}-{term}-{index}", self.region.id)
     }
 
-    /// Refuses early what an installation would refuse: another region that lives here has part of the range, and has not
-    /// become part of it.
+    /// Fails early if the range overlaps a local region that has not been merged into this one.
     pub fn fits(&self, directory: &Directory) -> Result<(), ReceiveError> {
         let range = KeyRange::of(&self.region);
         let views = directory.all();
@@ -117,7 +105,7 @@ impl Head {
             .find(|view| !self.merged.contains(&view.region().id));
         match other {
             Some(view) => Err(ReceiveError::Unfit(format!(
-                "region {} lives here and has part of the range",
+                "the range overlaps local region {}",
                 view.id().0
             ))),
             None => Ok(()),
@@ -142,7 +130,7 @@ impl<'a> Receiving<'a> {
         })
     }
 
-    /// Takes the next chunk; true after the last.
+    /// Stages a chunk and returns whether it was the last.
     pub fn take(&mut self, chunk: SnapshotChunk) -> Result<bool, ReceiveError> {
         let Some(pairs) = self.opener.open(chunk)? else {
             return Ok(true);
@@ -150,7 +138,7 @@ impl<'a> Receiving<'a> {
         let family = layout::DATA
             .into_iter()
             .find(|family| u32::from(family.0) == pairs.family);
-        let family = family.ok_or_else(|| malformed("pairs of an unknown family"))?;
+        let family = family.ok_or_else(|| malformed("unknown column family"))?;
         self.put(family, &pairs)?;
         Ok(false)
     }
@@ -158,14 +146,14 @@ impl<'a> Receiving<'a> {
     fn put(&mut self, family: Family, pairs: &SnapshotPairs) -> Result<(), ReceiveError> {
         for pair in &pairs.pairs {
             if !self.range.contains(&pair.key) {
-                return Err(malformed("a key outside of the region"));
+                return Err(malformed("a key is outside the region"));
             }
             self.stage.put(family, &pair.key, &pair.value)?;
         }
         Ok(())
     }
 
-    /// Makes the set durable, after the last chunk.
+    /// Syncs the staged files after the last chunk.
     pub fn finish(self) -> Result<(), ReceiveError> {
         if !self.opener.is_over() {
             return Err(malformed("the last chunk is missing"));
@@ -174,36 +162,33 @@ impl<'a> Receiving<'a> {
     }
 }
 
-/// What became of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// It is installed, or needs not be. Its set may be discarded.
+    /// Installed or not needed. The staged files may be discarded.
     Done,
-    /// It is not, and why. Its set may be discarded.
+    /// Rejected for this reason. The staged files may be discarded.
     Refused(String),
-    /// The process stops before that is known: its set may be needed at the next start.
+    /// The store is shutting down. Recovery may need the staged files.
     Stopped,
 }
 
 impl End {
-    /// What the sender is told: empty if all is well.
+    /// Returns the error message for the sender, which is empty on success.
     pub fn refusal(self) -> String {
         match self {
             Self::Done => String::new(),
             Self::Refused(reason) => reason,
-            Self::Stopped => "the store stops".into(),
+            Self::Stopped => "the store is shutting down".into(),
         }
     }
 }
 
-/// Hears what became of a snapshot.
 pub type Notify = Box<dyn FnOnce(End) + Send>;
 
-/// A snapshot that is whole. Dropped, the process stops.
+/// A completely staged snapshot. Dropping it reports [`SnapshotOutcome::Stopped`].
 pub struct Received {
-    /// What it is.
     pub head: Head,
-    /// Regions that are part of its own and have let go here: their replicas end with the installation, and no others.
+    /// The released local merge sources, which the installation destroys.
     pub(crate) replaced: Vec<RegionId>,
     notify: Option<Notify>,
 }
@@ -215,7 +200,6 @@ impl std::fmt::Debug for Received {
 }
 
 impl Received {
-    /// A staged set, and who waits.
     pub fn new(head: Head, notify: Notify) -> Self {
         Self {
             head,
@@ -224,12 +208,11 @@ impl Received {
         }
     }
 
-    /// It is not installed.
     pub fn refuse(self, reason: String) {
         self.tell(End::Refused(reason));
     }
 
-    /// It is installed, or needs not be.
+    /// Reports that the snapshot is installed or not needed.
     pub fn done(self) {
         self.tell(End::Done);
     }

@@ -1,14 +1,8 @@
-//! The leader's half: a head, then chunks of pairs, from one view of the data engine.
+//! Produces the header and chunks of an outgoing snapshot.
 //!
-//! *Place*: the server's sending task and the simulation drive it.
-//!
-//! *Invariants*: descriptor, position and pairs are of one moment. The receiver is a member at that moment. What an
-//! earlier leader is known to have committed is in them: if that was a merge, its source may have ended at the receiver, who
-//! could not take it in any more.
-//!
-//! *Limits*: a chunk holds about [`CHUNK_BYTES`], and at least one pair.
-//!
-//! *Next stop*: [`super::receive`].
+//! The descriptor, applied index and data come from one engine snapshot, in which the receiver must
+//! be a member. It must also include everything known to be committed by earlier leaders. Otherwise
+//! it could predate a merge whose source the receiver has already destroyed.
 
 use super::FORMAT;
 use crate::layout::{self, LoadError};
@@ -22,31 +16,28 @@ use yadkv_proto::metapb::Peer;
 use yadkv_proto::storagepb::{AppliedRecord, PeerState, RegionRecord};
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotHead};
 
-/// A peer needs a snapshot; [`crate::message::Input::SnapshotSent`] follows.
+/// A snapshot to send. Completes with `Input::SnapshotSent`.
 #[derive(Clone, Debug)]
 pub struct SendTask {
-    /// The region.
     pub region: RegionId,
-    /// Who sends.
     pub from: Peer,
-    /// Who lacks it.
     pub to: Peer,
     /// The term in which the sender leads.
     pub term: Term,
-    /// What it knew to be committed when it took office: older data is not sent.
+    /// The minimum applied index: the commit index when the sender was elected.
     pub least: Index,
 }
 
-/// Bytes of pairs after which a chunk is sent. Smaller: more messages. Larger: memory on both sides.
+/// Target chunk size; a chunk has at least one pair. Smaller chunks mean more messages, and larger
+/// ones more memory on both sides.
 pub const CHUNK_BYTES: usize = 1 << 20;
 
-/// Why nothing more is sent.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
     /// The data engine failed.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// The replica has changed since it was asked: Raft asks again if it still wants to.
+    /// The replica has changed since the request. Raft retries if it still needs a snapshot.
     #[error("{0}")]
     Outdated(&'static str),
 }
@@ -61,7 +52,7 @@ impl From<yadkv_engine::Error> for SendError {
 pub struct Sending<'a> {
     view: &'a dyn Snapshot,
     head: SnapshotHead,
-    /// The head was given.
+    /// Set once the header chunk has been returned.
     begun: bool,
     cutter: Cutter,
 }
@@ -89,15 +80,17 @@ impl<'a> Sending<'a> {
         };
         let own = record.peer.is_some_and(|peer| peer.id == task.from.id);
         if !own || record.state() != PeerState::Normal {
-            return Err(SendError::Outdated("the replica is another one"));
+            return Err(SendError::Outdated(
+                "the replica was replaced or is not in the normal state",
+            ));
         }
         let region = record.region.unwrap_or_default();
         let member = |id: u64| region.peers.iter().find(|peer| peer.id == id).copied();
         let Some(to) = member(task.to.id) else {
-            return Err(SendError::Outdated("the receiver is no member any more"));
+            return Err(SendError::Outdated("the receiver is no longer a member"));
         };
         if applied.term > task.term.0 {
-            return Err(SendError::Outdated("another replica leads"));
+            return Err(SendError::Outdated("leadership has changed"));
         }
         if applied.index < task.least.0 {
             return Err(SendError::Outdated("the leader is behind in apply"));
@@ -124,7 +117,6 @@ impl<'a> Sending<'a> {
         })
     }
 
-    /// What is sent.
     pub fn head(&self) -> &SnapshotHead {
         &self.head
     }

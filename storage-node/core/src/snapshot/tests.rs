@@ -1,4 +1,4 @@
-//! What both halves make of one engine, and what the receiver refuses.
+//! Round-trip and rejection tests for snapshots.
 
 use super::receive::{Head, ReceiveError, Receiving};
 use super::send::{SendError, Sending};
@@ -93,7 +93,7 @@ fn keys(kv: &Memory) -> Vec<(u8, String)> {
 
 #[test]
 fn the_pairs_of_a_region_arrive_and_no_others() {
-    // One chunk a family, then one a pair.
+    // One chunk per column family, then one per pair.
     for (value_bytes, count) in [(10, 4), (super::send::CHUNK_BYTES, 8)] {
         let (kv, task) = source(value_bytes);
         let sent = chunks(&kv, &task);
@@ -102,7 +102,7 @@ fn the_pairs_of_a_region_arrive_and_no_others() {
         let set = receive(&other, sent).expect("arrives");
         assert!(
             keys(&other).is_empty(),
-            "nothing is seen before it is taken in"
+            "nothing is visible before ingestion"
         );
         other.ingest(&set).expect("it is whole");
         let raw: Vec<_> = [0, 1]

@@ -1,67 +1,59 @@
-//! What may be a border inside a region.
+//! The rules for legal split keys.
 //!
-//! Raw V1 keys and memcomparable encodings share one border space. Rows of one encoded key begin with its encoding,
-//! so any bytes may be a border of which no encoding is a proper prefix. Everybody is shown borders as they are, and API V2
-//! clients decode them: in their keyspaces a border is an encoding.
+//! Raw V1 keys and memcomparable keys share one ordered space. All rows of an encoded key start
+//! with its encoding and must stay in one region, so no encoding may be a proper prefix of a
+//! boundary. Inside an API V2 keyspace a boundary must itself be an encoding, because clients
+//! decode it (see `proto/README.md`).
 //!
 //! ```text
-//! user0000000000000042   no encoding in front      may be a border as it is
-//! [encoding]suffix       a row of an encoded key   the border goes down to [encoding]
+//! user0000000000000042   no encoded prefix         legal as it is
+//! [encoding]suffix       a row of an encoded key   rounded down to [encoding]
 //! ```
 //!
-//! *Place*: [`super::measure`] moves its keys down with [`legal_inside`]; cuts asked for by hand pass [`check`].
-//!
-//! *Invariants*: encodings are prefix-free, and two prefixes of the same bytes are prefixes of each other: at most
-//! one encoding is a proper prefix of a key, so [`at_or_before`] has one answer. It is a legal border, keeps order
-//! (`a <= b` gives `at_or_before(a) <= at_or_before(b)`), and what lies between it and the key begins with it.
-//!
-//! *Limits*: [`CUTS_MAX`] cuts at once, [`BORDER_BYTES_MAX`] bytes a border.
-//!
-//! *Source*: `proto/README.md`, Which keys travel where.
-//!
-//! *Next stop*: [`super::measure`].
+//! Encodings are prefix-free, so a key has at most one as a prefix and [`at_or_before`] is
+//! unambiguous. The rounding is monotonic, and every key between the result and the input starts
+//! with the result.
 
 use bytes::Bytes;
 use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 
-/// Most cuts of one region at once. More that are asked for by hand are refused, more by size wait for the next check.
+/// Maximum keys per split. A larger request is rejected; a split by size leaves the excess to the
+/// next check.
 pub use yadkv_proto::api::CUTS_MAX;
 
-/// Most bytes of a border: an encoded key of 8 KiB and room to spare. The placement driver takes no longer ones.
+/// Maximum length of a split key, which is also PD's limit. It amply fits an encoded 8 KiB key.
 pub const BORDER_BYTES_MAX: usize = 32 << 10;
 
 /// Most bytes of a key that an error shows.
 const SHOWN_BYTES_MAX: usize = 64;
 
-/// Why a region cannot be cut as asked. Nothing was done; ask with other keys.
+/// The reason for rejecting a set of split keys.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
     /// No keys, or too many; the field counts them.
     #[error("{0} split keys: give 1 to {CUTS_MAX}")]
     Count(usize),
     /// This key is not above the one before it.
-    #[error("split key \"{}\" is not above the one before it: give them in rising order, each once", shown(.0))]
+    #[error("split key \"{}\" is not above the one before it: give them in ascending order, each once", shown(.0))]
     NotRising(Bytes),
-    /// This key has more bytes than any region may begin with.
-    #[error("split key \"{}\" is too long: a border has at most {BORDER_BYTES_MAX} bytes", shown(.0))]
+    #[error("split key \"{}\" is too long: the limit is {BORDER_BYTES_MAX} bytes", shown(.0))]
     TooLong(Bytes),
     /// This key is the region's start or end.
-    #[error("split key \"{}\" is the region's border already: leave it out", shown(.0))]
+    #[error("split key \"{}\" is already a region boundary: omit it", shown(.0))]
     AtBorder(Bytes),
     /// This key belongs to another region.
     #[error("split key \"{}\" is outside of the region: look up its region again", shown(.0))]
     Outside(Bytes),
-    /// A cut here would part rows of one encoded key.
-    #[error("split key \"{}\" parts rows of one encoded key: cut at its first {encoding_len} bytes", shown(.key))]
+    /// The key would separate the rows of one encoded key.
+    #[error("split key \"{}\" separates rows of one encoded key: split at its first {encoding_len} bytes", shown(.key))]
     Illegal {
-        /// The key.
         key: Bytes,
-        /// Bytes of the encoding that it begins with.
+        /// The length of its encoded prefix.
         encoding_len: usize,
     },
     /// This key lies in a keyspace of API V2, whose clients could not decode it.
-    #[error("split key \"{}\" lies in an API V2 keyspace and is no encoded key: cut at a key of that keyspace", shown(.0))]
+    #[error("split key \"{}\" lies in an API V2 keyspace and is not an encoded key: split at a key of that keyspace", shown(.0))]
     InKeyspace(Bytes),
 }
 
@@ -74,24 +66,24 @@ fn shown(key: &[u8]) -> String {
     }
 }
 
-/// The greatest border not above `key` that parts no rows: `key` if it is legal, else the encoding it begins with.
+/// Rounds `key` down to its encoded prefix, if it has one.
 pub fn at_or_before(key: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&key[..legal_len(key)])
 }
 
-/// Bytes of `key` up to the end of the encoding it begins with; all of them if there is none.
+/// Returns the length of the key's encoded prefix, or of the whole key if there is none.
 fn legal_len(key: &[u8]) -> usize {
     codec::encoding_in_front(key).unwrap_or(key.len())
 }
 
-/// [`at_or_before`], if it may be a border and is strictly inside of `range`: above its start and below its end.
+/// Returns [`at_or_before`] if that is a legal boundary strictly inside `range`.
 pub fn legal_inside(range: &KeyRange, key: &[u8]) -> Option<Bytes> {
     let border = &key[..legal_len(key)];
     let is_inside = border > &range.start[..] && range.contains(border);
     (is_inside && codec::is_legal_border(border)).then(|| Bytes::copy_from_slice(border))
 }
 
-/// Whether a region that covers `range` can be cut at `keys`; the error names the first key that is wrong.
+/// Validates split keys for `range`. The error names the first invalid key.
 pub fn check(range: &KeyRange, keys: &[Bytes]) -> Result<(), Unfit> {
     if keys.is_empty() || keys.len() > CUTS_MAX {
         return Err(Unfit::Count(keys.len()));

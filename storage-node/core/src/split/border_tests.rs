@@ -1,4 +1,4 @@
-//! Borders against the definition: no encoding is a proper prefix.
+//! Tests split keys against their definition: no encoding is a proper prefix.
 
 use super::*;
 use proptest::prelude::*;
@@ -9,7 +9,7 @@ fn keys(keys: &[&'static str]) -> Vec<Bytes> {
         .collect()
 }
 
-/// Bytes that matter: padding, the marks and their neighbours, and one that is nothing of it.
+/// Interesting bytes: padding, the group markers and their neighbours, and an ordinary byte.
 fn byte() -> impl Strategy<Value = u8> {
     prop::sample::select(vec![0, 0, 0, 1, b'a', 0xF6, 0xF7, 0xF8, 0xFE, 0xFF, 0xFF])
 }
@@ -18,7 +18,7 @@ fn bytes(length: std::ops::Range<usize>) -> impl Strategy<Value = Vec<u8>> {
     proptest::collection::vec(byte(), length)
 }
 
-/// Any bytes, or an encoding, cut or not, that goes on or not.
+/// Arbitrary bytes, or a whole or truncated encoding with an optional suffix.
 fn key() -> impl Strategy<Value = Bytes> {
     let row = (bytes(0..20), any::<prop::sample::Index>(), bytes(0..20));
     prop_oneof![
@@ -71,7 +71,7 @@ fn only_what_is_strictly_inside_is_given() {
     assert_eq!(legal_inside(&KeyRange::default(), b""), None);
 }
 
-/// Clients of API V2 decode the borders inside their keyspace.
+/// API V2 clients decode the boundaries inside their keyspace.
 #[test]
 fn keyspaces_are_cut_at_encodings_only() {
     let everything = KeyRange::default();
@@ -119,7 +119,7 @@ fn refusals_say_which_key_and_what_to_do() {
     let refused = check(&KeyRange::default(), &[row_of(b"dog", b"x")]).expect_err("a row");
     assert_eq!(
         refused.to_string(),
-        r#"split key "dog\x00\x00\x00\x00\x00\xfax" parts rows of one encoded key: cut at its first 9 bytes"#
+        r#"split key "dog\x00\x00\x00\x00\x00\xfax" separates rows of one encoded key: split at its first 9 bytes"#
     );
     let long = Unfit::Outside(vec![b'k'; 9000].into()).to_string();
     assert!(long.contains("kk… (9000 bytes)\""), "{long}");
@@ -145,7 +145,7 @@ proptest! {
         prop_assert!(at_or_before(&low) <= at_or_before(&high));
     }
 
-    /// Rows of one encoded key are on one side of every border.
+    /// All rows of an encoded key are on the same side of any boundary.
     #[test]
     fn rows_are_never_parted(cut in key(), owner in bytes(0..20), one in bytes(0..12), two in bytes(0..12)) {
         let border = at_or_before(&cut);

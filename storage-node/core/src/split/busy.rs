@@ -1,29 +1,23 @@
-//! Where a region is cut because it has too much to do: its parts should have equally much.
+//! Chooses split keys that divide a hot region's load evenly.
 //!
-//! *Place*: [`crate::peer`] collects [`Span`]s of requests while the placement driver wants the region cut.
-//!
-//! *How*: of the keys at which requests begin those are borders that leave parts of about equal work and that few requests
-//! cross: a scan over a border costs two.
-//!
-//! *Invariants*: borders are legal, inside of the region and in rising order; each part has requests.
-//!
-//! *Limits*: no border if nearly all requests are for one key, or cross every other one: no cut would help.
-//!
-//! *Next stop*: [`super::border`].
+//! The candidates are the start keys of sampled requests. Keys that few requests cross are
+//! preferred, because a scan across a boundary becomes two. There is no result if nearly all
+//! requests hit one key or cross every candidate.
 
 use super::border::legal_inside;
 use crate::load::Span;
 use bytes::Bytes;
 use yadkv_proto::key::KeyRange;
 
-/// Parts at most. Fewer: one of them is too much for a store again; more: regions that cost when they are idle.
+/// Maximum regions from one split. With fewer, one may still overload a store; more add idle
+/// overhead.
 pub const PARTS_MAX: usize = 8;
-/// Spans that are too few to tell where the work is.
+/// The minimum sample size.
 const SPANS_MIN: usize = 32;
-/// One in so many requests may cross a border.
+/// At most one in this many requests may cross a split key.
 const CROSSING: usize = 4;
 
-/// Borders for as many as `parts` parts.
+/// Returns legal, ascending split keys for up to `parts` regions, each of which has requests.
 pub fn borders(range: &KeyRange, spans: &[Span], parts: usize) -> Vec<Bytes> {
     if spans.len() < SPANS_MIN {
         return Vec::new();
@@ -46,7 +40,7 @@ pub fn borders(range: &KeyRange, spans: &[Span], parts: usize) -> Vec<Bytes> {
         .filter(|(_, across, _)| across * CROSSING <= spans.len())
         .collect();
     let (mut borders, mut last) = (Vec::new(), 0);
-    // What a part has at least: half of its share.
+    // Each region gets at least half of an even share.
     let least = spans.len().div_ceil(2 * parts.max(1));
     for part in 1..parts {
         let wanted = part * spans.len() / parts;
@@ -112,7 +106,7 @@ mod tests {
 
     #[test]
     fn borders_are_where_few_scans_cross() {
-        // Each reads one of four tables.
+        // Each scan reads one of four disjoint ranges.
         let span = |at: u32| Span {
             first: key(at % 4 * 1000 + at % 7),
             last: key(at % 4 * 1000 + 900),

@@ -1,17 +1,11 @@
-//! How somebody finds out how large a region is: about, reading next to nothing, or exactly.
+//! Size checks, which run on a background thread.
 //!
-//! *Place*: [`crate::peer`] says what it wants to know; the servers' thread that measures regions and the simulation call
-//! [`Look::carry_out`], off the threads that serve requests.
+//! An exact check scans the region. An approximate one uses the engine's SST statistics
+//! ([`Engine::extent`]), which omit memtables and include recently deleted data. It therefore reads
+//! up to [`PROBE`] of each column family to detect an emptied range. A region with more data left
+//! may appear as large as before the deletions.
 //!
-//! *Life of a look of the first kind*: the engine says about what lies in the range, family by family → where that is more than
-//! [`FEW`], so many pairs are read to see that they are there. A region that was cut
-//! off another one, whose size was known better, is given its share of that instead: as much of it as it has of what the
-//! engine finds in the whole range.
-//!
-//! *Limits and failure*: what the engine says of itself ([`Engine::extent`]) leaves out what is not in tables yet, and counts
-//! what was deleted lately: a region of which more than [`FEW`] is left may seem as large as it was. Its errors are passed on.
-//!
-//! *Next stop*: [`super::measure`].
+//! After a split, the statistics only apportion the parent's better estimate.
 
 use super::measure::{Amount, Contents, Limits, measure};
 use crate::layout::DATA;
@@ -20,43 +14,37 @@ use std::sync::Arc;
 use yadkv_engine::{Direction, Engine, Extent, Family};
 use yadkv_proto::key::KeyRange;
 
-/// What is read of a family to see that the region was not emptied. All replicas of a store do so when it starts.
+/// The most that an approximate check reads per column family. Every replica runs one at startup.
 const FEW: Limits = Limits {
     bytes: 32 << 10,
     keys: 256,
 };
 
-/// What is to be found out of a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Look {
-    /// About how large it is; if it was cut off another one, as a part of that.
+    /// Estimate the size, as a share of the parent's if one is given.
     About(Option<Whole>),
-    /// How large it is and where it is cut if that is too much.
+    /// Scan the region, and choose split keys if it exceeds the limits.
     Exactly(Limits),
 }
 
-/// What was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// About how large it is.
     About(Amount),
-    /// All there is to know.
     Exactly(Contents),
 }
 
-/// A region that was cut.
+/// A region as it was before a split.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Whole {
-    /// What it covered.
     pub range: KeyRange,
-    /// How large it was.
     pub size: Amount,
-    /// What became of it, all regions counted.
+    /// The number of resulting regions.
     pub parts: u64,
 }
 
 impl Look {
-    /// Looks at what an engine has in `range`.
+    /// Runs the check on `range`.
     pub fn carry_out(
         &self,
         engine: &Arc<dyn Engine>,
@@ -76,7 +64,7 @@ impl Look {
 }
 
 impl Whole {
-    /// The size of a part of which nothing else is known.
+    /// Returns the parent's size divided evenly among the resulting regions.
     pub fn even_share(&self) -> Amount {
         let parts = self.parts.max(1);
         Amount {
@@ -85,11 +73,11 @@ impl Whole {
         }
     }
 
-    /// The size of the part in which `part` of `all` was found.
+    /// Returns the parent's size scaled by `part / all`.
     fn share(&self, part: Amount, all: Amount) -> Amount {
         let share = |size: u64, part: u64, all: u64, even: u64| match all {
             0 => even,
-            // No part is larger than the whole, so this fits.
+            // The ratio is at most 1, so the result fits.
             _ => (u128::from(size) * u128::from(part.min(all)) / u128::from(all)) as u64,
         };
         let even = self.even_share();
@@ -117,8 +105,8 @@ fn in_tables(
     Ok(Amount { bytes, keys })
 }
 
-/// The same without what is gone from a range that was emptied: a replica that starts knows of no deletions, and its region
-/// would never be read again, nor merged.
+/// Estimates the size, correcting for an emptied range. A restarted replica has no deletion counts,
+/// so it would otherwise never be scanned or merged.
 fn about(engine: &Arc<dyn Engine>, range: &KeyRange) -> yadkv_engine::Result<Amount> {
     let mut amount = Amount::default();
     for family in DATA {
@@ -146,7 +134,7 @@ fn count_if_few(
         }
     };
     let (start, end) = (&range.start, &range.end);
-    // What a held view reads stays out of the cache.
+    // Reads through a held snapshot bypass the cache.
     let view = engine.clone().hold();
     view.scan(family, start, end, Direction::Forward, &mut visit)?;
     Ok((!FEW.are_reached(found)).then_some(found))
@@ -174,9 +162,9 @@ mod tests {
         assert_eq!(whole.share(amount(10, 5), found), amount(400, 20));
         assert_eq!(whole.share(found, found), whole.size);
         assert_eq!(whole.share(amount(0, 0), found), amount(0, 0));
-        // More than the whole is not there, whatever is written between the two looks.
+        // Writes between the two estimates cannot make a child larger than its parent.
         assert_eq!(whole.share(amount(999, 99), found), whole.size);
-        // Where the engine finds nothing at all, every part is like the others.
+        // Without statistics, all children get the same share.
         assert_eq!(whole.share(amount(0, 0), amount(0, 0)), amount(1000, 10));
     }
 
@@ -203,7 +191,7 @@ mod tests {
             keys: 1000,
         };
         let Found::Exactly(exactly) = look(Look::Exactly(limits), range.clone()) else {
-            panic!("it was not asked for less");
+            panic!("expected an exact result");
         };
         assert_eq!(exactly.size, amount(20, 2));
         let whole = Whole {

@@ -1,35 +1,36 @@
-//! How large a region is, and where it is cut when it has grown too large.
+//! Scans a region for its exact size, and chooses split keys if it is too large.
 //!
-//! *Place*: whoever watches the sizes of regions calls [`measure`] with a snapshot, off the threads that serve requests.
-//!
-//! *Life of a check*: each family is walked once and leaves samples → the samples of all families in key order → a
-//! border at the first sample after every full part, moved down to a legal one.
+//! Each column family is scanned once into samples, which are runs of consecutive keys. The samples
+//! are sorted by first key. A split key is the first key after each full part, rounded down to a
+//! legal boundary strictly inside the region.
 //!
 //! ```text
-//! raw    |----|----|----|----|----|     a sample: a stretch of keys, known by its first key
+//! raw    |----|----|----|----|----|
 //! raw2      |------|------|------|
-//! cut            ^         ^            at first keys: exact for the family that the key is from
+//! split          ^         ^            exact for the column family that the key comes from
 //! ```
 //!
-//! *Invariants*: borders rise, are legal and lie strictly inside the range.
+//! # Accuracy
 //!
-//! *Size of a part*: a *step* is a limit / `STEPS`, at least 1. A stretch of more than one key has less than 2 steps
-//! of bytes and at most 1 step of keys; a pair of a step or more is a stretch of its own, counted where it lies. With
-//! data in F families, a part that another one follows
-//! - reaches its limit, of bytes less 2 × (F - 1) steps or of keys less F - 1 steps;
-//! - exceeds none by more than 2 × F steps of bytes (or 2 × (F - 1) and its largest pair) or F steps of keys.
+//! A step is a limit divided by `STEPS`, and at least 1. A sample of several keys has under 2 steps
+//! of bytes and at most 1 step of keys; a pair of a step or more is a sample of its own. With data
+//! in F column families, every part but the last:
 //!
-//! The last part is at least half as large and less than one and a half times, with the same error. Two exceptions:
-//! rows of one encoded key stay together, so the part with them may be larger and the part before them smaller, even
-//! empty; and where more than [`CUTS_MAX`] cuts are wanted, the last part keeps the rest for the next check.
+//! - reaches the byte limit minus 2 × (F - 1) steps, or the key limit minus F - 1 steps;
+//! - exceeds the byte limit by at most 2 × F steps (or 2 × (F - 1) steps plus its largest pair),
+//!   and the key limit by at most F steps.
 //!
-//! *Limits and failure*: `SAMPLES_MAX` samples with `SAMPLE_KEY_BYTES_MAX` bytes of keys in memory. Beyond, each
-//! two neighbours become one and a step is twice as long: the bounds above then hold with that step, those of bytes as
-//! far as no pair of a step or more was joined. A region of 250 times each limit, these far above `STEPS`, with keys
-//! of 256 bytes stays below.
-//! Engine errors are passed on.
+//! The last part has from 0.5 to under 1.5 times the limit, with the same error. There are two
+//! exceptions. The rows of one encoded key stay together, which can enlarge their part and shrink
+//! or empty the previous one. And beyond [`CUTS_MAX`] split keys, the last part keeps the remainder
+//! until the next check.
 //!
-//! *Next stop*: `engine`.
+//! # Memory
+//!
+//! At `SAMPLES_MAX` or `SAMPLE_KEY_BYTES_MAX`, adjacent samples are merged and the step doubles.
+//! The bounds then hold for the new step, the byte bounds only if no pair of a step or more was
+//! merged. With 256-byte keys and limits far above `STEPS`, a region of 250 times the limits needs
+//! no merging.
 
 use super::border::{self, CUTS_MAX};
 use crate::layout::{DEFAULT, LOCK, RAW, RAW2, WRITE};
@@ -40,14 +41,14 @@ use yadkv_proto::key::KeyRange;
 
 /// The families that a region's data lies in.
 const DATA: [Family; 5] = [RAW, RAW2, DEFAULT, LOCK, WRITE];
-/// Steps of a limit.
+/// Samples per limit.
 const STEPS: u64 = 64;
-/// Most samples of all families together; when there are more, neighbours are joined.
+/// Maximum samples across all column families.
 const SAMPLES_MAX: usize = 1 << 16;
-/// Most bytes of all samples' keys, likewise.
+/// Maximum total size of the samples' keys.
 const SAMPLE_KEY_BYTES_MAX: usize = 16 << 20;
 
-/// How much makes a part. A limit of 0 cuts like 1.
+/// The target size of a region. A limit of 0 acts like 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Bytes of keys and values, as they are stored.
@@ -57,13 +58,13 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Whether a region of this size is cut: it has more than 1.5 times either limit.
+    /// Returns whether `size` exceeds 1.5 times either limit, which triggers a split.
     pub fn is_over(&self, size: Amount) -> bool {
         let exceeds = |amount: u64, limit: u64| amount > limit.saturating_add(limit / 2);
         exceeds(size.bytes, self.bytes) || exceeds(size.keys, self.keys)
     }
 
-    /// Whether one of them is.
+    /// Returns whether `amount` reaches either limit.
     pub fn are_reached(&self, amount: Amount) -> bool {
         amount.bytes >= self.bytes.max(1) || amount.keys >= self.keys.max(1)
     }
@@ -82,7 +83,7 @@ impl Limits {
         }
     }
 
-    /// One of so many equal steps to the limits.
+    /// Divides the limits by `steps`.
     pub fn step(self, steps: u64) -> Self {
         Self {
             bytes: (self.bytes / steps).max(1),
@@ -91,21 +92,19 @@ impl Limits {
     }
 }
 
-/// What a check found.
+/// The result of an exact size check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
-    /// What is in the range, exactly.
     pub size: Amount,
-    /// Where to cut, rising, at most [`CUTS_MAX`]. Empty if the region is not over its limits, if it is uncuttable, or
-    /// if every border would leave too little behind it (it is hardly over, or a huge value lies near its end): check
-    /// again when it has grown.
+    /// Up to [`CUTS_MAX`] ascending split keys. Empty if the region is within its limits or
+    /// unsplittable, or if the last part would be too small, as with a huge value near the end.
     pub borders: Vec<Bytes>,
-    /// It is over its limits, but no key gives a legal border strictly inside: all begin with the encoding that the
-    /// region starts with, or there is one key only, its start.
+    /// True if the region is over its limits but has no legal split key: all rows belong to its
+    /// start key.
     pub uncuttable: bool,
 }
 
-/// Measures what `snapshot` holds in `range` and chooses where to cut it. Reads every pair; errors are the engine's.
+/// Scans every pair in `range` and chooses split keys.
 pub fn measure(
     snapshot: &dyn Snapshot,
     range: &KeyRange,
@@ -131,7 +130,8 @@ pub fn measure(
     Ok(checked)
 }
 
-/// Whether some key gives a legal border strictly inside. Legal borders keep order: the last keys tell.
+/// Returns whether any key yields a legal split key. Rounding is monotonic, so the last key of each
+/// column family decides.
 fn has_border(snapshot: &dyn Snapshot, range: &KeyRange) -> yadkv_engine::Result<bool> {
     let mut found = false;
     for family in DATA {
@@ -148,9 +148,7 @@ fn has_border(snapshot: &dyn Snapshot, range: &KeyRange) -> yadkv_engine::Result
 /// Bytes of keys and values, and number of pairs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
-    /// Bytes of keys and values.
     pub bytes: u64,
-    /// Pairs.
     pub keys: u64,
 }
 
@@ -164,7 +162,7 @@ impl AddAssign for Amount {
 impl Sub for Amount {
     type Output = Self;
 
-    /// What is left; not below nothing.
+    /// Saturates at zero.
     fn sub(self, other: Self) -> Self {
         Self {
             bytes: self.bytes.saturating_sub(other.bytes),
@@ -173,7 +171,7 @@ impl Sub for Amount {
     }
 }
 
-/// A stretch of neighbouring keys of one family.
+/// A run of consecutive keys in one column family.
 struct Sample {
     family: Family,
     first: Bytes,
@@ -183,9 +181,9 @@ struct Sample {
 /// Turns pairs, family by family and in key order, into a bounded number of samples.
 struct Sampler {
     samples: Vec<Sample>,
-    /// Of the samples' first keys, bytes.
+    /// The total size of the samples' first keys.
     key_bytes: usize,
-    /// What fills a stretch.
+    /// The size of a full sample.
     step: Limits,
     total: Amount,
 }
@@ -251,32 +249,33 @@ fn choose(sampler: Sampler, range: &KeyRange, limits: &Limits) -> Vec<Bytes> {
     } = sampler;
     samples.sort_by(|left, right| left.first.cmp(&right.first));
     let mut borders: Vec<Bytes> = Vec::new();
-    // The range above the last border, what lies below that border, and what lies below the sample.
+    // The range above the last split key, the size below that key, and the size below the current
+    // sample.
     let mut open = range.clone();
     let (mut below_open, mut below) = (Amount::default(), Amount::default());
     for (number, sample) in samples.iter().enumerate() {
         if limits.are_reached(below - below_open)
-            && let Some(border) = border::legal_inside(&open, &sample.first)
+            && let Some(boundary) = border::legal_inside(&open, &sample.first)
         {
-            let below_border = below - moved_up(&samples[..number], &border);
+            let below_border = below - moved_up(&samples[..number], &boundary);
             let is_rest_small = !limits.halved().are_reached(total - below_border);
             if is_rest_small || borders.len() == CUTS_MAX {
                 break;
             }
-            open.start = border.clone();
+            open.start = boundary.clone();
             below_open = below_border;
-            borders.push(border);
+            borders.push(boundary);
         }
         below += sample.amount;
     }
     borders
 }
 
-/// What of these samples, sorted, falls behind a border that was moved down below their last keys.
-fn moved_up(samples: &[Sample], border: &Bytes) -> Amount {
+/// Returns the size of the sorted samples that lie above a split key after it was rounded down.
+fn moved_up(samples: &[Sample], boundary: &Bytes) -> Amount {
     let mut amount = Amount::default();
     let behind = samples.iter().rev();
-    for sample in behind.take_while(|sample| sample.first >= *border) {
+    for sample in behind.take_while(|sample| sample.first >= *boundary) {
         amount += sample.amount;
     }
     amount

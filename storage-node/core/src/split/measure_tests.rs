@@ -1,4 +1,4 @@
-//! Checks over the memory engine.
+//! Tests of exact size checks on the in-memory engine.
 
 use super::*;
 use proptest::prelude::*;
@@ -8,7 +8,7 @@ use yadkv_proto::codec;
 
 const NO_LIMIT: u64 = 1 << 40;
 
-/// Pairs with values of so many bytes.
+/// Builds an engine from keys and value lengths.
 fn engine(pairs: impl IntoIterator<Item = (Family, Bytes, usize)>) -> Memory {
     let engine = Memory::new(crate::layout::FAMILIES.len());
     let mut batch = WriteBatch::new();
@@ -30,7 +30,7 @@ fn amount(bytes: u64, keys: u64) -> Amount {
     Amount { bytes, keys }
 }
 
-/// What lies in each part.
+/// Returns the size of each part.
 fn parts(engine: &Memory, range: &KeyRange, borders: &[Bytes]) -> Vec<Amount> {
     let mut parts = Vec::new();
     let mut start = range.start.clone();
@@ -78,7 +78,7 @@ fn only_above_one_and_a_half_limits_is_cut() {
         ..Contents::default()
     };
     assert_eq!(found, not_over);
-    // 67 stretches of 15 fill a part; 496 keys behind it are too few, 500 are not.
+    // 67 samples of 15 keys fill a part. A remainder of 496 keys is too small; 500 are enough.
     let found = checked(&users(1501), &everything, NO_LIMIT, 1000);
     assert!(found.borders.is_empty() && !found.uncuttable, "{found:?}");
     let found = checked(&users(1505), &everything, NO_LIMIT, 1000);
@@ -124,7 +124,7 @@ fn package_names_are_cut() {
     let engine = engine(names.iter().map(|name| (RAW, name.clone(), 40)));
     let everything = KeyRange::default();
     let found = checked(&engine, &everything, NO_LIMIT, 100);
-    assert!(found.borders.iter().all(|border| names.contains(border)));
+    assert!(found.borders.iter().all(|key| names.contains(key)));
     let keys = keys_of_parts(&engine, &everything, &found.borders);
     assert_eq!(keys, [100; 7]);
 }
@@ -178,7 +178,7 @@ fn rows_of_one_encoded_key_stay_together() {
     };
     assert_eq!(found, uncuttable);
     let found = checked(&rows, &KeyRange::default(), NO_LIMIT, 500);
-    assert_eq!(found.borders, [encoding], "the only border there is");
+    assert_eq!(found.borders, [encoding], "the only legal split key");
     assert!(!found.uncuttable);
 }
 
@@ -203,7 +203,7 @@ fn huge_values_are_parts_of_their_own() {
     let found = checked(&huge, &everything, 20_000, NO_LIMIT);
     assert_eq!(found.borders, [1, 2].map(user));
 
-    // One huge value: nothing to part it from, and too little behind it.
+    // Nothing precedes the huge value, and too little follows it.
     let one = engine([(RAW, user(5), 1_000_000), (RAW, user(6), 10)]);
     let found = checked(&one, &everything, 20_000, NO_LIMIT);
     assert!(found.borders.is_empty() && !found.uncuttable, "{found:?}");
@@ -252,7 +252,7 @@ fn samples_are_bounded() {
         bytes: 64,
         keys: 64,
     });
-    // An odd number of keys each: joined without care, neighbours of two families would meet.
+    // With odd counts, a careless merge would join samples of different column families.
     let counts = [40_001, 1, 90_003];
     for (family, count) in counts.into_iter().enumerate() {
         for number in 0..count {

@@ -1,16 +1,8 @@
-//! New replicas of a region that was cut.
+//! Starts the peers that a split created.
 //!
-//! *Life of a part*: its descriptor and applied state are on the disk (apply synced them) → first Raft state,
-//! only if there is none (synced) → node opened → view published → the leader's campaigns → votes that came too
-//! early are looked at.
-//!
-//! *Invariants*: a part that has Raft state lived here before a crash: it starts like any other restarted replica
-//! and keeps its vote.
-//!
-//! *Limits*: [`EARLY_MAX`] vote requests for replicas that do not exist yet are kept, each for [`EARLY_TIME`]; the
-//! candidate asks again later.
-//!
-//! *Next stop*: [`crate::peer`].
+//! Apply has already synced their descriptors and apply states. The worker syncs an initial Raft
+//! state, opens the peer and delivers any vote requests that arrived early. A peer that already has
+//! Raft state existed before a crash; it restarts normally and keeps its vote.
 
 use super::Worker;
 use crate::apply::Adopted;
@@ -23,9 +15,9 @@ use yadkv_proto::id::{PeerId, RegionId};
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::Envelope;
 
-/// Vote requests kept at once.
+/// Maximum buffered vote requests. The oldest is dropped first.
 const EARLY_MAX: usize = 1024;
-/// How long one is kept: a candidate that is elected later asks again.
+/// The lifetime of a buffered request. A candidate retries after that.
 const EARLY_TIME: Duration = Duration::from_secs(1);
 
 /// Vote requests for replicas that do not exist yet, oldest first.
@@ -35,7 +27,7 @@ pub(super) struct Early {
 }
 
 impl Early {
-    /// Keeps a vote request; anything else is given back.
+    /// Buffers a vote request and returns any other message.
     pub(super) fn keep(&mut self, envelope: Envelope, now: Moment) -> Option<Envelope> {
         let vote = envelope.message.as_ref().is_some_and(is_vote_request);
         if !vote {
@@ -60,7 +52,7 @@ impl Early {
 }
 
 impl Worker {
-    /// Starts replicas of this shard that a split made; known ones are left alone.
+    /// Starts the new peers of this shard, skipping existing ones.
     pub(super) fn adopt(&mut self, adopted: Vec<Adopted>, now: Now) -> Result<(), StoreError> {
         let mut batch = WriteBatch::new();
         let mut starting = Vec::new();
@@ -71,7 +63,7 @@ impl Worker {
         } in adopted
         {
             let id = RegionId(region.id);
-            // Whatever a snapshot or a removal made of it is opened, or not, when that is over.
+            // A region with a lifecycle task is opened, if at all, when that task finishes.
             let busy = self.peers.contains_key(&id) || self.moving.contains(&id);
             let Some(record) = self.living(id)?.filter(|_| !busy) else {
                 continue;
@@ -97,10 +89,10 @@ impl Worker {
                 Start::Restart
             };
             let applied = load_applied(&*self.shared.kv, id)?
-                .ok_or_else(|| damaged(id, "the part has no applied state"))?;
+                .ok_or_else(|| damaged(id, "the new region has no apply state"))?;
             self.start(&record, applied, start, now)?;
             if let Some(peer) = self.peers.get_mut(&id) {
-                // One with an earlier life has applied things since.
+                // A restarted peer has applied entries since the split.
                 if first {
                     peer.begins_with(size);
                 }
@@ -114,7 +106,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Looks at votes that came before their replica.
+    /// Delivers the vote requests that arrived before the peer existed.
     pub(super) fn take_early(&mut self, region: RegionId, now: Now) -> Result<(), StoreError> {
         for envelope in self.early.take(region, now.moment) {
             self.receive(envelope, now)?;

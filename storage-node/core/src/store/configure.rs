@@ -1,18 +1,7 @@
-//! Other settings while the store runs.
+//! Applies online configuration changes, which the server has validated.
 //!
-//! *Place*: the server checks a change of settings as a whole; every worker gets all of them as an input, like anything else
-//! that happens to it.
-//!
-//! *Life of a change*: what may change is taken ([`Config::take_changeable`]) → most of it is read when it is needed, from
-//! then on → what replicas have worked out from it is worked out anew: when the next comparison is due, whether a region
-//! is too large.
-//!
-//! *Invariants*: nothing that replicas have to agree on changes.
-//!
-//! *Limits*: with other limits of size every region led here may be looked at once, one after the other in the
-//! background; that reads its data.
-//!
-//! *Next stop*: [`crate::peer`].
+//! Most settings are read on use; only the consistency check and size check schedules need a reset.
+//! New size limits may cause one background scan of every region that this store leads.
 
 use super::Worker;
 use crate::config::Config;
@@ -20,7 +9,6 @@ use crate::peer::Peer;
 use yadkv_proto::time::Now;
 
 impl Worker {
-    /// Goes on with other settings.
     pub(super) fn configure(&mut self, wanted: &Config, now: Now) {
         let config = &mut self.shared.config;
         let (limits, interval) = (config.limits(), config.check_interval);

@@ -1,6 +1,4 @@
-//! Replicas of a worker as people see them.
-//!
-//! *Next stop*: [`crate::inspect`].
+//! Answers status requests for a worker's replicas.
 
 use super::Worker;
 use crate::inspect::{INSPECTED_MAX, Inspected, Inspection};

@@ -1,26 +1,24 @@
-//! Replicas that wait to become part of a neighbour, and those that missed that they have.
+//! Drives prepared merge sources, and cleans up sources that have missed their merge.
 //!
-//! *Place*: part of [`Worker`], after every tick and every change that was applied.
+//! After every tick and descriptor change, a prepared source checks the local target:
 //!
-//! *What a replica that waits sees of the target here*:
-//!
-//! | the target's replica on this store | what follows |
+//! | local target | action |
 //! |---|---|
-//! | has the epoch that was named | it is called: if it leads, it proposes the merge |
-//! | has a later one, or is part of another region, and has merged the source | the source's replica is over |
-//! | the same, and has not | the merge has failed: rollback |
-//! | has an earlier one, or there is none | nothing yet; in the end the placement driver knows ([`crate::peer`], lonely) |
+//! | has the expected epoch | ask it to propose `CommitMerge` |
+//! | is newer or merged away, and has absorbed the source | destroy the source |
+//! | is newer or merged away, and has not | roll back |
+//! | is older or missing | wait; the stale peer check eventually asks PD |
 //!
-//! *Life of a replica whose region is part of another one, where a snapshot comes of that*: it lets go, once nobody beside it
-//! needs it whom the snapshot does not replace as well → nobody answers for it, its data stays → the snapshot takes its
-//! place. If another one comes first, or none since the target's log is sent after all, the replicas beside it are looked at
-//! again, and the target may take it in as if it still answered. If nothing ever comes, it ends by the placement driver's word.
+//! All replicas of the target apply the same log, so one that moved on without the source proves
+//! that all will.
 //!
-//! *Invariants*: what a replica has applied of the target's log is what every other will apply, so one that went on
-//! without the source proves that all do. The data of a source ends here only in the batch that takes it in, or when no
-//! replica here, none that is about to be here included, has yet to do that.
+//! A snapshot of a merged region may arrive while a source is still on this store. The source is
+//! first *released*: its peer stops, but its data and log stay until the snapshot replaces them. If
+//! a different snapshot arrives, the neighbours are checked again. If the target catches up by log
+//! instead, it can still absorb the source. If neither happens, a PD lookup leads to its removal.
 //!
-//! *Next stop*: [`crate::apply`], its merge.
+//! A source's data is given up only in the batch that absorbs it, or when no local replica,
+//! including one about to open, may still have to absorb it.
 
 use super::Worker;
 use crate::apply::{Change, Progress};
@@ -39,18 +37,18 @@ use yadkv_proto::metapb::{Region, RegionEpoch};
 use yadkv_proto::storagepb::PeerState;
 use yadkv_proto::time::{Moment, Now};
 
-/// How the target stands to the one that was named.
+/// The state of the local target relative to the epoch in `PrepareMerge`.
 enum Target {
     AsNamed,
-    /// It has taken the source in.
+    /// It has absorbed the source.
     Merged,
-    /// It went on without.
+    /// It has moved on without the source.
     Changed,
     Unknown,
 }
 
 impl Worker {
-    /// A replica may wait: does what is to be done about it.
+    /// Advances a region's prepared merge, if it has one.
     pub(super) fn watch_merge(&mut self, region: RegionId, now: Now) {
         let Some(peer) = self.peers.get(&region) else {
             return;
@@ -110,10 +108,11 @@ impl Worker {
         }
     }
 
-    /// A snapshot is coming of a region that has taken this one in, or was cut off one that has: nobody answers for the
-    /// replica here any more, and its data stays until then. But a replica beside it, other than those that the snapshot
-    /// replaces, may have yet to take it in: unless that is clear already, the placement driver is asked. One that it does not
-    /// know any more holds nothing up: two would wait for each other. If that takes this one in after all, it still can.
+    /// Releases a source for an incoming snapshot that covers it.
+    ///
+    /// If a neighbour that the snapshot does not replace may still have to absorb the source, this
+    /// queries PD instead. A neighbour that PD reports gone does not block the release, or two such
+    /// replicas would wait for each other. It can still absorb a released source.
     pub(super) fn give_way(
         &mut self,
         region: RegionId,
@@ -125,7 +124,7 @@ impl Worker {
         };
         let gone = Gone::new(peer);
         if peer.has_unapplied() || self.comes_beside(&gone.region)? {
-            // What is about to be here may need it: the snapshot comes again.
+            // A replica that is about to open may need the source. The snapshot will be retried.
             return Ok(());
         }
         let needed = self.may_need(&gone, &replaced);
@@ -140,7 +139,7 @@ impl Worker {
         tracing::info!(
             region = region.0,
             peer = peer.view().peer().id,
-            "the region is part of another one: its replica lets go"
+            "releasing the replica of a merged region"
         );
         let view = peer.view().clone();
         peer.end();
@@ -152,9 +151,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Those here that are part of a region, if a snapshot of it may take their place as well. If not, what has to happen
-    /// first is begun: they let go. And where one has let go already, for another snapshot that has not come, nobody else
-    /// may have yet to take it in.
+    /// Returns the local sources that a snapshot of `region` replaces, once all are released and no
+    /// other replica may need them. Otherwise starts the releases or PD lookups and returns `None`.
     pub(super) fn make_room(
         &mut self,
         region: RegionId,
@@ -183,7 +181,7 @@ impl Worker {
         Ok(free.then(|| all.iter().map(|view| view.id()).collect()))
     }
 
-    /// Replicas that have let go, and whose place was taken since, are forgotten.
+    /// Unregisters released sources that a snapshot has replaced.
     pub(super) fn forget_replaced(&mut self) -> Result<(), StoreError> {
         for view in self.shared.directory.all() {
             if view.remains().is_some() && self.living(view.id())?.is_none() {
@@ -193,8 +191,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Something was applied of a replica that nobody answers for: what was cut off it lives. One that has let go may have
-    /// been taken in after all, from its log.
+    /// Handles apply results for a replica without a peer. Its split children must still start, and
+    /// a released source may have been absorbed from its log.
     pub(super) fn applied_unanswered(&mut self, progress: Progress) {
         for change in progress.changes {
             match change {
@@ -208,9 +206,11 @@ impl Worker {
         }
     }
 
-    /// The placement driver knows no such region. If its keys are in one that came later, it has become part of another
-    /// region. A replica of that one which has yet to follow here needs this one's data: it would lie beside it, in a
-    /// version that the placement driver no longer knows it in. So those beside are asked about.
+    /// Handles a region that PD does not know. If a newer region owns its start key, it has been
+    /// merged away.
+    ///
+    /// A lagging local replica of the target may still need its data. That replica would be
+    /// adjacent and have an outdated version, so the neighbours are looked up first.
     pub(super) fn vanished(
         &mut self,
         region: RegionId,
@@ -255,7 +255,7 @@ impl Worker {
         Ok(())
     }
 
-    /// What has let go is asked about from time to time: the snapshot that was to take its place may never come.
+    /// Periodically looks up released sources, because their snapshot may never arrive.
     pub(super) fn ask_for_remains(&mut self, now: Moment) {
         if now.since(self.remains_asked) < ALONE_MAX {
             return;
@@ -267,13 +267,13 @@ impl Worker {
         self.effects.lookups.extend(lookups);
     }
 
-    /// Replicas beside one whose region is part of another one that may have yet to take it in: not those that have, that
-    /// will never follow, that are replaced together with it, or that were as the placement driver knew them since it knows
-    /// the region no more.
+    /// Returns the neighbours that may still have to absorb a source. It excludes those that
+    /// already have, that are halted, that are replaced with it, or that PD has confirmed as
+    /// current since it reported the source gone.
     fn may_need(&self, gone: &Gone, replaced: &[RegionId]) -> Vec<Arc<RegionView>> {
         let id = RegionId(gone.region.id);
-        // A halted one never does, in no later life of the store either. One that has let go has taken in nothing that the
-        // snapshot was not to replace as well.
+        // A halt persists across restarts. A released neighbour can only absorb regions that its
+        // snapshot was to replace.
         let may_follow = |view: &Arc<RegionView>| {
             let pending = match view.remains() {
                 Some(remains) => remains.replaced.contains(&id),
@@ -288,8 +288,8 @@ impl Worker {
         all
     }
 
-    /// Likewise, but replicas that are over as well do not hold each other up: only whoever may need one of them does, since that one may
-    /// have taken the first one in by then.
+    /// Applies [`Self::may_need`] transitively. Replicas that are gone do not block each other, but
+    /// a live replica that needs one of them may also need the sources of that one.
     fn still_need(&self, gone: Gone) -> Vec<Arc<RegionView>> {
         let mut seen = BTreeSet::from([gone.region.id]);
         let (mut over, mut needed) = (vec![gone], Vec::new());
@@ -311,7 +311,8 @@ impl Worker {
         needed
     }
 
-    /// Whether there will be a replica beside a region that is on the disk and not open yet: just cut off, or on the move.
+    /// Returns whether an adjacent replica is on disk but not open, after a split or during a
+    /// lifecycle task.
     fn comes_beside(&self, region: &Region) -> Result<bool, StoreError> {
         let all = load_regions(&*self.shared.kv)?;
         Ok(all.iter().any(|record| {
@@ -325,12 +326,12 @@ impl Worker {
     }
 }
 
-/// A replica whose region is part of another one.
+/// A local replica of a region that has been merged away.
 struct Gone {
     region: Region,
-    /// What it waits to become part of, if it knows.
+    /// The merge target, if known.
     target: Option<Region>,
-    /// Since when the placement driver says so; the end of time if it has not.
+    /// The time since which PD has reported the region gone, or `u64::MAX`.
     since: Moment,
 }
 
@@ -343,7 +344,6 @@ impl Gone {
         }
     }
 
-    /// One that has let go.
     fn left(view: &RegionView, remains: &Remains) -> Self {
         Self {
             region: view.region().clone(),
@@ -352,7 +352,7 @@ impl Gone {
         }
     }
 
-    /// Whether another region is beside it, on the side of the target if that is known.
+    /// Returns whether `other` is adjacent, and on the target's side if that is known.
     fn borders(&self, other: &Region) -> bool {
         let target = self.target.as_ref();
         let on_the_left = target.is_none_or(|target| target.end_key == self.region.start_key);
@@ -370,7 +370,7 @@ fn are_neighbours(one: &Region, other: &Region) -> bool {
     is_left_of(one, other) || is_left_of(other, one)
 }
 
-/// Whether an epoch comes after another one. Neither number ever goes back.
+/// Returns whether `epoch` is newer. Both of its components are monotonic.
 fn is_later(epoch: RegionEpoch, than: RegionEpoch) -> bool {
     epoch.version > than.version || epoch.conf_ver > than.conf_ver
 }

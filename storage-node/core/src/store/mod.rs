@@ -1,27 +1,16 @@
-//! The worker: owns the replicas of its regions and drives them, many at a time.
+//! A Raft worker: drives a shard of the store's peers, with one log write for all of them (Raft
+//! thesis, section 10.2).
 //!
-//! *Place*: the server gives each worker a thread and an inbox, the simulation an event queue. It calls its
-//! [`Peer`]s and the two engines' batches; nobody else touches a peer.
+//! Each region belongs to exactly one worker, and only that worker touches its [`Peer`]. The
+//! driver, a server thread or the simulation, repeats this round:
 //!
-//! *Life of a round*:
-//! ```text
-//! handle(input)…            drain the inbox up to a limit, step each touched peer
-//! round(now)                propose, collect one batch and the messages that may leave at once
-//! [send send_now] [write batch, one fsync] [carry out effects]
-//! persisted(round, now)     the messages that had to wait; what is committed now comes with the next round
-//! [send them]
-//! ```
-//! Or further rounds are made while the disk works: [`unsynced`].
+//! 1. Call [`Worker::handle`] for a batch of inputs.
+//! 2. Call [`Worker::round`], and send its `send_now` messages.
+//! 3. Write and sync its batch, and execute its effects.
+//! 4. Call [`Worker::persisted`], and send the messages that had to wait for the sync.
 //!
-//! *Invariants*: nothing that depends on the batch leaves before it is written; a region belongs to exactly
-//! one worker of a store.
-//!
-//! *Limits and failure*: an engine error is final: the caller stops the node. A bad message is dropped with a
-//! reason that is counted.
-//!
-//! *Source*: batching across groups: Raft thesis 10.2; "multi-Raft" of the field.
-//!
-//! *Next stop*: [`crate::peer`].
+//! The driver may also run further rounds during the sync ([`unsynced`]). An engine error is fatal.
+//! An invalid message is dropped and counted.
 
 mod adopt;
 mod configure;
@@ -62,29 +51,23 @@ use yadkv_engine::{Engine, Intake, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, StoreId};
 use yadkv_proto::time::{Moment, Now};
 
-/// What a store's workers share.
+/// The state that all workers of a store share.
 #[derive(Clone)]
 pub struct Shared {
-    /// This store.
     pub store: StoreId,
-    /// Unique per process start: keeps read contexts of different lives apart.
+    /// Unique per process start, so that ReadIndex contexts of different runs cannot collide.
     pub boot_id: u64,
     /// Seed of the election timeouts.
     pub seed: u64,
-    /// Settings.
     pub config: Config,
-    /// Data engine.
     pub kv: Arc<dyn Engine>,
-    /// The same one, as it takes sets in.
+    /// The data engine's SST ingestion interface.
     pub intake: Arc<dyn Intake>,
-    /// All logs.
     pub log: LogStore,
-    /// What readers see.
     pub directory: Arc<Directory>,
 }
 
 impl Shared {
-    /// What installations and destructions work on.
     pub fn places(&self) -> Places {
         Places {
             kv: self.kv.clone(),
@@ -94,33 +77,31 @@ impl Shared {
     }
 }
 
-/// One worker of a store.
+/// One Raft worker of a store.
 pub struct Worker {
     shared: Shared,
     shard: Shard,
-    /// In the order of their ids, and found by a hash: a put looks for its region a dozen times. Boxed: a replica takes 3 KiB.
+    /// Sorted by id, and hashed because a put looks its region up a dozen times. A peer takes about
+    /// 3 KiB, so it is boxed.
     peers: IndexMap<RegionId, Box<Peer>, FxBuildHasher>,
-    /// Whom the next round looks at, once for each input.
+    /// The regions for the next round, with duplicates.
     touched: Vec<RegionId>,
     unsynced: unsynced::Unsynced,
     effects: Effects,
     early: adopt::Early,
     sleepers: sleep::Sleepers,
     thrift: Thrift,
-    /// When the placement driver was asked last about replicas that have let go.
+    /// The time of the last PD lookup for released merge sources.
     remains_asked: Moment,
-    /// Replicas that are being installed or destroyed: nobody answers for them.
+    /// Regions with a lifecycle task in progress. They have no peer.
     moving: BTreeSet<RegionId>,
-    /// On the disk.
     disk_space: DiskSpace,
-    /// Whether the disk hangs.
     hangs: bool,
-    /// Whether the store is about to stop.
     leaves: bool,
     dropped: BTreeMap<&'static str, u64>,
 }
 
-/// Which regions a worker owns.
+/// The subset of regions that one worker owns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shard {
     /// This worker, from 0.
@@ -175,23 +156,23 @@ impl Worker {
         self.peers.get(&region).map(Box::as_ref)
     }
 
-    /// Who waits for replicas here, all together.
+    /// Returns the pending requests of all peers.
     pub fn waiting(&self) -> Waiting {
         let peers = self.awake();
         peers.fold(Waiting::default(), |all, peer| all + peer.waiting())
     }
 
-    /// Messages dropped so far, by reason.
+    /// Returns the counts of dropped messages by reason.
     pub fn dropped(&self) -> &BTreeMap<&'static str, u64> {
         &self.dropped
     }
 
-    /// Whether a round has something to do.
+    /// Returns whether the next round has work.
     pub fn wants_round(&self) -> bool {
         !self.touched.is_empty()
     }
 
-    /// Takes one input. Nothing leaves before the next [`Worker::round`].
+    /// Handles one input. Its effects are emitted by the next [`Worker::round`].
     pub fn handle(&mut self, input: Input, now: Now) -> Result<(), StoreError> {
         self.unsynced.assert_written();
         match input {
@@ -253,7 +234,7 @@ impl Worker {
         Ok(())
     }
 
-    /// What a caller wants of a region; he is refused if it does not live here.
+    /// Passes a client request to its peer, or rejects it with `RegionNotFound`.
     fn request(&mut self, input: Input, now: Now) {
         let described = |request| describe(request).map(|(_, context)| context);
         let region = match &input {
@@ -283,7 +264,7 @@ impl Worker {
     }
 
     fn damaged(&mut self, regions: &BTreeSet<RegionId>, now: Now) {
-        // Those as well that have no damage themselves: a merge may have halted them.
+        // This includes intact replicas that a merge has halted.
         let halted = self.shared.directory.halted();
         for (region, peer) in &mut self.peers {
             let own = peer.view().range();
@@ -304,7 +285,7 @@ impl Worker {
         }
     }
 
-    /// Something that a region's replica is told, if it lives here.
+    /// Wakes a peer and passes an admin input to it.
     fn order(&mut self, input: Input, now: Now) {
         let region = match &input {
             Input::CommitMerge(call) => call.target,

@@ -1,16 +1,10 @@
-//! Replicas that end here, and those that a snapshot makes.
+//! Starts and completes the lifecycle tasks of [`crate::raftstore::snapshot::install`].
 //!
-//! *Place*: part of [`Worker`]; the steps themselves are [`crate::snapshot::install`]'s.
+//! The worker stops the peer, submits the task, and afterwards opens whatever the engines hold.
+//! Meanwhile it drops the region's messages and rejects its requests.
 //!
-//! *Life of a move*: a reason (a snapshot that is newer, a removal) → the replica lets go of everybody who waits →
-//! [`Move`] down behind everything handed over to apply → [`super::message::Input::Moved`] → what the engines hold is
-//! opened.
-//!
-//! *Invariants*: while a region moves, its messages are dropped and its callers refused. A snapshot is taken only if it
-//! is beyond what is committed here, and the log here does not hold its position: what was acknowledged is not given
-//! up.
-//!
-//! *Next stop*: [`crate::snapshot::install`].
+//! A snapshot is installed only if it is beyond the commit index and the log lacks its entry, so
+//! acknowledged entries are never discarded.
 
 use super::Worker;
 use crate::disk_space::DiskSpace;
@@ -22,17 +16,16 @@ use yadkv_proto::id::{Index, RegionId, Term};
 use yadkv_proto::metapb::Region;
 use yadkv_proto::time::{Moment, Now};
 
-/// What becomes of a snapshot.
 enum Verdict {
-    /// And these here, which have let go and are part of its region.
+    /// Install it, replacing these released merge sources.
     Install(Vec<RegionId>),
-    /// The log here leads on from its position.
+    /// The local log already covers it.
     Needless,
     Refuse(String),
 }
 
 impl Worker {
-    /// A snapshot was received: installs it, if it is news.
+    /// Installs, skips or rejects a staged snapshot.
     pub(super) fn consider(
         &mut self,
         mut received: Box<Received>,
@@ -50,7 +43,7 @@ impl Worker {
             }
             Verdict::Needless => received.done(),
             Verdict::Refuse(reason) => {
-                tracing::info!(region = region.0, reason, "snapshot refused");
+                tracing::info!(region = region.0, reason, "snapshot rejected");
                 received.refuse(reason);
             }
         }
@@ -62,34 +55,34 @@ impl Worker {
         let region = RegionId(head.region.id);
         let refuse = |reason: &str| Ok(Verdict::Refuse(reason.into()));
         if self.disk_space != DiskSpace::Plenty {
-            return refuse("there is no room on the disk");
+            return refuse("the disk is almost full");
         }
         if self.moving.contains(&region) {
-            return refuse("the replica is on the move");
+            return refuse("the replica is being installed or destroyed");
         }
         if let Some(peer) = self.peers.get(&region) {
             if peer.view().peer().id != head.to.id {
-                return refuse("another replica of the region lives here");
+                return refuse("this store has another peer of the region");
             }
             let node = peer.node();
             let (index, term) = (Index(head.applied.index), Term(head.applied.term));
             if node.role() == Role::Leader || head.term < node.term().0 {
-                return refuse("the sender does not lead any more");
+                return refuse("the sender is no longer the leader");
             }
             if index <= node.commit() || node.term_at(index) == Some(term) {
                 return Ok(Verdict::Needless);
             }
         } else if self.living(region)?.is_some() || self.owner(region)?.is_some() {
-            // One that lives and is not open yet has made promises.
+            // A replica that exists on disk may have voted or acknowledged entries.
             return refuse("the replica is not open yet");
         }
         Ok(match self.make_room(region, &head.merged, now)? {
             Some(replaced) => Verdict::Install(replaced),
-            None => Verdict::Refuse("regions that are part of it let go first".into()),
+            None => Verdict::Refuse("local merge sources must be released first".into()),
         })
     }
 
-    /// The replica on this store is no member any more.
+    /// Stops and destroys a removed peer.
     pub(super) fn destroy(&mut self, region: RegionId, now: Now) {
         let Some(peer) = self.peers.shift_remove(&region) else {
             return;
@@ -98,20 +91,20 @@ impl Worker {
             region = region.0,
             peer = peer.view().peer().id,
             moment = now.moment.0,
-            "the replica was removed: it ends here"
+            "destroying removed replica"
         );
         peer.end();
         self.bury(region);
     }
 
-    /// What is left of a replica that nobody answers for goes, after all that was handed over to apply before.
+    /// Schedules the destruction of a replica without a peer, after its pending apply tasks.
     pub(super) fn bury(&mut self, region: RegionId) {
         if self.moving.insert(region) {
             self.effects.moves.push(Move::Destroy(region));
         }
     }
 
-    /// Moves are over: opens what is there now.
+    /// Reopens the regions whose lifecycle tasks have finished.
     pub(super) fn moved(&mut self, moved: Vec<Moved>, now: Now) -> Result<(), StoreError> {
         self.forget_replaced()?;
         for Moved { region } in moved {
@@ -124,7 +117,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Somebody knew where the region is when it was asked.
+    /// Handles PD's descriptor from a lookup that started at `asked`.
     pub(super) fn located(&mut self, region: &Region, asked: Moment, now: Now) {
         let id = RegionId(region.id);
         let Some(peer) = self.peers.get(&id) else {

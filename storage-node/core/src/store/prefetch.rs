@@ -1,12 +1,7 @@
-//! Has the processor fetch the replicas that are handled next.
+//! CPU prefetching for the peers that a worker handles next.
 //!
-//! *Why*: of hundreds of replicas none is still in a cache when its turn comes again, and each has a dozen pieces behind pointers.
-//! Handling it waits for one after the other; asked for ahead, those of several replicas come side by side.
-//!
-//! *Life*: [`PREFETCHED`] replicas → what they point to → what that points to → they are handled. Each step needs what the one before
-//! has brought.
-//!
-//! *Next stop*: `yadkv_engine::prefetch`.
+//! With hundreds of peers, each one is out of the cache by its next turn, and has a dozen fields
+//! behind pointers. Prefetching a group one pointer level at a time overlaps their misses.
 
 use super::Worker;
 use crate::peer::Peer;
@@ -14,20 +9,20 @@ use smallvec::SmallVec;
 use yadkv_engine::prefetch;
 use yadkv_proto::id::RegionId;
 
-/// Replicas that are fetched at once: enough for their misses to overlap. Six did about as well.
+/// Peers per group: enough for their misses to overlap.
 pub const PREFETCHED: usize = 16;
-/// So few replicas that are awake are likely to stay in the caches. The number is an estimate.
+/// An estimate of how many awake peers stay cached without prefetching.
 const FEW: usize = 32;
 
 impl Worker {
-    /// The first [`PREFETCHED`] of these regions are handled next.
+    /// Prefetches the first [`PREFETCHED`] of these regions.
     pub fn prefetch(&self, regions: impl Iterator<Item = RegionId>) {
         let peers = self.prefetch_peers(regions);
         peers.iter().for_each(|peer| peer.prefetch_near());
         peers.iter().for_each(|peer| peer.prefetch_far());
     }
 
-    /// They only hear that a sync has ended, which needs less.
+    /// Prefetches only the fields that a sync completion needs.
     pub(super) fn prefetch_synced(&self, regions: impl Iterator<Item = RegionId>) {
         let peers = self.prefetch_peers(regions);
         peers.iter().for_each(|peer| peer.prefetch_synced_near());

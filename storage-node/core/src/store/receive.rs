@@ -1,24 +1,17 @@
-//! Messages from other stores, also those of peers that know more, or less, of a region than this store does.
+//! Routes incoming Raft messages, including those from a newer or older membership.
 //!
-//! *Life of a message*:
-//!
-//! | here | message | what happens |
+//! | local peer | sender | action |
 //! |---|---|---|
-//! | a replica, and the sender is a member | any | to its node |
-//! | a replica, and the sender has a newer membership | of a leader or candidate | to its node: it may catch up by it |
-//! | a replica, and the sender has an older membership | any | the sender is told that it is gone |
-//! | an older replica than the one addressed | of a leader | it was removed: destroyed |
-//! | none, or only a destroyed older one | of a leader that has not heard of the receiver | "nothing is here" ([`super::uninitialized`]) |
-//! | none, and nobody has keys of it | a vote | [`super::uninitialized`] may answer it |
-//! | none | a vote | kept a moment: a split may make the replica |
+//! | exists | a member | step the message |
+//! | exists | leader or candidate of a newer membership | step it, to catch up |
+//! | exists | non-member with an older membership | notify it of its removal |
+//! | older than the addressee | leader of a newer membership | destroy the local peer |
+//! | none, or an older tombstone | leader with no contact yet | report an empty log |
+//! | none, and the range is free | candidate | vote as an uninitialised peer |
+//! | none | candidate | buffer the request; a split may create the peer |
 //!
-//! *Invariants*: a replica is destroyed only by a newer membership without it. One that does not exist promises nothing but a vote.
-//!
-//! *Limits and failure*: what fits nowhere is dropped with a reason that is counted.
-//!
-//! *Source*: Raft thesis 4.2.2 and 4.2.3; `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`crate::peer`].
+//! Only a newer membership destroys a peer. Other messages are dropped and counted. See sections
+//! 4.2.2 and 4.2.3 of the Raft thesis.
 
 use super::Worker;
 use crate::disk_space::DiskSpace;
@@ -29,7 +22,7 @@ use yadkv_proto::metapb::{Peer, RegionEpoch};
 use yadkv_proto::time::Now;
 use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
 
-/// Why a message was dropped; names a counter.
+/// The reason for dropping a message. The texts are metric label values and must not change.
 pub(super) type Reason = &'static str;
 
 impl Worker {
@@ -60,7 +53,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Gives a message to the replica of its region.
+    /// Delivers a message to an existing peer.
     fn give(&mut self, envelope: Envelope, now: Now) -> Result<(), Reason> {
         let region = RegionId(envelope.region_id);
         let (Some(from), Some(to), Some(peer)) =
@@ -101,8 +94,8 @@ impl Worker {
         let member = |peer: &Peer| (peer.id, peer.store_id) == (from.id, from.store_id);
         let is_member = members.iter().any(member);
         if !is_member && told < known {
-            let told = gone(region, own, from, peer.view().region().region_epoch);
-            self.effects.send.push(told);
+            let notice = removal_notice(region, own, from, peer.view().region().region_epoch);
+            self.effects.send.push(notice);
             return Err("sender is no member any more");
         }
         if let Some(rest) = envelope.rest {
@@ -127,7 +120,7 @@ impl Worker {
         self.step(region, from, (message, envelope.reads_at), now)
     }
 
-    /// Gives its node the message of a peer that may send it one, and at which timestamp the readers of that look.
+    /// Steps a validated Raft message, with the sender's replica read timestamp.
     fn step(
         &mut self,
         region: RegionId,
@@ -139,7 +132,7 @@ impl Worker {
             return Err("there is no room on the disk");
         }
         let peer = self.peers.get_mut(&region).ok_or("unknown region")?;
-        // The answers to its last heartbeats still come to a leader that rests.
+        // Late heartbeat responses must not wake a hibernating leader.
         if !(peer.is_leader() && is_heartbeat(&message)) && peer.wake(now.moment) {
             self.sleepers.wake(region);
         }
@@ -161,7 +154,7 @@ fn conf_ver(epoch: Option<RegionEpoch>) -> u64 {
     epoch.map_or(0, |epoch| epoch.conf_ver)
 }
 
-fn gone(region: RegionId, own: Peer, to: Peer, epoch: Option<RegionEpoch>) -> Envelope {
+fn removal_notice(region: RegionId, own: Peer, to: Peer, epoch: Option<RegionEpoch>) -> Envelope {
     Envelope {
         region_id: region.0,
         from: Some(own),

@@ -1,16 +1,11 @@
-//! How replicas come into being: recovered from disk, or created as the placement driver assigned them.
+//! Opens peers at startup and creates the bootstrap regions.
 //!
-//! *Life of a first region*: descriptor and applied state into kv (synced) → first Raft state into the log
-//! engine, only if there is none (synced) → node opened → view published. A crash in between is made good at
-//! the next start: a descriptor at the first applied state without Raft state gets one. Likewise an installation is
-//! finished, and the log of a destroyed replica wiped.
+//! Bootstrap syncs the descriptor and apply state first, and the initial Raft state second.
+//! Recovery completes whatever a crash interrupted: a bootstrap, a snapshot installation, or the
+//! deletion of a destroyed peer's log.
 //!
-//! *Invariants*: Raft state is never written over; applied ≤ what the log holds (checked by the node).
-//!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost; the log begins at position 5, so that
-//! a replica without state asks for a snapshot and never for a log from 1.
-//!
-//! *Next stop*: [`crate::peer`].
+//! Existing Raft state is never overwritten, and the node checks that its log covers the applied
+//! index. A new log starts at index 5, so an empty peer always needs a snapshot.
 
 use super::{Shared, Worker};
 use crate::layout::{self, FORMAT, META};
@@ -30,7 +25,8 @@ use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::storagepb::{PeerState, RegionRecord};
 use yadkv_proto::time::Now;
 
-/// See [`NodeConfig::gathered_bytes_max`]: about a millisecond of apply where values have 1 KiB.
+/// The follower's apply batch ([`NodeConfig::gathered_bytes_max`]): about 1 ms of work with 1 KiB
+/// values.
 const GATHERED_BYTES_MAX: u64 = 512 << 10;
 
 impl Worker {
@@ -66,13 +62,13 @@ impl Worker {
         Ok(())
     }
 
-    /// Opens what the engines hold of a region, if it is a living replica.
+    /// Opens a region's peer if its record is active.
     pub(super) fn reopen(&mut self, id: RegionId, now: Now) -> Result<(), StoreError> {
         let Some(record) = self.living(id)? else {
             return Ok(());
         };
         let applied = load_applied(&*self.shared.kv, id)?
-            .ok_or_else(|| damaged(id, "the descriptor is there, the applied state is not"))?;
+            .ok_or_else(|| damaged(id, "the descriptor exists, but the apply state is missing"))?;
         if self.owner(id)?.is_none() {
             if applied.index != FIRST_INDEX {
                 return Err(damaged(
@@ -86,19 +82,19 @@ impl Worker {
         self.start(&record, applied, Start::Restart, now)
     }
 
-    /// The record of a region, if a replica of it lives on this store.
+    /// Loads a region's record if it is active.
     pub(super) fn living(&self, id: RegionId) -> Result<Option<RegionRecord>, StoreError> {
         let record: Option<RegionRecord> = layout::load(&*self.shared.kv, &layout::region_key(id))?;
         Ok(record.filter(layout::lives))
     }
 
-    /// The replica that the Raft state of a region belongs to.
+    /// Returns the peer that owns the region's Raft state.
     pub(super) fn owner(&self, id: RegionId) -> Result<Option<PeerId>, StoreError> {
         let owner = self.shared.log.owner(id);
         owner.map_err(|error| damaged(id, error))
     }
 
-    /// Creates the first regions of this shard that are assigned to this store.
+    /// Creates this shard's bootstrap regions that have a peer on this store.
     pub(super) fn create(&mut self, regions: Vec<Region>, now: Now) -> Result<(), StoreError> {
         let mut batch = WriteBatch::new();
         let mut created = Vec::new();
@@ -109,7 +105,7 @@ impl Worker {
                 continue;
             };
             let first = region.region_epoch == Some(epoch::FIRST);
-            // Others may have gone on meanwhile, and have sent what the region is now.
+            // A snapshot of a later state of the range may already have arrived.
             let taken = known.iter().any(|record| is_in_the_way(record, &region));
             if !self.shard.owns(id) || !first || taken || self.moving.contains(&id) {
                 continue;
@@ -227,7 +223,7 @@ fn open_node(
     .map_err(|error| damaged(id, error))
 }
 
-/// Whether what is known of a region forbids to create another.
+/// Returns whether an existing record prevents creating `new`.
 fn is_in_the_way(record: &RegionRecord, new: &Region) -> bool {
     let region = record.region.clone().unwrap_or_default();
     let lives = record.state() != PeerState::Tombstone;

@@ -1,16 +1,9 @@
-//! Which replicas get ticks, and what wakes the others: regions with nothing to do rest ([`crate::peer`], sleep).
+//! The worker's tick: ticks awake peers, exchanges store liveness heartbeats and wakes hibernating
+//! peers.
 //!
-//! *Life of a tick*: replicas that are awake get it → other stores are looked at: has one fallen silent, or started anew? → those
-//! that rest and relied on it are woken, a few with each tick → reports of those that rest are due now and then.
-//!
-//! *Why few at a time*: a moment without network lets a hundred thousand regions miss their leaders at once. Most of them
-//! need not have been woken when it is over; and all elections together would be the next reason for silence. Whom somebody
-//! asks for goes first.
-//!
-//! *Limits*: [`WAKE_MIN`] a tick, and so many that all are awake within [`WAKE_TICKS`]. In a crowded worker ([`crate::thrift`]) whatever
-//! is due in a follower that hears its leader waits for up to three ticks; an election does not.
-//!
-//! *Next stop*: [`crate::beats`].
+//! When another store times out or restarts, the peers that relied on it are woken gradually. A
+//! short network outage can affect 100,000 regions at once. Most need no wake-up once it ends, and
+//! simultaneous elections could cause the next outage. A region with a request wakes immediately.
 
 use super::{PREFETCHED, Worker};
 use crate::beats::{Beat, SILENT_MAX, TICKS};
@@ -24,64 +17,62 @@ use yadkv_proto::metapb;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{self, Envelope};
 
-/// Fewest replicas woken with a tick.
+/// Lower bound on the wake-up budget per tick.
 const WAKE_MIN: usize = 100;
-/// Ticks until the last one is.
+/// The budget is large enough to wake all peers within this many ticks.
 const WAKE_TICKS: usize = 50;
-/// A crowded worker looks after followers that hear their leaders once in so many ticks. Fewer: less is spared; more: what is
-/// due in them waits longer.
+/// A saturated worker fully ticks followers that hear their leader only this often. That delays
+/// their periodic work, but not elections.
 const CROWDED_TICKS: u64 = 4;
-/// Ticks between two looks at which stores have replicas of the same regions.
+/// Ticks between refreshes of the stores that share a region with this one.
 const NEIGHBOUR_TICKS: u64 = 50;
 
-/// Who rests, and on whom it relies.
+/// A worker's bookkeeping for hibernation.
 #[derive(Debug, Default)]
 pub(super) struct Sleepers {
-    /// All others.
+    /// The regions that get ticks.
     awake: BTreeSet<RegionId>,
-    /// When each of them is looked after.
+    /// The next periodic task of each hibernating region.
     due: BTreeSet<(Moment, RegionId)>,
-    /// To be woken, if that is still needed then.
+    /// Regions to wake, if that is still necessary on their turn.
     waking: VecDeque<RegionId>,
-    /// Other stores, and whether they were alive.
+    /// The last seen boot id and liveness of each store.
     stores: BTreeMap<StoreId, (u64, bool)>,
     /// Stores with replicas of the same regions.
     neighbours: BTreeSet<StoreId>,
-    /// How many were woken because of another store.
+    /// The number of wake-ups caused by store liveness.
     woken: usize,
     ticks: u64,
 }
 
 impl Sleepers {
-    /// A replica gets ticks from now on.
     pub(super) fn wake(&mut self, region: RegionId) {
         self.awake.insert(region);
     }
 
-    /// How many do; one that has gone counts until the next tick.
+    /// Returns the number of awake peers. A removed one counts until the next tick.
     pub(super) fn count_awake(&self) -> usize {
         self.awake.len()
     }
 }
 
 impl Worker {
-    /// The replicas that get ticks: nobody waits for any other.
+    /// Returns the awake peers. Only they can have pending requests.
     pub(super) fn awake(&self) -> impl Iterator<Item = &Peer> {
         let awake = self.sleepers.awake.iter();
         awake.filter_map(|region| self.peer(*region))
     }
 
-    /// How many replicas rest.
+    /// Returns the number of hibernating peers.
     pub fn resting(&self) -> usize {
         self.peers.len() - self.awake().count()
     }
 
-    /// How many replicas were woken so far because another store was silent, or had started anew.
+    /// Returns the number of peers woken because another store timed out or restarted.
     pub fn woken_for_others(&self) -> usize {
         self.sleepers.woken
     }
 
-    /// Somebody wants something of a region: its replica here is awake from now on.
     pub(super) fn rouse(&mut self, region: RegionId, now: Now) {
         if let Some(peer) = self.peers.get_mut(&region)
             && peer.wake(now.moment)
@@ -91,7 +82,7 @@ impl Worker {
         }
     }
 
-    /// Regions that rest, and that their leaders have to look at.
+    /// Wakes the hibernating peers that satisfy `wanted`.
     pub(super) fn rouse_all(&mut self, wanted: impl Fn(&Peer) -> bool, now: Now) {
         let peers = self.peers();
         let resting = peers.filter(|peer| peer.rests() && wanted(peer));
@@ -162,7 +153,7 @@ impl Worker {
         }
     }
 
-    /// A replica may have begun to rest.
+    /// Stops ticking a peer that has begun to hibernate.
     pub(super) fn note_rest(&mut self, region: RegionId) {
         let resting = self.peers.get(&region).filter(|peer| peer.rests());
         if let Some(peer) = resting
@@ -173,7 +164,7 @@ impl Worker {
         }
     }
 
-    /// Those that rest report as often as others.
+    /// Runs the due tasks of hibernating peers, which send PD heartbeats as often as awake ones.
     fn look_after_sleepers(&mut self, now: Now) {
         while let Some((due, region)) = self.sleepers.due.first().copied()
             && due <= now.moment
@@ -191,7 +182,7 @@ impl Worker {
         }
     }
 
-    /// Tells other stores that this one is alive: not while its disk hangs, for then others have to lead.
+    /// Sends liveness heartbeats, except during a disk stall, when other stores should take over.
     fn beat(&mut self, now: Moment) {
         let ticks = self.sleepers.ticks;
         if self.shard.number != 0 || self.hangs {
@@ -221,12 +212,12 @@ impl Worker {
                 ..Envelope::default()
             });
         }
-        // Its own regions have a majority if it is one.
+        // This store counts towards its own regions' quorums.
         let (store, boot_id) = (self.shared.store, self.shared.boot_id);
         self.shared.directory.beats().heard(store, boot_id, now);
     }
 
-    /// Wakes those that relied on a store which is gone, or another one now.
+    /// Wakes the peers that relied on a store that has timed out or restarted.
     fn watch_stores(&mut self, now: Now) {
         let mut lost = false;
         for (store, Beat { boot_id, silence }) in self.shared.directory.beats().all(now.moment) {

@@ -1,18 +1,12 @@
-//! Replicas that their region counts on and that do not exist here yet: a learner that waits for its snapshot, or the part
-//! of a split that this store missed.
+//! Responds for uninitialised peers: a learner that awaits its snapshot, or a child of a split that
+//! this store missed.
 //!
-//! *Life of a part that was missed*: the log here was too far behind, a snapshot brought the other part → no replica of
-//! this part is made here → whoever has one campaigns and asks this store too, with the descriptor → a vote, synced → it
-//! leads, hears that nothing is here, and sends a snapshot.
+//! A store misses a split when it receives a later snapshot of the parent. The child may need this
+//! store's vote to elect a leader, which then sends a snapshot.
 //!
-//! *Invariants*: an answer is given only where the replica never was, nobody here has keys of its range, and the sender's
-//! descriptor names it. A vote is durable before it leaves.
-//!
-//! *Limits and failure*: a vote costs one sync of the log; candidates ask once an election timeout.
-//!
-//! *Source*: `yadkv_consensus::uninitialized`.
-//!
-//! *Next stop*: [`super::adopt`].
+//! The store responds only if the peer never existed here, no local region overlaps it, and the
+//! sender's descriptor lists it. A vote is synced before it is sent, which costs one log sync per
+//! election.
 
 use super::Worker;
 use super::receive::Reason;
@@ -30,7 +24,8 @@ use yadkv_proto::storagepb::{PeerState, RegionRecord};
 use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
 
 impl Worker {
-    /// Answers for a replica that may still come; else says why not.
+    /// Responds on behalf of a peer that may still be created, or returns the reason for dropping
+    /// the message.
     pub(super) fn answer_uninitialized(
         &mut self,
         envelope: &Envelope,
@@ -67,7 +62,7 @@ impl Worker {
         Ok(Ok(()))
     }
 
-    /// Whether a replica of the region may come to be here, in the place of what has become part of it.
+    /// Checks that the peer could be created here, replacing the regions in `merged`.
     fn may_come(
         &self,
         region: &Region,
@@ -102,7 +97,7 @@ impl Worker {
         }
     }
 
-    /// Votes, if it may, in the place of the replica that a split made elsewhere.
+    /// Handles a vote request and persists any vote.
     fn vote(
         &self,
         region: &Region,
@@ -120,7 +115,7 @@ impl Worker {
                 region = id.0,
                 candidate = request.from,
                 term = request.term,
-                "a replica that is not here yet votes"
+                "uninitialised peer voted"
             );
         }
         Ok(answer)

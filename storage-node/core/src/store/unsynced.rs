@@ -1,14 +1,10 @@
-//! Rounds that are in the log and not on the disk yet.
+//! Pipelined log syncs: tracks rounds that are written but not yet durable.
 //!
-//! *Place*: hosts go on while the disk works, or wait for it and say [`Worker::persisted`].
+//! The driver calls [`Worker::written`], [`Worker::sync_started`] and [`Worker::sync_finished`].
+//! Rounds written during a sync need another one, and syncs may overlap. A completion is credited
+//! to the oldest sync in flight, which is safe because the one that finished started no earlier.
 //!
-//! *Life of a round*: its batch is written → [`Worker::written`] → [`Worker::sync_begins`] → [`Worker::sync_ended`]: what had to wait
-//! leaves. Rounds that are written meanwhile need the next sync, which may begin before this one has ended.
-//!
-//! *Invariants*: no input comes between a round and its write (asserted). An end counts for what was written before the oldest sync
-//! under way began: whichever has ended, it began no earlier. Of each region rounds become durable in their order.
-//!
-//! *Next stop*: `yadkv_consensus`'s `node::round`.
+//! No input may come between a round and its write. A region's rounds become durable in order.
 
 use super::{PREFETCHED, Worker};
 use crate::message::{RegionRound, Round};
@@ -18,17 +14,17 @@ use std::time::Duration;
 use yadkv_proto::time::Now;
 use yadkv_proto::yadkvpb::Envelope;
 
-/// How long a sync may take before its host makes no more rounds until it has ended: others take over from a store that is silent,
-/// and not from one whose disk hangs.
+/// The sync duration after which the driver stops running rounds. A store with a stalled disk must
+/// stop sending heartbeats, so that others take over.
 pub const SYNC_PATIENCE: Duration = Duration::from_millis(50);
 
-/// Those of all regions, oldest first.
+/// The unsynced rounds of all regions, oldest first.
 #[derive(Default)]
 pub(super) struct Unsynced {
     rounds: Vec<RegionRound>,
-    /// How many of them each sync under way is for.
+    /// The number of rounds that each sync in flight covers.
     syncing: VecDeque<usize>,
-    /// A round was made and its batch is not in the log yet: replicas would look for its entries in vain.
+    /// True between a round and its write, while peers could not read its entries from the log.
     writing: bool,
 }
 
@@ -44,35 +40,36 @@ impl Unsynced {
 }
 
 impl Worker {
-    /// Whether all rounds are on the disk: the next one may be [`Worker::persisted`] as a whole.
+    /// Returns whether all rounds are durable, as [`Worker::persisted`] requires.
     pub fn is_synced(&self) -> bool {
         self.unsynced.rounds.is_empty()
     }
 
-    /// Whether there are rounds that no sync under way is for.
+    /// Returns whether some rounds are not covered by a sync in flight.
     pub fn wants_sync(&self) -> bool {
         self.unsynced.rounds.len() > self.unsynced.syncing.back().copied().unwrap_or(0)
     }
 
-    /// The round's batch is in the log: a sync that begins after this is for it.
+    /// Records that the round's batch is written. Any later sync covers it.
     pub fn written(&mut self, mut round: Round) {
         self.unsynced.writing = false;
         self.unsynced.rounds.append(&mut round.unsynced);
     }
 
-    /// Instead of [`Self::written`], if the batch was synced too where it had to be, as all before it were: what may leave now.
+    /// Replaces [`Self::written`] if the batch and all earlier ones are already durable. Returns
+    /// the messages to send.
     pub fn persisted(&mut self, round: Round, now: Now) -> Vec<Envelope> {
         assert!(self.is_synced(), "rounds are durable in their order");
         self.written(round);
         self.release(self.unsynced.rounds.len(), now)
     }
 
-    /// Somebody is about to sync the log.
+    /// Records a sync. Call this before starting it.
     pub fn sync_begins(&mut self) {
         self.unsynced.syncing.push_back(self.unsynced.rounds.len());
     }
 
-    /// One of them has ended: what may leave now.
+    /// Records that a sync has finished, and returns the messages to send.
     pub fn sync_ended(&mut self, now: Now) -> Vec<Envelope> {
         self.unsynced.assert_written();
         let Unsynced {
@@ -90,7 +87,7 @@ impl Worker {
         self.release(durable, now)
     }
 
-    /// So many of the oldest rounds are on the disk.
+    /// Completes the oldest `durable` rounds.
     fn release(&mut self, durable: usize, now: Now) -> Vec<Envelope> {
         let mut send = Vec::with_capacity(durable);
         for at in 0..durable {

@@ -1,19 +1,17 @@
-//! A transactional command on its way: from its caller through the latches and its verdict into the log.
+//! The transaction scheduler: acquires a command's latches, evaluates it and proposes its writes.
 //!
-//! *Place*: [`crate::front`] makes a [`Judging`]; whoever may block on the disk judges it, and asks what is to be sent to the worker.
+//! The dispatcher wraps each transactional write in a [`TxnCommand`], which goes through these
+//! steps:
 //!
-//! *Life*:
-//! ```text
-//! the region is led here, and an entry of that term is applied?   else the worker is asked, as for a read
-//! → latches (others may be in front: it is woken later)
-//! → judged → nothing changes: answered, if the lease holds still
-//!          → else the rows go to the worker, for this term alone → applied → answered, latches free
-//! ```
+//! 1. Take the region's [`EvalToken`], which exists only on a leader that has applied an entry of
+//!    its own term. Without one, ask the Raft worker to confirm leadership, as a read would.
+//! 2. Acquire the latches of the keys, or queue behind their holders.
+//! 3. Evaluate the command against an engine snapshot ([`crate::txn::commands`]).
+//! 4. If it writes nothing and the lease is still valid, respond. Otherwise propose its rows under
+//!    the same token, and respond once they are applied.
 //!
-//! *Invariants*: the right to judge is looked at before the engine is. Latches are free only when the outcome is known, or
-//! nobody here can learn it.
-//!
-//! *Next stop*: [`super::judge`].
+//! The token must be taken before the engine is read. The latches are held until the outcome is
+//! known, or until this store can no longer learn it.
 
 use super::blocked::{Blocked, blocked};
 use super::errors;
@@ -42,27 +40,27 @@ use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{SweepEnd, Transact, TransactRow};
 
-/// Keys of a command that is judged where others wait for the thread.
+/// Maximum number of keys in a command that is evaluated inline on a service thread.
 const SMALL: usize = 16;
 
-/// Whoever judges commands where blocking on the disk is allowed. Must not block itself; one that is full refuses the
-/// command.
+/// Runs commands on threads that may block on disk I/O. The methods themselves must not block; a
+/// full scheduler rejects the command.
 pub trait Judges: fmt::Debug + Send + Sync {
-    /// Judges a new command at once, if that takes no disk; what is to be sent to the worker then. Given back if not.
+    /// Evaluates a new command inline and returns the input for the Raft worker, if any. Returns
+    /// the command as the error if it needs the disk.
     fn judge_now(&self, command: Box<Judging>) -> Result<Option<(RegionId, Input)>, Box<Judging>> {
         Err(command)
     }
 
-    /// Takes a command to judge.
+    /// Queues a command for evaluation.
     fn take(&self, command: Box<Judging>);
 }
 
-/// Commands in the order in which they are to be judged, for drivers that do one thing after the other.
+/// A FIFO scheduler for single-threaded drivers.
 #[derive(Debug, Default)]
 pub struct Desk(Mutex<VecDeque<Box<Judging>>>);
 
 impl Desk {
-    /// The next one.
     pub fn next(&self) -> Option<Box<Judging>> {
         self.0
             .lock()
@@ -70,7 +68,6 @@ impl Desk {
             .pop_front()
     }
 
-    /// Whether nothing waits.
     pub fn is_empty(&self) -> bool {
         let commands = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         commands.is_empty()
@@ -86,7 +83,7 @@ impl Judges for Desk {
     }
 }
 
-/// A command that is to be judged.
+/// A transactional write command that awaits evaluation.
 pub struct Judging {
     request: StoreRequest,
     responder: Responder,
@@ -94,25 +91,25 @@ pub struct Judging {
     view: Arc<RegionView>,
     judges: Arc<dyn Judges>,
     latches: Option<Guard>,
-    /// The worker has said that this replica leads.
+    /// Set once the Raft worker has confirmed that this peer is the leader.
     was_asked: bool,
-    /// What is to be said if others keep a lock for too long.
+    /// The response to send if the lock wait times out.
     locked: Option<StoreResponse>,
-    /// It has waited for a lock, and comes now that the key is free.
+    /// Set if the command was woken from a lock wait.
     was_next: bool,
 }
 
-/// What has become of it.
+/// The next step after an attempt to evaluate a command.
 pub enum Judged {
-    /// It waits, or is answered.
+    /// The command is queued or has been answered.
     Over,
-    /// It goes to the worker.
+    /// The command goes to the region's Raft worker.
     Send(RegionId, Input),
-    /// It changes nothing: its answer is true if this replica leads still.
+    /// The command writes nothing. Its response is valid if this peer is still the leader.
     Unchanged(Box<Unchanged>),
 }
 
-/// A verdict that changes nothing: a read.
+/// A command that turned out to be a read.
 pub struct Unchanged {
     lease: Option<LeaseRead>,
     answer: StoreResponse,
@@ -120,7 +117,6 @@ pub struct Unchanged {
 }
 
 impl Judging {
-    /// A command for the region that a view shows.
     pub fn new(
         request: StoreRequest,
         responder: Responder,
@@ -141,24 +137,24 @@ impl Judging {
         }
     }
 
-    /// The same, after the worker has confirmed that this replica leads.
+    /// Records that the Raft worker has confirmed leadership.
     #[must_use]
     pub fn confirmed(mut self) -> Self {
         self.was_asked = true;
         self
     }
 
-    /// Refuses it: too many wait.
+    /// Rejects the command with `ServerIsBusy`.
     pub fn refuse_busy(self) {
         if self.was_next && self.latches.is_none() {
             let keys = judge::keys_of(&self.request).unwrap_or_default();
             self.view.latches().leave(keys);
         }
         self.responder
-            .refuse(refusal::busy("too many commands wait to be judged"));
+            .refuse(refusal::busy("the transaction scheduler is full"));
     }
 
-    /// Judges it, or lets it wait for its turn. May block on the disk.
+    /// Evaluates the command, or queues it for its latches. May block on disk I/O.
     pub fn judge(mut self: Box<Self>, engine: &dyn Engine) -> Judged {
         let Some(right) = self.view.may_judge() else {
             return self.ask_worker();
@@ -196,22 +192,23 @@ impl Judging {
                     return Judged::Over;
                 }
             }
-            // What it waited for may have taken the right to judge away, or other borders have come.
+            // Leadership or the key range may have changed before the latches were acquired.
             if self.view.may_judge() != Some(right) {
                 return self.refuse_lost();
             }
         }
         match self.decide(right, engine, None) {
             Ok(judged) => judged,
-            // Everything may be read.
+            // Only a cache miss returns the command, and this evaluation may read the disk.
             Err(command) => command.refuse_lost(),
         }
     }
 
-    /// Likewise without the disk, of a command that nobody has judged yet; given back if more has to be looked up than is in
-    /// memory, with the latches that it has by then.
+    /// Evaluates a new command from the cache alone. On a cache miss, returns the command with any
+    /// latches that it has acquired.
     ///
-    /// What is looked up one after the other belongs together: nobody else changes these keys meanwhile.
+    /// The lookups need no snapshot, because the latches keep other commands from changing the
+    /// keys.
     pub fn judge_cached(mut self: Box<Self>, engine: &dyn Engine) -> Result<Judged, Box<Self>> {
         let is_small = match &self.request {
             StoreRequest::KvPrewrite(request) => request.mutations.len() <= SMALL,
@@ -243,19 +240,21 @@ impl Judging {
         self.decide(right, engine, Some(Known::new(engine)))
     }
 
-    /// Has its latches from now on. Whatever ends it, the one behind it is woken if it was.
+    /// Stores the latches. A command that was woken from a lock wait passes the wake-up on if it
+    /// fails.
     fn hold(&mut self, mut guard: Guard) {
         guard.frees = self.was_next;
         self.latches = Some(guard);
     }
 
-    /// What it was to be judged by may be true no more.
+    /// Rejects a command whose token is no longer valid.
     fn refuse_lost(self) -> Judged {
         self.responder.refuse(refusal::stale_command());
         Judged::Over
     }
 
-    /// Judges it under its latches, by what is known without the disk if that is given; given back if it does not suffice.
+    /// Evaluates the command under its latches. If a cache reader is given, uses only that and
+    /// returns the command on a miss.
     fn decide(
         self: Box<Self>,
         right: JudgedIn,
@@ -279,7 +278,7 @@ impl Judging {
         if known.is_some_and(|known| known.misses()) {
             return Err(self);
         }
-        // After the engine was looked at: what it lacks is named by then.
+        // Load the safe point after reading the engine: GC raises it before it deletes anything.
         let safe_point = self.view.safe_point();
         Ok(match verdict {
             Ok(verdict) if let Some(start_ts) = begins(&self.request, &verdict, safe_point) => {
@@ -293,7 +292,6 @@ impl Judging {
                 Judged::Over
             }
             Ok(verdict) => self.conclude(right, lease, (verdict, entered)),
-            // Like any other read that fails.
             Err(error) => {
                 let answer = failed(self.responder.kind(), error);
                 self.responder.answer(answer);
@@ -302,11 +300,12 @@ impl Judging {
         })
     }
 
-    /// A transaction that this command may commit, or that its locks may, is shown to readers and given its earliest time.
+    /// Updates `max_ts`. For a 1PC or async-commit prewrite, also takes the in-memory locks, which
+    /// determine its `min_commit_ts`.
     fn enter(&self, right: JudgedIn) -> Result<Option<Entered>, errorpb::Error> {
         let horizon = self.view.horizon();
         if let Some(ts) = judge::looks_at(&self.request) {
-            // What a key was is told as of a time, like anything that is read.
+            // The response reveals the keys as of this timestamp, so the command counts as a read.
             horizon.raise(ts);
         }
         let StoreRequest::KvPrewrite(prewrite) = &self.request else {
@@ -325,7 +324,7 @@ impl Judging {
         Ok(Some(horizon.enter(keys, prewrite::lock(prewrite))))
     }
 
-    /// What changes something goes through the log; the rest may be told at once.
+    /// Turns the result into a proposal, a lock wait or a read-only response.
     fn conclude(
         mut self: Box<Self>,
         right: JudgedIn,
@@ -353,7 +352,7 @@ impl Judging {
                 StoreRequest::KvPessimisticLock(request) if locks => Some(request.start_version),
                 _ => None,
             };
-            // Who was next and does not take the key leaves it to the one behind.
+            // A woken command that does not lock the key wakes the next waiter.
             latches.then = (frees || (self.was_next && !locks), holder);
         }
         if planted::is(Planted::LatchFreedEarly) {
@@ -380,7 +379,7 @@ impl Judging {
         }))
     }
 
-    /// Comes again once the key is free.
+    /// Releases the latches and enters the lock wait queue.
     fn wait(mut self: Box<Self>, right: JudgedIn, blocked: Blocked) -> Judged {
         let Some(latches) = self.latches.take() else {
             self.responder.answer(blocked.response);
@@ -399,16 +398,16 @@ impl Judging {
         }
         view.contend();
         if view.may_judge() != Some(right) {
-            // Those that waited were sent away, perhaps before this one came.
+            // The queue may have been drained just before this command entered it.
             view.latches().dismiss();
         }
         Judged::Over
     }
 
-    /// Nobody knows here whether this replica leads: the worker does, or waits for a leader.
+    /// Asks the Raft worker to confirm leadership, or to wait for a leader.
     fn ask_worker(self: Box<Self>) -> Judged {
         if self.was_asked {
-            // It led a moment ago, or a range is being deleted.
+            // Leadership was lost again, or a range deletion is in progress.
             self.responder.refuse(refusal::stale_command());
             return Judged::Over;
         }
@@ -420,7 +419,7 @@ impl Judging {
         Judged::Send(self.view.id(), Input::Read(task))
     }
 
-    /// Deals with the next locks of a whole region, and comes again for those behind them.
+    /// Runs a region-wide command on the next page of locks, then reschedules it for the remainder.
     fn next_page(
         mut self: Box<Self>,
         right: JudgedIn,
@@ -454,7 +453,7 @@ impl Judging {
     }
 }
 
-/// What goes into the log.
+/// Builds the Raft log operation for a command's rows.
 fn transact(request: &StoreRequest, rows: Vec<TransactRow>, answer: &StoreResponse) -> Transact {
     let (StoreRequest::Sweep(sweep), StoreResponse::Sweep(swept)) = (request, answer) else {
         return Transact {
@@ -474,8 +473,9 @@ fn transact(request: &StoreRequest, rows: Vec<TransactRow>, answer: &StoreRespon
     }
 }
 
-/// When the transaction began that a command begins here, or refuses to, if that was before the safe point: what it conflicts with,
-/// or that it was committed, may be gone. Those that have locks go on.
+/// Returns the `start_ts` of a prewrite or lock request that is at or below the safe point and
+/// would take new locks or fail. GC may have removed its conflicts or its commit record. A retry
+/// that finds its own locks is allowed.
 fn begins(request: &StoreRequest, verdict: &Verdict, safe_point: u64) -> Option<u64> {
     let start_ts = match request {
         StoreRequest::KvPrewrite(request) => request.start_version,
@@ -492,8 +492,8 @@ fn begins(request: &StoreRequest, verdict: &Verdict, safe_point: u64) -> Option<
     (is_old && (refuses || !verdict.rows.is_empty())).then_some(start_ts)
 }
 
-/// When the transaction began that is to be committed here and has no lock, if what is known of those that have ended may be gone:
-/// a commit whose answer was lost comes again.
+/// Returns the `start_ts` of a commit that finds no lock and is at or below the safe point. It may
+/// be a retry of a successful commit whose record GC has removed.
 fn ended(request: &StoreRequest, verdict: &Verdict, safe_point: u64) -> Option<u64> {
     let (StoreRequest::KvCommit(request), StoreResponse::KvCommit(answer)) =
         (request, &verdict.answer)
@@ -539,8 +539,10 @@ impl Waiter for Box<Judging> {
 }
 
 impl Judged {
-    /// What the worker is sent, at a time that was read after the command was judged. What changes nothing is answered if this
-    /// replica led still; else its verdict goes through the log.
+    /// Returns the input for the Raft worker, if any. `now` must be read after the evaluation.
+    ///
+    /// A read-only result is answered here if the lease is still valid; otherwise it is confirmed
+    /// through the log.
     pub fn next(self, now: Moment) -> Option<(RegionId, Input)> {
         let Unchanged {
             lease,
@@ -562,6 +564,6 @@ impl Judged {
 
 impl fmt::Debug for Judging {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "Judging({})", self.request.name())
+        write!(formatter, "TxnCommand({})", self.request.name())
     }
 }

@@ -1,16 +1,14 @@
-//! Regions in which transactions meet each other's locks: the few that somebody looks after ten times a second.
+//! The set of regions that have lock waiters or locks queued for the lock resolver.
 //!
-//! *Place*: the store's [`crate::view::Directory`] has the set; views note themselves in it.
-//!
-//! *Limits*: one entry a region; regions leave it once nothing is left to look after.
-//!
-//! *Next stop*: [`super::deadlock`], [`super::met`].
+//! The store polls these regions ten times a second, so it need not scan all others. A region
+//! leaves the set once it has nothing pending.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use yadkv_proto::id::RegionId;
 
-/// The set. Whoever notes a region has written down before what is to be seen there.
+/// The contended regions of a store. A region must record its pending work before it inserts
+/// itself.
 #[derive(Debug, Default)]
 pub struct Contended(Mutex<BTreeSet<RegionId>>);
 
@@ -19,12 +17,11 @@ impl Contended {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a region.
     pub fn note(&self, region: RegionId) {
         self.regions().insert(region);
     }
 
-    /// Looks at each of them, and forgets those for which nothing comes back.
+    /// Maps each region and removes those for which the function returns `None`.
     pub fn look<T>(&self, mut look: impl FnMut(RegionId) -> Option<T>) -> Vec<T> {
         let mut seen = Vec::new();
         self.regions().retain(|region| {

@@ -1,9 +1,7 @@
-//! What the placement driver is told of those that wait for locks here, and what it says.
+//! The store's side of deadlock detection.
 //!
-//! *Life of a deadlock*: two commands wait on two stores → each store tells who waits there → the placement driver finds the cycle
-//! and names the wait that has to end → its client hears of it, gives its locks back, and the others go on.
-//!
-//! *Next stop*: `placement-driver/core/src/waits.rs`.
+//! Each store reports its wait-for edges to PD. PD finds cycles and picks a victim in each. The
+//! store fails the victim's request with a deadlock error, and its client releases its locks.
 
 use super::errors;
 use super::wait::Wait;
@@ -13,7 +11,7 @@ use yadkv_proto::codec;
 use yadkv_proto::deadlock::WaitForEntry;
 use yadkv_proto::time::Moment;
 
-/// All waits that have lasted for a while.
+/// Returns the wait-for edges that are old enough to report.
 pub fn waits(directory: &Directory, now: Moment) -> Vec<WaitForEntry> {
     let views = directory.contended();
     let waits = views.iter().flat_map(|view| view.latches().waits(now));
@@ -32,7 +30,7 @@ pub fn waits(directory: &Directory, now: Moment) -> Vec<WaitForEntry> {
     told.collect()
 }
 
-/// Ends the first of some waits that make a cycle, if it is still so.
+/// Fails the first wait of a cycle, if it still exists.
 pub fn end(directory: &Directory, cycle: &[WaitForEntry]) {
     let Some(first) = cycle.first() else { return };
     let wait = Wait {

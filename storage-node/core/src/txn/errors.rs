@@ -1,11 +1,7 @@
-//! What a transaction is told that cannot go on: the errors of keys, as clients know them.
+//! Constructors for `KeyError`, the per-key errors of transactions.
 //!
-//! *Invariants*: keys are shown as callers write them. A conflict also says "write conflict", a lock that is gone
-//! "TxnLockNotFound": older clients look for these words.
-//!
-//! *Source*: `proto/README.md`, Transactions.
-//!
-//! *Next stop*: [`super::judge`].
+//! Keys appear in the client's form. Older clients match on the texts "write conflict" and
+//! "TxnLockNotFound", so those must not change. See "Transactions" in `proto/README.md`.
 
 use super::record::Commit;
 use bytes::Bytes;
@@ -18,7 +14,7 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 
-/// What a lock is for, as clients call it.
+/// Returns the wire form of a lock's kind.
 pub(super) fn op(lock: &LockRecord) -> Op {
     match lock.kind() {
         LockKind::Put => Op::Put,
@@ -28,7 +24,7 @@ pub(super) fn op(lock: &LockRecord) -> Op {
     }
 }
 
-/// A lock as others see it.
+/// Returns the wire form of a lock.
 pub fn lock_info(key: &Bytes, lock: &LockRecord) -> LockInfo {
     LockInfo {
         primary_lock: lock.primary.clone(),
@@ -45,15 +41,15 @@ pub fn lock_info(key: &Bytes, lock: &LockRecord) -> LockInfo {
     }
 }
 
-/// A transaction looks, or began, before what is kept. Clients have their own name for it, and know it by these words.
+/// The error for a timestamp below the GC safe point. Clients match on the text before the colon.
 pub fn too_old(start_ts: u64, safe_point: u64) -> String {
     format!(
-        "GC life time is shorter than transaction duration: it began at {start_ts}, what was replaced up to {safe_point} is gone: \
-         begin again, or have the placement driver keep more (gc.life, GC barriers)"
+        "GC life time is shorter than transaction duration: start_ts {start_ts}, GC safe point \
+         {safe_point}; retry the transaction, or raise gc.life or set a GC barrier"
     )
 }
 
-/// Somebody else has locked the key.
+/// Another transaction has locked the key.
 pub fn locked(key: &Bytes, lock: &LockRecord) -> KeyError {
     KeyError {
         locked: Some(Box::new(lock_info(key, lock))),
@@ -79,7 +75,7 @@ pub fn conflict(
             reason: reason as i32,
         }),
         retryable: format!(
-            "write conflict: transaction {start_ts} began before {} committed at {}: begin again",
+            "write conflict: transaction {start_ts} began before {} committed at {}; retry the transaction",
             other.start_ts, other.commit_ts
         ),
         ..KeyError::default()
@@ -100,7 +96,7 @@ pub fn already_exists(key: &Bytes) -> KeyError {
     }
 }
 
-/// The key is not what its writer is sure it is.
+/// The key contradicts the mutation's existence assertion.
 pub fn assertion_failed(mutation: &Mutation, start_ts: u64, found: Option<Commit>) -> KeyError {
     KeyError {
         assertion_failed: Some(AssertionFailed {
@@ -114,7 +110,7 @@ pub fn assertion_failed(mutation: &Mutation, start_ts: u64, found: Option<Commit
     }
 }
 
-/// The transaction must be committed later than that.
+/// The commit timestamp is below the lock's `min_commit_ts`.
 pub fn commit_too_early(key: &Bytes, lock: &LockRecord, commit_ts: u64) -> KeyError {
     KeyError {
         commit_ts_expired: Some(CommitTsExpired {
@@ -127,18 +123,18 @@ pub fn commit_too_early(key: &Bytes, lock: &LockRecord, commit_ts: u64) -> KeyEr
     }
 }
 
-/// There is nothing to commit: the transaction was rolled back, or never came here.
+/// There is no lock to commit: the transaction was rolled back or never prewrote the key.
 pub fn lock_not_found(key: &Bytes, start_ts: u64) -> KeyError {
     KeyError {
         txn_lock_not_found: Some(TxnLockNotFound { key: key.clone() }),
         retryable: format!(
-            "TxnLockNotFound: transaction {start_ts} has no lock on the key: it was rolled back, begin again"
+            "TxnLockNotFound: transaction {start_ts} has no lock on the key and was rolled back; retry the transaction"
         ),
         ..KeyError::default()
     }
 }
 
-/// Nobody knows whether the transaction will come here.
+/// The primary key has no lock or record of the transaction. Its prewrite may still arrive.
 pub fn transaction_not_found(primary: &Bytes, start_ts: u64) -> KeyError {
     KeyError {
         txn_not_found: Some(TxnNotFound {
@@ -149,7 +145,7 @@ pub fn transaction_not_found(primary: &Bytes, start_ts: u64) -> KeyError {
     }
 }
 
-/// The key that was taken for the primary is none.
+/// The lock on the supposed primary key names another primary.
 pub fn not_primary(key: &Bytes, lock: &LockRecord) -> KeyError {
     KeyError {
         primary_mismatch: Some(PrimaryMismatch {
@@ -159,7 +155,8 @@ pub fn not_primary(key: &Bytes, lock: &LockRecord) -> KeyError {
     }
 }
 
-/// Nobody gets a lock who waits for itself in the end. Waits lead from the one that is told to the one that waits for it.
+/// The request is the victim of a deadlock. `chain` starts with the victim's wait and ends with the
+/// wait for the victim.
 pub fn deadlock(chain: &[WaitForEntry]) -> KeyError {
     let (first, last) = (chain.first(), chain.last());
     let key = |wait: Option<&WaitForEntry>| wait.map_or(Bytes::new(), |wait| wait.key.clone());
@@ -167,7 +164,7 @@ pub fn deadlock(chain: &[WaitForEntry]) -> KeyError {
         deadlock: Some(Deadlock {
             lock_ts: first.map_or(0, |wait| wait.wait_for_txn),
             lock_key: key(first),
-            // A client begins only its statement again if that has locked this one.
+            // If the current statement locked this key, the client retries only that statement.
             deadlock_key_hash: last.map_or(0, |wait| wait.key_hash),
             deadlock_key: key(last),
             wait_chain: chain.to_vec(),
@@ -176,7 +173,7 @@ pub fn deadlock(chain: &[WaitForEntry]) -> KeyError {
     }
 }
 
-/// A lock is refused.
+/// Wraps an error in a `PessimisticLock` response.
 pub fn of_lock(error: KeyError) -> StoreResponse {
     StoreResponse::KvPessimisticLock(PessimisticLockResponse {
         errors: vec![error],
@@ -184,7 +181,7 @@ pub fn of_lock(error: KeyError) -> StoreResponse {
     })
 }
 
-/// The command makes no sense, or comes too late.
+/// A non-retryable error: the command is invalid or its transaction has ended.
 pub fn abort(reason: impl Into<String>) -> KeyError {
     KeyError {
         abort: reason.into(),

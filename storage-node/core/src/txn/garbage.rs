@@ -1,24 +1,23 @@
-//! What a store does so that old states go by themselves: it says how far transactions are resolved in the regions that it leads,
-//! and sweeps those with garbage.
+//! Drives MVCC garbage collection (GC) in the regions that this store leads.
 //!
-//! *Life of a timestamp*: the placement driver names one of some time ago → each region's leader looks for locks of transactions
-//! that began by then ([`resolved`]) → those whose clients are gone are settled, like any that somebody meets → once no region has
-//! one, nobody will ask what became of a transaction that was over by then: it is the safe point → regions are swept
-//! ([`super::judge::sweep`]).
+//! 1. PD announces a target timestamp in the past.
+//! 2. Each leader scans for locks at or below the target and reports its resolved timestamp
+//!    ([`resolved_ts`]). The lock resolver handles abandoned locks.
+//! 3. The minimum over all regions becomes the safe point.
+//! 4. Leaders delete the versions that are obsolete at the safe point
+//!    ([`crate::txn::commands::gc`]).
 //!
-//! *Why everywhere first*: a lock is ended as its primary says, which may be in another region. What was committed there must be
-//! known until the last lock of it is gone.
+//! All regions must be resolved first because a lock's primary may be in another region, and its
+//! commit record is needed until the transaction's last lock is gone.
 //!
-//! *Why a region stays resolved*: whatever is committed later is committed after the timestamp. In two phases because its client asks
-//! for the time of its commit after it has locked its keys; otherwise because the region's mark was raised ([`super::horizon`]).
+//! A resolved region stays resolved, because later commits get a higher timestamp. A 2PC client
+//! fetches `commit_ts` after its prewrite, and the scan raises `max_ts` for 1PC and async commit.
 //!
-//! *Regions that rest*: nobody can tell whether their leaders still lead. So some of them are woken before each look ([`unseen`]), each
-//! [`LOOKS`] times while old states live.
+//! A hibernating leader has no lease and cannot report. Some are therefore woken before each scan
+//! ([`regions_to_wake`]), each [`SCANS_PER_LIFE_TIME`] times per GC life time.
 //!
-//! *Limits*: [`LOCKS_MAX`] locks of a region are handed over at once; a region with more than [`LOOKS_MAX`] old locks counts as not
-//! resolved.
-//!
-//! *Next stop*: `placement-driver/core/src/gc.rs`.
+//! A scan passes at most [`LOCKS_MAX`] locks per region to the resolver. A region with
+//! [`SCANNED_LOCKS_MAX`] or more locks counts as unresolved.
 
 use super::history::damaged;
 use super::met::Unsettled;
@@ -39,17 +38,18 @@ use yadkv_proto::yadkvpb::{ResolvedRange, SweepRequest, SweepResponse};
 
 const LOCKS_MAX: usize = 64;
 const LOOKS_MAX: usize = 100_000;
-/// A region of 96 MiB is read for a thousand rows. More: much reading for little; less: scans look over what is over.
+/// Bytes that GC may scan per garbage row: a thousand rows justify scanning a 96 MiB region. A
+/// larger value wastes I/O; a smaller one leaves more garbage for reads to skip.
 const BYTES_PER_ROW: u128 = 100 << 10;
 const LOGICAL_BITS: u32 = 18;
 
-/// Looks at a region that rests while old states live once.
+/// Lock scans of a hibernating region per GC life time.
 const LOOKS: u32 = 3;
-/// Regions that are woken for a look, at least.
+/// Lower bound on the number of regions that one scan may wake.
 const WOKEN_MIN: usize = 16;
 
-/// Regions led here that rest and are to have a lease for the next look, which follows this one after `again`: a share of them,
-/// so that not all wake together.
+/// Returns the hibernating regions that need a lease for the next scan, due after `interval`. Only
+/// a share is returned, so that they do not all wake at once.
 pub fn unseen(
     directory: &Directory,
     now: Moment,
@@ -63,17 +63,19 @@ pub fn unseen(
     views.into_iter().take(most).map(|view| view.id()).collect()
 }
 
-/// How far a region's transactions have ended.
+/// The result of a region's lock scan.
 #[derive(Debug, PartialEq)]
 pub struct Resolved {
-    /// The region, and up to when.
+    /// The region's key range and resolved timestamp.
     pub range: ResolvedRange,
-    /// Some of those that have not, one lock each.
+    /// One lock each of some unresolved transactions.
     pub left: Vec<Unsettled>,
 }
 
-/// Looks how far a region's transactions have ended, up to `target`; `None` if that cannot be told here and now. `now` is read before
-/// the engine, so that nobody looks in vain, and after it.
+/// Computes a region's resolved timestamp, capped at `target`. Returns `None` without a lease, or
+/// while an in-memory lock is in the way.
+///
+/// The lease is checked after the scan, and also before it to avoid wasted work.
 pub fn resolved(
     view: &Arc<RegionView>,
     engine: &dyn Engine,
@@ -86,7 +88,7 @@ pub fn resolved(
     if !lease.confirm(now()) {
         return Ok(None);
     }
-    // Before the engine is looked at: whatever is committed from here on is later.
+    // Raise `max_ts` before reading the engine, so that later commits are above `target`.
     if !view.horizon().is_clear(target) {
         return Ok(None);
     }
@@ -133,7 +135,7 @@ pub fn resolved(
     Ok(Some(Resolved { range, left }))
 }
 
-/// Joins neighbours that are resolved equally far.
+/// Coalesces adjacent ranges with the same resolved timestamp.
 pub fn joined(mut ranges: Vec<ResolvedRange>) -> Vec<ResolvedRange> {
     ranges.sort_by(|one, other| one.start.cmp(&other.start));
     let mut joined: Vec<ResolvedRange> = Vec::new();
@@ -148,7 +150,8 @@ pub fn joined(mut ranges: Vec<ResolvedRange>) -> Vec<ResolvedRange> {
     joined
 }
 
-/// Rows to be deleted in the regions that this store leads, now or later.
+/// Returns the garbage rows in the regions that this store leads, including those above the safe
+/// point.
 pub fn total(directory: &Directory) -> u64 {
     let led = directory.all().into_iter();
     led.filter(|view| view.delegate().is_some())
@@ -156,8 +159,8 @@ pub fn total(directory: &Directory) -> u64 {
         .sum()
 }
 
-/// The regions led here that are worth a sweep, most garbage first: one row that has waited as long as old states live is worth
-/// reading [`BYTES_PER_ROW`].
+/// Returns the led regions that are worth collecting, most garbage first. A row that has waited for
+/// one GC life time justifies scanning [`BYTES_PER_ROW`].
 pub fn due(
     directory: &Directory,
     engine: &dyn Engine,
@@ -183,7 +186,7 @@ pub fn due(
     due
 }
 
-/// The first stretch of a region.
+/// Builds the request for a region's first GC batch.
 pub fn first(view: &RegionView, safe_point: u64) -> SweepRequest {
     let mut context = Context {
         region_id: view.id().0,
@@ -200,7 +203,7 @@ pub fn first(view: &RegionView, safe_point: u64) -> SweepRequest {
     }
 }
 
-/// The stretch behind one that was swept; none behind the last, or if the region has others to care for it now.
+/// Builds the request for the next batch. Returns `None` after the last batch or an error.
 pub fn next(request: &SweepRequest, done: &SweepResponse) -> Option<SweepRequest> {
     let goes_on = done.region_error.is_none() && done.error.is_empty() && !done.next.is_empty();
     goes_on.then(|| SweepRequest {

@@ -1,10 +1,7 @@
-//! What is known of one key.
+//! Reads the lock, versions and transaction records of one key.
 //!
-//! *Types to know*: [`History`] looks at a snapshot of the data engine; [`Fate`], how a transaction ended at this key.
-//!
-//! *Limits*: the newest state, the lock and a trace are found by their keys; an older state by a seek.
-//!
-//! *Next stop*: [`super::judge`].
+//! The lock, the latest version and a transaction record are point lookups. An older version needs
+//! a seek.
 
 use super::record::{self, Content, State, Trace, versioned};
 use crate::layout::{DEFAULT, LOCK, RecordError, WRITE};
@@ -14,24 +11,23 @@ use yadkv_engine::{Direction, Error, Snapshot};
 use yadkv_proto::codec;
 use yadkv_proto::storagepb::LockRecord;
 
-/// How a transaction has ended at a key.
+/// The outcome of a transaction at one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It was committed then.
+    /// Committed at this timestamp.
     Committed(u64),
-    /// It was rolled back.
     RolledBack,
-    /// Nothing is known of it: it goes on, or never came here.
+    /// No record: the transaction is still running or never reached this key.
     Unknown,
 }
 
-/// One key at one moment.
+/// A reader for one key in an engine snapshot.
 pub struct History<'a> {
     snapshot: &'a dyn Snapshot,
     key: &'a [u8],
 }
 
-/// A record that cannot be read is damage like any other.
+/// Reports an undecodable record as corruption.
 pub(super) fn damaged(key: &[u8], error: &RecordError) -> Error {
     Error::Corrupt {
         place: format!("transactional key {key:02x?}"),
@@ -41,11 +37,11 @@ pub(super) fn damaged(key: &[u8], error: &RecordError) -> Error {
 
 /// Decodes a stored key into the form in which clients send it.
 pub(super) fn shown(key: &[u8]) -> Result<Bytes, Error> {
-    codec::decode(key).map_err(|_| damaged(key, &record::malformed("key", "no encoding")))
+    codec::decode(key).map_err(|_| damaged(key, &record::malformed("key", "not memcomparable")))
 }
 
 impl<'a> History<'a> {
-    /// Of a stored key.
+    /// Creates a reader for a key in stored form.
     pub fn new(snapshot: &'a dyn Snapshot, key: &'a [u8]) -> Self {
         Self { snapshot, key }
     }
@@ -54,7 +50,7 @@ impl<'a> History<'a> {
         parsed.map_err(|error| damaged(self.key, &error))
     }
 
-    /// The lock, whoever holds it.
+    /// Returns the key's lock, which may belong to any transaction.
     pub fn lock(&self) -> Result<Option<LockRecord>, Error> {
         let stored = self.snapshot.get(LOCK, self.key)?;
         stored
@@ -62,7 +58,7 @@ impl<'a> History<'a> {
             .transpose()
     }
 
-    /// What the key is now.
+    /// Returns the latest version.
     pub fn newest(&self) -> Result<Option<State>, Error> {
         let stored = self.snapshot.get(WRITE, self.key)?;
         stored
@@ -70,7 +66,7 @@ impl<'a> History<'a> {
             .transpose()
     }
 
-    /// What the key was at a timestamp.
+    /// Returns the version that is visible at `ts`.
     pub fn state_at(&self, ts: u64) -> Result<Option<State>, Error> {
         match self.newest()? {
             Some(newest) if newest.commit.commit_ts > ts => self.older(ts, |_| true),
@@ -78,7 +74,7 @@ impl<'a> History<'a> {
         }
     }
 
-    /// The newest of the older states that was committed at `ts` or before, and that is wanted.
+    /// Returns the newest superseded version with `commit_ts <= ts` that satisfies `wanted`.
     fn older(&self, ts: u64, wanted: impl Fn(&State) -> bool) -> Result<Option<State>, Error> {
         let mut found = Ok(None);
         let (start, end) = (versioned(self.key, ts), versioned(self.key, 0));
@@ -93,7 +89,6 @@ impl<'a> History<'a> {
         found
     }
 
-    /// What a transaction has left here.
     pub fn trace(&self, start_ts: u64) -> Result<Option<Trace>, Error> {
         let stored = self.snapshot.get(DEFAULT, &versioned(self.key, start_ts))?;
         stored
@@ -101,7 +96,7 @@ impl<'a> History<'a> {
             .transpose()
     }
 
-    /// How a transaction has ended here, if it holds no lock any more.
+    /// Returns the outcome of a transaction that holds no lock on this key.
     pub fn fate(&self, start_ts: u64) -> Result<Fate, Error> {
         match self.trace(start_ts)? {
             Some(Trace::RolledBack) => return Ok(Fate::RolledBack),
@@ -111,7 +106,7 @@ impl<'a> History<'a> {
         let Some(newest) = self.newest()? else {
             return Ok(Fate::Unknown);
         };
-        // It ends after it begins: only younger states can be of it.
+        // A transaction commits after it starts, so earlier versions cannot belong to it.
         if newest.commit.commit_ts < start_ts {
             return Ok(Fate::Unknown);
         }
@@ -127,7 +122,7 @@ impl<'a> History<'a> {
         }))
     }
 
-    /// The value of a state; none if it is a deletion.
+    /// Returns the value of a version, or `None` for a deletion.
     pub fn value(&self, state: State) -> Result<Option<Bytes>, Error> {
         match state.content {
             Content::Short(value) => Ok(Some(value)),
@@ -136,7 +131,7 @@ impl<'a> History<'a> {
         }
     }
 
-    /// The value that a transaction puts or has put, which is too long for its lock and state.
+    /// Loads a value that is too long to be inlined in its lock or version.
     pub fn long_value(&self, start_ts: u64) -> Result<Bytes, Error> {
         match self.trace(start_ts)? {
             Some(Trace::Value(value)) => Ok(value),

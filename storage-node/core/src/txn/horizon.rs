@@ -1,22 +1,21 @@
-//! How far readers have looked, and what is being committed: a transaction that commits in one round trip has no timestamp of
-//! the placement driver's to be committed at, it takes the next one that no reader has seen.
+//! Per-region `max_ts` and in-memory lock table, like TiKV's concurrency manager.
 //!
-//! *Place*: a region's view has one, like its latches. Readers [`Horizon::show`] before they look at the engine, whoever judges a
-//! commit [`Horizon::enter`]s it before.
+//! One-phase commit (1PC) and async commit fetch no commit timestamp from PD. They use at least
+//! `max_ts + 1`, so that no earlier read is invalidated. Readers and writers take these steps in
+//! order:
 //!
-//! *Why no reader misses a commit*: one of the two comes first.
 //! ```text
-//! reader      raises the mark → looks at what is being committed → reads the engine
-//! committer   enters → takes the mark → … → is applied → leaves
+//! reader   raise max_ts, check the in-memory locks, read the engine
+//! writer   lock in memory, load max_ts, propose and apply, unlock
 //! ```
-//! If the mark is raised before it is taken, the commit is later than the read. If not, the reader finds what has entered; or it
-//! has left, and the engine has it.
 //!
-//! *Why the mark may be trusted*: earlier leaders, and regions that are part of this one now, have shown what this one does not
-//! know of. A timestamp that was asked for after it took office, under these borders, is later than all of that
-//! ([`Horizon::sync`]).
+//! If the reader raises `max_ts` before the writer loads it, the commit is above the read.
+//! Otherwise the reader finds the in-memory lock or, once that is released, the write in the
+//! engine.
 //!
-//! *Next stop*: [`super::command`].
+//! `max_ts` does not cover reads that earlier leaders or merged regions served. A TSO timestamp
+//! requested in the current term and key range is above all of them, so a leader must
+//! [`ConcurrencyManager::sync`] with one first.
 
 use crate::planted::{self, Planted};
 use bytes::Bytes;
@@ -27,26 +26,26 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use yadkv_proto::id::Term;
 use yadkv_proto::storagepb::LockRecord;
 
-/// Keys that are being committed, each with what a reader is told: committed at `min_commit_ts`.
+/// In-memory locks by stored key. Each commits no earlier than its `min_commit_ts`.
 pub type Coming = BTreeMap<Bytes, LockRecord>;
 
-/// What readers and committers of a region know of each other.
+/// Orders the reads of a region against its 1PC and async-commit prewrites.
 #[derive(Default)]
 pub struct Horizon {
-    /// Latest timestamp that anybody has read at.
+    /// The highest timestamp of any read.
     mark: AtomicU64,
-    /// Term for which the mark counts.
+    /// The term in which `max_ts` was synced with PD.
     synced: AtomicU64,
-    /// Keys in the table: readers take its lock only if there are any.
+    /// The number of in-memory locks. Readers skip the mutex while it is 0.
     count: AtomicUsize,
     coming: Mutex<Coming>,
 }
 
-/// A commit on its way; readers see it until this is dropped.
+/// Holds the in-memory locks of a prewrite until it is dropped.
 pub struct Entered {
     horizon: Arc<Horizon>,
     keys: Vec<Bytes>,
-    /// When it is committed.
+    /// The lowest timestamp at which the transaction may commit.
     pub commit_ts: u64,
 }
 
@@ -55,33 +54,34 @@ impl Horizon {
         self.coming.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether commits may take their time from here in a term.
+    /// Returns whether commit timestamps may be derived from `max_ts` in `term`.
     pub fn is_synced(&self, term: Term) -> bool {
         planted::is(Planted::MarkNotSynced) || self.synced.load(Ordering::SeqCst) == term.0
     }
 
-    /// A timestamp of the placement driver, asked for in this term under these borders.
+    /// Syncs `max_ts` with a TSO timestamp that was requested in `term`, under the current key
+    /// range.
     pub fn sync(&self, term: Term, ts: u64) {
         self.mark.fetch_max(ts, Ordering::SeqCst);
         self.synced.fetch_max(term.0, Ordering::SeqCst);
     }
 
-    /// What a planted mistake takes over to other borders: the mark, and the term for which it counts.
+    /// Copies the state of a previous key range. Only an injected bug does this.
     pub(crate) fn keep(&self, before: &Self) {
         let term = before.synced.load(Ordering::SeqCst);
         self.sync(Term(term), before.mark.load(Ordering::SeqCst));
     }
 
-    /// Somebody reads at a timestamp; whether something is being committed.
+    /// Raises `max_ts` and returns whether there are in-memory locks.
     pub fn raise(&self, ts: u64) -> bool {
-        // Most reads find it raised: what nobody writes stays in every processor's cache.
+        // Most reads need no update. Skipping the write keeps the cache line shared between CPUs.
         if self.mark.load(Ordering::SeqCst) < ts {
             self.mark.fetch_max(ts, Ordering::SeqCst);
         }
         self.count.load(Ordering::SeqCst) > 0 && !planted::is(Planted::ComingUnseen)
     }
 
-    /// Somebody reads at a timestamp: what is being committed by then.
+    /// Raises `max_ts` and returns the in-memory locks that block a read at `ts`.
     pub fn show(&self, ts: u64) -> Coming {
         if !self.raise(ts) {
             return Coming::new();
@@ -93,7 +93,7 @@ impl Horizon {
             .collect()
     }
 
-    /// Likewise of one key: whether it is being committed by then.
+    /// Raises `max_ts` and returns whether an in-memory lock blocks a read of `key` at `ts`.
     pub fn hides(&self, key: &[u8], ts: u64) -> bool {
         self.raise(ts)
             && self
@@ -102,13 +102,13 @@ impl Horizon {
                 .is_some_and(|lock| lock.min_commit_ts <= ts)
     }
 
-    /// Somebody elsewhere reads at a timestamp; whether all that is committed by then is applied.
+    /// Raises `max_ts` and returns whether no in-memory lock can commit at or below `ts`.
     pub fn is_clear(&self, ts: u64) -> bool {
         !self.raise(ts) || self.table().values().all(|lock| lock.min_commit_ts > ts)
     }
 
     // ANCHOR: enter
-    /// A transaction is to be committed after everything that was read, and not before its own least time.
+    /// Locks `keys` in memory and raises the lock's `min_commit_ts` above `max_ts` and `start_ts`.
     pub fn enter(self: &Arc<Self>, keys: Vec<Bytes>, mut lock: LockRecord) -> Entered {
         let mut table = self.table();
         self.count.fetch_add(keys.len(), Ordering::SeqCst);
@@ -144,7 +144,10 @@ impl Drop for Entered {
 impl fmt::Debug for Horizon {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (mark, keys) = (&self.mark, self.count.load(Ordering::SeqCst));
-        write!(formatter, "Horizon(read at {mark:?}, {keys} keys come)")
+        write!(
+            formatter,
+            "ConcurrencyManager(max_ts {mark:?}, {keys} locks)"
+        )
     }
 }
 

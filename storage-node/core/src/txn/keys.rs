@@ -1,10 +1,8 @@
-//! A caller's transactional keys and the keys that are stored: memcomparable, like those of raw API V2.
+//! Converts transactional client keys to stored keys, which are memcomparable like raw API V2 keys.
 //!
-//! *Invariants*: V1 keys and those of API V2 lie in one row. Nobody writes into the keyspaces of the other.
-//!
-//! *Limits*: a key has at most 8 KiB, its keyspace's prefix not counted. Bounds may be empty (none) and of any length.
-//!
-//! *Next stop*: [`super::record`].
+//! V1 and V2 keys share one ordered key space, but neither API may write to the other's part. A key
+//! has at most 8 KiB, excluding the keyspace prefix. A range bound may have any length; an empty
+//! one is unbounded.
 
 use crate::answer::Invalid;
 use crate::config::KEY_BYTES_MAX;
@@ -15,23 +13,23 @@ use yadkv_proto::kvrpcpb::{ApiVersion, Context};
 
 /// First byte of every transactional V2 key.
 const V2_MARK: u8 = b'x';
-/// Bytes before a V2 user key: the mark and the keyspace id.
+/// Length of the V2 prefix: the mode byte and the keyspace id.
 const V2_PREFIX_LEN: usize = 4;
 
-/// Refuses callers of a key space that is not served.
+/// Rejects unsupported API versions.
 pub fn check_api(context: &Context) -> Result<(), Invalid> {
     match context.api_version() {
         ApiVersion::V1 | ApiVersion::V1ttl | ApiVersion::V2 => Ok(()),
-        ApiVersion::V3 => Err(Invalid("API version 3 is not served: use 2".into())),
+        ApiVersion::V3 => Err(Invalid("API version 3 is not supported; use 2".into())),
     }
 }
 
-/// Whether the keys of a request stand for themselves, and not in a keyspace of API V2.
+/// Returns whether the request's keys have no API V2 keyspace prefix.
 pub fn is_v1(context: Option<&Context>) -> bool {
     context.is_none_or(|context| context.api_version() != ApiVersion::V2)
 }
 
-/// Whether a stored key lies in a transactional keyspace of API V2.
+/// Returns whether a stored key lies in a transactional API V2 keyspace.
 pub fn is_in_keyspace(stored: &[u8]) -> bool {
     codec::keyspaces(V2_MARK).contains(stored)
 }
@@ -66,13 +64,13 @@ pub fn stored_range(start: &Bytes, end: &Bytes) -> KeyRange {
     }
 }
 
-/// Whether a stored range lies in their part as a whole.
+/// Returns whether a stored range lies entirely within the transactional API V2 keyspaces.
 pub fn is_of_keyspace(range: &KeyRange) -> bool {
     codec::keyspaces(V2_MARK).covers(range)
 }
 
-/// What callers reach of a stored range, in the order of keys: with API V2 all keyspaces, with V1 all but those. A region may have
-/// both: people merge what they like.
+/// Returns, in key order, the parts of a stored range that an API can access: the keyspaces for V2,
+/// everything else for V1. After a manual merge, a region may contain both.
 pub fn reached(v2: bool, range: &KeyRange) -> Vec<KeyRange> {
     let keyspaces = codec::keyspaces(V2_MARK);
     let parts = match v2 {

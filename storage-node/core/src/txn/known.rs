@@ -1,27 +1,26 @@
-//! What is known of keys without the disk, for whoever must not wait for it.
+//! A cache-only reader for threads that must not block on disk I/O.
 //!
-//! *Place*: [`super::command`] judges by it under the latches of the keys: nobody changes them between two looks.
-//!
-//! *Next stop*: [`super::history`].
+//! It is not a real snapshot. The caller must hold the latches of the keys, so that they do not
+//! change between lookups.
 
 use bytes::Bytes;
 use std::cell::Cell;
 use yadkv_engine::{Cached, Direction, Engine, Family, Result, Snapshot, Visitor};
 
-/// Looks of which some may be missing: then nothing that rests on them counts.
-pub(super) struct Known<'a> {
+/// Serves point lookups from the cache. After a miss, all results must be discarded.
+pub(crate) struct Known<'a> {
     engine: &'a dyn Engine,
     misses: Cell<bool>,
 }
 
 impl<'a> Known<'a> {
-    pub(super) fn new(engine: &'a dyn Engine) -> Self {
+    pub(crate) fn new(engine: &'a dyn Engine) -> Self {
         let misses = Cell::new(false);
         Self { engine, misses }
     }
 
-    /// Whether something was asked for that only the disk knows.
-    pub(super) fn misses(&self) -> bool {
+    /// Returns whether any lookup needed the disk.
+    pub(crate) fn misses(&self) -> bool {
         self.misses.get()
     }
 }

@@ -1,19 +1,13 @@
-//! Latches: one command after the other for each key, from before it is judged until its outcome is known.
+//! Latches serialise the commands on each key, from before evaluation until the outcome is known.
 //!
-//! *Place*: a region's view has the table; [`super::command`] takes latches and leaves them with whoever answers.
+//! A command joins the queues of all its keys atomically, so latches cannot deadlock. It gets a
+//! [`LatchGuard`] once it heads every queue. A waiting command occupies no thread; beyond
+//! [`WAITING_MAX`] waiters, commands are rejected.
 //!
-//! *Life of a command*: it stands in the queues of all its keys at once → it is first in each of them → it goes on, with a
-//! [`Guard`] → the guard is dropped: whoever is first everywhere now is woken.
-//!
-//! *Life of a command that meets a lock of others and may wait for it*: it gives its latches back and waits ([`Guard::wait`],
-//! [`super::wait`]). Whoever frees the key, or comes there and leaves it free, sends the next one. When the right to judge is lost
-//! all of them come again, and go where somebody has it.
-//!
-//! *Invariants*: places in all queues are taken together, so two commands never wait for each other.
-//!
-//! *Limits*: [`WAITING_MAX`] commands wait for latches; beyond, they are given back. They cost no thread.
-//!
-//! *Next stop*: [`super::judge`].
+//! A command that waits for a transaction's lock releases its latches and enters the lock wait
+//! queue ([`LatchGuard::wait`]). The next waiter is woken when a command releases the lock, or when
+//! a woken command does not take it. All waiters are woken when the peer loses leadership or its
+//! key range changes, so that they can be redirected.
 
 use super::wait::{Queue, Wait, Waiting as Blocked};
 use crate::planted::{self, Planted};
@@ -26,16 +20,16 @@ use std::time::Duration;
 use yadkv_proto::kvrpcpb::KeyError;
 use yadkv_proto::time::Moment;
 
-/// Commands of a region that may wait. More: memory while one key is fought for; fewer: refusals.
+/// Maximum latch waiters per region. It bounds memory use on a hot key.
 pub const WAITING_MAX: usize = 4096;
 
-/// A command that waits.
+/// A command that waits for latches.
 pub trait Waiter: Send {
-    /// It is its turn. Must not block: another command has just ended.
+    /// Hands the latches to the command. Runs on the releasing thread and must not block.
     fn wake(self: Box<Self>, guard: Guard);
 }
 
-/// The queues of a region's keys.
+/// The latch table of a region.
 #[derive(Default)]
 pub struct Latches {
     table: Mutex<Table>,
@@ -44,43 +38,41 @@ pub struct Latches {
 #[derive(Default)]
 struct Table {
     next: u64,
-    /// Who holds a key, and who waits for it behind.
+    /// Command ids per key: the holder, then the waiters.
     queues: BTreeMap<Bytes, VecDeque<u64>>,
     waiting: BTreeMap<u64, Waiting>,
-    /// Those that wait for locks.
+    /// Commands that wait for transaction locks.
     blocked: Queue,
-    /// Keys that are free, where whoever was next was refused.
+    /// Unlocked keys whose woken waiter was rejected, and which need another wake-up.
     left: Vec<Bytes>,
 }
 
 struct Waiting {
-    /// Queues in which others are in front.
+    /// The number of queues in which another command is ahead.
     behind: usize,
     keys: Vec<Bytes>,
     waiter: Box<dyn Waiter>,
 }
 
-/// The latches of a command; free when it is dropped.
+/// The latches of a command, released on drop.
 pub struct Guard {
     latches: Arc<Latches>,
     command: u64,
     keys: Vec<Bytes>,
-    /// Whoever waits for a lock of one of the keys comes next: they are free, or the command was the next one, and nothing has come
-    /// of it.
+    /// If set, dropping the guard wakes the next lock waiter of each key.
     pub frees: bool,
-    /// The transaction that has locked the keys, by its beginning.
+    /// The `start_ts` of the transaction that has locked the keys.
     holder: Option<u64>,
-    /// The same if the command takes effect.
+    /// The values that `wakes_waiters` and `holder` take if the command is applied.
     pub then: (bool, Option<u64>),
 }
 
-/// What becomes of a command that wants latches.
+/// The result of [`Latches::acquire`].
 pub enum Turn<T> {
-    /// It goes on.
     Now(T, Guard),
-    /// It is woken later.
+    /// The command will be woken when it holds the latches.
     Later,
-    /// Too many wait.
+    /// Too many commands are waiting.
     Never(T),
 }
 
@@ -89,7 +81,7 @@ impl Latches {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the latches of some keys for a command, or lets it wait.
+    /// Acquires the latches of `keys`, or queues the command.
     pub fn take<T: Waiter + 'static>(
         self: &Arc<Self>,
         mut keys: Vec<Bytes>,
@@ -135,29 +127,26 @@ impl Latches {
         Turn::Later
     }
 
-    /// Commands that wait.
+    /// Returns the number of latch waiters.
     pub fn waiting(&self) -> usize {
         self.table().waiting.len()
     }
 
-    /// Whether nobody holds a key, or waits for one.
+    /// Returns whether no command holds a latch or waits for a lock.
     pub fn is_idle(&self) -> bool {
         let table = self.table();
         table.queues.is_empty() && table.blocked.is_empty()
     }
 
-    /// Whether commands wait for locks.
     pub fn blocks(&self) -> bool {
         !self.table().blocked.is_empty()
     }
 
-    /// Whether a command is under way at a key.
     pub fn is_taken(&self, key: &[u8]) -> bool {
         self.table().queues.contains_key(key)
     }
 
-    /// Those that wait for locks give up if their time is over, or nobody wants them any more; where somebody left a key, the next
-    /// one comes.
+    /// Times out expired or abandoned lock waits, and performs deferred wake-ups.
     pub fn expire(&self, now: Moment) {
         let mut table = self.table();
         let left = std::mem::take(&mut table.left);
@@ -172,8 +161,8 @@ impl Latches {
         next.into_iter().for_each(|one| one.waiter.again());
     }
 
-    /// Whoever was next at some keys is refused: there is too much to do. The one behind comes a little later, for it would be
-    /// refused as well.
+    /// Schedules a wake-up for `keys` after their woken waiter was rejected under overload. An
+    /// immediate one would be rejected too.
     pub fn leave(&self, keys: Vec<Bytes>) {
         let mut table = self.table();
         if !table.blocked.is_empty() {
@@ -181,13 +170,13 @@ impl Latches {
         }
     }
 
-    /// Nobody judges here any more: all that wait for locks go where somebody does.
+    /// Wakes all lock waiters, because this peer can no longer evaluate their commands.
     pub fn dismiss(&self) {
         let blocked = self.table().blocked.all();
         blocked.into_iter().for_each(|one| one.waiter.again());
     }
 
-    /// Who waits for whom, if it lasts, and for how long.
+    /// Returns the lock waits to report for deadlock detection, with their durations.
     pub fn waits(&self, now: Moment) -> Vec<(Wait, Duration)> {
         let table = self.table();
         match table.blocked.is_empty() {
@@ -196,7 +185,7 @@ impl Latches {
         }
     }
 
-    /// Ends a wait with an error, if it is still so.
+    /// Fails a lock wait, if it still exists.
     pub fn fail(&self, wait: &Wait, error: &KeyError) {
         let failed = self.table().blocked.of(wait);
         failed
@@ -206,7 +195,8 @@ impl Latches {
 }
 
 impl Guard {
-    /// Gives the latches back and waits for a lock, which nobody can have ended meanwhile. Given back if too many wait.
+    /// Enters the lock wait queue and then releases the latches, so that no wake-up is missed.
+    /// Returns the entry if the queue is full.
     pub fn wait(mut self, blocked: Blocked) -> Option<Blocked> {
         self.frees = false;
         let mut table = self.latches.table();
@@ -287,7 +277,7 @@ impl fmt::Debug for Latches {
 
 impl fmt::Debug for Guard {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "Guard({} keys)", self.keys.len())
+        write!(formatter, "LatchGuard({} keys)", self.keys.len())
     }
 }
 
@@ -296,7 +286,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Who has been woken, with the latches it has.
+    /// The woken commands with their latches.
     type Woken = Arc<Mutex<Vec<(u32, Guard)>>>;
 
     struct Command(u32, Woken);
@@ -315,8 +305,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is wanted, and in whichever order it ends: no two hold a key together, those that want the same key have
-        /// it in the order they came, and all have their turn.
+        /// For any keys and release order, latches are exclusive, are granted per key in FIFO
+        /// order, and starve no command.
         #[test]
         fn one_after_the_other_and_everybody(
             wanted in prop::collection::vec(prop::collection::vec(0..6_u8, 1..4), 1..40),
@@ -326,7 +316,7 @@ mod tests {
             let mut began = Vec::new();
             let mut ends = ends.into_iter();
             let mut end_one = |began: &mut Vec<u32>| {
-                // What is dropped wakes others, who want the lock of the list.
+                // Drop the guard outside the mutex, which the woken commands lock.
                 let mut running = woken.lock().expect("no test panics");
                 let at = ends.next().expect("enough").index(running.len());
                 let ended = running.remove(at);
@@ -361,7 +351,7 @@ mod tests {
             while !woken.lock().expect("no test panics").is_empty() {
                 end_one(&mut began);
             }
-            prop_assert_eq!(began.len(), wanted.len(), "everybody had a turn");
+            prop_assert_eq!(began.len(), wanted.len(), "every command ran");
             prop_assert_eq!(latches.waiting(), 0);
             for (one, two) in (0..wanted.len()).flat_map(|two| (0..two).map(move |one| (one, two))) {
                 let shares = wanted[one].iter().any(|key| wanted[two].contains(key));
@@ -371,7 +361,7 @@ mod tests {
         }
     }
 
-    /// Counts how often somebody is told that the key is free.
+    /// Counts its wake-ups.
     struct Client(Arc<Mutex<u32>>);
 
     impl super::super::wait::Waiter for Client {
@@ -385,7 +375,7 @@ mod tests {
         }
     }
 
-    /// Somebody waits for a lock of the key `k`.
+    /// A wait for the lock on key `k`.
     fn blocked(waiter: u64, woken: &Arc<Mutex<u32>>) -> Blocked {
         Blocked {
             wait: Wait {
@@ -407,7 +397,7 @@ mod tests {
             assert!(refused.is_none());
         }
         latches.leave(keys(b"k"));
-        assert_eq!(*woken.lock().expect("no test panics"), 0, "not at once");
+        assert_eq!(*woken.lock().expect("no test panics"), 0, "deferred");
         for _ in 0..2 {
             latches.expire(Moment(1));
             assert_eq!(*woken.lock().expect("no test panics"), 1);
@@ -422,9 +412,9 @@ mod tests {
             assert!(latches.table().blocked.push(blocked(7, &woken)).is_none());
             let command = Command(0, Woken::default());
             let Turn::Now(_, mut guard) = latches.take(vec![key], command) else {
-                panic!("nobody else is there");
+                panic!("the latch is free");
             };
-            // It is to lock the key.
+            // The command locks the key if it is applied.
             (guard.frees, guard.then) = (true, (false, Some(5)));
             let mut held = Some(guard);
             if takes_effect {

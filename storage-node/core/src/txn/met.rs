@@ -1,10 +1,11 @@
 //! The locks of one region that wait for the store's own lock resolver.
 //!
-//! A lock is queued in two cases. A response has shown an async-commit lock, which some clients never resolve. Or a command has
-//! deferred a lock that the client would resolve wrongly ([`super::judge::resolve`]). The server polls [`Met::left`] and makes one
-//! attempt for each lock. A lock that survives the attempt is queued again when the next response shows it.
+//! A lock is queued in two cases: a response has reported an async-commit lock, which some clients
+//! never resolve, or a command has deferred a lock that the client would resolve wrongly
+//! ([`crate::txn::commands::resolve_lock`]). The server polls the queue and makes one attempt for
+//! each lock. A lock that survives the attempt is queued again when the next response reports it.
 //!
-//! At most [`MET_MAX`] transactions are queued; further ones are ignored until there is room.
+//! At most [`QUEUED_MAX`] transactions are queued; further ones are ignored.
 
 use super::errors::lock_info;
 use super::history::{History, shown};
@@ -23,7 +24,7 @@ use yadkv_proto::storagepb::LockRecord;
 use yadkv_proto::time::Moment;
 
 const MET_MAX: usize = 256;
-/// How long a lock that was only shown stays queued. Its own client usually commits it meanwhile.
+/// The delay before a reported lock is due. Its own client usually commits it meanwhile.
 const PATIENCE: Duration = Duration::from_millis(300);
 
 /// A lock that a client wants resolved, and that cannot safely be resolved as the client says.
@@ -35,12 +36,12 @@ pub struct Deferred {
     pub start_ts: u64,
 }
 
-/// A lock of a transaction to be settled.
+/// A lock for the store's lock resolver.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Unsettled {
     /// The lock without its secondaries. Its TTL is 0 if a client has declared it expired.
     pub lock: LockInfo,
-    /// Whether its key is one of API V2.
+    /// True if the key lies in an API V2 keyspace.
     pub v2: bool,
 }
 
@@ -55,18 +56,18 @@ impl Unsettled {
 }
 
 struct Seen {
-    /// The key that is locked, as it is stored.
+    /// The stored key.
     key: Bytes,
-    /// Whether a command waits for the lock to be resolved.
+    /// True if a command waits for the lock to be resolved.
     is_deferred: bool,
-    /// Since the first look at the list.
+    /// The time of the first poll that saw the entry.
     since: Option<Moment>,
 }
 
-/// Those that were met in a region.
+/// The queued locks of a region, one per transaction.
 #[derive(Default)]
 pub struct Met {
-    /// Whether there may be any: the list of a quiet region is not looked at.
+    /// Lets pollers skip the mutex while the queue is empty.
     any: AtomicBool,
     seen: Mutex<BTreeMap<u64, Seen>>,
 }
@@ -76,7 +77,7 @@ impl Met {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether there may be any.
+    /// Returns whether the queue may be non-empty.
     pub fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
@@ -154,6 +155,6 @@ impl Met {
 
 impl fmt::Debug for Met {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "Met({})", self.seen().len())
+        write!(formatter, "ResolverQueue({})", self.seen().len())
     }
 }

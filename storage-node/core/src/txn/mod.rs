@@ -1,37 +1,30 @@
-//! Transactions: many keys changed together, by clients that follow Percolator.
+//! Percolator transactions with snapshot isolation: the write path on top of [`crate::mvcc`].
 //!
-//! *Place*: [`crate::front`] makes a [`command::Judging`] of each call that may change something; reads go the way of all
-//! reads ([`read`]).
+//! The client coordinates two-phase commit (2PC). For a transaction that puts `k` and `m`:
 //!
-//! *Life of a transaction that puts `k` and `m`*, as its client drives it:
 //! ```text
-//! start timestamp 10
-//! prewrite k, m     a lock on each; k is the primary             nobody sees anything yet
-//! commit k at 12    the state of k at 12, its lock goes          from here on it has happened
-//! commit m at 12    likewise; if the client dies before it, whoever meets the lock asks k, and ends it
+//! get start_ts 10
+//! prewrite k, m    lock both keys, with k as the primary; nothing is visible yet
+//! commit k at 12   replace the lock by a version; this is the commit point
+//! commit m at 12   the same; if the client dies first, a lock resolver checks k and commits m
 //! ```
 //!
-//! *Life of a command*: latches on its keys ([`latch`]) → judged by what is stored ([`judge`]) → the rows that change go
-//! through the log as they are, apply judges nothing → answered, latches free.
+//! A transaction within one region can use one-phase commit (1PC), where the prewrite commits above
+//! the region's `max_ts`. With async commit, the commit point is the last prewrite
+//! ([`commands::prewrite`]). A pessimistic transaction locks its keys before the prewrite, and may
+//! wait for other transactions ([`commands::pessimistic`], [`deadlock`]). [`gc`] removes old
+//! versions. All transaction state is replicated; none exists only in memory.
 //!
-//! *Why what was judged holds when it is applied*: it is judged only while an entry of the leader's own term is applied, so
-//! everything earlier is seen; whoever else writes these keys in that term holds their latches until the outcome is known;
-//! the worker proposes it only in that term, and apply takes it only under the borders it was judged under.
+//! The [`scheduler`] latches a command's keys, evaluates it on the leader and proposes the
+//! resulting rows, which apply writes verbatim. The evaluation is still valid at that point
+//! because:
 //!
-//! *In one round trip*: a transaction whose keys are all in one region may be committed by its prewrite, at the next timestamp
-//! that nobody has read at ([`horizon`]). Others may be committed by their locks: each names the earliest time for its key, and once
-//! all are there it is the latest of them ([`judge::secondaries`]).
+//! - The leader has applied an entry of its own term, so it sees all writes of earlier terms.
+//! - Other writers in this term hold the latches until their outcome is known.
+//! - The rows are proposed only in the same term, and applied only under the same epoch version.
 //!
-//! *Locks that wait*: a key may be locked before it is known what becomes of it; others wait for it ([`wait`]), unless they wait for
-//! each other ([`deadlock`]).
-//!
-//! *Invariants*: nothing transactional lives in memory alone.
-//!
-//! *Old states* go once no reader may ask for them ([`garbage`]).
-//!
-//! *Source*: Peng and Dabek, "Large-scale incremental processing using distributed transactions and notifications", 2010.
-//!
-//! *Next stop*: [`record`], what is stored.
+//! See Peng and Dabek, "Large-scale incremental processing using distributed transactions and
+//! notifications", 2010.
 
 mod blocked;
 pub mod command;

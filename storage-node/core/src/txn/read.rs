@@ -1,14 +1,11 @@
-//! Reads at a timestamp: what was committed by then, whatever has come since.
+//! MVCC point reads at a timestamp. [`crate::raftstore::read`] confirms them by lease or ReadIndex.
 //!
-//! *Place*: [`crate::read`] calls it, under the lease or through ReadIndex like every read.
+//! A read checks the in-memory locks, then the stored lock, then the version, and finally loads a
+//! long value. The order matters for cached reads, which have no snapshot: a commit deletes the
+//! lock and writes the version in one batch, so a reader that finds no lock finds the version.
 //!
-//! *Life of a read of one key*: what is being committed ([`super::horizon`]) → its lock → the newest state, or the one of that time → a long value. The order
-//! counts where each is looked up by itself: a lock goes in the same batch in which its state comes, so whoever finds no lock
-//! finds the state.
-//!
-//! *Invariants*: a lock that may belong to the past of the read is told instead of a value: its owner decides.
-//!
-//! *Next stop*: [`super::judge`].
+//! If a lock could commit at or below the read timestamp, the read returns the lock for the client
+//! to resolve.
 
 use super::errors::{self, locked, newer_than_read};
 use super::history::{History, damaged};
@@ -32,20 +29,22 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 
-/// When a read looks; none if it wants the latest state, or is no read of the past.
+/// Returns the timestamp of an MVCC read. Returns `None` for a read of the latest version and for
+/// other requests.
 pub fn reads_at(request: &StoreRequest) -> Option<u64> {
     let version = match request {
         StoreRequest::KvGet(get) => get.version,
         StoreRequest::KvBatchGet(get) => get.version,
         StoreRequest::KvScan(scan) => scan.version,
-        // Whoever cleans up wants nothing to be committed there any more.
+        // A GC client relies on there being no new commit at or below this timestamp.
         StoreRequest::KvScanLock(scan) => scan.max_version,
         _ => return None,
     };
     (version != u64::MAX).then_some(version)
 }
 
-/// Why a read has missed what it looked for: some of it may be gone. To be asked after the engine was looked at.
+/// Returns an error message if the read is below the GC safe point. Call this after reading the
+/// engine.
 pub fn is_past(region: &RegionView, request: &StoreRequest) -> Option<String> {
     if planted::is(Planted::ReadBelowSafePoint) {
         return None;
@@ -60,15 +59,12 @@ pub fn is_past(region: &RegionView, request: &StoreRequest) -> Option<String> {
     (ts < safe_point).then(|| errors::too_old(ts, safe_point))
 }
 
-/// What a read is evaluated on.
+/// Evaluates MVCC reads on one region.
 pub struct View<'a> {
-    /// What was being committed by then, before the engine was looked at.
+    /// The in-memory locks that block the read, collected before the snapshot was taken.
     pub coming: &'a Coming,
-    /// An unchanging state of the engine.
     pub snapshot: &'a dyn Snapshot,
-    /// The region that is read.
     pub region: &'a RegionView,
-    /// Who waits for the answer.
     pub caller: &'a dyn Caller,
 }
 
@@ -95,7 +91,7 @@ impl<'a> ReadOptions<'a> {
         })
     }
 
-    /// Whether the read fails on anything newer than its timestamp.
+    /// Returns whether the read fails on anything newer than its timestamp.
     pub(super) fn checks_ts(self) -> bool {
         self.context.isolation_level() == IsolationLevel::RcCheckTs
     }
@@ -114,13 +110,13 @@ impl<'a> ReadOptions<'a> {
 }
 
 // ANCHOR: sees
-/// What a read makes of a lock.
+/// The effect of a lock on a read.
 pub(super) enum Sees {
-    /// Nothing: it looks behind it.
+    /// The read ignores the lock.
     Past,
-    /// What the lock puts: its transaction is known to be committed.
+    /// The transaction is known to be committed, so the read uses the lock's value.
     Through,
-    /// It cannot tell yet.
+    /// The lock must be resolved first.
     Locked,
 }
 
@@ -144,11 +140,12 @@ pub(super) fn sees(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) -> See
 }
 // ANCHOR_END: sees
 
-/// The value of a key, when it was committed, or why nobody can tell.
+/// A key's value and commit timestamp, or the error that blocks the read.
 pub(super) type Found = Result<Option<(Bytes, u64)>, KeyError>;
 
-/// A point read that may not touch the disk; `None` if the disk must be asked, or there is a lock. `look` finds what is known of
-/// a key now: what is written between two looks must not be missed.
+/// Serves a point read from the cache. Returns `None` on a cache miss or a lock.
+///
+/// `lookup` returns the current row, so commits may happen between two calls.
 pub fn get_cached(
     look: impl Fn(Family, &[u8]) -> Result<Cached, Error>,
     region: &RegionView,
@@ -186,7 +183,7 @@ pub fn get_cached(
             match look(DEFAULT, &record::versioned(&key, state.commit.start_ts))? {
                 Cached::Found(stored) => match record::Trace::decode(stored) {
                     Ok(record::Trace::Value(value)) => value,
-                    // Whoever reads it from the disk says what is wrong.
+                    // The disk path reports the corruption.
                     _ => return Ok(None),
                 },
                 _ => return Ok(None),
@@ -221,7 +218,7 @@ pub(super) fn inside(region: &RegionView, key: &[u8]) -> Result<(), ReadError> {
 }
 
 impl View<'_> {
-    /// Who is committing a key by then. In a moment it is applied.
+    /// Returns the in-memory lock that blocks a read of `key`.
     pub(super) fn comes(&self, key: &Bytes, context: &Context) -> Option<&LockRecord> {
         let lock = self.coming.get(key)?;
         (context.isolation_level() != IsolationLevel::Rc).then_some(lock)
@@ -255,7 +252,7 @@ impl View<'_> {
         Ok(Ok(history.value(state)?.map(|value| (value, commit_ts))))
     }
 
-    /// What a lock puts.
+    /// Returns the value that a lock puts.
     pub(super) fn through(
         &self,
         history: &History<'_>,
@@ -266,11 +263,11 @@ impl View<'_> {
             (LockKind::Put, None) => history.long_value(lock.start_ts)?,
             _ => return Ok(None),
         };
-        // The caller knows when it was committed.
+        // The client already knows the commit timestamp.
         Ok(Some((value, 0)))
     }
 
-    /// KvGet.
+    /// Evaluates `KvGet`.
     pub fn get(&self, request: &GetRequest) -> Result<GetResponse, ReadError> {
         let context = request.context.as_deref();
         let read = ReadOptions::new(context, request.version, request.need_commit_ts)?;
@@ -283,7 +280,7 @@ impl View<'_> {
         })
     }
 
-    /// KvBatchGet: existing keys only, and those that are locked, in request order.
+    /// Evaluates `KvBatchGet`. Returns only existing or locked keys, in request order.
     pub fn batch_get(&self, request: &BatchGetRequest) -> Result<BatchGetResponse, ReadError> {
         let context = request.context.as_deref();
         let read = ReadOptions::new(context, request.version, request.need_commit_ts)?;
@@ -318,7 +315,7 @@ pub(super) fn pair(key: Bytes, found: Found) -> Option<KvPair> {
     }
 }
 
-/// Refuses a range that is empty or reversed.
+/// Converts a range to stored form. Rejects an empty or reversed one.
 pub fn checked_range(start: &Bytes, end: &Bytes) -> Result<KeyRange, Invalid> {
     let range = keys::stored_range(start, end);
     match range.is_empty() {

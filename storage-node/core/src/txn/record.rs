@@ -1,11 +1,13 @@
-//! What lies in the three transactional families. `k` is a stored key, `!t` a timestamp inverted, in 8 bytes, big endian.
+//! The on-disk MVCC format. Golden tests pin the bytes.
 //!
-//! | family | key | value |
+//! `k` is a stored key, and `!t` is an inverted timestamp in 8 big-endian bytes.
+//!
+//! | column family | key | value |
 //! |---|---|---|
-//! | `lock` | `k` | the one lock: a `LockRecord` |
-//! | `write` | `k` | the newest [`State`] |
-//! | `write` | `k` `!commit_ts` | an older one, which the commit that replaced it has moved here |
-//! | `default` | `k` `!start_ts` | the [`Trace`] that a transaction has left: a value too long for its state, or how it ended |
+//! | `lock` | `k` | the key's `LockRecord` |
+//! | `write` | `k` | the latest [`Version`] |
+//! | `write` | `k` `!commit_ts` | an older version, moved here by the commit that superseded it |
+//! | `default` | `k` `!start_ts` | a [`TxnRecord`]: long value, rollback or lock-only commit |
 //!
 //! ```text
 //! k is "a" since 7. Transaction 10 writes "b" and commits at 12:
@@ -15,66 +17,56 @@
 //!            lock  k        deleted
 //! ```
 //!
-//! *Why the newest state has a fixed place*: what is read most is found by its key, in memory for the most part; newest
-//! first under `k !commit_ts` it would take a seek over what was deleted and overwritten. The price is a small put more for
-//! each overwrite.
+//! Unlike in TiKV, the latest version has a fixed key. Most reads are therefore point lookups that
+//! can be cached, instead of seeks over deleted and overwritten rows. The cost is one more small
+//! put per overwrite.
 //!
-//! *Why traces lie outside of the history*: a transaction may have been rolled back at the very timestamp at which another
-//! one commits.
-//!
-//! *Invariants*: golden tests pin the bytes.
-//!
-//! *Next stop*: [`super::history`].
+//! Rollback records are kept apart from versions because one transaction's `start_ts` may equal
+//! another's `commit_ts`.
 
 use crate::layout::{FORMAT, RecordError};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use yadkv_proto::storagepb::LockRecord;
 
-/// Longest value that lies in its state; longer ones in their trace.
+/// The longest value that is inlined in a lock or version.
 pub const SHORT_VALUE_MAX: usize = 255;
 
 const SHORT: u8 = 1;
 const LONG: u8 = 2;
 const DELETED: u8 = 3;
-/// Beside the kind: a commit that only locked the key follows.
+/// A flag in the kind byte: the timestamps of a lock-only commit follow.
 const WAS_LOCKED: u8 = 0x10;
-/// First byte of a trace that is a value.
+/// First byte of a [`TxnRecord::Value`].
 const VALUE: u8 = 1;
 
-/// What a key is from a timestamp on.
+/// The content of a version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// This value.
+    /// An inlined value.
     Short(Bytes),
-    /// The value in the trace of the transaction that wrote it.
+    /// The value is in the writing transaction's [`TxnRecord`].
     Long,
-    /// There is none.
     Deleted,
 }
 
-/// A transaction that has ended at a key.
+/// The timestamps of a committed transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Commit {
-    /// Its start.
     pub start_ts: u64,
-    /// Its end.
     pub commit_ts: u64,
 }
 
-/// A key since a commit.
+/// A committed version of a key (a write record in TiKV).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    /// Who made it so, and when.
     pub commit: Commit,
-    /// What it is.
     pub content: Content,
-    /// The last transaction since then that has only locked the key.
+    /// The latest lock-only commit since this version.
     pub locked: Option<Commit>,
 }
 
 impl State {
-    /// The stored form.
     pub fn encode(&self) -> Bytes {
         let (kind, value) = match &self.content {
             Content::Short(value) => (SHORT, &value[..]),
@@ -91,7 +83,6 @@ impl State {
         out.freeze()
     }
 
-    /// Reads the stored form.
     pub fn decode(mut stored: Bytes) -> Result<Self, RecordError> {
         let commit = |rest: &mut Bytes| {
             let commit_ts = rest.try_get_u64();
@@ -101,12 +92,12 @@ impl State {
                     start_ts,
                     commit_ts,
                 }),
-                _ => Err(malformed("state", "it is cut short")),
+                _ => Err(malformed("MVCC version", "truncated")),
             }
         };
         let kind = stored
             .try_get_u8()
-            .map_err(|_| malformed("state", "it is empty"))?;
+            .map_err(|_| malformed("MVCC version", "empty"))?;
         let last = commit(&mut stored)?;
         let locked = match kind & WAS_LOCKED {
             0 => None,
@@ -116,7 +107,7 @@ impl State {
             (SHORT, _) => Content::Short(stored),
             (LONG, true) => Content::Long,
             (DELETED, true) => Content::Deleted,
-            _ => return Err(malformed("state", "its kind is unknown")),
+            _ => return Err(malformed("MVCC version", "unknown kind")),
         };
         Ok(Self {
             commit: last,
@@ -125,7 +116,8 @@ impl State {
         })
     }
 
-    /// The last commit here, whether or not it changed the key: what conflicts with transactions that began before it.
+    /// Returns the latest commit, including lock-only ones. It conflicts with transactions that
+    /// started before it.
     pub fn last(&self) -> Commit {
         match self.locked {
             Some(locked) if locked.commit_ts > self.commit.commit_ts => locked,
@@ -134,19 +126,18 @@ impl State {
     }
 }
 
-/// What a transaction has left at a key.
+/// A record of one transaction at one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trace {
-    /// The value that it puts, too long for its lock and state.
+    /// A value that is too long to inline.
     Value(Bytes),
-    /// It was rolled back: what comes late of it is refused.
+    /// A rollback record, which rejects delayed requests of the transaction.
     RolledBack,
-    /// It has only locked the key, and was committed then.
+    /// A lock-only commit at this timestamp.
     OnlyLocked(u64),
 }
 
 impl Trace {
-    /// The stored form.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
@@ -164,21 +155,19 @@ impl Trace {
         out.freeze()
     }
 
-    /// Reads the stored form.
     pub fn decode(mut stored: Bytes) -> Result<Self, RecordError> {
         let kind = stored
             .try_get_u8()
-            .map_err(|_| malformed("trace", "it is empty"))?;
+            .map_err(|_| malformed("transaction record", "empty"))?;
         match (kind, stored.len()) {
             (VALUE, _) => Ok(Self::Value(stored)),
             (2, 0) => Ok(Self::RolledBack),
             (3, 8) => Ok(Self::OnlyLocked(stored.get_u64())),
-            _ => Err(malformed("trace", "its kind is unknown")),
+            _ => Err(malformed("transaction record", "unknown kind")),
         }
     }
 }
 
-/// Reads a lock.
 pub fn lock(stored: Bytes) -> Result<LockRecord, RecordError> {
     let lock = LockRecord::decode(stored).map_err(|error| malformed("lock", &error.to_string()))?;
     match lock.format {
@@ -191,19 +180,19 @@ pub fn lock(stored: Bytes) -> Result<LockRecord, RecordError> {
     }
 }
 
-/// Whether a stored state says that there is nothing.
+/// Returns whether an encoded version is a deletion.
 pub fn is_deletion(state: &[u8]) -> bool {
     state
         .first()
         .is_some_and(|kind| kind & !WAS_LOCKED == DELETED)
 }
 
-/// Whether a stored trace is a value.
+/// Returns whether an encoded transaction record is a long value.
 pub fn is_value(trace: &[u8]) -> bool {
     trace.first() == Some(&VALUE)
 }
 
-/// The stored key of what belongs to `key` and a timestamp: the later, the further in front.
+/// Appends a timestamp to a stored key, so that later timestamps sort first.
 pub fn versioned(key: &[u8], ts: u64) -> Bytes {
     let mut out = BytesMut::with_capacity(key.len() + 8);
     out.put_slice(key);
@@ -211,9 +200,9 @@ pub fn versioned(key: &[u8], ts: u64) -> Bytes {
     out.freeze()
 }
 
-/// Parts a stored key of the `write` family into the key it belongs to and, of an older state, its commit.
+/// Splits a row key into the stored key and its timestamp suffix, if it has one.
 pub fn part(stored: &[u8]) -> (&[u8], Option<u64>) {
-    // An encoding is a row of groups of 9 bytes.
+    // A memcomparable key consists of 9-byte groups.
     match stored.len() % 9 {
         8 => {
             let (key, ts) = stored.split_at(stored.len() - 8);
@@ -322,7 +311,7 @@ mod tests {
             prop_assert_eq!(part(&new), (&key[..], Some(later)));
             prop_assert_eq!(part(&key), (&key[..], None));
             if key < other {
-                prop_assert!(old < other, "nothing of another key lies between");
+                prop_assert!(old < other, "keys do not interleave");
             }
         }
 

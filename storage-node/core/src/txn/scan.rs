@@ -25,7 +25,7 @@ const WATCH_ROWS: usize = 4096;
 /// Keys that a scan holds in memory beside its page.
 const BATCH_MAX: usize = 4096;
 
-/// What a scan has found at one key.
+/// The scan's result for one key.
 enum Row {
     Version(State),
     /// A lock that hides the key's versions, and whether its transaction is known to be committed.

@@ -1,10 +1,7 @@
-//! Everything that is stored about one key, for people who ask how it came to be what it is.
+//! `MvccGetByKey` and `MvccGetByStartTs`: debug reads that return all MVCC records of a key.
 //!
-//! *Place*: [`crate::read`] calls it, under the lease or through ReadIndex like every read.
-//!
-//! *Limits*: the [`RECORDS_MAX`] newest states and traces; of long values the newest, [`VALUES_BYTES_MAX`] together.
-//!
-//! *Next stop*: [`super::record`].
+//! A response has the newest [`RECORDS_MAX`] records of each column family, and the newest long
+//! values up to [`VALUES_BYTES_MAX`] in total.
 
 use super::history::damaged;
 use super::read::{View, inside};
@@ -21,11 +18,9 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::storagepb::LockRecord;
 
-/// Rows after which a search looks whether somebody waits for it.
+/// Rows after which a search checks whether its client still waits.
 const WATCH_ROWS: usize = 4096;
-/// Records of each kind that are shown.
 const RECORDS_MAX: usize = 1000;
-/// Bytes of long values that are shown.
 const VALUES_BYTES_MAX: usize = 4 << 20;
 
 fn lock(lock: LockRecord) -> MvccLock {
@@ -59,7 +54,7 @@ fn state(state: State) -> MvccWrite {
 }
 
 impl View<'_> {
-    /// MvccGetByKey: what locks a key, what it was, and which transactions ended there without changing it, latest first.
+    /// Returns a key's lock, versions, rollbacks and lock-only commits, newest first.
     pub fn everything(
         &self,
         request: &MvccGetByKeyRequest,
@@ -105,7 +100,8 @@ impl View<'_> {
         })
     }
 
-    /// MvccGetByStartTs: the first key in the region that a transaction has locked or written, or at which it was rolled back.
+    /// Returns the records of the first key found in the region that the transaction locked, wrote
+    /// or rolled back.
     pub fn written_by(
         &self,
         request: &MvccGetByStartTsRequest,
@@ -150,7 +146,7 @@ impl View<'_> {
             return Ok(MvccGetByStartTsResponse::default());
         };
         let key = codec::decode(&stored)
-            .map_err(|_| damaged(&stored, &record::malformed("key", "no encoding")))?;
+            .map_err(|_| damaged(&stored, &record::malformed("key", "not memcomparable")))?;
         let everything = self.everything(&MvccGetByKeyRequest {
             key: key.clone(),
             ..Default::default()
@@ -162,7 +158,7 @@ impl View<'_> {
         })
     }
 
-    /// Visits the latest records of a key with their timestamps, which the newest state has none of.
+    /// Visits a key's newest rows with their timestamp suffix, which is 0 for the latest version.
     fn records(
         &self,
         family: yadkv_engine::Family,

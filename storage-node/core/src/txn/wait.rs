@@ -1,70 +1,56 @@
-//! Who waits for a lock of others, and who comes next when it is gone.
+//! The lock wait queue of a region.
 //!
-//! *Place*: [`super::latch`] has one queue a region; whoever frees a key takes the next one out.
-//!
-//! *Life of a wait*: a command meets a lock and gives its latches back → the key is free, and nobody who began earlier waits for
-//! it: it comes again → or its time is over, or it waits for itself in the end, as the placement driver finds out.
-//!
-//! *Why the oldest transaction comes first*: a statement that is repeated keeps its place, so nobody starves.
-//!
-//! *Limits*: [`WAITING_MAX`] commands of a region wait. Who waits costs no thread, and holds nothing.
-//!
-//! *Next stop*: [`super::judge::pessimistic`].
+//! A wait ends when the lock is released, when it times out, or when PD picks it as a deadlock
+//! victim. The oldest transaction is woken first, so a retried statement keeps its place and cannot
+//! starve. A waiter holds neither a thread nor latches.
 
 use bytes::Bytes;
 use std::time::Duration;
 use yadkv_proto::kvrpcpb::KeyError;
 use yadkv_proto::time::Moment;
 
-/// Commands of a region that may wait for locks.
+/// Maximum lock waiters per region. Further commands time out immediately.
 pub const WAITING_MAX: usize = 10_000;
-/// Shorter waits are no deadlocks.
+/// Shorter waits are not reported for deadlock detection.
 const LONG: Duration = Duration::from_millis(20);
 
 /// A command that waits for a lock.
 pub trait Waiter: Send {
-    /// The key is free, or nobody judges here any more. Must not block.
+    /// Reschedules the command, because the lock is gone or this peer can no longer evaluate it.
+    /// Must not block.
     fn again(self: Box<Self>);
 
-    /// Its time is over.
     fn give_up(self: Box<Self>);
 
-    /// It must not wait any longer.
     fn fail(self: Box<Self>, error: KeyError);
 
-    /// Whether somebody waits for its answer still.
+    /// Returns whether the client still waits for the response.
     fn is_wanted(&self) -> bool;
 }
 
-/// Which transaction waits for which, by their beginnings, and at which key.
+/// An edge of the wait-for graph. Transactions are identified by `start_ts`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Wait {
-    /// Who waits; 0 if it is none that could be waited for.
+    /// The waiting transaction, or 0 for a command that cannot be part of a deadlock.
     pub waiter: u64,
-    /// Who has locked the key.
     pub holder: u64,
-    /// As it is stored.
+    /// The stored key.
     pub key: Bytes,
 }
 
-/// A wait, and how long it may last.
+/// A queued command with its deadline.
 pub struct Waiting {
-    /// What for.
     pub wait: Wait,
-    /// Since when.
     pub since: Moment,
-    /// At most.
     pub until: Moment,
-    /// Whose.
     pub waiter: Box<dyn Waiter>,
 }
 
-/// All waits of a region.
 #[derive(Default)]
 pub struct Queue(Vec<Waiting>);
 
 impl Queue {
-    /// Takes one in; gives it back if there are too many.
+    /// Adds an entry, or returns it if the queue is full.
     pub fn push(&mut self, waiting: Waiting) -> Option<Waiting> {
         if self.0.len() >= WAITING_MAX {
             return Some(waiting);
@@ -73,12 +59,11 @@ impl Queue {
         None
     }
 
-    /// Whether nobody waits.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Takes out who comes next at a key that is free.
+    /// Removes the oldest transaction that waits for `key`.
     pub fn next(&mut self, key: &[u8]) -> Option<Waiting> {
         let waits = self.0.iter().enumerate();
         let here = waits.filter(|(_, one)| one.wait.key == key && one.waiter.is_wanted());
@@ -86,8 +71,8 @@ impl Queue {
         Some(self.0.remove(place))
     }
 
-    /// Another transaction has locked some keys: those that wait there wait for it from now on. Takes out its own commands, which
-    /// its client has sent again.
+    /// Makes the waiters of `keys` wait for a new holder. Removes and returns the holder's own
+    /// commands, which are retries.
     pub fn note_holder(&mut self, keys: &[Bytes], holder: u64) -> Vec<Waiting> {
         let waits = self.0.iter_mut().map(|one| &mut one.wait);
         let here = waits.filter(|wait| keys.contains(&wait.key));
@@ -96,23 +81,22 @@ impl Queue {
         self.0.extract_if(.., is_own).collect()
     }
 
-    /// Takes all out.
     pub fn all(&mut self) -> Vec<Waiting> {
         std::mem::take(&mut self.0)
     }
 
-    /// Takes those out whose time is over, or that nobody wants any more.
+    /// Removes the entries that have timed out or whose client has gone.
     pub fn over(&mut self, now: Moment) -> Vec<Waiting> {
         let is_over = |one: &mut Waiting| one.until <= now || !one.waiter.is_wanted();
         self.0.extract_if(.., is_over).collect()
     }
 
-    /// Takes out whoever waits so.
+    /// Removes the entries with this edge.
     pub fn of(&mut self, wait: &Wait) -> Vec<Waiting> {
         self.0.extract_if(.., |one| one.wait == *wait).collect()
     }
 
-    /// What has lasted long enough to be a deadlock, and for how long.
+    /// Returns the edges that are old enough to report, with their durations.
     pub fn long(&self, now: Moment) -> Vec<(Wait, Duration)> {
         let long = |one: &&Waiting| one.wait.waiter != 0 && one.since.after(LONG) <= now;
         self.0
@@ -169,7 +153,7 @@ mod tests {
             (next(&mut queue), next(&mut queue), next(&mut queue)),
             (Some(5), Some(7), None)
         );
-        assert_eq!(queue.over(Moment(2)).len(), 1, "nobody wants it");
+        assert_eq!(queue.over(Moment(2)).len(), 1, "its client has gone");
         assert_eq!(queue.over(Moment(1_000_000_000)).len(), 1);
         assert!(queue.is_empty());
     }

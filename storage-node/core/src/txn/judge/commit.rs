@@ -1,6 +1,5 @@
-//! Commit: what was locked happens, at one timestamp. That of the primary decides; the others follow it.
-//!
-//! *Next stop*: [`super::rollback`].
+//! `Commit`: turns a transaction's locks into versions at `commit_ts`. Committing the primary key
+//! decides the transaction.
 
 use super::{Rows, Verdict, check_start};
 use crate::answer::{Invalid, ReadError};
@@ -12,7 +11,6 @@ use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{CommitRequest, CommitResponse};
 
-/// Judges the command.
 pub(super) fn judge(
     request: &CommitRequest,
     snapshot: &dyn Snapshot,
@@ -21,7 +19,7 @@ pub(super) fn judge(
     check_start(start_ts)?;
     if commit_ts <= start_ts {
         return Err(Invalid(format!(
-            "a transaction that began at {start_ts} cannot be committed at {commit_ts}: ask for a later timestamp"
+            "commit_ts {commit_ts} is not above start_ts {start_ts}; get a later timestamp from PD"
         ))
         .into());
     }
@@ -45,7 +43,8 @@ pub(super) fn judge(
             }
             Some(lock) => rows.commit(&key, &history, lock, commit_ts)?,
             None => match history.fate(start_ts)? {
-                // Perhaps at another time: by its prewrite.
+                // The timestamp may differ from the request's if the prewrite committed the
+                // transaction.
                 Fate::Committed(earlier) => commit_version = earlier,
                 Fate::RolledBack | Fate::Unknown => {
                     return refused(lock_not_found(shown, start_ts));

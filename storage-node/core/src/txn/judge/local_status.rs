@@ -10,7 +10,7 @@ use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 
-/// What one key shows of a transaction.
+/// The evidence that one key holds about a transaction.
 enum Evidence {
     /// The commit timestamp, or 0 for a rollback.
     Ended(u64),

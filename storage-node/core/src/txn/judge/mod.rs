@@ -1,17 +1,15 @@
-//! What a command does, decided from what is stored: pure functions from a request and a snapshot to a [`Verdict`].
+//! The Percolator commands, as pure functions from a request and a snapshot to a [`WriteResult`].
 //!
-//! *Place*: [`super::command`] holds the latches of the keys and hands the verdict on.
+//! The caller, [`crate::txn::scheduler`], holds the latches. Any command may be duplicated or
+//! delayed, so each one checks a key in this order:
 //!
-//! *One order of questions*, key by key:
-//! 1. Is there a lock of its own? Then the command is a repetition, or has what it is about.
-//! 2. How has the transaction ended here before? That is the answer: every command may come twice, and late.
-//! 3. Has somebody else locked the key?
-//! 4. What is the key now?
+//! 1. The transaction's own lock: the command is a retry, or has found the lock that it acts on.
+//! 2. The transaction's commit or rollback record, which determines the response.
+//! 3. Another transaction's lock.
+//! 4. The latest version.
 //!
-//! *Invariants*: all keys of a request or none. What the request says may be skipped is looked at all the same: clients that
-//! repeat a command do not know whether it was carried out.
-//!
-//! *Next stop*: [`prewrite`].
+//! A command changes all its keys or none. It also runs the checks that the request allows it to
+//! skip, because a retrying client does not know whether its first attempt took effect.
 
 pub mod commit;
 mod local_status;
@@ -41,26 +39,25 @@ use yadkv_proto::kvrpcpb::{Context, KeyError, Mutation};
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 use yadkv_proto::yadkvpb::{TransactFamily, TransactRow};
 
-/// What a command changes, and what its caller hears once that is applied.
+/// The writes of a command, and the response to send once they are applied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Verdict {
-    /// Rows to be put and deleted; none if it changes nothing.
+    /// The rows to put or delete.
     pub rows: Vec<TransactRow>,
-    /// The answer.
     pub answer: StoreResponse,
     /// Locks that the command leaves to the store's lock resolver. A command that changes nothing else waits for them.
     pub deferred: Vec<Deferred>,
 }
 
 impl Verdict {
-    /// Whether a key is free of a lock once this is applied.
+    /// Returns whether the rows delete a lock.
     pub fn frees(&self) -> bool {
         let is_unlock =
             |row: &TransactRow| row.family == TransactFamily::Locks as i32 && row.value.is_none();
         self.rows.iter().any(is_unlock)
     }
 
-    /// Whether a key is locked by this.
+    /// Returns whether the rows write a lock.
     pub fn locks(&self) -> bool {
         let is_lock =
             |row: &TransactRow| row.family == TransactFamily::Locks as i32 && row.value.is_some();
@@ -79,7 +76,8 @@ impl Verdict {
         Self::new(Rows::default(), answer)
     }
 
-    /// Leaves one lock to the store's lock resolver. The command waits for it, so `answer` is not sent.
+    /// Leaves one lock to the store's lock resolver. The command waits for it, so the response is
+    /// not sent.
     fn deferring(key: Bytes, start_ts: u64, answer: StoreResponse) -> Self {
         Self {
             deferred: vec![Deferred { key, start_ts }],
@@ -88,7 +86,7 @@ impl Verdict {
     }
 }
 
-/// The keys that a command is about, as they are stored; what is wrong with it, if something is.
+/// Validates a command and returns the stored keys that it must latch.
 pub fn keys_of(request: &StoreRequest) -> Result<Vec<Bytes>, Invalid> {
     let context = describe(request).map(|(_, context)| context);
     let stored = |keys: &[Bytes]| {
@@ -112,13 +110,14 @@ pub fn keys_of(request: &StoreRequest) -> Result<Vec<Bytes>, Invalid> {
     }
 }
 
-/// The keys of changes, as they are stored.
+/// Returns the stored keys of the mutations. Rejects duplicates, and V1 keys inside an API V2
+/// keyspace.
 fn each_once(context: Option<&Context>, mutations: &[Mutation]) -> Result<Vec<Bytes>, Invalid> {
     let stored = mutations.iter().map(|mutation| {
         let stored = keys::stored(context, &mutation.key)?;
         match keys::is_v1(context) && keys::is_in_keyspace(&stored) {
             true => Err(Invalid(
-                "the key begins like those of an API V2 keyspace: use API V2 for it".into(),
+                "the key has the prefix of an API V2 keyspace; use API V2".into(),
             )),
             false => Ok(stored),
         }
@@ -128,7 +127,7 @@ fn each_once(context: Option<&Context>, mutations: &[Mutation]) -> Result<Vec<By
     sorted.sort_unstable();
     match sorted.windows(2).any(|two| two[0] == two[1]) {
         true => Err(Invalid(
-            "a key is there twice: send the last change of it".into(),
+            "a key appears twice in the request; send only its last mutation".into(),
         )),
         false => Ok(stored),
     }
@@ -150,8 +149,8 @@ pub fn looks_at(request: &StoreRequest) -> Option<u64> {
     }
 }
 
-/// Judges a command. Its latches are held, and the snapshot is younger than that. A prewrite may be told the earliest time at
-/// which its transaction can be committed.
+/// Evaluates a command. The snapshot must have been taken under the command's latches. For a 1PC or
+/// async-commit prewrite, `min_commit_ts` comes from the concurrency manager.
 pub fn judge(
     request: &StoreRequest,
     snapshot: &dyn Snapshot,
@@ -170,21 +169,21 @@ pub fn judge(
         StoreRequest::KvPessimisticLock(request) => pessimistic::judge(request, snapshot),
         StoreRequest::KvPessimisticRollback(request) => pessimistic::roll_back(request, snapshot),
         StoreRequest::Sweep(request) => sweep::judge(request, snapshot),
-        other => Err(Invalid(format!("{} is no transactional command", other.name())).into()),
+        other => Err(Invalid(format!("{} is not a transactional command", other.name())).into()),
     }
 }
 
-/// Refuses a start that no transaction can have.
+/// Rejects the sentinel timestamps as `start_ts`.
 fn check_start(start_ts: u64) -> Result<(), Invalid> {
     match start_ts {
         0 | u64::MAX => Err(Invalid(format!(
-            "a transaction cannot begin at {start_ts}: ask the placement driver for a timestamp"
+            "invalid start_ts {start_ts}; get a timestamp from PD"
         ))),
         _ => Ok(()),
     }
 }
 
-/// Rows on their way into the log.
+/// A buffer for the MVCC writes of one command.
 #[derive(Default)]
 struct Rows(Vec<TransactRow>);
 
@@ -215,7 +214,7 @@ impl Rows {
         self.change(TransactFamily::Values, key, Some(trace.encode()));
     }
 
-    /// What is put: a short value goes with the lock, a long one into a row of its own.
+    /// Inlines a short value in the lock, or writes a long one to its own row.
     fn value(&mut self, key: &Bytes, lock: &mut LockRecord, value: &Bytes) {
         if lock.kind() == LockKind::Put {
             match value.len() <= SHORT_VALUE_MAX {
@@ -225,7 +224,7 @@ impl Rows {
         }
     }
 
-    /// What was locked happens.
+    /// Replaces a lock by its commit record.
     fn commit(
         &mut self,
         key: &Bytes,
@@ -237,7 +236,7 @@ impl Rows {
         self.happen(key, history, lock, commit_ts)
     }
 
-    /// What a lock would do happens without one.
+    /// Writes the commit record for `lock`, which need not be stored (1PC).
     fn happen(
         &mut self,
         key: &Bytes,
@@ -263,10 +262,11 @@ impl Rows {
                     self.trace(key, commit.start_ts, &Trace::OnlyLocked(commit_ts));
                     return Ok(());
                 }
-                // Nothing, from then on: later conflicts are found by it.
+                // The key has no version. Write a deletion, so that later conflict checks see this
+                // commit.
                 None => Content::Deleted,
             },
-            // A command that came late left it: it holds nothing.
+            // A delayed request left this lock. It carries no mutation.
             LockKind::Pessimistic => return Ok(()),
         };
         let state = State {
@@ -287,7 +287,7 @@ impl Rows {
         Ok(())
     }
 
-    /// What was locked, or might still be, never happens.
+    /// Removes the lock, if any, and writes a rollback record that rejects a late prewrite.
     fn roll_back(&mut self, key: &Bytes, start_ts: u64, is_locked: bool) {
         if is_locked {
             self.unlock(key);
@@ -298,7 +298,8 @@ impl Rows {
     }
 }
 
-/// Ends a transaction at a key without committing it; the time of its commit, if it was committed before.
+/// Rolls back a transaction at one key. If it is already committed there, returns its `commit_ts`
+/// instead.
 fn end(
     rows: &mut Rows,
     key: &Bytes,
@@ -320,7 +321,7 @@ fn end(
     Ok(None)
 }
 
-/// Why a transaction that was committed is not rolled back.
+/// The error for a rollback of a committed transaction.
 fn committed(start_ts: u64, commit_ts: u64) -> KeyError {
     abort(format!(
         "transaction {start_ts} was committed at {commit_ts}: it cannot be rolled back"

@@ -1,14 +1,14 @@
-//! Pessimistic locks: a key is held before it is known what becomes of it. Nobody who reads minds them.
+//! `PessimisticLock` and `PessimisticRollback`.
 //!
-//! *Life of such a lock*: taken, with the newest value if that is wanted → its prewrite turns it into one that changes the key, or
-//! it is given back → gone. A client that dies leaves it; whoever meets it asks the primary.
+//! A pessimistic lock reserves a key before its mutation is known, and does not block readers. A
+//! prewrite converts it into an ordinary lock, or a pessimistic rollback releases it. If the client
+//! dies, a lock resolver checks the primary.
 //!
-//! *Invariants*: what the transaction has left at a key outranks its pessimistic lock there: that one came late.
+//! A commit or rollback record takes precedence over a pessimistic lock of the same transaction,
+//! which can only come from a delayed request.
 //!
-//! *Limits*: a command waits for a lock of others for [`WAIT_MAX`]; then its client comes again. Of those that wait for each other
-//! the placement driver ends one.
-//!
-//! *Next stop*: [`super::prewrite`].
+//! A request waits at most [`WAIT_MAX`] for another transaction's lock; then the client retries. PD
+//! breaks deadlocks.
 
 use super::{Rows, Verdict, check_start};
 use crate::answer::{Invalid, ReadError};
@@ -30,10 +30,10 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 
-/// Longest wait for a lock of others: less than the time after which clients give a call up.
+/// The maximum lock wait. It is below the clients' RPC timeouts.
 pub const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// How long a command may wait, if it may.
+/// Returns the lock wait timeout, or `None` if the request must not wait.
 pub fn waits(request: &PessimisticLockRequest) -> Option<Duration> {
     match u64::try_from(request.wait_timeout) {
         Ok(0) => Some(WAIT_MAX),
@@ -42,43 +42,41 @@ pub fn waits(request: &PessimisticLockRequest) -> Option<Duration> {
     }
 }
 
-/// The keys, each once.
+/// Validates the request and returns its stored keys.
 pub(super) fn keys(request: &PessimisticLockRequest) -> Result<Vec<Bytes>, Invalid> {
     check_start(request.start_version)?;
     let refused = |reason: &str| Err(Invalid(reason.into()));
     if request.for_update_ts < request.start_version {
-        return refused(
-            "for_update_ts is the time of the statement: it cannot be before the transaction's beginning",
-        );
+        return refused("for_update_ts must not be below start_ts");
     }
     if request.primary_lock.is_empty() {
         return refused("a transaction needs a primary key");
     }
     if in_any_case(request) && request.mutations.len() != 1 {
-        return refused("a lock that is taken in spite of a conflict is one of a single key");
+        return refused("WakeUpModeForceLock requires exactly one key");
     }
     if request.lock_only_if_exists && !request.return_values {
         return refused("lock_only_if_exists needs return_values");
     }
     let is_lock = |mutation: &Mutation| mutation.op == Op::PessimisticLock as i32;
     if !request.mutations.iter().all(is_lock) {
-        return refused("a pessimistic lock says op PessimisticLock");
+        return refused("every mutation must have op PessimisticLock");
     }
     super::each_once(request.context.as_deref(), &request.mutations)
 }
 
-/// Whether the lock is taken although the key has changed since the statement's time: the answer tells what it is now.
+/// Returns whether the key is locked despite a commit above `for_update_ts`. The response then
+/// carries the latest value.
 fn in_any_case(request: &PessimisticLockRequest) -> bool {
     request.wake_up_mode == PessimisticLockWakeUpMode::WakeUpModeForceLock as i32
 }
 
-/// Whether the command tells what a key was.
+/// Returns whether the response reveals a key's value or existence.
 pub fn looks(request: &PessimisticLockRequest) -> bool {
     let asserts = |mutation: &Mutation| mutation.assertion != Assertion::None as i32;
     request.return_values || request.check_existence || request.mutations.iter().any(asserts)
 }
 
-/// Judges the command.
 pub(super) fn judge(
     request: &PessimisticLockRequest,
     snapshot: &dyn Snapshot,
@@ -118,13 +116,13 @@ fn failure(request: &PessimisticLockRequest, error: KeyError) -> StoreResponse {
     })
 }
 
-/// What one key gets.
+/// The result for one key.
 struct Granted {
-    /// Its lock, if it needs another one than it has.
+    /// The lock to write, unless the existing one suffices.
     lock: Option<LockRecord>,
-    /// Its newest value.
+    /// The latest value.
     value: Option<Bytes>,
-    /// It has changed since the statement's time: then.
+    /// The timestamp of a conflicting commit above `for_update_ts`.
     changed: Option<u64>,
 }
 
@@ -164,7 +162,7 @@ fn lock(
     let own = held.as_ref().filter(|lock| lock.start_ts == start_ts);
     if own.is_some_and(|lock| lock.kind() != LockKind::Pessimistic) {
         return Ok(Err(abort(format!(
-            "LockTypeNotMatch: transaction {start_ts} is being committed already"
+            "LockTypeNotMatch: transaction {start_ts} has already prewritten the key"
         ))));
     }
     match history.fate(start_ts)? {
@@ -172,7 +170,7 @@ fn lock(
         _ if planted::is(Planted::StaleLockDecides) => {}
         Fate::RolledBack | Fate::Committed(_) => {
             return Ok(Err(abort(format!(
-                "PessimisticLockRolledBack: transaction {start_ts} has ended: begin again"
+                "PessimisticLockRolledBack: transaction {start_ts} has ended; retry the transaction"
             ))));
         }
     }
@@ -195,7 +193,7 @@ fn lock(
     if must_not_exist {
         return Ok(Err(already_exists(&mutation.key)));
     }
-    // A repeated command is told what the first one was.
+    // A retry gets the same result as the first attempt.
     let locked_at = own.map_or(0, |lock| lock.for_update_ts);
     let changed = later.map_or(0, |last| last.commit_ts).max(locked_at);
     let changed = (changed > request.for_update_ts).then_some(changed);
@@ -224,13 +222,14 @@ fn lock(
     }))
 }
 
-/// How long the lock stands: its client has counted from when it asked, and may have waited since.
+/// Returns the lock's TTL, extended by the wait timeout because the client computed it before the
+/// wait.
 fn ttl_ms(request: &PessimisticLockRequest) -> u64 {
     let waited = waits(request).map_or(0, |wait| wait.as_millis() as u64);
     request.lock_ttl.saturating_add(waited)
 }
 
-/// Judges that locks are given back: those that later statements have taken again stay.
+/// Evaluates `PessimisticRollback`. A lock that a later statement has reacquired stays.
 pub(super) fn roll_back(
     request: &PessimisticRollbackRequest,
     snapshot: &dyn Snapshot,
@@ -249,7 +248,7 @@ pub(super) fn roll_back(
     ))
 }
 
-/// Whether a lock is among those.
+/// Returns whether the request releases `lock`.
 pub(super) fn is_given_back(request: &PessimisticRollbackRequest, lock: &LockRecord) -> bool {
     lock.start_ts == request.start_version
         && lock.kind() == LockKind::Pessimistic

@@ -1,11 +1,16 @@
-//! Prewrite: locks keys together with what is to become of them.
+//! `Prewrite`: checks for conflicts and locks each key together with its mutation.
 //!
-//! *In one round trip*: a request with all changes of a transaction may commit it ([`crate::txn::horizon`] knows when). Of one
-//! with many regions each request says when its part may be committed; once all keys are locked it is committed at the latest of
-//! these times, whoever lives: the primary names the other keys. What cannot be committed so is declined as clients know it, by
-//! plain locks: they go on in two phases. One that cannot go on so, which says no latest commit, is refused.
+//! There are three commit modes:
 //!
-//! *Next stop*: [`super::commit`].
+//! - Two-phase commit (2PC): the client commits the locks later.
+//! - One-phase commit (1PC): the request holds all mutations and commits them directly.
+//! - Async commit: each lock carries a `min_commit_ts`, and the primary lock lists the secondary
+//!   keys. Once all keys are locked, the transaction is committed at the highest `min_commit_ts`,
+//!   even if its client dies.
+//!
+//! The last two take their timestamp from [`crate::region::concurrency_manager`]. If that is not
+//! possible, the prewrite writes ordinary locks and the client falls back to 2PC. A client that
+//! sets no `max_commit_ts` cannot fall back, so its request is rejected.
 
 use super::{Rows, Verdict, check_start, each_once};
 use crate::answer::{Invalid, ReadError};
@@ -25,11 +30,11 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 
-/// The keys, each once.
+/// Validates the request and returns its stored keys.
 pub(super) fn keys(request: &PrewriteRequest) -> Result<Vec<Bytes>, Invalid> {
     check_start(request.start_version)?;
     if request.for_update_ts != 0 && request.for_update_ts < request.start_version {
-        let reason = "for_update_ts of a pessimistic transaction cannot be before its beginning";
+        let reason = "for_update_ts must not be below start_ts";
         return Err(Invalid(reason.into()));
     }
     if request.primary_lock.is_empty() {
@@ -44,7 +49,7 @@ pub(super) fn keys(request: &PrewriteRequest) -> Result<Vec<Bytes>, Invalid> {
     each_once(request.context.as_deref(), &request.mutations)
 }
 
-/// What the lock of a change says; none if it only looks.
+/// Returns the lock kind for a mutation, or `None` if it only checks the key.
 fn kind(mutation: &Mutation) -> Result<Option<LockKind>, Invalid> {
     match Op::try_from(mutation.op) {
         Ok(Op::Put | Op::Insert) => Ok(Some(LockKind::Put)),
@@ -58,46 +63,45 @@ fn kind(mutation: &Mutation) -> Result<Option<LockKind>, Invalid> {
     }
 }
 
-/// What becomes of one change.
+/// The action for one mutation.
 enum Step {
-    /// It is made, under this pessimistic lock if there is one.
+    /// Write the mutation, replacing the given pessimistic lock if there is one.
     Changes(LockKind, Option<LockRecord>),
-    /// Nothing is changed: it only looked.
+    /// The mutation was only an existence check.
     Looked,
-    /// The transaction has locked the key before.
+    /// The transaction has already prewritten the key.
     Held(LockRecord),
-    /// The transaction was committed then.
+    /// The transaction is already committed at this timestamp.
     Done(u64),
 }
 
-/// How a transaction goes on once its request is carried out.
 #[derive(Clone, Copy)]
 enum Way {
-    /// It is committed now.
+    /// Commit now, at this timestamp.
     AtOnce(u64),
-    /// It is committed as soon as all its keys are locked, and no earlier than this.
+    /// Write async-commit locks with this `min_commit_ts`.
     WhenLocked(u64),
-    /// Its client commits it.
+    /// Write ordinary locks.
     InTwo,
 }
 
-/// Why a client that cannot go on in two phases is refused.
-const ONLY_TWO: &str =
-    "this transaction cannot be committed in one round trip: use two-phase commit";
+/// The error for a client that cannot fall back to 2PC.
+const ONLY_TWO: &str = "this transaction cannot use 1PC or async commit; use two-phase commit";
 
-/// Whether the command may commit its transaction at once: it has all changes. Whoever meets them asks at the primary.
+/// Returns whether the request may use 1PC. It must include the primary key, where readers that hit
+/// its in-memory locks check the status.
 pub fn commits_at_once(request: &PrewriteRequest) -> bool {
     let primary = |mutation: &Mutation| mutation.key == request.primary_lock;
     request.try_one_pc && request.mutations.iter().any(primary)
 }
 
-/// Whether the command may commit its transaction, or make it one that is committed once all its keys are locked: when that is
-/// has to be known before it is judged.
+/// Returns whether the request needs a `min_commit_ts` from the concurrency manager before it is
+/// evaluated.
 pub fn needs_time(request: &PrewriteRequest) -> bool {
     request.use_async_commit || commits_at_once(request)
 }
 
-/// Whether the command tells what a key was.
+/// Returns whether the response reveals a key's existence.
 pub fn looks(request: &PrewriteRequest) -> bool {
     let looks = |mutation: &Mutation| {
         matches!(
@@ -108,7 +112,7 @@ pub fn looks(request: &PrewriteRequest) -> bool {
     request.mutations.iter().any(looks)
 }
 
-/// The keys that readers may find changed, once the request was looked at.
+/// Returns the stored keys that a validated request puts or deletes.
 pub fn changed(request: &PrewriteRequest) -> Vec<Bytes> {
     let changes =
         |mutation: &&Mutation| matches!(kind(mutation), Ok(Some(LockKind::Put | LockKind::Delete)));
@@ -117,18 +121,18 @@ pub fn changed(request: &PrewriteRequest) -> Vec<Bytes> {
     stored.filter_map(Result::ok).collect()
 }
 
-/// What readers are told of it until it is applied.
+/// Builds the fields that all locks of the request share. This is also its in-memory lock.
 pub fn lock(request: &PrewriteRequest) -> LockRecord {
     LockRecord {
         format: FORMAT,
         primary: request.primary_lock.clone(),
         start_ts: request.start_version,
-        // A live lock without time to live ends the Rust client.
+        // A live lock with a TTL of 0 crashes the Rust client.
         ttl_ms: request.lock_ttl.max(1),
         txn_size: request.txn_size,
         min_commit_ts: match request.for_update_ts {
             0 => request.min_commit_ts,
-            // What it has read at that time stays as it was read.
+            // The commit must be above the transaction's own reads.
             read => request.min_commit_ts.max(read.saturating_add(1)),
         },
         for_update_ts: request.for_update_ts,
@@ -136,10 +140,11 @@ pub fn lock(request: &PrewriteRequest) -> LockRecord {
     }
 }
 
-/// A change, and what becomes of it.
+/// A stored key, its mutation and the action for it.
 type Changing<'a> = (Bytes, &'a Mutation, Step);
 
-/// Judges the command. `time` is the earliest at which it may commit its transaction, or have it committed.
+/// Evaluates the command. `earliest_ts` is the lowest commit timestamp for 1PC or async commit, if
+/// those are available.
 pub(super) fn judge(
     request: &PrewriteRequest,
     snapshot: &dyn Snapshot,
@@ -204,8 +209,8 @@ pub(super) fn judge(
             one_pc_commit_ts,
             ..Default::default()
         },
-        // Whoever ends the transaction for its client knows the locks and nothing else: what only looked adds no more than
-        // every lock has.
+        // A lock resolver sees only the locks, so a request that only checks keys must not report
+        // more than the bound that every lock has.
         Way::WhenLocked(_) => PrewriteResponse {
             min_commit_ts: latest.unwrap_or_else(|| earliest_commit(request)),
             ..Default::default()
@@ -220,7 +225,7 @@ fn earliest_commit(request: &PrewriteRequest) -> u64 {
     lock(request).min_commit_ts.max(request.start_version + 1)
 }
 
-/// Whether the primary lock lists a `CheckNotExists` key. The Rust client lists and commits such a key, so without a lock its
+/// Returns whether the primary lock lists a `CheckNotExists` key. The Rust client lists and commits such a key, so without a lock its
 /// transaction would be rolled back after the acknowledgement. client-go does neither.
 ///
 /// Only the primary's request is sure to carry the list. The Rust client 0.4 is the one that sets no bound on the commit timestamp.
@@ -235,7 +240,7 @@ fn existence_lock(request: &PrewriteRequest, mutation: &Mutation) -> LockRecord 
     taking(request, mutation, LockKind::OnlyLock, None, way)
 }
 
-/// What becomes of each change, or why of none.
+/// Returns the action for each mutation, or the errors that fail the whole request.
 fn steps<'a>(
     request: &'a PrewriteRequest,
     snapshot: &dyn Snapshot,
@@ -248,7 +253,7 @@ fn steps<'a>(
             // The request is repeated after its transaction was committed, so what has happened to other keys since is irrelevant.
             Ok(done @ Step::Done(_)) => return Ok(Ok(vec![(key, mutation, done)])),
             Ok(step) => steps.push((key, mutation, step)),
-            // Locks are told together, so that their owners are asked together.
+            // Report all blocking locks together, so that the client can resolve them in one batch.
             Err(error) if error.locked.is_some() => locks.push(error),
             // Clients report a failed assertion as corrupt data. A conflict on another key may be the real cause.
             Err(error) if error.assertion_failed.is_some() => {
@@ -268,7 +273,8 @@ fn steps<'a>(
     })
 }
 
-/// How the transaction goes on. Readers may have been told of its pessimistic locks when it is committed at the earliest.
+/// Chooses the commit mode. The timestamp respects the `min_commit_ts` of the pessimistic locks,
+/// which readers may rely on.
 fn way(
     request: &PrewriteRequest,
     steps: &[Changing<'_>],
@@ -285,7 +291,7 @@ fn way(
         0 => u64::MAX,
         latest => latest,
     };
-    // A part that is locked already is committed as it was begun.
+    // Keys that are already prewritten keep their commit mode.
     let mut held = steps.iter().filter_map(|(_, _, step)| match step {
         Step::Held(lock) => Some(lock.async_commit),
         _ => None,
@@ -296,7 +302,8 @@ fn way(
     let may_commit_at_once = commits_at_once(request) && held.clone().next().is_none();
     let is_repeated = !adds && !may_commit_at_once && held.clone().all(|when_locked| when_locked);
     if request.use_async_commit && is_repeated {
-        // The transaction may be committed by these locks: whatever is known of the time now, it is told theirs.
+        // These locks may already have committed the transaction, so report their timestamp
+        // regardless of `max_ts`.
         return Ok(Way::WhenLocked(0));
     }
     match time
@@ -312,7 +319,7 @@ fn way(
     }
 }
 
-/// The lock that a change takes.
+/// Builds the lock for one mutation.
 fn taking(
     request: &PrewriteRequest,
     mutation: &Mutation,
@@ -341,12 +348,13 @@ fn taking(
     lock
 }
 
-/// Whether the client cannot go on in two phases.
+/// Returns whether the client cannot fall back to 2PC.
 pub fn is_bound(request: &PrewriteRequest) -> bool {
     (request.use_async_commit || request.try_one_pc) && request.max_commit_ts == 0
 }
 
-/// Which check a pessimistic transaction wants for a change: lists may be shorter than that of changes, or longer.
+/// Returns a mutation's pessimistic action, or `None` in an optimistic transaction. Clients may
+/// send fewer or more actions than mutations.
 fn checks(request: &PrewriteRequest, number: usize) -> Option<PessimisticAction> {
     if request.for_update_ts == 0 {
         return None;
@@ -358,7 +366,7 @@ fn checks(request: &PrewriteRequest, number: usize) -> Option<PessimisticAction>
 
 fn lock_lost(start_ts: u64) -> KeyError {
     abort(format!(
-        "PessimisticLockNotFound: transaction {start_ts} has lost its lock on the key: begin again"
+        "PessimisticLockNotFound: transaction {start_ts} has lost its lock on the key; retry the transaction"
     ))
 }
 
@@ -425,7 +433,7 @@ fn judge_one(
     }))
 }
 
-/// Whether a pessimistic lock is the one that the client means.
+/// Checks that the pessimistic lock has the `for_update_ts` that the client expects.
 fn is_expected(request: &PrewriteRequest, number: usize, own: &LockRecord) -> Result<(), KeyError> {
     let mut constraints = request.for_update_ts_constraints.iter();
     let constraint = constraints.find(|constraint| constraint.index as usize == number);
@@ -435,8 +443,8 @@ fn is_expected(request: &PrewriteRequest, number: usize, own: &LockRecord) -> Re
     }
 }
 
-/// Whether a key that nobody has locked is as the transaction knows it. A pessimistic lock that should be there and is not may
-/// have been taken for one of a client that is gone.
+/// Checks an unlocked key for a write conflict. An expected pessimistic lock may be missing because
+/// a resolver considered it abandoned.
 fn may_lock(
     request: &PrewriteRequest,
     number: usize,
@@ -446,10 +454,10 @@ fn may_lock(
         return Ok(());
     };
     match checks(request, number) {
-        // Nobody has changed the key since: it is as good as locked.
+        // The key is unchanged since `start_ts`, so losing the lock did no harm.
         Some(PessimisticAction::DoPessimisticCheck) if last.commit_ts < start_ts => Ok(()),
         Some(PessimisticAction::DoPessimisticCheck) => Err(lock_lost(start_ts)),
-        // Its client has locked another key for this one, and has read it then.
+        // The client locked another key in place of this one, and read this one at `for_update_ts`.
         Some(PessimisticAction::SkipPessimisticCheck)
             if last.commit_ts <= request.for_update_ts =>
         {
@@ -465,7 +473,8 @@ fn may_lock(
     }
 }
 
-/// Whether a mutation's assertion is checked. Level `Fast` leaves out the keys whose conflict check the client has waived.
+/// Returns whether a mutation's assertion is checked. Level `Fast` leaves out the keys whose
+/// conflict check the client has waived.
 fn checks_assertion(request: &PrewriteRequest, number: usize, is_locked: bool) -> bool {
     let is_retry = |context: &Context| context.is_retry_request;
     match (request.assertion_level(), checks(request, number)) {
@@ -480,7 +489,7 @@ fn checks_assertion(request: &PrewriteRequest, number: usize, is_locked: bool) -
     }
 }
 
-/// Whether a key is there, or is not, as its client says.
+/// Checks the existence constraint of an insert and, if `asserts` is set, the mutation's assertion.
 fn is_asserted(
     request: &PrewriteRequest,
     mutation: &Mutation,

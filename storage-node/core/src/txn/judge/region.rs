@@ -1,9 +1,8 @@
-//! Commands that name no keys: they are about all locks of some transactions in a region.
+//! `ResolveLock` and `PessimisticRollback` without keys, which cover all matching locks in a
+//! region.
 //!
-//! *Life*: the next [`PAGE`] locks → judged and applied like a command with their keys → the next page → the answer. A client
-//! remembers that the region is clean, so it comes behind the last page.
-//!
-//! *Next stop*: [`super::super::command`].
+//! Each page of [`PAGE`] locks runs as an ordinary command with explicit keys. The response follows
+//! the last page, because the client then treats the region as clean.
 
 use super::{pessimistic, resolve};
 use crate::answer::ReadError;
@@ -19,14 +18,14 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{PessimisticRollbackRequest, ResolveLockRequest, TxnInfo};
 use yadkv_proto::storagepb::LockRecord;
 
-/// Locks that are ended together. Where mistakes are planted a few make several pages.
+/// Locks per page. It is small with injected bugs, so that the simulation needs several pages.
 const PAGE: usize = if cfg!(feature = "planted-bugs") {
     2
 } else {
     256
 };
 
-/// Whether a command is about a whole region; what it says once nothing is left.
+/// Returns the success response if the request is region-wide.
 pub fn of_all(request: &StoreRequest) -> Option<StoreResponse> {
     match request {
         StoreRequest::KvResolveLock(resolve) if resolve.keys.is_empty() => {
@@ -39,7 +38,7 @@ pub fn of_all(request: &StoreRequest) -> Option<StoreResponse> {
     }
 }
 
-/// The same command for the next locks of a range; none if none are left.
+/// Returns the request for the next page of locks, or `None` if no lock is left.
 pub fn next(
     request: &StoreRequest,
     range: &KeyRange,
@@ -84,7 +83,7 @@ pub fn next(
     Ok(Some(next))
 }
 
-/// The next locks that are wanted, as callers write their keys.
+/// Returns the client keys of the next page of matching locks.
 fn page(
     range: &KeyRange,
     snapshot: &dyn Snapshot,
@@ -96,7 +95,9 @@ fn page(
         match (lock, codec::decode(key)) {
             (Ok(lock), Ok(key)) => found.extend(wanted(&lock).then_some(key)),
             (Err(error), _) => failure = Some(damaged(key, &error)),
-            (_, Err(_)) => failure = Some(damaged(key, &record::malformed("key", "no encoding"))),
+            (_, Err(_)) => {
+                failure = Some(damaged(key, &record::malformed("key", "not memcomparable")))
+            }
         }
         match found.len() >= PAGE || failure.is_some() {
             true => ControlFlow::Break(()),

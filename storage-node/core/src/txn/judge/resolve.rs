@@ -93,7 +93,8 @@ fn response(error: Option<KeyError>) -> StoreResponse {
     })
 }
 
-/// Whether the status that the request claims for a lock may come from one of the mistakes in the module's documentation.
+/// Returns whether the claimed status may come from one of the client bugs in the module
+/// documentation.
 fn needs_proof(request: &ResolveLockRequest, key: &Bytes, lock: &LockRecord, claimed: u64) -> bool {
     let context = request.context.as_deref();
     if context.is_some_and(|context| context.resolved_locks.contains(&lock.start_ts))

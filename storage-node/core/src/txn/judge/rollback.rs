@@ -1,6 +1,4 @@
-//! Rollbacks: what was locked, or may still come, never happens. A trace is left that refuses what comes late.
-//!
-//! *Next stop*: [`super::status`].
+//! `BatchRollback` and `Cleanup`. Both leave a rollback record, which rejects a late prewrite.
 
 use super::{Rows, Verdict, check_start, committed, end};
 use crate::answer::ReadError;
@@ -16,7 +14,7 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 
-/// Judges a rollback by the transaction's own client.
+/// Evaluates `BatchRollback`, which the transaction's own client sends.
 pub(super) fn judge(
     request: &BatchRollbackRequest,
     snapshot: &dyn Snapshot,
@@ -43,7 +41,7 @@ pub(super) fn judge(
 /// expired.
 ///
 /// Two kinds of lock may belong to a committed transaction, and are left to the store's lock resolver: an async-commit lock, and
-/// a prewrite lock that names another primary ([`super::resolve`]).
+/// a prewrite lock that names another primary ([`crate::txn::commands::resolve_lock`]).
 pub(super) fn cleanup(
     request: &CleanupRequest,
     snapshot: &dyn Snapshot,

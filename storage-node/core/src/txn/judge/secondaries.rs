@@ -1,11 +1,9 @@
-//! Whether a transaction that is committed once all its keys are locked has come so far, asked at its secondary keys by somebody
-//! who takes its client for gone.
+//! `CheckSecondaryLocks`: once an async-commit transaction's primary lock has expired, a lock
+//! resolver checks whether all its secondary keys were prewritten.
 //!
-//! *Invariants*: a key that is not locked never will be: the mark that refuses a late prewrite is in the same entry as the answer
-//! that tells of it. One that says how the transaction ended decides for all that were asked about, so that nobody meets them
-//! again.
-//!
-//! *Next stop*: [`super::super::met`], who asks for clients that do not.
+//! A key that is reported as not locked can never be locked later, because its rollback record is
+//! applied before the response is sent. If one key shows the outcome, the command also resolves the
+//! other keys of the request.
 
 use super::{Rows, Verdict, check_start};
 use crate::answer::ReadError;
@@ -18,7 +16,6 @@ use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{CheckSecondaryLocksRequest, CheckSecondaryLocksResponse};
 use yadkv_proto::storagepb::LockKind;
 
-/// Judges the question.
 pub(super) fn judge(
     request: &CheckSecondaryLocksRequest,
     snapshot: &dyn Snapshot,
@@ -32,7 +29,7 @@ pub(super) fn judge(
         let own = history.lock()?.filter(|lock| lock.start_ts == start_ts);
         match own {
             Some(lock) if lock.kind() != LockKind::Pessimistic => locks.push((key, shown, lock)),
-            // A pessimistic lock says that its prewrite has not come.
+            // A pessimistic lock means that the prewrite has not arrived.
             own => {
                 let fate = history.fate(start_ts)?;
                 if let Fate::Committed(then) = fate {

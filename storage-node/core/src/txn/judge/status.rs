@@ -1,9 +1,7 @@
-//! What has become of a transaction, asked at its primary key by somebody who has met a lock of it; and that it lives still.
+//! `CheckTxnStatus` and `TxnHeartBeat`, the commands on a transaction's primary key.
 //!
-//! *Invariants*: an answer says one of three: locked (with the lock), committed (with the time), rolled back (neither). Any
-//! other combination ends the Rust client.
-//!
-//! *Next stop*: [`super::resolve`].
+//! A status response has exactly one of three forms: locked (with the lock), committed (with
+//! `commit_ts`) or rolled back (with neither). Any other combination crashes the Rust client.
 
 use super::{Rows, Verdict, check_start};
 use crate::answer::ReadError;
@@ -19,13 +17,13 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 
-/// Bits of a timestamp below its milliseconds.
+/// Width of the logical part of a timestamp.
 const LOGICAL_BITS: u32 = 18;
 
 /// Clients send the largest integer of their language in place of a timestamp. In Java that is the signed one.
 const INFINITY: u64 = i64::MAX as u64;
 
-/// Whether a lock's TTL is over, by timestamps alone and never by the store's clock.
+/// Returns whether a lock's TTL has expired. This uses only timestamps, never the store's clock.
 pub(super) fn has_expired(start_ts: u64, ttl_ms: u64, current_ts: u64) -> bool {
     current_ts >= INFINITY
         || (start_ts >> LOGICAL_BITS).saturating_add(ttl_ms) < current_ts >> LOGICAL_BITS
@@ -42,7 +40,6 @@ pub fn latest_timestamp(request: &CheckTxnStatusRequest) -> u64 {
     given.fold(request.lock_ts, u64::max)
 }
 
-/// Judges the question.
 pub(super) fn judge(
     request: &CheckTxnStatusRequest,
     snapshot: &dyn Snapshot,
@@ -70,7 +67,7 @@ pub(super) fn judge(
             let answer = StoreResponse::KvCheckTxnStatus(response);
             return Ok(Verdict::deferring(key, start_ts, answer));
         }
-        // Its secondaries decide: it may be committed by now.
+        // The secondaries decide an async-commit transaction, which may already be committed.
         Some(lock)
             if lock.async_commit
                 && !request.force_sync_commit
@@ -127,8 +124,8 @@ pub(super) fn judge(
     ))
 }
 
-/// Whether the lock is a pessimistic one that decides nothing: it arrived after its transaction ended, or was taken while another
-/// key was the primary.
+/// Returns whether the lock is a pessimistic one that decides nothing: it arrived after its
+/// transaction ended, or was taken while another key was the primary.
 fn is_stale(
     request: &CheckTxnStatusRequest,
     lock: &LockRecord,
@@ -143,7 +140,7 @@ fn is_stale(
     Ok(is_superseded || history.fate(lock.start_ts)? != Fate::Unknown)
 }
 
-/// Judges a sign of life: nobody ends the transaction before the new time is over.
+/// Evaluates `TxnHeartBeat`, which extends the primary lock's TTL.
 pub(super) fn heart_beat(
     request: &TxnHeartBeatRequest,
     snapshot: &dyn Snapshot,

@@ -1,27 +1,22 @@
-//! What no reader may ask for any more goes: old states, and the traces of transactions that are over.
+//! The GC command (`Sweep` on the wire): deletes obsolete versions and transaction records.
 //!
-//! *Place*: a store asks it of the regions that it leads ([`super::super::garbage`]), stretch by stretch.
+//! A key keeps all versions above the safe point, and the newest one at or below it unless that is
+//! a deletion:
 //!
-//! *What stays of a key*: all that came after the safe point, and the newest state before it, unless that is a deletion.
 //! ```text
-//! safe point 20   k  31: put "d"   stays
-//!                 k !18: put "c"   stays: whoever reads at 20 finds it
-//!                 k !12: put "b"   goes
-//!                 k !7:  deleted   goes
+//! safe point 20   k  31: put "d"   kept
+//!                 k !18: put "c"   kept: visible to a read at 20
+//!                 k !12: put "b"   removed
+//!                 k !7:  deleted   removed
 //! ```
 //!
-//! *Life of a stretch*: the next keys with something to delete → their latches → judged by what is stored then, and applied like a
-//! command with these keys.
+//! [`crate::txn::gc`] sends one command per batch of about [`KEYS_MAX`] keys or [`ROWS_MAX`] rows.
+//! The command finds candidate keys, latches them and reads them again. The latches are needed
+//! because GC may remove a key's latest version, a deletion, while a transaction overwrites that
+//! row. A deletion is never removed before the versions that it hides.
 //!
-//! *Why under latches*: the newest state may be a deletion that goes, while somebody puts the key.
-//!
-//! *Why through the log*: replicas stay equal, and nothing comes back by a snapshot.
-//!
-//! *Invariants*: a deletion goes with or after what it has deleted.
-//!
-//! *Limits*: [`KEYS_MAX`] keys and about [`ROWS_MAX`] rows go at once.
-//!
-//! *Next stop*: [`crate::apply`], where the region's safe point rises.
+//! GC goes through the Raft log, so replicas stay identical and a snapshot cannot bring garbage
+//! back. Applying the entry raises the region's safe point.
 
 use super::{Rows, Verdict};
 use crate::answer::ReadError;
@@ -35,14 +30,14 @@ use yadkv_proto::api::StoreResponse;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::{SweepRequest, SweepResponse, TransactFamily, TransactRow};
 
-/// Keys that are dealt with together. More: others wait longer for their latches.
+/// Keys per batch. A larger value makes other commands wait longer for latches.
 const KEYS_MAX: usize = 256;
-/// Rows that are deleted together: about 64 KiB of the log.
+/// Deleted rows per batch: about 64 KiB of Raft log.
 const ROWS_MAX: usize = 1024;
-/// Rows that are looked at together. More: the thread does nothing else for longer than a few milliseconds.
+/// Scanned rows per batch, which limits a batch to a few milliseconds of thread time.
 const LOOKS_MAX: usize = 8192;
 
-/// Whether a row that is written will have to be deleted by a sweep.
+/// Returns whether GC will eventually have to delete this written row.
 pub fn is_garbage(row: &TransactRow) -> bool {
     let Some(value) = &row.value else {
         return false;
@@ -54,23 +49,24 @@ pub fn is_garbage(row: &TransactRow) -> bool {
     }
 }
 
-/// What a look at some rows has found.
+/// The result of a scan for garbage.
 #[derive(Default)]
 struct Found {
-    /// Keys with something to delete.
+    /// Keys that have deletable rows.
     keys: Vec<Bytes>,
-    /// Rows of them that go.
+    /// The number of deletable rows.
     rows: usize,
-    /// Rows that may go later.
+    /// The number of rows that a later safe point may make deletable.
     kept: u64,
-    /// Where it has stopped, before the end.
+    /// The key to resume from, if the scan stopped early.
     next: Option<Bytes>,
 }
 
-/// Tells whether a row goes, or may later; it is told whether it is the first of its key, and what is stored.
+/// Classifies a row as deletable now (`Some(true)`), later (`Some(false)`) or live (`None`). The
+/// arguments are whether it is the first row of its key, its stored key and its value.
 type Goes<'a> = dyn FnMut(bool, &[u8], &[u8]) -> Result<Option<bool>, RecordError> + 'a;
 
-/// Looks at the rows of a family, key by key.
+/// Scans a column family for garbage. Stops only between keys.
 fn look(
     snapshot: &dyn Snapshot,
     family: Family,
@@ -130,7 +126,8 @@ fn states(snapshot: &dyn Snapshot, range: &KeyRange, safe_point: u64) -> Result<
     })
 }
 
-/// Whether the newest state up to a safe point is a deletion of which nobody needs to know.
+/// Returns whether the version visible at the safe point is a deletion that no conflict check
+/// needs.
 fn is_over(state: &State, safe_point: u64) -> bool {
     state.content == Content::Deleted && state.last().commit_ts <= safe_point
 }
@@ -138,7 +135,7 @@ fn is_over(state: &State, safe_point: u64) -> bool {
 fn traces(snapshot: &dyn Snapshot, range: &KeyRange, safe_point: u64) -> Result<Found, Error> {
     look(snapshot, DEFAULT, range, &mut |_, key, stored| {
         if record::is_value(stored) {
-            // It goes with its state.
+            // A long value is deleted with its version.
             return Ok(None);
         }
         let (_, start_ts) = record::part(key);
@@ -151,7 +148,7 @@ fn traces(snapshot: &dyn Snapshot, range: &KeyRange, safe_point: u64) -> Result<
     })
 }
 
-/// Whether nobody asks any more how a transaction has ended.
+/// Returns whether a transaction record is no longer needed.
 fn is_forgotten(trace: &Trace, start_ts: u64, safe_point: u64) -> bool {
     match trace {
         Trace::Value(_) => false,
@@ -160,7 +157,7 @@ fn is_forgotten(trace: &Trace, start_ts: u64, safe_point: u64) -> bool {
     }
 }
 
-/// Finds the next keys with something to delete.
+/// Fills the request with the next keys that have deletable rows.
 pub fn find(
     request: SweepRequest,
     region: &KeyRange,
@@ -189,14 +186,14 @@ pub fn find(
     })
 }
 
-/// Judges a stretch whose keys were found.
+/// Evaluates a batch that [`find`] has prepared.
 pub(super) fn judge(request: &SweepRequest, snapshot: &dyn Snapshot) -> Result<Verdict, ReadError> {
     let (mut rows, mut next) = (Rows::default(), request.next.clone());
-    // They go with their states.
+    // Long values do not count as garbage rows of their own.
     let mut values = 0;
     for key in &request.keys {
         if !sweep((&mut rows, &mut values), key, request.safe_point, snapshot)? {
-            // What is kept from here on is counted twice in this sweep; the next one counts anew.
+            // Kept rows from this key on are counted twice. The next GC pass corrects the count.
             next = key.clone();
             break;
         }
@@ -213,7 +210,7 @@ pub(super) fn judge(request: &SweepRequest, snapshot: &dyn Snapshot) -> Result<V
     ))
 }
 
-/// Deletes what no reader may ask for of a key; whether that is all.
+/// Deletes the obsolete rows of one key. Returns false if the batch filled up.
 fn sweep(
     (rows, values): (&mut Rows, &mut usize),
     key: &Bytes,
@@ -225,7 +222,7 @@ fn sweep(
     if let Some(state) = history.state_at(safe_point)? {
         let commit_ts = state.commit.commit_ts;
         let older = versioned(key, commit_ts.saturating_sub(1));
-        // The oldest first: what a deletion has hidden does not come back.
+        // Delete the oldest version first, so that a partial batch cannot uncover a deleted value.
         each(
             snapshot,
             (WRITE, key, &older),
@@ -273,7 +270,7 @@ fn sweep(
     Ok(has_room(rows))
 }
 
-/// Visits the rows of a key from one of its timestamps back to its first, as long as that is wanted.
+/// Visits a key's rows between `from` and its oldest timestamp, until the visitor returns false.
 fn each(
     snapshot: &dyn Snapshot,
     (family, key, from): (Family, &Bytes, &Bytes),

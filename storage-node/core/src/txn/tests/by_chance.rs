@@ -1,17 +1,17 @@
-//! Transactions as chance will have them, with commands that come twice and late.
+//! Randomized transactions with duplicated and delayed commands.
 
 use super::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What chance does with a transaction.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// Its client goes on: locks its next key, commits the primary once it has all, then another key.
+    /// The client locks its next key or, once all are locked, commits the next one, primary first.
     Advance,
-    /// A command that its client has sent before comes again.
+    /// An earlier command is delivered again.
     Repeat(usize),
-    /// Somebody takes it for dead, and ends it at the primary; then at one other key.
+    /// A lock resolver treats the transaction as expired, and resolves the primary and one more
+    /// key.
     Resolve,
 }
 
@@ -19,18 +19,18 @@ enum Step {
 struct Life {
     start: u64,
     keys: Vec<u8>,
-    /// When a pessimistic one has locked its keys; none: it is optimistic.
+    /// The `for_update_ts` of each pessimistic lock, or `None` for an optimistic transaction.
     held: Option<Vec<u64>>,
     locked: usize,
     committed: usize,
     commit: Option<u64>,
     over: bool,
-    /// Somebody was told that it is rolled back.
+    /// Set once a resolver has seen the transaction rolled back.
     ended: bool,
 }
 
 fn value(life: &Life, name: u8) -> String {
-    // Some are too long for their states.
+    // Some values are too long to inline.
     let length = if (life.start + u64::from(name)).is_multiple_of(3) {
         300
     } else {
@@ -40,7 +40,7 @@ fn value(life: &Life, name: u8) -> String {
 }
 
 impl Life {
-    /// From when on nobody else may change a key until it is committed.
+    /// Returns the timestamp from which no other transaction may commit the key before this one.
     fn since(&self, name: u8) -> u64 {
         let place = self.keys.iter().position(|key| *key == name);
         match (&self.held, place) {
@@ -57,7 +57,7 @@ impl Life {
         }
     }
 
-    /// The next command of its client; what has become of it is read from the answers.
+    /// Sends the client's next command and updates the model from the response.
     fn advance(&mut self, bench: &Bench, now: u64) {
         let primary = self.keys[0];
         if self.over {
@@ -69,7 +69,7 @@ impl Life {
             let errors = bench.lock((self.start, now), primary, &[*name]).errors;
             match errors.first() {
                 None => held.push(now),
-                // Its statement is done again, later.
+                // The statement is retried later.
                 Some(error) if error.locked.is_some() || error.conflict.is_some() => {}
                 Some(_) => self.over = true,
             }
@@ -97,14 +97,14 @@ impl Life {
             Some(_) => {
                 assert_eq!(
                     self.committed, 0,
-                    "committed at its primary, it is committed"
+                    "a secondary must commit after its primary"
                 );
                 (self.over, self.commit) = (true, None);
             }
         }
     }
 
-    /// What it has sent before.
+    /// Sends an earlier command again.
     fn repeat(&self, which: usize, bench: &Bench) {
         let name = self.keys[which % self.keys.len()];
         let was_locked = which % self.keys.len() < self.locked;
@@ -139,8 +139,8 @@ impl Life {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// However commands come: who reads at any time sees exactly what was committed at its primary by then, or a lock of it
-    /// that says whom to ask.
+    /// In any order of commands, a read returns exactly the data whose primary was committed by its
+    /// timestamp, or a lock that names the right primary.
     #[test]
     fn readers_see_what_was_committed(
         wanted in prop::collection::vec(prop::collection::btree_set(b'a'..b'e', 1..4), 1..7),
@@ -181,9 +181,9 @@ proptest! {
                 let read = bench.get(name, ts);
                 match read.error.and_then(|error| error.locked) {
                     Some(lock) => {
-                        let owner = lives.iter().find(|life| life.start == lock.lock_version).expect("somebody's");
+                        let owner = lives.iter().find(|life| life.start == lock.lock_version).expect("the lock has an owner");
                         prop_assert!(owner.start <= ts && lock.primary_lock == key(owner.keys[0]));
-                        // A key that is committed shows its value.
+                        // A committed key must not be locked.
                         let done = &owner.keys[..owner.committed];
                         prop_assert!(!done.contains(&name), "{owner:?}");
                     }

@@ -1,4 +1,4 @@
-//! What each command does, and when it refuses.
+//! The results and errors of each command.
 
 use super::*;
 
@@ -34,7 +34,8 @@ fn two_keys_change_together_and_the_past_stays() {
     assert_eq!(bench.scan(21, 10, true), format!("b={long} a=1"));
 }
 
-/// A lock goes together with the coming of its state: who looked for the state first could find neither.
+/// A commit replaces the lock by a version atomically. A reader that checked the version first
+/// could miss both.
 #[test]
 fn a_commit_between_two_looks_is_not_missed() {
     let bench = Bench::new();
@@ -49,10 +50,7 @@ fn a_commit_between_two_looks_is_not_missed() {
     };
     let found = bench.get_cached(&request, &|| drop(bench.commit(20, 21, b"a")));
     let value = found.expect("a valid read").map(|found| found.value);
-    assert!(
-        value.is_none_or(|value| value == "new"),
-        "the past is shown"
-    );
+    assert!(value.is_none_or(|value| value == "new"), "stale read");
 }
 
 #[test]
@@ -141,7 +139,7 @@ fn who_comes_second_is_told_why() {
         (10, 12)
     );
     assert!(errors[0].retryable.contains("write conflict"));
-    // One that only locks counts as well.
+    // A lock-only commit also causes conflicts.
     assert_eq!(bench.prewrite(20, b'a', vec![with(Op::Lock, b'a')]), []);
     assert!(!bench.get(b'a', 30).not_found, "it hides nothing");
     assert_eq!(bench.commit(20, 25, b"a"), None);
@@ -174,7 +172,7 @@ fn inserts_and_assertions_look_first() {
     );
     assert!(
         bench.get(b'a', 99).error.is_none(),
-        "looking leaves no lock"
+        "a check leaves no lock"
     );
     let asserted = Mutation {
         assertion: Assertion::Exist as i32,
@@ -189,7 +187,7 @@ fn inserts_and_assertions_look_first() {
         ..Default::default()
     };
     let Ok(StoreResponse::KvPrewrite(strict)) = bench.judge(request(2)) else {
-        panic!("an answer")
+        panic!("expected a prewrite response")
     };
     assert_eq!(
         strict.errors[0]
@@ -199,7 +197,7 @@ fn inserts_and_assertions_look_first() {
         Some(22)
     );
     let Ok(StoreResponse::KvPrewrite(off)) = bench.judge(request(0)) else {
-        panic!("an answer")
+        panic!("expected a prewrite response")
     };
     assert_eq!(off.errors, []);
 }
@@ -255,11 +253,11 @@ fn what_makes_no_sense_is_refused_before_it_is_judged() {
     let says = [
         (
             prewrite(|request| request.start_version = 0),
-            "cannot begin at 0",
+            "invalid start_ts 0",
         ),
         (
             prewrite(|request| request.start_version = u64::MAX),
-            "cannot begin at",
+            "invalid start_ts",
         ),
         (
             prewrite(|request| request.primary_lock.clear()),
@@ -267,7 +265,7 @@ fn what_makes_no_sense_is_refused_before_it_is_judged() {
         ),
         (
             prewrite(|request| request.for_update_ts = 5),
-            "before its beginning",
+            "below start_ts",
         ),
         (
             prewrite(|request| request.use_async_commit = true),
@@ -316,7 +314,7 @@ fn a_pessimistic_lock_holds_a_key_until_it_is_changed_or_given_back() {
     assert_eq!(taken.errors, []);
     assert_eq!(taken.values, ["1", ""]);
     assert_eq!(taken.not_founds, [false, true]);
-    assert_eq!(bench.scan(99, 9, false), "a=1", "readers do not mind it");
+    assert_eq!(bench.scan(99, 9, false), "a=1", "reads are not blocked");
     let other = bench.lock((20, 20), b'a', b"a").errors;
     assert_eq!(other[0].locked.clone().expect("held").lock_version, 11);
     assert!(
@@ -332,7 +330,7 @@ fn a_pessimistic_lock_holds_a_key_until_it_is_changed_or_given_back() {
             keys: vec![key(b'b')],
             ..Default::default()
         };
-        bench.judge(request).expect("judged");
+        bench.judge(request).expect("a valid command");
         bench.lock((22, 22), b'b', b"b").errors.is_empty()
     };
     assert!(!give_back(14), "a later statement has taken it again");

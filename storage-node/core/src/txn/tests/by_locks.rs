@@ -1,10 +1,10 @@
-//! Transactions that are committed once all their keys are locked, whoever lives; and locks that are taken before.
+//! Async commit and pessimistic locks.
 
 use super::*;
 
 const START: u64 = 10;
 
-/// A part of a transaction with keys a, b and c, whose region was read up to a time.
+/// Prewrites some keys of an async-commit transaction on `a`, `b` and `c`.
 fn part(bench: &Bench, names: &[u8], read: u64) -> PrewriteResponse {
     let mutations = names.iter().map(|name| put(*name, "new"));
     let request = PrewriteRequest {
@@ -25,7 +25,6 @@ fn part(bench: &Bench, names: &[u8], read: u64) -> PrewriteResponse {
     }
 }
 
-/// Somebody who takes the client for gone asks at some keys.
 fn ask(bench: &Bench, names: &[u8]) -> CheckSecondaryLocksResponse {
     let request = CheckSecondaryLocksRequest {
         context: context(),
@@ -43,8 +42,8 @@ fn all_locks_together_say_when_a_transaction_was_committed() {
     let bench = Bench::new();
     assert_eq!(part(&bench, b"a", 20).min_commit_ts, 21);
     assert_eq!(part(&bench, b"bc", 40).min_commit_ts, 41);
-    assert_eq!(part(&bench, b"a", 60).min_commit_ts, 21, "it came twice");
-    // However late it is, nobody ends it at its primary.
+    assert_eq!(part(&bench, b"a", 60).min_commit_ts, 21, "duplicate");
+    // `CheckTxnStatus` never rolls back an async-commit primary, even an expired one.
     let primary = bench.check(START, b'a');
     let lock = primary.lock_info.expect("its secondaries decide");
     assert_eq!(lock.secondaries, [key(b'b'), key(b'c')]);
@@ -61,14 +60,14 @@ fn all_locks_together_say_when_a_transaction_was_committed() {
     let told = ask(&bench, b"bc").locks;
     assert_eq!(told.iter().map(|lock| lock.min_commit_ts).max(), Some(41));
     assert_eq!(bench.resolve(START, 41, b"ab"), None);
-    // Whoever asks later is told, and has the last one end.
+    // A later check reports the commit and resolves the remaining lock.
     assert_eq!(ask(&bench, b"bc").commit_ts, 41);
     assert_eq!(bench.scan(41, 9, false), "a=new b=new c=new");
     assert_eq!(bench.scan(40, 9, false), "");
     assert_eq!(part(&bench, b"bc", 60).min_commit_ts, 41, "late");
 }
 
-/// A client that is told otherwise commits it at another time than whoever looks at its locks.
+/// Otherwise the client and a lock resolver would commit at different timestamps.
 #[test]
 fn a_repeated_part_tells_the_time_of_its_locks_whoever_leads() {
     let bench = Bench::new();
@@ -84,7 +83,7 @@ fn a_repeated_part_tells_the_time_of_its_locks_whoever_leads() {
             max_commit_ts: START + 2,
             ..Default::default()
         };
-        // A new leader does not know yet how far others were read.
+        // No timestamp is passed, as on a new leader that has not synced `max_ts`.
         match bench.judge(request) {
             Ok(StoreResponse::KvPrewrite(response)) => response.min_commit_ts,
             other => panic!("{other:?}"),
@@ -104,21 +103,21 @@ fn a_key_that_is_not_locked_never_will_be() {
     assert_eq!((told.locks.len(), told.commit_ts), (0, 0));
     let late = part(&bench, b"c", 20).errors;
     assert!(late[0].conflict.is_some(), "{late:?}");
-    assert_eq!(
-        bench.scan(99, 9, false),
-        "a?",
-        "b was ended with the answer"
-    );
+    assert_eq!(bench.scan(99, 9, false), "a?", "the check rolled back b");
 }
 
 #[test]
 fn what_is_declined_goes_on_in_two_phases_as_a_whole() {
     let bench = Bench::new();
     assert_eq!(part(&bench, b"b", 2000).min_commit_ts, 0, "too late");
-    assert_eq!(part(&bench, b"abc", 20).min_commit_ts, 0, "b is locked so");
+    assert_eq!(
+        part(&bench, b"abc", 20).min_commit_ts,
+        0,
+        "b has a 2PC lock"
+    );
     let met = ask(&bench, b"bc").locks;
     assert!(met.iter().all(|lock| !lock.use_async_commit));
-    // Its primary alone decides, and its time is over.
+    // In 2PC the primary alone decides, and its lock has expired.
     assert_eq!(bench.check(START, b'a').lock_info, None);
 }
 
@@ -136,7 +135,7 @@ fn an_async_commit_lock_that_a_response_shows_is_queued_for_the_stores_resolver(
             .left(now(at), &bench.engine)
             .expect("it reads")
     };
-    assert_eq!(left(0), [], "its client may live");
+    assert_eq!(left(0), [], "within the grace period");
     let left = left(1_000_000_000);
     assert_eq!(left.len(), 1);
     assert!(left[0].v2 && left[0].lock.primary_lock == key(b'a'));

@@ -1,4 +1,4 @@
-//! What is left of a history once a safe point has passed.
+//! MVCC garbage collection.
 
 use super::*;
 use crate::layout::{DEFAULT, WRITE};
@@ -11,7 +11,7 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::{SweepRequest, TransactFamily, TransactRow};
 
 impl Bench {
-    /// Sweeps everything; rows that were deleted, and those that may go later.
+    /// Runs a full GC pass. Returns the numbers of deleted rows and of remaining garbage rows.
     fn sweep(&self, safe_point: u64) -> (u64, u64) {
         let (mut request, mut deleted) = (
             SweepRequest {
@@ -22,9 +22,9 @@ impl Bench {
         );
         loop {
             let found = find(request, &KeyRange::default(), &*self.engine.snapshot());
-            request = found.expect("what is stored can be read");
+            request = found.expect("the scan succeeds");
             let Ok(StoreResponse::Sweep(done)) = self.judge(request.clone()) else {
-                panic!("a sweep is judged");
+                panic!("expected a GC response");
             };
             deleted += done.deleted;
             if done.next.is_empty() {
@@ -34,7 +34,6 @@ impl Bench {
         }
     }
 
-    /// All rows of a family.
     fn rows(&self, family: yadkv_engine::Family) -> Vec<(Bytes, Bytes)> {
         let mut rows = Vec::new();
         let visit = &mut |key: &[u8], value: &[u8]| {
@@ -43,7 +42,7 @@ impl Bench {
         };
         let snapshot = self.engine.snapshot();
         let scanned = snapshot.scan(family, b"", b"", Direction::Forward, visit);
-        scanned.expect("memory engines fail only when told to");
+        scanned.expect("no fault is injected");
         rows
     }
 
@@ -62,7 +61,7 @@ fn the_newest_state_before_the_safe_point_stays() {
         bench.change(start, put(b'k', value));
     }
     assert_eq!(bench.rows(WRITE).len(), 4);
-    assert_eq!(bench.sweep(20), (2, 1), "what is at 18 goes later");
+    assert_eq!(bench.sweep(20), (2, 1), "version 18 is kept");
     assert_eq!(bench.get(b'k', 20).value, "c");
     assert_eq!(bench.get(b'k', 31).value, "d");
     bench.change(40, with(Op::Del, b'k'));
@@ -70,7 +69,7 @@ fn the_newest_state_before_the_safe_point_stays() {
     assert_eq!(bench.rows(WRITE), []);
 }
 
-/// An old deletion is all that hides what was there before it.
+/// Removing the deletion first would uncover the older versions.
 #[test]
 fn a_deletion_goes_last() {
     let bench = Bench::new();
@@ -89,11 +88,11 @@ fn a_deletion_goes_last() {
             &KeyRange::default(),
             &*bench.engine.snapshot(),
         );
-        request = found.expect("what is stored can be read");
+        request = found.expect("the scan succeeds");
         let Ok(StoreResponse::Sweep(done)) = bench.judge(request.clone()) else {
-            panic!("a sweep is judged");
+            panic!("expected a GC response");
         };
-        assert!(bench.get(b'k', 70_000).not_found, "{stretches} stretches");
+        assert!(bench.get(b'k', 70_000).not_found, "{stretches} batches");
         (request.from, request.next) = (done.next.clone(), done.next);
         stretches += 1;
     }
@@ -106,8 +105,8 @@ fn step() -> impl Strategy<Value = (u8, u8, bool)> {
 }
 
 proptest! {
-    /// Whatever has happened: who reads at or after the safe point sees the same as before, and in the end only what is there is
-    /// left.
+    /// For any history, GC does not change reads at or above the safe point, and eventually leaves
+    /// only live data.
     #[test]
     fn readers_miss_nothing(
         steps in prop::collection::vec(step(), 1..60),
@@ -148,7 +147,7 @@ proptest! {
         };
         let states = garbage(TransactFamily::States, bench.rows(WRITE));
         let traces = garbage(TransactFamily::Values, bench.rows(DEFAULT));
-        prop_assert_eq!(counted, states + traces, "a sweep that deletes nothing finds all of it");
+        prop_assert_eq!(counted, states + traces, "a pass that deletes nothing counts all garbage");
         prop_assert_eq!(bench.sweep(u64::MAX - 1).1, 0);
         let there = bench.scan(u64::MAX, 9, false);
         let there = there.split(' ').filter(|pair| !pair.is_empty());

@@ -1,6 +1,4 @@
-//! Whole transactions against a few keys.
-//!
-//! *Next stop*: [`by_hand`], [`by_locks`], [`by_sweeps`], [`by_chance`].
+//! Tests that run whole transactions against an in-memory engine.
 
 mod by_chance;
 mod by_hand;
@@ -23,7 +21,7 @@ use yadkv_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use yadkv_proto::kvrpcpb::*;
 use yadkv_proto::metapb::{Peer, Region};
 
-/// One region of one replica: what is judged is written at once.
+/// One region without Raft. The rows of a command are written immediately.
 struct Bench {
     engine: Memory,
     region: RegionView,
@@ -51,7 +49,7 @@ impl Bench {
         self.judge_at(request, None)
     }
 
-    /// Judges a command that may commit its transaction from a time on.
+    /// Evaluates and applies a command with the given `min_commit_ts`.
     fn judge_at(
         &self,
         request: impl Into<StoreRequest>,
@@ -75,7 +73,7 @@ impl Bench {
             }
         }
         let written = self.engine.write(batch, Durability::Buffered);
-        written.expect("memory engines fail only when told to");
+        written.expect("no fault is injected");
         Ok(verdict.answer)
     }
 
@@ -117,7 +115,7 @@ impl Bench {
         }
     }
 
-    /// Locks a key before it is known what becomes of it.
+    /// Acquires pessimistic locks.
     fn lock(
         &self,
         (start, for_update_ts): (u64, u64),
@@ -166,7 +164,7 @@ impl Bench {
         }
     }
 
-    /// Asks for the fate of a transaction at its primary, long after it began.
+    /// Runs `CheckTxnStatus` with every TTL expired.
     fn check(&self, start: u64, primary: u8) -> CheckTxnStatusResponse {
         let answer = self.judge(CheckTxnStatusRequest {
             primary_key: key(primary),
@@ -216,12 +214,12 @@ impl Bench {
         let cached = self.get_cached(&request, &|| {});
         let response = self.view(|view| view.get(&request)).expect("a valid read");
         if let Some(cached) = cached.expect("a valid read") {
-            assert_eq!(cached, response, "both ways of reading");
+            assert_eq!(cached, response, "cached and uncached reads agree");
         }
         response
     }
 
-    /// A read without the disk, while something happens between its looks.
+    /// Runs a cached read and calls `meanwhile` after each lookup.
     fn get_cached(
         &self,
         request: &GetRequest,
@@ -235,7 +233,7 @@ impl Bench {
         crate::txn::read::get_cached(look, &self.region, request)
     }
 
-    /// Keys of a page with their values, `?` where somebody else has to decide.
+    /// Formats a scan page as `key=value`, or `key?` for a locked key.
     fn scan(&self, version: u64, limit: u32, reverse: bool) -> String {
         let bounds = if reverse {
             (key(255), key(0))
