@@ -1,25 +1,20 @@
-//! Where others reach this store.
-//!
-//! *Place*: [`crate::node`] tells the placement driver, which tells everybody.
-//!
-//! *Next stop*: [`crate::pd`].
+//! The addresses that a store advertises through PD.
 
 use crate::config::Config;
 use std::net::SocketAddr;
 use yadkv_settings::address;
 
-/// What the store's record says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// For clients and other stores.
+    /// The address for clients and other stores.
     pub clients: String,
-    /// For people: the status port; empty if there is none.
+    /// The HTTP status address, or empty if there is none.
     pub status: String,
 }
 
 impl Addresses {
-    /// From the settings and what was bound. A status port on all interfaces is reached at the host that clients use.
-    /// The error says what to set.
+    /// Derives the addresses from the settings and the bound sockets. A wildcard status address
+    /// takes the host of the client address. The error names the setting to fix.
     pub fn of(
         config: &Config,
         bound: SocketAddr,

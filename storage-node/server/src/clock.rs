@@ -1,14 +1,10 @@
-//! The operating system's clocks, read here and nowhere below.
-//!
-//! *Place*: service threads, workers and tickers call [`now`]; the cores get the result.
-//!
-//! *Next stop*: `yadkv_proto::time`.
+//! Reads the system clocks. The core receives the time as an argument.
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use std::time::{SystemTime, UNIX_EPOCH};
 use yadkv_proto::time::{Moment, Now};
 
-/// Both clocks.
+/// Returns the monotonic time and the wall time.
 pub fn now() -> Now {
     // The standard library calls the C library, where tests can replace the wall clock (`tests/clock`); rustix bypasses it.
     let wall = SystemTime::now().duration_since(UNIX_EPOCH);

@@ -1,10 +1,6 @@
-//! Settings of a storage node, by the names that files and `--set` use.
+//! The settings of a storage node, under the names used in the configuration file and by `--set`.
 //!
-//! *Place*: `cli` reads file and flags into it; [`crate::node`] takes it.
-//!
-//! *Invariants*: unknown names are refused; [`Config::validate`] holds before anything is opened.
-//!
-//! *Next stop*: [`crate::online`], then `yadkv_storage_core::config`.
+//! Unknown names are rejected. [`Config::validate`] runs before anything is opened.
 
 use crate::labels;
 use bytesize::ByteSize;
@@ -20,11 +16,11 @@ use yadkv_tls::Settings as TlsSection;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The process: addresses, directories, memory.
+    /// Addresses, directories, memory and threads.
     pub store: StoreSection,
-    /// Its regions.
+    /// Raft and region settings.
     pub region: RegionSection,
-    /// Certificates; without them all is plain text.
+    /// TLS certificates. Without them, all traffic is plaintext.
     pub tls: TlsSection,
 }
 
@@ -33,111 +29,122 @@ const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
 /// Upper bound of [`Config::log_kept_bytes`].
 const KEPT_BYTES_MAX: u64 = 256 << 20;
-/// Neither takes more than such a part of `store.log_size`.
+/// A log segment, and the recycled segments together, each take at most this fraction of
+/// `store.log_size`.
 const LOG_PARTS: u64 = 8;
 
-/// `store.*`
+/// The `store.*` settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StoreSection {
-    /// Address that is listened on, and told to others unless `advertise_addr` is set.
+    /// The listen address for clients and other stores. It is also advertised unless
+    /// `advertise_addr` is set.
     pub addr: String,
-    /// Address that others use; default `addr` with the port that was bound.
+    /// The address that clients and other stores connect to. Defaults to `addr` with the bound
+    /// port.
     pub advertise_addr: String,
-    /// Address of the status port: `/metrics`, `/health`, `/regions` and `/config`; empty for none. One on all interfaces is told
-    /// to others with the host that clients use.
+    /// The listen address for `/metrics`, `/health`, `/regions` and `/config`. Empty disables it. A
+    /// wildcard address is advertised with the host of the client address.
     pub status_addr: String,
-    /// Where data lives.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Placement drivers, `host:port`.
+    /// PD addresses, as `host:port`.
     pub pd: Vec<String>,
-    /// Where the store is, for the placement driver: up to 16 names with values, as in `zone=a,rack=3,host=h7`; default none.
+    /// Up to 16 location labels for replica placement, such as `zone=a,rack=3,host=h7`. None by
+    /// default.
     pub labels: String,
-    /// Memory for what grows with load; default 1 GiB, at least 64 MiB. In sixteenths: block cache 3, rows 2, memtables
-    /// 6, where the entries of the logs are 1, newest log entries 1, requests under way 1, answers under way 1, and entries of
-    /// other stores' leaders: half a one before the workers, half a one before apply. Messages to other stores have 1 as
-    /// well, but share their bytes with requests or the newest entries. The process itself adds about 60 MiB. Too small: reads go to disk; too large: the operating system's cache starves.
+    /// The memory budget for caches and queues. Default 1 GiB; at least 64 MiB. A small value sends
+    /// reads to disk; a large one starves the OS page cache.
+    ///
+    /// In sixteenths: block cache 3, row cache 2, memtables 6, Raft log index 1, Raft entry cache
+    /// 1, requests 1, responses 1, incoming Raft messages 0.5 and the apply queue 0.5. Outgoing
+    /// Raft messages may hold another 1, but share their buffers with requests or the entry cache.
+    /// The process needs about 60 MiB more.
     #[serde(with = "yadkv_settings::size")]
     pub memory: ByteSize,
-    /// Most bytes of Raft logs on disk; default 64 GiB, at least 64 MiB. Beyond, writes are refused.
+    /// Total size of the Raft logs at which writes are rejected. Default 64 GiB; at least 64 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub log_size: ByteSize,
-    /// Worker threads; default half the cores, at least 1, at most 64.
+    /// Raft worker threads. Defaults to half the CPU cores; 1 to 64.
     pub workers: usize,
-    /// Threads for reads that touch the disk; default 2, 1 to 64.
+    /// Threads for reads and transactional commands that need the disk. Default 2; 1 to 64.
     pub read_threads: usize,
-    /// Snapshots that are sent at once, and that are received at once; default 4, 1 to 64. Too small: replicas are made
-    /// slowly; too large: they take disk and memory from requests.
+    /// Maximum concurrent snapshots in each direction. Default 4; 1 to 64. A small value slows
+    /// re-replication; a large one takes disk bandwidth and memory from requests.
     pub snapshots: usize,
-    /// Most bytes of snapshots sent in a second, all together; default 100 MiB, at least 1 MiB. While writes to the log take
-    /// more than twice as long as usual they are sent more slowly, down to a sixteenth of it.
+    /// Total snapshot bytes sent per second. Default 100 MiB; at least 1 MiB. While Raft log writes
+    /// take more than twice as long as usual, the rate falls to as little as a sixteenth.
     #[serde(with = "yadkv_settings::size")]
     pub snapshot_rate: ByteSize,
-    /// Bytes of tables that flushes and merges write in a second; default 64 MiB for each core, at least 8 MiB. Too small:
-    /// writes wait for them; too large: while tables are merged every put waits for the disk.
+    /// Bytes per second that RocksDB flushes and compactions may write. Default 64 MiB per core; at
+    /// least 8 MiB. A small value causes write stalls; a large one raises write latency during
+    /// compactions.
     pub background_rate: ByteSize,
-    /// Whether the kernel treats threads as batch work (`SCHED_BATCH`), which let each other finish; default true. Set it
-    /// to false where programs of others keep all cores busy: there such threads come last, and requests wait longer.
+    /// Run threads under `SCHED_BATCH`, so that they preempt each other less. Default true. Disable
+    /// it if other processes keep all cores busy, because batch threads then run last and latency
+    /// rises.
     pub batch_threads: bool,
-    /// Inputs that wait for one worker; default 16,384, at least 256. Too small: refusals under bursts; too
-    /// large: memory and latency under overload.
+    /// Capacity of each Raft worker's input queue. Default 16,384; at least 256. A small value
+    /// rejects bursts; a large one adds memory use and latency under overload.
     pub inbox: usize,
-    /// Time between two heartbeats to the placement driver; default 3 s, 100 ms to 60 s.
+    /// Interval between store heartbeats to PD. Default 3 s; 100 ms to 60 s.
     #[serde(with = "humantime_serde")]
     pub heartbeat_interval: Duration,
-    /// Whether others than this machine may use the pages of the status port that change settings or take profiles;
-    /// default false. Only where nobody else reaches that port.
+    /// Allow remote hosts to use the status endpoints that change settings or take profiles.
+    /// Default false. Enable it only if the status port is on a trusted network.
     pub open_pages: bool,
     /// Host names under which a browser may send requests to this server without TLS, in addition to IP addresses, `localhost` and
     /// the advertised names; default none. Other clients may use any name.
     pub allowed_hosts: Vec<String>,
 }
 
-/// `region.*`
+/// The `region.*` settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RegionSection {
-    /// Most bytes of one write; default 8 MiB.
+    /// Maximum size of one write. Default 8 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub entry_size: ByteSize,
-    /// Bytes packed into one entry; default 1 MiB.
+    /// Target size of a Raft entry that batches writes. Default 1 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub pack_size: ByteSize,
-    /// Bytes of writes one region queues; default 32 MiB.
+    /// Bytes of writes that a region queues before it returns `ServerIsBusy`. Default 32 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub queue_size: ByteSize,
-    /// How long requests wait for a leader; default 1 s.
+    /// The time that a request waits for a leader. Default 1 s.
     #[serde(with = "humantime_serde")]
     pub park_time: Duration,
-    /// How many may wait; default 4,096.
+    /// Maximum requests per region that wait for a leader. Default 4,096.
     pub parked_max: usize,
-    /// Time between two heartbeats of a region; default 60 s.
+    /// Interval between region heartbeats to PD. Default 60 s.
     #[serde(with = "humantime_serde")]
     pub heartbeat_interval: Duration,
-    /// Bytes of keys and values that make a region; with half as many again it is cut. Default 256 MiB.
+    /// Target region size. A region splits above 1.5 times this. Default 256 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub split_size: ByteSize,
-    /// Pairs that make a region, likewise; default 2.5 million.
+    /// Target keys per region. A region splits above 1.5 times this. Default 2.5 million.
     pub split_keys: u64,
-    /// Entries that every replica has and that stay in a region's log; default 2048.
+    /// The number of fully replicated entries that triggers Raft log compaction. Default 2,048.
     pub log_entries: u64,
-    /// Bytes of a region's log after which it is shortened whatever its entries; default 32 MiB.
+    /// The Raft log size that triggers compaction regardless of the entry count. Default 32 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub log_size: ByteSize,
-    /// Entries after which a replica that is away is left behind: it gets a snapshot instead; default 1 million.
+    /// The log length at which compaction stops waiting for a lagging replica, which then needs a
+    /// snapshot. Default 1 million.
     pub lag_entries: u64,
-    /// Bytes of a region's log after which that replica is left behind whatever the entries; default 256 MiB.
+    /// The log size at which compaction stops waiting for a lagging replica. Default 256 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub lag_size: ByteSize,
-    /// Time between two comparisons of a region's replicas; default 24 h.
+    /// Interval between consistency checks of a region's replicas. Default 24 h.
     #[serde(with = "humantime_serde")]
     pub check_interval: Duration,
-    /// Time without a request after which a region rests; default 10 s.
+    /// Idle time after which a region hibernates. Default 10 s.
     #[serde(with = "humantime_serde")]
     pub rest_after: Duration,
-    /// Regions in one round of a worker from which on leaders send to their slowest followers in portions; default 24, 0: never.
+    /// Regions per Raft worker round from which leaders batch appends to their slowest follower
+    /// (thrifty replication). Default 24; 0 disables it.
     pub thrifty_from: usize,
-    /// Raft tick; default 100 ms.
+    /// The Raft tick. Default 100 ms.
     #[serde(with = "humantime_serde")]
     pub tick: Duration,
 }
@@ -202,7 +209,7 @@ impl Config {
         Guard::new(self.tls.is_on(), hosts, "store.allowed_hosts")
     }
 
-    /// Bytes of `store.memory` in so many of 32 parts.
+    /// Returns `parts / 32` of `store.memory`.
     fn memory(&self, parts: u64) -> usize {
         usize::try_from(self.store.memory.as_u64() / 32 * parts).unwrap_or(usize::MAX)
     }
@@ -212,63 +219,63 @@ impl Config {
         self.memory(6)
     }
 
-    /// Rows that were read lately.
+    /// The row cache.
     pub fn row_bytes(&self) -> usize {
         self.memory(4)
     }
 
-    /// Memtables of the data.
+    /// The data engine's memtables.
     pub fn data_memtable_bytes(&self) -> usize {
         self.memory(12)
     }
 
-    /// What says where the entries of all logs are: beyond, logs are shortened.
+    /// The Raft log index. Exceeding it triggers log compaction.
     pub fn log_index_bytes(&self) -> usize {
         self.memory(2)
     }
 
-    /// One file of the logs, which is read whole when it is cleaned.
+    /// The size of a log segment, which the cleaner reads whole.
     pub fn log_segment_bytes(&self) -> u64 {
         let bytes = (self.memory(1) as u64).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX);
         bytes.min(self.store.log_size.as_u64() / LOG_PARTS)
     }
 
-    /// Files of the logs that are kept for later.
+    /// The total size of log segments kept for reuse.
     pub fn log_kept_bytes(&self) -> u64 {
         KEPT_BYTES_MAX.min(self.store.log_size.as_u64() / LOG_PARTS)
     }
 
-    /// The newest log entries.
+    /// The Raft entry cache.
     pub fn entry_bytes(&self) -> usize {
         self.memory(2)
     }
 
-    /// Requests under way.
+    /// Requests in flight.
     pub fn request_bytes(&self) -> usize {
         self.memory(2)
     }
 
-    /// Answers under way.
+    /// Responses in flight.
     pub fn answer_bytes(&self) -> usize {
         self.memory(2)
     }
 
-    /// The largest answer, which is made alone; beside the sixteenths, and mostly not there.
+    /// The single oversized response. It is rare, and outside the budget.
     pub fn large_answer_bytes(&self) -> usize {
         self.memory(16)
     }
 
-    /// Entries in messages that no worker has taken yet.
+    /// Entries in incoming Raft messages.
     pub fn arriving_bytes(&self) -> usize {
         self.memory(1)
     }
 
-    /// Entries in messages that have not left.
+    /// Entries in outgoing Raft messages.
     pub fn message_bytes(&self) -> usize {
         self.memory(2)
     }
 
-    /// The core's part.
+    /// Returns the settings of the storage core.
     pub fn core(&self) -> yadkv_storage_core::config::Config {
         let bytes = |size: ByteSize| usize::try_from(size.as_u64()).unwrap_or(usize::MAX);
         yadkv_storage_core::config::Config {
@@ -303,7 +310,7 @@ impl Config {
             missing.is_none(),
             missing.unwrap_or("tls"),
             "\"\"".into(),
-            "a file, as the others of tls.*, or none of them",
+            "a file; set all of tls.ca, tls.cert and tls.key, or none",
         )?;
         let interval = self.tls.reload_interval;
         check(
@@ -321,7 +328,7 @@ impl StoreSection {
             address::told("store", &self.advertise_addr, &self.addr).is_ok(),
             "store.advertise_addr",
             format!("{:?}", self.advertise_addr),
-            "host:port as others reach it; none if store.addr is that, and not all interfaces",
+            "a reachable host:port; it is required if store.addr is a wildcard address",
         )?;
         labels::parse(&self.labels)?;
         check(

@@ -1,12 +1,7 @@
-//! Looks for damaged data files, and tells the workers whose data is in them.
+//! Polls for corrupt SST files and notifies the workers.
 //!
-//! *Place*: beside the servers, whether or not a placement driver answers; that one hears of it with the store's
-//! heartbeats.
-//!
-//! *Limits and failure*: a look every [`INTERVAL`]; without damage it costs nothing. Damage in the store's own records
-//! stops the node.
-//!
-//! *Next stop*: `yadkv_storage_core::damage`.
+//! This runs independently of PD, which learns of corruption from store heartbeats. A poll is cheap
+//! while nothing is corrupt. Corrupt store metadata stops the node.
 
 use crate::metrics::Metrics;
 use crate::router::Router;
@@ -19,20 +14,15 @@ use yadkv_storage_core::message::Input;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is looked at, and who is told.
 pub struct DamageWatch {
-    /// The data engine.
     pub kv: Arc<dyn Engine>,
-    /// Workers.
     pub router: Router,
-    /// Gauges.
     pub metrics: Metrics,
-    /// Where to report the end.
     pub failure: Failure,
 }
 
 impl DamageWatch {
-    /// Looks until it is dropped, or until the node has to stop.
+    /// Polls until it is dropped or finds a fatal error.
     pub async fn run(self) {
         let mut interval = tokio::time::interval(INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -41,7 +31,7 @@ impl DamageWatch {
             interval.tick().await;
             match damage::look(&*self.kv) {
                 Ok(found) => self.tell(found, &mut last),
-                Err(error) => return self.failure.report("the store's data", &error),
+                Err(error) => return self.failure.report("corruption check", &error),
             }
         }
     }
@@ -53,13 +43,13 @@ impl DamageWatch {
                 first = %file.first.escape_ascii(),
                 last = %file.last.escape_ascii(),
                 regions = found.regions.len(),
-                "a data file is damaged: the placement driver replaces the replicas with data between these keys"
+                "corrupt SST file; PD will replace the replicas that overlap its key range"
             );
         }
         if found.files.is_empty() && !last.files.is_empty() {
-            tracing::info!("no data file is damaged any more");
+            tracing::info!("no corrupt SST files remain");
         }
-        // Every time: an offer to a worker that is behind may be lost.
+        // Repeat this on every poll, because a full inbox drops it.
         self.router.offer(|| Input::Damaged(found.regions.clone()));
         let files = i64::try_from(found.files.len()).unwrap_or(i64::MAX);
         self.metrics.moves.damaged_files.set(files);

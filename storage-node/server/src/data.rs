@@ -1,20 +1,15 @@
-//! The data directory: whose it is, who holds it, and the two engines in it.
+//! The data directory and its two engines.
 //!
 //! | path | content |
 //! |---|---|
-//! | `LOCK` | held exclusively while a process uses the directory |
-//! | `kv/` | data of all regions; no log of its own, what was not flushed is replayed from the Raft logs |
-//! | `kv.staged/` | snapshots that are arriving |
-//! | `raft/` | logs and hard states of all regions; synced |
+//! | `LOCK` | locked exclusively by the running process |
+//! | `kv/` | RocksDB without a WAL; unflushed writes are replayed from the Raft logs |
+//! | `kv.staged/` | incoming snapshots |
+//! | `raft/` | the Raft log engine (journal): synced entries and hard states |
 //!
-//! *Place*: [`crate::node`] opens it first.
-//!
-//! *Invariants*: a directory belongs to one store of one cluster (`StoreRecord` in `kv/`); `raft/` never goes
-//! missing while `kv/` knows a store.
-//!
-//! *Limits and failure*: damage found while opening ends the process, with file and offset.
-//!
-//! *Next stop*: `yadkv_engine::rocks`, `yadkv_engine::journal`.
+//! The `StoreRecord` in `kv/` binds the directory to one store of one cluster. The store refuses to
+//! start if only one of the engines exists, or if opening finds corruption; the error then names
+//! the file and offset.
 
 use crate::config::Config;
 use fs4::fs_std::FileExt;
@@ -32,13 +27,14 @@ use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::records::StoreError;
 use yadkv_storage_core::{layout, records};
 
-/// Bytes of a table of transactions: rows are small, and a sweep deletes a stretch at a time, which has the tables that it lies in
-/// rewritten every time.
+/// The SST file size of the transactional column families. It is small because each GC batch causes
+/// the files of its key range to be rewritten.
 const STATES_TABLE_BYTES: u64 = 2 << 20;
-/// They have 8 MiB where there are hundreds of gigabytes.
+/// The growth factor per level. Files reach 8 MiB with hundreds of gigabytes of data.
 const STATES_TABLE_GROWTH: u8 = 2;
 
-/// RocksDB keeps each of its tables open: the process takes as many files as the system allows it. Shells often begin with 1024.
+/// Raises the open file limit, often 1,024, to its maximum, because RocksDB keeps every SST file
+/// open.
 fn keep_tables_open() {
     let limit = getrlimit(Resource::Nofile);
     let Some(most) = limit.maximum.filter(|_| limit.current != limit.maximum) else {
@@ -50,49 +46,38 @@ fn keep_tables_open() {
     }
 }
 
-/// Why a data directory cannot be used; tell the operator.
+/// A failure to open the data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The operating system refused something.
     #[error("{path}: {source}")]
     Io {
-        /// The path.
         path: String,
-        /// What it said.
         source: std::io::Error,
     },
-    /// Another process has it.
     #[error("{0} is in use by another process: stop it, or choose another --data-dir")]
     InUse(String),
-    /// An engine is damaged or locked.
+    /// An engine is corrupt or locked.
     #[error(transparent)]
     Engine(#[from] yadkv_engine::Error),
-    /// A record is damaged.
+    /// A metadata record is corrupt.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The logs do not fit the data.
+    /// The Raft logs are inconsistent with the data.
     #[error("{path}: {reason}")]
-    Log {
-        /// The path.
-        path: String,
-        /// What is wrong.
-        reason: String,
-    },
+    Log { path: String, reason: String },
 }
 
-/// An opened data directory; the lock is held as long as this lives.
+/// An open data directory. It stays locked until this is dropped.
 pub struct Data {
-    /// Data of all regions.
+    /// The data engine.
     pub kv: Arc<dyn Engine>,
-    /// The same engine, as it takes snapshots in.
+    /// Its SST ingestion interface.
     pub intake: Arc<dyn Intake>,
-    /// The same engine, as it tells of itself; everything that changes data goes through `kv` and `intake`.
+    /// RocksDB itself, for statistics only. Writes must go through `kv` and `intake`.
     pub rocks: Arc<Rocks>,
-    /// What stands in front of it.
     pub rows: Arc<RowCache<Rocks>>,
-    /// Their logs.
     pub log: LogStore,
-    /// Who it belongs to; `None` if it is new.
+    /// The store identity, or `None` for a new directory.
     pub record: Option<StoreRecord>,
     _lock: File,
 }
@@ -121,8 +106,9 @@ impl Data {
             family.table_bytes = STATES_TABLE_BYTES;
             family.table_growth = STATES_TABLE_GROWTH;
         }
-        // Not for transactions, which gain little: an index counts towards its own memtable's size, not towards that of all together.
-        // Of the store's own records each write has the applied positions of its regions, which are seldom read.
+        // Transactions gain little from lazily sorted memtables, whose index does not count towards
+        // the shared memtable budget. `meta` suits them: its apply states are written with every
+        // batch and seldom read.
         for family in [layout::RAW, layout::RAW2, layout::META] {
             families[usize::from(family.0)].sorts_late = true;
         }
@@ -159,7 +145,7 @@ impl Data {
             return Err(OpenError::Log {
                 path: root.join("kv").display().to_string(),
                 reason:
-                    "the data is gone, but Raft logs are there: give this store an empty --data-dir"
+                    "the data is gone, but the Raft logs exist: give this store an empty --data-dir"
                         .into(),
             });
         }

@@ -1,19 +1,16 @@
-//! Stops writes before the disk is full, gives the space of shortened logs back, and waits for room where there is none.
+//! Monitors disk space, rejects writes before the disk fills up, and reclaims Raft log space.
 //!
-//! *Place*: beside the servers, whether or not a placement driver answers; `Front::submit` looks at the result.
+//! The first check precedes the first request, and none depends on PD. A file system that cannot be
+//! queried counts as full. If a write fails anyway, the node stops and restarts after
+//! [`wait_for_room`].
 //!
-//! *Invariants*: the first look comes before the first request.
-//!
-//! *Limits and failure*: a look every [`INTERVAL`]; what is written in between comes out of the reserve. A write that
-//! fails all the same ends the node, which begins again when there is room ([`wait_for_room`]). A file system that cannot
-//! be asked counts as full. When the logs have half of what they may on the disk, not counted what they keep for later,
-//! they are shortened, and the space of what was deleted is given back in the background if that is a sixteenth of it or
-//! lets writes in; they are shortened too when what says where their entries are takes all the memory that it may. They are
-//! not for a disk that is full: before entries leave, the data engine writes what it has in memory. Nor is space given back
-//! there for which what is alive has to be written again, once most of the reserve is gone. What they keep for later goes
-//! when that lets writes in; otherwise it is their own reserve on a full disk.
-//!
-//! *Next stop*: [`crate::pd`].
+//! - Log compaction is forced when the logs, excluding recycled segments, reach half of
+//!   `store.log_size`, or when their index exceeds its memory budget. A full disk does not force
+//!   it, because it needs a flush of the data engine.
+//! - Large logs are rewritten in the background if a sixteenth of them is dead, or if that unblocks
+//!   writes. This is skipped once most of the reserve is used.
+//! - Recycled segments are deleted only if that unblocks writes. Otherwise they are the log's own
+//!   reserve.
 
 use crate::config::Config;
 use crate::router::Router;
@@ -30,41 +27,35 @@ use yadkv_storage_core::disk_space::DiskSpace;
 use yadkv_storage_core::front::Front;
 use yadkv_storage_core::message::Input;
 
-/// Writes are refused while less than this is free: hard states, applied entries and flushes still need room.
+/// Client writes are rejected below this much free space. Hard states, apply and flushes use the
+/// reserve.
 const RESERVE_BYTES: u64 = 256 << 20;
-/// Below this much what other stores send is refused as well.
+/// Appends from other stores are dropped below this much free space.
 const LAST_BYTES: u64 = RESERVE_BYTES / 2;
-/// Space is reclaimed when it is at least one part in so many of what the logs have on the disk, without what they keep for
-/// later.
+/// A rewrite is worthwhile once `1 / RECLAIM_DIVISOR` of the used log space is dead.
 const RECLAIM_PART: u64 = 16;
 /// At 200 MB/s the reserve lasts longer than this.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long a store whose disk was full is down at least: what is full may be something that is not looked at.
+/// Minimum downtime after a full disk, because the exhausted resource may be one that is not
+/// measured.
 const WAIT_MIN: Duration = Duration::from_secs(2);
 
-/// What is looked at, and who is told.
 pub struct DiskWatch {
-    /// Refuses writes while the disk or the logs are full.
     pub front: Arc<Front>,
-    /// Whose logs are shortened.
     pub router: Router,
-    /// All logs.
     pub log: LogStore,
-    /// Where the disk is.
     pub data_dir: PathBuf,
-    /// Told when writes are refused, or taken again.
+    /// Notified when writes are blocked or unblocked.
     pub changed: Arc<Notify>,
-    /// How large logs may be.
     pub settings: watch::Receiver<Config>,
-    /// Memory for what says where entries are.
+    /// The memory budget of the log index.
     index_bytes_max: u64,
-    /// Bytes that the last look found on the disk.
+    /// The free bytes at the last check.
     free: u64,
     reclaiming: Option<JoinHandle<()>>,
 }
 
 impl DiskWatch {
-    /// A watch over the disk that holds the data. `changed` is woken when writes are refused, or taken again.
     pub fn new(
         front: Arc<Front>,
         router: Router,
@@ -89,7 +80,7 @@ impl DiskWatch {
         }
     }
 
-    /// Looks at once, then until it is dropped.
+    /// Checks immediately, and then periodically until it is dropped.
     pub async fn run(mut self) {
         let mut interval = tokio::time::interval(INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -100,7 +91,7 @@ impl DiskWatch {
         }
     }
 
-    /// Has logs shortened and space given back, where it is time.
+    /// Starts log compaction and space reclamation if they are due.
     fn reclaim(&mut self) {
         let log = self.log.engine().recent_statistics();
         let bytes_max = self.log_bytes_max();
@@ -121,7 +112,7 @@ impl DiskWatch {
                 Space::All => engine.reclaim(),
             };
             if let Err(error) = done {
-                tracing::error!(%error, "the space of logs cannot be reclaimed");
+                tracing::error!(%error, "cannot reclaim Raft log space");
             }
         }));
     }
@@ -134,7 +125,7 @@ impl DiskWatch {
         self.log.engine().recent_statistics().disk_bytes
     }
 
-    /// Refuses or allows writes from now on.
+    /// Measures the free space, and blocks or unblocks writes.
     pub fn look(&mut self) {
         let log_bytes = self.log_bytes();
         let available = fs4::available_space(&self.data_dir);
@@ -145,7 +136,7 @@ impl DiskWatch {
             _ => DiskSpace::None,
         };
         self.free = free;
-        // Every time: an offer to a worker that is behind may be lost.
+        // Repeat this on every check, because a full inbox drops it.
         self.router.offer(|| Input::DiskSpace(room));
         let full = log_bytes > self.log_bytes_max() || room != DiskSpace::Plenty;
         let was = self.front.log_full.swap(full, Ordering::Relaxed);
@@ -163,12 +154,12 @@ impl DiskWatch {
                 "writes are refused: free space on this disk, or raise store.log_size"
             );
         } else if was && !full {
-            tracing::info!(%data_dir, ?available, log_bytes, "writes are taken again");
+            tracing::info!(%data_dir, ?available, log_bytes, "writes are accepted again");
         }
     }
 }
 
-/// Bytes of logs without what they keep for later.
+/// Returns the log size without the recycled segments.
 fn used_bytes(log: &Statistics) -> u64 {
     log.disk_bytes.saturating_sub(log.kept_bytes)
 }
@@ -177,17 +168,17 @@ fn is_large(log: &Statistics, bytes_max: u64) -> bool {
     used_bytes(log) > bytes_max / 2
 }
 
-/// Space that logs give back.
+/// The log space to reclaim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Space {
-    /// What they keep for later.
+    /// The recycled segments.
     Kept,
-    /// That, and what was deleted, for which all that is alive is written again, a segment at a time.
+    /// Dead entries as well, by rewriting the live ones segment by segment.
     All,
 }
 
 impl Space {
-    /// What is worth being given back now; what costs least goes first.
+    /// Returns the cheapest worthwhile reclamation.
     fn due(log: &Statistics, bytes_max: u64, free: u64) -> Option<Self> {
         let is_over = |gone: u64| log.disk_bytes.saturating_sub(gone) > bytes_max;
         let is_full = |more: u64| free.saturating_add(more) < RESERVE_BYTES;
@@ -197,24 +188,22 @@ impl Space {
         }
         let much = log.dead_bytes >= used_bytes(log) / RECLAIM_PART;
         let lets_in = is_over(0) && !is_over(kept.saturating_add(log.dead_bytes));
-        // A segment or two, before the first one goes.
+        // A rewrite needs a segment or two before it frees the first one.
         let fits = free >= LAST_BYTES;
         (fits && is_large(log, bytes_max) && (much || lets_in)).then_some(Self::All)
     }
 }
 
-/// Whether an error says that a disk is full.
+/// Returns whether an error is `ENOSPC`.
 pub(crate) fn is_full(error: &dyn std::fmt::Display) -> bool {
     error.to_string().contains("No space left on device")
 }
 
-/// Waits until the disk of a directory has more room than the reserve, for [`WAIT_MIN`] at least, or until `shutdown`
-/// fires: false then.
+/// Waits for at least [`WAIT_MIN`], and until the directory's disk has the reserve free.
 pub async fn wait_for_room(data_dir: &Path) {
     let mut interval = tokio::time::interval_at(Instant::now() + WAIT_MIN, INTERVAL);
     loop {
         interval.tick().await;
-        // One that cannot be asked has none.
         if fs4::available_space(data_dir).is_ok_and(|free| free >= RESERVE_BYTES) {
             return;
         }
@@ -225,7 +214,7 @@ pub async fn wait_for_room(data_dir: &Path) {
 mod tests {
     use super::*;
 
-    /// What is due of logs with 1,600 bytes and what is kept.
+    /// Returns the action for a log of 1,600 used bytes.
     fn due(kept_bytes: u64, dead_bytes: u64, bytes_max: u64, free: u64) -> Option<Space> {
         let log = Statistics {
             disk_bytes: 1600 + kept_bytes,

@@ -1,18 +1,9 @@
-//! Where a store is, in the operator's words: `store.labels`.
-//!
-//! *Place*: [`crate::config`] refuses what is wrong at the start; [`crate::node`] tells the placement driver the rest when
-//! the store registers, each time anew. What follows from them is decided there.
-//!
-//! *Invariants*: each name once; names and values are as they were typed, in upper and lower case.
-//!
-//! *Limits*: [`LABELS_MAX`].
-//!
-//! *Next stop*: [`crate::pd::register`].
+//! Parses `store.labels`, the location labels that the store sends to PD on every start. Names are
+//! unique, and case is preserved.
 
 use yadkv_proto::metapb::StoreLabel;
 use yadkv_storage_core::config::{ConfigError, check};
 
-/// Most labels of a store.
 pub const LABELS_MAX: usize = 16;
 
 /// Reads `NAME=VALUE,NAME=VALUE`; the error names the first label that is wrong.

@@ -1,24 +1,20 @@
 //! The storage node: threads, sockets, disks and clocks around the deterministic core.
+//! `yadkv store` calls [`node::run`].
 //!
-//! *Place*: `yadkv store` calls [`node::run`]; clients, other stores and the placement driver talk to it.
+//! | module | purpose |
+//! |---|---|
+//! | [`node`] | startup and shutdown; wires everything else together |
+//! | [`grpc`], [`service`] | client requests: admission, dispatch and the read pool |
+//! | [`router`] | the inboxes through which every event reaches a Raft worker |
+//! | [`threads`] | Raft workers, log sync, apply and background work |
+//! | [`transport`] | Raft messages and snapshots between stores |
+//! | [`pd`] | registration, heartbeats, operators, deadlock reports and GC |
+//! | [`lock_resolver`] | recovery of abandoned transactions |
+//! | [`status`], [`metrics`] | HTTP endpoints and Prometheus metrics |
 //!
-//! *Types to know*: [`config::Config`]; [`router::Router`], which everything that happens goes through.
-//!
-//! *Data flow*:
-//! ```text
-//! service/ ──requests──▶ core front ──▶ router ──▶ store worker thread ──▶ raft/ engine
-//!    ▲                      │ lease reads              │        ▲ ▲
-//!    │                      ▼                          ▼        │ └── transport/ ◀── other stores
-//!    └───── replies ── threads/apply, threads/reads ◀──┴────────┘
-//!                           pd/: heartbeats up, operators down
-//! ```
-//!
-//! *Invariants*: an engine error stops the node; every task and thread ends when the shutdown token fires.
-//!
-//! *Limits*: every channel is bounded; a full inbox answers ServerIsBusy, full outgoing channels drop Raft
-//! messages (Raft repeats them).
-//!
-//! *Next stop*: [`node`], then [`grpc`].
+//! Every channel is bounded. A full one rejects requests with `ServerIsBusy` and drops Raft
+//! messages, which Raft resends. An engine error stops the node, and every task and thread ends on
+//! shutdown.
 
 pub mod addresses;
 pub mod clock;

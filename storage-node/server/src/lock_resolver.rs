@@ -18,10 +18,15 @@ use yadkv_engine::Engine;
 use yadkv_storage_core::front::Front;
 use yadkv_storage_core::txn::met::Unsettled;
 
-/// Time between two looks. Longer: readers wait longer for a client that is gone.
+/// The interval between polls of the regions' queues. It adds to the wait of readers behind a dead
+/// client's lock.
 const INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum locks that wait for the resolver. Further ones are dropped.
+const QUEUE: usize = 1024;
+/// Maximum transactions that are resolved concurrently.
+const CONCURRENCY: usize = 16;
 
-/// Runs as long as the store.
+/// Passes the due locks of all contended regions to the resolver. Never returns.
 pub async fn run(front: Arc<Front>, kv: Arc<dyn Engine>, settler: Sender<Unsettled>) {
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -29,39 +34,36 @@ pub async fn run(front: Arc<Front>, kv: Arc<dyn Engine>, settler: Sender<Unsettl
         interval.tick().await;
         for view in front.directory.contended() {
             match view.met().left(clock::moment(), &*kv) {
-                Ok(left) => left.into_iter().for_each(|one| {
-                    // Whoever meets it again notes it again.
+                Ok(locks) => locks.into_iter().for_each(|one| {
+                    // The next request that encounters a dropped lock queues it again.
                     let _ = settler.try_send(one);
                 }),
-                Err(error) => tracing::warn!(%error, "a lock cannot be read"),
+                Err(error) => tracing::warn!(%error, "cannot read a queued lock"),
             }
         }
     }
 }
 
-const QUEUE: usize = 1024;
-const AT_ONCE: usize = 16;
-
-/// Clients of the store's own cluster, connected when they are needed.
+/// Lazily connected clients of the store's own cluster.
 #[derive(Default)]
 struct Clients {
     v1: OnceCell<Client>,
     v2: OnceCell<Client>,
 }
 
-/// Settles what comes, as long as anybody can send it.
+/// Spawns the resolver, which runs until all senders are dropped.
 pub(crate) fn start(config: &Config) -> Sender<Unsettled> {
     let (sender, mut receiver) = mpsc::channel(QUEUE);
     let (pd, tls) = (config.store.pd.clone(), files(config));
     let clients = Arc::new(Clients::default());
-    let met = stream::poll_fn(move |context| receiver.poll_recv(context));
-    let settling = met.for_each_concurrent(AT_ONCE, move |met: Unsettled| {
+    let locks = stream::poll_fn(move |context| receiver.poll_recv(context));
+    let settling = locks.for_each_concurrent(CONCURRENCY, move |queued: Unsettled| {
         let (clients, pd, tls) = (clients.clone(), pd.clone(), tls.clone());
         async move {
-            let start = met.lock.lock_version;
-            match settle(&clients, (pd, tls), met).await {
+            let start = queued.lock.lock_version;
+            match resolve(&clients, (pd, tls), queued).await {
                 Ok(()) => tracing::debug!(start, "checked the status of a transaction"),
-                Err(error) => tracing::warn!(start, %error, "a transaction cannot be settled yet"),
+                Err(error) => tracing::warn!(start, %error, "cannot resolve a transaction yet"),
             }
         }
     });
@@ -69,7 +71,7 @@ pub(crate) fn start(config: &Config) -> Sender<Unsettled> {
     sender
 }
 
-async fn settle(
+async fn resolve(
     clients: &Clients,
     (pd, tls): (Vec<String>, Option<TlsFiles>),
     Unsettled { lock, v2 }: Unsettled,
@@ -89,7 +91,7 @@ async fn settle(
     client.transactions().settle(lock).await
 }
 
-/// A server's certificate is one of a client, too.
+/// Returns the store's certificate for use as a client certificate.
 fn files(config: &Config) -> Option<TlsFiles> {
     let tls = &config.tls;
     let given = !tls.ca.as_os_str().is_empty();

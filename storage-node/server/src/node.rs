@@ -1,14 +1,8 @@
-//! A storage node from start to stop.
+//! Starts and stops a storage node.
 //!
-//! *Place*: `yadkv store` and the tests call [`run`] with bound listeners.
-//!
-//! *Life of a node*: check settings → open the data directory → learn who we are → recover regions and start
-//! threads → serve → register, create the first regions, heartbeats → shutdown or a fatal error → stop taking
-//! requests → join threads.
-//!
-//! *Invariants*: no thread or task outlives [`run`]; an engine error anywhere ends it with that error.
-//!
-//! *Next stop*: [`crate::grpc`].
+//! [`run`] validates the settings, opens the data directory, loads or allocates the store id,
+//! recovers the regions and starts the threads. It then serves requests while it registers with PD.
+//! No thread or task outlives it, and an engine error anywhere becomes its result.
 
 mod serve;
 mod start;
@@ -43,10 +37,9 @@ use yadkv_storage_core::front::Question;
 use yadkv_storage_core::records::StoreError;
 use yadkv_tls::{LoadError, Tls};
 
-/// Why a node stopped; tell the operator.
+/// The reason why a node stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// A setting is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The certificates cannot be used.
@@ -61,26 +54,27 @@ pub enum NodeError {
     /// The placement driver refuses this store.
     #[error(transparent)]
     Register(#[from] RegisterError),
-    /// An address is malformed or of no use to others.
+    /// An address is malformed or cannot be advertised.
     #[error("address: {0}")]
     Address(String),
     /// A server failed.
     #[error("cannot serve: {0}")]
     Serve(String),
-    /// A thread met a fatal error.
+    /// A thread failed.
     #[error("{0}")]
     Fatal(String),
-    /// The data engine met damaged bytes in the background and takes no more writes. A node that starts again knows the
-    /// file, leaves it alone, and gives its replicas away.
+    /// A compaction hit corruption, so the data engine rejects all writes. After a restart, the
+    /// node avoids the file and has its replicas replaced.
     #[error("{0}")]
     Damaged(String),
-    /// The disk was full: begin again when there is room ([`crate::disk::wait_for_room`]).
+    /// The disk is full. Restart after [`crate::disk::wait_for_room`].
     #[error("{0}: free space on the disk")]
     Full(String),
 }
 
-/// Runs a node until something fatal happens, or it is told to stop: `leave` has it hand over first what it leads, `stop`
-/// cuts that short. `status` serves [`crate::status`], and more pages beside it.
+/// Runs a node until a fatal error or shutdown. `leave` starts a graceful shutdown, which transfers
+/// leaders first; `stop` skips that. `status` is the listener for [`crate::status`], with extra
+/// routes.
 pub async fn run(
     config: Config,
     listener: TcpListener,
@@ -135,13 +129,13 @@ pub async fn run(
     }
 }
 
-/// Whether it was damaged data, and nothing else, that ended the writes.
+/// Returns whether corruption in the data engine is the only cause of the write failure.
 fn is_damaged(kv: &dyn Engine, raft: &dyn LogEngine) -> bool {
     let known = kv.damaged().is_ok_and(|files| !files.is_empty());
     known && kv.sync().is_err() && raft.sync().is_ok()
 }
 
-/// What workers tell the placement driver.
+/// The receiving ends of the workers' channels to the PD tasks.
 struct Conversations {
     reports: mpsc::Receiver<RegionHeartbeatRequest>,
     splits: mpsc::Receiver<splits::Job>,
@@ -151,15 +145,14 @@ struct Node {
     record: StoreRecord,
     data: Data,
     pd: Arc<Pd>,
-    /// Where the others are.
     stores: Arc<dyn Resolver>,
     tls: Tls,
     router: Router,
-    /// None if there are several.
+    /// The worker's connection spawner, if the store has only one worker.
     only_worker: Option<Spawner>,
     door: Door,
     meters: Meters,
-    /// What they look at.
+    /// Keeps the sources of the scrape-time gauges alive.
     sources: Option<Arc<resources::Sources>>,
     under_way: UnderWay,
     life: Life,
@@ -175,7 +168,7 @@ impl Node {
     fn join(self) {
         self.router.wake_all();
         for _ in 0..self.threads.len() {
-            // One for each read thread and to spare: a full queue drains, its threads still run.
+            // Send at least one per read thread. They are still running, so a full queue drains.
             let _ = self.door.reads.send(reads::ReadJob::Stop);
         }
         for thread in self.threads {
@@ -186,7 +179,7 @@ impl Node {
     }
 }
 
-/// A metric that there is already, or one with a malformed name.
+/// Converts the error for a duplicate or malformed metric name.
 fn unmeasured(error: yadkv_metrics::Error) -> NodeError {
     NodeError::Serve(error.to_string())
 }

@@ -1,12 +1,7 @@
-//! Which settings may change while the store runs.
+//! Online configuration changes.
 //!
-//! *Place*: [`crate::node`] keeps [`Settings`]; the status port shows and changes them; workers, disk watch, heartbeats and
-//! snapshots watch them.
-//!
-//! *Life of a change*: validated as at the start → what watches sees it: workers at their next tick, as an input
-//! (`yadkv_storage_core`'s `Input::Configure`), the others when they look next.
-//!
-//! *Next stop*: `yadkv_storage_core::store`.
+//! The status server validates a change as at startup, and publishes it on a watch channel. Workers
+//! apply it on their next tick, and other tasks on their next use.
 
 use crate::config::Config;
 use futures::future::BoxFuture;
@@ -15,20 +10,22 @@ use yadkv_settings::changeable;
 use yadkv_settings::live::{Changeable, LASTS, Live, Refusal};
 use yadkv_settings::local::LocalOnly;
 
-/// The settings in force.
+/// The effective settings.
 pub type Settings = Arc<Live<Config>>;
 
-/// All that may. The others are for the next start:
+/// The settings that can change online. The others need a restart:
 ///
-/// - addresses, `store.data_dir`, `store.pd`, `store.labels`: others know the store by them, and the old ones are in use;
-/// - `store.memory`: cache, memtables, entry cache and queues are made with their shares of it at the start, and only some of
-///   them could be made anew; half a change would no longer be the sum that was asked for;
-/// - `store.workers`, `store.read_threads`, `store.inbox`: regions belong to workers by their number, inboxes are made once;
-/// - `store.batch_threads`: threads are put under the policy once;
-/// - `region.entry_size`: replicas drop larger entries, so all must have taken a larger one before any leader uses it;
-/// - `region.tick`: leases and elections of all stores are in proportion to it;
-/// - `store.allowed_hosts`: a request must not widen the check that admitted it;
-/// - `store.open_pages`: who may change settings is not for him to say.
+/// - Addresses, `store.data_dir`, `store.pd`, `store.labels`: they identify the store and are in
+///   use.
+/// - `store.memory`: it is divided at startup, and not every cache and queue can be resized.
+/// - `store.workers`, `store.read_threads`, `store.inbox`: regions are sharded by worker count, and
+///   threads and inboxes are created once.
+/// - `store.batch_threads`: the scheduling policy is set once.
+/// - `region.entry_size`: followers drop larger entries, so all stores must raise it before any
+///   leader uses it.
+/// - `region.tick`: leases and elections on all stores depend on it.
+/// - `store.allowed_hosts`, `store.open_pages`: a request must not widen the checks that admitted
+///   it.
 pub static CHANGEABLE: &[Changeable<Config>] = changeable![
     region.check_interval,
     region.heartbeat_interval,
@@ -50,19 +47,19 @@ pub static CHANGEABLE: &[Changeable<Config>] = changeable![
     store.snapshots,
 ];
 
-/// The settings of a store that starts.
+/// Creates the effective settings at startup.
 pub fn settings(config: &Config) -> Settings {
     let validate = |config: &Config| config.validate().map_err(|error| error.to_string());
     let tell = Box::new(
         |_: Config, _| -> BoxFuture<'static, Result<&'static str, Refusal>> {
-            // Whoever goes by them watches.
+            // Nothing to do here: consumers watch the settings.
             Box::pin(async { Ok(LASTS) })
         },
     );
     Arc::new(Live::new(config.clone(), CHANGEABLE, validate, tell))
 }
 
-/// Who may change them.
+/// Returns the access rule for changing settings.
 pub fn local_only(config: &Config) -> LocalOnly {
     LocalOnly {
         open: config.store.open_pages,
@@ -124,7 +121,7 @@ mod tests {
         assert_eq!(watch.borrow().core().split_bytes, 1 << 20);
     }
 
-    /// The core takes each of them, or somebody here watches it: else it would be shown as in force and change nothing.
+    /// A setting without a consumer would appear effective but change nothing.
     #[tokio::test]
     async fn nobody_forgets_a_setting() {
         let watched = [

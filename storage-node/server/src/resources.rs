@@ -1,13 +1,7 @@
-//! Memory, disk, queues and RocksDB: what somebody else holds, looked at when it is shown.
+//! Gauges of memory, disk, queues and RocksDB, computed on each scrape.
 //!
-//! *Place*: [`crate::node`] hands over who knows; each scrape asks them.
-//!
-//! *Types to know*: [`Gauges`] (the meters), [`Sources`] (who knows).
-//!
-//! *Limits*: a scrape walks over all replicas of the store and asks RocksDB for a dozen numbers: milliseconds with thousands
-//! of regions, without a lock that requests take.
-//!
-//! *Next stop*: [`crate::status`].
+//! A scrape visits every replica and reads about a dozen RocksDB properties. That takes
+//! milliseconds for thousands of regions, and no lock that requests need.
 
 use crate::clock;
 use crate::config::Config;
@@ -27,7 +21,7 @@ use yadkv_metrics::{
     catch_up, catch_up_micros, level,
 };
 
-/// Every metric of a store, those that are counted where it happens among them.
+/// Describes all metrics of a store, including those in [`crate::metrics`].
 pub fn describe() -> Result<Vec<Description>, Error> {
     let meters = Meters::new(PREFIX);
     Metrics::new(&meters)?;
@@ -37,25 +31,17 @@ pub fn describe() -> Result<Vec<Description>, Error> {
     Ok(meters.descriptions())
 }
 
-/// Who knows.
+/// The components that the gauges read.
 pub struct Sources {
-    /// Settings: what budgets may be.
     pub config: Config,
-    /// Replicas, requests and answers under way, reads that wait.
     pub door: Door,
-    /// Inboxes of the workers.
     pub router: Router,
-    /// Messages on their way out.
     pub outgoing: Outgoing,
-    /// The logs.
     pub log: LogStore,
-    /// The data.
     pub rocks: Arc<Rocks>,
-    /// Rows in front of it.
     pub rows: Arc<RowCache<Rocks>>,
 }
 
-/// Meters that are set when they are shown.
 pub struct Gauges {
     peers: IntGaugeVec,
     queues: IntGaugeVec,
@@ -69,7 +55,7 @@ pub struct Gauges {
     engine: Engine,
 }
 
-/// The part of RocksDB and the rows in front of it.
+/// The metrics of RocksDB and the row cache.
 struct Engine {
     rows: IntCounterVec,
     blocks: IntCounterVec,
@@ -85,66 +71,66 @@ struct Engine {
 }
 
 impl Gauges {
-    /// Makes the meters.
     pub fn new(meters: &Meters) -> Result<Self, Error> {
         let gauges =
             |name, what, question, label| meters.gauges(about(name, what, question), label);
         Ok(Self {
             peers: gauges(
                 "peers",
-                "Replicas on this store, by role; halted ones apply nothing because their data is damaged.",
-                "How much does this store carry, and how much of it does it lead?",
+                "Replicas on this store, by role; halted ones have stopped applying because of corrupt data.",
+                "How many replicas and leaders does this store have?",
                 "role",
             )?,
             queues: gauges(
                 "queue_length",
-                "What waits: inputs of the workers, reads for a thread that may touch the disk.",
-                "Which threads are too few?",
+                "Length of the Raft workers' inboxes and of the read pool's queue.",
+                "Which thread pool is saturated?",
                 "queue",
             )?,
             refusing: meters.gauge(about(
                 "writes_refused",
-                "1 while writes are refused: logs over their limit, or no room on the disk.",
+                "1 while writes are rejected because the Raft logs exceed their limit or the disk is full.",
                 "Does the disk have to be cleaned up?",
             ))?,
             memory: gauges(
                 "memory_bytes",
                 "Memory in use, by budget of store.memory.",
-                "What takes the memory?",
+                "What uses the memory?",
                 "budget",
             )?,
             memory_max: gauges(
                 "memory_limit_bytes",
-                "What each budget may use.",
+                "Limit of each memory budget.",
                 "Which budget is used up?",
                 "budget",
             )?,
             disk: gauges(
                 "disk_bytes",
                 "Bytes on disk, of data and of Raft logs.",
-                "What takes the disk?",
+                "What uses the disk space?",
                 "engine",
             )?,
             disk_free: meters.gauge(about(
                 "disk_free_bytes",
-                "Bytes that are free on the disk of the data directory.",
+                "Free space on the data directory's disk.",
                 "When will the disk be full?",
             ))?,
             disk_size: meters.gauge(about(
                 "disk_size_bytes",
-                "Bytes that the disk of the data directory has in all.",
+                "Capacity of the data directory's disk.",
                 "What part of the disk is free?",
             ))?,
             disk_hung: meters.gauge(about(
                 "disk_hung_seconds",
-                "For how long a write to the Raft logs has been waiting for the disk; 0 below a second.",
-                "Does the disk hang?",
+                "Duration of the current Raft log write stall; 0 below one second.",
+                "Is the disk stalled?",
             ))?,
             engine: Engine::new(meters)?,
         })
     }
 
-    /// Has all of them set whenever they are shown, as long as the sources live: pages may outlive the node.
+    /// Updates the gauges before each scrape. The reference is weak, because the status server may
+    /// outlive the node.
     pub fn show(self, meters: &Meters, sources: &Arc<Sources>) {
         let sources = Arc::downgrade(sources);
         meters.before_text(move || {
@@ -240,7 +226,7 @@ impl Gauges {
             self.disk.with_label_values(&[name]).set(level(bytes));
         }
         let folder: &PathBuf = &sources.config.store.data_dir;
-        // A disk that cannot be asked has no room as far as anybody knows.
+        // A disk that cannot be queried counts as full.
         let free = fs4::available_space(folder).unwrap_or(0);
         self.disk_free.set(level(free));
         let size = fs4::total_space(folder).unwrap_or(0);
@@ -254,8 +240,8 @@ impl Gauges {
 fn row_lookups(meters: &Meters) -> Result<IntCounterVec, Error> {
     let lookups = about(
         "engine_row_lookups_total",
-        "Gets that looked for their row in the row cache: hits found it, misses asked RocksDB.",
-        "Do gets come back to the same rows, and is there room for those?",
+        "Row cache lookups, by result. A miss reads RocksDB.",
+        "Does the working set fit into the row cache?",
     );
     meters.counters(lookups, "result")
 }
@@ -269,59 +255,59 @@ impl Engine {
             blocks: meters.counters(
                 about(
                     "engine_block_reads_total",
-                    "Blocks of table files that reads needed: hits were in the cache, misses were read from the file.",
+                    "SST block reads, by source: the block cache or the file.",
                     "Is the block cache too small?",
                 ),
                 "from",
             )?,
             filtered: counter(
                 "engine_filtered_lookups_total",
-                "Look-ups that a Bloom filter spared a table.",
+                "SST lookups avoided by a Bloom filter.",
                 "Do the filters work?",
             )?,
             memtable_hits: counter(
                 "engine_memtable_hits_total",
-                "Look-ups that were answered out of a memtable.",
-                "Is it the newest data that is read?",
+                "Lookups served from a memtable.",
+                "Do reads hit recently written data?",
             )?,
             written: meters.counters(
                 about(
                     "engine_written_bytes_total",
                     "Bytes that RocksDB wrote, by flushes and by compactions.",
-                    "How many times is a byte of a client written?",
+                    "What is the write amplification?",
                 ),
                 "by",
             )?,
             compaction_read: counter(
                 "engine_compaction_read_bytes_total",
                 "Bytes that compactions read.",
-                "How much of the disk do compactions take?",
+                "How much disk bandwidth do compactions use?",
             )?,
             stalled: meters.seconds(about(
                 "engine_stall_seconds_total",
-                "Time that RocksDB held writes up for, because it could not flush or compact quickly enough.",
+                "Duration of RocksDB write stalls, caused by flushes or compactions falling behind.",
                 "Is the disk too slow for the writes?",
             ))?,
             stopped: gauge(
                 "engine_writes_stopped",
-                "1 while RocksDB takes no writes.",
+                "1 while RocksDB has stopped writes.",
                 "Does apply wait for compactions?",
             )?,
             level0_files: gauge(
                 "engine_level0_files",
-                "Files of level 0, which every look-up has to search.",
+                "SST files in level 0, which every lookup has to search.",
                 "Are reads slow because compactions are behind?",
             )?,
             pending: gauge(
                 "engine_pending_compaction_bytes",
-                "Bytes that compactions have before them, about.",
+                "Estimated bytes of pending compactions.",
                 "How far are compactions behind?",
             )?,
             jobs: meters.gauges(
                 about(
                     "engine_jobs",
-                    "Flushes and compactions that run now.",
-                    "What does the disk work at?",
+                    "Running flushes and compactions.",
+                    "Which background work is using the disk?",
                 ),
                 "kind",
             )?,

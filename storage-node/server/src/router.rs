@@ -1,17 +1,11 @@
-//! From whoever learns of something to the worker that owns the region.
+//! Routes inputs to the Raft worker that owns their region.
 //!
-//! *Place*: services, transport, apply and the placement driver's tasks call it; worker threads own the other
-//! ends.
+//! Each worker's inbox holds `store.inbox` inputs. When it is full, requests get `ServerIsBusy` and
+//! Raft messages are dropped. Messages with entries also have a byte budget, so that a worker with
+//! a stalled disk does not accumulate them.
 //!
-//! *Types to know*: [`Router`]; [`Mailbox`] carries apply results and replicas that came or went, which must never be
-//! dropped or block.
-//!
-//! *Limits and failure*: an inbox holds `store.inbox` inputs; when it is full, requests get ServerIsBusy and
-//! Raft messages are dropped, as those with entries are when the bytes of such messages before a worker are used up (a
-//! worker that waits for its disk must not collect them). Apply results merge by region in the mailbox, so it is bounded by the regions, as
-//! replicas that came or went are.
-//!
-//! *Next stop*: [`crate::threads::worker`].
+//! Results that must neither be lost nor block use the [`Mailbox`], whose size is bounded by the
+//! number of regions.
 
 use crate::threads::inbox::Wakeup;
 use crate::transport::size;
@@ -29,12 +23,13 @@ use yadkv_storage_core::message::Input;
 use yadkv_storage_core::snapshot::install::Moved;
 use yadkv_storage_core::store::Shard;
 
-/// What a worker thread receives.
+/// An item in a worker's inbox.
 #[derive(Debug)]
 pub enum Message {
-    /// For the core. Behind a pointer: an inbox of whole inputs is megabytes, and each one goes where no cache has been.
+    /// Boxed, because an inbox of unboxed inputs would take megabytes and miss the cache on every
+    /// slot.
     Input(Box<Input>),
-    /// The mailbox has something, or the thread shall look whether to stop.
+    /// Check the mailbox and the shutdown flag.
     Wake,
 }
 
@@ -43,7 +38,6 @@ impl Message {
         Self::Input(Box::new(input))
     }
 
-    /// What it has for the core.
     pub fn input(self) -> Option<Box<Input>> {
         match self {
             Self::Input(input) => Some(input),
@@ -52,31 +46,28 @@ impl Message {
     }
 }
 
-/// What goes up to a worker and must not get lost.
+/// Results for a worker that must not be dropped.
 #[derive(Debug, Default)]
 pub struct Mail {
-    /// Apply results, joined by region.
+    /// Apply results, merged by region.
     pub applied: IndexMap<RegionId, Progress, FxBuildHasher>,
-    /// New replicas.
     pub adopted: Vec<Adopted>,
-    /// Replicas that were installed or destroyed.
     pub moved: Vec<Moved>,
 }
 
-/// Mail of one worker.
+/// A worker's reliable results, and the byte budget of its inbox.
 #[derive(Debug, Default)]
 pub struct Mailbox {
     content: Mutex<Mail>,
     /// Bytes of the entries in the Raft messages that wait in its inbox.
     entry_bytes: AtomicUsize,
-    /// What those may be.
     entry_bytes_max: usize,
-    /// Raft messages that found no room.
+    /// Raft messages dropped because the inbox was full.
     dropped: AtomicU64,
 }
 
 impl Mailbox {
-    /// A mailbox beside an inbox that holds so many bytes of entries in Raft messages.
+    /// Creates a mailbox whose inbox admits `entry_bytes_max` of Raft entries.
     pub fn new(entry_bytes_max: usize) -> Self {
         Self {
             entry_bytes_max,
@@ -84,7 +75,7 @@ impl Mailbox {
         }
     }
 
-    /// Whether a message finds room: one may be of any size.
+    /// Reserves bytes for a message. A single message may exceed the budget.
     fn admit(&self, bytes: usize) -> bool {
         if bytes == 0 {
             return true;
@@ -103,32 +94,29 @@ impl Mailbox {
         }
     }
 
-    /// An input was taken out of the inbox.
+    /// Releases the bytes of an input that has left the inbox.
     pub fn taken(&self, input: &Input) {
         if let Input::Raft(envelope) = input {
             self.give_back(size(envelope));
         }
     }
 
-    /// Raft messages that found no room since the last call.
+    /// Returns and resets the count of dropped Raft messages.
     pub fn dropped(&self) -> u64 {
         self.dropped.swap(0, Ordering::Relaxed)
     }
 
-    /// Takes everything out.
     pub fn take(&self) -> Mail {
         std::mem::take(&mut *self.content.lock())
     }
 }
 
-/// The way to one worker.
+/// The sending ends of one worker.
 #[derive(Debug)]
 pub struct Line {
-    /// Into its inbox.
     pub sender: Sender<Message>,
-    /// For what must not get lost.
     pub mailbox: Arc<Mailbox>,
-    /// Used after each message.
+    /// Must be triggered after each message.
     pub wakeup: Wakeup,
 }
 
@@ -198,7 +186,7 @@ impl Router {
         }
     }
 
-    /// Sends a Raft message to the owner of its region; it is dropped if there is no room.
+    /// Routes a Raft message, or drops it if the inbox is full.
     pub fn receive(&self, envelope: Envelope) {
         let line = self.worker(RegionId(envelope.region_id));
         let (mailbox, bytes) = (&line.mailbox, size(&envelope));
@@ -222,19 +210,19 @@ impl Router {
         }
     }
 
-    /// Tells every worker something that may get lost.
+    /// Sends an input to every worker whose inbox is not full.
     pub fn offer(&self, mut input: impl FnMut() -> Input) {
         for line in self.workers.iter() {
             let _ = line.try_send(Message::of(input()));
         }
     }
 
-    /// Tells the owner of a region something that may get lost.
+    /// Sends an input to a region's worker unless its inbox is full.
     pub fn offer_to(&self, region: RegionId, input: Input) {
         let _ = self.worker(region).try_send(Message::of(input));
     }
 
-    /// Hands apply results up.
+    /// Delivers apply results.
     pub fn applied(&self, results: Vec<Progress>) {
         let mut woken = vec![false; self.workers.len()];
         let share = results.len().div_ceil(self.workers.len());
@@ -242,7 +230,7 @@ impl Router {
             let region = progress.applied.region;
             let number = self.owner(region);
             let mut mail = self.workers[number].mailbox.content.lock();
-            // Results are large: a list that grew would move them again and again.
+            // Results are large, so avoid regrowing the map.
             if mail.applied.is_empty() {
                 mail.applied.reserve(share);
             }
@@ -255,7 +243,7 @@ impl Router {
         self.wake(woken);
     }
 
-    /// Hands new replicas to their workers.
+    /// Delivers the peers of a split to their workers.
     pub fn adopt(&self, adopted: Vec<Adopted>) {
         let mut woken = vec![false; self.workers.len()];
         for new in adopted {
@@ -267,7 +255,7 @@ impl Router {
         self.wake(woken);
     }
 
-    /// Tells a worker that a replica was installed or destroyed.
+    /// Reports a finished lifecycle task.
     pub fn moved(&self, moved: Moved) {
         let line = self.worker(moved.region);
         line.mailbox.content.lock().moved.push(moved);
@@ -282,7 +270,7 @@ impl Router {
         }
     }
 
-    /// Whether a worker has more than half of the inputs before it that may wait.
+    /// Returns whether any inbox is more than half full.
     pub fn is_crowded(&self) -> bool {
         let half = |sender: &Sender<Message>| {
             let room = sender.capacity().unwrap_or(usize::MAX);
@@ -291,7 +279,6 @@ impl Router {
         self.workers.iter().any(|line| half(&line.sender))
     }
 
-    /// Wakes all workers.
     pub fn wake_all(&self) {
         self.workers.iter().for_each(Line::wake);
     }
@@ -321,7 +308,7 @@ mod tests {
         }
     }
 
-    /// Else it would notice at its next tick.
+    /// Otherwise the worker would notice only on its next tick.
     #[test]
     fn what_a_worker_is_given_wakes_it() {
         let (sender, _inbox) = channel::bounded(100);

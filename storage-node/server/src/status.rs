@@ -1,17 +1,13 @@
-//! The status port: what people, scripts and Prometheus look at.
+//! The HTTP status server.
 //!
-//! | path | answer |
+//! | endpoint | response |
 //! |---|---|
 //! | `GET /metrics` | Prometheus text |
-//! | `GET /live`, `GET /health` | 200, unless a worker is stuck and its disk is not to blame: [`live`] |
-//! | `GET /ready` | `ok`; 503, with the reason, while others should not count on this store ([`crate::life`]) |
-//! | `GET /regions/ID` | this store's replica of a region: [`regions`] |
-//! | `GET /config`, `PUT /config` | the settings in force, and others for them: `yadkv_settings::page` |
-//! | `GET /regions?from=ID&limit=N` | replicas in the order of their regions: `{store_id, count, regions: [...], next}` |
-//!
-//! *Place*: operators and Prometheus ask; [`crate::node`] starts it.
-//!
-//! *Next stop*: [`crate::metrics`].
+//! | `GET /live`, `GET /health` | 200, unless a worker is stuck for a reason other than its disk |
+//! | `GET /ready` | `ok`, or 503 with the reason ([`crate::lifecycle`]) |
+//! | `GET /regions/ID` | the status of the local replica |
+//! | `GET /regions?from=ID&limit=N` | a page of replicas: `{store_id, count, regions, next}` |
+//! | `GET /config`, `PUT /config` | reads or changes the effective settings |
 
 mod live;
 mod regions;
@@ -33,28 +29,22 @@ use yadkv_settings::page;
 use yadkv_tls::admit::admit;
 use yadkv_tls::{Caller, Incoming};
 
-/// What the pages show.
+/// The state behind the endpoints.
 #[derive(Clone)]
 pub struct Pages {
-    /// This store.
     pub store: StoreId,
-    /// Everything measured.
     pub meters: Meters,
-    /// Who knows the replicas.
     pub router: Workers,
-    /// Snapshots on their way to other stores.
     pub under_way: UnderWay,
-    /// Whether it serves.
     pub life: Life,
-    /// The settings in force.
     pub settings: Settings,
-    /// Who may change them.
+    /// The access rule for changing settings.
     pub local_only: LocalOnly,
     /// Refuses requests from foreign web pages.
     pub guard: Guard,
 }
 
-/// Serves until `shutdown` is done; `more` are pages of others.
+/// Serves until `shutdown` completes. `more` holds the embedder's routes.
 pub async fn serve(
     incoming: Incoming,
     pages: Pages,

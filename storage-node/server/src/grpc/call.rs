@@ -1,12 +1,7 @@
-//! One call: what its headers ask for, and how it is answered.
+//! One gRPC call: its headers, deadline, response and status.
 //!
-//! *Life of a call*: headers → its messages ([`super::messages`]) → headers, messages and a status go back; or a status alone.
-//!
-//! *Invariants*: whatever waits for a client that has hung up is dropped.
-//!
-//! *Limits and failure*: compressed calls end UNIMPLEMENTED, a unary one that outlasts its `grpc-timeout` CANCELLED.
-//!
-//! *Next stop*: [`super::messages`].
+//! The handler is dropped when the client resets the stream. A compressed call fails with
+//! `UNIMPLEMENTED`, and a unary call that exceeds its `grpc-timeout` with `CANCELLED`.
 
 use super::messages::{Messages, Pieces, Room};
 use bytes::Bytes;
@@ -23,7 +18,7 @@ static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Digits of a `grpc-timeout`.
 const DIGITS_MAX: usize = 8;
 
-/// A call of which the headers have come.
+/// A call whose headers have arrived.
 pub struct Call {
     pub(super) request: Request<RecvStream>,
     pub(super) respond: SendResponse<Bytes>,
@@ -35,13 +30,13 @@ impl Call {
         self.request.uri().path()
     }
 
-    /// Reads its one message and sends what `answer` makes of it: bytes as [`super::messages::framed`] gives them.
+    /// Serves a unary call. `handler` returns a message encoded by [`super::messages::framed`].
     pub fn unary<F>(self, room: &Room, answer: impl FnOnce(Bytes) -> F) -> impl Future<Output = ()>
     where
         F: Future<Output = Result<Bytes, Status>>,
     {
         let time = time_of(self.request.headers());
-        // Before the future is made, which would carry the headers about.
+        // Open the call outside the future, so that the future does not hold the headers.
         let opened = self.open(room);
         async move {
             let Some((mut messages, mut respond)) = opened else {
@@ -61,7 +56,7 @@ impl Call {
         }
     }
 
-    /// Begins to answer a call with many messages either way; nothing if it has ended.
+    /// Starts a bidirectional stream. Returns `None` if the call has already ended.
     pub fn stream(self, room: &Room) -> Option<(Messages, Sending)> {
         let (messages, mut respond) = self.open(room)?;
         let stream = respond.send_response(head(), false).ok()?;
@@ -76,7 +71,7 @@ impl Call {
         let encoding = request.headers().get(&ENCODING);
         if encoding.is_some_and(|encoding| encoding != "identity") {
             let mut status =
-                Status::unimplemented("compressed calls are not served: turn compression off");
+                Status::unimplemented("compressed calls are not supported; disable compression");
             let identity = tonic::metadata::MetadataValue::from_static("identity");
             let metadata = status.metadata_mut();
             metadata.insert("grpc-accept-encoding", identity);
@@ -88,11 +83,11 @@ impl Call {
     }
 }
 
-/// The way of a call's answers to its client.
+/// The response half of a streaming call.
 pub struct Sending(pub(super) SendStream<Bytes>);
 
 impl Sending {
-    /// What `next` brings; nothing if the client hangs up before.
+    /// Awaits `next`, or returns `None` if the client resets the stream first.
     pub async fn unless_gone<T>(&mut self, next: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -101,9 +96,9 @@ impl Sending {
         }
     }
 
-    /// Waits until the client takes more, and adds bytes; nothing if it has gone.
+    /// Waits for flow control capacity and sends `bytes`. Returns `None` if the client has gone.
     pub async fn send(&mut self, bytes: Bytes) -> Option<()> {
-        // Only with bytes at hand: what a stream has reserved, the others lack.
+        // Reserve only when data is ready, because a reservation takes capacity from other streams.
         self.0.reserve_capacity(1);
         while self.0.capacity() == 0 {
             let more = poll_fn(|context| self.0.poll_capacity(context));
@@ -127,7 +122,8 @@ impl Sending {
     }
 }
 
-/// What `work` brings; nothing if the call has ended instead: by its status, its time or its client.
+/// Runs `work` under the call's deadline. Returns `None` if the call has failed, timed out or been
+/// reset.
 pub(super) async fn in_time<T>(
     respond: &mut SendResponse<Bytes>,
     time: Option<Duration>,
@@ -146,7 +142,7 @@ pub(super) async fn in_time<T>(
             Err(status) => status,
         },
         _ = poll_fn(|context| respond.poll_reset(context)) => return None,
-        // As TiKV's clients know it from their own gRPC.
+        // This is the status that TiKV clients get from their own gRPC timeout.
         () = late => Status::cancelled(tonic::TimeoutExpired(()).to_string()),
     };
     refuse(respond, status);
@@ -171,7 +167,7 @@ fn success() -> HeaderMap {
     trailers
 }
 
-/// How long the client waits, if it says so in a way that is understood.
+/// Returns the `grpc-timeout`, if it is present and valid.
 pub(super) fn time_of(headers: &HeaderMap) -> Option<Duration> {
     let (unit, digits) = headers.get(&TIMEOUT)?.as_bytes().split_last()?;
     if !(1..=DIGITS_MAX).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {

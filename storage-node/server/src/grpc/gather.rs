@@ -1,18 +1,11 @@
-//! Answers that are ready together leave in one write.
+//! Coalesces the responses that are ready together into one socket write.
 //!
-//! *Place*: between HTTP/2 and the connection of a client.
+//! h2 writes and flushes each body of 256 bytes or more on its own, which costs both sides a system
+//! call per response. This wrapper buffers small writes and yields once on flush, so that h2 can
+//! add more. A flush with nothing new before it writes the buffer.
 //!
-//! *Why*: h2 writes and flushes each body of 256 bytes or more by itself, behind its head. Clients that make a call for each key
-//! would cost a system call for each value, and take another one to read it.
-//!
-//! *Life of an answer*: it is kept → the flush is not ready, once, and the connection's task runs again behind the others → h2 brings
-//! the next answers, if it has some → a flush with nothing new before it writes all.
-//!
-//! *Invariants*: a flush is ready only when all is written. Nothing waits for a time, or for more to come.
-//!
-//! *Limits*: [`KEPT_MAX`] bytes a connection; what is larger than [`PIECE_MAX`] is not copied.
-//!
-//! *Next stop*: `yadkv_tls::Connection`.
+//! There is no timer, and a flush completes only when everything is written. The buffer holds up to
+//! [`BUFFER_MAX`]; a write above [`COPY_MAX`] bypasses it.
 
 use bytes::{Buf, BytesMut};
 use std::io::{ErrorKind, IoSlice, Result};
@@ -23,16 +16,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const KEPT_MAX: usize = 32 << 10;
 const PIECE_MAX: usize = 8 << 10;
 
-/// A connection whose small writes are gathered.
 pub struct Gathered<C> {
     connection: C,
     kept: BytesMut,
-    /// Whether something was kept since the last flush: more may follow.
+    /// True if data was buffered since the last flush, so more may follow.
     is_growing: bool,
 }
 
 impl<C: AsyncWrite + Unpin> Gathered<C> {
-    /// Nothing is kept yet.
     pub fn new(connection: C) -> Self {
         Self {
             connection,

@@ -14,7 +14,6 @@ pub struct Guarded<S> {
 }
 
 impl<S> Guarded<S> {
-    /// Puts `guard` in front of `service`.
     pub fn new(service: S, guard: Guard) -> Self {
         Self { service, guard }
     }
@@ -26,7 +25,7 @@ impl<S: Service> Service for Guarded<S> {
             return self.service.take(call);
         };
         let mut response = Status::permission_denied(rejection.to_string()).into_http::<()>();
-        // The caller is probably no gRPC client, and would take status 200 for success.
+        // The caller is probably not a gRPC client, and would take status 200 for success.
         *response.status_mut() = rejection.status();
         // An error means that the client has gone.
         let _ = call.respond.send_response(response, true);

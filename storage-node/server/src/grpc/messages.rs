@@ -1,19 +1,11 @@
-//! The messages of a call, out of the pieces in which they come. Large ones come in one at a time.
+//! Decodes gRPC messages from HTTP/2 data frames.
 //!
-//! Some clients put what waits into one frame, however large it gets: a hundred puts of some MiB each. Refused, all of
-//! them would fail with their stream.
+//! A message is a compression flag (1 byte), a length (4 bytes) and the payload. One that lies
+//! within a single chunk is not copied.
 //!
-//! ```text
-//!   compressed? 1 · length 4 · bytes      one that lies in one piece is not copied
-//! ```
-//!
-//! *Life of a large message*: its length comes first → the rest stays in the connection until no other large one is under
-//! way → read, decoded, its commands taken in → the next one is asked for: the room is free.
-//!
-//! *Limits and failure*: messages up to [`SMALL_BYTES`] need no room; each call may have one. Above [`BYTES_MAX`] they are refused
-//! before they are read. One of which nothing comes for [`STALL_MAX`] while it has the room ends with its call: others wait.
-//!
-//! *Next stop*: [`crate::service`].
+//! Some clients batch without a size limit, such as a hundred puts of several MiB, and rejecting
+//! the message would fail their whole stream. The store therefore accepts large messages, but only
+//! one at a time. The others stay in their connections until the [`LargeMessageGate`] is free.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -26,27 +18,27 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::Status;
 
-/// Bytes of a message that comes in beside others.
+/// The largest message that needs no permit. Each call may hold one.
 pub const SMALL_BYTES: usize = 64 << 20;
-/// Of the largest one, which is more than a hundred of the largest puts.
+/// The largest message, which fits over a hundred maximum-size puts. Larger ones are rejected
+/// unread.
 const BYTES_MAX: usize = 1 << 30;
 
-/// How long the next piece of a large message may take.
+/// The time without progress after which a large message fails, because others wait for its permit.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
-/// Before each message: whether it is compressed, and its length in four bytes.
 const HEAD_BYTES: usize = 5;
 
-/// A message of `length` bytes, which `encode` adds, as it travels.
+/// Prepends the gRPC header to the `length` bytes that `encode` appends.
 pub fn framed(length: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEAD_BYTES + length);
     bytes.put_u8(0);
-    bytes.put_u32(u32::try_from(length).expect("answers are bounded far below 4 GiB"));
+    bytes.put_u32(u32::try_from(length).expect("responses are bounded far below 4 GiB"));
     encode(&mut bytes);
     bytes
 }
 
-/// What a client sends in one call. The more is taken, the more it may send.
+/// The data chunks of a request body. Taking one releases its flow control capacity.
 pub struct Pieces(pub(super) RecvStream);
 
 impl Stream for Pieces {
@@ -62,7 +54,7 @@ impl Stream for Pieces {
     }
 }
 
-/// The room for one large message. Cheap to clone.
+/// Admits one large message at a time. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Room {
     free: Arc<Semaphore>,
@@ -86,10 +78,10 @@ impl Room {
     }
 }
 
-/// What is to come of a call.
+/// The incoming messages of a call.
 pub struct Messages<P = Pieces> {
     pieces: P,
-    /// What is left of the last one.
+    /// The unread part of the last chunk.
     piece: Bytes,
     room: Room,
     taken: Option<OwnedSemaphorePermit>,
@@ -105,9 +97,9 @@ impl<P: Stream<Item = Result<Bytes, Status>> + Unpin> Messages<P> {
         }
     }
 
-    /// The next one; none if the client has said that there are no more. An error ends the call.
+    /// Returns the next message, or `None` at the end of the stream. An error ends the call.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        // Whoever asks for more has done with what came.
+        // The caller has finished with the previous message.
         self.taken = None;
         while self.piece.is_empty() {
             let Some(piece) = self.pieces.try_next().await? else {
@@ -132,7 +124,7 @@ impl<P: Stream<Item = Result<Bytes, Status>> + Unpin> Messages<P> {
         self.take(length).await.map(Some)
     }
 
-    /// The one message of a call that is whole.
+    /// Returns the single message of a unary call.
     pub(super) async fn only(&mut self) -> Result<Bytes, Status> {
         match (self.next().await?, self.next().await?) {
             (Some(message), None) => Ok(message),
@@ -143,7 +135,7 @@ impl<P: Stream<Item = Result<Bytes, Status>> + Unpin> Messages<P> {
     async fn take(&mut self, length: usize) -> Result<Bytes, Status> {
         match self.piece.len() >= length {
             true => Ok(self.piece.split_to(length)),
-            // Boxed: every call would carry its timer about.
+            // Boxed, so that the timer does not enlarge every call's future.
             false => Box::pin(self.join(length)).await,
         }
     }
@@ -162,7 +154,7 @@ impl<P: Stream<Item = Result<Bytes, Status>> + Unpin> Messages<P> {
                 Some(_) => timeout(stall_max, self.pieces.next()).await.map_err(|_| {
                     self.taken = None;
                     Status::deadline_exceeded(format!(
-                        "nothing came of a large message for {stall_max:?}, and others wait: send it again"
+                        "a large message stalled for {stall_max:?} and blocks others: send it again"
                     ))
                 })?,
             };
@@ -188,7 +180,7 @@ mod tests {
         framed(message.len(), |bytes| bytes.extend(message))
     }
 
-    /// Of bytes that come in pieces of these lengths, and then in one more.
+    /// Delivers `bytes` in chunks of these lengths, followed by the remainder.
     fn cut(room: &Room, bytes: Vec<u8>, lengths: &[usize]) -> Made {
         let mut rest = Bytes::from(bytes);
         let piece = |length: &usize| rest.split_to(rest.len().min(*length));
@@ -197,7 +189,7 @@ mod tests {
         Messages::new(stream::iter(pieces).map(Ok).boxed(), room.clone())
     }
 
-    /// All that are whole, and how the call ends.
+    /// Returns the complete messages and the final status.
     fn read(mut messages: Made) -> (Vec<Bytes>, Code) {
         let mut read = Vec::new();
         loop {
@@ -264,6 +256,6 @@ mod tests {
         let reason = stalled.next().await.expect_err("the rest does not come");
         assert!(reason.message().contains("send it again"), "{reason}");
         let (read, _) = read(cut(&room, frame(&[7; 300]), &[50]));
-        assert_eq!(read.len(), 1, "the room is free");
+        assert_eq!(read.len(), 1, "the permit was released");
     }
 }

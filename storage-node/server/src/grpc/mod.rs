@@ -1,21 +1,11 @@
-//! gRPC for the store's clients, straight on h2's connections.
+//! A minimal gRPC server directly on h2. It knows nothing of keys or regions.
 //!
-//! *Place*: between the sockets of `yadkv_tls` and [`crate::service`]. It knows nothing of keys and regions.
+//! tonic's server spends a task, many layers and two buffers on each call. Here one task per
+//! connection reads the requests, runs the unary calls and writes their responses. Streams get
+//! their own tasks, and rarely used services still run on tonic ([`routed`]). Calls in flight are
+//! completed on shutdown.
 //!
-//! *Why not tonic's server*: that gives each call a task, a dozen layers and two buffers, an eighth of the servers' time for a put
-//! that comes by itself (`benches/EXPERIMENTS.md`). Services that are seldom called are tonic's all the same ([`routed`]).
-//!
-//! *Types to know*: [`Service`], [`Call`], [`Messages`].
-//!
-//! *Life of a connection*: h2's handshake → one task reads, runs the unary calls and writes their answers ([`gather`]); streams have
-//! tasks of their own → the client ends it, or falls silent, or the store stops: then calls under way are still answered.
-//!
-//! *Limits and failure*: [`STREAMS_MAX`] calls a connection. One that is silent for [`KEEP_ALIVE`] is pinged, and ends with all that
-//! waits for its client if that is not answered in as long a time.
-//!
-//! *Source*: gRPC over HTTP/2 (`doc/PROTOCOL-HTTP2.md` of the gRPC project).
-//!
-//! *Next stop*: [`call`].
+//! See `doc/PROTOCOL-HTTP2.md` in the gRPC project.
 
 pub mod call;
 pub mod gather;
@@ -47,19 +37,19 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use yadkv_proto::grpc::{CONNECTION_WINDOW, PIECE, STREAM_WINDOW};
 
-/// How long a connection may be silent, and then not answer.
+/// The idle time before a ping, and the time after which an unanswered ping closes the connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// Calls of one connection that may be under way; clients queue more.
+/// Maximum concurrent calls per connection. Clients queue the rest.
 const STREAMS_MAX: u32 = 4096;
 /// Bytes of a call's headers.
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
-/// Bytes of a stream that may wait for the socket before its next message does.
+/// The send buffer of each stream.
 const UNSENT_BYTES_MAX: usize = 400 << 10;
 
-/// What answers calls.
+/// A handler of gRPC calls.
 pub trait Service: Clone + Send + Sync + 'static {
-    /// Takes a call, without waiting. What is left to do is run by the task of the connection, and holds up all of its calls while it
-    /// computes.
+    /// Accepts a call without blocking. The returned future runs on the connection's task, so its
+    /// CPU time delays the other calls.
     fn take(&self, call: Call) -> Option<impl Future<Output = ()> + Send>;
 }
 
@@ -76,12 +66,12 @@ pub async fn serve<C>(
         let (service, stop) = (service.clone(), stop.child_token());
         tasks.spawn(async move {
             if let Err(error) = serve_one(socket, &service, &stop, KEEP_ALIVE).await {
-                tracing::debug!(%error, "a client's connection ends");
+                tracing::debug!(%error, "client connection failed");
             }
         });
         std::future::ready(())
     };
-    // The port is closed before the wait: whoever came then would hear nothing.
+    // Close the listener before draining, or new clients would hang.
     let connections = connections.take_until(stop.cancelled());
     connections.for_each(begin).await;
     tasks.close();
@@ -103,7 +93,7 @@ async fn serve_one(
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(HEADERS_BYTES_MAX)
         .max_send_buffer_size(UNSENT_BYTES_MAX)
-        // They are counted over the whole life of a connection, which may be months.
+        // The limit applies to a connection's whole lifetime, which may be months.
         .max_local_error_reset_streams(None)
         .handshake(socket);
     let handshake = stop.run_until_cancelled(timeout(2 * keep_alive, handshake));
@@ -111,7 +101,7 @@ async fn serve_one(
         return Ok(());
     };
     let mut connection = connection?;
-    let pings = connection.ping_pong().expect("nobody has taken them");
+    let pings = connection.ping_pong().expect("taken only once");
     let mut stopped = pin!(futures::FutureExt::fuse(stop.cancelled()));
     let mut calls = FuturesUnordered::new();
     let served = poll_fn(|context| {
@@ -121,7 +111,8 @@ async fn serve_one(
         let ended = accept_all(&mut connection, context, |call| {
             calls.extend(service.take(call));
         });
-        // They are few enough. Under the runtime's budget the most would be woken again and again for nothing.
+        // The number of calls is bounded. Under tokio's cooperative budget, most would be woken
+        // repeatedly without progress.
         let run = poll_fn(|context| {
             while let Poll::Ready(Some(())) = calls.poll_next_unpin(context) {}
             Poll::Ready(())
@@ -136,7 +127,7 @@ async fn serve_one(
     }
 }
 
-/// Reads and writes what can be, and hands on the calls that have come; ready when the connection has ended.
+/// Drives the connection and passes on new calls. Returns `Ready` when it has closed.
 fn accept_all(
     connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
     context: &mut Context<'_>,
@@ -149,7 +140,7 @@ fn accept_all(
     Poll::Ready(Ok(()))
 }
 
-/// Ends when the client is given up.
+/// Completes when an idle client fails to answer a ping.
 async fn silence(heard: &Mutex<Instant>, mut pings: PingPong, keep_alive: Duration) {
     loop {
         let last = *heard.lock();

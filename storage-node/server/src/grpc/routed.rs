@@ -1,9 +1,5 @@
-//! Calls for services that tonic has made: health, snapshots, and the answer to whatever is not served.
-//!
-//! *Life of such a call*: a task of its own → its pieces become the body of a request → the frames of the response go back as the
-//! client takes them.
-//!
-//! *Next stop*: [`crate::transport::incoming`].
+//! Forwards calls to tonic services, each in its own task: health, snapshots and the
+//! `UNIMPLEMENTED` fallback.
 
 use super::Call;
 use super::call::{Sending, in_time, time_of};
@@ -16,13 +12,13 @@ use tonic::service::Routes;
 use tower::ServiceExt;
 
 impl Call {
-    /// Has it answered by one of `routes`.
+    /// Serves the call with one of `routes`.
     pub fn route(self, routes: Routes) {
         tokio::spawn(answer(self, routes));
     }
 }
 
-/// Nothing if the call has ended early.
+/// Returns `None` if the call ends early.
 async fn answer(call: Call, routes: Routes) -> Option<()> {
     let Call {
         request,

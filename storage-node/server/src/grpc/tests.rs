@@ -1,4 +1,4 @@
-//! A connection as a client of HTTP/2 meets it.
+//! Tests of the gRPC server through an HTTP/2 client.
 
 use super::call::time_of;
 use super::messages::{Pieces, Room, framed};
@@ -20,7 +20,8 @@ const NEVER: Duration = Duration::from_secs(3600);
 const PATIENCE: Duration = Duration::from_secs(30);
 const SOCKET_BYTES: usize = 4096;
 
-/// Answers `/one` and each message of `/many`, but "wait", with what came; `/late` once it is let go. Health is tonic's.
+/// Echoes `/one`, each message of `/many` except "wait", and `/late` once it gets a permit. Other
+/// paths go to tonic.
 #[derive(Clone)]
 struct Echo {
     late: Arc<Semaphore>,
@@ -71,7 +72,7 @@ impl Service for Echo {
 
 struct Served {
     echo: Echo,
-    /// Of `echo.calls`, while there is no call.
+    /// The reference count of `echo.calls` while no call runs.
     clones: usize,
     stop: CancellationToken,
     task: JoinHandle<Result<(), h2::Error>>,
@@ -118,7 +119,7 @@ impl Served {
 async fn until(is_so: impl Fn() -> bool) {
     let began = Instant::now();
     while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "it does not come about");
+        assert!(began.elapsed() < PATIENCE, "timed out");
         yield_now().await;
     }
 }
@@ -144,7 +145,7 @@ impl Client {
     }
 }
 
-/// The messages of an answer, and its status.
+/// Returns the messages and status of a response.
 async fn answer(response: ResponseFuture) -> (Vec<Bytes>, Code) {
     let read = async {
         let (head, body) = response.await.expect("a response").into_parts();
@@ -221,7 +222,7 @@ async fn a_stream_goes_no_faster_than_its_client_reads() {
     let messages: Vec<_> = sent.iter().map(Vec::as_slice).collect();
     let response = client.send("/many", &[], &messages);
     let echoed = || served.echo.echoed.load(Ordering::Relaxed);
-    // Twice as many bytes share the socket with it, so all of it has come by their end.
+    // Send twice as much on a second stream, so that the first has arrived completely when it ends.
     let other = vec![0; 4_000_000];
     let (_, mut beside) = client.begin("/one", &[]);
     beside.reserve_capacity(other.len());
@@ -238,7 +239,7 @@ async fn a_stream_goes_no_faster_than_its_client_reads() {
 async fn services_of_tonic_answer() {
     let (_served, client) = Served::with_client(NEVER).await;
     let check = |message| client.send("/grpc.health.v1.Health/Check", &[], &[message]);
-    // Field 1 of the answer: 1 is SERVING. Of the question: the name of a service.
+    // Field 1 is the service name in the request, and the status in the response (1 is SERVING).
     assert_eq!(answer(check(b"")).await, ok(&[8, 1]));
     assert_eq!(answer(check(b"\n\x01x")).await.1, Code::NotFound);
 }
@@ -268,7 +269,8 @@ async fn a_client_that_is_silent_is_given_up() {
 
 #[tokio::test]
 async fn a_client_that_answers_pings_stays() {
-    // Client and store share a thread, and take turns many times in this time however slow the machine is.
+    // The client and server share a thread, so both run many times in this interval even on a slow
+    // machine.
     let keep_alive = Duration::from_millis(500);
     let (_served, client) = Served::with_client(keep_alive).await;
     tokio::time::sleep(3 * keep_alive).await;

@@ -1,27 +1,16 @@
-//! Committed entries on their way into the data.
-//!
-//! *Place*: [`crate::threads::apply`] times and counts; workers show what waits.
-//!
-//! *Next stop*: [`super::moves`].
+//! Metrics of apply and its queue.
 
 use yadkv_metrics::{Error, Histogram, IntCounter, IntGauge, Meters, about};
 
-/// Counters of apply. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Apply {
-    /// Applying one batch.
     pub seconds: Histogram,
-    /// Entries applied.
     pub entries: IntCounter,
-    /// Bytes of keys and values written.
     pub bytes: IntCounter,
-    /// Pairs written.
     pub keys: IntCounter,
-    /// Regions with entries that wait.
     pub queue: IntGauge,
-    /// Those with entries in the log only.
+    /// Regions whose queued entries have been evicted from memory.
     pub queue_left: IntGauge,
-    /// Bytes of entries that wait in memory.
     pub queue_bytes: IntGauge,
 }
 
@@ -29,23 +18,23 @@ impl Apply {
     pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
         let seconds = about(
             "apply_seconds",
-            "Time to apply a batch of entries of many regions. Its sum is how long apply was busy.",
+            "Time to apply a batch of entries of many regions. The sum is the apply thread's busy time.",
             "Is apply at its limit?",
         );
         let entries = about(
             "apply_entries_total",
             "Entries applied.",
-            "Does apply go on?",
+            "Is apply making progress?",
         );
         let bytes = about(
             "apply_bytes_total",
             "Bytes of keys and values that were applied.",
-            "How much do clients write, all replicas here together?",
+            "What is this store's write throughput?",
         );
         let keys = about(
             "apply_keys_total",
-            "Pairs that were applied.",
-            "How many pairs do clients write?",
+            "Keys written by apply.",
+            "How many keys do clients write?",
         );
         let queue = about(
             "apply_queue_regions",
@@ -54,8 +43,8 @@ impl Apply {
         );
         let left = about(
             "apply_queue_left_regions",
-            "Regions whose waiting entries found no room in memory and will be read from the log again.",
-            "Is apply so far behind that it costs reads of the log?",
+            "Regions whose queued entries exceeded the memory budget and must be read back from the Raft log.",
+            "Is apply so far behind that it reads the log from disk?",
         );
         let waiting = about(
             "apply_queue_bytes",

@@ -1,8 +1,4 @@
-//! Requests of clients: how long they take, and how they are refused.
-//!
-//! *Place*: [`crate::service::Door`] tells it of every answer; whoever serves a read says how.
-//!
-//! *Next stop*: [`super::raft`].
+//! Latency and error metrics of client requests.
 
 use super::transactions::Transactions;
 use std::time::Duration;
@@ -10,17 +6,13 @@ use yadkv_metrics::{Error, Histogram, IntCounter, IntCounterVec, Meters, about};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::region_error::{self, KINDS};
 
-/// Counters of requests.
 #[derive(Debug)]
 pub struct Calls {
-    /// By [`StoreRequest::number`].
+    /// Indexed by [`StoreRequest::number`].
     seconds: Vec<Histogram>,
     errors: IntCounterVec,
-    /// Of transactions.
     pub transactions: Transactions,
-    /// Reads served under the lease.
     pub lease_reads: IntCounter,
-    /// Reads that a majority had to confirm.
     pub index_reads: IntCounter,
 }
 
@@ -28,13 +20,13 @@ impl Calls {
     pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
         let seconds = about(
             "request_seconds",
-            "Time from a request's arrival to its answer, by call.",
-            "Is the store slow, and at what? What is it asked for?",
+            "Request latency from arrival to response, by RPC.",
+            "Which RPCs does the store serve, and which are slow?",
         );
         let seconds = meters.times_by(seconds, "call")?;
         let errors = about(
             "request_errors_total",
-            "Requests answered with an error, by its kind.",
+            "Requests that failed with a region error, by kind.",
             "Are clients' routes stale, is a region without leader, or is the store overloaded?",
         );
         let errors = meters.counters(errors, "kind")?;
@@ -45,8 +37,8 @@ impl Calls {
         );
         let index_reads = about(
             "index_reads_total",
-            "Reads that a majority had to confirm.",
-            "How many reads cost a round of messages?",
+            "Reads confirmed by a quorum through ReadIndex.",
+            "How many reads need a Raft round trip?",
         );
         let names = StoreRequest::NAMES.iter();
         let seconds = names.map(|name| seconds.with_label_values(&[name]));
@@ -62,7 +54,7 @@ impl Calls {
         })
     }
 
-    /// Counts the answer to a call, by [`StoreRequest::number`].
+    /// Records a response. `call` is the request's [`StoreRequest::number`].
     pub fn answered(&self, call: usize, took: Duration, response: &StoreResponse) {
         if let Some(seconds) = self.seconds.get(call) {
             seconds.observe(took.as_secs_f64());

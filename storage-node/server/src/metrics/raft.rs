@@ -1,8 +1,4 @@
-//! Logs and elections, and the threads that drive them.
-//!
-//! *Place*: [`crate::threads::worker`] and [`crate::transport`] count.
-//!
-//! *Next stop*: [`super::apply`].
+//! Metrics of Raft logs, elections and workers.
 
 use std::time::Duration;
 use yadkv_metrics::{
@@ -12,25 +8,19 @@ use yadkv_metrics::{
 use yadkv_storage_core::inspect::Waiting;
 use yadkv_storage_core::tally::Tally;
 
-/// Why a message is dropped: its worker has too many before it.
+/// A drop reason: the receiving worker's inbox is full.
 pub const WORKER_IS_BEHIND: &str = "no room before the worker";
-/// Why a message is dropped: the store that it goes to has too many bytes before it.
+/// A drop reason: the destination's byte budget is used up.
 pub const TOO_MANY_BYTES: &str = "too many bytes wait for the store";
-/// Why a message is dropped: the store that it goes to has too many messages before it.
+/// A drop reason: the destination's queue is full.
 pub const TOO_MANY_MESSAGES: &str = "too many messages wait for the store";
 
-/// Counters of the Raft logs. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Raft {
-    /// Writing one batch into the log's file.
     pub write_seconds: Histogram,
-    /// Waiting until the disk has it.
     pub sync_seconds: Histogram,
-    /// Bytes of the batches.
     pub written_bytes: IntCounter,
-    /// Regions of one batch.
     pub batch_regions: Histogram,
-    /// Messages that were dropped.
     pub dropped_messages: IntCounterVec,
     proposals: IntCounter,
     put_off: IntCounter,
@@ -56,41 +46,41 @@ impl Raft {
         );
         let busy = about(
             "worker_busy_seconds_total",
-            "Time that a worker thread did not wait for work, by its number.",
+            "Busy time of each Raft worker thread.",
             "Is a worker at its limit?",
         );
         let dropped = about(
             "raft_dropped_messages_total",
             "Raft messages that were dropped, by reason.",
-            "Does a peer talk to the wrong store, or is there no room for messages?",
+            "Are messages misrouted, or are queues full?",
         );
         let batch = about(
             "raft_batch_regions",
             "Regions whose entries went to the log in one write.",
-            "Are the writes of many regions packed together?",
+            "Are the writes of many regions batched together?",
         );
         let bytes = about(
             "raft_log_written_bytes_total",
             "Bytes written to the Raft logs.",
-            "How much does the log's disk have to take?",
+            "What is the Raft log's write throughput?",
         );
         let elections = about(
             "raft_elections_total",
-            "Times that a replica here missed its leader and asked whether it would be elected.",
+            "Elections (pre-votes) started by replicas on this store.",
             "Do followers lose their leaders?",
         );
         let leaders = about(
             "raft_leader_changes_total",
-            "Times that a replica here became leader.",
-            "Does leadership move about?",
+            "Elections won by replicas on this store.",
+            "Is leadership unstable?",
         );
         let resting = about(
             "resting_replicas",
-            "Replicas here of regions that nobody uses: they say nothing to each other until somebody does.",
-            "Do regions that nobody uses cost time?",
+            "Hibernating replicas on this store.",
+            "Do idle regions hibernate?",
         );
         let dropped_messages = meters.counters(dropped, "reason")?;
-        // What an alert looks at is there from the start; replicas have more reasons.
+        // Initialise the series that alerts use. Peers add further reasons.
         for reason in [WORKER_IS_BEHIND, TOO_MANY_BYTES, TOO_MANY_MESSAGES] {
             dropped_messages.with_label_values(&[reason]);
         }
@@ -113,7 +103,7 @@ impl Raft {
         })
     }
 
-    /// Adds what replicas have done.
+    /// Adds the counts of a round.
     pub fn count(&self, tally: &Tally) {
         self.proposals.inc_by(tally.proposals);
         self.put_off.inc_by(tally.put_off);
@@ -125,17 +115,17 @@ impl Raft {
         times.for_each(|time| self.commit_seconds.observe(time));
     }
 
-    /// The clock of a worker's busy time.
+    /// Returns a worker's busy time counter.
     pub fn busy(&self, worker: u64) -> Counter {
         self.busy.with_label_values(&[worker.to_string()])
     }
 
-    /// Shows how many replicas of a worker rest; `before` is what it showed the last time.
+    /// Updates one worker's share of the gauge from `before` to `now`.
     pub fn show_resting(&self, now: usize, before: usize) {
         self.resting.add(level(now) - level(before));
     }
 
-    /// Shows who waits in the regions of a worker; `before` is what it showed the last time.
+    /// Updates one worker's share of the gauges from `before` to `now`.
     pub fn show_waiting(&self, now: Waiting, before: Waiting) {
         let change = |place, now: usize, before: usize| {
             let gauge = self.waiting.with_label_values(&[place]);
@@ -151,12 +141,12 @@ impl Raft {
 fn writes(meters: &Meters) -> Result<(Histogram, Histogram), Error> {
     let write = about(
         "raft_log_write_seconds",
-        "Time to add a batch of entries to the log; the disk gets it with the next sync.",
-        "Does the log take its writes quickly?",
+        "Time to append a batch to the Raft log, excluding fsync.",
+        "Are log appends slow?",
     );
     let sync = about(
         "raft_log_sync_seconds",
-        "Time until the disk has a batch of entries (fsync).",
+        "Duration of Raft log fsyncs.",
         "Is the disk slow?",
     );
     Ok((meters.times(write)?, meters.times(sync)?))
@@ -165,8 +155,8 @@ fn writes(meters: &Meters) -> Result<(Histogram, Histogram), Error> {
 fn put_off() -> About {
     about(
         "raft_put_off_proposals_total",
-        "Proposals that the slowest follower is sent later than the others, because the worker is crowded (region.thrifty_from).",
-        "Would writes wait if another follower stood still?",
+        "Proposals whose append to the slowest follower was deferred (region.thrifty_from).",
+        "Would writes wait if another follower stalled?",
     )
 }
 
@@ -175,18 +165,18 @@ type Proposals = (IntCounter, IntCounter, IntCounter, Histogram);
 fn proposals(meters: &Meters) -> Result<Proposals, Error> {
     let proposals = about(
         "raft_proposals_total",
-        "Entries with commands that leaders here have proposed.",
+        "Command entries proposed by leaders on this store.",
         "How much goes through Raft?",
     );
     let commands = about(
         "raft_proposed_commands_total",
-        "Commands of clients in them.",
-        "Are commands of many clients packed into few entries?",
+        "Client commands in proposed entries.",
+        "How many commands are batched into one entry?",
     );
     let committed = about(
         "raft_committed_entries_total",
-        "Entries of replicas here that are known to be committed.",
-        "Does Raft go on?",
+        "Entries committed by replicas on this store.",
+        "Is Raft making progress?",
     );
     let seconds = about(
         "raft_commit_seconds",

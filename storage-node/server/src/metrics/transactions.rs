@@ -1,18 +1,12 @@
-//! Transactions: why their keys were refused, and what is left of them.
-//!
-//! *Place*: [`super::calls`] tells it of every answer, [`crate::pd::garbage`] of every sweep.
-//!
-//! *Next stop*: [`super::raft`].
+//! Metrics of key errors and MVCC GC.
 
 use yadkv_metrics::{Error, IntCounter, IntCounterVec, Meters, about};
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::key_error::{self, KINDS};
 
-/// Counters of transactions.
 #[derive(Debug)]
 pub struct Transactions {
     refusals: IntCounterVec,
-    /// Rows that sweeps have deleted.
     pub swept: IntCounter,
 }
 
@@ -20,8 +14,8 @@ impl Transactions {
     pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
         let refusals = about(
             "transaction_refusals_total",
-            "Keys at which a transaction was refused or met a lock, by reason.",
-            "Do transactions fight for the same keys, or come too late?",
+            "Key errors returned to transactions, such as locks and write conflicts, by kind.",
+            "Do transactions contend for keys, or expire?",
         );
         let refusals = meters.counters(refusals, "kind")?;
         for kind in KINDS {
@@ -29,13 +23,13 @@ impl Transactions {
         }
         let swept = meters.counter(about(
             "swept_rows_total",
-            "Old states and other leftovers of transactions that were deleted in the regions led here.",
-            "Does the past go by itself?",
+            "MVCC versions and transaction records deleted by GC in regions that this store leads.",
+            "Is GC making progress?",
         ))?;
         Ok(Self { refusals, swept })
     }
 
-    /// Counts what an answer refuses.
+    /// Counts the key errors of a response.
     pub(super) fn answered(&self, response: &StoreResponse) {
         key_error::visit(response, &mut |error| {
             let kind = key_error::kind(error);

@@ -1,6 +1,4 @@
-//! What a storage node does beside its threads: it serves, registers, and looks after disk, damage and locks.
-//!
-//! *Next stop*: [`crate::grpc`].
+//! A node's async tasks: the servers, PD communication, and disk, corruption and lock monitoring.
 
 use super::{Conversations, Node, NodeError};
 use crate::addresses::Addresses;
@@ -37,7 +35,7 @@ use yadkv_proto::yadkvpb::transport_server::TransportServer;
 use yadkv_storage_core::txn::met::Unsettled;
 use yadkv_tls::Speaks;
 
-/// How long a stopping node waits for calls under way.
+/// The time for calls in flight to finish on shutdown.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
 impl Node {
@@ -115,7 +113,7 @@ impl Node {
         let changed = self.life.changed();
         let settings = self.settings.watch();
         let mut disk = DiskWatch::new(front, self.router.clone(), log, settings, changed);
-        // Before the first request; the watch goes on without a placement driver.
+        // Check the disk before serving the first request.
         disk.look();
         let damage = self.damage_watch();
         let companions = self.accompany(config, addresses);
@@ -142,7 +140,7 @@ impl Node {
         }
     }
 
-    /// Serves requests that need to know something of the placement driver first.
+    /// Serves the requests that wait for a PD lookup.
     async fn ask(&self) {
         let waiting = self.questioned.lock().take();
         let questions = waiting.map(|waiting| Questions {
@@ -156,7 +154,7 @@ impl Node {
         }
     }
 
-    /// Deadlocks, what dead clients have left, and old states.
+    /// Runs deadlock reporting, GC and the lock resolver's polling.
     pub(super) async fn look_after_locks(&self, settler: mpsc::Sender<Unsettled>) {
         let (front, cluster) = (&self.door.front, ClusterId(self.record.cluster_id));
         let settings = self.settings.watch();
@@ -168,7 +166,8 @@ impl Node {
         .await;
     }
 
-    /// After a failure nobody answers the calls under way; their clients go elsewhere the sooner.
+    /// Completes when draining must end. After a failure, calls cannot finish, so their clients are
+    /// released immediately.
     async fn drained(&self) {
         self.failure.stop.cancelled().await;
         if !self.failure.is_known() {
@@ -185,14 +184,14 @@ impl Node {
         }
     }
 
-    /// Registration, first regions and heartbeats; ends only with an error.
+    /// Registers, bootstraps and sends heartbeats. Runs until an error occurs.
     async fn accompany(&self, config: &Config, addresses: Addresses) -> Result<(), RegisterError> {
         let (cluster, store) = (
             ClusterId(self.record.cluster_id),
             StoreId(self.record.store_id),
         );
         let start_time = u32::try_from(clock::now().wall_ms / 1000).unwrap_or(u32::MAX);
-        // They were checked at the start.
+        // The labels were validated at startup.
         let labels = labels::parse(&config.store.labels).unwrap_or_default();
         let description = release::tell(
             env!("CARGO_PKG_VERSION"),

@@ -1,6 +1,4 @@
-//! The threads of a storage node, and what they hand each other.
-//!
-//! *Next stop*: [`crate::threads`].
+//! Creates a node's threads and the channels between them.
 
 use super::{Conversations, Node, NodeError, spawn, unmeasured};
 use crate::config::Config;
@@ -49,7 +47,7 @@ use yadkv_storage_core::v1::V1;
 use yadkv_storage_core::view::Directory;
 use yadkv_tls::Tls;
 
-/// What a worker receives by.
+/// The receiving ends of one worker.
 type Receivers = (Inbox<Message>, Arc<Mailbox>);
 
 fn inboxes(config: &Config) -> Result<(Router, Vec<Receivers>), NodeError> {
@@ -70,7 +68,7 @@ fn inboxes(config: &Config) -> Result<(Router, Vec<Receivers>), NodeError> {
     Ok((Router::new(senders), receivers))
 }
 
-/// Where workers hand things on.
+/// The channels from the workers to other threads.
 struct Ends {
     apply: Handovers,
     sizes: Sender<SizeTask>,
@@ -225,7 +223,7 @@ impl Node {
             };
             threads.push(thread);
         }
-        // All are open, or none runs.
+        // Start no worker unless all have opened.
         for (number, thread) in threads.into_iter().enumerate() {
             self.threads
                 .push(spawn(&format!("worker-{number}"), move || thread.run())?);
@@ -233,7 +231,7 @@ impl Node {
         Ok(())
     }
 
-    /// What is looked at only when the metrics are asked for.
+    /// Registers the gauges that are computed on each scrape.
     fn show_resources(
         &mut self,
         config: &Config,

@@ -1,11 +1,8 @@
-//! Tells the placement driver how far transactions are resolved here, and sweeps old states once nobody may ask for them.
+//! Reports resolved timestamps to PD and runs MVCC GC at its safe point (see
+//! `yadkv_storage_core::txn::gc`).
 //!
-//! *Place*: what both mean stands in `yadkv_storage_core::txn::garbage`.
-//!
-//! *Limits and failure*: one region is swept after the other, at a pace that rises with what there is. Without a placement driver nothing
-//! goes.
-//!
-//! *Next stop*: `yadkv_placement_core`'s `member::gc`.
+//! Regions are collected one at a time, at a rate that grows with the backlog. Without PD, nothing
+//! is collected.
 
 use super::{Pd, header};
 use crate::clock;
@@ -24,21 +21,21 @@ use yadkv_storage_core::message::Input;
 use yadkv_storage_core::txn::garbage;
 use yadkv_storage_core::txn::met::Unsettled;
 
-/// Ranges told in one message.
+/// Maximum ranges per report message.
 const RANGES_MAX: usize = 4096;
-/// When the placement driver is asked again that did not answer.
 const RETRY: Duration = Duration::from_secs(1);
-/// How long a region needs to have a lease again: a round of heartbeats.
+/// The time for a woken region to regain its lease by a heartbeat round.
 const WAKE_TIME: Duration = Duration::from_millis(500);
-/// What there is goes within this time, so that clients hardly feel it. Longer: scans look over it; shorter: clients wait.
+/// The target duration of a GC pass. A longer one leaves garbage for scans to skip; a shorter one
+/// adds client latency.
 const SPREAD: Duration = Duration::from_secs(260);
-/// Rows that go in a second however few there are.
+/// Minimum deleted rows per second.
 const RATE_MIN: u64 = 2000;
 
-/// Rows whose deletions scans would feel.
+/// The number of deletions in a region whose tombstones would slow scans.
 const MANY: u64 = 10_000;
 
-/// Runs as long as the store. `settler` ends transactions of clients that are gone.
+/// Runs until it is dropped. Abandoned locks go to `lock_resolver`.
 pub async fn run(
     pd: &Pd,
     cluster: ClusterId,
@@ -106,7 +103,7 @@ async fn report(
             Err(status) => {
                 tracing::debug!(
                     reason = status.message(),
-                    "how far transactions are was not taken"
+                    "cannot report resolved timestamps to PD"
                 );
                 RETRY
             }
@@ -115,7 +112,7 @@ async fn report(
     }
 }
 
-/// Regions that rest have no lease, by which alone the next look can tell anything.
+/// Wakes some hibernating regions, because the lock scan needs a lease.
 async fn wake_some(door: &Door, pace: (Duration, Duration)) {
     let unseen = garbage::unseen(&door.front.directory, clock::moment(), pace);
     if unseen.is_empty() {
@@ -127,7 +124,7 @@ async fn wake_some(door: &Door, pace: (Duration, Duration)) {
     sleep(WAKE_TIME).await;
 }
 
-/// How far the regions are that are led here.
+/// Scans the locks of the led regions and returns their resolved timestamps.
 async fn look(door: &Door, target: u64, settler: &Sender<Unsettled>) -> Vec<ResolvedRange> {
     let (kv, views) = (door.kv.clone(), door.front.directory.all());
     let looking = tokio::task::spawn_blocking(move || {
@@ -135,7 +132,7 @@ async fn look(door: &Door, target: u64, settler: &Sender<Unsettled>) -> Vec<Reso
         for view in views {
             match garbage::resolved(&view, &*kv, target, clock::moment) {
                 Ok(resolved) => found.extend(resolved),
-                Err(error) => tracing::warn!(%error, "a lock cannot be read"),
+                Err(error) => tracing::warn!(%error, "GC lock scan failed"),
             }
         }
         found
@@ -144,23 +141,25 @@ async fn look(door: &Door, target: u64, settler: &Sender<Unsettled>) -> Vec<Reso
     for resolved in looking.await.unwrap_or_default() {
         ranges.push(resolved.range);
         for one in resolved.left {
-            // Whoever is left is met again.
+            // The next scan finds a dropped lock again.
             let _ = settler.try_send(one);
         }
     }
     garbage::joined(ranges)
 }
 
-/// Rows that a sweep deletes in a second.
+/// Deleted rows per second.
 struct Pace(u64);
 
 impl Pace {
-    /// It never falls on the way: by what is left, each region would take longer than the one before.
+    /// Raises the rate for the backlog. It never falls during a pass, or each region would take
+    /// longer than the last.
     fn keep_up_with(&mut self, garbage: u64) {
         self.0 = self.0.max(garbage / SPREAD.as_secs());
     }
 
-    /// After a stretch that took so long: looking costs as well.
+    /// Returns the pause after a batch. It is at least half the batch's duration, because scanning
+    /// costs too.
     fn pause(&self, deleted: u64, took: Duration) -> Duration {
         let turn = Duration::from_secs_f64(deleted as f64 / self.0 as f64);
         turn.saturating_sub(took).max(took / 2)
@@ -190,9 +189,10 @@ async fn sweep(door: &Door, mut known: watch::Receiver<ReportResolvedResponse>) 
                 stretch = garbage::next(&request, &done);
                 sleep(pace.pause(done.deleted, began.elapsed())).await;
             }
-            tracing::debug!(region = view.id().0, deleted, "swept");
+            tracing::debug!(region = view.id().0, deleted, "GC finished");
             if deleted >= MANY {
-                // Deletions that are in memory alone are looked over until then: tables full of them are merged.
+                // Flush the tombstones, so that compaction can drop them. Scans must skip them
+                // until then.
                 let kv = door.kv.clone();
                 let _ = tokio::task::spawn_blocking(move || kv.sync()).await;
             }

@@ -1,10 +1,7 @@
-//! Store heartbeats, and the slow look at this store's own state that goes with them.
+//! Store heartbeats to PD.
 //!
-//! *Invariants*: what is not known is left out. Written bytes and keys are those since the last heartbeat that was taken.
-//!
-//! *Limits and failure*: a heartbeat that finds no placement driver is left out. A store that was removed ends.
-//!
-//! *Next stop*: [`super::regions`].
+//! A failed heartbeat is skipped; write counts cover the time since the last successful one.
+//! Unknown statistics are omitted. The node stops if PD reports that the store was removed.
 
 use super::register::RegisterError;
 use super::{Pd, header};
@@ -27,49 +24,41 @@ use yadkv_proto::release;
 use yadkv_storage_core::damage;
 use yadkv_storage_core::front::Front;
 
-/// How long the list of placement drivers is believed: they come and go.
+/// The interval for refreshing PD's member list.
 const MEMBERS_LAST: Duration = Duration::from_secs(30);
 
-/// What a heartbeat looks at.
+/// The store heartbeat task.
 pub struct Heartbeat {
-    /// Whom to tell.
     pub pd: Arc<Pd>,
-    /// Our cluster.
     pub cluster: ClusterId,
-    /// This store.
     pub store: StoreId,
-    /// Its door and replicas.
     pub front: Arc<Front>,
-    /// Its workers.
     pub router: Router,
     /// Data engine.
     pub kv: Arc<dyn Engine>,
     /// Log engine.
     pub raft: Arc<dyn LogEngine>,
-    /// Where the disk is.
     pub data_dir: PathBuf,
-    /// Gauges.
     pub metrics: Metrics,
     /// Seconds since the epoch when the process started.
     pub start_time: u32,
-    /// Time between two heartbeats.
     pub settings: watch::Receiver<Config>,
-    /// Whether it serves; says when something changed that the placement driver should not hear late.
+    /// Also triggers an immediate heartbeat on an urgent change.
     pub life: Life,
 }
 
-/// What was applied until some moment, seconds since the epoch.
+/// Cumulative write counters at a time in Unix seconds.
 #[derive(Clone, Copy)]
 struct Written {
     at: u64,
     bytes: u64,
     keys: u64,
-    /// Syncs of the log, and the seconds that they took.
+    /// The count and total seconds of log syncs.
     syncs: (u64, f64),
 }
 
 impl Written {
-    /// How long a sync of the log took since then, microseconds.
+    /// Returns the mean log sync time since `before`, in microseconds.
     fn sync_since(&self, before: &Self) -> Option<RecordPair> {
         let count = self.syncs.0 - before.syncs.0;
         let took = (self.syncs.1 - before.syncs.1) * 1e6 / count.max(1) as f64;
@@ -81,7 +70,7 @@ impl Written {
     }
 }
 
-/// The first one at once.
+/// Returns an interval whose first tick is immediate.
 fn every(period: Duration) -> Interval {
     let mut interval = tokio::time::interval(period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -114,7 +103,7 @@ impl Heartbeat {
             }
             if asked.elapsed() >= MEMBERS_LAST {
                 asked = Instant::now();
-                // Who does not answer now is asked again.
+                // A failure is retried at the next refresh.
                 let _ = self.pd.members().await;
             }
             let written = self.written();
@@ -146,7 +135,7 @@ impl Heartbeat {
                     response.header
                 }
                 Err(status) => {
-                    tracing::debug!(reason = status.message(), "store heartbeat was not taken");
+                    tracing::debug!(reason = status.message(), "store heartbeat failed");
                     continue;
                 }
             };
@@ -171,7 +160,7 @@ impl Heartbeat {
         }
     }
 
-    /// A sync that does not end is in no average.
+    /// Reports a disk stall, which the mean of finished syncs does not show.
     fn hang(&self) -> Option<RecordPair> {
         let time = self.front.writes.hung_for(clock::moment())?;
         Some(RecordPair {
@@ -187,7 +176,7 @@ impl Heartbeat {
             u32::try_from(now.get()).unwrap_or(0)
         };
         let log_bytes = self.raft.recent_statistics().disk_bytes;
-        // What cannot be looked at stops the node elsewhere.
+        // The corruption watch stops the node on this error.
         let damage = damage::named(&*self.kv, &self.front.directory).unwrap_or_default();
         StoreStats {
             damaged_regions_id: damage.regions.iter().map(|region| region.0).collect(),
@@ -210,7 +199,7 @@ impl Heartbeat {
         }
     }
 
-    /// Whether more than half of the bytes are used that may wait for apply, or entries wait in the log already.
+    /// Returns whether the apply queue is over half full or has evicted entries.
     fn apply_is_behind(&self) -> bool {
         let waiting = u64::try_from(self.metrics.apply.queue_bytes.get()).unwrap_or(0);
         let left = self.metrics.apply.queue_left.get() > 0;

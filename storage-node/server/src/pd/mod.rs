@@ -1,18 +1,8 @@
-//! The store's side of its conversation with the placement driver.
+//! The store's PD client and the tasks that use it.
 //!
-//! *Place*: [`crate::node`] starts [`register`], [`heartbeat`] and [`regions`]; the transport asks [`Pd`] for
-//! addresses.
-//!
-//! *Life of a store*: allocate an id (new directory only) → PutStore → wait until the cluster is bootstrapped
-//! → create the first regions that are assigned to it (once) → heartbeats until it stops.
-//!
-//! *Invariants*: nothing here is on the way of a read or write; without placement driver the data plane goes
-//! on.
-//!
-//! *Limits and failure*: one member is asked after the other, each for at most [`CALL_TIMEOUT`]; followers
-//! forward to their leader.
-//!
-//! *Next stop*: [`register`].
+//! Ordinary reads and writes continue without PD; only the requests in [`lookups`] wait for it. A
+//! call tries the members in turn, each for up to [`CALL_TIMEOUT`]. PD followers forward it to
+//! their leader.
 
 pub mod garbage;
 pub mod heartbeat;
@@ -39,13 +29,13 @@ use yadkv_tls::{Tls, host_and_port};
 
 /// Longest wait for one member.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A member that does not answer a ping this long is given up.
+/// The HTTP/2 ping interval and timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// All members of the placement driver.
+/// A PD client that fails over between members.
 pub struct Pd {
-    /// Those that were named: asked after all that are known.
+    /// The configured addresses, tried after the discovered ones.
     named: Vec<String>,
     members: Mutex<Vec<(String, Channel)>>,
     tls: Tls,
@@ -64,7 +54,6 @@ fn member(address: &str, tls: &Tls) -> Result<Channel, tonic::transport::Error> 
     Ok(endpoint.connect_with_connector_lazy(tls.connector()))
 }
 
-/// A request header.
 pub fn header(cluster: ClusterId, store: StoreId) -> Option<RequestHeader> {
     Some(RequestHeader {
         cluster_id: cluster.0,
@@ -73,7 +62,7 @@ pub fn header(cluster: ClusterId, store: StoreId) -> Option<RequestHeader> {
     })
 }
 
-/// The error inside a response header, as a status.
+/// Converts an error in a response header into a status.
 pub fn checked<T>(header: Option<&pdpb::ResponseHeader>, response: T) -> Result<T, Status> {
     match header.and_then(|header| header.error.as_ref()) {
         None => Ok(response),
@@ -95,7 +84,7 @@ impl Pd {
         })
     }
 
-    /// Members come and go: from now on these are asked.
+    /// Replaces the member list, keeping existing connections.
     fn learn(&self, answer: &GetMembersResponse) {
         let urls = answer
             .members
@@ -123,8 +112,8 @@ impl Pd {
         *members = all.into_iter().filter_map(connect).collect();
     }
 
-    /// Asks one member after the other until one answers; the last error if none does. An answer that says
-    /// what is wrong with the request counts.
+    /// Tries each member until one responds or rejects the request as invalid. Otherwise returns
+    /// the last error.
     pub async fn ask<T, F, Fut>(&self, call: F) -> Result<T, Status>
     where
         F: Fn(PdClient<Channel>) -> Fut,
@@ -133,7 +122,7 @@ impl Pd {
         self.ask_over(|channel| call(PdClient::new(channel))).await
     }
 
-    /// Likewise, with a call of another service.
+    /// Like [`Self::call`], for any service on the channel.
     pub async fn ask_over<T, F, Fut>(&self, call: F) -> Result<T, Status>
     where
         F: Fn(Channel) -> Fut,
@@ -171,7 +160,7 @@ impl Pd {
         member(url, &self.tls).map(PdClient::new)
     }
 
-    /// Who the members are.
+    /// Fetches and updates the member list.
     pub async fn members(&self) -> Result<GetMembersResponse, Status> {
         let asked = self.ask(|mut pd| async move {
             let request = pdpb::GetMembersRequest::default();
@@ -183,15 +172,12 @@ impl Pd {
     }
 }
 
-/// Addresses of stores, as the placement driver knows them.
+/// Resolves store addresses through PD.
 pub struct StoreAddresses {
-    /// Whom to ask.
     pub pd: std::sync::Arc<Pd>,
-    /// Our cluster.
     pub cluster: ClusterId,
-    /// This store.
     pub store: StoreId,
-    /// Last answers: without placement driver, stores still find each other where they were.
+    /// The last known addresses, used while PD is unavailable.
     pub known: Mutex<BTreeMap<StoreId, String>>,
 }
 

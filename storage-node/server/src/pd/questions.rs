@@ -1,11 +1,7 @@
-//! Asks the placement driver what a request needs to know first: who owns the V1 key space, or how late it is.
+//! PD lookups that requests wait for: the owner of the V1 key space, and fresh timestamps.
 //!
-//! *Place*: [`crate::service`] hands them over; once it is known they go their way.
-//!
-//! *Limits and failure*: [`QUEUE`] requests wait. Without an answer of the placement driver they are refused: that happens only
-//! to a store that has not seen such a request for long.
-//!
-//! *Next stop*: `yadkv_storage_core::v1`, `yadkv_storage_core::present`.
+//! The results are cached, so few requests come here. They fail with `ServerIsBusy` if PD is
+//! unavailable.
 
 use super::{Pd, checked, header};
 use crate::clock;
@@ -20,33 +16,28 @@ use yadkv_proto::yadkvpb::{ClaimV1Request, ClaimV1Response};
 use yadkv_storage_core::front::{About, Office, Question};
 use yadkv_storage_core::refusal;
 
-/// Requests that may wait.
+/// Maximum waiting requests.
 pub const QUEUE: usize = 1024;
-/// Bits of a timestamp below its milliseconds.
+/// Width of the logical part of a timestamp.
 const LOGICAL_BITS: u32 = 18;
 
-/// What it works with.
+/// The task that performs the lookups and resubmits their requests.
 pub struct Questions<'a> {
-    /// Whom to ask.
     pub pd: &'a Pd,
-    /// Our cluster.
     pub cluster: ClusterId,
-    /// The way into the store.
     pub door: Door,
-    /// Requests that wait.
     pub waiting: mpsc::Receiver<Box<Question>>,
 }
 
-/// Why a request does not go on.
 enum Stopped {
-    /// It is wrong.
+    /// The request is invalid.
     Denied(String),
-    /// Nobody says.
+    /// The lookup failed.
     Unknown(String),
 }
 
 impl Questions<'_> {
-    /// Runs as long as there may be requests.
+    /// Runs until the channel closes.
     pub async fn run(mut self) {
         while let Some(question) = self.waiting.recv().await {
             let answered = match question.about {
@@ -59,10 +50,10 @@ impl Questions<'_> {
                 Ok(()) => self.door.go(request, reply, clock::now()),
                 Err(Stopped::Denied(reason)) => self.door.front.deny(&request, reply, reason),
                 Err(Stopped::Unknown(reason)) => {
-                    tracing::warn!(reason, "the placement driver does not answer a question");
-                    let busy = refusal::busy("the placement driver does not answer yet");
+                    tracing::warn!(reason, "PD lookup failed");
+                    let busy = refusal::busy("the placement driver is unavailable");
                     self.door.front.refuse(&request, reply, busy.clone());
-                    // Nobody who waits by now would hear anything else.
+                    // The other queued requests would fail the same way.
                     while let Ok(other) = self.waiting.try_recv() {
                         let Question { request, reply, .. } = *other;
                         self.door.front.refuse(&request, reply, busy.clone());
@@ -87,7 +78,7 @@ impl Questions<'_> {
             async move { placement.claim_v1(request).await }
         });
         let answer = match asked.await {
-            // One of a release without transactions.
+            // This PD release has no transactions.
             Err(status) if status.code() == Code::Unimplemented => ClaimV1Response {
                 owner: V1Owner::Raw as i32,
                 ..Default::default()
@@ -101,7 +92,7 @@ impl Questions<'_> {
         learned.map_err(|error| Stopped::Unknown(error.to_string()))
     }
 
-    /// Whether a timestamp was given out.
+    /// Rejects a timestamp that PD has not issued yet.
     async fn is_past(&self, ts: u64) -> Result<(), Stopped> {
         let present = &self.door.front.present;
         if present.covers(ts, clock::moment()) {
@@ -111,12 +102,12 @@ impl Questions<'_> {
         match present.covers(ts, clock::moment()) {
             true => Ok(()),
             false => Err(Stopped::Denied(format!(
-                "timestamp {ts} is of the future, it is {now}: ask the placement driver for one"
+                "timestamp {ts} is in the future (now {now}); get a timestamp from PD"
             ))),
         }
     }
 
-    /// Has a new leader know that nobody has read anything later.
+    /// Syncs a new leader's `max_ts`.
     async fn sync(&self, office: &Office) -> Result<(), Stopped> {
         let front = &self.door.front;
         if !front.is_synced(office) {
@@ -125,7 +116,6 @@ impl Questions<'_> {
         Ok(())
     }
 
-    /// A fresh timestamp.
     async fn time(&self) -> Result<u64, Stopped> {
         let request = GetMinTsRequest {
             header: header(self.cluster, self.door.front.store),

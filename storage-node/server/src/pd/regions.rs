@@ -1,12 +1,7 @@
-//! Region heartbeats up, operators down, over one stream to the placement driver's leader.
+//! The region heartbeat stream to the PD leader, which returns operator steps.
 //!
-//! *Life of a stream*: find the leader → open → ask the workers to report every region they lead → forward
-//! reports up and operators down until it breaks → again.
-//!
-//! *Limits and failure*: [`QUEUE`] reports may wait; beyond that workers keep the latest of each region. A broken stream is opened
-//! anew after [`RETRY`].
-//!
-//! *Next stop*: `yadkv_storage_core::peer`.
+//! Whenever the stream opens, the workers report every region that they lead. A broken stream is
+//! reopened after [`RETRY`].
 
 use super::{Pd, header};
 use crate::router::Router;
@@ -20,21 +15,15 @@ use yadkv_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
 use yadkv_storage_core::message::{ChangeTask, Input, MergeTask, PartTask};
 use yadkv_storage_core::request::CutTask;
 
-/// Reports that may wait.
+/// Maximum queued heartbeats. Beyond that, workers keep the latest one of each region.
 pub const QUEUE: usize = 4096;
 const RETRY: Duration = Duration::from_millis(200);
 
-/// The two ends of the conversation.
 pub struct RegionHeartbeats {
-    /// Whom to ask for the leader.
     pub pd: Arc<Pd>,
-    /// Our cluster.
     pub cluster: ClusterId,
-    /// This store.
     pub store: StoreId,
-    /// Reports of the workers.
     pub reports: mpsc::Receiver<RegionHeartbeatRequest>,
-    /// Where operators go.
     pub router: Router,
 }
 
@@ -100,7 +89,7 @@ impl RegionHeartbeats {
             tracing::info!(
                 region = region.0,
                 changes = ?task.changes,
-                "the placement driver asks for other members"
+                "PD requested a membership change"
             );
             self.router.send(region, Input::ChangePeers(region, task));
         }
@@ -108,7 +97,7 @@ impl RegionHeartbeats {
             tracing::info!(
                 region = region.0,
                 to = to.id,
-                "the placement driver asks for a leader transfer"
+                "PD requested a leader transfer"
             );
             self.router
                 .send(region, Input::TransferLeader { region, to });

@@ -1,12 +1,8 @@
-//! Becoming part of the cluster, and creating the first regions.
+//! Registers the store with PD and creates its bootstrap regions.
 //!
-//! *Invariants*: the identity is on disk before anybody hears of it; first regions are created once in the
-//! life of a store (`StoreRecord.regions_created`).
-//!
-//! *Limits and failure*: what can pass (no placement driver, no leader) is tried again every [`RETRY`]; what
-//! cannot (another cluster, a refused address) ends the node with the placement driver's words.
-//!
-//! *Next stop*: [`super::heartbeat`].
+//! The store id is persisted before it is announced, and the bootstrap regions are created only
+//! once (`StoreRecord.regions_created`). Transient errors are retried. Permanent ones, such as a
+//! wrong cluster or a rejected address, stop the node.
 
 use super::{Pd, checked, header};
 use crate::router::Router;
@@ -23,28 +19,20 @@ use yadkv_storage_core::records;
 use yadkv_storage_core::records::StoreError;
 use yadkv_tls::words;
 
-/// Time between two tries.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Why a store cannot be part of this cluster.
+/// The reason why a store cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum RegisterError {
-    /// The data directory belongs elsewhere.
     #[error(
         "the data directory belongs to cluster {ours}, the placement driver's is {theirs}: use the other placement driver, or another --data-dir"
     )]
-    OtherCluster {
-        /// Cluster of the directory.
-        ours: u64,
-        /// Cluster of the placement driver.
-        theirs: u64,
-    },
-    /// The placement driver refuses this store.
+    OtherCluster { ours: u64, theirs: u64 },
     #[error("the placement driver refuses this store: {0}")]
     Refused(String),
-    /// The store gave all replicas away and is a tombstone.
+    /// The store has been decommissioned and is a tombstone.
     #[error(
-        "store {0} was removed from the cluster: its directory is of no more use; a new one makes a new store"
+        "store {0} was removed from the cluster; use an empty data directory to start a new store"
     )]
     Removed(u64),
     /// The identity could not be written.
@@ -83,7 +71,7 @@ where
     }
 }
 
-/// The identity of this store: what the directory says, or a new one.
+/// Returns the stored identity, or allocates and persists a new one.
 pub async fn identity(
     pd: &Pd,
     kv: &dyn Engine,
@@ -127,7 +115,7 @@ pub async fn identity(
     Ok(record)
 }
 
-/// Tells the placement driver of this store; checks that the cluster is the directory's.
+/// Checks the cluster id and registers the store.
 pub async fn put_store(pd: &Pd, record: &StoreRecord, store: Store) -> Result<(), RegisterError> {
     let members = insist("answer", || async {
         let members = pd.members().await?;
@@ -151,7 +139,7 @@ pub async fn put_store(pd: &Pd, record: &StoreRecord, store: Store) -> Result<()
         header: header(ClusterId(record.cluster_id), StoreId(record.store_id)),
         store: Some(store),
     };
-    insist("take this store", || async {
+    insist("register this store", || async {
         let response = pd.ask(|mut pd| {
             let request = request.clone();
             async move { pd.put_store(request).await }
@@ -200,7 +188,7 @@ pub async fn create_first_regions(
     Ok(())
 }
 
-/// The workers create their regions on their own threads; the mark follows when all are on disk.
+/// Waits until the workers have persisted all bootstrap regions.
 async fn wait_until_created(
     kv: &dyn Engine,
     store: u64,
@@ -217,7 +205,7 @@ async fn wait_until_created(
 }
 
 async fn scan_regions(pd: &Pd, header: Option<pdpb::RequestHeader>) -> Result<Vec<Region>, Status> {
-    // Without bounds the true borders are answered.
+    // An unbounded scan returns the exact region boundaries.
     let request = pdpb::ScanRegionsRequest {
         header,
         limit: 0,

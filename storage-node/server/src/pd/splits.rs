@@ -1,17 +1,7 @@
-//! What workers ask and tell the placement driver: ids for splits, splits that have happened, where a region is.
+//! PD calls on behalf of the workers: split ids, split reports and region lookups.
 //!
-//! *Place*: workers hand over what they want told; the answers go back into their inboxes.
-//!
-//! *Life of a split by size or by hand*: the worker wants ids → AskBatchSplit → proposed → applied →
-//! ReportBatchSplit → the worker lets callers with the old borders go.
-//!
-//! *Invariants*: nothing here holds up the data plane: without placement driver no new split begins, and one that
-//! has happened goes on; the regions' heartbeats say the same later.
-//!
-//! *Limits and failure*: [`QUEUE`] jobs wait, [`UNDER_WAY_MAX`] are asked at once; beyond, callers get ServerIsBusy.
-//! A report is tried [`REPORT_TRIES`] times.
-//!
-//! *Next stop*: [`super::regions`].
+//! The results return through the workers' inboxes. Without PD no new split starts, but an applied
+//! one takes effect, and region heartbeats report it later.
 
 use super::{Pd, checked, header};
 use crate::router::Router;
@@ -31,44 +21,37 @@ use yadkv_storage_core::message::{Input, Lookup, SplitReport};
 use yadkv_storage_core::refusal;
 use yadkv_storage_core::request::IdRequest;
 
-/// Jobs that may wait.
+/// Maximum queued jobs. Further split requests get `ServerIsBusy`.
 pub const QUEUE: usize = 1024;
-/// Calls under way at once.
 const UNDER_WAY_MAX: usize = 16;
 const REPORT_TRIES: u32 = 3;
 const RETRY: Duration = Duration::from_millis(100);
 
-/// What a worker wants of the placement driver.
 #[derive(Debug)]
 pub enum Job {
-    /// Ids for cutting a region.
+    /// Allocate ids with `AskBatchSplit`.
     Ids(IdRequest),
-    /// A region was cut.
+    /// Report a split with `ReportBatchSplit`.
     Report(SplitReport),
-    /// Where a region is.
+    /// Look up a region.
     Locate(Lookup),
 }
 
 impl Job {
-    /// There is no room for it.
+    /// Rejects the job because the queue is full.
     pub fn refuse(self) {
         if let Self::Ids(request) = self {
-            refuse(request, "too many splits are under way");
+            refuse(request, "too many splits are in progress");
         }
     }
 }
 
-/// The conversation.
+/// The task that runs the jobs.
 pub struct Splits {
-    /// Whom to ask.
     pub pd: Arc<Pd>,
-    /// Our cluster.
     pub cluster: ClusterId,
-    /// This store.
     pub store: StoreId,
-    /// Jobs of the workers.
     pub jobs: mpsc::Receiver<Job>,
-    /// Where answers go.
     pub router: Router,
 }
 
@@ -93,8 +76,10 @@ impl Splits {
             .await;
     }
 
-    /// An answer that gets lost is asked for again. Who has the key comes first: a region that is not known after that,
-    /// although its keys are in a later one, is part of another one, and not a new one that nobody has reported.
+    /// Looks up a region; the worker retries on failure.
+    ///
+    /// The lookup by key must precede the one by id. If a newer region owns the key and the id is
+    /// unknown afterwards, the region was merged away rather than not yet reported.
     async fn locate(&self, lookup: Lookup) {
         let Lookup {
             region,
@@ -181,7 +166,7 @@ impl Splits {
                     return;
                 }
                 Err(status) => {
-                    tracing::debug!(reason = status.message(), "split report was not taken");
+                    tracing::debug!(reason = status.message(), "split report failed");
                     tokio::time::sleep(RETRY).await;
                 }
             }
@@ -191,9 +176,9 @@ impl Splits {
 
 fn refuse(request: IdRequest, reason: &str) {
     let region = request.region.id;
-    tracing::info!(region, reason, "no ids for a split");
+    tracing::info!(region, reason, "cannot allocate split ids");
     if let Some(responder) = request.responder {
-        let reason = format!("the placement driver gives no ids for the split: {reason}");
+        let reason = format!("the placement driver did not allocate ids for the split: {reason}");
         responder.refuse(refusal::busy(&reason));
     }
 }

@@ -1,8 +1,5 @@
-//! Tells the placement driver who waits for whose locks, and ends the waits that it names.
-//!
-//! *Limits and failure*: without a placement driver waits end when their time is over.
-//!
-//! *Next stop*: `yadkv_storage_core::txn::deadlock`.
+//! Reports wait-for edges to PD's deadlock detector and aborts its victims. Without PD, deadlocked
+//! waits time out.
 
 use super::{Pd, header};
 use crate::clock;
@@ -15,14 +12,14 @@ use yadkv_proto::yadkvpb::{ReportWaitsRequest, ReportWaitsResponse};
 use yadkv_storage_core::front::Front;
 use yadkv_storage_core::txn::deadlock;
 
-/// Time between two reports. Longer: deadlocks last longer; shorter: messages.
+/// The report interval, which trades detection latency against messages.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs as long as the store.
+/// Runs until it is dropped.
 pub async fn run(pd: &Pd, cluster: ClusterId, front: Arc<Front>) {
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // That nobody waits any more is told once.
+    // One empty report clears the edges in PD.
     let mut told = false;
     loop {
         interval.tick().await;
@@ -45,7 +42,7 @@ pub async fn run(pd: &Pd, cluster: ClusterId, front: Arc<Front>) {
                 let cycles = cycles.iter();
                 cycles.for_each(|cycle| deadlock::end(&front.directory, &cycle.waits));
             }
-            Err(status) => tracing::debug!(reason = status.message(), "waits were not taken"),
+            Err(status) => tracing::debug!(reason = status.message(), "cannot report lock waits"),
         }
     }
 }

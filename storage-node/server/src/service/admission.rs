@@ -1,15 +1,12 @@
-//! How many bytes of requests a store holds at once.
+//! Admission control: bounds the bytes of requests in flight.
 //!
-//! *Place*: a request is admitted before [`super::Door::submit`]; its share travels with the reply and is given
-//! back with it.
+//! The budget is a sixteenth of `store.memory`, halved between reads and writes so that neither
+//! starves the other. A request holds its permit until it is answered, and one larger than its pool
+//! runs alone. Without a permit, it waits for up to [`WAIT_MAX`] and its stream is not read
+//! further.
 //!
-//! *Limits and failure*: a sixteenth of `store.memory`, half for reads and half for writes, so that neither waits
-//! for the other. When a half is used up, requests wait until a deadline ([`WAIT_MAX`] from when they were read)
-//! and then get ServerIsBusy; a stream whose requests wait is not read further. A request larger than its half
-//! runs alone. What a connection is still receiving, and a frame that is being taken apart, is not counted: each stream
-//! may have one message of the size that [`crate::grpc::messages`] allows.
-//!
-//! *Next stop*: [`super::answers`].
+//! Messages that are still being received or decoded are not counted. Each stream may hold one
+//! ([`crate::grpc::messages`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +16,10 @@ use yadkv_proto::api::StoreRequest;
 use yadkv_storage_core::request;
 use yadkv_storage_core::respond::Kind;
 
-/// How long a request waits for others to end: below the 2 s after which clients give up.
+/// The wait before `ServerIsBusy`. It is below the clients' 2 s timeout.
 pub const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The bytes that are left. Cheap to clone.
+/// The read and write budgets. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Admission {
     reads: Pool,
@@ -35,7 +32,7 @@ struct Pool {
     bytes_max: u32,
 }
 
-/// A request's share; given back when dropped.
+/// A request's permit, released on drop.
 #[derive(Debug)]
 pub struct Admitted {
     _share: OwnedSemaphorePermit,
@@ -69,7 +66,7 @@ impl Admission {
         }
     }
 
-    /// Bytes of requests under way.
+    /// Returns the bytes of admitted requests.
     pub fn held(&self) -> usize {
         self.reads.held() + self.writes.held()
     }
@@ -83,7 +80,7 @@ impl Admission {
         }
     }
 
-    /// Admits a request that there is room for now.
+    /// Admits a request without waiting.
     pub fn try_admit(&self, request: &StoreRequest) -> Option<Admitted> {
         let pool = self.pool(request);
         let share = pool
@@ -95,7 +92,7 @@ impl Admission {
         })
     }
 
-    /// Waits until there is room for a request; `None` when there is none at the deadline.
+    /// Waits for a permit. Returns `None` at the deadline.
     pub async fn admit(&self, request: &StoreRequest, deadline: Instant) -> Option<Admitted> {
         let pool = self.pool(request);
         let waiting = pool.left.clone().acquire_many_owned(pool.share(request));

@@ -1,19 +1,12 @@
-//! How many bytes of answers a store holds until its clients take them.
+//! Bounds the bytes of responses that clients have not read yet.
 //!
-//! *Place*: [`super::Door`] charges every answer when it is made; [`tie`] binds what it holds to the bytes that the
-//! connection writes.
+//! A response is charged when it is produced, until the connection writes or drops its bytes. The
+//! budget is a sixteenth of `store.memory`, and the response that exhausts it may overshoot. New
+//! requests and finished reads then get `ServerIsBusy`. A write's response is never replaced,
+//! because its outcome stands.
 //!
-//! *Life of a charge*: made with the answer → part of the encoded bytes → given back
-//! when the connection has written them to its socket, or drops them.
-//!
-//! *Invariants*: a write's answer is never replaced: its outcome is true whether or not there is room.
-//!
-//! *Limits and failure*: a sixteenth of `store.memory`. When it is used up, a read's answer becomes ServerIsBusy and new
-//! requests get that at once; the answer that uses it up may be larger than what was left, and commands that were
-//! under way then are still answered. An answer above [`ANSWER_BYTES_MAX`] has room of its own, half of `store.memory`
-//! within [`LARGE_BYTES`], and others go on beside it; a second one waits for it as for a busy store.
-//!
-//! *Next stop*: [`super::batch`].
+//! One response above [`RESPONSE_BYTES_MAX`] may exist outside the budget, with up to half of
+//! `store.memory` clamped to [`LARGE_BYTES`]. A second one gets `ServerIsBusy`.
 
 use bytes::Bytes;
 use std::ops::RangeInclusive;
@@ -26,14 +19,15 @@ use yadkv_storage_core::config::ANSWER_BYTES_MAX;
 use yadkv_storage_core::refusal;
 use yadkv_storage_core::respond::Kind;
 
-/// Memory of an answer besides its content, about.
+/// The approximate fixed memory cost of a response.
 const OVERHEAD_BYTES: usize = 512;
 
-/// What the largest answer may be, in bytes. Clients page by pairs, ask for 10,240 of them, and take a short page for the
-/// end of the region: so as large as a region mostly gets, and as the largest message that client-java takes.
+/// The range of the limit for an oversized response. Clients request pages of 10,240 pairs that
+/// must not be truncated, so the upper end covers a typical region and matches client-java's
+/// message limit.
 const LARGE_BYTES: RangeInclusive<usize> = 2 * ANSWER_BYTES_MAX..=512 << 20;
 
-/// The bytes that wait to be taken. Cheap to clone.
+/// The store-wide response budget. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Answers {
     held: Arc<AtomicUsize>,
@@ -42,13 +36,13 @@ pub struct Answers {
     large_bytes_max: usize,
 }
 
-/// The room for one large answer; given back when dropped.
+/// The permit for the oversized response, released on drop.
 #[derive(Debug)]
 pub struct Large {
     _room: OwnedSemaphorePermit,
 }
 
-/// An answer's bytes; given back when dropped.
+/// A response's share of the budget, released on drop.
 #[derive(Debug)]
 pub struct Held {
     held: Arc<AtomicUsize>,
@@ -58,12 +52,12 @@ pub struct Held {
 }
 
 impl Held {
-    /// Bytes of the encoded answer.
+    /// Returns the encoded size of the response.
     pub fn content(&self) -> usize {
         self.bytes - OVERHEAD_BYTES
     }
 
-    /// Counts them for a stream, too.
+    /// Also charges the bytes to a stream's backlog.
     pub fn on(mut self, backlog: Arc<Backlog>) -> Self {
         backlog.bytes.fetch_add(self.bytes, Ordering::Relaxed);
         self.backlog = Some(backlog);
@@ -81,7 +75,7 @@ impl Drop for Held {
     }
 }
 
-/// The bytes of one stream's answers that its client has not taken.
+/// The unsent response bytes of one stream.
 #[derive(Debug, Default)]
 pub struct Backlog {
     bytes: AtomicUsize,
@@ -89,7 +83,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Waits until less than `bytes_max` is left; for one task.
+    /// Waits until the backlog is below `bytes_max`. Only one task may wait.
     pub async fn below(&self, bytes_max: usize) {
         while self.bytes.load(Ordering::Relaxed) >= bytes_max {
             self.taken.notified().await;
@@ -97,7 +91,7 @@ impl Backlog {
     }
 }
 
-/// Encoded answers, which keep what they hold until the last of their bytes is gone.
+/// Returns a buffer that keeps `held` alive until its last byte is dropped.
 pub fn tie(data: Vec<u8>, held: impl Send + 'static) -> Bytes {
     Bytes::from_owner(Tied { data, _held: held })
 }
@@ -114,7 +108,6 @@ impl<H> AsRef<[u8]> for Tied<H> {
 }
 
 impl Answers {
-    /// Holds up to `bytes_max` bytes of reads' answers, and beside them one of about `large_bytes_max`.
     pub fn new(bytes_max: usize, large_bytes_max: usize) -> Self {
         Self {
             held: Arc::default(),
@@ -124,33 +117,30 @@ impl Answers {
         }
     }
 
-    /// Room for a large answer, if no other has it.
+    /// Takes the permit for an oversized response, if it is free.
     pub fn large(&self) -> Option<Large> {
         let room = self.large.clone().try_acquire_owned();
         Some(Large { _room: room.ok()? })
     }
 
-    /// What the largest answer may be.
     pub fn large_bytes_max(&self) -> usize {
         self.large_bytes_max
     }
 
-    /// Bytes of all answers that wait.
+    /// Returns the charged bytes.
     pub fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Bytes of reads' answers that may wait.
     pub fn bytes_max(&self) -> usize {
         self.bytes_max
     }
 
-    /// Whether there is no room for any answer.
     pub fn are_full(&self) -> bool {
         self.held.load(Ordering::Relaxed) > self.bytes_max
     }
 
-    /// Holds the bytes of an answer that has nothing to say.
+    /// Charges an empty response.
     pub fn empty(&self) -> Held {
         self.hold(0).0
     }
@@ -167,8 +157,8 @@ impl Answers {
         (held, before)
     }
 
-    /// Charges an answer. `read` is the kind of the request if it was a read: its answer becomes a refusal when
-    /// there is no room. One with room of its own takes none of the others'.
+    /// Charges a response. If `read` is set and the budget is exhausted, replaces it with
+    /// `ServerIsBusy`. An oversized response is covered by its own permit.
     pub fn charge(
         &self,
         response: StoreResponse,
@@ -194,9 +184,9 @@ impl Answers {
     }
 }
 
-/// What is said to whom there is no room for.
+/// The error for an exhausted budget.
 pub fn no_room() -> errorpb::Error {
-    refusal::busy("too many bytes of answers wait for their clients")
+    refusal::busy("too many response bytes are waiting to be sent")
 }
 
 #[cfg(test)]
@@ -226,7 +216,7 @@ mod tests {
         let answers = Answers::new(1000, 0);
         let read = Some(Kind::RawGet);
         let (large, first) = answers.charge(found(5000), read, None);
-        assert!(!is_busy(&large), "there was room");
+        assert!(!is_busy(&large), "within the budget");
         assert!(answers.are_full());
         let (refused, second) = answers.charge(found(1), read, None);
         assert!(is_busy(&refused));
@@ -252,7 +242,7 @@ mod tests {
         let (large, first) = answers.charge(found(5000), read, room);
         let (small, _second) = answers.charge(found(100), read, None);
         assert!(!is_busy(&large) && !is_busy(&small) && !answers.are_full());
-        assert!(answers.large().is_none(), "nobody has taken it yet");
+        assert!(answers.large().is_none(), "not sent yet");
         drop(first);
         assert!(answers.large().is_some());
     }

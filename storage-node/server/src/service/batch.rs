@@ -1,18 +1,13 @@
-//! `BatchCommands`: many commands in frames over one stream.
+//! `BatchCommands`: multiplexes commands over one stream.
 //!
-//! *Life of a frame*: each command gets a place in the answer channel, then goes its own way → answers come in
-//! any order → whatever is there when the connection can take it becomes one frame.
+//! Each command reserves a response slot and then runs independently. Responses that are ready
+//! together form one frame, in any order. Every id is answered once while the stream lasts; an
+//! unknown command gets an empty response.
 //!
-//! *Invariants*: each id is answered once, while the stream lasts; an unknown command is answered without a body. A command
-//! that waits for room holds up no other of its frame, and the frames behind it no longer than one
-//! [`admission::WAIT_MAX`], counted from when its frame was read.
-//!
-//! *Limits and failure*: a frame ends after [`FRAME_BYTES_MAX`], whatever waits. When [`IN_FLIGHT_MAX`] commands of
-//! one stream are under way, or a quarter of what the store holds for answers waits for this stream's client, its
-//! next frames wait in the connection. When the stream ends, answers are thrown away. A frame that cannot be read ends
-//! it with the reason, after the answers to those before it.
-//!
-//! *Next stop*: [`super::Door`].
+//! A command that waits for admission does not delay its own frame, and delays later frames by at
+//! most [`admission::WAIT_MAX`]. Reading pauses at [`IN_FLIGHT_MAX`] commands, or while the stream
+//! holds a quarter of the response budget. An undecodable frame ends the stream after the earlier
+//! responses.
 
 use super::admission;
 use super::answers::{Backlog, Held, tie};
@@ -37,15 +32,15 @@ use yadkv_proto::tikvpb::batch_commands_response::Response;
 use yadkv_proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 use yadkv_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 
-/// Commands of one stream that may be under way.
+/// Maximum commands in flight per stream.
 const IN_FLIGHT_MAX: usize = 16_384;
-/// Answers in one frame.
+/// Maximum responses per frame.
 const FRAME_MAX: usize = 256;
-/// Bytes of answers after which a frame is sent: larger frames cost more for each byte, long before the 4 MiB that some
-/// clients refuse.
+/// Target frame size. Larger frames cost more per byte, well before the 4 MiB that some clients
+/// reject.
 const FRAME_BYTES_MAX: usize = 64 << 10;
 
-/// An answer, the id of its command, and the bytes it holds.
+/// A finished command.
 struct Answer {
     id: u64,
     /// `None` fails the command, as a transport error would.
@@ -73,14 +68,14 @@ pub fn serve(door: Door, requests: Messages, sending: Sending) {
     tokio::spawn(outgoing.send_all(sending, taking));
 }
 
-/// The way of answers to the client.
+/// The sending half of a stream.
 struct Outgoing {
     receiver: mpsc::Receiver<Answer>,
     waiting: VecDeque<Answer>,
 }
 
 impl Outgoing {
-    /// Until all that was taken is answered; nothing if the client has gone before.
+    /// Sends responses until all commands are answered. Returns `None` if the client disconnects.
     async fn send_all(
         mut self,
         mut sending: Sending,
@@ -107,7 +102,7 @@ impl Outgoing {
     }
 }
 
-/// One frame of the first answers that wait, and what they hold.
+/// Builds a frame from the oldest responses, and returns it with their charges.
 fn frame(waiting: &mut VecDeque<Answer>) -> (BatchCommandsResponse, Vec<Held>) {
     let mut frame = BatchCommandsResponse::default();
     frame.request_ids.reserve(waiting.len());
@@ -125,14 +120,14 @@ fn frame(waiting: &mut VecDeque<Answer>) -> (BatchCommandsResponse, Vec<Held>) {
     (frame, held)
 }
 
-/// The way of requests into the store.
+/// The receiving half of a stream.
 struct Frames {
     door: Door,
     answers: mpsc::Sender<Answer>,
     backlog: Arc<Backlog>,
 }
 
-/// Waits until the client has taken enough; false when it has gone.
+/// Waits until the backlog is below `bytes_max`. Returns false if the client has gone.
 async fn may_go_on(backlog: &Backlog, bytes_max: usize, answers: &mpsc::Sender<Answer>) -> bool {
     tokio::select! {
         () = backlog.below(bytes_max) => true,
@@ -141,7 +136,7 @@ async fn may_go_on(backlog: &Backlog, bytes_max: usize, answers: &mpsc::Sender<A
 }
 
 impl Frames {
-    /// An error is about what the client has sent.
+    /// Reads frames until the stream ends. An error means invalid input.
     async fn take_all(self, mut requests: Messages) -> Result<(), Status> {
         let backlog_max = self.door.answers.bytes_max() / 4;
         while may_go_on(&self.backlog, backlog_max, &self.answers).await
@@ -151,7 +146,7 @@ impl Frames {
         Ok(())
     }
 
-    /// `None` when nobody waits for answers any more.
+    /// Submits a frame's commands. Returns `None` if the sending half has closed.
     async fn take(&self, frame: BatchCommandsRequest) -> Option<()> {
         let (now, deadline) = (clock::now(), Instant::now() + admission::WAIT_MAX);
         let mut waiting = Vec::new();
@@ -159,7 +154,8 @@ impl Frames {
             let place = match self.answers.clone().try_reserve_owned() {
                 Ok(place) => place,
                 Err(_) => {
-                    // Commands that wait for room have places too: without this nobody would free one.
+                    // Commands that wait for admission hold slots too, so finish them first to
+                    // avoid a deadlock.
                     self.take_until(std::mem::take(&mut waiting), deadline)
                         .await;
                     self.answers.clone().reserve_owned().await.ok()?
@@ -192,7 +188,7 @@ impl Frames {
     }
 }
 
-/// The request of a command; one that the core does not serve is given back.
+/// Converts a command to a core request, or returns it if the core does not serve it.
 fn decode(cmd: RequestCmd) -> Result<StoreRequest, Option<Box<RequestCmd>>> {
     Ok(match cmd {
         RequestCmd::RawGet(request) => request.into(),
@@ -255,7 +251,7 @@ fn encode(response: StoreResponse) -> Option<ResponseCmd> {
         }
         StoreResponse::KvTxnHeartBeat(response) => ResponseCmd::TxnHeartBeat(response),
         StoreResponse::GetHealthFeedback(response) => ResponseCmd::GetHealthFeedback(response),
-        // These have no command; decode never lets their requests in.
+        // These RPCs have no batch form, so `decode` never produces them.
         StoreResponse::RawGetKeyTtl(_)
         | StoreResponse::RawCompareAndSwap(_)
         | StoreResponse::RawChecksum(_)
@@ -309,7 +305,7 @@ mod tests {
             unsent.push(held);
         }
         assert_eq!(frames, [vec![0, 1], vec![2, 3], vec![4]]);
-        assert!(answers.held() > 5 * FRAME_BYTES_MAX / 2, "nobody took it");
+        assert!(answers.held() > 5 * FRAME_BYTES_MAX / 2, "not sent yet");
         drop(unsent);
         assert_eq!(answers.held(), 0);
     }
@@ -330,7 +326,7 @@ mod tests {
         let answers = Answers::new(64 << 20, 64 << 20);
         let backlog = Arc::new(Backlog::default());
         let (sender, receiver) = mpsc::channel(8);
-        let late = sender.clone().reserve_owned().await.expect("a place");
+        let late = sender.clone().reserve_owned().await.expect("a slot");
         let unwritten = answer(&answers, &backlog, 1, 1000);
         {
             let mut waiting = std::pin::pin!(may_go_on(&backlog, 1000, &sender));

@@ -2,7 +2,7 @@
 //!
 //! client-go reports a commit as undetermined only after a transport error. It retries a region error, and if it then runs out of
 //! time it reports a certain failure, although the next leader may have completed the commit. It also ignores the error field of
-//! several responses, and would take a refusal for an empty result.
+//! several responses, and would take an error for an empty result.
 //!
 //! Other clients need the ordinary responses: the SDK of release 0.1 would report the transport error as a certain failure.
 
@@ -43,7 +43,7 @@ impl FromClientGo {
     }
 }
 
-/// The reason for a refusal, if it is in a field that client-go does not read.
+/// Returns an error message from a field that client-go does not read.
 fn ignored_error(response: &StoreResponse) -> Option<&str> {
     fn of_first(pairs: &[KvPair]) -> Option<&KeyError> {
         pairs.first()?.error.as_deref()
@@ -97,8 +97,8 @@ mod tests {
             Kind::SplitRegion,
             Kind::KvCheckSecondaryLocks,
         ] {
-            let refusal = kind.invalid("the reason".into());
-            let mut adapted = FromClientGo(Some(kind)).adapt(refusal).expect("a response");
+            let invalid = kind.invalid("the reason".into());
+            let mut adapted = FromClientGo(Some(kind)).adapt(invalid).expect("a response");
             let error = adapted.take_region_error().expect("a region error");
             assert!(error.raft_entry_too_large.is_some(), "{kind:?}");
             assert_eq!(error.message, "the reason");

@@ -1,17 +1,11 @@
-//! `UnsafeDestroyRange`: everything transactional in a range goes, whatever its time, wherever this store has replicas.
+//! `UnsafeDestroyRange`: deletes all transactional data of a range from this store's replicas.
 //!
-//! *Place*: [`super::tikv`] calls it; clients call every store.
+//! The store sends `KvDeleteRange` to each region's leader and waits until the local replica has
+//! applied it. Data deleted outside Raft would return through the log or a snapshot. Clients call
+//! every store, but leadership can move between their calls, so each store covers all its regions.
 //!
-//! *Life of a call*: which regions of the range have a replica here → the leader of each, wherever it is, deletes that part
-//! through the log → the replica here has applied it.
-//!
-//! *Why*: what a store deletes past the log comes back by the log or by a snapshot. And each store asks for all its regions, not
-//! only for those that it leads: others may lead them between a client's calls to two stores.
-//!
-//! *Limits and failure*: [`CALLS_MAX`] ranges at once, others wait; [`AT_ONCE`] regions of each. It gives up when no region has
-//! done its part for [`PATIENCE`].
-//!
-//! *Next stop*: `yadkv_storage_core::front`, where a region's part comes in.
+//! [`CALLS_MAX`] calls run concurrently, each on [`CONCURRENCY`] regions. A call fails after
+//! [`PROGRESS_TIMEOUT`] without progress.
 
 use super::Door;
 use crate::clock;
@@ -38,38 +32,34 @@ const AT_ONCE: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(30);
 const CALL_MAX: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Elections and splits take about that long.
+/// The retry delay, about the duration of an election or split.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Destroys ranges. Cheap to clone.
 #[derive(Clone)]
 pub struct Destroyer {
     door: Door,
-    /// Where the others are.
     stores: Arc<dyn Resolver>,
-    /// How they are dialled.
     tls: Tls,
-    /// Calls that may go on.
+    /// Limits concurrent calls.
     turns: Arc<Semaphore>,
 }
 
-/// A region, and the replica that lives here.
+/// A region and its local peer.
 #[derive(Clone)]
 struct Replica {
     region: Region,
     peer: Peer,
 }
 
-/// Why a region has not done its part.
 enum Refused {
-    /// It may later, or others that took its place.
+    /// A retry may succeed, possibly on other regions.
     Now(String),
-    /// The request is wrong.
+    /// The request is invalid.
     Ever(String),
 }
 
 impl Destroyer {
-    /// With nothing under way.
     pub fn new(door: Door, stores: Arc<dyn Resolver>, tls: Tls) -> Self {
         Self {
             door,
@@ -79,7 +69,7 @@ impl Destroyer {
         }
     }
 
-    /// Answers when it is done.
+    /// Deletes the range and responds once that is applied locally.
     pub async fn destroy(
         &self,
         request: kv::UnsafeDestroyRangeRequest,
@@ -88,7 +78,7 @@ impl Destroyer {
             StoreRequest::from(request.clone()).number(),
             clock::moment(),
         );
-        // It is never closed.
+        // The semaphore is never closed.
         let _turn = self.turns.acquire().await;
         let response = kv::UnsafeDestroyRangeResponse {
             region_error: None,
@@ -105,13 +95,13 @@ impl Destroyer {
         let whole = whole.map_err(|invalid| invalid.to_string())?;
         let api = match keys::is_v1(request.context.as_deref()) && !keys::is_of_keyspace(&whole) {
             true => kv::ApiVersion::V1,
-            // Some clients write keys of API V2 and do not say so here.
+            // Some clients send API V2 keys without setting the version.
             false => kv::ApiVersion::V2,
         };
         let mut left = keys::reached(api == kv::ApiVersion::V2, &whole);
         let mut moved_on = Instant::now();
         while !left.is_empty() {
-            // Regions are cut and merged meanwhile: what is left is theirs that are there now.
+            // Regions split and merge meanwhile, so map the remaining ranges again.
             let parts = self.parts(left).await?;
             let asked = parts.into_iter().map(|(replica, part)| {
                 let request = &request;
@@ -139,8 +129,8 @@ impl Destroyer {
         Ok(())
     }
 
-    /// What of some ranges has replicas here, region by region. As the disk has it: a part of a region that was just cut off is
-    /// there before anybody answers for it.
+    /// Divides the ranges among the local replicas. This reads the stored descriptors, which
+    /// include split children that have not started yet.
     async fn parts(&self, ranges: Vec<KeyRange>) -> Result<Vec<(Replica, KeyRange)>, String> {
         let kv = self.door.kv.clone();
         let reading = tokio::task::spawn_blocking(move || records::load_regions(&*kv));
@@ -161,7 +151,7 @@ impl Destroyer {
         Ok(parts)
     }
 
-    /// One region does its part, and the replica here as well. If it has other borders by now it refuses.
+    /// Deletes one region's part. Fails if its epoch has changed.
     async fn delete(
         &self,
         request: &kv::UnsafeDestroyRangeRequest,
@@ -183,7 +173,7 @@ impl Destroyer {
             true => timeout(CALL_MAX, self.door.call(delete.into())).await,
             false => timeout(CALL_MAX, self.ask(StoreId(leader.store_id), delete)).await,
         };
-        let slow = |_| Refused::Now(format!("region {id} does not answer"));
+        let slow = |_| Refused::Now(format!("region {id} timed out"));
         let answer: kv::DeleteRangeResponse = answer
             .map_err(slow)?
             .map_err(|status| Refused::Now(words::of_status(&status)))?;
@@ -191,7 +181,7 @@ impl Destroyer {
         if !answer.error.is_empty() {
             return Err(Refused::Ever(answer.error));
         }
-        // A read that any replica may answer waits until this one has applied what was committed before.
+        // A replica read waits until the local peer has applied the deletion.
         let mut here = context(&replica.region, replica.peer, api);
         here.replica_read = true;
         let look = kv::ScanLockRequest {
@@ -214,8 +204,8 @@ impl Destroyer {
         delete: kv::DeleteRangeRequest,
     ) -> Result<kv::DeleteRangeResponse, tonic::Status> {
         let address = self.stores.resolve(store).await;
-        let address = address
-            .ok_or_else(|| tonic::Status::unavailable("nobody knows where the leader is"))?;
+        let address =
+            address.ok_or_else(|| tonic::Status::unavailable("the leader's address is unknown"))?;
         let unreachable = |error: tonic::transport::Error| {
             tonic::Status::unavailable(format!("{address}: {}", words::cause(&error)))
         };

@@ -1,17 +1,11 @@
-//! The store's gRPC service, one call or one frame at a time.
+//! The TiKV gRPC service.
 //!
-//! *Place*: [`crate::grpc`] calls [`tikv`] (unary) and [`batch`] (frames); both go through [`Door::take`] into the core.
+//! Unary calls ([`tikv`]) and batched ones ([`batch`]) share one [`RequestHandler`]. It admits a
+//! request ([`admission`]) and passes it to the core's dispatcher. A cached lease read is served
+//! inline; other work goes to the read pool or a Raft worker.
 //!
-//! *Life of a request*: decoded → admitted by its bytes ([`admission`]) → answered at once, read here
-//! under the lease, handed to a read thread, or sent to its region's worker → its answer is charged ([`answers`])
-//! and finds the waiting call.
-//!
-//! *Invariants*: every request is answered at most once. While the node stops, calls may end UNAVAILABLE and
-//! streams may end instead.
-//!
-//! *Limits and failure*: a full read queue or inbox, or too many bytes under way, answers ServerIsBusy.
-//!
-//! *Next stop*: `yadkv_storage_core::front`.
+//! Each request gets at most one response. A full queue or budget returns `ServerIsBusy`. During
+//! shutdown, calls may fail with `UNAVAILABLE` and streams may close.
 
 pub mod admission;
 pub mod answers;
@@ -43,30 +37,25 @@ use yadkv_storage_core::front::{Front, Next, Question};
 use yadkv_storage_core::refusal;
 use yadkv_storage_core::respond::Reply;
 
-/// What service tasks share. Cheap to clone.
+/// The state that service tasks share. Cheap to clone.
 #[derive(Clone)]
 pub struct Door {
-    /// The core's door.
     pub front: Arc<Front>,
-    /// The data engine, for reads here.
+    /// The data engine, for inline reads.
     pub kv: Arc<dyn Engine>,
-    /// To the workers.
     pub router: Router,
-    /// To the read threads.
+    /// The read pool's queue.
     pub reads: Sender<ReadJob>,
-    /// To who asks the placement driver what a request needs to know.
+    /// Requests that wait for a PD lookup.
     pub questions: mpsc::Sender<Box<Question>>,
-    /// Counters.
     pub metrics: Metrics,
-    /// Bytes of requests under way.
     pub admission: Admission,
-    /// Bytes of answers that wait for their clients.
     pub answers: Answers,
     /// Ends the streams when the node stops.
     pub stop: CancellationToken,
 }
 
-/// A request that came in, and how its answer gets to whoever waits for it.
+/// A request that has not been admitted yet.
 pub struct Arrived<D> {
     request: StoreRequest,
     deliver: D,
@@ -74,7 +63,7 @@ pub struct Arrived<D> {
 }
 
 impl<D: Deliver> Arrived<D> {
-    /// `at` may be the moment when a frame came whose commands are taken one after the other.
+    /// `at` may be the arrival time of the request's frame.
     pub fn new(request: StoreRequest, deliver: D, at: Now) -> Self {
         Self {
             request,
@@ -85,8 +74,8 @@ impl<D: Deliver> Arrived<D> {
 }
 
 impl Door {
-    /// Takes a request in if there is room for it now; gives it back otherwise. Without room for answers it is refused
-    /// at once, before anything is done.
+    /// Submits a request, or returns it if it must wait for admission. Rejects it if the response
+    /// budget is exhausted.
     pub fn take<D: Deliver>(&self, arrived: Arrived<D>) -> Option<Arrived<D>> {
         if self.answers.are_full() {
             let (request, reply) = self.measured(arrived, None);
@@ -101,13 +90,13 @@ impl Door {
         None
     }
 
-    /// Takes a request in as soon as there is room for it, and refuses it when there is none at the deadline.
+    /// Submits a request once it is admitted, or rejects it at the deadline.
     pub async fn take_until<D: Deliver>(&self, arrived: Arrived<D>, deadline: time::Instant) {
         match self.admission.admit(&arrived.request, deadline).await {
             Some(admitted) => self.submit(arrived, admitted, clock::now()),
             None => {
                 let (request, reply) = self.measured(arrived, None);
-                let reason = "too many bytes of requests are under way";
+                let reason = "too many request bytes are in flight";
                 self.front.refuse(&request, reply, refusal::busy(reason));
             }
         }
@@ -118,14 +107,14 @@ impl Door {
         self.go(request, reply, now);
     }
 
-    /// Sends a request on its way, once it is admitted.
+    /// Dispatches an admitted request.
     pub fn go(&self, request: StoreRequest, reply: Reply, now: Now) {
         match self.front.submit(request, reply, now) {
             Next::Answered => {}
             Next::Ask(question) => {
                 if let Err(full) = self.questions.try_send(question) {
                     let Question { request, reply, .. } = *full.into_inner();
-                    let reason = "too many requests wait for an answer of the placement driver";
+                    let reason = "too many requests are waiting for the placement driver";
                     self.front.refuse(&request, reply, refusal::busy(reason));
                 }
             }
@@ -139,8 +128,8 @@ impl Door {
                         self.metrics.calls.lease_reads.inc();
                         task.responder.answer(response);
                     }
-                    // Unconfirmed or not in the cache: a read thread reads again, and asks the worker if the
-                    // lease is really over.
+                    // After a cache miss or a failed lease check, the read pool retries and falls
+                    // back to ReadIndex.
                     _ => self.read_later(ReadJob::Lease(read, task)),
                 }
             }
@@ -168,13 +157,13 @@ impl Door {
         (request, Box::new(waiting))
     }
 
-    /// Takes a request in; its answer, and what that holds until it is dropped.
+    /// Runs a request, and returns its response with its budget charge.
     pub fn ask(
         &self,
         request: StoreRequest,
     ) -> impl Future<Output = Result<(StoreResponse, Held), Status>> {
         let (sender, receiver) = oneshot::channel();
-        // Boxed: every call would carry it about.
+        // Boxed, so that the slow path does not enlarge every call's future.
         let late = self.take(Arrived::new(request, Call(sender), clock::now()));
         let late = late.map(|arrived| {
             Box::pin(self.take_until(arrived, time::Instant::now() + admission::WAIT_MAX))
@@ -188,18 +177,18 @@ impl Door {
         }
     }
 
-    /// The same for the store's own use.
+    /// Runs an internal request and returns its typed response.
     pub async fn call<T>(&self, request: StoreRequest) -> Result<T, Status>
     where
         T: TryFrom<StoreResponse, Error = StoreResponse>,
     {
         let (response, _) = self.ask(request).await?;
         T::try_from(response)
-            .map_err(|other| Status::internal(format!("answered as {}", other.name())))
+            .map_err(|other| Status::internal(format!("unexpected response {}", other.name())))
     }
 }
 
-/// What a client has sent; the error ends its call.
+/// Decodes a client message. An error ends the call.
 fn decode<T: prost::Message + Default>(message: Bytes) -> Result<T, Status> {
     T::decode(message).map_err(|error| Status::internal(error.to_string()))
 }

@@ -1,8 +1,4 @@
-//! Which calls a store serves, and where each goes; the others end UNIMPLEMENTED.
-//!
-//! *Place*: [`crate::grpc`] → by the path of a call → [`Door::ask`], or [`super::batch`] for the frames.
-//!
-//! *Next stop*: [`super::batch`].
+//! Maps gRPC paths to handlers. Unknown paths fail with `UNIMPLEMENTED`.
 
 use super::answers::tie;
 use super::client_go::FromClientGo;
@@ -23,13 +19,10 @@ const FRAMES: &str = "/tikvpb.Tikv/BatchCommands";
 /// The service. Cheap to clone.
 #[derive(Clone)]
 pub struct Service {
-    /// The way into the store.
     pub door: Door,
-    /// For the one call that is about more than a region.
     pub destroyer: Destroyer,
-    /// For large messages.
     pub room: Room,
-    /// What is not for clients of keys.
+    /// The health and snapshot services.
     pub others: Routes,
 }
 
@@ -73,7 +66,7 @@ impl Service {
     }
 }
 
-/// How a unary call is answered.
+/// The handling of a unary call.
 enum Unary {
     Served(Decode),
     /// The encoded response to a call that is not implemented.
@@ -95,7 +88,7 @@ fn decode<T: Message + Default + Into<StoreRequest>>(
     super::decode::<T>(message).map(T::into)
 }
 
-/// How the message of a unary call is read, if the store serves it.
+/// Returns the request decoder of a supported unary call.
 fn decoder(path: &str) -> Option<Decode> {
     let Some(method) = path.strip_prefix("/tikvpb.Tikv/") else {
         let checks = path == "/yadkvpb.Operations/CheckRegion";
@@ -143,7 +136,7 @@ fn decoder(path: &str) -> Option<Decode> {
 mod tests {
     use super::*;
 
-    /// No compiler sees the names.
+    /// The compiler cannot check the method names.
     #[test]
     fn each_call_of_the_protocol_becomes_the_request_of_its_name() {
         let protocol = include_str!("../../../../proto/proto/tikvpb.proto");

@@ -1,11 +1,7 @@
-//! Whoever waits for a request: what the core hears of it, and what happens to its answer.
+//! The server's implementation of the core's [`Caller`].
 //!
-//! *Place*: [`super::Door`] makes a [`Waiting`] of every request that it hands to the core.
-//!
-//! *Life of an answer*: the request's share is given back → the answer is charged ([`super::answers`]) → counted →
-//! delivered: to a unary call, or as a part of a frame.
-//!
-//! *Next stop*: [`super::answers`].
+//! On a response, it releases the admission permit, charges the response budget, records the
+//! metrics and delivers the result.
 
 use super::Door;
 use super::admission::Admitted;
@@ -20,12 +16,13 @@ use yadkv_storage_core::config::ANSWER_BYTES_MAX;
 use yadkv_storage_core::request;
 use yadkv_storage_core::respond::{Caller, Kind, NoRoom};
 
-/// How an answer gets to whoever waits for it. A closure that takes it is one for which somebody always waits.
+/// Delivers a response to its call or stream. A plain closure never cancels.
 pub trait Deliver: Send + 'static {
-    /// Takes the answer, once, on any thread, and lets go of what it holds when the connection has it.
+    /// Called once, on any thread. The charge must be kept until the connection has written the
+    /// response.
     fn deliver(self, response: StoreResponse, held: Held);
 
-    /// Whether somebody waits still.
+    /// Returns false once the client has gone.
     fn is_awaited(&self) -> bool {
         true
     }
@@ -37,12 +34,12 @@ impl<F: FnOnce(StoreResponse, Held) + Send + 'static> Deliver for F {
     }
 }
 
-/// A unary call that waits, until its client hangs up or its time is over.
+/// A unary call, which waits until its client disconnects or times out.
 pub(super) struct Call(pub(super) oneshot::Sender<(StoreResponse, Held)>);
 
 impl Deliver for Call {
     fn deliver(self, response: StoreResponse, held: Held) {
-        // The caller may have gone meanwhile: then nobody misses the answer.
+        // The client may already have gone.
         drop(self.0.send((response, held)));
     }
 
@@ -51,14 +48,13 @@ impl Deliver for Call {
     }
 }
 
-/// Who waits for a request, as the core sees it: gives the request's share back, charges the answer and counts the call.
+/// A request in flight.
 pub(super) struct Waiting<D> {
     deliver: D,
     admitted: Option<Admitted>,
     answers: Answers,
-    /// The room that a large answer was given.
     large: OnceLock<Large>,
-    /// What was asked, if it was a read.
+    /// The kind of the request, if it is a read.
     read: Option<Kind>,
     call: usize,
     calls: Arc<Calls>,
@@ -110,7 +106,7 @@ impl<D: Deliver> Caller for Waiting<D> {
         }
         if self.large.get().is_none() {
             let large = self.answers.large().ok_or(NoRoom::Now)?;
-            // Only the thread that makes the answer comes here.
+            // Only the thread that builds the response sets this.
             let _ = self.large.set(large);
         }
         Ok(())

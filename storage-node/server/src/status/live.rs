@@ -1,11 +1,7 @@
-//! Whether this process goes on at all: what a supervisor asks before it kills and starts it anew.
+//! The liveness probe, which succeeds once every worker has responded through its inbox.
 //!
-//! *Life of a look*: every worker is asked through its inbox, behind what waits there already → all have answered: alive.
-//!
-//! *Limits and failure*: [`ANSWER_MAX`] for the answers, then 503. A worker that waits for a hung disk counts as alive: a
-//! new process would wait for it too. A full inbox is asked again.
-//!
-//! *Next stop*: [`crate::life`].
+//! A worker that waits for a stalled disk counts as alive, because a restarted process would wait
+//! too.
 
 use super::Pages;
 use axum::Router;
@@ -21,15 +17,15 @@ use yadkv_proto::id::RegionId;
 use yadkv_storage_core::inspect::Inspection;
 use yadkv_storage_core::message::Input;
 
-/// How long workers may take to answer: longer than any of their rounds on a slow disk.
+/// The time before a 503. It exceeds any round on a slow disk.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Time between two questions to a worker with a full inbox.
+/// The retry delay for a full inbox.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 struct Looks {
     pages: Pages,
-    /// One look at a time; the others wait.
+    /// Serialises probes.
     one: Arc<Semaphore>,
 }
 
@@ -45,14 +41,14 @@ async fn live(State(looks): State<Looks>) -> (StatusCode, &'static str) {
     let deadline = Instant::now() + ANSWER_MAX;
     match timeout_at(deadline, looks.all_answer()).await {
         Ok(()) => (StatusCode::OK, "ok\n"),
-        Err(_) if looks.pages.life.disk_hangs() => (StatusCode::OK, "the disk hangs\n"),
+        Err(_) if looks.pages.life.disk_hangs() => (StatusCode::OK, "the disk is stalled\n"),
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "a worker is stuck\n"),
     }
 }
 
 impl Looks {
     async fn all_answer(&self) {
-        // Never closed; if it were, looks would only not wait for each other.
+        // The semaphore is never closed, and an error would only let probes overlap.
         let _one = self.one.acquire().await;
         loop {
             let mut answers = Vec::new();
@@ -60,7 +56,7 @@ impl Looks {
                 let (sender, answer) = oneshot::channel();
                 answers.push(answer);
                 let reply = Box::new(move |_| {
-                    // Nobody may wait any more.
+                    // The probe may have timed out.
                     let _ = sender.send(());
                 });
                 let (from, limit) = (RegionId(0), 0);

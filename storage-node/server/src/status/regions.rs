@@ -1,12 +1,7 @@
-//! Replicas of this store, as their workers see them at the moment.
+//! The `/regions` endpoints, which query the workers through their inboxes.
 //!
-//! *Life of a look*: parameters checked → the workers are asked through their inboxes → they answer between two other
-//! inputs → JSON.
-//!
-//! *Limits and failure*: [`LOOKS_MAX`] looks at once, [`INSPECTED_MAX`] replicas each, [`ANSWER_MAX`] for the workers'
-//! answers; beyond, 503 with the reason. 404 for a region without a replica here, 400 for what makes no sense.
-//!
-//! *Next stop*: `yadkv_storage_core::store::inspect`.
+//! They return 400 for invalid parameters, 404 for a region without a local replica, and 503 on
+//! overload or timeout.
 
 use super::Pages;
 use crate::transport::snapshots::UnderWay;
@@ -26,11 +21,11 @@ use yadkv_proto::id::{PeerId, RegionId};
 use yadkv_storage_core::inspect::{Follower, INSPECTED_MAX, Inspected, Inspection, Replica};
 use yadkv_storage_core::message::Input;
 
-/// Looks at once.
+/// Maximum concurrent requests.
 const LOOKS_MAX: usize = 4;
-/// Replicas shown if nobody says how many.
+/// The default page size.
 const LIMIT: usize = 100;
-/// How long workers may take to answer. Less than the time that `yadkv ctl` waits for a store.
+/// The wait for the workers. It is below the timeout of `yadkv ctl`.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
 type Refusal = (StatusCode, String);
@@ -41,7 +36,7 @@ struct Looks {
     room: Arc<Semaphore>,
 }
 
-/// A part of the list.
+/// Pagination parameters.
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Page {
@@ -101,7 +96,7 @@ async fn one(
 ) -> Result<Json<Value>, Refusal> {
     let id = region.parse().map(RegionId);
     let id =
-        id.map_err(|_| refuse_request(format!("{region:?} is no region: give its number\n")))?;
+        id.map_err(|_| refuse_request(format!("{region:?} is not a region id: give a number\n")))?;
     let found = looks.region(id).await?;
     let found = found.filter(|found| found.region() == id).ok_or_else(|| {
         let reason = format!(
@@ -122,10 +117,10 @@ fn refuse_for_now(reason: &str) -> Refusal {
     (StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
-/// A question, and where its answer comes.
+/// Builds a worker input and the receiver for its reply.
 fn question(from: RegionId, limit: usize) -> (Input, oneshot::Receiver<Vec<Inspected>>) {
     let (sender, answer) = oneshot::channel();
-    // Nobody may wait any more.
+    // The request may have timed out.
     let reply = Box::new(move |found| drop(sender.send(found)));
     let inspection = Inspection { from, limit, reply };
     (Input::Inspect(inspection), answer)
@@ -155,16 +150,15 @@ impl Looks {
 
     fn enter(&self) -> Result<SemaphorePermit<'_>, Refusal> {
         let room = self.room.try_acquire();
-        room.map_err(|_| refuse_for_now("others look as well"))
+        room.map_err(|_| refuse_for_now("too many concurrent status requests"))
     }
 }
 
 async fn wait(answers: Vec<oneshot::Receiver<Vec<Inspected>>>) -> Result<Vec<Inspected>, Refusal> {
     let found = tokio::time::timeout(ANSWER_MAX, try_join_all(answers)).await;
-    let found = found.map_err(|_| {
-        refuse_for_now("a worker does not answer in time, it may wait for the disk")
-    })?;
-    let found = found.map_err(|_| refuse_for_now("a worker has too much to do"))?;
+    let found =
+        found.map_err(|_| refuse_for_now("a worker timed out, possibly on a stalled disk"))?;
+    let found = found.map_err(|_| refuse_for_now("a worker's inbox is full"))?;
     Ok(found.into_iter().flatten().collect())
 }
 
@@ -216,7 +210,7 @@ fn show_follower(follower: &Follower, leader: &Replica, under_way: &UnderWay) ->
     let region = RegionId(leader.region.id);
     let sent = under_way.sent(region, PeerId(follower.peer.id));
     let snapshot = follower.snapshot.map(|since| {
-        // Without a count it waits for room, or for its answer.
+        // `sent_bytes` is null while the snapshot waits for a slot or for its result.
         json!({
             "seconds": since.as_secs_f64(),
             "sent_bytes": sent,

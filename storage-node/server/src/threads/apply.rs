@@ -1,13 +1,7 @@
-//! The loop of the apply thread: committed entries of many regions in one write.
+//! The apply thread, which writes the committed entries of many regions in one batch.
 //!
-//! *Place*: between the workers, which add to [`Handovers`] and never wait, and the data engine.
-//!
-//! *Invariants*: one thread, so the order of each region is kept; answers leave after the write.
-//!
-//! *Limits and failure*: what waits is bounded by `yadkv_storage_core::apply::queue`: entries beyond its bytes are read from
-//! the log again. An entry that cannot be applied stops the node.
-//!
-//! *Next stop*: `yadkv_storage_core::apply`.
+//! A single thread preserves each region's order. Responses follow the write, and an apply error
+//! stops the node.
 
 use super::Failure;
 use crate::metrics::Metrics;
@@ -21,7 +15,8 @@ use yadkv_storage_core::apply::queue::{ApplyTask, Next, Order, Queue};
 use yadkv_storage_core::apply::{Applier, ApplyError};
 use yadkv_storage_core::snapshot::install::Move;
 
-/// What workers hand down. Cheap to clone; apply ends when the last one that a worker has is gone.
+/// The workers' non-blocking handle to the apply queue. The thread ends when the last clone is
+/// dropped.
 #[derive(Clone)]
 pub struct Handovers {
     queue: Arc<Mutex<Queue>>,
@@ -30,12 +25,12 @@ pub struct Handovers {
 }
 
 impl Handovers {
-    /// Hands down to a queue; `wake` has room for one.
+    /// `wake` must have a capacity of one.
     pub fn new(queue: Arc<Mutex<Queue>>, wake: SyncSender<()>) -> Self {
         Self { queue, wake }
     }
 
-    /// Adds committed entries, and orders behind them.
+    /// Queues the tasks and then the barriers.
     pub fn add(&self, tasks: Vec<ApplyTask>, orders: impl IntoIterator<Item = Order>) {
         let mut orders = orders.into_iter().peekable();
         if tasks.is_empty() && orders.peek().is_none() {
@@ -46,36 +41,29 @@ impl Handovers {
             queue.add(tasks);
             orders.for_each(|order| queue.order(order));
         }
-        // It is awake already if there is no room, or the node is stopping.
+        // An error means that a wake-up is already pending, or that the node is stopping.
         let _ = self.wake.try_send(());
     }
 
-    /// Regions that wait, those of them with entries in the log only, and bytes of entries in memory.
+    /// Returns the number of queued regions, how many have evicted entries, and the bytes in
+    /// memory.
     pub fn waiting(&self) -> (usize, usize, usize) {
         let queue = self.queue.lock();
         (queue.len(), queue.left(), queue.bytes())
     }
 }
 
-/// The applier and what it hands on to.
 pub struct ApplyThread {
-    /// The core.
     pub applier: Applier,
-    /// What workers hand down.
     pub queue: Arc<Mutex<Queue>>,
-    /// Wakes it; closed when all workers are gone.
+    /// Closed when all workers have exited.
     pub woken: Receiver<()>,
-    /// Bytes of entries that are taken at once, about.
+    /// Approximate entry bytes per batch.
     pub bytes_max: usize,
-    /// Where replicas are installed and destroyed.
     pub moves: Sender<Move>,
-    /// The data engine.
     pub kv: Arc<dyn Engine>,
-    /// Where results go.
     pub router: Router,
-    /// Counters.
     pub metrics: Metrics,
-    /// Where to report the end.
     pub failure: Failure,
 }
 
@@ -89,7 +77,7 @@ impl ApplyThread {
 
     fn run_until_stopped(&mut self) -> Result<(), ApplyError> {
         loop {
-            // Threads that wait for this core go first, unless a caller would wait for them too.
+            // Yield the CPU first, unless a client is waiting for apply.
             if self.queue.lock().can_wait() {
                 std::thread::yield_now();
             }
@@ -104,13 +92,12 @@ impl ApplyThread {
         }
     }
 
-    /// What comes behind everything that was handed over before.
     fn carry_out(&mut self, order: Order) -> Result<(), ApplyError> {
         match order {
-            Order::Move(order) => {
-                self.applier.moves(order.region());
+            Order::Move(task) => {
+                self.applier.moves(task.region());
                 // An error means that the node is stopping.
-                let _ = self.moves.send(order);
+                let _ = self.moves.send(task);
             }
             Order::Settled(region) => {
                 if self.applier.settled(region) {
@@ -122,7 +109,7 @@ impl ApplyThread {
         Ok(())
     }
 
-    /// Applies the tasks, and what waited for what they wrote.
+    /// Applies the tasks, and then any that were parked behind their batch.
     fn apply(&mut self, tasks: Vec<ApplyTask>) -> Result<(), ApplyError> {
         self.apply_once(tasks)?;
         while self.applier.continues() {

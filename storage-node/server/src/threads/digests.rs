@@ -1,11 +1,5 @@
-//! The thread that reads whole regions to compare their replicas.
-//!
-//! *Place*: workers name what is to be read; digests of it go back to them.
-//!
-//! *Limits and failure*: [`QUEUE`] views wait, each of which keeps what is overwritten meanwhile; one that finds no room
-//! is dropped, and the check goes on without this replica. What cannot be read is said to whoever compares.
-//!
-//! *Next stop*: `yadkv_storage_core::check`.
+//! The thread that hashes regions for consistency checks. A read error is reported to the comparing
+//! peer.
 
 use crate::router::Router;
 use crossbeam::channel::{Receiver, RecvTimeoutError};
@@ -15,18 +9,15 @@ use yadkv_proto::id::RegionId;
 use yadkv_storage_core::check::DigestTask;
 use yadkv_storage_core::message::Input;
 
-/// Views that may wait.
+/// Maximum queued tasks, each of which pins an engine snapshot. Further ones are dropped, and their
+/// checks proceed without this replica.
 pub const QUEUE: usize = 4;
-/// How often it looks whether the node stops.
+/// The interval between shutdown checks.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// What it uses.
 pub struct DigestThread {
-    /// Views.
     pub tasks: Receiver<DigestTask>,
-    /// Where results go.
     pub router: Router,
-    /// Ends it.
     pub stop: CancellationToken,
 }
 
@@ -45,7 +36,7 @@ impl DigestThread {
     fn digest(&self, task: DigestTask) {
         let region = RegionId(task.point.region.id);
         let answer = task.point.digest(&task).map_err(|error| {
-            tracing::error!(region = region.0, %error, "a replica cannot be read");
+            tracing::error!(region = region.0, %error, "cannot read replica for a consistency check");
             error.to_string()
         });
         self.router.send(region, Input::Digested(task, answer));

@@ -1,14 +1,8 @@
-//! The thread that sees to it that applied data becomes durable, so that logs can be shortened.
+//! The thread that makes applied indexes durable, so that Raft logs can be compacted.
 //!
-//! *Place*: workers name positions that shall be durable; they hear of it when they are.
-//!
-//! *Life of a position*: named → looked for in the tables every [`LOOK`], since memtables are flushed of their own accord
-//! when they are full → told. One that waits for [`PATIENCE`] has all memtables flushed, however little is in them.
-//!
-//! *Limits and failure*: [`QUEUE`] lists wait; a worker that finds no room asks again later. One position a region. A
-//! failed flush stops the node; a look that meets damage finds nothing.
-//!
-//! *Next stop*: `yadkv_storage_core::peer`.
+//! It polls each region's durable index, because full memtables flush on their own. After
+//! [`FORCE_AFTER`], it flushes all memtables. A failed flush stops the node; a failed poll counts
+//! as not durable.
 
 use super::Failure;
 use crate::router::Router;
@@ -21,29 +15,24 @@ use yadkv_proto::id::{Index, RegionId};
 use yadkv_storage_core::message::Input;
 use yadkv_storage_core::records::durable_index;
 
-/// Lists that may wait.
+/// Maximum queued requests. A worker retries a dropped one.
 pub const QUEUE: usize = 1024;
-/// How long a position waits for memtables to be full. Shorter: small tables, which are merged again and again; longer:
-/// longer logs.
+/// The wait before a forced flush. A shorter one creates small SST files and more compaction; a
+/// longer one lets logs grow.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Time between two looks.
 const LOOK: Duration = Duration::from_secs(1);
-/// How often it looks whether the node stops.
+/// The interval between shutdown checks.
 const STOP_LOOK: Duration = Duration::from_millis(200);
 
-/// What it uses.
 pub struct FlushThread {
-    /// Positions that shall be durable.
+    /// The applied indexes to make durable.
     pub asked: Receiver<Vec<(RegionId, Index)>>,
-    /// The data engine.
     pub kv: Arc<dyn Engine>,
-    /// Where results go.
     pub router: Router,
-    /// Where to report the end, and what ends it.
     pub failure: Failure,
 }
 
-/// Positions by region, and since when they wait.
+/// The requested index and the request time, by region.
 type Waiting = BTreeMap<RegionId, (Index, Instant)>;
 
 impl FlushThread {
@@ -71,14 +60,14 @@ impl FlushThread {
                     return self.failure.report("flush", &error);
                 }
                 self.tell(&mut waiting);
-                // What is not there now belongs to a replica that is gone; one that lives asks again.
+                // Anything still missing belongs to a destroyed replica. A live one asks again.
                 waiting.clear();
             }
             next = Instant::now() + LOOK;
         }
     }
 
-    /// Takes out what is durable, and tells the workers.
+    /// Removes the durable indexes and reports them to the workers.
     fn tell(&self, waiting: &mut Waiting) {
         let mut durable = Vec::new();
         waiting.retain(|region, (index, _)| {

@@ -1,19 +1,11 @@
-//! Where a worker waits: for its inputs, for its disk, and on the connections of other stores.
+//! A worker's inbox, which can also serve Raft connections while the worker waits.
 //!
-//! *Place*: [`crate::router`] fills it and wakes the worker ([`Wakeup`]); [`super::worker`] takes from it.
+//! A put crosses between stores four times. Reading a frame on the shared runtime wakes two threads
+//! in sequence; reading it on the worker ([`Spawner`]) wakes at most one.
 //!
-//! *Why connections*: a put passes between stores four times. Read by the runtime, each frame wakes two threads, one after the other;
-//! read here, one, and none while the worker is about to come by anyway ([`Spawner`]).
-//!
-//! *Life of a wait*: what has come on its connections goes to the router → is there something to do? → the thread sleeps until it is woken,
-//! a connection has something, or it is time.
-//!
-//! *Invariants*: who has given the worker something wakes it afterwards; the worker looks once more after it has asked to be woken.
-//!
-//! *Limits*: times are rounded up to milliseconds. Connections are served only during waits: a worker that stands still answers no
-//! pings, and other stores take it for unreachable. [`ARRIVING_MAX`] of theirs wait for it.
-//!
-//! *Next stop*: [`super::worker`].
+//! A sender must trigger the [`Wakeup`] after sending, and the worker rechecks after registering
+//! for it, so no wake-up is lost. Deadlines are rounded up to milliseconds. A stalled worker serves
+//! no connections and answers no pings, so other stores consider it unreachable.
 
 use crossbeam::channel::Receiver;
 use futures::task::AtomicWaker;
@@ -36,7 +28,7 @@ const ARRIVING_MAX: usize = 64;
 pub struct Wakeup(Arc<AtomicWaker>);
 
 impl Wakeup {
-    /// Has the worker look whether there is something to do.
+    /// Makes the worker check for work.
     pub fn wake(&self) {
         self.0.wake();
     }
@@ -44,7 +36,7 @@ impl Wakeup {
 
 #[cfg(test)]
 impl Wakeup {
-    /// Hears of the next wake, as a worker that waits does.
+    /// Registers for the next wake-up, as a waiting worker does.
     pub(crate) fn listen(&self) -> Receiver<()> {
         struct Tells(crossbeam::channel::Sender<()>);
         impl std::task::Wake for Tells {
@@ -58,20 +50,19 @@ impl Wakeup {
     }
 }
 
-/// A worker's end.
+/// The receiving end of a worker.
 pub struct Inbox<T> {
-    /// What it is given.
     pub messages: Receiver<T>,
     wakeup: Wakeup,
     /// Runs only while the worker waits.
     runtime: Background,
-    /// Kept from wait to wait: to set a new one costs a system call.
+    /// Reused across waits, because a new timer costs a system call.
     alarm: Pin<Box<Sleep>>,
     arriving: Arc<Semaphore>,
 }
 
 impl<T> Inbox<T> {
-    /// Whoever sends messages has to use `wakeup`.
+    /// Senders must trigger `wakeup` after each message.
     pub fn new(messages: Receiver<T>, wakeup: Wakeup) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let alarm = {
@@ -87,12 +78,11 @@ impl<T> Inbox<T> {
         })
     }
 
-    /// For others who have something to tell.
     pub fn wakeup(&self) -> &Wakeup {
         &self.wakeup
     }
 
-    /// The way to have connections served here.
+    /// Returns a handle that moves connections to this worker.
     pub fn spawner(&self) -> Spawner {
         Spawner {
             runtime: self.runtime.get().handle().clone(),
@@ -100,13 +90,14 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Serves the connections, at least once, until `is_over` or it is `until`; it may end sooner. For how long there was nothing to do.
+    /// Serves the connections at least once, and until `is_ready` or the deadline. May return
+    /// early. Returns the idle time.
     pub fn wait(&mut self, until: Instant, is_over: impl Fn(&Receiver<T>) -> bool) -> Duration {
         let began = Instant::now();
         let (messages, wakeup, alarm) = (&self.messages, &self.wakeup.0, &mut self.alarm);
         self.runtime.get().block_on(async {
             if is_over(messages) || until <= began {
-                // The first finds the connections that have something, the second serves them.
+                // The first yield polls for ready connections, and the second runs their tasks.
                 tokio::task::yield_now().await;
                 tokio::task::yield_now().await;
                 return Duration::ZERO;
@@ -122,14 +113,14 @@ impl<T> Inbox<T> {
                 }
             });
             woken.await;
-            // Nobody has to wake who is awake.
+            // A running worker needs no wake-ups.
             wakeup.take();
             began.elapsed()
         })
     }
 }
 
-/// Brings connections to a worker. Cheap to clone.
+/// Moves connections to a worker. Cheap to clone.
 #[derive(Clone)]
 pub struct Spawner {
     runtime: Handle,
@@ -137,7 +128,7 @@ pub struct Spawner {
 }
 
 impl Spawner {
-    /// Has the worker serve a connection. If too many wait for it, the caller's runtime does.
+    /// Serves a connection on the worker or, if too many are pending, on the caller's runtime.
     pub fn serve<F>(
         &self,
         mut connection: Connection,
@@ -150,7 +141,7 @@ impl Spawner {
         };
         self.runtime.spawn(async move {
             drop(place);
-            // If it cannot move, the runtime that accepted it tells when it has something.
+            // On failure, the accepting runtime keeps reporting the socket's readiness.
             let _ = connection.move_here();
             serve(connection).await;
         });
@@ -203,7 +194,7 @@ mod tests {
         (far, incoming.accept().await.0)
     }
 
-    /// The next message, by waits that end with `is_over`.
+    /// Waits with `is_ready` until a message arrives.
     fn next(inbox: &mut Inbox<u8>, is_over: fn(&Receiver<u8>) -> bool) -> u8 {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -222,7 +213,7 @@ mod tests {
         let numbers = || (0..=u8::MAX).cycle().take(2000);
         thread::spawn(move || {
             for number in numbers() {
-                // As soon as the one before is taken: while the next wait begins.
+                // Send right after the previous message is taken, to race with the next wait.
                 while !sender.is_empty() {
                     thread::yield_now();
                 }

@@ -1,13 +1,7 @@
-//! The threads that sync the log while their worker goes on.
+//! Per-worker threads that fsync the Raft log while the worker continues.
 //!
-//! *Place*: each [`super::worker::WorkerThread`] has its own, and leaves them alone while the disk is quick.
-//!
-//! *Life of a sync*: [`LogSync::begin`] → everything that was written before is on the disk → whoever waits in [`LogSync::ends`] hears of
-//! it → [`LogSync::ended`]. On a [`SLOW`] disk the next ones begin meanwhile, evenly spread over its time.
-//!
-//! *Limits and failure*: [`SYNCS_MAX`] syncs at a time. An engine error stops the node.
-//!
-//! *Next stop*: `yadkv_engine::journal`.
+//! On a fast disk the worker syncs inline instead. On a [`SLOW`] one, up to [`SYNCS_MAX`] syncs
+//! overlap, evenly spaced. A sync error stops the node.
 
 use super::Failure;
 use super::inbox::Wakeup;
@@ -22,41 +16,39 @@ use yadkv_engine::LogEngine;
 use yadkv_engine::journal::{SYNC_GAP, SYNCS_MAX};
 use yadkv_metrics::Histogram;
 
-/// A sync that takes longer is worth another thread. Less: what two threads cost each other to wake is felt; more: the worker stands
-/// still while clients wait.
+/// The sync time below which a thread handoff costs more than blocking the worker.
 const QUICK: Duration = Duration::from_micros(700);
-/// Syncs that take as long overlap. Less: more of them cost more processor time than they spare waiting.
+/// The sync time from which overlapping syncs are worth their CPU time.
 const SLOW: Duration = Duration::from_millis(4);
-/// Rounds that a worker makes during a sync. More: rounds of few commands each; fewer: commands wait that could be on their way.
+/// Target rounds per sync. More mean smaller batches; fewer delay replication.
 const ROUNDS: u32 = 3;
-/// Between the beginnings of two of them, at least and at most.
+/// Bounds on the interval between those rounds.
 const PACE_MIN: Duration = Duration::from_micros(500);
 const PACE_MAX: Duration = Duration::from_millis(1);
-/// Of how many syncs the usual time is taken, about.
+/// The approximate window of the moving average, in syncs.
 const REMEMBERED: u32 = 16;
 
-/// A sync has ended.
 pub struct End {
     thread: usize,
     took: Duration,
 }
 
-/// A worker's end of them.
+/// A worker's handle to its sync threads.
 pub struct LogSync {
     /// One for each thread. Crossbeam's receiver would spin before each sleep.
     orders: Vec<SyncSender<()>>,
     threads: Vec<JoinHandle<()>>,
-    /// Which of them have nothing to do.
+    /// The indexes of the idle threads.
     idle: Vec<usize>,
-    /// Where they tell.
     pub ends: Receiver<End>,
-    /// When the syncs began that the worker waits for, oldest first.
+    /// The start times of the syncs in flight, oldest first.
     begun: VecDeque<Instant>,
     usual: Duration,
 }
 
 impl LogSync {
-    /// Starts the threads, which wake the worker at each end; they have ended when this is dropped, so that nobody holds the engine any more.
+    /// Starts the threads, which wake the worker after each sync. Dropping the handle joins them,
+    /// which releases the engine.
     pub fn start(
         engine: &Arc<dyn LogEngine>,
         seconds: &Histogram,
@@ -96,22 +88,22 @@ impl LogSync {
         Ok(sync)
     }
 
-    /// Whether the disk is so quick that a worker had better wait for it.
+    /// Returns whether the worker should sync inline.
     pub fn is_quick(&self) -> bool {
         self.usual < QUICK
     }
 
-    /// Between the beginnings of two rounds while the disk works.
+    /// Returns the interval between rounds during a sync.
     pub fn pace(&self) -> Duration {
         (self.usual / ROUNDS).clamp(PACE_MIN, PACE_MAX)
     }
 
-    /// When the oldest sync under way began.
+    /// Returns the start time of the oldest sync in flight.
     pub fn since(&self) -> Option<Instant> {
         self.begun.front().copied()
     }
 
-    /// From when on another one may begin; none: not before one has ended.
+    /// Returns the earliest start of another sync, or `None` if one must finish first.
     pub fn next_at(&self, now: Instant) -> Option<Instant> {
         let Some(last) = self.begun.back() else {
             return Some(now);
@@ -120,7 +112,8 @@ impl LogSync {
         (self.usual >= SLOW && !self.idle.is_empty()).then(|| *last + gap)
     }
 
-    /// Has everything synced that is written by now, if [`Self::next_at`] allows it; whether it does.
+    /// Starts a sync of everything written so far, if [`Self::next_at`] allows. Returns whether it
+    /// did.
     pub fn begin(&mut self, now: Instant) -> bool {
         let is_due = self.next_at(now).is_some_and(|at| at <= now);
         let Some(thread) = self.idle.pop_if(|_| is_due) else {
@@ -132,21 +125,21 @@ impl LogSync {
         true
     }
 
-    /// The next end, if it comes in time. Unlike `recv_deadline`, this does not spin before it sleeps.
+    /// Waits for a completion until `due`. Unlike `recv_deadline`, this does not spin first.
     pub fn end_by(&self, due: Instant) -> Option<End> {
         let mut select = Select::new();
         select.recv(&self.ends);
         select.select_deadline(due).ok()?.recv(&self.ends).ok()
     }
 
-    /// Whichever sync it was, it has done what the oldest one was for.
+    /// Credits a completion to the oldest sync, whose writes any later sync also covers.
     pub fn ended(&mut self, end: &End) {
         self.begun.pop_front();
         self.idle.push(end.thread);
         self.took(end.took);
     }
 
-    /// Takes down how long a sync took.
+    /// Adds a sync duration to the moving average.
     pub fn took(&mut self, time: Duration) {
         self.usual = (self.usual * (REMEMBERED - 1) + time) / REMEMBERED;
     }
@@ -156,7 +149,7 @@ impl Drop for LogSync {
     fn drop(&mut self) {
         self.orders.clear();
         for thread in self.threads.drain(..) {
-            // It ends without a result; a panic of it was printed.
+            // A panic has already been printed.
             let _ = thread.join();
         }
     }
@@ -169,7 +162,8 @@ mod tests {
     use yadkv_engine::memory::Memory;
     use yadkv_metrics::Meters;
 
-    /// At which of some milliseconds syncs begin, if they usually take `usual` and none ends.
+    /// Returns the milliseconds at which syncs start, given their average duration, if none
+    /// finishes.
     fn beginnings(sync: &mut LogSync, usual: u64) -> Vec<u64> {
         sync.usual = Duration::from_millis(usual);
         let start = Instant::now();

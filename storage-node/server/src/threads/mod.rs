@@ -1,15 +1,10 @@
-//! The threads of a storage node: workers, apply, reads, those that measure regions, make data durable, and install or
-//! destroy replicas.
+//! The threads that drive the raftstore. Start with [`worker`].
 //!
-//! *Place*: [`crate::node`] starts and joins them; [`crate::router`] feeds the workers.
+//! Full channels cannot deadlock, because a worker never blocks on one: apply tasks fall back to
+//! the log, reads are rejected, and other tasks are dropped. Only apply blocks, on the peer
+//! lifecycle thread, and their results return through a mailbox that cannot fill up.
 //!
-//! *Invariants*: no worker waits for another thread: what it hands to apply is left in the log when that is behind, reads
-//! are refused, everything else may get lost. Apply alone waits, for the thread of the moves; results upward go through the
-//! mailbox, which cannot fill up: no cycle of full channels.
-//!
-//! *Limits and failure*: a thread that meets an engine error reports it to [`Failure`] and the node stops.
-//!
-//! *Next stop*: [`worker`].
+//! A thread reports an engine error to [`Failure`], which stops the node.
 
 pub mod apply;
 pub mod digests;
@@ -30,12 +25,12 @@ use tokio_util::sync::CancellationToken;
 #[derive(Clone, Debug, Default)]
 pub struct Failure {
     first: Arc<Mutex<Option<String>>>,
-    /// Fires when a thread failed or the node shall stop.
+    /// Cancelled on a failure or shutdown.
     pub stop: CancellationToken,
 }
 
 impl Failure {
-    /// A thread cannot go on.
+    /// Records a fatal error and stops the node.
     pub fn report(&self, what: &str, error: &dyn std::fmt::Display) {
         tracing::error!(%error, "{what} stopped");
         self.first
@@ -44,12 +39,12 @@ impl Failure {
         self.stop.cancel();
     }
 
-    /// Whether a thread failed: what still waits for it gets no answer.
+    /// Returns whether a thread has failed. Its pending requests then get no response.
     pub fn is_known(&self) -> bool {
         self.first.lock().is_some()
     }
 
-    /// What went wrong first.
+    /// Takes the first error.
     pub fn take(&self) -> Option<String> {
         self.first.lock().take()
     }

@@ -1,12 +1,8 @@
-//! The thread that installs and destroys replicas, all that wait together, and takes damaged data files away.
+//! The thread that installs snapshots, destroys peers and discards corrupt SST files.
 //!
-//! *Place*: behind apply, which has applied everything that was handed over before; the worker hears when it is over.
-//!
-//! *Limits and failure*: [`QUEUE`] moves wait; apply waits while that is full. One that fails stops the node, and is
-//! finished at the next start. Each step leaves small tables, and beyond a number of them all writes have to wait: the next one
-//! waits for their merges first, at most [`MERGES_MAX`], since damage stops those.
-//!
-//! *Next stop*: `yadkv_storage_core::snapshot::install`.
+//! Tasks arrive through apply, after their region's earlier entries. A failed task stops the node
+//! and resumes on restart. Each step creates small SST files, so it first waits for compaction to
+//! avoid a write stall.
 
 use super::Failure;
 use crate::metrics::Metrics;
@@ -18,27 +14,21 @@ use yadkv_storage_core::damage;
 use yadkv_storage_core::records::StoreError;
 use yadkv_storage_core::snapshot::install::{Move, Moving, Places, advance};
 
-/// Moves that may wait.
+/// Maximum queued tasks. Apply blocks while the queue is full.
 pub const QUEUE: usize = 4096;
-/// How often it looks for damaged files that nobody needs any more.
+/// The interval between checks for discardable corrupt files.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a step waits for merges of tables, and how often it looks.
+/// The wait for compaction is limited, because corruption pauses it.
 const MERGES_MAX: Duration = Duration::from_secs(10);
 const MERGES_PAUSE: Duration = Duration::from_millis(50);
-/// Moves that take their steps together.
+/// Maximum tasks that advance together.
 const TOGETHER_MAX: usize = 64;
 
-/// What it works on.
 pub struct MoveThread {
-    /// What to do.
     pub moves: Receiver<Move>,
-    /// Engines.
     pub places: Places,
-    /// Where results go.
     pub router: Router,
-    /// Counters.
     pub metrics: Metrics,
-    /// Where to report the end.
     pub failure: Failure,
 }
 
@@ -67,7 +57,7 @@ impl MoveThread {
                 }
             }
             if let Err(error) = self.sweep(&mut kept) {
-                return self.failure.report("removal of damaged data", &error);
+                return self.failure.report("removal of corrupt data", &error);
             }
         }
     }
@@ -80,13 +70,13 @@ impl MoveThread {
         }
     }
 
-    /// Takes damaged files away, between two moves.
+    /// Discards corrupt files. No task may be running.
     fn sweep(&self, kept: &mut Vec<DamagedFile>) -> Result<(), StoreError> {
         let found = damage::sweep(&*self.places.kv, kept)?;
         for file in found.iter().filter(|file| !kept.contains(file)) {
             tracing::error!(
                 file = file.name,
-                "no replica has data in this damaged file any more, but it cannot be taken away: remove this store \
+                "this corrupt file is no longer needed, but cannot be discarded: remove this store \
                  (`yadkv ctl store remove`), empty its directory and start it again"
             );
         }

@@ -1,13 +1,4 @@
-//! Threads for reads that may touch the disk.
-//!
-//! *Place*: services hand lease reads over that missed the cache, workers hand over confirmed reads, both transactional
-//! commands that have to be judged.
-//!
-//! *Invariants*: a lease read is confirmed after it was evaluated, else the worker is asked.
-//!
-//! *Limits and failure*: [`QUEUE`] jobs may wait; beyond, ServerIsBusy: a worker never waits for a read.
-//!
-//! *Next stop*: `yadkv_storage_core::read`.
+//! The read pool: threads for reads and transactional commands that may block on the disk.
 
 use crate::clock;
 use crate::metrics::Metrics;
@@ -22,33 +13,29 @@ use yadkv_storage_core::read::{ConfirmedRead, LeaseRead};
 use yadkv_storage_core::request::ReadTask;
 use yadkv_storage_core::txn::command::{Judges, Judging};
 
-/// Jobs that may wait.
+/// Maximum queued jobs. Further ones get `ServerIsBusy`, so a worker never blocks.
 pub const QUEUE: usize = 4096;
 
-/// One read.
 #[derive(Debug)]
 pub enum ReadJob {
-    /// Under the lease.
+    /// A lease read. It falls back to ReadIndex if the lease is invalid after the read.
     Lease(LeaseRead, ReadTask),
-    /// Through ReadIndex.
+    /// A read that ReadIndex has confirmed.
     Confirmed(ConfirmedRead),
-    /// A transactional command to be judged.
     Judge(Box<Judging>),
-    /// One thread shall end.
+    /// Stops one thread.
     Stop,
 }
 
-/// The way of transactional commands to the read threads, past them if no disk is needed.
+/// Evaluates transactional commands inline from the cache, or else on the read pool.
 pub struct JudgeQueue {
-    /// To the read threads.
     pub reads: Sender<ReadJob>,
-    /// The data engine.
     pub kv: Arc<dyn Engine>,
 }
 
 impl std::fmt::Debug for JudgeQueue {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "JudgeQueue({} wait)", self.reads.len())
+        write!(formatter, "PoolScheduler({} queued)", self.reads.len())
     }
 }
 
@@ -67,23 +54,18 @@ impl Judges for JudgeQueue {
     }
 }
 
-/// What a read thread uses.
 #[derive(Clone)]
 pub struct ReadThread {
-    /// Jobs; shared by all read threads.
+    /// The queue that all read threads share.
     pub jobs: Receiver<ReadJob>,
-    /// The data engine.
     pub kv: Arc<dyn Engine>,
-    /// For reads whose lease ended meanwhile.
     pub router: Router,
-    /// Whether a worker can be asked.
     pub front: Arc<Front>,
-    /// Counters.
     pub metrics: Metrics,
 }
 
 impl ReadThread {
-    /// Runs until it is told to stop.
+    /// Runs until it receives [`ReadJob::Stop`].
     pub fn run(self) {
         while let Ok(job) = self.jobs.recv() {
             match job {

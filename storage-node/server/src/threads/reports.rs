@@ -1,30 +1,25 @@
-//! Reports of a worker's regions on their way to the placement driver.
+//! Buffers a worker's region heartbeats while the channel to PD is full, keeping the latest of each
+//! region.
 //!
-//! *Why they wait*: a new leader of the placement drivers is told of all regions at once, more than the channel takes. It does
-//! nothing for a region that it has not heard of.
-//!
-//! *Limits*: one report a region waits, the latest.
-//!
-//! *Next stop*: [`crate::pd::regions`].
+//! A new PD leader needs a heartbeat from every region before it schedules that region, and the
+//! burst exceeds the channel's capacity.
 
 use std::collections::BTreeMap;
 use tokio::sync::mpsc::Sender;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 
-/// A worker's end of the channel.
 pub struct Reports {
     channel: Sender<RegionHeartbeatRequest>,
     waiting: BTreeMap<u64, RegionHeartbeatRequest>,
 }
 
 impl Reports {
-    /// None waits.
     pub fn new(channel: Sender<RegionHeartbeatRequest>) -> Self {
         let waiting = BTreeMap::new();
         Self { channel, waiting }
     }
 
-    /// Sends these and earlier ones, as far as there is room.
+    /// Sends as many new and buffered heartbeats as the channel accepts.
     pub fn send(&mut self, reports: impl IntoIterator<Item = RegionHeartbeatRequest>) {
         for report in reports {
             let region = report.region.as_ref().map_or(0, |region| region.id);

@@ -1,11 +1,4 @@
-//! The thread that measures regions.
-//!
-//! *Place*: workers name regions whose size they do not know, or that may be too large; what is found goes back to them.
-//!
-//! *Limits and failure*: [`QUEUE`] regions wait; a worker that finds no room names its region again later. A read that
-//! fails is left out, the next look meets it again.
-//!
-//! *Next stop*: `yadkv_storage_core::split::look`.
+//! The thread that runs region size checks. The worker retries a check that is dropped or fails.
 
 use crate::metrics::Metrics;
 use crate::router::Router;
@@ -18,22 +11,16 @@ use yadkv_proto::id::RegionId;
 use yadkv_storage_core::message::{Input, SizeTask};
 use yadkv_storage_core::split::look::Found;
 
-/// Regions that may wait.
+/// Maximum queued checks.
 pub const QUEUE: usize = 256;
-/// How often it looks whether the node stops.
+/// The interval between shutdown checks.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// What it uses.
 pub struct SizeThread {
-    /// Regions.
     pub tasks: Receiver<SizeTask>,
-    /// The data engine.
     pub kv: Arc<dyn Engine>,
-    /// Counters.
     pub metrics: Metrics,
-    /// Where results go.
     pub router: Router,
-    /// Ends it.
     pub stop: CancellationToken,
 }
 
@@ -59,7 +46,7 @@ impl SizeThread {
                 }
                 self.router.send(region, found);
             }
-            Err(error) => tracing::error!(region = region.0, %error, "a region cannot be measured"),
+            Err(error) => tracing::error!(region = region.0, %error, "region size check failed"),
         }
     }
 }

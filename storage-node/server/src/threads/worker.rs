@@ -1,17 +1,11 @@
-//! The loop of a store worker thread: drain, round, one log write, the rest.
+//! The event loop of a Raft worker thread.
 //!
-//! *Place*: owns a `core::store::Worker` and its [`Inbox`].
+//! Each iteration waits for input or a tick, drains the inbox and runs a round. It sends the
+//! messages that need no persistence, does one log write and fsync for all regions, and then sends
+//! the others. On a slow disk, further rounds overlap the fsync ([`super::log_sync`]).
 //!
-//! *Life of a loop*: wait for an input or the next tick → drain up to [`DRAIN_MAX`] → round → messages that may
-//! leave → one write and one fsync for all touched regions → the rest. If the disk takes its time, further rounds are made
-//! meanwhile: what they send is on its way before the disk has it ([`super::log_sync`]).
-//!
-//! *Invariants*: missed ticks count once, so a stall never fires elections in a burst; nothing that depends on
-//! the write leaves before it.
-//!
-//! *Limits and failure*: an engine error stops the node.
-//!
-//! *Next stop*: [`super::apply`].
+//! Missed ticks count once, so a stall cannot trigger a burst of elections. An engine error stops
+//! the node.
 
 use super::Failure;
 use crate::clock;
@@ -45,50 +39,36 @@ use yadkv_storage_core::records::StoreError;
 use yadkv_storage_core::refusal;
 use yadkv_storage_core::store::{PREFETCHED, SYNC_PATIENCE, Worker};
 
-/// Inputs taken in before a round is made.
+/// Maximum inputs per round.
 const DRAIN_MAX: usize = 4096;
 
-/// A worker and everything it hands on to.
+/// A Raft worker with the channels for its effects.
 pub struct WorkerThread {
-    /// The core.
     pub worker: Worker,
-    /// Its inbox.
     pub inbox: Inbox<Message>,
-    /// Apply results.
     pub mailbox: Arc<Mailbox>,
     /// The log engine.
     pub raft: Arc<dyn LogEngine>,
-    /// Which worker it is.
+    /// The worker's shard number.
     pub number: u64,
-    /// What hears of writes that hang.
+    /// Holds the disk stall detector.
     pub front: Arc<Front>,
-    /// Messages to other stores.
     pub outgoing: Outgoing,
-    /// Committed entries, and replicas that come or go.
     pub apply: Handovers,
-    /// Snapshots to other stores.
     pub snapshots: Snapshots,
-    /// Confirmed reads.
     pub reads: Sender<ReadJob>,
-    /// Regions to be measured; dropped when full, the worker names them again.
+    /// Size checks. The worker retries a dropped one.
     pub sizes: Sender<SizeTask>,
-    /// Data to be read for checks; dropped when full, the check names this replica as silent.
+    /// Consistency check tasks. If one is dropped, the check reports this replica as unresponsive.
     pub digests: Sender<DigestTask>,
-    /// Positions to be made durable; dropped when full, the worker asks again.
+    /// Flush requests. The worker retries a dropped one.
     pub flush: Sender<Vec<(RegionId, Index)>>,
-    /// Ids for splits, and reports of them.
     pub splits: mpsc::Sender<Job>,
-    /// New replicas of other workers.
     pub router: Router,
-    /// Heartbeats to the placement driver.
     pub reports: Reports,
-    /// Raft tick.
     pub tick: Duration,
-    /// Tells the core when others are in force.
     pub settings: watch::Receiver<Config>,
-    /// Counters.
     pub metrics: Metrics,
-    /// Where to report the end.
     pub failure: Failure,
 }
 
@@ -132,8 +112,8 @@ impl WorkerThread {
         Ok(())
     }
 
-    /// While the disk works, the next round begins when it is due; if the disk hangs, when it is done: others must not take this
-    /// store for one that can lead.
+    /// Spaces out the rounds during a sync. If the disk stalls, waits for it, so that other stores
+    /// elect new leaders.
     fn keep_pace(&mut self, sync: &mut LogSync, last_round: Instant) {
         let Some(since) = sync.since() else { return };
         let mut ended = sync.end_by(last_round + sync.pace());
@@ -150,7 +130,8 @@ impl WorkerThread {
         }
     }
 
-    /// The next sync begins after the round that follows at once: what is in the inbox would just miss it.
+    /// Completes a sync. The next one starts only after the following round, so that it covers the
+    /// inputs now in the inbox.
     fn sync_ended(&mut self, sync: &mut LogSync, end: &End) {
         sync.ended(end);
         match sync.since() {
@@ -160,7 +141,7 @@ impl WorkerThread {
         self.outgoing.send(self.worker.sync_ended(clock::now()));
     }
 
-    /// Has the disk take what is written, unless it has enough to do.
+    /// Starts a background sync if one is needed and allowed.
     fn begin_sync(&mut self, sync: &mut LogSync) {
         let is_first = sync.since().is_none();
         if self.worker.wants_sync() && sync.begin(Instant::now()) {
@@ -190,7 +171,7 @@ impl WorkerThread {
             let applied = mail.applied.into_values().collect();
             self.worker.handle(Input::Applied(applied), clock::now())?;
         }
-        // After what was applied before.
+        // Lifecycle results must follow the apply results that preceded them.
         if !mail.moved.is_empty() {
             self.worker.handle(Input::Moved(mail.moved), clock::now())?;
         }
@@ -201,7 +182,7 @@ impl WorkerThread {
         Ok(())
     }
 
-    /// Until there is something to do; for how long there was nothing.
+    /// Waits for work and returns the idle time.
     fn wait(&mut self, sync: &mut LogSync, next_tick: Instant) -> Duration {
         let now = Instant::now();
         let next_sync = sync.next_at(now).filter(|_| self.worker.wants_sync());
@@ -235,7 +216,7 @@ impl WorkerThread {
     fn round(&mut self, sync: &mut LogSync) -> Result<(), StoreError> {
         let mut round = self.worker.round(clock::now());
         let mut effects = std::mem::take(&mut round.effects);
-        // One write to each store for both.
+        // Combine both into one socket write per store.
         round.send_now.append(&mut effects.send);
         self.outgoing.send(std::mem::take(&mut round.send_now));
         self.carry_out(effects);
@@ -261,7 +242,7 @@ impl WorkerThread {
     fn write_log(&self, batch: WriteBatch, sync: &LogSync) -> Result<(), StoreError> {
         let metrics = &self.metrics.raft;
         metrics.written_bytes.inc_by(batch.bytes() as u64);
-        // It may have to end a file, and wait for the disk. A sync under way has said so before.
+        // A segment rollover can block on the disk. A sync in flight is already being tracked.
         let is_first = sync.since().is_none();
         if is_first {
             self.front.writes.begin(self.number, clock::moment());
@@ -393,14 +374,15 @@ impl WorkerThread {
     }
 }
 
-/// Takes the next few inputs, if there are any, and reads the clock after that. A follower promises not to vote from that moment on:
-/// counted from before the leader sent its message, the promise would end before the lease that rests on it.
+/// Takes the next few inputs and only then reads the clock. A follower refuses votes for a period
+/// from that time. If it were earlier than the leader's send time, the period could end before the
+/// leader's lease.
 fn take_some<T>(inputs: impl Iterator<Item = T>, taken: &mut Vec<T>) -> Option<Now> {
     taken.extend(inputs.take(PREFETCHED));
     (!taken.is_empty()).then(clock::now)
 }
 
-/// What the meters have of this worker.
+/// The values that this worker last added to the metrics.
 #[derive(Default)]
 struct Counted {
     dropped: BTreeMap<&'static str, u64>,

@@ -1,14 +1,8 @@
-//! Snapshots from other stores.
+//! Receives snapshots: admits one, stages it on a blocking thread and passes it to the region's
+//! worker.
 //!
-//! *Life of a snapshot*: room? (asked before it is sent, too) → head checked → chunks staged beside the data, in a thread that may
-//! block → whole → the region's worker considers it → installed or refused → the sender is answered.
-//!
-//! *Invariants*: one a region at a time; what is not installed is discarded.
-//!
-//! *Limits and failure*: `store.snapshots` arrive at once; [`CHUNKS_IN_FLIGHT`] chunks wait. A stream that breaks, or
-//! brings what does not fit, leaves nothing behind.
-//!
-//! *Next stop*: `yadkv_storage_core::snapshot::receive`.
+//! At most `store.snapshots` arrive concurrently, one per region. The staged files are discarded if
+//! the stream breaks or the snapshot is rejected.
 
 use super::slots::{Slot, Slots};
 use crate::metrics::Metrics;
@@ -28,25 +22,18 @@ use yadkv_storage_core::snapshot::receive::{End, Head, ReceiveError, Received, R
 
 const CHUNKS_IN_FLIGHT: usize = 4;
 
-/// Takes snapshots.
 pub struct Arriving {
-    /// Our cluster.
     pub cluster: ClusterId,
-    /// The regions that live here.
     pub front: Arc<Front>,
-    /// Where sets are staged.
     pub intake: Arc<dyn Intake>,
-    /// Where whole ones go.
     pub router: Router,
-    /// Room for those that arrive at once.
     pub room: Slots,
     /// Regions whose snapshot is arriving.
     pub regions: Arc<Mutex<BTreeSet<RegionId>>>,
-    /// Counters.
     pub metrics: Metrics,
 }
 
-/// A region's place in the list of those that arrive.
+/// Marks a region as receiving a snapshot until it is dropped.
 pub struct Place {
     regions: Arc<Mutex<BTreeSet<RegionId>>>,
     region: RegionId,
@@ -59,24 +46,23 @@ impl Drop for Place {
 }
 
 impl Arriving {
-    /// Takes one; the answer says what became of it.
+    /// Receives a snapshot and returns the result for the sender.
     pub async fn take(&self, mut chunks: Streaming<SnapshotChunk>) -> Result<SnapshotEnd, Status> {
         let first = chunks.message().await?;
         let head = first.and_then(|chunk| chunk.head);
-        let head =
-            head.ok_or_else(|| Status::invalid_argument("a snapshot begins with its head"))?;
+        let head = head.ok_or_else(|| Status::invalid_argument("the snapshot has no header"))?;
         let end = self.receive(head, chunks).await;
         let refusal = end.unwrap_or_else(End::Refused).refusal();
         Ok(SnapshotEnd { refusal })
     }
 
-    /// Room for a snapshot of a region, as long as what is returned is held; or why there is none.
+    /// Reserves a slot and the region, or returns the reason for rejection.
     pub fn admit(&self, region: RegionId) -> Result<(Slot, Place), String> {
         let Some(room) = self.room.take() else {
-            return Err("enough snapshots are arriving".into());
+            return Err("too many snapshots are being received".into());
         };
         if self.front.log_full.load(Ordering::Relaxed) {
-            return Err("there is no room on the disk".into());
+            return Err("the disk is almost full".into());
         }
         if !self.regions.lock().insert(region) {
             return Err("another snapshot of the region is arriving".into());
@@ -99,7 +85,7 @@ impl Arriving {
         self.stage(&head, chunks).await?;
         drop(receiving);
         let installing = self.metrics.moves.snapshot("install");
-        // Goes on when the sender does not wait for it.
+        // Spawn a task, so that this finishes even if the sender disconnects.
         let (intake, router) = (self.intake.clone(), self.router.clone());
         let install = tokio::spawn(async move {
             let set = head.set();
@@ -129,7 +115,7 @@ impl Arriving {
         });
         let broken = loop {
             match chunks.message().await {
-                // It has ended by itself if it takes no more.
+                // A closed channel means that staging has already ended.
                 Ok(Some(chunk)) => {
                     if sender.send(chunk).await.is_err() {
                         break None;
@@ -165,7 +151,7 @@ fn stage(
 async fn discard(intake: Arc<dyn Intake>, set: String) {
     let discarded = tokio::task::spawn_blocking(move || intake.discard(&set)).await;
     if let Ok(Err(error)) = discarded {
-        tracing::warn!(%error, "a staged set stays until the next start");
+        tracing::warn!(%error, "cannot discard staged files until the next start");
     }
 }
 

@@ -1,27 +1,23 @@
-//! How many bytes of Raft messages wait on their way out, and who may have them.
+//! The byte budget of outgoing Raft messages, from queueing until framing.
 //!
-//! *Place*: [`super::Outgoing`] asks before it queues a bundle for a store; the sending end gives the bytes back when it
-//! packs them into a frame.
+//! A destination may queue as many bytes as remain free overall. One slow store thus gets about
+//! half the budget and two get a third each, which leaves capacity for healthy ones. An empty queue
+//! accepts a bundle of any size, and messages without entries are free.
 //!
-//! *Who may have them*: a store may have as many bytes waiting as are left for all. So one store that is slow, or gone, gets
-//! about half of them, two get a third each, and there is always room for those that keep up. A store of which nothing
-//! waits gets one bundle of any size, and messages without entries are free.
-//!
-//! *Source*: Choudhury and Hahne, Dynamic Queue Length Thresholds for Shared-Memory Packet Switches, 1998, with α = 1.
-//!
-//! *Next stop*: [`super`].
+//! See Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches",
+//! 1998, with α = 1.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Bytes for all stores. Cheap to clone.
+/// The budget of all destinations. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Budget {
     used: Arc<AtomicUsize>,
     bytes_max: usize,
 }
 
-/// Bytes of one store.
+/// The usage of one destination.
 #[derive(Clone, Debug)]
 pub(super) struct Share {
     budget: Budget,
@@ -36,12 +32,10 @@ impl Budget {
         }
     }
 
-    /// Bytes that wait.
     pub(super) fn used(&self) -> usize {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// The share of one more store.
     pub(super) fn share(&self) -> Share {
         Share {
             budget: self.clone(),
@@ -51,12 +45,11 @@ impl Budget {
 }
 
 impl Share {
-    /// Bytes that wait for this store.
     pub(super) fn used(&self) -> usize {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Takes bytes, if it may have them. For one caller at a time.
+    /// Reserves bytes if the threshold allows it. Calls must not run concurrently.
     pub(super) fn take(&self, bytes: usize) -> bool {
         let used = self.used.load(Ordering::Relaxed);
         let all = self.budget.used.load(Ordering::Relaxed);
@@ -69,7 +62,6 @@ impl Share {
         fits
     }
 
-    /// Gives bytes back.
     pub(super) fn give_back(&self, bytes: usize) {
         self.used.fetch_sub(bytes, Ordering::Relaxed);
         self.budget.used.fetch_sub(bytes, Ordering::Relaxed);

@@ -1,18 +1,12 @@
-//! A task that whoever feeds it may carry on at once, in his own thread.
+//! A task that its producer can poll inline, on the producer's own thread.
 //!
-//! *Place*: [`super::Outgoing`] runs the sending end of each pair of stores in one.
+//! Writing to a socket costs a worker less than waking a runtime thread, which a put would
+//! otherwise wait for twice. [`InlineTask::feed`] suppresses the wake-up that its own send causes,
+//! and polls the task instead. All other wake-ups go to the runtime.
 //!
-//! *Why*: what a worker hands to a task waits until a thread of the runtime wakes up. A put of one client waits for that
-//! twice, on a machine with time to spare; writing to the socket itself costs the worker less than waking another thread.
-//!
-//! *Life of a feeding*: the feeder hands something over, which would wake the task → it does not, for this feeder → he
-//! polls the task until it has to wait. Whatever it waits for then wakes it in the runtime, as ever. If the runtime polls
-//! it at the moment, it is woken once more.
-//!
-//! *Invariants*: one thread polls at a time. A wake that is swallowed is followed by a poll or another wake. Nobody carries on
-//! what the runtime has dropped: when it shuts down, the task is over for its feeders too.
-//!
-//! *Next stop*: [`super::outgoing`].
+//! Only one thread polls at a time. If another is polling, the producer wakes the task, so a
+//! suppressed wake-up is never lost. Once the runtime drops the task, producers stop polling it
+//! too.
 
 use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
@@ -26,21 +20,19 @@ use std::task::{Context, Poll, Wake, Waker};
 use tokio::runtime::Handle;
 
 thread_local! {
-    /// Which task this thread feeds.
+    /// The task that this thread is feeding.
     static FEEDS: Cell<*const Driven> = const { Cell::new(ptr::null()) };
 }
 
-/// A task of a runtime.
 pub(super) struct Driven {
     /// None once it has ended.
     future: Mutex<Option<BoxFuture<'static, ()>>>,
     runtime: Handle,
-    /// Has it polled by the runtime.
+    /// The runtime's waker.
     task: AtomicWaker,
 }
 
 impl Driven {
-    /// Starts a task.
     pub(super) fn spawn(
         runtime: Handle,
         future: impl Future<Output = ()> + Send + 'static,
@@ -54,7 +46,7 @@ impl Driven {
         driven
     }
 
-    /// Hands something over and carries the task on.
+    /// Runs `give`, which passes work to the task, and then polls the task.
     pub(super) fn feed<T>(self: &Arc<Self>, give: impl FnOnce() -> T) -> T {
         FEEDS.set(Arc::as_ptr(self));
         let given = give();
@@ -95,7 +87,7 @@ impl Wake for Driven {
     }
 }
 
-/// The runtime's hold on it.
+/// The future that the runtime owns.
 struct Task(Arc<Driven>);
 
 impl Future for Task {
@@ -183,7 +175,7 @@ mod tests {
                 let (driven, sender, begun) = (&driven, &sender, &begun);
                 scope.spawn(move || {
                     for number in gone {
-                        // All three at once.
+                        // Start all three threads together.
                         while begun.load(Ordering::Relaxed) < number {
                             thread::yield_now();
                         }
@@ -197,7 +189,7 @@ mod tests {
                 go
             };
             let threads = [true, true, false].map(start);
-            // What is lost in a round is not made good by the next: that waits for it.
+            // Each round waits for all its items, so a later one cannot mask a lost wake-up.
             for round in 0..5_000 {
                 for go in &threads {
                     go.send(round).unwrap();
@@ -225,7 +217,7 @@ mod tests {
                 let seen = receiver.poll_recv(context).is_ready();
                 polls.send(seen).unwrap();
                 if !seen {
-                    // It has looked, and is still at it.
+                    // Stay inside the poll after finding the channel empty.
                     gone.recv_timeout(PATIENCE).unwrap();
                 }
                 if seen { Poll::Ready(()) } else { Poll::Pending }
@@ -248,7 +240,7 @@ mod tests {
         let (ends, ended) = std_mpsc::channel();
         let driven = Driven::spawn(runtime.handle().clone(), async move {
             gone.await.unwrap();
-            // It is made in the feeder's thread, and goes off in the runtime's.
+            // The timer is created on the producer's thread and fires on the runtime's.
             tokio::time::sleep(Duration::from_millis(1)).await;
             ends.send(thread::current().id()).unwrap();
         });

@@ -1,8 +1,4 @@
-//! The service that takes snapshots of other stores.
-//!
-//! *Place*: beside the services for clients; Raft's other messages come over connections of their own ([`super::peers`]).
-//!
-//! *Next stop*: [`super::arriving`].
+//! The gRPC service for incoming snapshots.
 
 use super::arriving::Arriving;
 use tokio_util::sync::CancellationToken;
@@ -11,9 +7,7 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::yadkvpb::transport_server::Transport;
 use yadkv_proto::yadkvpb::{Frame, FrameEnd, SnapshotChunk, SnapshotEnd, SnapshotOffer};
 
-/// The service.
 pub struct Incoming {
-    /// Where snapshots go.
     pub arriving: Arriving,
     /// Ends the streams when the node stops.
     pub stop: CancellationToken,
@@ -36,13 +30,13 @@ impl Transport for Incoming {
     ) -> Result<Response<SnapshotEnd>, Status> {
         let end = tokio::select! {
             end = self.arriving.take(request.into_inner()) => end?,
-            () = self.stop.cancelled() => return Err(Status::unavailable("the store stops")),
+            () = self.stop.cancelled() => return Err(Status::unavailable("the store is shutting down")),
         };
         Ok(Response::new(end))
     }
 
     async fn deliver(&self, _: Request<Streaming<Frame>>) -> Result<Response<FrameEnd>, Status> {
-        let reason = "frames come over connections of their own since this release: upgrade the store that sends them";
+        let reason = "Raft messages over gRPC are no longer supported; upgrade the sending store";
         Err(Status::unimplemented(reason))
     }
 }

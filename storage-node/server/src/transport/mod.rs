@@ -1,21 +1,11 @@
-//! Raft messages between stores: one connection for each ordered pair.
+//! Raft messages between stores, over one connection per ordered pair.
 //!
-//! *Place*: workers hand envelopes to [`Outgoing`]; [`peers`] gives received ones to the router.
+//! [`RaftClient`] queues messages per destination and packs them into frames, which arrive in order
+//! or not at all. While the queue is small, the worker writes to the socket itself; otherwise the
+//! runtime does.
 //!
-//! *Life of a message*: worker → queue of its destination → packed with its neighbours into a frame → connection ([`wire`]) →
-//! the other store's `peers` → router → worker.
-//!
-//! *Invariants*: frames of one pair arrive in order or not at all.
-//!
-//! *Threads*: while little waits for a store, the worker writes it to the socket itself, as far as that takes it
-//! ([`driven`]); else the runtime does, and the worker goes on.
-//!
-//! *Limits and failure*: [`QUEUE`] bundles may wait for one store, and bytes as `budget` allows; beyond that, and while a
-//! store cannot be reached, messages are dropped and counted: Raft repeats what matters.
-//!
-//! Snapshots go beside, each over a connection of its own: [`snapshots`], [`incoming`] and [`arriving`].
-//!
-//! *Next stop*: [`wire`].
+//! Messages are dropped when a queue or the byte budget is full, or while the store is unreachable.
+//! Raft resends what it needs.
 
 pub mod arriving;
 mod budget;
@@ -46,14 +36,13 @@ use yadkv_tls::Tls;
 pub const FORMAT: u32 = 1;
 /// Bundles (all messages of one round for one store) that may wait.
 const QUEUE: usize = 1024;
-/// Bytes of entries, and messages, that a worker writes itself: it has them at hand, and another thread may have to wait for a
-/// core. More would hold its round up.
+/// The most entry bytes and messages that a worker writes inline. More would delay its round.
 const SMALL_BYTES_MAX: usize = 512 << 10;
 const SMALL_COUNT_MAX: u64 = 2048;
 
-/// Finds the address of a store; asked again after each failure.
+/// Resolves store addresses. It is queried again after each connection failure.
 pub trait Resolver: Send + Sync {
-    /// `host:port` of a store; `None` while nobody knows.
+    /// Returns a store's `host:port`, if known.
     fn resolve(&self, store: StoreId) -> futures::future::BoxFuture<'_, Option<String>>;
 }
 
@@ -75,17 +64,15 @@ struct Shared {
     queues: Mutex<BTreeMap<StoreId, Queue>>,
 }
 
-/// What waits for a store.
+/// The send queue of one destination.
 #[derive(Clone)]
 struct Queue {
     bundles: mpsc::Sender<Vec<Envelope>>,
-    /// The bytes of it.
     share: Share,
-    /// Sends it.
     sending: Arc<Driven>,
 }
 
-/// Bytes that an envelope is counted with: those of its entries.
+/// Returns the size of an envelope's entries, for budgets.
 pub(crate) fn size(envelope: &Envelope) -> usize {
     let message = envelope.message.as_ref();
     let entries = message.iter().flat_map(|message| &message.entries);
@@ -95,8 +82,8 @@ pub(crate) fn size(envelope: &Envelope) -> usize {
 }
 
 impl Outgoing {
-    /// Connections are made on `runtime` when they are first needed; `unreachable` hears of failures. About `bytes_max` of
-    /// entries may wait.
+    /// Creates a client that connects lazily on `runtime`, reports failures to `unreachable` and
+    /// queues about `bytes_max` of entries.
     pub fn new(
         cluster: ClusterId,
         resolver: Arc<dyn Resolver>,
@@ -122,12 +109,12 @@ impl Outgoing {
         }
     }
 
-    /// Bytes of entries that wait.
+    /// Returns the bytes of queued entries.
     pub fn held(&self) -> usize {
         self.shared.budget.used()
     }
 
-    /// Sends; drops what finds a full queue.
+    /// Sends envelopes without blocking. Drops those whose queue is full.
     pub fn send(&self, envelopes: Vec<Envelope>) {
         let to = |envelope: &Envelope| StoreId(envelope.to.map_or(0, |peer| peer.store_id));
         let Some(first) = envelopes.first().map(to) else {
@@ -136,7 +123,7 @@ impl Outgoing {
         if envelopes.iter().all(|envelope| to(envelope) == first) {
             return self.send_to(first, envelopes);
         }
-        // Envelopes are large: a bundle that grew would move them again and again.
+        // Envelopes are large, so size each bundle in advance.
         let mut counts: BTreeMap<StoreId, usize> = BTreeMap::new();
         for envelope in &envelopes {
             *counts.entry(to(envelope)).or_default() += 1;
@@ -151,7 +138,7 @@ impl Outgoing {
         }
     }
 
-    /// The queue of a store, and whether it may have so many bytes more.
+    /// Returns a store's queue, and whether `bytes` could be reserved.
     fn queue(&self, store: StoreId, bytes: usize) -> (Queue, bool) {
         let mut queues = self.shared.queues.lock();
         let begin = || {
@@ -173,7 +160,7 @@ impl Outgoing {
         let mut bytes = bundle.iter().map(size).sum();
         let (queue, fits) = self.queue(store, bytes);
         if !fits {
-            // Heartbeats, votes and answers go on.
+            // Heartbeats, votes and responses are still sent.
             let before = bundle.len();
             bundle.retain(|envelope| size(envelope) == 0);
             let count = (before - bundle.len()) as u64;

@@ -1,13 +1,8 @@
-//! The sending end of one pair of stores.
+//! The sending end of a Raft connection.
 //!
-//! *Life of a connection*: resolve → connect → stream frames until it breaks → tell the workers that the store
-//! is unreachable → drop what waits → back off → again.
-//!
-//! *Limits*: a frame holds [`FRAME_BYTES_MAX`] of entries and one message more, and at most [`ENVELOPES_MAX`]; back-off
-//! 50 ms to 1 s; it begins anew once a connection has lasted, for one may be refused after it is made. A connection that
-//! gets nothing across for 4 s is given up, and one whose other side answers no pings ([`Silence`]).
-//!
-//! *Next stop*: [`super::peers`].
+//! On a failure, the task reports the store as unreachable, backs off, drops the queued messages
+//! and reconnects. The backoff resets only after a connection has lasted, because the receiver may
+//! reject one after accepting it.
 
 use super::budget::Share;
 use super::wire::{FrameWriter, KEEP_ALIVE, PREFACE, REASON_BYTES_MAX, codec};
@@ -29,22 +24,22 @@ use yadkv_tls::{Connection, Pace};
 
 /// Messages packed into one frame.
 const ENVELOPES_MAX: usize = 4096;
-/// Bytes of entries after which a frame is full.
+/// Entry bytes after which a frame is full. Its last message may exceed this.
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// A buffer that a larger frame has grown beyond this is given back.
+/// A buffer that has grown beyond this is freed.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a write, and what the kernel has taken, may not get on.
+/// The time without progress after which a write, or unacknowledged TCP data, fails the connection.
 const STALL_MAX: Duration = Duration::from_secs(4);
-/// Ticks without an answer after which the connection is given up.
+/// Ping intervals without a pong after which the connection fails.
 const PINGS_MAX: u32 = 1;
-/// The same when much was sent before the pings, which a slow line (10 Mbit/s) has to carry first.
+/// The same for pings behind a backlog, which a 10 Mbit/s link needs time to deliver.
 const PINGS_MAX_BEHIND: u32 = 5;
-/// This is much.
+/// The bytes ahead of a ping that count as a backlog.
 const BEHIND_BYTES: usize = 256 << 10;
-/// How long is listened for the reason when a write fails.
+/// The wait for the receiver's error message after a failed write.
 const HEAR_MAX: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(
@@ -73,7 +68,7 @@ pub(super) async fn run(
                 } else {
                     (backoff * 2).min(BACKOFF_MAX)
                 };
-                // A certificate that is not trusted is seen nowhere else.
+                // With TLS, this is the only sign of an untrusted certificate.
                 match shared.tls.is_on().then(|| warnings.warn()).flatten() {
                     Some(_) => tracing::warn!(store = store.0, reason, "store is unreachable"),
                     None => tracing::debug!(store = store.0, reason, "store is unreachable"),
@@ -89,7 +84,7 @@ pub(super) async fn run(
     }
 }
 
-/// Messages that wait for one store; those taken out give their bytes back.
+/// The queued messages of one store. Taking them releases their budget.
 struct Waiting {
     queue: mpsc::Receiver<Vec<Envelope>>,
     share: Share,
@@ -98,7 +93,7 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// Until there are messages; none if there will be no more.
+    /// Waits for a message. Returns `None` once the queue is closed.
     async fn any(&mut self) -> Option<()> {
         while self.opened.is_empty() {
             self.opened = self.queue.recv().await?.into();
@@ -106,7 +101,7 @@ impl Waiting {
         Some(())
     }
 
-    /// Takes out those of one frame. They are shown where they lie: envelopes are large.
+    /// Takes the messages of one frame. They are visited in place, because envelopes are large.
     fn take_frame(&mut self, mut visit: impl FnMut(&Envelope)) {
         let (mut bytes, mut count) = (0, 0);
         while bytes < FRAME_BYTES_MAX && count < ENVELOPES_MAX {
@@ -132,11 +127,7 @@ impl Waiting {
 
 enum Ended {
     QueueClosed,
-    /// How long the connection lasted, and why it ended.
-    Failed {
-        lasted: Duration,
-        reason: String,
-    },
+    Failed { lasted: Duration, reason: String },
 }
 
 async fn stream(shared: &Shared, store: StoreId, waiting: &mut Waiting) -> Ended {
@@ -163,7 +154,7 @@ async fn stream(shared: &Shared, store: StoreId, waiting: &mut Waiting) -> Ended
     }
 }
 
-/// Sends what waits, until nothing will any more (none) or the connection is broken.
+/// Sends frames and pings. Returns the failure reason, or `None` once the queue is closed.
 async fn speak(shared: &Shared, connection: Connection, waiting: &mut Waiting) -> Option<String> {
     let (reader, mut writer) = tokio::io::split(connection);
     let answers = AtomicUsize::new(0);
@@ -174,7 +165,7 @@ async fn speak(shared: &Shared, connection: Connection, waiting: &mut Waiting) -
     let mut buffer = BytesMut::from(&PREFACE[..]);
     loop {
         if let Err(error) = send(&mut writer, &buffer).await {
-            // What the other side has said explains more.
+            // The receiver's message is more informative than the write error.
             let heard = timeout(HEAR_MAX, &mut hearing).await;
             return Some(heard.unwrap_or_else(|_| error.to_string()));
         }
@@ -202,10 +193,10 @@ async fn speak(shared: &Shared, connection: Connection, waiting: &mut Waiting) -
     }
 }
 
-/// Pings that the other side has not answered.
+/// Tracks unanswered pings.
 #[derive(Default)]
 struct Silence {
-    /// Ticks since an answer came, as far as pings are unanswered.
+    /// Ping intervals without a pong.
     ticks: u32,
     /// Bytes sent since the last ping.
     since: usize,
@@ -214,7 +205,8 @@ struct Silence {
 }
 
 impl Silence {
-    /// Before each ping, how many answers came since the last one: why the connection is given up, if it is.
+    /// Records the pongs since the last ping. Call it before each ping; it returns the reason if
+    /// the connection has timed out.
     fn is_too_long(&mut self, answers: usize) -> Option<String> {
         self.before.drain(..answers.min(self.before.len()));
         if answers > 0 || self.before.is_empty() {
@@ -236,7 +228,7 @@ impl Silence {
     }
 }
 
-/// Counts answers to pings; returns why the other side ends the connection.
+/// Counts pongs, and returns the receiver's reason for closing.
 async fn hear(reader: ReadHalf<Connection>, answers: &AtomicUsize) -> String {
     let mut words = FramedRead::new(reader, codec(REASON_BYTES_MAX));
     loop {
@@ -249,9 +241,9 @@ async fn hear(reader: ReadHalf<Connection>, answers: &AtomicUsize) -> String {
     }
 }
 
-/// Writes all, as long as it goes on.
+/// Writes all bytes, or fails if progress stalls.
 async fn send(writer: &mut WriteHalf<Connection>, mut bytes: &[u8]) -> io::Result<()> {
-    let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the other side takes nothing");
+    let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "write timed out");
     while !bytes.is_empty() {
         let written = timeout(STALL_MAX, writer.write(bytes)).await;
         let written = written.map_err(stalled)??;
@@ -269,7 +261,7 @@ mod tests {
     use super::*;
     use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 
-    /// Bundles of so many messages, each with so many bytes; they are numbered in place of a region.
+    /// Queues bundles given as (messages, bytes each). The region id numbers the messages.
     fn waiting(bundles: &[(usize, usize)]) -> Waiting {
         let (sender, queue) = mpsc::channel(bundles.len());
         let (share, mut numbers) = (Budget::new(usize::MAX).share(), 0..);

@@ -1,16 +1,11 @@
-//! How fast snapshots leave: as fast as the settings allow, and slower while clients would notice.
+//! An adaptive rate limit for outgoing snapshots (additive increase, multiplicative decrease).
 //!
-//! *Place*: [`super::snapshots`] asks before each chunk; the times are those that workers measure for the metrics.
+//! A second is slow if the disk is stalled, or if its mean Raft log write time exceeds [`SLOW`]
+//! times the median of the last [`WINDOW`] seconds. A slow second halves the rate. Any other,
+//! including an idle one, raises it towards `store.snapshot_rate`.
 //!
-//! *Life of a second*: how long writes to the log took in it, on average → slow, if that is more than [`SLOW`] times their
-//! median over [`WINDOW`] seconds, or one of them hangs → the rate of the next second ([`next_rate`]) → the metric.
-//!
-//! *Invariants*: the rate is never above `store.snapshot_rate`, nor below one part in [`FLOOR`] of it.
-//!
-//! *Limits*: this store's disk is looked at, not the receiver's. A second without writes is not slow. A disk that stays slow is
-//! the rule after half of the window: then the rate rises again.
-//!
-//! *Next stop*: [`super::snapshots`].
+//! Only the sender's disk is observed. A disk that stays slow becomes the median after half the
+//! window, and the rate recovers.
 
 use crate::clock;
 use crate::config::Config;
@@ -26,27 +21,23 @@ use tokio_util::sync::CancellationToken;
 use yadkv_metrics::{Histogram, level};
 use yadkv_storage_core::front::Front;
 
-/// Time between two looks.
 const SECOND: Duration = Duration::from_secs(1);
-/// Seconds that make the median.
 const WINDOW: usize = 600;
-/// A second is slow whose writes took so many times the median.
 const SLOW: u32 = 2;
-/// The least part of the limit.
+/// The minimum rate is the limit divided by this.
 const FLOOR: u64 = 16;
-/// What a second that is not slow adds, as a part of the limit.
+/// A normal second adds the limit divided by this.
 const RISE: u64 = 10;
 
-/// The rate that all sendings share.
+/// The rate limiter that all outgoing snapshots share.
 pub(super) struct Pace {
     settings: watch::Receiver<Config>,
-    /// Bytes a second, now.
+    /// The current rate in bytes per second.
     rate: AtomicU64,
     next: Mutex<Instant>,
 }
 
 impl Pace {
-    /// As fast as the settings allow.
     pub(super) fn new(settings: watch::Receiver<Config>) -> Self {
         let limit = settings.borrow().store.snapshot_rate.as_u64();
         Self {
@@ -60,9 +51,9 @@ impl Pace {
         self.settings.borrow().store.snapshot_rate.as_u64()
     }
 
-    /// When so many bytes may leave.
+    /// Reserves bandwidth and returns the time at which `bytes` may be sent.
     pub(super) fn reserve(&self, bytes: usize) -> Instant {
-        // A lower limit is in force at once.
+        // A lowered limit takes effect immediately.
         let rate = self.rate.load(Ordering::Relaxed).min(self.limit());
         let time = Duration::from_secs_f64(bytes as f64 / rate as f64);
         let mut next = self.next.lock();
@@ -71,7 +62,7 @@ impl Pace {
         start
     }
 
-    /// Goes by the times of the log's writes, until the node stops.
+    /// Adjusts the rate every second until the node stops.
     pub(super) async fn follow(
         self: Arc<Self>,
         metrics: Metrics,
@@ -89,7 +80,7 @@ impl Pace {
             }
             let synced = synced.since(&metrics.raft.sync_seconds);
             let written = written.since(&metrics.raft.write_seconds);
-            // A round without entries is not synced, and nobody waits for it.
+            // Ignore seconds without a sync, because no client waited for the log.
             let took = synced.map(|synced| synced + written.unwrap_or_default());
             let slow = times.is_slow(took) || front.writes.hang(clock::moment());
             let rate = next_rate(self.rate.load(Ordering::Relaxed), self.limit(), slow);
@@ -109,7 +100,7 @@ fn next_rate(rate: u64, limit: u64, slow: bool) -> u64 {
     next.clamp(limit.div_ceil(FLOOR), limit)
 }
 
-/// What a histogram had when it was looked at last.
+/// A histogram's totals at the previous sample.
 #[derive(Default)]
 struct Mean {
     sum: f64,
@@ -117,7 +108,7 @@ struct Mean {
 }
 
 impl Mean {
-    /// The mean of what came since.
+    /// Returns the mean of the observations since the previous call.
     fn since(&mut self, times: &Histogram) -> Option<Duration> {
         let now = Self {
             sum: times.get_sample_sum(),
@@ -130,12 +121,13 @@ impl Mean {
     }
 }
 
-/// How long writes took in each of the last [`WINDOW`] seconds, oldest first; none in a second without.
+/// The mean write time of each of the last [`WINDOW`] seconds, oldest first; `None` for an idle
+/// one.
 #[derive(Default)]
 struct Times(VecDeque<Option<Duration>>);
 
 impl Times {
-    /// Adds a second; whether it was slow beside those before it.
+    /// Records a second and returns whether it was slow.
     fn is_slow(&mut self, took: Option<Duration>) -> bool {
         let median = self.median();
         if self.0.len() == WINDOW {
@@ -185,7 +177,7 @@ mod tests {
     fn a_second_is_slow_beside_the_median_of_ten_minutes() {
         let ms = |time| Some(Duration::from_millis(time));
         let mut times = Times::default();
-        assert!(!times.is_slow(ms(1000)), "there is nothing beside it");
+        assert!(!times.is_slow(ms(1000)), "no median yet");
         for _ in 0..WINDOW {
             assert!(!times.is_slow(ms(10)));
         }
@@ -193,7 +185,7 @@ mod tests {
         assert!(times.is_slow(ms(21)));
         assert!(!times.is_slow(None));
         assert_eq!(times.0.len(), WINDOW);
-        // What lasts is the rule.
+        // A lasting slowdown becomes the new median.
         let slow = (0..WINDOW).filter(|_| times.is_slow(ms(100))).count();
         assert!((WINDOW / 2 - 5..=WINDOW / 2 + 5).contains(&slow), "{slow}");
     }
@@ -202,7 +194,7 @@ mod tests {
     fn the_mean_is_of_what_came_since() {
         let meters = yadkv_metrics::Meters::new("test");
         let about = yadkv_metrics::about("seconds", "Time.", "How long?");
-        let times = meters.times(about).expect("nobody has the name");
+        let times = meters.times(about).expect("a new name");
         let mut mean = Mean::default();
         assert_eq!(mean.since(&times), None);
         times.observe(1.0);

@@ -1,18 +1,10 @@
-//! The receiving end of one pair of stores: its frames go to the workers.
+//! The receiving end of a Raft connection, which routes each message to its worker.
 //!
-//! *Life of a connection*: it begins as [`super::wire`] says → frames, each message to its worker → it ends, or the store
-//! stops, or something does not fit: the sender is told what.
+//! A store's only worker reads its connections itself. With several workers a frame spans them, and
+//! there are spare cores, so the runtime reads.
 //!
-//! *Threads*: a store's only worker reads for itself ([`crate::threads::inbox`]). Of several none would have all that a frame holds, and
-//! there are cores to read beside them: then the runtime does.
-//!
-//! *Invariants*: a frame of another cluster or a later format ends the connection; whether the sender belongs to a region
-//! is checked by the region's worker.
-//!
-//! *Limits*: messages that find a full inbox are dropped. A connection that brings no whole frame and no ping for
-//! [`SILENT_MAX`] is closed.
-//!
-//! *Next stop*: [`crate::router`].
+//! A frame of another cluster or a newer format closes the connection with an error message. The
+//! worker checks region membership.
 
 use super::FORMAT;
 use super::wire::{FRAME_BYTES_MAX, PREFACE, codec};
@@ -30,24 +22,23 @@ use yadkv_proto::id::ClusterId;
 use yadkv_proto::yadkvpb::Frame;
 use yadkv_tls::Connection;
 
-/// Far longer than between two pings, for a large frame may be on a slow network.
+/// The time without a complete frame or ping before closing. It allows for a large frame on a slow
+/// network.
 const SILENT_MAX: Duration = Duration::from_secs(60);
-/// How long a reason may be on its way: a socket that is closed before it was read takes it back.
+/// The wait after sending an error message, because closing the socket early could discard it.
 const LINGER_MAX: Duration = Duration::from_secs(1);
-/// Bytes that are read at once, at least. With 8 KiB a frame of a busy store takes three system calls; more are held by whatever entry
-/// lives longest.
+/// The read buffer size. A smaller one needs several system calls per frame; a larger one stays
+/// pinned by its longest-lived entry.
 const READ_BYTES: usize = 64 << 10;
-/// Bytes of frames after which others have their turn: a worker that went on reading would fill its own inbox until messages are dropped.
+/// Bytes after which the reader yields. A worker that kept reading would overflow its own inbox.
 const TURN_BYTES: usize = 1 << 20;
-/// Envelopes that a connection keeps room for between two frames.
+/// The envelope capacity retained between frames.
 const ROOM_KEPT: usize = 256;
 
-/// Takes connections of other stores. Cheap to clone.
+/// Serves the Raft connections of other stores. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers {
-    /// Our cluster.
     pub cluster: ClusterId,
-    /// Where messages go.
     pub router: Router,
     /// The store's worker, if it has only one.
     pub worker: Option<Spawner>,
@@ -56,7 +47,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Serves those connections that are other stores' and leaves the rest.
+    /// Serves the Raft connections and returns the remaining ones.
     pub fn take_out(
         self,
         connections: impl Stream<Item = io::Result<Connection>>,
@@ -83,10 +74,10 @@ impl Peers {
         let (mut reader, mut writer) = tokio::io::split(connection);
         let received = tokio::select! {
             received = self.receive(&mut reader, &mut writer) => received,
-            () = self.stop.cancelled() => Err("the store stops".into()),
+            () = self.stop.cancelled() => Err("the store is shutting down".into()),
         };
         let Err(reason) = received else { return };
-        tracing::debug!(reason, "a connection of another store ends");
+        tracing::debug!(reason, "closing Raft connection");
         let ending = async {
             let length = u32::try_from(reason.len()).unwrap_or(u32::MAX);
             writer.write_all(&length.to_be_bytes()).await?;
@@ -96,11 +87,11 @@ impl Peers {
             while reader.read(&mut sink).await? > 0 {}
             io::Result::Ok(())
         };
-        // Nobody may be there any more.
+        // The sender may already have gone.
         let _ = tokio::time::timeout(LINGER_MAX, ending).await;
     }
 
-    /// Until the other side has ended it, or for a reason of our own.
+    /// Reads frames until the sender closes. An error is the message to send back.
     async fn receive(
         &self,
         reader: &mut (impl AsyncRead + Unpin),
@@ -112,13 +103,13 @@ impl Peers {
             return Ok(());
         }
         if preface != *PREFACE {
-            return Err("not how this release of yadkv begins: upgrade it".into());
+            return Err("unknown connection preface; upgrade the receiving store".into());
         }
         let mut frames = FramedRead::with_capacity(reader, codec(FRAME_BYTES_MAX), READ_BYTES);
         let (mut decoded, mut taken) = (Frame::default(), 0);
         loop {
             let Ok(read) = tokio::time::timeout(SILENT_MAX, frames.next()).await else {
-                return Err(format!("nothing came for {SILENT_MAX:?}"));
+                return Err(format!("no frame received for {SILENT_MAX:?}"));
             };
             let frame = match read {
                 None => return Ok(()),
@@ -137,7 +128,7 @@ impl Peers {
                 writer.write_all(&0_u32.to_be_bytes()).await?;
                 writer.flush().await
             };
-            // Who pings and never reads is given up.
+            // Disconnect a sender that never reads its pongs.
             let answered = tokio::time::timeout(SILENT_MAX, answered).await;
             if !matches!(answered, Ok(Ok(()))) {
                 return Ok(());
@@ -145,11 +136,11 @@ impl Peers {
         }
     }
 
-    /// Decodes into the frame before: envelopes are large, and a list that grew would move them again and again.
+    /// Decodes a frame and routes its messages. `frame` is reused, because envelopes are large.
     fn take(&self, bytes: Bytes, frame: &mut Frame) -> Result<(), String> {
         frame.clear();
         let merged = frame.merge(bytes);
-        merged.map_err(|error| format!("no frame: {error}"))?;
+        merged.map_err(|error| format!("invalid frame: {error}"))?;
         let (format, theirs, ours) = (frame.format, frame.cluster_id, self.cluster.0);
         if format != FORMAT {
             return Err(format!(

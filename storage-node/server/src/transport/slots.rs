@@ -1,24 +1,21 @@
-//! Room for so many snapshots at once, by the settings in force.
+//! Limits concurrent snapshots in one direction to `store.snapshots`.
 //!
-//! *Place*: those that are sent have one of these, those that arrive another.
-//!
-//! *Limits*: `store.snapshots`. With fewer from now on, those under way go on, and none begins until they are fewer.
-//!
-//! *Next stop*: [`super::snapshots`].
+//! If the setting is lowered, running snapshots continue and new ones are rejected until the count
+//! is below it.
 
 use crate::config::Config;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::watch;
 
-/// The room. Cheap to clone.
+/// A semaphore whose capacity follows the setting. Cheap to clone.
 #[derive(Clone)]
 pub struct Slots {
     settings: watch::Receiver<Config>,
     taken: Arc<AtomicUsize>,
 }
 
-/// A snapshot's place in it, until it is dropped.
+/// A permit, released on drop.
 pub struct Slot(Arc<AtomicUsize>);
 
 impl Drop for Slot {
@@ -28,7 +25,6 @@ impl Drop for Slot {
 }
 
 impl Slots {
-    /// All free.
     pub fn new(settings: watch::Receiver<Config>) -> Self {
         Self {
             settings,
@@ -36,7 +32,6 @@ impl Slots {
         }
     }
 
-    /// A place, if one is free.
     pub fn take(&self) -> Option<Slot> {
         let count_max = self.settings.borrow().store.snapshots;
         let one_more = |taken| (taken < count_max).then_some(taken + 1);
@@ -64,7 +59,7 @@ mod tests {
         assert!(three.is_some());
         say(1);
         drop((one, two));
-        assert!(slots.take().is_none(), "the third is under way");
+        assert!(slots.take().is_none(), "the third is still running");
         drop(three);
         assert!(slots.take().is_some());
     }

@@ -1,14 +1,8 @@
-//! Snapshots to other stores.
+//! Sends snapshots, each over its own connection, and reports the result to the worker.
 //!
-//! *Place*: workers name a peer that lags; what became of its snapshot goes back into the worker's inbox.
-//!
-//! *Life of a sending*: room here? → address → room there? → one view of the data engine → chunks, at the rate that all share
-//! → the receiver has installed it, or says why not → the worker hears of it.
-//!
-//! *Limits and failure*: `store.snapshots` are sent at once, as fast as [`super::pace`] says; beyond that, and on any failure, Raft hears that it did not
-//! arrive and asks again. Nothing takes longer than [`SEND_MAX`].
-//!
-//! *Next stop*: [`super::arriving`].
+//! A sender takes a slot, asks whether the receiver has one, and streams rate-limited chunks from
+//! one engine snapshot. After any failure, including a lack of slots, Raft requests the snapshot
+//! again.
 
 use super::Resolver;
 use super::pace::Pace;
@@ -38,46 +32,36 @@ use yadkv_tls::{Tls, words};
 
 /// Chunks on their way into a connection.
 const CHUNKS_IN_FLIGHT: usize = 4;
-/// How long one may take.
 const SEND_MAX: Duration = Duration::from_secs(1500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(50);
-/// When a failure is reported, which mostly is a lack of room: Raft asks again at once.
+/// The delay before a failure is reported. Raft retries immediately, and the usual cause is a lack
+/// of slots.
 const FAILED_PAUSE: Duration = Duration::from_millis(200);
 
-/// What all sendings share.
+/// The state that all outgoing snapshots share.
 pub struct Parts {
-    /// Our cluster.
     pub cluster: ClusterId,
-    /// The data engine.
     pub kv: Arc<dyn Engine>,
-    /// How stores are dialled.
     pub tls: Tls,
-    /// Where stores are.
     pub resolver: Arc<dyn Resolver>,
-    /// Where results go.
     pub router: Router,
-    /// Counters.
     pub metrics: Metrics,
-    /// What the service threads know, among it whether the disk hangs.
+    /// Holds the disk stall detector.
     pub front: Arc<Front>,
-    /// Where tasks run.
     pub runtime: Handle,
-    /// What is on its way.
     pub under_way: UnderWay,
-    /// Ends them.
     pub stop: CancellationToken,
 }
 
-/// Bytes sent so far of each snapshot that is on its way, by region and receiver; at most `store.snapshots`. Cheap to
-/// clone.
+/// The bytes sent of each snapshot in flight, by region and receiver. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct UnderWay(Arc<Mutex<Sent>>);
 
 type Sent = BTreeMap<(RegionId, PeerId), Arc<AtomicU64>>;
 
 impl UnderWay {
-    /// Bytes of pairs sent to a peer; none if nothing is being sent to it.
+    /// Returns the bytes sent to a peer, or `None` if no snapshot is in flight to it.
     pub fn sent(&self, region: RegionId, to: PeerId) -> Option<u64> {
         let sent = self.0.lock();
         sent.get(&(region, to))
@@ -93,7 +77,7 @@ impl UnderWay {
     }
 }
 
-/// A snapshot's place in the list of those that are on their way.
+/// Removes a snapshot's progress entry when it is dropped.
 struct Place {
     list: UnderWay,
     key: (RegionId, PeerId),
@@ -103,7 +87,7 @@ struct Place {
 impl Drop for Place {
     fn drop(&mut self) {
         let mut list = self.list.0.lock();
-        // Another one to the same peer may have taken it.
+        // A newer snapshot to the same peer may have replaced the entry.
         if list
             .get(&self.key)
             .is_some_and(|bytes| Arc::ptr_eq(bytes, &self.bytes))
@@ -122,7 +106,7 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// As many at once as the settings say, and no faster.
+    /// Creates the sender and starts its rate limiter.
     pub fn new(parts: Parts, settings: watch::Receiver<Config>) -> Self {
         let pace = Arc::new(Pace::new(settings.clone()));
         let follow = pace.clone().follow(
@@ -138,7 +122,7 @@ impl Snapshots {
         }
     }
 
-    /// Sends one, if there is room.
+    /// Sends a snapshot in the background.
     pub fn send(&self, task: SendTask) {
         let this = self.clone();
         let run = async move {
@@ -189,13 +173,13 @@ impl Snapshots {
 
     async fn run(&self, task: &SendTask) -> Result<(), String> {
         let Some(_room) = self.room.take() else {
-            return Err("enough snapshots are being sent".into());
+            return Err("too many snapshots are being sent".into());
         };
         let _counted = self.parts.metrics.moves.snapshot("send");
         let place = self.parts.under_way.begin(task);
         match tokio::time::timeout(SEND_MAX, self.transfer(task, &place.bytes)).await {
             Ok(result) => result,
-            Err(_) => Err("it took too long".into()),
+            Err(_) => Err("timed out".into()),
         }
     }
 
@@ -243,7 +227,7 @@ impl Snapshots {
         }
     }
 
-    /// Reads chunk after chunk, as fast as they may leave; a receiver that is gone ends it.
+    /// Produces chunks at the limited rate, until the last one or until the receiver has gone.
     fn read(
         &self,
         task: &SendTask,

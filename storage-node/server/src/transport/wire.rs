@@ -1,21 +1,15 @@
-//! What goes over a connection between two stores.
+//! The wire format of Raft connections. Lengths are 32-bit big-endian.
 //!
-//! | who | bytes | meaning |
+//! | from | bytes | meaning |
 //! |---|---|---|
-//! | sender | [`PREFACE`] | once, first: its last byte is the format |
+//! | sender | [`PREFACE`] | sent once; its last byte is the format version |
 //! | sender | length, `yadkvpb.Frame` | messages |
-//! | sender | length 0 | a ping |
-//! | receiver | length 0 | its answer |
-//! | receiver | length, UTF-8 | why it ends the connection |
+//! | sender | length 0 | ping |
+//! | receiver | length 0 | pong |
+//! | receiver | length, UTF-8 | the reason for closing |
 //!
-//! Lengths are 32 bits, big-endian.
-//!
-//! *Place*: [`super::outgoing`] dials, [`super::peers`] takes. Snapshots go over gRPC.
-//!
-//! *Why not gRPC*: a put passes between stores four times, and HTTP/2 took a tenth of the servers' processor time: a task
-//! more on either side, windows, and a copy into its pieces.
-//!
-//! *Next stop*: [`super::peers`].
+//! This avoids gRPC because a put crosses between stores four times, and HTTP/2 adds a task on each
+//! side, flow control and a copy.
 
 use super::FORMAT;
 use bytes::{BufMut, BytesMut};
@@ -25,24 +19,22 @@ use tokio_util::codec::LengthDelimitedCodec;
 use yadkv_proto::id::ClusterId;
 use yadkv_proto::yadkvpb::{Envelope, Frame};
 
-/// How a connection begins.
 pub(super) const PREFACE: &[u8; 6] = b"YADKV\x01";
 /// Largest frame: several times what a sender packs into one, with the largest entry.
 pub(super) const FRAME_BYTES_MAX: usize = 64 << 20;
-/// How protobuf announces one of `Frame::envelopes`: field 3, with a length.
+/// The protobuf tag of `Frame::envelopes`: field 3, length-delimited.
 const ENVELOPE_FIELD: u8 = 3 << 3 | 2;
-/// Longest reason.
 pub(super) const REASON_BYTES_MAX: usize = 4 << 10;
-/// Time between two pings. Who does not answer them is given up (`outgoing`): TCP alone would wait for minutes.
+/// The ping interval. TCP alone would take minutes to detect a dead peer.
 pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
-/// Cuts what is read into frames, or reasons.
+/// Returns the decoder for length-prefixed frames.
 pub(super) fn codec(bytes_max: usize) -> LengthDelimitedCodec {
     let mut builder = LengthDelimitedCodec::builder();
     builder.max_frame_length(bytes_max).new_codec()
 }
 
-/// Replaces what is in a buffer by a frame, with its length.
+/// Overwrites a buffer with one length-prefixed frame.
 pub(super) struct FrameWriter<'a>(&'a mut BytesMut);
 
 impl<'a> FrameWriter<'a> {
