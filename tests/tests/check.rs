@@ -1,4 +1,5 @@
-//! Replicas compared on real processes: equal ones, while clients write, and one that was changed behind its store's back.
+//! Consistency checks on real processes: under write load, and with a replica that was modified
+//! offline.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
@@ -11,7 +12,7 @@ use yadkv_storage_core::layout::{FAMILIES, RAW, RawValue};
 use yadkv_tests::load::Load;
 use yadkv_tests::{Cluster, borders, eventually};
 
-/// The rows of `ctl region check`, and whether it succeeded.
+/// Runs `ctl region check` and returns its rows, its success and its stderr.
 fn check(cluster: &Cluster, region: &[&str]) -> (Vec<Value>, bool, String) {
     let pd = cluster.pd();
     let args = [&["ctl", "--pd", &pd, "region", "check", "--json"], region].concat();
@@ -22,8 +23,8 @@ fn check(cluster: &Cluster, region: &[&str]) -> (Vec<Value>, bool, String) {
     (rows.collect(), output.status.success(), errors)
 }
 
-/// Puts a pair into the data of a store that does not run.
-fn spoil(data: &Path, key: &str) {
+/// Writes a pair directly into the engine of a stopped store.
+fn diverge(data: &Path, key: &str) {
     let families = FAMILIES.map(FamilyOptions::new).into();
     let options = Options::new(families, BlockCache::new(1 << 20)).unlogged();
     let engine = Rocks::open(data.join("kv"), &options).unwrap();
@@ -44,8 +45,8 @@ async fn replicas_are_the_same_while_clients_write() {
     let load = Load::start(&client.await.unwrap().raw(), 16, spread);
     for round in 0..3 {
         load.goes_on(500, "between checks");
-        let (rows, fine, errors) = check(&cluster, &[]);
-        assert!(fine, "round {round}: {errors} {rows:?}");
+        let (rows, succeeded, errors) = check(&cluster, &[]);
+        assert!(succeeded, "round {round}: {errors} {rows:?}");
     }
     let pairs: u64 = check(&cluster, &[])
         .0
@@ -64,24 +65,27 @@ fn a_replica_that_differs_is_found_by_its_first_key() {
     for number in 0..20 {
         put(&format!("key{number:02}"));
     }
-    let (rows, fine, errors) = check(&cluster, &[]);
-    assert!(fine && !rows.is_empty(), "{rows:?} {errors}");
+    let (rows, succeeded, errors) = check(&cluster, &[]);
+    assert!(succeeded && !rows.is_empty(), "{rows:?} {errors}");
     for row in &rows {
         assert_eq!(row["same"], true, "{row}");
         assert_eq!(row["compared"].as_array().unwrap().len(), 3, "{row}");
     }
 
     cluster.stores[1].kill();
-    spoil(cluster.stores[1].data(), "key07+");
+    diverge(cluster.stores[1].data(), "key07+");
     cluster.stores[1].start();
     let found = eventually("all replicas are compared", Duration::from_secs(60), || {
-        let (rows, fine, errors) = check(&cluster, &[]);
+        let (rows, succeeded, errors) = check(&cluster, &[]);
         let silent = |row: &Value| row["silent"] != serde_json::json!([]);
         let whole = !rows.is_empty() && !rows.iter().any(silent);
-        whole.then_some((rows, fine, errors))
+        whole.then_some((rows, succeeded, errors))
     });
-    let (rows, fine, errors) = found;
-    assert!(!fine && errors.contains("move-peer"), "{rows:?} {errors}");
+    let (rows, succeeded, errors) = found;
+    assert!(
+        !succeeded && errors.contains("move-peer"),
+        "{rows:?} {errors}"
+    );
     let differ: Vec<_> = rows.iter().filter(|row| row["same"] == false).collect();
     let [row] = &differ[..] else {
         panic!("one region differs: {rows:?}");
@@ -99,6 +103,6 @@ fn a_replica_that_differs_is_found_by_its_first_key() {
         .collect();
     assert!(sizes == [2, 1] || sizes == [1, 2], "{row}");
 
-    let (_, fine, errors) = check(&cluster, &["4711"]);
-    assert!(!fine && errors.contains("not found"), "{errors}");
+    let (_, succeeded, errors) = check(&cluster, &["4711"]);
+    assert!(!succeeded && errors.contains("not found"), "{errors}");
 }

@@ -1,4 +1,4 @@
-//! The right to read, as readers see it.
+//! Tests of the published read lease.
 #![allow(clippy::unwrap_used)]
 
 mod harness;

@@ -1,4 +1,4 @@
-//! A log is as large as its entries, whatever they do.
+//! Log compaction by size counts entry bytes, including those of deletions.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -9,7 +9,7 @@ use yadkv_proto::kvrpcpb::{ApiVersion, RawBatchDeleteRequest};
 use yadkv_storage_core::config::Config;
 use yadkv_storage_core::message::Input;
 
-/// One region whose log is shortened at 64 KiB.
+/// One region whose log is compacted at 64 KiB.
 fn cluster() -> Cluster {
     let config = Config {
         log_bytes: 64 << 10,
@@ -22,7 +22,7 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// Where the leader's log begins when so many keys of 100 bytes have been deleted.
+/// Deletes `keys` keys of 100 bytes and returns the leader's truncated index.
 fn begins_after(cluster: &mut Cluster, keys: u32) -> Index {
     let leads = cluster.leader(1).unwrap();
     let delete = RawBatchDeleteRequest {
@@ -44,7 +44,7 @@ fn a_log_of_deletions_is_shortened_by_its_bytes() {
     assert!(begins_after(&mut cluster, 400) > first);
 }
 
-/// Taking its log for large, it would leave a replica that lags a little to a snapshot.
+/// An overestimate would make a slightly lagging replica need a snapshot.
 #[test]
 fn who_comes_to_lead_does_not_count_what_has_left_its_log() {
     let mut cluster = cluster();

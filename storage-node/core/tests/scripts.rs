@@ -1,33 +1,48 @@
-//! Runs every scenario of `tests/scripts` on three stores and compares the answers with what the script says.
+//! Runs the golden scripts in `tests/scripts`. `UPDATE_GOLDENFILES=1 cargo test` rewrites them.
 //!
-//! | command | |
-//! |---|---|
-//! | `cluster [BORDER…]` | three stores, a region between each two borders; ticks until all have leaders |
-//! | `put S K V [ttl=S]` · `get S K` · `delete S K` · `cas S K OLD NEW` (`""` is absent) · `ttl S K` | a call to store S: a number, `leader` (of region 1), `leaderR` or `follower` |
-//! | `scan S A B [limit=N] [reverse] [key_only]` · `delete_range S A B` · `checksum S` | the same |
-//! | options of calls | `v2`, `replica`, `version=N`, `region=N`, `store=N`, `peer=N`, `cf=NAME`, `later` |
-//! | `answers` | shows answers of calls made with `later` |
-//! | `tick [N]` · `cut S…` · `heal` · `crash S` · `start S` · `power_loss S` · `stall S` · `unstall S` · `transfer R S` | |
-//! | `log_entries N` · `flushes BOOL` · `logs R` | before `cluster`: entries after which a log is shortened · whether data engines flush when asked · where logs begin and end |
-//! | `apply_queue BYTES` · `unapplied BYTES` | before `cluster`: entries that wait for apply in memory, and that it writes at once · that it may be behind before writes wait |
-//! | `leader R` · `same R` | who leads · whether all running replicas hold the same data |
-//! | `split S K…` · `fill PREFIX N` | a call to store S · puts N keys where they belong |
-//! | `split_size KEYS` · `regions` · `driver BOOL` · `ids BOOL` | before `cluster`: pairs that make a part · what clients know · whether the placement driver takes reports · gives ids |
-//! | `change R CHANGE…` · `members R` | the placement driver's order: `learnS`, `voteS`, `demoteS`, `removeS`; none leaves a joint state · who belongs to it as its leader knows |
-//! | `snapshots BOOL` · `sent` · `crash_in N` · `holds S` | whether snapshots get through · how many did · a store that takes steps of moves crashes after N of them · what lives on a store |
-//! | `lag_entries N` · `discarded S` | before `cluster`: entries after which a peer is left behind · staged sets that are left |
-//! | `yield S R TARGET` | store S is asked to let go of region R for a snapshot of the region that it is part of |
-//! | `merge SOURCE TARGET` · `merges BOOL` | the placement driver's order · whether replicas that wait reach those beside them |
-//! | `check S` · `spoil S K V` | a call to store S · a pair that only store S has, behind everybody's back |
-//! | `room S plenty\|scarce\|none` · `hangs S BOOL` · `leave S` | what there is on the disk of store S · whether its writes hang · it is about to stop |
-//! | `damage S A B` · `damaged S` | a file of store S with these first and last raw keys is damaged · what is damaged there |
-//! | `reported R` | what the placement driver heard last: leader, stores of peers that lag, and of those that are down with their seconds |
-//! | `size [R]` | what the placement driver heard last of its size: known or not, bytes and pairs |
-//! | `clock S [behind_ms=N]` | the wall clock of store S is behind |
-//! | `configure [NAME=VALUE…]` · `compared` | other settings for stores that run, times in seconds · comparisons that are over |
-//! | `inspect S R` | what a store says of its replica |
+//! `R` is a region id. `S` is a store: a number, `leader` (of region 1), `leaderR` or `follower`.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test` rewrites the scripts.
+//! # Setup
+//!
+//! - `cluster [BOUNDARY…]` starts the stores and elects leaders.
+//! - Before it, `log_entries N`, `lag_entries N`, `split_size KEYS`, `apply_queue BYTES` (queue and
+//!   batch size) and `unapplied BYTES` change the settings.
+//! - `configure [NAME=VALUE…]` changes settings online, with times in seconds.
+//!
+//! # Requests
+//!
+//! - `put S K V [ttl=N]`, `get S K`, `delete S K`, `ttl S K`, `cas S K OLD NEW` (`""` is absent).
+//! - `scan S A B [limit=N] [reverse] [key_only]`, `delete_range S A B`, `checksum S`.
+//! - `split S K…`, and `check S` for a consistency check.
+//! - Options: `v2`, `replica`, `version=N`, `region=N`, `store=N`, `peer=N`, `cf=NAME`. With
+//!   `later`, the response is printed by `responses`.
+//! - `fill PREFIX N` puts N keys, each on its region's leader.
+//!
+//! # Operators
+//!
+//! - `transfer R S`, `merge SOURCE TARGET`, `evict_leaders S`.
+//! - `change R CHANGE…` takes `learnS`, `voteS`, `demoteS` or `removeS`. Without changes, it leaves
+//!   the joint state.
+//! - `release S R TARGET` releases a merge source for a snapshot of its target.
+//!
+//! # Time and faults
+//!
+//! - `tick [N]`, `clock S [behind_ms=N]`, `partition S…`, `heal`.
+//! - `crash S`, `power_loss S`, `start S`. `crash_in N` stops lifecycle tasks after N steps.
+//! - `stall S` and `unstall S` pause and resume apply.
+//! - `flushes`, `split_reports`, `split_ids`, `snapshots` and `merges` take a boolean, and enable
+//!   or drop those operations.
+//! - `disk_space S normal|almost_full|full`, `disk_stall S BOOL`.
+//! - `corrupt S A B` corrupts an SST file with that raw key range. `diverge S K V` writes a pair to
+//!   one store. `lose_region S R` deletes a region's metadata.
+//!
+//! # Inspection
+//!
+//! - `leader R`, `members R`, `regions`, `logs R`, `inspect S R`, `hibernating`, `corruption S`.
+//! - `same` prints whether all running replicas hold the same data, and `holds S` lists a store's
+//!   replicas.
+//! - `reported R` and `size [R]` print the last PD heartbeat.
+//! - `sent` and `compared` count snapshots and consistency checks.
 #![allow(clippy::unwrap_used)]
 
 mod commands;
@@ -173,7 +188,7 @@ impl Runner for Script {
             "transfer" => {
                 let region: u64 = args.next_pos().ok_or("which region?")?.parse()?;
                 let to: u64 = args.next_pos().ok_or("to which store?")?.parse()?;
-                let leader = self.cluster.leader(region).ok_or("nobody leads")?;
+                let leader = self.cluster.leader(region).ok_or("no leader")?;
                 let peers = &self.cluster.region(region)?.peers;
                 let peer = *peers.iter().find(|peer| peer.store_id == to).ok_or("no")?;
                 let region = yadkv_proto::id::RegionId(region);
@@ -226,10 +241,10 @@ impl Runner for Script {
 }
 
 impl Script {
-    /// Orders the leader of a region to change its members.
+    /// Sends a membership change to a region's leader.
     fn change(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let region: u64 = args.next_pos().ok_or("which region?")?.parse()?;
-        let leader = self.cluster.leader(region).ok_or("nobody leads")?;
+        let leader = self.cluster.leader(region).ok_or("no leader")?;
         let descriptor = self.cluster.region(region)?;
         let mut changes = Vec::new();
         while let Some(written) = args.next_pos() {
@@ -265,11 +280,11 @@ impl Script {
         Ok(())
     }
 
-    /// Orders the leader of a region to let it become part of another one.
+    /// Sends a merge request to the source's leader.
     fn merge(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let source: u64 = args.next_pos().ok_or("which region?")?.parse()?;
         let target: u64 = args.next_pos().ok_or("into which?")?.parse()?;
-        let leader = self.cluster.leader(source).ok_or("nobody leads")?;
+        let leader = self.cluster.leader(source).ok_or("no leader")?;
         let task = MergeTask {
             epoch: self.cluster.region(source)?.region_epoch.unwrap(),
             target: self.cluster.region(target)?,
@@ -292,7 +307,7 @@ impl Script {
         Ok(format!("c{conf_ver}  {}\n", shown.join("  ")))
     }
 
-    /// What lives on a store: regions with their pairs, and what is left of others.
+    /// Lists a store's region records, including tombstones, and its staged files.
     fn holds(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, Failure> {
         let id = self.store(args.next_pos().ok_or("which store?")?)?;
         let store = &self.cluster.stores[&id];
@@ -317,19 +332,19 @@ impl Script {
 
     fn store(&self, written: &str) -> Result<u64, Failure> {
         match written {
-            "leader" => Ok(self.cluster.leader(1).ok_or("nobody leads")?),
+            "leader" => Ok(self.cluster.leader(1).ok_or("no leader")?),
             "follower" => {
-                let leader = self.cluster.leader(1).ok_or("nobody leads")?;
+                let leader = self.cluster.leader(1).ok_or("no leader")?;
                 Ok(if leader == 1 { 2 } else { 1 })
             }
             other => match other.strip_prefix("leader") {
-                Some(region) => Ok(self.cluster.leader(region.parse()?).ok_or("nobody leads")?),
+                Some(region) => Ok(self.cluster.leader(region.parse()?).ok_or("no leader")?),
                 None => Ok(other.parse()?),
             },
         }
     }
 
-    /// Where the logs of a region begin and end, store by store.
+    /// Prints the log range of a region on each store.
     fn logs(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, Failure> {
         let region = RegionId(args.next_pos().unwrap_or("1").parse()?);
         let log = |(id, store): (&u64, &harness::Store)| {
@@ -344,7 +359,6 @@ impl Script {
         Ok(logs.join("  ") + "\n")
     }
 
-    /// What a store says of its replica of a region.
     fn inspect(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String, Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let region = RegionId(args.next_pos().unwrap_or("1").parse()?);
@@ -359,7 +373,7 @@ impl Script {
             return Ok("nothing\n".into());
         };
         let Inspected::Lives(replica) = found else {
-            return Ok(format!("{} moves\n", found.region()));
+            return Ok(format!("{} in transition\n", found.region()));
         };
         let mut out = String::new();
         let (leader, term) = (replica.leader.map_or(0, |peer| peer.0), replica.term.0);
@@ -372,7 +386,7 @@ impl Script {
         write!(out, "log {}..={}, ", replica.first, replica.last)?;
         writeln!(
             out,
-            "waits for {:?}, {:?}",
+            "merge target {:?}, {:?}",
             replica.waits_for, replica.waiting
         )?;
         for follower in &replica.followers {
@@ -381,20 +395,20 @@ impl Script {
             let (silence, snapshot) = (follower.silence, follower.snapshot);
             writeln!(
                 out,
-                "  {store}: {how:?}, lacks {lag}, silent {silence:?}, snapshot {snapshot:?}"
+                "  {store}: {how:?}, lag {lag}, last message {silence:?}, snapshot {snapshot:?}"
             )?;
         }
         Ok(out)
     }
 
-    /// Puts so many keys that begin alike, each to the region that has it.
+    /// Puts keys with a common prefix, each on its region's leader.
     fn fill(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let head = operand(args)?;
         let count: u32 = args.next_pos().ok_or("how many?")?.parse()?;
         for number in 0..count {
             let key = Bytes::from([&head[..], format!("{number:04}").as_bytes()].concat());
             let region = self.cluster.context(1, &key, ApiVersion::V1).region_id;
-            let store = self.cluster.leader(region).ok_or("nobody leads")?;
+            let store = self.cluster.leader(region).ok_or("no leader")?;
             let context = self.cluster.context(store, &key, ApiVersion::V1);
             let put = RawPutRequest {
                 context: Some(Box::new(context)),
@@ -416,7 +430,7 @@ impl Script {
             "crash" | "power_loss" => {
                 self.cluster.steps_max = None;
                 self.cluster.crash(store);
-                // The data has no log of its own: it goes back to what was flushed.
+                // The data engine has no WAL, so any crash loses its unflushed writes.
                 self.cluster.stores[&store].kv.power_loss(0);
                 if command == "crash" {
                     return;
@@ -582,7 +596,7 @@ fn pairs(kv: &yadkv_engine::memory::Memory, start: &[u8], end: &[u8]) -> Vec<Pai
             pairs.push((family, key.to_vec(), value.to_vec()));
             ControlFlow::Continue(())
         };
-        // What is damaged is no pair.
+        // Corrupt data counts as absent.
         let _ = snapshot.scan(family, start, end, Direction::Forward, visit);
     }
     pairs

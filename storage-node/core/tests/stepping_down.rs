@@ -1,4 +1,4 @@
-//! A leader that loses its office while something that it proposed is under way.
+//! A leader steps down while its proposals are in flight.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -11,10 +11,10 @@ use yadkv_proto::kvrpcpb::{ApiVersion, RawPutRequest, SplitRegionRequest};
 use yadkv_proto::yadkvpb::{Envelope, LogEntry, RaftMessage};
 use yadkv_storage_core::message::Input;
 
-/// raft-rs's numbers.
+/// The message types of raft-rs.
 const APPEND: u32 = 3;
 const HEARTBEAT: u32 = 8;
-/// That of the next leader.
+/// The term of the next leader.
 const LATER_TERM: u64 = 99;
 
 /// A cluster of one region, and the store that leads it.
@@ -28,7 +28,7 @@ fn led() -> (Cluster, u64) {
     (cluster, leads)
 }
 
-/// A message of the next leader to the one that was.
+/// Addresses a message from the next leader to the current one.
 fn from_the_next(cluster: &Cluster, leads: u64, mut message: RaftMessage) -> Envelope {
     let region = cluster.region(1).unwrap();
     let peer = |store| {
@@ -51,7 +51,7 @@ fn from_the_next(cluster: &Cluster, leads: u64, mut message: RaftMessage) -> Env
     }
 }
 
-/// The leader hears of a later term, and has made no round since.
+/// Delivers a higher term to the leader without running a round.
 fn depose(cluster: &mut Cluster, leads: u64) {
     let heartbeat = RaftMessage {
         kind: HEARTBEAT,
@@ -60,7 +60,7 @@ fn depose(cluster: &mut Cluster, leads: u64) {
     cluster.input(leads, Input::Raft(from_the_next(cluster, leads, heartbeat)));
 }
 
-/// Its replica hears that it is no member any more.
+/// Notifies the leader that it has been removed.
 fn remove(cluster: &mut Cluster, leads: u64) {
     let mut gone = from_the_next(cluster, leads, RaftMessage::default());
     (gone.message, gone.gone) = (None, true);
@@ -68,7 +68,7 @@ fn remove(cluster: &mut Cluster, leads: u64) {
     cluster.input(leads, Input::Raft(gone));
 }
 
-/// Asks for a cut, and settles.
+/// Requests a split and runs the cluster until it is idle.
 fn split(cluster: &mut Cluster, leads: u64, key: &'static str) -> Answer {
     let context = cluster.context(leads, key.as_bytes(), ApiVersion::V1);
     let split = SplitRegionRequest {
@@ -80,7 +80,7 @@ fn split(cluster: &mut Cluster, leads: u64, key: &'static str) -> Answer {
     cluster.call(leads, split.into())
 }
 
-/// What tells that the placement driver has taken the report of the last split.
+/// Returns the input that acknowledges the last split report.
 fn reported(cluster: &Cluster) -> Input {
     let epoch = cluster.region(1).unwrap().region_epoch.unwrap();
     Input::SplitReported(RegionId(1), epoch.version)
@@ -89,7 +89,7 @@ fn reported(cluster: &Cluster) -> Input {
 #[track_caller]
 fn assert_is_cut(answer: &Answer) {
     let Some(StoreResponse::SplitRegion(answer)) = answer.take() else {
-        panic!("no answer");
+        panic!("no response");
     };
     assert_eq!(answer.region_error, None);
     assert_eq!(answer.regions.len(), 2);
@@ -101,7 +101,8 @@ fn assert_is_unknown(answer: &Answer) {
     assert!(error.stale_command.is_some(), "{error:?}");
 }
 
-/// Its report is under way whoever leads, and a caller who is answered before finds the old borders in the map.
+/// The report is still in flight, and a caller answered earlier would find the old boundaries in
+/// PD.
 #[test]
 fn a_split_that_was_applied_just_before_waits_for_the_placement_driver() {
     for is_reported in [true, false] {
@@ -119,7 +120,7 @@ fn a_split_that_was_applied_just_before_waits_for_the_placement_driver() {
     }
 }
 
-/// Told that nothing has happened, or that nobody knows, its caller asks again, and hears that the key is a border already.
+/// After an error, the caller would retry and find that the key is already a boundary.
 #[test]
 fn a_split_that_is_committed_and_applied_after_is_no_refusal() {
     for has_made_a_round in [false, true] {
@@ -133,13 +134,13 @@ fn a_split_that_is_committed_and_applied_after_is_no_refusal() {
         assert_eq!(answer.take(), None, "it is committed, and not applied");
         cluster.driver = false;
         cluster.unstall(leads);
-        assert_eq!(answer.take(), None, "the placement driver is told first");
+        assert_eq!(answer.take(), None, "the report to PD comes first");
         cluster.input(leads, reported(&cluster));
         assert_is_cut(&answer);
     }
 }
 
-/// The position is committed, and what lies there could be another caller's split.
+/// The index is committed, but its entry could be another caller's split.
 #[test]
 fn a_split_whose_place_the_next_leader_has_taken_is_unknown() {
     let (mut cluster, leads) = led();
@@ -215,7 +216,7 @@ fn a_split_is_counted_once() {
     assert_eq!(cluster.splits, 1);
 }
 
-/// What a put is told whose leader is deposed after so many ways over the network.
+/// Returns the error of a put whose leader is deposed after `exchanges` message exchanges.
 fn put_deposed_after(ways: usize) -> Option<Error> {
     let (mut cluster, leads) = led();
     let put = RawPutRequest {
@@ -238,7 +239,8 @@ fn put_deposed_after(ways: usize) -> Option<Error> {
     error.map(|error| *error)
 }
 
-/// As in a transfer, where the request for a vote is close behind the last acknowledgement.
+/// This happens in a leader transfer, where the vote request closely follows the last
+/// acknowledgement.
 #[test]
 fn a_put_that_is_committed_in_the_same_round_is_done() {
     assert_eq!(put_deposed_after(2), None);

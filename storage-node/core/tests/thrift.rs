@@ -1,4 +1,5 @@
-//! What a crowded worker puts off, and when: a follower of its leaders, and what its own followers have to do.
+//! Thrifty replication: a saturated worker defers appends to one follower, and its own followers'
+//! ticks.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -9,10 +10,11 @@ use yadkv_proto::kvrpcpb::{ApiVersion, RawPutRequest};
 use yadkv_storage_core::config::Config;
 use yadkv_storage_core::message::Input;
 
-/// One of each region.
+/// One key per region.
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
-/// Store 1 leads their regions, store 2 one more. Of the others store 2 is the first to answer.
+/// Store 1 leads the regions of [`KEYS`], and store 2 a fourth. Store 2 acknowledges before
+/// store 3.
 fn led(thrifty_from: usize) -> Cluster {
     led_with(Config {
         thrifty_from,
@@ -49,7 +51,8 @@ fn put(cluster: &mut Cluster, store: u64, key: &'static str) -> Answer {
     cluster.submit(store, put.into())
 }
 
-/// A tick with one round of puts into so many regions; the store that was not sent them at once.
+/// Writes to `regions` regions in one round and ticks. Returns the store whose appends were
+/// deferred.
 fn put_off(cluster: &mut Cluster, regions: usize) -> Option<u64> {
     let submit = |key: &&'static str| put(cluster, 1, key);
     let answers: Vec<_> = KEYS[..regions].iter().map(submit).collect();
@@ -95,7 +98,7 @@ fn who_was_silent_in_a_race_is_put_off_until_the_next() {
     assert!(seen.ends_with(&[Some(2), None, Some(3)]), "{seen:?}");
 }
 
-/// Ticks until store 1 has shortened the log of the region that it does not lead.
+/// Returns the ticks until store 1 compacts the log of the region that it follows.
 fn ticks_to_shorten(thrifty_from: usize, ticks_before: usize) -> usize {
     let mut cluster = led_with(Config {
         thrifty_from,
@@ -118,7 +121,7 @@ fn ticks_to_shorten(thrifty_from: usize, ticks_before: usize) -> usize {
         put_off(&mut cluster, 3);
         start(&cluster) > before
     };
-    (0..20).position(is_shorter).expect("it is shortened")
+    (0..20).position(is_shorter).expect("the log is compacted")
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Transactional commands on three replicas: those that take more than one entry of the log, or that one call commits.
+//! Transactions on three replicas: region-wide commands, 1PC, lock waits and deadlocks.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -20,7 +20,7 @@ fn key(number: usize) -> Bytes {
     name.into()
 }
 
-/// Who leads the region of a key.
+/// Returns the store that leads a key's region.
 fn leads(cluster: &Cluster, number: usize) -> u64 {
     let stored = yadkv_proto::codec::encode(&key(number));
     let region = cluster.context(1, &stored, ApiVersion::V2).region_id;
@@ -36,7 +36,7 @@ fn context(cluster: &Cluster) -> Option<Box<Context>> {
     Some(Box::new(context_at(cluster, leads(cluster, 0), 0)))
 }
 
-/// A cluster whose regions are all led.
+/// Starts a cluster and waits for all leaders.
 fn led(borders: &[&str]) -> Cluster {
     let mut cluster = Cluster::new(borders);
     while (1..=borders.len() as u64).any(|region| cluster.leader(region).is_none()) {
@@ -64,7 +64,7 @@ fn locked(locks: usize) -> Cluster {
         ..Default::default()
     };
     let Some(StoreResponse::KvPrewrite(answer)) = ask(&mut cluster, prewrite).take() else {
-        panic!("no answer to the prewrite");
+        panic!("no response to the prewrite");
     };
     assert_eq!(answer, PrewriteResponse::default());
     cluster
@@ -84,7 +84,7 @@ fn end_all(cluster: &Cluster) -> StoreRequest {
     .into()
 }
 
-/// Locks that are left in a region, from one of its keys on.
+/// Counts the locks in the region that contains key `from`.
 fn left(cluster: &mut Cluster, region: u64, from: usize) -> usize {
     let leads = cluster.leader(region).unwrap();
     let scan = ScanLockRequest {
@@ -96,11 +96,11 @@ fn left(cluster: &mut Cluster, region: u64, from: usize) -> usize {
         Some(StoreResponse::KvScanLock(answer)) if answer.region_error.is_none() => {
             answer.locks.len()
         }
-        other => panic!("no answer to the scan: {other:?}"),
+        other => panic!("no response to the scan: {other:?}"),
     }
 }
 
-/// A client remembers that the region is clean, and waits for ever for a lock that was left.
+/// A client remembers that the region is clean, and would wait forever on a remaining lock.
 #[test]
 fn all_locks_of_a_region_end_before_it_is_called_clean() {
     let mut cluster = locked(700);
@@ -130,7 +130,7 @@ fn a_region_that_is_split_meanwhile_is_not_called_clean() {
         cluster.tick();
     }
     let Some(StoreResponse::SplitRegion(split)) = split.take() else {
-        panic!("no answer to the split");
+        panic!("no response to the split");
     };
     let parts: Vec<_> = split.regions.iter().map(|region| region.id).collect();
     assert_eq!(parts.len(), 2, "{split:?}");
@@ -144,18 +144,18 @@ fn a_region_that_is_split_meanwhile_is_not_called_clean() {
     };
     assert!(behind + before > 0, "the split came too late to matter");
     let Some(StoreResponse::KvResolveLock(answer)) = resolved.take() else {
-        panic!("no answer");
+        panic!("no response");
     };
     assert!(answer.region_error.is_some(), "{answer:?}");
 }
 
-/// Commits a change of a key by one call.
+/// Commits one mutation with 1PC.
 fn at_once(cluster: &mut Cluster, number: usize, start_version: u64, op: Op) -> PrewriteResponse {
     let leads = leads(cluster, number);
     let request = change(cluster, number, start_version, op);
     match cluster.call(leads, request.into()).take() {
         Some(StoreResponse::KvPrewrite(answer)) => answer,
-        other => panic!("no answer: {other:?}"),
+        other => panic!("no response: {other:?}"),
     }
 }
 
@@ -181,14 +181,14 @@ fn change(cluster: &Cluster, number: usize, start_version: u64, op: Op) -> Prewr
     }
 }
 
-/// Puts a key at once; when it was committed.
+/// Puts a key with 1PC and returns its commit timestamp.
 fn put(cluster: &mut Cluster, number: usize, start: u64) -> u64 {
     let answer = at_once(cluster, number, start, Op::Put);
     assert!(answer.one_pc_commit_ts != 0, "not committed: {answer:?}");
     answer.one_pc_commit_ts
 }
 
-/// When the state of a key was committed that is read at a store, which need not lead.
+/// Returns the commit timestamp that a replica read sees on `store`.
 fn read(cluster: &mut Cluster, store: u64, number: usize, version: u64) -> u64 {
     let mut context = context_at(cluster, store, number);
     context.replica_read = true;
@@ -200,7 +200,7 @@ fn read(cluster: &mut Cluster, store: u64, number: usize, version: u64) -> u64 {
     };
     match cluster.call(store, get.into()).take() {
         Some(StoreResponse::KvGet(answer)) => answer.commit_ts,
-        other => panic!("no answer to the read: {other:?}"),
+        other => panic!("no response to the read: {other:?}"),
     }
 }
 
@@ -217,7 +217,7 @@ fn a_commit_that_comes_again_when_it_is_forgotten_is_neither_done_nor_refused() 
         };
         match ask(cluster, request).take() {
             Some(StoreResponse::KvCommit(answer)) => answer,
-            other => panic!("no answer to the commit: {other:?}"),
+            other => panic!("no response to the commit: {other:?}"),
         }
     };
     let done = CommitResponse {
@@ -233,13 +233,13 @@ fn a_commit_that_comes_again_when_it_is_forgotten_is_neither_done_nor_refused() 
         ..Default::default()
     };
     let Some(StoreResponse::Sweep(swept)) = ask(&mut cluster, sweep).take() else {
-        panic!("no answer to the sweep");
+        panic!("no response to the sweep");
     };
     assert_eq!((swept.deleted, &swept.next[..]), (1, &b""[..]));
     let answer = commit(&mut cluster, START);
-    let unknown = answer.region_error.expect("nobody knows");
+    let unknown = answer.region_error.expect("a region error");
     assert!(unknown.undetermined_result.is_some(), "{unknown:?}");
-    // Of one that began later, all is known.
+    // Above the safe point, the outcome is still known.
     let refused = commit(&mut cluster, replaced + 1).error;
     assert!(
         refused
@@ -254,12 +254,12 @@ fn a_commit_at_once_is_later_than_what_any_replica_was_read_at() {
     let mut cluster = led(&[""]);
     let first = put(&mut cluster, 0, START);
     assert!(first > START);
-    assert_eq!(put(&mut cluster, 0, START), first, "it came twice");
+    assert_eq!(put(&mut cluster, 0, START), first, "duplicate");
     let follower = cluster.leader(1).unwrap() % 3 + 1;
     let reads = first + 1000;
     assert_eq!(read(&mut cluster, follower, 0, reads), first);
     let second = put(&mut cluster, 0, first);
-    assert!(second > reads, "{second} is in the past of a reader");
+    assert!(second > reads, "{second} is not above an earlier read");
     assert_eq!(read(&mut cluster, follower, 0, reads), first);
     assert_eq!(read(&mut cluster, follower, 0, second), second);
 }
@@ -286,7 +286,7 @@ fn a_region_knows_how_far_its_parts_were_read_before_they_merged() {
     }
     assert_eq!(cluster.regions.len(), 1, "they have merged");
     let second = put(&mut cluster, far, first);
-    assert!(second > reads, "{second} is in the past of a reader");
+    assert!(second > reads, "{second} is not above an earlier read");
 }
 
 #[test]
@@ -301,11 +301,11 @@ fn a_leader_whose_lease_is_over_does_not_say_that_a_key_exists() {
     for _ in 0..6 {
         cluster.tick();
     }
-    // Others may lead by now, and have deleted it.
+    // A new leader may have deleted the key.
     assert_eq!(cluster.call(leads, insert.into()).take(), None);
 }
 
-/// Locks the first key before it is known what becomes of it.
+/// Requests a pessimistic lock on the first key.
 fn hold(cluster: &mut Cluster, start_version: u64) -> Answer {
     hold_one(cluster, 0, start_version)
 }
@@ -328,7 +328,7 @@ fn hold_one(cluster: &mut Cluster, number: usize, start_version: u64) -> Answer 
     cluster.call(leads, request.into())
 }
 
-/// Gives back all that a transaction holds in the region.
+/// Releases all of a transaction's pessimistic locks in the region.
 fn let_go(cluster: &mut Cluster, start_version: u64) {
     let request = PessimisticRollbackRequest {
         context: context(cluster),
@@ -372,7 +372,7 @@ fn a_lock_of_others_is_waited_for() {
     ask(&mut cluster, split);
     cluster.tick();
     let Some(StoreResponse::KvPessimisticLock(moved)) = fourth.take() else {
-        panic!("nobody tells it of the new borders");
+        panic!("the split did not wake the waiter");
     };
     assert!(moved.region_error.is_some(), "{moved:?}");
 }
@@ -386,10 +386,10 @@ fn who_began_first_comes_next_whoever_asked_first() {
     let old = hold(&mut cluster, START + 1);
     let_go(&mut cluster, START);
     assert_eq!((old.take(), young.take()), (taken.clone(), None));
-    // A client that has lost its patience asks again, and hears of the lock that it got by the first command.
+    // Retries after a client timeout succeed once the first request gets the lock.
     let [once, again] = [(); 2].map(|()| hold(&mut cluster, START + 9));
     assert_eq!((once.take(), again.take()), (None, None));
-    // One that has ended meanwhile leaves the key to the one behind.
+    // A waiter whose transaction has ended passes the wake-up on.
     let ended = hold(&mut cluster, START + 2);
     let rollback = BatchRollbackRequest {
         context: context(&cluster),
@@ -400,7 +400,7 @@ fn who_began_first_comes_next_whoever_asked_first() {
     ask(&mut cluster, rollback);
     let_go(&mut cluster, START + 1);
     let Some(StoreResponse::KvPessimisticLock(answer)) = ended.take() else {
-        panic!("no answer");
+        panic!("no response");
     };
     assert!(answer.errors[0].abort.contains("has ended"), "{answer:?}");
     assert_eq!(young.take(), taken);
@@ -437,10 +437,10 @@ fn two_that_wait_for_each_other_are_told_and_one_of_them_ends() {
         panic!("it waits for ever");
     };
     let told = ended.errors[0].deadlock.clone().unwrap();
-    // The key that the one that has to end holds, and the other one wants.
+    // The deadlock key is the one that the victim holds.
     assert_eq!((told.lock_ts, &told.deadlock_key), (one, &key(2)));
     assert_eq!(told.deadlock_key_hash, waits[0].key_hash);
-    // Who wants the key next waits for whoever has got it.
+    // A remaining waiter now waits for the new holder.
     let third = hold_one(&mut cluster, 2, START + 9);
     let_go(&mut cluster, two);
     assert_eq!((first.take(), third.take()), (taken, None));

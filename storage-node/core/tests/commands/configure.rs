@@ -1,4 +1,4 @@
-//! Other settings for stores that run.
+//! The script command for online configuration changes.
 
 use crate::{Failure, Script, take};
 use goldenscript::ArgumentConsumer;
@@ -6,8 +6,8 @@ use std::time::Duration;
 use yadkv_storage_core::message::Input;
 
 impl Script {
-    /// Tells every store, as if somebody had set them online; all others are as at the start. A store that is started anew
-    /// has those of the start.
+    /// Changes settings on all running stores. Unnamed settings, and restarted stores, use the
+    /// startup values.
     pub(crate) fn configure(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let mut wanted = self.config.clone();
         let seconds = |time: Option<u64>| time.map(Duration::from_secs);

@@ -1,4 +1,4 @@
-//! What happens to a store's disk.
+//! Script commands that inject disk faults.
 
 use crate::{Failure, Script, operand};
 use goldenscript::ArgumentConsumer;
@@ -23,7 +23,7 @@ impl Script {
         Ok(())
     }
 
-    /// A store that is down knows nothing of a region any more.
+    /// Deletes a region's metadata on a stopped store.
     pub(crate) fn lose(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let region = RegionId(args.next_pos().ok_or("which region?")?.parse()?);
@@ -40,7 +40,7 @@ impl Script {
             Some("plenty") => DiskSpace::Plenty,
             Some("scarce") => DiskSpace::Scarce,
             Some("none") => DiskSpace::None,
-            other => return Err(format!("no room {other:?}").into()),
+            other => return Err(format!("unknown level {other:?}").into()),
         };
         let running = self.cluster.stores[&store].running.as_ref();
         let full = &running.ok_or("it is down")?.front.log_full;
@@ -79,7 +79,7 @@ impl Script {
         ))
     }
 
-    /// Puts a pair into the data engine of one store alone.
+    /// Writes a pair to one store, bypassing Raft.
     pub(crate) fn spoil(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let (key, value) = (operand(args)?, operand(args)?);

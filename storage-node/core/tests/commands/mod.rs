@@ -1,4 +1,4 @@
-//! Commands of the scripts, and how answers are shown.
+//! Script commands and response formatting.
 
 mod configure;
 mod disk;

@@ -1,4 +1,4 @@
-//! Answers of stores as the scripts have them.
+//! Formats responses for the golden scripts.
 
 use crate::text;
 use std::fmt::Write as _;
@@ -100,7 +100,7 @@ fn checked(response: CheckRegionResponse) -> String {
     let mut shown = format!("{} pairs", response.pairs);
     for silence in &response.silent {
         let store = silence.peer.as_ref().map_or(0, |peer| peer.store_id);
-        write!(shown, "; {store} silent: {}", silence.reason).unwrap();
+        write!(shown, "; {store} not compared: {}", silence.reason).unwrap();
     }
     match response.difference {
         None => write!(shown, "; the same on {:?}", stores(&response.compared)).unwrap(),
@@ -108,7 +108,7 @@ fn checked(response: CheckRegionResponse) -> String {
             let groups = found.groups.iter().map(|group| stores(&group.peers));
             let groups: Vec<_> = groups.collect();
             let (family, key) = (found.family, text(&found.key));
-            let at = if found.exact { "at" } else { "at or behind" };
+            let at = if found.exact { "at" } else { "at or after" };
             write!(shown, "; differs {at} {family} {key}: {groups:?} agree").unwrap();
         }
     }

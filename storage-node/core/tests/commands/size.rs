@@ -1,4 +1,4 @@
-//! How large the placement driver takes a region for.
+//! Prints the region size last reported to PD.
 
 use crate::{Failure, Script};
 use goldenscript::ArgumentConsumer;

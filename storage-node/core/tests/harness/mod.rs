@@ -1,4 +1,4 @@
-//! Three stores over memory engines with an instant network: the loops of the server, one step at a time.
+//! A single-threaded test cluster with in-memory engines, an instant network and a mock PD.
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -38,9 +38,9 @@ use yadkv_storage_core::v1::V1;
 use yadkv_storage_core::view::Directory;
 
 const TICK: Duration = Duration::from_millis(100);
-/// Stores that have the first regions.
+/// The number of stores with bootstrap regions.
 const FOUNDERS: u64 = 3;
-/// All stores; those beyond the founders begin empty.
+/// The total number of stores. The additional ones start empty.
 const STORES: u64 = 5;
 
 pub struct Store {
@@ -53,21 +53,19 @@ pub struct Running {
     pub worker: Worker,
     pub applier: Applier,
     pub front: Front,
-    /// Transactional commands to be judged.
     pub desk: Arc<Desk>,
     places: Places,
     moves: VecDeque<Move>,
     forget: Vec<RegionId>,
 }
 
-/// What became of snapshots: sender, region, receiver, whether it arrived.
+/// Snapshot results: sender, region, receiver and success.
 type Arrivals = Arc<Mutex<Vec<(u64, RegionId, PeerId, bool)>>>;
 
-/// The whole cluster.
 pub struct Cluster {
     pub now: Now,
     pub stores: BTreeMap<u64, Store>,
-    /// The borders that clients know.
+    /// The region map of PD and the clients.
     pub regions: Vec<Region>,
     pub cut: BTreeSet<u64>,
     /// Stores whose apply is held back.
@@ -76,28 +74,28 @@ pub struct Cluster {
     pub behind_ms: BTreeMap<u64, u64>,
     /// The last heartbeat of each region to the placement driver.
     pub reported: BTreeMap<u64, RegionHeartbeatRequest>,
-    /// Comparisons of replicas that are over.
+    /// The number of finished consistency checks.
     pub compared: usize,
     /// Splits that stores have counted.
     pub splits: u64,
-    /// Whether data engines flush when they are asked to.
+    /// If false, flush requests are dropped.
     pub flushes: bool,
-    /// Whether the placement driver takes reports of splits.
+    /// If false, PD does not acknowledge split reports.
     pub driver: bool,
-    /// Whether it gives ids for splits.
+    /// If false, PD allocates no split ids.
     pub ids: bool,
-    /// Whether a replica that waits for a merge gets through to the one beside it.
+    /// If false, merge sources cannot reach their local targets.
     pub merges: bool,
-    /// Whether snapshots get through.
+    /// If false, sending a snapshot fails.
     pub snapshots: bool,
     /// Snapshots that arrived so far.
     pub snapshots_sent: u64,
-    /// Steps of moves until somebody crashes, if somebody shall.
+    /// The lifecycle steps that may still run before a planned crash.
     pub steps_max: Option<u64>,
     arrivals: Arrivals,
     next_id: u64,
     config: Config,
-    /// What waits for apply.
+    /// The apply queue of each store.
     held: BTreeMap<u64, Queue>,
     network: VecDeque<Envelope>,
 }
@@ -208,7 +206,7 @@ impl Cluster {
             self.config.apply_bytes,
         );
         let desk = Arc::new(Desk::default());
-        // Nobody here invents timestamps.
+        // Accept every timestamp.
         let present = Present::default();
         present.learn(u64::MAX, Moment(0));
         let front = Front {
@@ -241,7 +239,6 @@ impl Cluster {
         self.held.remove(&id);
     }
 
-    /// What a store's clocks say.
     fn now_at(&self, id: u64) -> Now {
         let behind = self.behind_ms.get(&id).copied().unwrap_or(0);
         Now {
@@ -277,13 +274,13 @@ impl Cluster {
         self.input(id, Input::Damaged(regions));
     }
 
-    /// Runs every store until nothing moves.
+    /// Runs all stores until they are idle.
     pub fn settle(&mut self) {
         let settled = (0..1000).any(|_| !self.exchange());
         assert!(settled, "the cluster does not settle");
     }
 
-    /// Every store makes one round, and is given what the others sent in theirs. Whether anything is left to do.
+    /// Runs one round on every store and delivers the messages. Returns whether work remains.
     pub fn exchange(&mut self) -> bool {
         let ids: Vec<u64> = self.stores.keys().copied().collect();
         for id in ids {
@@ -436,7 +433,7 @@ impl Cluster {
             let queue = self.held.get_mut(&id);
             match queue.and_then(|queue| queue.next(self.config.apply_bytes)) {
                 Some(queue::Next::Apply(tasks)) => self.apply(id, tasks),
-                Some(queue::Next::Carry(order)) => panic!("orders go another way: {order:?}"),
+                Some(queue::Next::Carry(order)) => panic!("unexpected barrier: {order:?}"),
                 None => break,
             }
         }
@@ -470,7 +467,7 @@ impl Cluster {
             .unwrap();
     }
 
-    /// Takes all steps of what waits, up to `steps_max` of them.
+    /// Runs the pending lifecycle tasks, for at most `steps_max` steps.
     fn carry_out_moves(&mut self, id: u64) {
         let Some(running) = &mut self.stores.get_mut(&id).unwrap().running else {
             return;
@@ -495,7 +492,7 @@ impl Cluster {
         }
     }
 
-    /// Sends a snapshot at once, if the way is free.
+    /// Transfers a snapshot immediately if the receiver is reachable.
     fn send_snapshot(&mut self, id: u64, task: &SendTask) {
         let to = task.to.store_id;
         let refused = Input::SnapshotSent {
@@ -544,7 +541,7 @@ impl Cluster {
         }
     }
 
-    /// What a leader says of its region: new members, or that others are part of it.
+    /// Updates the region map from a heartbeat, after a membership change or merge.
     fn learn(&mut self, region: &Region) {
         let version = |region: &Region| region.region_epoch.unwrap().version;
         let range = KeyRange::of(region);
@@ -565,7 +562,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the placement driver knows later versions.
+    /// Returns whether PD knows a newer version of any of the regions.
     fn is_stale(&self, told: &[Region]) -> bool {
         let version = |region: &Region| region.region_epoch.unwrap().version;
         let later = |told: &Region| {
@@ -575,7 +572,7 @@ impl Cluster {
         told.iter().any(later)
     }
 
-    /// What the placement driver knows of a region: what its leader has applied, or what was reported last.
+    /// Answers a region lookup with the leader's descriptor, or else the last reported one.
     fn locate(&mut self, id: u64, lookup: &Lookup) {
         let (region, start) = (lookup.region, &lookup.start);
         let reported = self.regions.iter().find(|known| known.id == region.0);
@@ -593,7 +590,7 @@ impl Cluster {
         }
     }
 
-    /// What the placement driver answers to a store that wants to cut a region.
+    /// Allocates split ids as PD would.
     fn give_ids(&mut self, id: u64, request: IdRequest) {
         let mut next = || {
             self.next_id += 1;
@@ -607,7 +604,7 @@ impl Cluster {
         self.input(id, Input::Split(request.with_ids(ids).unwrap()));
     }
 
-    /// Clients learn new borders.
+    /// Adds or replaces regions in the map.
     pub fn routes(&mut self, regions: &[Region]) {
         let new: BTreeSet<u64> = regions.iter().map(|region| region.id).collect();
         self.regions.retain(|region| !new.contains(&region.id));
@@ -647,7 +644,7 @@ impl Cluster {
         context
     }
 
-    /// Sends a request and settles; `None` if it is still waiting.
+    /// Submits a request and runs the cluster until it is idle.
     pub fn call(&mut self, id: u64, request: StoreRequest) -> Answer {
         let answer = self.submit(id, request);
         self.settle();
@@ -678,7 +675,7 @@ impl Cluster {
             Next::Answered => {}
             Next::Ask(question) => {
                 let About::Reads(office) = question.about else {
-                    unreachable!("it knows everything else that it may ask");
+                    unreachable!("only max_ts needs a PD lookup here");
                 };
                 running.front.sync(&office, now.wall_ms << 18);
                 return self.submit_to(id, question.request, question.reply, answer);
@@ -727,7 +724,7 @@ impl Store {
     }
 }
 
-/// Where an answer arrives.
+/// Holds a request's response once it arrives.
 #[derive(Clone, Default)]
 pub struct Answer(pub Arc<Mutex<Option<StoreResponse>>>);
 

@@ -136,7 +136,7 @@ impl Cluster {
         })
     }
 
-    /// What the leader of a key's region would hand to its lock resolver now.
+    /// Takes the locks that are due for the lock resolver on the leader of a key's region.
     fn handed_to_resolver(&self, name: &str) -> Vec<Unsettled> {
         let context = self.route(name).unwrap();
         let store = &self.stores[&context.peer.unwrap().store_id];
