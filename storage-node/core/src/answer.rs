@@ -3,8 +3,8 @@
 //! A result that grows beyond [`RESPONSE_BYTES_MAX`] must reserve memory from its [`Caller`], and
 //! fails if it cannot.
 
-use crate::config::ANSWER_BYTES_MAX;
-use crate::respond::{Caller, NoRoom};
+use crate::config::RESPONSE_BYTES_MAX;
+use crate::respond::{Caller, ReserveError};
 use bytes::{Bytes, BytesMut};
 use yadkv_proto::kvrpcpb::KvPair;
 
@@ -25,7 +25,7 @@ pub enum ReadError {
     TooLarge(usize),
     /// Other large responses use up the memory budget. The client retries later.
     #[error("too many large responses are in flight")]
-    NoRoomNow,
+    Busy,
     /// The client no longer waits.
     #[error("the client cancelled the request")]
     Abandoned,
@@ -64,14 +64,14 @@ impl Packer {
 }
 
 /// The pairs of a response, with their memory use.
-pub(crate) struct Answer<'a> {
+pub(crate) struct ReadResult<'a> {
     pub(crate) caller: &'a dyn Caller,
     pub(crate) pairs: Vec<KvPair>,
     pub(crate) packer: Packer,
     bytes: usize,
 }
 
-impl<'a> Answer<'a> {
+impl<'a> ReadResult<'a> {
     pub(crate) fn new(caller: &'a dyn Caller) -> Self {
         Self {
             caller,
@@ -92,12 +92,12 @@ impl<'a> Answer<'a> {
     /// Adds a pair, which may carry an error instead of a value.
     pub(crate) fn push_pair(&mut self, pair: KvPair) -> Result<(), ReadError> {
         self.bytes += size_of::<KvPair>() + pair.key.len() + pair.value.len();
-        if self.bytes > ANSWER_BYTES_MAX {
+        if self.bytes > RESPONSE_BYTES_MAX {
             self.caller
-                .has_room(self.bytes)
+                .reserve(self.bytes)
                 .map_err(|reason| match reason {
-                    NoRoom::Now => ReadError::NoRoomNow,
-                    NoRoom::Ever => ReadError::TooLarge(self.bytes),
+                    ReserveError::Busy => ReadError::Busy,
+                    ReserveError::TooLarge => ReadError::TooLarge(self.bytes),
                 })?;
         }
         self.pairs.push(pair);
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pairs_lie_side_by_side_and_take_about_what_they_need() {
+    fn packer_preserves_pairs_and_bounds_allocation() {
         let mut packer = Packer::default();
         let pairs: [(&[u8], &[u8]); 5] = [
             (b"a", b""),
@@ -126,8 +126,11 @@ mod tests {
         for (expected, most) in [(1, 13), (100, 1300), (u32::MAX, BLOCK_BYTES_MIN)] {
             let mut packer = Packer::default();
             let _pair = packer.pack(b"key", &[1; 10], expected);
-            let room = packer.block.capacity() + 13;
-            assert!(room <= most, "{room} bytes where {expected} are expected");
+            let allocated = packer.block.capacity() + 13;
+            assert!(
+                allocated <= most,
+                "{allocated} bytes where {expected} are expected"
+            );
         }
     }
 }

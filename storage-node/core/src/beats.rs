@@ -16,68 +16,68 @@ use yadkv_proto::id::StoreId;
 use yadkv_proto::time::Moment;
 
 /// Ticks between liveness heartbeats.
-pub const TICKS: u64 = 3;
+pub const HEARTBEAT_TICKS: u64 = 3;
 /// The time without a heartbeat after which a store counts as down.
-pub const SILENT_MAX: Duration = Duration::from_secs(2);
+pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// The shorter timeout that applies while a request waits: a few heartbeats, about one election
 /// timeout.
-pub const SILENT_MAX_ASKED: Duration = Duration::from_millis(900);
+pub const URGENT_TIMEOUT: Duration = Duration::from_millis(900);
 
 #[derive(Debug)]
-struct Pulse {
+struct Entry {
     boot_id: AtomicU64,
     last: AtomicU64,
 }
 
 /// The last heartbeat of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Beat {
+pub struct LastHeartbeat {
     /// Changes whenever the store's process restarts.
     pub boot_id: u64,
     /// The time since the heartbeat.
-    pub silence: Duration,
+    pub age: Duration,
 }
 
 /// The last heartbeat of every other store.
 #[derive(Debug, Default)]
-pub struct Beats(ArcSwap<OrdMap<StoreId, Arc<Pulse>>>);
+pub struct StoreLiveness(ArcSwap<OrdMap<StoreId, Arc<Entry>>>);
 
-impl Beats {
-    pub fn heard(&self, store: StoreId, boot_id: u64, now: Moment) {
+impl StoreLiveness {
+    pub fn record_heartbeat(&self, store: StoreId, boot_id: u64, now: Moment) {
         if let Some(known) = self.0.load().get(&store) {
             known.boot_id.store(boot_id, Ordering::Relaxed);
             known.last.fetch_max(now.0, Ordering::Relaxed);
             return;
         }
-        let pulse = Arc::new(Pulse {
+        let entry = Arc::new(Entry {
             boot_id: boot_id.into(),
             last: now.0.into(),
         });
-        self.0.rcu(|stores| stores.update(store, pulse.clone()));
+        self.0.rcu(|stores| stores.update(store, entry.clone()));
     }
 
     /// Returns `None` if the store has never sent a heartbeat.
-    pub fn of(&self, store: StoreId, now: Moment) -> Option<Beat> {
-        self.0.load().get(&store).map(|pulse| pulse.at(now))
+    pub fn get(&self, store: StoreId, now: Moment) -> Option<LastHeartbeat> {
+        self.0.load().get(&store).map(|entry| entry.at(now))
     }
 
-    pub fn all(&self, now: Moment) -> Vec<(StoreId, Beat)> {
+    pub fn all(&self, now: Moment) -> Vec<(StoreId, LastHeartbeat)> {
         let stores = self.0.load();
-        let all = stores.iter().map(|(store, pulse)| (*store, pulse.at(now)));
+        let all = stores.iter().map(|(store, entry)| (*store, entry.at(now)));
         all.collect()
     }
 
-    pub fn lives(&self, store: StoreId, now: Moment) -> bool {
-        self.of(store, now)
-            .is_some_and(|beat| beat.silence < SILENT_MAX)
+    pub fn is_alive(&self, store: StoreId, now: Moment) -> bool {
+        self.get(store, now)
+            .is_some_and(|heartbeat| heartbeat.age < TIMEOUT)
     }
 }
 
-impl Pulse {
-    fn at(&self, now: Moment) -> Beat {
-        Beat {
+impl Entry {
+    fn at(&self, now: Moment) -> LastHeartbeat {
+        LastHeartbeat {
             boot_id: self.boot_id.load(Ordering::Relaxed),
-            silence: now.since(Moment(self.last.load(Ordering::Relaxed))),
+            age: now.since(Moment(self.last.load(Ordering::Relaxed))),
         }
     }
 }
@@ -87,20 +87,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_lives_as_long_as_it_is_heard() {
-        let (beats, store) = (Beats::default(), StoreId(4));
+    fn store_is_alive_while_heartbeats_arrive() {
+        let (liveness, store) = (StoreLiveness::default(), StoreId(4));
         let at = |ms: u64| Moment(0).after(Duration::from_millis(ms));
-        assert!(!beats.lives(store, at(0)));
-        beats.heard(store, 7, at(100));
-        beats.heard(store, 7, at(400));
-        assert!(beats.lives(store, at(2300)));
-        assert!(!beats.lives(store, at(2400)));
-        beats.heard(store, 8, at(5000));
-        let silence = Duration::from_millis(1000);
-        let beat = Beat {
-            boot_id: 8,
-            silence,
-        };
-        assert_eq!(beats.all(at(6000)), [(store, beat)]);
+        assert!(!liveness.is_alive(store, at(0)));
+        liveness.record_heartbeat(store, 7, at(100));
+        liveness.record_heartbeat(store, 7, at(400));
+        assert!(liveness.is_alive(store, at(2300)));
+        assert!(!liveness.is_alive(store, at(2400)));
+        liveness.record_heartbeat(store, 8, at(5000));
+        let age = Duration::from_millis(1000);
+        let heartbeat = LastHeartbeat { boot_id: 8, age };
+        assert_eq!(liveness.all(at(6000)), [(store, heartbeat)]);
     }
 }

@@ -13,7 +13,7 @@ pub const KEY_BYTES_MAX: usize = 8 << 10;
 /// The response size above which a read must reserve memory. A scan page cannot be truncated
 /// instead, because clients take a short page for the end of the region. A smaller value serialises
 /// large reads; a larger one lets a few readers exhaust memory.
-pub const ANSWER_BYTES_MAX: usize = 64 << 20;
+pub const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Maximum TTL in seconds (about 34,000 years). It keeps any expiry time within 64 bits.
 pub const TTL_S_MAX: u64 = 1 << 40;
 /// Allowance for the header, versions and lengths that a Raft entry adds to its commands.
@@ -78,7 +78,7 @@ pub struct Config {
     /// Idle time after which a region hibernates (`region.rest_after`). Default 10 s; at least 100
     /// ms. With a small value, a short pause costs the next read a round trip; a large one spends
     /// CPU on idle regions.
-    pub rest_after: Duration,
+    pub hibernate_after: Duration,
     /// Regions per worker round from which leaders batch appends to their slowest follower. Default
     /// 24; 0 disables it. With a small value, a stalled follower briefly delays writes even under
     /// light load; a large one lowers write throughput across many regions.
@@ -108,7 +108,7 @@ impl Default for Config {
             lag_entries: 1_000_000,
             lag_bytes: 256 << 20,
             check_interval: Duration::from_secs(24 * 3600),
-            rest_after: Duration::from_secs(10),
+            hibernate_after: Duration::from_secs(10),
             thrifty_from: 24,
             tick: Duration::from_millis(100),
         }
@@ -142,7 +142,7 @@ impl Config {
     ///
     /// Online settings affect only queue limits and when a leader proposes, sends or reports. They
     /// do not affect apply, so they may differ between stores.
-    pub fn take_changeable(&mut self, wanted: &Self) -> bool {
+    pub fn update_online(&mut self, wanted: &Self) -> bool {
         let before = self.clone();
         *self = Self {
             entry_bytes_max: self.entry_bytes_max,
@@ -163,7 +163,7 @@ impl Config {
             lag_entries: wanted.lag_entries,
             lag_bytes: wanted.lag_bytes,
             check_interval: wanted.check_interval,
-            rest_after: wanted.rest_after,
+            hibernate_after: wanted.hibernate_after,
             thrifty_from: wanted.thrifty_from,
         };
         *self != before
@@ -226,9 +226,9 @@ impl Config {
             "10s or more",
         )?;
         check(
-            self.rest_after >= Duration::from_millis(100),
+            self.hibernate_after >= Duration::from_millis(100),
             "region.rest_after",
-            format!("{:?}", self.rest_after),
+            format!("{:?}", self.hibernate_after),
             "100ms or more",
         )?;
         self.validate_growth()
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_rely_on_stays() {
+    fn startup_only_settings_do_not_change() {
         let mut config = Config::default();
         let wanted = Config {
             entry_bytes_max: 1 << 20,
@@ -318,12 +318,12 @@ mod tests {
             split_keys: 16,
             ..Config::default()
         };
-        assert!(config.take_changeable(&wanted));
+        assert!(config.update_online(&wanted));
         let expected = Config {
             split_keys: 16,
             ..Config::default()
         };
         assert_eq!(config, expected);
-        assert!(!config.take_changeable(&wanted), "already applied");
+        assert!(!config.update_online(&wanted), "already applied");
     }
 }

@@ -15,7 +15,7 @@
 use crate::layout::META;
 use crate::planted::{self, Planted};
 use crate::records::{StoreError, load_regions};
-use crate::view::Directory;
+use crate::view::RegionRegistry;
 use std::collections::BTreeSet;
 use yadkv_engine::{DamagedFile, Engine, Error};
 use yadkv_proto::id::RegionId;
@@ -23,17 +23,17 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::{PeerState, RegionRecord};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Damage {
+pub struct Corruption {
     pub files: Vec<DamagedFile>,
     /// Regions whose local replica overlaps one of the files.
     pub regions: BTreeSet<RegionId>,
 }
 
 /// Finds the corrupt files and the regions that they overlap. An error is fatal for the node.
-pub fn look(kv: &dyn Engine) -> Result<Damage, StoreError> {
+pub fn find(kv: &dyn Engine) -> Result<Corruption, StoreError> {
     let files = kv.damaged()?;
     if files.is_empty() {
-        return Ok(Damage::default());
+        return Ok(Corruption::default());
     }
     if let Some(file) = files.iter().find(|file| file.family == META) {
         let reason =
@@ -50,21 +50,26 @@ pub fn look(kv: &dyn Engine) -> Result<Damage, StoreError> {
     let touched = here.filter(|record| files.iter().any(|file| overlaps(file, record)));
     let id = |record: &RegionRecord| RegionId(record.region.as_ref().map_or(0, |region| region.id));
     let regions = touched.map(id).collect();
-    Ok(Damage { files, regions })
+    Ok(Corruption { files, regions })
 }
 
 /// Returns the replicas that PD must replace: those from [`find`], and those that have halted.
-pub fn named(kv: &dyn Engine, directory: &Directory) -> Result<Damage, StoreError> {
-    let mut damage = look(kv)?;
-    let halted = directory.halted();
-    damage.regions.extend(halted.iter().map(|view| view.id()));
-    Ok(damage)
+pub fn report(kv: &dyn Engine, registry: &RegionRegistry) -> Result<Corruption, StoreError> {
+    let mut corruption = find(kv)?;
+    let halted = registry.halted();
+    corruption
+        .regions
+        .extend(halted.iter().map(|view| view.id()));
+    Ok(corruption)
 }
 
 /// Discards the corrupt files if no replica needs them, and returns those that the engine cannot
 /// remove. `kept` is the previous result. Must not run concurrently with snapshot installation.
-pub fn sweep(kv: &dyn Engine, kept: &[DamagedFile]) -> Result<Vec<DamagedFile>, StoreError> {
-    let Damage { files, regions } = look(kv)?;
+pub fn discard_files(
+    kv: &dyn Engine,
+    kept: &[DamagedFile],
+) -> Result<Vec<DamagedFile>, StoreError> {
+    let Corruption { files, regions } = find(kv)?;
     let mut stay = Vec::new();
     if regions.is_empty() || planted::is(Planted::DamagedFileDiscardedEarly) {
         if files.iter().any(|file| !kept.contains(file)) {

@@ -8,11 +8,11 @@
 pub enum DiskSpace {
     /// More than the reserve is free.
     #[default]
-    Plenty,
+    Normal,
     /// The reserve is in use. The store rejects writes and snapshots and transfers leadership away,
     /// but still appends entries from other leaders.
-    Scarce,
+    AlmostFull,
     /// Most of the reserve is used. Appends are dropped as if the network had lost them. Votes and
     /// hard states are small and are still written.
-    None,
+    Full,
 }

@@ -10,18 +10,20 @@
 use crate::config::Config;
 use crate::message::Input;
 use crate::options;
-use crate::present::{self, Present};
+use crate::present::{self, TsoEstimate};
 use crate::raw::write;
-use crate::read::{ConfirmedRead, LeaseRead, Policy, policy};
+use crate::read::{ConfirmedRead, LeaseRead, ReadPolicy, policy};
 use crate::refusal;
-use crate::request::{CheckTask, CutTask, NO_CONTEXT, ReadTask, WriteTask, describe, take_context};
-use crate::respond::{Kind, Outcome, Prepared, Reply, Responder};
-use crate::slow_disk::Writes;
-use crate::txn::command::{Judges, Judging};
+use crate::request::{
+    CheckTask, NO_CONTEXT, ReadTask, SplitTask, WriteTask, describe, take_context,
+};
+use crate::respond::{Kind, Outcome, PreparedResponse, Reply, Responder};
+use crate::slow_disk::StallDetector;
+use crate::txn::command::{Scheduler, TxnCommand};
 use crate::txn::judge::prewrite;
 use crate::txn::{keys, read as txn_read};
-use crate::v1::{Access, V1};
-use crate::view::{Directory, RegionView};
+use crate::v1::{Access, V1Ownership};
+use crate::view::{RegionRegistry, RegionView};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -44,106 +46,106 @@ const SLOW_SCORE_HEALTHY: i32 = 1;
 
 /// The state that all service threads share.
 #[derive(Debug)]
-pub struct Front {
+pub struct Dispatcher {
     pub cluster: ClusterId,
     pub store: StoreId,
-    pub directory: Arc<Directory>,
+    pub registry: Arc<RegionRegistry>,
     /// The settings at startup. The dispatcher reads none that can change online.
     pub config: Config,
     /// Set by the server while the Raft logs are over [`Config::log_bytes_max`] or the disk is nearly full.
     pub log_full: AtomicBool,
     /// Detects a stalled disk.
-    pub writes: Writes,
-    pub judges: Arc<dyn Judges>,
+    pub disk_stalls: StallDetector,
+    pub scheduler: Arc<dyn Scheduler>,
     /// The log entry level that every store can apply (`release::ENTRIES` in `proto`), or 0 until
     /// PD has reported it.
-    pub entries: AtomicU32,
-    pub v1: V1,
-    pub present: Present,
+    pub entry_level: AtomicU32,
+    pub v1_owner: V1Ownership,
+    pub tso: TsoEstimate,
 }
 
 /// The log entry level that introduced transactions.
-const TRANSACT: u32 = 2;
+const TXN_ENTRY_LEVEL: u32 = 2;
 
 // ANCHOR: next
 /// The next step for the caller of [`Dispatcher::submit`].
 #[derive(Debug)]
 pub enum Next {
     /// Nothing: the request has been answered or scheduled.
-    Answered,
+    Done,
     /// Evaluate the read, confirm the lease and respond. If the lease is not valid, send the
     /// [`ReadTask`] to the worker.
     Read(LeaseRead, ReadTask),
     /// Send the input to the region's worker, or call [`Input::reject_busy`] if its inbox is full.
     Send(RegionId, Input),
     /// Query PD, then submit the request again.
-    Ask(Box<Question>),
+    AskPd(Box<PendingLookup>),
 }
 // ANCHOR_END: next
 
 /// Information that a request needs from PD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum About {
+pub enum PdLookup {
     /// The owner of the V1 key space, which the request claims for this kind of client.
-    V1(V1Owner),
+    V1Owner(V1Owner),
     /// Confirmation that this timestamp is not in the future.
-    Time(u64),
+    Timestamp(u64),
     /// A timestamp to sync `max_ts`, which enables 1PC and async commit.
-    Reads(Office),
+    MaxTs(Leadership),
 }
 
 /// Leadership of one region in one term and epoch version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Office {
+pub struct Leadership {
     pub region: RegionId,
     pub version: u64,
     pub term: Term,
 }
 
 /// A request that waits for a PD lookup.
-pub struct Question {
-    pub about: About,
+pub struct PendingLookup {
+    pub lookup: PdLookup,
     pub request: StoreRequest,
     pub reply: Reply,
 }
 
-impl fmt::Debug for Question {
+impl fmt::Debug for PendingLookup {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             formatter,
             "PendingLookup({:?}, {})",
-            self.about,
+            self.lookup,
             self.request.name()
         )
     }
 }
 
-impl Front {
+impl Dispatcher {
     /// Validates and routes a request.
     pub fn submit(&self, request: StoreRequest, reply: Reply, now: Now) -> Next {
         let Some((kind, context)) = describe(&request) else {
-            reply.answer(self.answer(&request));
-            return Next::Answered;
+            reply.respond(self.store_response(&request));
+            return Next::Done;
         };
         if let Err(invalid) = options::check(&request, context, self.cluster) {
-            reply.answer(kind.invalid(invalid.to_string()));
-            return Next::Answered;
+            reply.respond(kind.invalid(invalid.to_string()));
+            return Next::Done;
         }
-        let latest = present::named(&request);
-        let about = match self.v1.access(kind, &request, context) {
-            Access::Granted if self.present.covers(latest, now.moment) => {
-                self.unsynced(&request).map(About::Reads)
+        let latest = present::highest_ts(&request);
+        let lookup = match self.v1_owner.access(kind, &request, context) {
+            Access::Granted if self.tso.covers(latest, now.moment) => {
+                self.unsynced(&request).map(PdLookup::MaxTs)
             }
-            Access::Granted => Some(About::Time(latest)),
+            Access::Granted => Some(PdLookup::Timestamp(latest)),
             Access::Denied(reason) => {
-                reply.answer(kind.invalid(reason.into()));
-                return Next::Answered;
+                reply.respond(kind.invalid(reason.into()));
+                return Next::Done;
             }
-            Access::Unknown(owner) => Some(About::V1(owner)),
+            Access::Unknown(owner) => Some(PdLookup::V1Owner(owner)),
         };
-        if let Some(about) = about {
-            return Next::Ask(Box::new(Question {
-                about,
+        if let Some(lookup) = lookup {
+            return Next::AskPd(Box::new(PendingLookup {
+                lookup,
                 request,
                 reply,
             }));
@@ -155,9 +157,11 @@ impl Front {
                 let context = check.context.unwrap_or_default();
                 let region = RegionId(context.region_id);
                 let task = CheckTask { context, responder };
-                return Next::Send(region, Input::Check(task));
+                return Next::Send(region, Input::CheckConsistency(task));
             }
-            request if kind.is_judged() => return self.submit_judged(request, responder, now),
+            request if kind.is_txn_command() => {
+                return self.submit_txn_command(request, responder, now);
+            }
             request => request,
         };
         match take_context(&mut request) {
@@ -167,18 +171,18 @@ impl Front {
     }
 
     /// Returns the leadership whose `max_ts` must be synced before this request can run, if any.
-    fn unsynced(&self, request: &StoreRequest) -> Option<Office> {
+    fn unsynced(&self, request: &StoreRequest) -> Option<Leadership> {
         let StoreRequest::KvPrewrite(prewrite) = request else {
             return None;
         };
-        if !prewrite::needs_time(prewrite) {
+        if !prewrite::needs_min_commit_ts(prewrite) {
             return None;
         }
         let region = RegionId(prewrite.context.as_deref()?.region_id);
-        let view = self.directory.get(region)?;
-        let term = view.may_judge()?.term;
+        let view = self.registry.get(region)?;
+        let term = view.eval_token()?.term;
         let version = view.version();
-        (!view.horizon().is_synced(term)).then_some(Office {
+        (!view.concurrency_manager().is_synced(term)).then_some(Leadership {
             region,
             version,
             term,
@@ -186,55 +190,55 @@ impl Front {
     }
 
     /// Returns whether `max_ts` is synced or the leadership has ended.
-    pub fn is_synced(&self, office: &Office) -> bool {
-        self.held(office)
-            .is_none_or(|view| view.horizon().is_synced(office.term))
+    pub fn is_synced(&self, leadership: &Leadership) -> bool {
+        self.view_if_leading(leadership)
+            .is_none_or(|view| view.concurrency_manager().is_synced(leadership.term))
     }
 
     /// Syncs `max_ts` with a timestamp that was requested during this leadership.
-    pub fn sync(&self, office: &Office, ts: u64) {
-        if let Some(view) = self.held(office) {
-            view.horizon().sync(office.term, ts);
+    pub fn sync(&self, leadership: &Leadership, ts: u64) {
+        if let Some(view) = self.view_if_leading(leadership) {
+            view.concurrency_manager().sync(leadership.term, ts);
         }
     }
 
-    fn held(&self, office: &Office) -> Option<Arc<RegionView>> {
-        let view = self.directory.get(office.region)?;
-        (view.version() == office.version && view.leads(office.term)).then_some(view)
+    fn view_if_leading(&self, leadership: &Leadership) -> Option<Arc<RegionView>> {
+        let view = self.registry.get(leadership.region)?;
+        (view.version() == leadership.version && view.leads(leadership.term)).then_some(view)
     }
 
     /// Rejects a request that was not admitted. A request without a region needs no admission and
     /// is answered normally.
-    pub fn refuse(&self, request: &StoreRequest, reply: Reply, error: errorpb::Error) {
-        reply.answer(match describe(request) {
-            Some((kind, _)) => kind.refused(error),
-            None => self.answer(request),
+    pub fn reject(&self, request: &StoreRequest, reply: Reply, error: errorpb::Error) {
+        reply.respond(match describe(request) {
+            Some((kind, _)) => kind.rejected(error),
+            None => self.store_response(request),
         });
     }
 
     /// Responds that the request is invalid.
-    pub fn deny(&self, request: &StoreRequest, reply: Reply, reason: String) {
-        reply.answer(match describe(request) {
+    pub fn reject_invalid(&self, request: &StoreRequest, reply: Reply, reason: String) {
+        reply.respond(match describe(request) {
             Some((kind, _)) => kind.invalid(reason),
-            None => self.answer(request),
+            None => self.store_response(request),
         });
     }
 
     fn submit_read(&self, request: StoreRequest, responder: Responder, now: Now) -> Next {
         let context = describe(&request).map_or(&*NO_CONTEXT, |(_, context)| context);
         let region = RegionId(context.region_id);
-        let decided = policy(self.directory.get(region), self.store, context);
+        let decided = policy(self.registry.get(region), self.store, context);
         let task = ReadTask {
             request,
             responder,
             arrived: now.moment,
         };
         match decided {
-            Ok(Policy::Lease(read)) => Next::Read(read, task),
-            Ok(Policy::ReadIndex) => self.read_index(task, now.moment),
+            Ok(ReadPolicy::Lease(read)) => Next::Read(read, task),
+            Ok(ReadPolicy::ReadIndex) => self.read_index(task, now.moment),
             Err(error) => {
-                task.responder.refuse(error);
-                Next::Answered
+                task.responder.reject(error);
+                Next::Done
             }
         }
     }
@@ -243,10 +247,10 @@ impl Front {
     pub fn read_index(&self, task: ReadTask, now: Moment) -> Next {
         let context = describe(&task.request).map_or(&*NO_CONTEXT, |(_, context)| context);
         let region = RegionId(context.region_id);
-        if self.writes.hang(now) {
+        if self.disk_stalls.is_stalled(now) {
             // Another peer is, or soon will be, the leader.
-            task.responder.refuse(refusal::not_leader(region, None));
-            return Next::Answered;
+            task.responder.reject(refusal::not_leader(region, None));
+            return Next::Done;
         }
         Next::Send(region, Input::Read(task))
     }
@@ -263,32 +267,32 @@ impl Front {
             Ok(Some(operation)) => operation,
             Ok(None) => {
                 responder.done(Outcome::Done);
-                return Next::Answered;
+                return Next::Done;
             }
             Err(invalid) => {
-                responder.answer(kind.invalid(invalid.to_string()));
-                return Next::Answered;
+                responder.respond(kind.invalid(invalid.to_string()));
+                return Next::Done;
             }
         };
         let bytes = write::bytes(&operation);
         if bytes > self.config.entry_bytes_max {
             let (bytes, bytes_max) = (bytes as u64, self.config.entry_bytes_max as u64);
-            responder.refuse(refusal::entry_too_large(
+            responder.reject(refusal::entry_too_large(
                 context.region_id,
                 bytes,
                 bytes_max,
             ));
-            return Next::Answered;
+            return Next::Done;
         }
         let region = RegionId(context.region_id);
-        if self.writes.hang(now.moment) {
+        if self.disk_stalls.is_stalled(now.moment) {
             // Another peer is, or soon will be, the leader.
-            responder.refuse(refusal::not_leader(region, None));
-            return Next::Answered;
+            responder.reject(refusal::not_leader(region, None));
+            return Next::Done;
         }
         if self.log_full.load(Ordering::Relaxed) {
-            responder.refuse(self.full(region));
-            return Next::Answered;
+            responder.reject(self.disk_full_error(region));
+            return Next::Done;
         }
         Next::Send(
             region,
@@ -298,39 +302,39 @@ impl Front {
                 bytes,
                 responder,
                 arrived: now.moment,
-                judged: None,
+                token: None,
             }),
         )
     }
 
-    fn submit_judged(&self, request: StoreRequest, responder: Responder, now: Now) -> Next {
+    fn submit_txn_command(&self, request: StoreRequest, responder: Responder, now: Now) -> Next {
         let context = describe(&request).map_or(&*NO_CONTEXT, |(_, context)| context);
         if let Err(invalid) = keys::check_api(context) {
             responder.invalid(invalid.to_string());
-            return Next::Answered;
+            return Next::Done;
         }
         let region = RegionId(context.region_id);
-        if self.entries.load(Ordering::Relaxed) < TRANSACT {
+        if self.entry_level.load(Ordering::Relaxed) < TXN_ENTRY_LEVEL {
             let reason = "transactions are unavailable until every store runs this release";
-            responder.refuse(refusal::busy(reason));
-            return Next::Answered;
+            responder.reject(refusal::busy(reason));
+            return Next::Done;
         }
         // Commands that end a transaction stay allowed: they unblock others and eventually free
         // space.
         let locks = matches!(responder.kind(), Kind::KvPrewrite | Kind::KvPessimisticLock);
         if locks && self.log_full.load(Ordering::Relaxed) {
-            responder.refuse(self.full(region));
-            return Next::Answered;
+            responder.reject(self.disk_full_error(region));
+            return Next::Done;
         }
-        let Some(view) = self.directory.get(region) else {
-            responder.refuse(refusal::region_not_found(region.0));
-            return Next::Answered;
+        let Some(view) = self.registry.get(region) else {
+            responder.reject(refusal::region_not_found(region.0));
+            return Next::Done;
         };
-        let is_right = view.check(self.store, context).is_ok();
+        let is_current = view.check(self.store, context).is_ok();
         if let StoreRequest::KvDeleteRange(delete) = request {
             return destroy_range(delete, &view, responder, now.moment);
         }
-        if !is_right {
+        if !is_current {
             // The worker checks leadership before the epoch, as clients expect.
             let arrived = now.moment;
             let task = ReadTask {
@@ -340,33 +344,33 @@ impl Front {
             };
             return self.read_index(task, arrived);
         }
-        let judging = Judging::new(request, responder, now.moment, view, self.judges.clone());
-        match self.judges.judge_now(Box::new(judging)) {
+        let command = TxnCommand::new(request, responder, now.moment, view, self.scheduler.clone());
+        match self.scheduler.try_evaluate(Box::new(command)) {
             Ok(Some((region, input))) => Next::Send(region, input),
-            Ok(None) => Next::Answered,
-            Err(judging) => {
-                self.judges.take(judging);
-                Next::Answered
+            Ok(None) => Next::Done,
+            Err(command) => {
+                self.scheduler.schedule(command);
+                Next::Done
             }
         }
     }
 
     /// Rebuilds a transactional command after the worker has confirmed leadership for it.
-    pub fn judging(&self, read: ConfirmedRead, now: Moment) -> Box<Judging> {
+    pub fn confirmed_command(&self, read: ConfirmedRead, now: Moment) -> Box<TxnCommand> {
         let ConfirmedRead {
             view,
             request,
             responder,
             ..
         } = read;
-        let judging = Judging::new(request, responder, now, view, self.judges.clone());
-        Box::new(judging.confirmed())
+        let command = TxnCommand::new(request, responder, now, view, self.scheduler.clone());
+        Box::new(command.confirmed())
     }
 
     /// Returns the error for a write to a full disk. Clients retry `DiskFull` on the same store, so
     /// only the leader returns it.
-    fn full(&self, region: RegionId) -> errorpb::Error {
-        let Some(view) = self.directory.get(region) else {
+    fn disk_full_error(&self, region: RegionId) -> errorpb::Error {
+        let Some(view) = self.registry.get(region) else {
             return refusal::region_not_found(region.0);
         };
         match view.leader() {
@@ -378,7 +382,7 @@ impl Front {
     }
 
     /// Answers a request that is not addressed to a region.
-    fn answer(&self, request: &StoreRequest) -> StoreResponse {
+    fn store_response(&self, request: &StoreRequest) -> StoreResponse {
         match request {
             // The server splits this request by region before it reaches the dispatcher.
             StoreRequest::UnsafeDestroyRange(_) => {
@@ -417,22 +421,25 @@ fn destroy_range(
         Ok(range) => range,
         Err(invalid) => {
             responder.invalid(invalid.to_string());
-            return Next::Answered;
+            return Next::Done;
         }
     };
-    let answer = StoreResponse::KvDeleteRange(DeleteRangeResponse::default());
+    let response = StoreResponse::KvDeleteRange(DeleteRangeResponse::default());
     if delete.notify_only {
-        responder.answer(answer);
-        return Next::Answered;
+        responder.respond(response);
+        return Next::Done;
     }
     let KeyRange { start, end } = range;
     let task = WriteTask {
         context,
         bytes: start.len() + end.len(),
         operation: Operation::DestroyRange(DestroyRange { start, end, v2 }),
-        responder: responder.prepare(Prepared::new(answer, view.clone().begin_wipe())),
+        responder: responder.prepare(PreparedResponse::new(
+            response,
+            view.clone().begin_range_deletion(),
+        )),
         arrived,
-        judged: None,
+        token: None,
     };
     Next::Send(view.id(), Input::Write(task))
 }
@@ -453,7 +460,7 @@ fn submit_split(mut split: SplitRegionRequest, responder: Responder) -> Next {
     let region = RegionId(context.region_id);
     Next::Send(
         region,
-        Input::Cut(CutTask {
+        Input::Split(SplitTask {
             context,
             keys,
             responder,

@@ -13,7 +13,7 @@ use yadkv_proto::metapb;
 
 /// The status of one replica.
 #[derive(Clone, Debug)]
-pub struct Replica {
+pub struct ReplicaStatus {
     /// The applied descriptor.
     pub region: metapb::Region,
     pub peer: metapb::Peer,
@@ -28,9 +28,9 @@ pub struct Replica {
     /// The last log index.
     pub last: Index,
     /// The target of a prepared merge.
-    pub waits_for: Option<RegionId>,
-    pub rests: bool,
-    pub waiting: Waiting,
+    pub merge_target: Option<RegionId>,
+    pub is_hibernating: bool,
+    pub waiting: PendingRequests,
     /// The approximate region size, if this peer is the leader and knows it.
     pub size: Option<Amount>,
     /// The other peers. Only a leader fills this in.
@@ -39,7 +39,7 @@ pub struct Replica {
 
 /// Counts of the requests that wait on a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Waiting {
+pub struct PendingRequests {
     /// Writes to be proposed.
     pub queued: usize,
     pub queued_bytes: usize,
@@ -51,7 +51,7 @@ pub struct Waiting {
     pub parked: usize,
 }
 
-impl Add for Waiting {
+impl Add for PendingRequests {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
@@ -73,7 +73,7 @@ pub struct Follower {
     pub matched: Index,
     pub replication: Replication,
     /// The time since its last message.
-    pub silence: Duration,
+    pub since_last_message: Duration,
     /// The age of the snapshot in flight to it.
     pub snapshot: Option<Duration>,
 }
@@ -83,16 +83,16 @@ pub const INSPECTED_MAX: usize = 256;
 
 #[derive(Clone, Debug)]
 pub enum Inspected {
-    Lives(Box<Replica>),
+    Active(Box<ReplicaStatus>),
     /// The replica is applying a snapshot or being destroyed.
-    Moves(RegionId),
+    InTransition(RegionId),
 }
 
 impl Inspected {
     pub fn region(&self) -> RegionId {
         match self {
-            Self::Lives(replica) => RegionId(replica.region.id),
-            Self::Moves(region) => *region,
+            Self::Active(replica) => RegionId(replica.region.id),
+            Self::InTransition(region) => *region,
         }
     }
 }

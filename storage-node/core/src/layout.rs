@@ -131,7 +131,7 @@ pub fn region_record(region: &Region, peer: Peer, state: PeerState) -> Bytes {
 }
 
 /// Returns whether the replica is neither destroyed nor applying a snapshot.
-pub fn lives(record: &RegionRecord) -> bool {
+pub fn is_active(record: &RegionRecord) -> bool {
     matches!(record.state(), PeerState::Normal | PeerState::Merging)
 }
 
@@ -162,7 +162,7 @@ impl RawValue {
     }
 
     pub fn decode(mut stored: Bytes) -> Result<Self, RecordError> {
-        let (value, expires_ms) = Self::look(&stored)?;
+        let (value, expires_ms) = Self::parse(&stored)?;
         let before = stored.len() - value.len();
         // Unlike `slice`, `advance` needs no reference count.
         stored.advance(before);
@@ -173,7 +173,7 @@ impl RawValue {
     }
 
     /// Returns the value and expiry of the stored form without copying.
-    pub fn look(stored: &[u8]) -> Result<(&[u8], Option<u64>), RecordError> {
+    pub fn parse(stored: &[u8]) -> Result<(&[u8], Option<u64>), RecordError> {
         let malformed = |reason: &str| RecordError::Malformed {
             place: "raw value".into(),
             reason: reason.into(),

@@ -13,7 +13,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::{Context, KvPair};
 
 /// While sampling, one span is taken per this many keys read or commands written.
-pub const EACH: u64 = 64;
+pub const SAMPLE_INTERVAL: u64 = 64;
 /// The sample size.
 pub const SPANS_MAX: usize = 128;
 
@@ -37,41 +37,41 @@ impl Span {
 /// neighbouring fields.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub struct Reads {
+pub struct ReadLoad {
     keys: AtomicU64,
     bytes: AtomicU64,
-    wanted: AtomicBool,
+    is_sampling: AtomicBool,
     spans: Mutex<Vec<Span>>,
 }
 
-impl Reads {
+impl ReadLoad {
     /// Counts a request that was answered.
-    pub fn note(&self, request: &StoreRequest, answer: &StoreResponse) {
-        let (count, bytes) = size(request, answer);
+    pub fn note(&self, request: &StoreRequest, response: &StoreResponse) {
+        let (count, bytes) = size(request, response);
         let before = self.keys.fetch_add(count, Ordering::Relaxed);
         if bytes > 0 {
             self.bytes.fetch_add(bytes, Ordering::Relaxed);
         }
-        let is_turn = before / EACH != (before + count) / EACH;
-        if is_turn && self.wanted.load(Ordering::Relaxed) {
-            span(request, answer)
+        let is_sampled = before / SAMPLE_INTERVAL != (before + count) / SAMPLE_INTERVAL;
+        if is_sampled && self.is_sampling.load(Ordering::Relaxed) {
+            span(request, response)
                 .into_iter()
                 .for_each(|span| self.add(span));
         }
     }
 
     /// Returns the keys looked up and the bytes returned since the replica was opened.
-    pub fn sum(&self) -> (u64, u64) {
+    pub fn totals(&self) -> (u64, u64) {
         let keys = self.keys.load(Ordering::Relaxed);
         (keys, self.bytes.load(Ordering::Relaxed))
     }
 
-    pub fn want(&self) {
+    pub fn start_sampling(&self) {
         self.spans().clear();
-        self.wanted.store(true, Ordering::Relaxed);
+        self.is_sampling.store(true, Ordering::Relaxed);
     }
 
-    pub fn are_enough(&self) -> bool {
+    pub fn is_sample_full(&self) -> bool {
         self.spans().len() >= SPANS_MAX
     }
 
@@ -84,8 +84,8 @@ impl Reads {
     }
 
     /// Stops sampling and returns the sample.
-    pub fn take(&self) -> Vec<Span> {
-        self.wanted.store(false, Ordering::Relaxed);
+    pub fn finish_sampling(&self) -> Vec<Span> {
+        self.is_sampling.store(false, Ordering::Relaxed);
         std::mem::take(&mut self.spans())
     }
 
@@ -95,12 +95,12 @@ impl Reads {
 }
 
 /// Returns the number of keys that a read looked up and the bytes that it found.
-fn size(request: &StoreRequest, answer: &StoreResponse) -> (u64, u64) {
-    let pairs = |looks: usize, pairs: &[KvPair]| {
+fn size(request: &StoreRequest, response: &StoreResponse) -> (u64, u64) {
+    let pairs = |lookups: usize, pairs: &[KvPair]| {
         let bytes = pairs.iter().map(|pair| pair.key.len() + pair.value.len());
-        (looks, bytes.sum())
+        (lookups, bytes.sum())
     };
-    let (count, bytes) = match (request, answer) {
+    let (count, bytes) = match (request, response) {
         (_, StoreResponse::RawGet(found)) => (1, found.value.len()),
         (_, StoreResponse::KvGet(found)) => (1, found.value.len()),
         (StoreRequest::RawBatchGet(get), StoreResponse::RawBatchGet(found)) => {
@@ -122,7 +122,7 @@ fn size(request: &StoreRequest, answer: &StoreResponse) -> (u64, u64) {
 
 /// Returns the span that a read found. Missing keys yield `None`, because splitting at them does
 /// not help.
-fn span(request: &StoreRequest, answer: &StoreResponse) -> Option<Span> {
+fn span(request: &StoreRequest, response: &StoreResponse) -> Option<Span> {
     let raw = |context: &Option<Box<Context>>, cf: &str, key: &Bytes| {
         let space = KeySpace::of(context.as_deref()?, cf).ok()?;
         space.stored(key).ok()
@@ -140,7 +140,7 @@ fn span(request: &StoreRequest, answer: &StoreResponse) -> Option<Span> {
         let pair = pairs.get(pairs.len() / 2)?;
         stored(&pair.key).map(Span::of)
     };
-    match (request, answer) {
+    match (request, response) {
         (StoreRequest::RawGet(get), StoreResponse::RawGet(found)) => {
             let key = raw(&get.context, &get.cf, &get.key);
             key.filter(|_| !found.not_found).map(Span::of)
@@ -185,34 +185,34 @@ mod tests {
             key: key.into(),
             ..RawGetRequest::default()
         };
-        let answer = RawGetResponse {
+        let response = RawGetResponse {
             value: value.into(),
             not_found: value.is_empty(),
             ..RawGetResponse::default()
         };
-        (request.into(), StoreResponse::RawGet(answer))
+        (request.into(), StoreResponse::RawGet(response))
     }
 
     #[test]
-    fn what_is_found_leaves_its_span_while_somebody_wants_it() {
-        let reads = Reads::default();
-        let (there, missing) = (get("r\0\0\0a", "1234"), get("r\0\0\0b", ""));
-        let note = |times: u64, (request, answer): &(StoreRequest, StoreResponse)| {
-            (0..times).for_each(|_| reads.note(request, answer));
+    fn only_existing_keys_are_sampled_and_only_on_request() {
+        let reads = ReadLoad::default();
+        let (present, missing) = (get("r\0\0\0a", "1234"), get("r\0\0\0b", ""));
+        let note = |times: u64, (request, response): &(StoreRequest, StoreResponse)| {
+            (0..times).for_each(|_| reads.note(request, response));
         };
-        note(EACH, &there);
-        assert_eq!(reads.sum(), (EACH, 4 * EACH));
-        reads.want();
-        note(2 * EACH, &there);
-        note(3 * EACH, &missing);
+        note(SAMPLE_INTERVAL, &present);
+        assert_eq!(reads.totals(), (SAMPLE_INTERVAL, 4 * SAMPLE_INTERVAL));
+        reads.start_sampling();
+        note(2 * SAMPLE_INTERVAL, &present);
+        note(3 * SAMPLE_INTERVAL, &missing);
         let key = Span::of(codec::encode(b"r\0\0\0a"));
-        assert_eq!(reads.take(), [key.clone(), key]);
-        note(EACH, &there);
-        assert_eq!(reads.take(), []);
+        assert_eq!(reads.finish_sampling(), [key.clone(), key]);
+        note(SAMPLE_INTERVAL, &present);
+        assert_eq!(reads.finish_sampling(), []);
     }
 
     #[test]
-    fn a_scan_spans_what_it_found_whatever_its_direction() {
+    fn reverse_scan_span_is_ordered() {
         let pair = |key: &'static str| KvPair {
             key: key.into(),
             value: "value".into(),
@@ -223,16 +223,16 @@ mod tests {
             reverse: true,
             ..RawScanRequest::default()
         };
-        let answer = RawScanResponse {
+        let response = RawScanResponse {
             kvs: vec![pair("r\0\0\0c"), pair("r\0\0\0b"), pair("r\0\0\0a")],
             ..RawScanResponse::default()
         };
-        let (request, answer) = (request.into(), StoreResponse::RawScan(answer));
+        let (request, response) = (request.into(), StoreResponse::RawScan(response));
         let expected = Span {
             first: codec::encode(b"r\0\0\0a"),
             last: codec::encode(b"r\0\0\0c"),
         };
-        assert_eq!(span(&request, &answer), Some(expected));
-        assert_eq!(size(&request, &answer), (1, 30));
+        assert_eq!(span(&request, &response), Some(expected));
+        assert_eq!(size(&request, &response), (1, 30));
     }
 }

@@ -25,10 +25,10 @@ use yadkv_proto::pdpb::ChangePeer;
 /// The reason why a change cannot be applied to the region.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Unfit(pub String);
+pub struct InvalidChange(pub String);
 
 /// Returns the Raft configuration of a descriptor.
-pub fn of(region: &Region) -> Members {
+pub fn members(region: &Region) -> Members {
     let of_roles = |roles: &[PeerRole]| {
         let peers = region.peers.iter();
         let fits = peers.filter(|peer| roles.contains(&peer.role()));
@@ -57,13 +57,16 @@ fn is_transient(role: PeerRole) -> bool {
 
 /// Returns the new descriptor and the Raft change. An empty `changes` leaves the joint state;
 /// several changes or a demotion enter it.
-pub fn next(region: &Region, changes: &[ChangePeer]) -> Result<(Region, MembersChange), Unfit> {
+pub fn apply(
+    region: &Region,
+    changes: &[ChangePeer],
+) -> Result<(Region, MembersChange), InvalidChange> {
     let mut next = region.clone();
     let joint = is_joint(region);
     let (count, change) = match (changes, joint) {
         ([], true) => (leave(&mut next), MembersChange::Leave),
-        ([], false) => return Err(unfit("there is no joint state to leave")),
-        (_, true) => return Err(unfit("the region is in a joint state; leave it first")),
+        ([], false) => return Err(invalid("there is no joint state to leave")),
+        (_, true) => return Err(invalid("the region is in a joint state; leave it first")),
         ([change], false) if !demotes(region, change) => {
             let change = simple(&mut next, change)?;
             (1, MembersChange::Simple(change))
@@ -75,8 +78,8 @@ pub fn next(region: &Region, changes: &[ChangePeer]) -> Result<(Region, MembersC
             (changes.len() as u64, MembersChange::Enter(entered?))
         }
     };
-    if of(&next).voters.is_empty() {
-        return Err(unfit("the last voter cannot be removed or demoted"));
+    if members(&next).voters.is_empty() {
+        return Err(invalid("the last voter cannot be removed or demoted"));
     }
     let epoch = next.region_epoch.get_or_insert_default();
     if !planted::is(Planted::MembersUnderOldEpoch) {
@@ -108,17 +111,19 @@ fn demotes(region: &Region, change: &ChangePeer) -> bool {
         && (region.peers.iter()).any(|peer| peer.id == wanted.id && peer.role() == PeerRole::Voter)
 }
 
-fn simple(region: &mut Region, change: &ChangePeer) -> Result<MemberChange, Unfit> {
-    let wanted = wanted(change)?;
+fn simple(region: &mut Region, change: &ChangePeer) -> Result<MemberChange, InvalidChange> {
+    let wanted = target_peer(change)?;
     let id = wanted.id;
-    let known = known(region, wanted)?;
+    let known = find_peer(region, wanted)?;
     match (change.change_type(), known) {
-        (ConfChangeType::AddNode, Some(at)) if is(region, at, PeerRole::Learner) => {
+        (ConfChangeType::AddNode, Some(at)) if has_role(region, at, PeerRole::Learner) => {
             region.peers[at].set_role(PeerRole::Voter);
             Ok(MemberChange::Voter(PeerId(id)))
         }
-        (ConfChangeType::AddNode, None) => Err(unfit("a new peer must be added as a learner")),
-        (ConfChangeType::AddNode, Some(_)) => Err(Unfit(format!("peer {id} is already a voter"))),
+        (ConfChangeType::AddNode, None) => Err(invalid("a new peer must be added as a learner")),
+        (ConfChangeType::AddNode, Some(_)) => {
+            Err(InvalidChange(format!("peer {id} is already a voter")))
+        }
         (ConfChangeType::AddLearnerNode, None) => {
             let mut peer = wanted;
             peer.set_role(PeerRole::Learner);
@@ -126,55 +131,57 @@ fn simple(region: &mut Region, change: &ChangePeer) -> Result<MemberChange, Unfi
             Ok(MemberChange::Learner(PeerId(id)))
         }
         (ConfChangeType::AddLearnerNode, Some(_)) => {
-            Err(Unfit(format!("peer {id} is already a member")))
+            Err(InvalidChange(format!("peer {id} is already a member")))
         }
         (ConfChangeType::RemoveNode, Some(at)) => {
             region.peers.remove(at);
             Ok(MemberChange::Remove(PeerId(id)))
         }
-        (ConfChangeType::RemoveNode, None) => Err(Unfit(format!("peer {id} is not a member"))),
+        (ConfChangeType::RemoveNode, None) => {
+            Err(InvalidChange(format!("peer {id} is not a member")))
+        }
     }
 }
 
-fn enter(region: &mut Region, change: &ChangePeer) -> Result<MemberChange, Unfit> {
-    let wanted = wanted(change)?;
+fn enter(region: &mut Region, change: &ChangePeer) -> Result<MemberChange, InvalidChange> {
+    let wanted = target_peer(change)?;
     let id = wanted.id;
-    let known = known(region, wanted)?;
+    let known = find_peer(region, wanted)?;
     match (change.change_type(), known) {
-        (ConfChangeType::AddNode, Some(at)) if is(region, at, PeerRole::Learner) => {
+        (ConfChangeType::AddNode, Some(at)) if has_role(region, at, PeerRole::Learner) => {
             region.peers[at].set_role(PeerRole::IncomingVoter);
             Ok(MemberChange::Voter(PeerId(id)))
         }
-        (ConfChangeType::AddLearnerNode, Some(at)) if is(region, at, PeerRole::Voter) => {
+        (ConfChangeType::AddLearnerNode, Some(at)) if has_role(region, at, PeerRole::Voter) => {
             region.peers[at].set_role(PeerRole::DemotingVoter);
             Ok(MemberChange::Learner(PeerId(id)))
         }
-        (_, Some(_)) => Err(Unfit(format!(
+        (_, Some(_)) => Err(InvalidChange(format!(
             "peer {id}: a joint change can only promote learners and demote voters"
         ))),
-        (_, None) => Err(Unfit(format!("peer {id} is not a member"))),
+        (_, None) => Err(InvalidChange(format!("peer {id} is not a member"))),
     }
 }
 
-fn wanted(change: &ChangePeer) -> Result<Peer, Unfit> {
+fn target_peer(change: &ChangePeer) -> Result<Peer, InvalidChange> {
     match change.peer {
         Some(peer) if peer.id != 0 && peer.store_id != 0 => Ok(peer),
-        _ => Err(unfit("the change lacks a peer id or store id")),
+        _ => Err(invalid("the change lacks a peer id or store id")),
     }
 }
 
 /// Returns the peer's index in the descriptor. Fails if only its id or only its store matches.
-fn known(region: &Region, wanted: Peer) -> Result<Option<usize>, Unfit> {
+fn find_peer(region: &Region, wanted: Peer) -> Result<Option<usize>, InvalidChange> {
     for (at, peer) in region.peers.iter().enumerate() {
         match (peer.id == wanted.id, peer.store_id == wanted.store_id) {
             (true, true) => return Ok(Some(at)),
             (true, false) => {
                 let reason = format!("peer {} is on store {}", peer.id, peer.store_id);
-                return Err(Unfit(reason));
+                return Err(InvalidChange(reason));
             }
             (false, true) => {
                 let reason = format!("store {} already has peer {}", peer.store_id, peer.id);
-                return Err(Unfit(reason));
+                return Err(InvalidChange(reason));
             }
             (false, false) => {}
         }
@@ -182,12 +189,12 @@ fn known(region: &Region, wanted: Peer) -> Result<Option<usize>, Unfit> {
     Ok(None)
 }
 
-fn is(region: &Region, at: usize, role: PeerRole) -> bool {
+fn has_role(region: &Region, at: usize, role: PeerRole) -> bool {
     region.peers[at].role() == role
 }
 
-fn unfit(reason: &str) -> Unfit {
-    Unfit(reason.into())
+fn invalid(reason: &str) -> InvalidChange {
+    InvalidChange(reason.into())
 }
 
 #[cfg(test)]
@@ -238,11 +245,12 @@ mod tests {
         use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
         use PeerRole::{DemotingVoter, IncomingVoter, Learner, Voter};
         let start = region(&[Voter, Voter, Voter]);
-        let (learns, _) = next(&start, &[change(AddLearnerNode, 13, 4)]).expect("a new learner");
-        assert_eq!(roles(&learns), [Voter, Voter, Voter, Learner]);
-        assert_eq!(conf_ver(&learns), 6);
+        let (with_learner, _) =
+            apply(&start, &[change(AddLearnerNode, 13, 4)]).expect("a new learner");
+        assert_eq!(roles(&with_learner), [Voter, Voter, Voter, Learner]);
+        assert_eq!(conf_ver(&with_learner), 6);
         let swap = [change(AddNode, 13, 4), change(AddLearnerNode, 10, 1)];
-        let (joint, entered) = next(&learns, &swap).expect("enters");
+        let (joint, entered) = apply(&with_learner, &swap).expect("enters");
         assert_eq!(roles(&joint), [DemotingVoter, Voter, Voter, IncomingVoter]);
         assert_eq!(conf_ver(&joint), 8);
         let wanted = vec![
@@ -250,25 +258,25 @@ mod tests {
             MemberChange::Learner(PeerId(10)),
         ];
         assert_eq!(entered, MembersChange::Enter(wanted));
-        let members = of(&joint);
+        let members = members(&joint);
         assert_eq!(members.voters, [11, 12, 13].map(PeerId));
         assert_eq!(members.outgoing, [10, 11, 12].map(PeerId));
         assert_eq!(members.demoted, [PeerId(10)]);
-        assert!(next(&joint, &swap).is_err(), "it must be left first");
-        let (left, change_left) = next(&joint, &[]).expect("leaves");
+        assert!(apply(&joint, &swap).is_err(), "it must be left first");
+        let (left, change_left) = apply(&joint, &[]).expect("leaves");
         assert_eq!(change_left, MembersChange::Leave);
         assert_eq!(roles(&left), [Learner, Voter, Voter, Voter]);
         assert_eq!(conf_ver(&left), 10);
-        let (gone, _) = next(&left, &[change(RemoveNode, 10, 1)]).expect("a learner leaves");
+        let (gone, _) = apply(&left, &[change(RemoveNode, 10, 1)]).expect("a learner leaves");
         assert_eq!(roles(&gone), [Voter, Voter, Voter]);
-        assert!(next(&gone, &[]).is_err(), "there is nothing to leave");
+        assert!(apply(&gone, &[]).is_err(), "there is nothing to leave");
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_a_reason() {
+    fn invalid_changes_are_rejected_with_a_reason() {
         use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
         let reason = |region: &Region, kind, id, store| {
-            let error = next(region, &[change(kind, id, store)]).expect_err("refused");
+            let error = apply(region, &[change(kind, id, store)]).expect_err("refused");
             error.to_string()
         };
         let alone = region(&[PeerRole::Voter]);
@@ -287,6 +295,6 @@ mod tests {
         assert_eq!(reason(&alone, AddNode, 10, 1), "peer 10 is already a voter");
         let unknown = reason(&alone, AddNode, 11, 2);
         assert!(unknown.contains("learner"), "{unknown}");
-        assert!(next(&alone, &[ChangePeer::default()]).is_err());
+        assert!(apply(&alone, &[ChangePeer::default()]).is_err());
     }
 }

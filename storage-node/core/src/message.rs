@@ -5,22 +5,22 @@
 //! its batch is written.
 
 use crate::apply::queue::ApplyTask;
-use crate::apply::{Adopted, Progress};
+use crate::apply::{Progress, SplitPeer};
 use crate::check::DigestTask;
-use crate::check::compare::Answer;
+use crate::check::compare::DigestReply;
 use crate::check::report::Report;
 use crate::config::Config;
 use crate::disk_space::DiskSpace;
 use crate::inspect::Inspection;
 use crate::read::ConfirmedRead;
 use crate::refusal;
-use crate::request::{CheckTask, CutTask, IdRequest, ReadTask, SplitTask, WriteTask};
-use crate::size::Size;
-use crate::snapshot::install::{Move, Moved};
-use crate::snapshot::receive::Received;
+use crate::request::{AllocatedSplit, CheckTask, ReadTask, SplitIdRequest, SplitTask, WriteTask};
+use crate::size::SizeTracker;
+use crate::snapshot::install::{LifecycleDone, LifecycleTask};
+use crate::snapshot::receive::StagedSnapshot;
 use crate::snapshot::send::SendTask;
-use crate::split::look::{Found, Look};
-use crate::tally::Tally;
+use crate::split::look::{SizeCheck, SizeCheckResult};
+use crate::tally::RaftStats;
 use crate::view::RegionView;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -47,40 +47,40 @@ pub struct SplitReport {
 
 /// A background size check. Completes with [`Input::SizeChecked`].
 #[derive(Debug)]
-pub struct SizeTask {
+pub struct SizeCheckTask {
     pub region: Region,
-    pub look: Look,
+    pub check: SizeCheck,
 }
 
-impl SizeTask {
+impl SizeCheckTask {
     /// Runs the check. An exact one blocks while it scans the whole region.
-    pub fn carry_out(&self, engine: &Arc<dyn Engine>) -> yadkv_engine::Result<Input> {
+    pub fn run(&self, engine: &Arc<dyn Engine>) -> yadkv_engine::Result<Input> {
         let region = RegionId(self.region.id);
         let version = self.region.region_epoch.map_or(0, |epoch| epoch.version);
-        let found = self.look.carry_out(engine, &KeyRange::of(&self.region))?;
-        Ok(Input::Looked(region, version, found))
+        let found = self.check.run(engine, &KeyRange::of(&self.region))?;
+        Ok(Input::SizeChecked(region, version, found))
     }
 }
 
 /// A membership change from PD.
 #[derive(Debug)]
-pub struct ChangeTask {
+pub struct ConfChangeTask {
     /// The expected epoch. The task is ignored if it differs.
     pub epoch: RegionEpoch,
     /// The changes to make atomically. An empty list leaves the joint state.
     pub changes: Vec<ChangePeer>,
 }
 
-impl ChangeTask {
+impl ConfChangeTask {
     /// Extracts the task from a region heartbeat response.
-    pub fn of(answer: &RegionHeartbeatResponse) -> Option<Self> {
-        let changes = match (&answer.change_peer_v2, &answer.change_peer) {
+    pub fn from_heartbeat(response: &RegionHeartbeatResponse) -> Option<Self> {
+        let changes = match (&response.change_peer_v2, &response.change_peer) {
             (Some(several), _) => several.changes.clone(),
             (None, Some(one)) => vec![*one],
             (None, None) => return None,
         };
         Some(Self {
-            epoch: answer.region_epoch?,
+            epoch: response.region_epoch?,
             changes,
         })
     }
@@ -97,17 +97,17 @@ pub struct MergeTask {
 
 impl MergeTask {
     /// Extracts the task from a region heartbeat response.
-    pub fn of(answer: &RegionHeartbeatResponse) -> Option<Self> {
+    pub fn from_heartbeat(response: &RegionHeartbeatResponse) -> Option<Self> {
         Some(Self {
-            epoch: answer.region_epoch?,
-            target: answer.merge.clone()?.target?,
+            epoch: response.region_epoch?,
+            target: response.merge.clone()?.target?,
         })
     }
 }
 
 /// A merge source's request that the target peer on the same store propose `CommitMerge`.
 #[derive(Clone, Debug)]
-pub struct MergeCall {
+pub struct CommitMergeRequest {
     pub target: RegionId,
     /// The epoch that the target must have.
     pub expected: RegionEpoch,
@@ -116,10 +116,10 @@ pub struct MergeCall {
     /// The index of `PrepareMerge`, which is applied on this store.
     pub commit: Index,
     /// The source's size estimate.
-    pub size: Size,
+    pub size: SizeTracker,
 }
 
-impl MergeCall {
+impl CommitMergeRequest {
     pub fn source_id(&self) -> RegionId {
         RegionId(self.source.id)
     }
@@ -127,16 +127,16 @@ impl MergeCall {
 
 /// A request from PD to split a hot region. The leader chooses the split key.
 #[derive(Clone, Copy, Debug)]
-pub struct PartTask {
+pub struct LoadSplitTask {
     /// The expected epoch. The task is ignored if it differs.
     pub epoch: RegionEpoch,
 }
 
-impl PartTask {
+impl LoadSplitTask {
     /// Extracts the task from a region heartbeat response.
-    pub fn of(answer: &RegionHeartbeatResponse) -> Option<Self> {
-        let split = answer.split_region.as_ref()?;
-        let epoch = answer.region_epoch?;
+    pub fn from_heartbeat(response: &RegionHeartbeatResponse) -> Option<Self> {
+        let split = response.split_region.as_ref()?;
+        let epoch = response.region_epoch?;
         split.keys.is_empty().then_some(Self { epoch })
     }
 }
@@ -154,36 +154,36 @@ pub enum Input {
     /// Entries were applied.
     Applied(Vec<Progress>),
     /// Split a region at the given keys.
-    Cut(CutTask),
-    /// Split a hot region into parts of equal load.
-    Part(RegionId, PartTask),
-    /// PD has allocated the ids for a split.
     Split(SplitTask),
+    /// Split a hot region into parts of equal load.
+    LoadSplit(RegionId, LoadSplitTask),
+    /// PD has allocated the ids for a split.
+    SplitIds(AllocatedSplit),
     /// The report of the split to this epoch version has reached PD or has failed.
     SplitReported(RegionId, u64),
     /// The data engine is durable up to these applied indexes.
     Durable(Vec<(RegionId, Index)>),
     /// A size check that started at this epoch version has finished.
-    Looked(RegionId, u64, Found),
+    SizeChecked(RegionId, u64, SizeCheckResult),
     /// Run a consistency check.
-    Check(CheckTask),
+    CheckConsistency(CheckTask),
     /// The local digest for a consistency check is ready.
-    Digested(DigestTask, Answer),
+    Digested(DigestTask, DigestReply),
     /// Start the peers that a split on another worker created.
-    Adopt(Vec<Adopted>),
+    StartSplitPeers(Vec<SplitPeer>),
     /// Create the bootstrap regions that PD assigned. Existing ones are skipped.
-    Create(Vec<Region>),
+    Bootstrap(Vec<Region>),
     TransferLeader {
         region: RegionId,
         to: Peer,
     },
-    ChangePeers(RegionId, ChangeTask),
+    ChangePeers(RegionId, ConfChangeTask),
     /// Merge a region into its neighbour.
     Merge(RegionId, MergeTask),
     /// Absorb a prepared merge source.
-    CommitMerge(Box<MergeCall>),
+    CommitMerge(Box<CommitMergeRequest>),
     /// Release a replica whose region has been merged away.
-    Yield {
+    ReleaseSource {
         region: RegionId,
         /// The local replicas that a snapshot will replace: its own region and those merged into
         /// it.
@@ -197,27 +197,27 @@ pub enum Input {
         arrived: bool,
     },
     /// A snapshot has been received completely and staged.
-    Snapshot(Box<Received>),
+    Snapshot(Box<StagedSnapshot>),
     /// Snapshots have been installed or peers destroyed.
-    Moved(Vec<Moved>),
+    LifecycleDone(Vec<LifecycleDone>),
     /// PD's descriptor of a region, as of the given time or later.
     Located(Region, Moment),
     /// PD does not know the region. The given region now contains its start key.
-    Vanished(RegionId, Region),
+    RegionGone(RegionId, Region),
     /// The complete set of regions whose local data may be corrupt.
-    Damaged(BTreeSet<RegionId>),
+    Corrupt(BTreeSet<RegionId>),
     DiskSpace(DiskSpace),
     /// A disk stall has begun or ended.
-    Hangs(bool),
+    DiskStalled(bool),
     /// The store is shutting down, so its leaders transfer leadership.
-    Leave,
+    EvictLeaders,
     /// Validated settings for [`Config::update_online`].
     Configure(Box<Config>),
     Inspect(Inspection),
     /// Wake a region, so that it acquires a lease.
-    Rouse(RegionId),
+    Wake(RegionId),
     /// The Raft logs are large: compact them as far as possible.
-    ShortenLogs,
+    CompactLogs,
     /// PD has a new leader: report every region that this store leads.
     ReportAll,
     /// The transport could not reach a store.
@@ -226,7 +226,7 @@ pub enum Input {
 
 impl Input {
     /// Returns the region of a write or Raft message, the two common inputs.
-    pub fn usual_region(&self) -> Option<RegionId> {
+    pub fn hot_path_region(&self) -> Option<RegionId> {
         match self {
             Self::Raft(envelope) => Some(RegionId(envelope.region_id)),
             Self::Write(task) => Some(RegionId(task.context.region_id)),
@@ -235,26 +235,26 @@ impl Input {
     }
 
     /// Rejects a request because the worker's inbox is full.
-    pub fn refuse_busy(self) {
-        self.refuse(refusal::busy("the region's inbox is full"));
+    pub fn reject_busy(self) {
+        self.reject(refusal::busy("the region's inbox is full"));
     }
 
     /// Rejects a request without executing it, because the store is shutting down.
-    pub fn refuse_stopping(self) {
-        self.refuse(refusal::shutting_down());
+    pub fn reject_stopping(self) {
+        self.reject(refusal::shutting_down());
     }
 
     /// Responds with a region error, if the input has a waiting caller.
-    pub fn refuse(self, error: errorpb::Error) {
+    pub fn reject(self, error: errorpb::Error) {
         match self {
-            Self::Write(task) => task.responder.refuse(error),
-            Self::Read(task) => task.responder.refuse(error),
-            Self::Cut(task) => task.responder.refuse(error),
-            Self::Check(task) => task.responder.refuse(error),
-            Self::Snapshot(received) => received.refuse(error.message),
-            Self::Split(task) => {
+            Self::Write(task) => task.responder.reject(error),
+            Self::Read(task) => task.responder.reject(error),
+            Self::Split(task) => task.responder.reject(error),
+            Self::CheckConsistency(task) => task.responder.reject(error),
+            Self::Snapshot(received) => received.reject(error.message),
+            Self::SplitIds(task) => {
                 if let Some(responder) = task.responder {
-                    responder.refuse(error);
+                    responder.reject(error);
                 }
             }
             _ => {}
@@ -294,7 +294,7 @@ impl Round {
 
 /// A request for PD's descriptor of a region.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Lookup {
+pub struct RegionLookup {
     pub region: RegionId,
     /// The region's start key.
     pub start: Bytes,
@@ -302,7 +302,7 @@ pub struct Lookup {
     pub asked: Moment,
 }
 
-impl Lookup {
+impl RegionLookup {
     pub fn of(view: &RegionView, asked: Moment) -> Self {
         Self {
             region: view.id(),
@@ -322,33 +322,33 @@ pub struct Effects {
     /// Reads that may be served now.
     pub reads: Vec<ConfirmedRead>,
     /// Requests for split ids from PD.
-    pub ids: Vec<IdRequest>,
+    pub ids: Vec<SplitIdRequest>,
     /// Splits to report to PD.
     pub split_reports: Vec<SplitReport>,
     /// Applied indexes to make durable in the data engine. Completes with [`Input::Durable`].
     pub flush: Vec<(RegionId, Index)>,
-    pub looks: Vec<SizeTask>,
+    pub size_checks: Vec<SizeCheckTask>,
     /// Digests to compute for consistency checks. May be dropped.
     pub digests: Vec<DigestTask>,
     /// Finished consistency checks.
     pub checks: Vec<Report>,
     /// Peers from a split that belong to other workers. Must not be dropped.
-    pub adopt: Vec<Adopted>,
+    pub split_peers: Vec<SplitPeer>,
     pub snapshots: Vec<SendTask>,
     /// Snapshots to install and peers to destroy, after all earlier apply tasks. Must not be
     /// dropped. Completes with [`Input::LifecycleDone`].
-    pub moves: Vec<Move>,
+    pub lifecycle_tasks: Vec<LifecycleTask>,
     /// Requests from merge sources to their local targets. May be dropped.
-    pub merges: Vec<MergeCall>,
+    pub merges: Vec<CommitMergeRequest>,
     /// Arguments of [`Input::ReleaseSource`]. May be dropped.
-    pub yields: Vec<(RegionId, Arc<[RegionId]>)>,
+    pub releases: Vec<(RegionId, Arc<[RegionId]>)>,
     /// Replicas for apply to drop, after all earlier apply tasks.
     pub forget: Vec<RegionId>,
     /// Lifecycle tasks whose completion the worker has processed, to be passed on to apply.
-    pub settled: Vec<RegionId>,
+    pub lifecycle_acks: Vec<RegionId>,
     /// Region lookups. PD's response arrives as [`Input::Located`] or [`Input::RegionGone`].
-    pub lookups: Vec<Lookup>,
+    pub lookups: Vec<RegionLookup>,
     /// Region heartbeats for PD.
-    pub reports: Vec<RegionHeartbeatRequest>,
-    pub tally: Tally,
+    pub heartbeats: Vec<RegionHeartbeatRequest>,
+    pub stats: RaftStats,
 }

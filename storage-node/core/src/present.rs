@@ -18,7 +18,7 @@ const SLACK_MS: u64 = 50;
 
 /// An estimated upper bound on the current TSO timestamp.
 #[derive(Debug, Default)]
-pub struct Present {
+pub struct TsoEstimate {
     /// The offset of PD's clock from the local monotonic clock.
     ahead_ms: AtomicU64,
 }
@@ -27,7 +27,7 @@ fn millis(moment: Moment) -> u64 {
     moment.0 / 1_000_000
 }
 
-impl Present {
+impl TsoEstimate {
     /// Returns whether PD may already have issued `ts`.
     pub fn covers(&self, ts: u64, now: Moment) -> bool {
         let ahead = self.ahead_ms.load(Ordering::Relaxed);
@@ -35,14 +35,14 @@ impl Present {
     }
 
     /// Records a fresh timestamp and the time at which it was requested.
-    pub fn learn(&self, ts: u64, asked: Moment) {
+    pub fn update(&self, ts: u64, asked: Moment) {
         let ahead = (ts >> LOGICAL_BITS).saturating_sub(millis(asked));
         self.ahead_ms.store(ahead, Ordering::Relaxed);
     }
 }
 
 /// Returns the highest timestamp that a request would store or raise `max_ts` to.
-pub fn named(request: &StoreRequest) -> u64 {
+pub fn highest_ts(request: &StoreRequest) -> u64 {
     match request {
         StoreRequest::KvPrewrite(prewrite) => {
             let least = prewrite.min_commit_ts.max(prewrite.for_update_ts);
@@ -58,12 +58,12 @@ pub fn named(request: &StoreRequest) -> u64 {
         StoreRequest::KvCheckSecondaryLocks(check) => check.start_version,
         StoreRequest::KvCheckTxnStatus(check) => txn::judge::status::latest_timestamp(check),
         StoreRequest::KvResolveLock(resolve) => {
-            let fates = resolve.txn_infos.iter();
-            let latest = fates.map(|fate| fate.txn.max(fate.status)).max();
+            let infos = resolve.txn_infos.iter();
+            let latest = infos.map(|info| info.txn.max(info.status)).max();
             let one = resolve.start_version.max(resolve.commit_version);
             latest.unwrap_or(0).max(one)
         }
-        read => txn::read::reads_at(read).unwrap_or(0),
+        read => txn::read::read_ts(read).unwrap_or(0),
     }
 }
 
@@ -72,15 +72,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_runs_on_from_the_last_answer() {
-        let (present, second) = (Present::default(), 1_000_000_000);
+    fn estimate_advances_with_the_local_clock() {
+        let (tso, second) = (TsoEstimate::default(), 1_000_000_000);
         let ts = |ms: u64| ms << LOGICAL_BITS;
         let now = Moment(7 * second);
-        assert!(!present.covers(ts(100_000), now), "nothing is known yet");
-        present.learn(ts(100_000), now);
-        assert!(present.covers(ts(100_000) + 9, now));
-        assert!(!present.covers(ts(101_000), now));
-        assert!(present.covers(ts(101_000), Moment(8 * second)));
-        assert!(!present.covers(u64::MAX, Moment(8 * second)));
+        assert!(!tso.covers(ts(100_000), now), "nothing is known yet");
+        tso.update(ts(100_000), now);
+        assert!(tso.covers(ts(100_000) + 9, now));
+        assert!(!tso.covers(ts(101_000), now));
+        assert!(tso.covers(ts(101_000), Moment(8 * second)));
+        assert!(!tso.covers(u64::MAX, Moment(8 * second)));
     }
 }

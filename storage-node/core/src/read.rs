@@ -18,8 +18,8 @@ use crate::refusal;
 use crate::request::describe;
 use crate::respond::{Kind, Responder};
 use crate::txn;
-use crate::txn::horizon::Coming;
-use crate::view::{Delegate, RegionView, check_store};
+use crate::txn::horizon::MemoryLocks;
+use crate::view::{ReadDelegate, RegionView, check_store};
 use std::sync::Arc;
 use yadkv_engine::{Cached, Engine, Error, Family};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
@@ -31,7 +31,7 @@ use yadkv_proto::time::Moment;
 #[derive(Debug)]
 pub struct LeaseRead {
     view: Arc<RegionView>,
-    delegate: Arc<Delegate>,
+    delegate: Arc<ReadDelegate>,
     clock_ms: u64,
 }
 
@@ -55,36 +55,36 @@ impl LeaseRead {
         engine: &dyn Engine,
         request: &StoreRequest,
     ) -> Option<StoreResponse> {
-        let answer = match request {
+        let response = match request {
             StoreRequest::RawGet(get) => {
                 let found = read::get_cached(engine, &self.view, get, self.clock_ms);
                 let found = found.map(|found| found.map(StoreResponse::RawGet));
-                found.unwrap_or_else(|error| Some(failed(Kind::RawGet, error)))
+                found.unwrap_or_else(|error| Some(error_response(Kind::RawGet, error)))
             }
             StoreRequest::KvGet(_) => {
-                self.evaluate_by(|family, key| engine.get_cached(family, key), request)
+                self.evaluate_with(|family, key| engine.get_cached(family, key), request)
             }
             _ => None,
         }?;
-        self.view.reads().note(request, &answer);
-        Some(answer)
+        self.view.read_load().note(request, &response);
+        Some(response)
     }
 
     /// Step 2 for a transactional get, with the given cache lookup.
-    pub fn evaluate_by(
+    pub fn evaluate_with(
         &self,
-        look: impl Fn(Family, &[u8]) -> Result<Cached, Error>,
+        lookup: impl Fn(Family, &[u8]) -> Result<Cached, Error>,
         request: &StoreRequest,
     ) -> Option<StoreResponse> {
         let StoreRequest::KvGet(get) = request else {
             return None;
         };
-        let found = txn::read::get_cached(look, &self.view, get);
-        if txn::read::is_past(&self.view, request).is_some() {
+        let found = txn::read::get_cached(lookup, &self.view, get);
+        if txn::read::safe_point_error(&self.view, request).is_some() {
             return None;
         }
         let found = found.map(|found| found.map(StoreResponse::KvGet));
-        found.unwrap_or_else(|error| Some(failed(Kind::KvGet, error)))
+        found.unwrap_or_else(|error| Some(error_response(Kind::KvGet, error)))
     }
 
     /// Step 2.
@@ -104,7 +104,7 @@ impl LeaseRead {
             .view
             .delegate()
             .is_some_and(|delegate| Arc::ptr_eq(&delegate, &self.delegate));
-        same && self.delegate.covers(now) && !self.view.is_over()
+        same && self.delegate.covers(now) && !self.view.is_closed()
     }
     // ANCHOR_END: confirm
 }
@@ -115,15 +115,15 @@ pub struct ConfirmedRead {
     pub view: Arc<RegionView>,
     /// The term in which this peer must still be the leader after the read, or `None` for a replica
     /// read.
-    pub office: Option<Term>,
+    pub leader_term: Option<Term>,
     pub request: StoreRequest,
     pub responder: Responder,
 }
 
 impl ConfirmedRead {
     /// Returns whether this is a transactional command that only needed leadership confirmed.
-    pub fn is_judged(&self) -> bool {
-        self.responder.kind().is_judged()
+    pub fn is_txn_command(&self) -> bool {
+        self.responder.kind().is_txn_command()
     }
 
     /// Evaluates the read and responds, unless another peer may have become the leader.
@@ -134,19 +134,19 @@ impl ConfirmedRead {
     pub fn serve(self, engine: &dyn Engine) {
         let clock_ms = self.view.clock_ms();
         let response = evaluate(engine, &self.view, clock_ms, &self.responder, &self.request);
-        if self.view.is_over() {
-            let refused = refusal::region_not_found(self.view.id().0);
-            return self.responder.refuse(refused);
+        if self.view.is_closed() {
+            let rejected = refusal::region_not_found(self.view.id().0);
+            return self.responder.reject(rejected);
         }
         if let Some(successors) = self.view.successors() {
-            let refused = refusal::epoch_not_match(successors.clone());
-            return self.responder.refuse(refused);
+            let rejected = refusal::epoch_not_match(successors.clone());
+            return self.responder.reject(rejected);
         }
-        if self.office.is_some_and(|term| !self.view.leads(term)) {
-            let refused = refusal::not_leader(self.view.id(), self.view.leader());
-            return self.responder.refuse(refused);
+        if self.leader_term.is_some_and(|term| !self.view.leads(term)) {
+            let rejected = refusal::not_leader(self.view.id(), self.view.leader());
+            return self.responder.reject(rejected);
         }
-        self.responder.answer(response);
+        self.responder.respond(response);
     }
 }
 
@@ -159,25 +159,25 @@ fn evaluate(
 ) -> StoreResponse {
     let kind = responder.kind();
     let Some(caller) = responder.caller() else {
-        return kind.refused(refusal::stale_command());
+        return kind.rejected(refusal::stale_command());
     };
     // Raise `max_ts` before taking the snapshot, so that later commits are above this read.
-    let horizon = region.horizon();
+    let manager = region.concurrency_manager();
     let late = planted::is(Planted::MarkRaisedLate);
-    let reads_at = txn::read::reads_at(request);
-    let coming = match reads_at.filter(|_| !late) {
-        Some(ts) => horizon.show(ts),
-        None => Coming::new(),
+    let read_ts = txn::read::read_ts(request);
+    let memory_locks = match read_ts.filter(|_| !late) {
+        Some(ts) => manager.check_read(ts),
+        None => MemoryLocks::new(),
     };
     let snapshot = engine.snapshot();
-    let view = read::View {
+    let view = read::RawReader {
         snapshot: &*snapshot,
         region,
         clock_ms,
         caller,
     };
-    let past = txn::read::View {
-        coming: &coming,
+    let mvcc_reader = txn::read::MvccReader {
+        memory_locks: &memory_locks,
         snapshot: &*snapshot,
         region,
         caller,
@@ -189,49 +189,53 @@ fn evaluate(
         StoreRequest::RawScan(scan) => view.scan(scan).map(StoreResponse::RawScan),
         StoreRequest::RawBatchScan(scan) => view.batch_scan(scan).map(StoreResponse::RawBatchScan),
         StoreRequest::RawChecksum(sum) => view.checksum(sum).map(StoreResponse::RawChecksum),
-        StoreRequest::KvGet(get) => past.get(get).map(StoreResponse::KvGet),
-        StoreRequest::KvBatchGet(get) => past.batch_get(get).map(StoreResponse::KvBatchGet),
-        StoreRequest::KvScan(scan) => past.scan(scan).map(StoreResponse::KvScan),
-        StoreRequest::KvScanLock(scan) => past.scan_lock(scan).map(StoreResponse::KvScanLock),
-        StoreRequest::MvccGetByKey(get) => past.everything(get).map(StoreResponse::MvccGetByKey),
+        StoreRequest::KvGet(get) => mvcc_reader.get(get).map(StoreResponse::KvGet),
+        StoreRequest::KvBatchGet(get) => mvcc_reader.batch_get(get).map(StoreResponse::KvBatchGet),
+        StoreRequest::KvScan(scan) => mvcc_reader.scan(scan).map(StoreResponse::KvScan),
+        StoreRequest::KvScanLock(scan) => {
+            mvcc_reader.scan_lock(scan).map(StoreResponse::KvScanLock)
+        }
+        StoreRequest::MvccGetByKey(get) => mvcc_reader
+            .mvcc_by_key(get)
+            .map(StoreResponse::MvccGetByKey),
         StoreRequest::MvccGetByStartTs(get) => {
-            let found = past.written_by(get);
+            let found = mvcc_reader.mvcc_by_start_ts(get);
             found.map(StoreResponse::MvccGetByStartTs)
         }
         other => Ok(kind.invalid(format!("{} is not a read", other.name()))),
     };
-    if let Some(ts) = reads_at.filter(|_| late) {
-        horizon.show(ts);
+    if let Some(ts) = read_ts.filter(|_| late) {
+        manager.check_read(ts);
     }
-    if let Some(reason) = txn::read::is_past(region, request) {
+    if let Some(reason) = txn::read::safe_point_error(region, request) {
         return kind.invalid(reason);
     }
-    let answer = result.unwrap_or_else(|error| failed(kind, error));
-    region.reads().note(request, &answer);
-    if reads_at.is_some() {
+    let response = result.unwrap_or_else(|error| error_response(kind, error));
+    region.read_load().note(request, &response);
+    if read_ts.is_some() {
         let context = describe(request).map(|(_, context)| context);
-        region.meet_all(context, &answer);
+        region.meet_all(context, &response);
     }
-    answer
+    response
 }
 
 /// Converts a read error into a response. Corruption becomes a retryable region error.
-pub(crate) fn failed(kind: Kind, error: ReadError) -> StoreResponse {
+pub(crate) fn error_response(kind: Kind, error: ReadError) -> StoreResponse {
     match error {
-        ReadError::Region(error) => kind.refused(error),
+        ReadError::Region(error) => kind.rejected(error),
         ReadError::Engine(error @ yadkv_engine::Error::Corrupt { .. }) => {
             tracing::error!(%error, "read found corrupt data");
-            kind.refused(refusal::damaged(&error.to_string()))
+            kind.rejected(refusal::corrupt(&error.to_string()))
         }
-        ReadError::TooLarge(_) => kind.refused(refusal::not_retried(error.to_string())),
-        ReadError::NoRoomNow => kind.refused(refusal::busy(&error.to_string())),
+        ReadError::TooLarge(_) => kind.rejected(refusal::non_retryable(error.to_string())),
+        ReadError::Busy => kind.rejected(refusal::busy(&error.to_string())),
         other => kind.invalid(other.to_string()),
     }
 }
 
 /// The way in which a read is confirmed.
 #[derive(Debug)]
-pub enum Policy {
+pub enum ReadPolicy {
     Lease(LeaseRead),
     ReadIndex,
 }
@@ -241,7 +245,7 @@ pub fn policy(
     view: Option<Arc<RegionView>>,
     store: StoreId,
     context: &Context,
-) -> Result<Policy, yadkv_proto::errorpb::Error> {
+) -> Result<ReadPolicy, yadkv_proto::errorpb::Error> {
     check_store(store, context)?;
     let view = view.ok_or_else(|| refusal::region_not_found(context.region_id))?;
     if context.stale_read {
@@ -252,9 +256,9 @@ pub fn policy(
     }
     if context.replica_read || view.check(store, context).is_err() {
         // The worker checks leadership before the epoch, as clients expect.
-        return Ok(Policy::ReadIndex);
+        return Ok(ReadPolicy::ReadIndex);
     }
-    Ok(LeaseRead::begin(view).map_or(Policy::ReadIndex, Policy::Lease))
+    Ok(LeaseRead::begin(view).map_or(ReadPolicy::ReadIndex, ReadPolicy::Lease))
 }
 
 #[cfg(test)]
@@ -267,12 +271,12 @@ mod tests {
     use yadkv_proto::metapb::{Peer, Region};
 
     /// Serves a confirmed read and returns its response.
-    fn served(view: &Arc<RegionView>, office: Option<Term>) -> StoreResponse {
+    fn served(view: &Arc<RegionView>, leader_term: Option<Term>) -> StoreResponse {
         let slot = Arc::new(Mutex::new(None));
         let fill = slot.clone();
         let read = ConfirmedRead {
             view: view.clone(),
-            office,
+            leader_term,
             request: RawGetRequest::default().into(),
             responder: Responder::new(
                 Kind::RawGet,
@@ -292,17 +296,17 @@ mod tests {
     }
 
     #[test]
-    fn a_confirmed_read_is_served_in_its_term_of_office_only() {
+    fn confirmed_read_requires_the_same_leader_term() {
         let view = Arc::new(RegionView::new(
             Region::default(),
             Peer::default(),
             0,
             Arc::default(),
         ));
-        view.set_office(Term(7));
+        view.set_leader_term(Term(7));
         assert!(!is_not_leader(&served(&view, Some(Term(7)))));
         assert!(is_not_leader(&served(&view, Some(Term(6)))));
-        view.set_office(Term(0));
+        view.set_leader_term(Term(0));
         assert!(is_not_leader(&served(&view, Some(Term(7)))));
         assert!(!is_not_leader(&served(&view, None)));
     }

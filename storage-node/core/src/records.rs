@@ -26,7 +26,7 @@ pub enum StoreError {
 
 /// The apply state of a region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct ApplyState {
     pub region: RegionId,
     /// The applied index.
     pub index: Index,
@@ -42,7 +42,7 @@ pub struct Applied {
     pub garbage: u64,
 }
 
-impl Applied {
+impl ApplyState {
     /// Encodes the state as an `AppliedRecord`.
     pub fn record(&self) -> bytes::Bytes {
         AppliedRecord {
@@ -75,9 +75,9 @@ pub fn write_store_record(kv: &dyn Engine, record: &StoreRecord) -> Result<(), S
     Ok(kv.write(batch, Durability::Synced)?)
 }
 
-pub fn load_applied(kv: &dyn Engine, region: RegionId) -> Result<Option<Applied>, LoadError> {
+pub fn load_apply_state(kv: &dyn Engine, region: RegionId) -> Result<Option<ApplyState>, LoadError> {
     let record: Option<AppliedRecord> = layout::load(kv, &layout::applied_key(region))?;
-    Ok(record.map(|record| Applied {
+    Ok(record.map(|record| ApplyState {
         region,
         index: Index(record.index),
         term: Term(record.term),
@@ -117,7 +117,7 @@ pub fn load_regions(kv: &dyn Engine) -> Result<Vec<RegionRecord>, StoreError> {
         .map_err(LoadError::from)?)
 }
 
-pub(crate) fn damaged(region: RegionId, reason: impl std::fmt::Display) -> StoreError {
+pub(crate) fn inconsistent(region: RegionId, reason: impl std::fmt::Display) -> StoreError {
     StoreError::Region {
         region,
         reason: reason.to_string(),

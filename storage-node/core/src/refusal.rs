@@ -141,7 +141,7 @@ pub fn lock_being_resolved(start_ts: u64) -> Error {
 
 /// GC may have removed the outcome of a transaction that a client tries to commit. Clients report
 /// the result as undetermined.
-pub fn forgotten(start_ts: u64, safe_point: u64) -> Error {
+pub fn txn_status_collected(start_ts: u64, safe_point: u64) -> Error {
     let message = format!(
         "the outcome of transaction {start_ts} is unknown because the GC safe point is \
          {safe_point}; read its keys to find out whether it committed"
@@ -167,7 +167,7 @@ pub fn busy(reason: &str) -> Error {
 }
 
 /// The local data is corrupt. The client backs off until another peer is the leader.
-pub fn damaged(reason: &str) -> Error {
+pub fn corrupt(reason: &str) -> Error {
     busy(&format!("{reason}; the replica is being replaced"))
 }
 
@@ -187,7 +187,7 @@ pub fn entry_too_large(region: u64, bytes: u64, bytes_max: u64) -> Error {
 
 /// An error that the client must not retry, such as of a response that is too large. `raft_entry_too_large` is the only region
 /// error that every client hands to its caller.
-pub fn not_retried(message: String) -> Error {
+pub fn non_retryable(message: String) -> Error {
     Error {
         message,
         raft_entry_too_large: Some(RaftEntryTooLarge::default()),
@@ -196,7 +196,7 @@ pub fn not_retried(message: String) -> Error {
 }
 
 /// A new leader cannot use 1PC or async commit until it has synced `max_ts`.
-pub fn not_synced(region: RegionId) -> Error {
+pub fn max_ts_not_synced(region: RegionId) -> Error {
     Error {
         message: format!(
             "region {}: new leader has not synced max_ts with PD yet; retry",

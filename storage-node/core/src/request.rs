@@ -2,7 +2,7 @@
 //! [`Responder`].
 
 use crate::respond::{Kind, Responder};
-use crate::view::JudgedIn;
+use crate::view::EvalToken;
 use bytes::Bytes;
 use std::sync::LazyLock;
 use yadkv_proto::api::StoreRequest;
@@ -24,7 +24,7 @@ pub struct WriteTask {
     pub arrived: Moment,
     /// The token under which a transactional command was evaluated. The write is proposed only if
     /// it is still current.
-    pub judged: Option<JudgedIn>,
+    pub token: Option<EvalToken>,
 }
 
 /// A read that the lease could not serve.
@@ -37,29 +37,29 @@ pub struct ReadTask {
 
 /// A request to split a region at the given keys.
 #[derive(Debug)]
-pub struct CutTask {
+pub struct SplitTask {
     pub context: Box<Context>,
     /// The split keys in stored form, ascending.
     pub keys: Vec<Bytes>,
     pub responder: Responder,
 }
 
-impl CutTask {
+impl SplitTask {
     /// Extracts the task from a region heartbeat response. PD needs no response, because it sees
     /// the new regions.
-    pub fn of(answer: &RegionHeartbeatResponse) -> Option<Self> {
-        let keys = answer.split_region.as_ref()?.keys.clone();
+    pub fn from_heartbeat(response: &RegionHeartbeatResponse) -> Option<Self> {
+        let keys = response.split_region.as_ref()?.keys.clone();
         let context = Context {
-            region_id: answer.region_id,
-            region_epoch: answer.region_epoch,
-            peer: answer.target_peer,
+            region_id: response.region_id,
+            region_epoch: response.region_epoch,
+            peer: response.target_peer,
             ..Context::default()
         };
-        let nobody = Responder::new(Kind::SplitRegion, Box::new(|_| {}));
+        let responder = Responder::new(Kind::SplitRegion, Box::new(|_| {}));
         (!keys.is_empty()).then(|| Self {
             context: Box::new(context),
             keys,
-            responder: nobody,
+            responder,
         })
     }
 }
@@ -73,7 +73,7 @@ pub struct CheckTask {
 
 /// A request to PD for the ids of a split's new regions and peers.
 #[derive(Debug)]
-pub struct IdRequest {
+pub struct SplitIdRequest {
     pub region: Region,
     /// The split keys, ascending.
     pub keys: Vec<Bytes>,
@@ -83,7 +83,7 @@ pub struct IdRequest {
 
 /// A split whose ids have been allocated.
 #[derive(Debug)]
-pub struct SplitTask {
+pub struct AllocatedSplit {
     /// The descriptor when the ids were requested. The split is dropped if the epoch has changed.
     pub region: Region,
     /// The new regions.
@@ -91,9 +91,9 @@ pub struct SplitTask {
     pub responder: Option<Responder>,
 }
 
-impl IdRequest {
+impl SplitIdRequest {
     /// Pairs each split key with its ids. Returns `None` if the counts differ.
-    pub fn with_ids(self, ids: Vec<SplitId>) -> Option<SplitTask> {
+    pub fn with_ids(self, ids: Vec<SplitId>) -> Option<AllocatedSplit> {
         if ids.len() != self.keys.len() {
             return None;
         }
@@ -102,7 +102,7 @@ impl IdRequest {
             region_id: id.new_region_id,
             peer_ids: id.new_peer_ids,
         };
-        Some(SplitTask {
+        Some(AllocatedSplit {
             region: self.region,
             parts: self.keys.into_iter().zip(ids).map(part).collect(),
             responder: self.responder,

@@ -4,9 +4,9 @@
 //! once. If it is dropped first, it reports an unknown outcome, so that no client waits forever.
 
 use crate::check::report::Report;
-use crate::config::ANSWER_BYTES_MAX;
+use crate::config::RESPONSE_BYTES_MAX;
 use crate::refusal;
-use crate::txn::horizon::Entered;
+use crate::txn::horizon::MemoryLockGuard;
 use bytes::Bytes;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::codec;
@@ -26,35 +26,35 @@ use yadkv_proto::yadkvpb::{CheckRegionResponse, SweepResponse};
 
 /// The sender of a request. A plain closure is a caller that never cancels.
 pub trait Caller: Send {
-    fn answer(self: Box<Self>, response: StoreResponse);
+    fn respond(self: Box<Self>, response: StoreResponse);
 
     /// Returns false once the request is cancelled, so that long work can stop.
-    fn waits(&self) -> bool {
+    fn is_waiting(&self) -> bool {
         true
     }
 
     /// Reserves memory for a response of `bytes` in total. Called repeatedly as the response grows.
-    fn has_room(&self, bytes: usize) -> Result<(), NoRoom> {
-        match bytes <= ANSWER_BYTES_MAX {
+    fn reserve(&self, bytes: usize) -> Result<(), ReserveError> {
+        match bytes <= RESPONSE_BYTES_MAX {
             true => Ok(()),
-            false => Err(NoRoom::Ever),
+            false => Err(ReserveError::TooLarge),
         }
     }
 }
 
 impl<F: FnOnce(StoreResponse) + Send> Caller for F {
-    fn answer(self: Box<Self>, response: StoreResponse) {
+    fn respond(self: Box<Self>, response: StoreResponse) {
         self(response);
     }
 }
 
 /// The reason why a response may not grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoRoom {
+pub enum ReserveError {
     /// Other large responses are in flight. A retry may succeed.
-    Now,
+    Busy,
     /// The response exceeds the absolute limit.
-    Ever,
+    TooLarge,
 }
 
 /// The destination of a response.
@@ -123,13 +123,13 @@ impl Kind {
             | Self::RawBatchDelete
             | Self::RawDeleteRange
             | Self::RawCompareAndSwap => true,
-            judged if judged.is_judged() => true,
+            kind if kind.is_txn_command() => true,
             _ => false,
         }
     }
 
     /// Returns whether this is a transactional command that may write.
-    pub fn is_judged(self) -> bool {
+    pub fn is_txn_command(self) -> bool {
         matches!(
             self,
             Self::KvPrewrite
@@ -148,7 +148,7 @@ impl Kind {
     }
 
     /// Builds a response with a region error.
-    pub fn refused(self, error: errorpb::Error) -> StoreResponse {
+    pub fn rejected(self, error: errorpb::Error) -> StoreResponse {
         let region_error = Some(Box::new(error));
         macro_rules! with {
             ($variant:ident, $message:ident) => {
@@ -338,23 +338,23 @@ impl Kind {
 }
 
 /// A guard that is held until a write's outcome is known.
-pub trait Held: Send {
+pub trait WriteGuard: Send {
     /// Called after the write is applied and before the response is sent.
-    fn took_effect(&mut self) {}
+    fn on_applied(&mut self) {}
 }
 
 /// A response that was computed before its write is applied.
-pub struct Prepared {
-    answer: StoreResponse,
-    entered: Option<Entered>,
-    held: Box<dyn Held>,
+pub struct PreparedResponse {
+    response: StoreResponse,
+    entered: Option<MemoryLockGuard>,
+    held: Box<dyn WriteGuard>,
 }
 
-impl Prepared {
+impl PreparedResponse {
     /// Keeps `held` until the outcome is known, or until this store can no longer learn it.
-    pub fn new(answer: StoreResponse, held: impl Held + 'static) -> Self {
+    pub fn new(response: StoreResponse, held: impl WriteGuard + 'static) -> Self {
         Self {
-            answer,
+            response,
             entered: None,
             held: Box::new(held),
         }
@@ -362,7 +362,7 @@ impl Prepared {
 
     /// Has readers see it until it is applied. Whoever is told of it finds it in the engine.
     #[must_use]
-    pub fn seen(mut self, entered: Option<Entered>) -> Self {
+    pub fn seen(mut self, entered: Option<MemoryLockGuard>) -> Self {
         self.entered = entered;
         self
     }
@@ -372,7 +372,7 @@ impl Prepared {
 pub struct Responder {
     kind: Kind,
     reply: Option<Reply>,
-    prepared: Option<Box<Prepared>>,
+    prepared: Option<Box<PreparedResponse>>,
 }
 
 impl Responder {
@@ -386,7 +386,7 @@ impl Responder {
 
     /// Sets the response to send once the write is applied.
     #[must_use]
-    pub fn prepare(mut self, prepared: Prepared) -> Self {
+    pub fn prepare(mut self, prepared: PreparedResponse) -> Self {
         self.prepared = Some(Box::new(prepared));
         self
     }
@@ -400,46 +400,46 @@ impl Responder {
         self.reply.as_deref()
     }
 
-    pub fn answer(mut self, response: StoreResponse) {
+    pub fn respond(mut self, response: StoreResponse) {
         if let Some(reply) = self.reply.take() {
-            reply.answer(response);
+            reply.respond(response);
         }
     }
 
     /// Responds with a region error.
-    pub fn refuse(self, error: errorpb::Error) {
-        let response = self.kind.refused(error);
-        self.answer(response);
+    pub fn reject(self, error: errorpb::Error) {
+        let response = self.kind.rejected(error);
+        self.respond(response);
     }
 
     /// Responds that the request is invalid.
     pub fn invalid(self, reason: String) {
         let response = self.kind.invalid(reason);
-        self.answer(response);
+        self.respond(response);
     }
 
     /// Responds that the command was applied.
     pub fn done(mut self, outcome: Outcome) {
         if let Some(prepared) = self.prepared.take() {
-            let Prepared {
-                answer,
+            let PreparedResponse {
+                response,
                 entered,
                 mut held,
             } = *prepared;
             drop(entered);
-            held.took_effect();
-            self.answer(answer);
+            held.on_applied();
+            self.respond(response);
             return drop(held);
         }
         let response = self.kind.done(outcome);
-        self.answer(response);
+        self.respond(response);
     }
 }
 
 impl Drop for Responder {
     fn drop(&mut self) {
         if let Some(reply) = self.reply.take() {
-            reply.answer(self.kind.refused(refusal::outcome_unknown()));
+            reply.respond(self.kind.rejected(refusal::outcome_unknown()));
         }
     }
 }

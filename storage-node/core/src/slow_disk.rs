@@ -14,13 +14,13 @@ use yadkv_proto::time::Moment;
 
 /// The write duration that counts as a stall: about one election timeout. A shorter one rejects
 /// clients on a latency spike; a longer one keeps them waiting.
-pub const HANGS_AFTER: Duration = Duration::from_secs(1);
+pub const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// The start time of each worker's write in progress, or 0.
 #[derive(Debug)]
-pub struct Writes(Vec<AtomicU64>);
+pub struct StallDetector(Vec<AtomicU64>);
 
-impl Writes {
+impl StallDetector {
     pub fn new(workers: usize) -> Self {
         Self((0..workers.max(1)).map(|_| AtomicU64::new(0)).collect())
     }
@@ -40,15 +40,15 @@ impl Writes {
     }
 
     /// Returns whether any worker is stalled. All workers share the disk.
-    pub fn hang(&self, now: Moment) -> bool {
-        self.hung_for(now).is_some()
+    pub fn is_stalled(&self, now: Moment) -> bool {
+        self.stalled_for(now).is_some()
     }
 
     /// Returns the duration of the current stall.
-    pub fn hung_for(&self, now: Moment) -> Option<Duration> {
+    pub fn stalled_for(&self, now: Moment) -> Option<Duration> {
         let since = self.0.iter().map(|slot| slot.load(Ordering::Relaxed));
         let first = since.filter(|since| *since != 0).min()?;
-        Some(now.since(Moment(first))).filter(|time| *time > HANGS_AFTER)
+        Some(now.since(Moment(first))).filter(|time| *time > STALL_THRESHOLD)
     }
 }
 
@@ -57,16 +57,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_disk_hangs_while_a_write_takes_long() {
-        let writes = Writes::new(2);
+    fn long_write_is_a_stall() {
+        let detector = StallDetector::new(2);
         let began = Moment(5_000_000_000);
-        let late = began.after(HANGS_AFTER + Duration::from_millis(1));
-        assert!(!writes.hang(late));
-        writes.begin(0, late);
-        writes.begin(1, began);
-        assert!(!writes.hang(began.after(HANGS_AFTER)));
-        assert!(writes.hang(late));
-        writes.end(1);
-        assert!(!writes.hang(late));
+        let late = began.after(STALL_THRESHOLD + Duration::from_millis(1));
+        assert!(!detector.is_stalled(late));
+        detector.begin(0, late);
+        detector.begin(1, began);
+        assert!(!detector.is_stalled(began.after(STALL_THRESHOLD)));
+        assert!(detector.is_stalled(late));
+        detector.end(1);
+        assert!(!detector.is_stalled(late));
     }
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 /// Counts since the previous round.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct RaftStats {
     /// Command entries that a leader appended.
     pub proposals: u64,
     /// The proposals whose append to one follower was deferred.
-    pub put_off: u64,
+    pub deferred: u64,
     /// Commands in all proposals.
     pub commands: u64,
     /// Entries committed, on leaders and followers.
@@ -24,10 +24,10 @@ pub struct Tally {
     pub splits: u64,
 }
 
-impl Tally {
+impl RaftStats {
     pub fn add(&mut self, other: Self) {
         self.proposals += other.proposals;
-        self.put_off += other.put_off;
+        self.deferred += other.deferred;
         self.commands += other.commands;
         self.committed += other.committed;
         self.elections += other.elections;

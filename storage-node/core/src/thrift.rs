@@ -19,18 +19,18 @@ use yadkv_proto::id::{PeerId, StoreId};
 use yadkv_proto::metapb::{PeerRole, Region};
 
 /// Ticks between probes. Fewer save less work; more react later to a slow store.
-const TICKS: u32 = 30;
+const PROBE_INTERVAL_TICKS: u32 = 30;
 
 /// A worker's ranking of the other stores.
 #[derive(Default)]
-pub struct Thrift {
+pub struct ThriftyReplication {
     scores: BTreeMap<StoreId, Score>,
     /// Ticks until the next probe, or 0 while probing.
     ticks_left: u32,
     /// Writes since the last round.
     writes: i64,
     /// Writes in saturated rounds minus writes in other rounds, since the last tick.
-    crowding: i64,
+    saturation: i64,
 }
 
 #[derive(Default)]
@@ -39,53 +39,56 @@ struct Score {
     ahead: usize,
 }
 
-impl Thrift {
-    fn races(&self) -> bool {
+impl ThriftyReplication {
+    fn is_probing(&self) -> bool {
         self.ticks_left == 0
     }
 
     /// Returns whether the worker was saturated in the last tick and is not probing.
-    pub(crate) fn is_crowded(&self) -> bool {
-        !self.races()
+    pub(crate) fn is_saturated(&self) -> bool {
+        !self.is_probing()
     }
 
     /// Returns whether acknowledgements are counted, which is the case while a saturated worker
     /// probes.
-    pub(crate) fn counts(&self) -> bool {
-        self.races() && self.crowding > 0
+    pub(crate) fn counts_acks(&self) -> bool {
+        self.is_probing() && self.saturation > 0
     }
 
     /// Records an append acknowledgement and whether it was ahead of another store's.
-    pub(crate) fn count(&mut self, store: StoreId, is_ahead: bool) {
+    pub(crate) fn record_ack(&mut self, store: StoreId, is_ahead: bool) {
         let score = self.scores.entry(store).or_default();
         score.acknowledged += 1;
         score.ahead += usize::from(is_ahead);
     }
 
-    pub(crate) fn write(&mut self) {
+    pub(crate) fn record_write(&mut self) {
         self.writes += 1;
     }
 
-    pub(crate) fn round(&mut self, regions: usize, config: &Config) {
+    pub(crate) fn record_round(&mut self, regions: usize, config: &Config) {
         let writes = std::mem::take(&mut self.writes);
-        let is_crowded = (1..=regions).contains(&config.thrifty_from);
-        self.crowding += if is_crowded { writes } else { -writes };
+        let is_saturated = (1..=regions).contains(&config.thrifty_from);
+        self.saturation += if is_saturated { writes } else { -writes };
     }
 
     pub(crate) fn tick(&mut self) {
-        let goes_on = std::mem::take(&mut self.crowding) > 0 && !self.scores.is_empty();
-        self.ticks_left = match goes_on {
-            true => self.ticks_left.checked_sub(1).unwrap_or(TICKS),
+        let continues = std::mem::take(&mut self.saturation) > 0 && !self.scores.is_empty();
+        self.ticks_left = match continues {
+            true => self
+                .ticks_left
+                .checked_sub(1)
+                .unwrap_or(PROBE_INTERVAL_TICKS),
             false => 0,
         };
-        if self.races() {
+        if self.is_probing() {
             self.scores.clear();
         }
     }
 
     /// Returns the follower whose appends are deferred, or `None` while probing.
     pub(crate) fn slowest(&self, region: &Region, own: PeerId) -> Option<PeerId> {
-        if self.races() {
+        if self.is_probing() {
             return None;
         }
         let ahead_per_mille = |store| {
@@ -104,24 +107,30 @@ mod tests {
     use super::*;
 
     /// Returns whether acknowledgements are counted after a write in a round of `regions`.
-    fn counts(thrift: &mut Thrift, regions: usize, thrifty_from: usize) -> bool {
+    fn counts(thrifty: &mut ThriftyReplication, regions: usize, thrifty_from: usize) -> bool {
         let config = Config {
             thrifty_from,
             ..Config::default()
         };
-        thrift.write();
-        thrift.round(regions, &config);
-        thrift.counts()
+        thrifty.record_write();
+        thrifty.record_round(regions, &config);
+        thrifty.counts_acks()
     }
 
     #[test]
-    fn acknowledgements_are_counted_only_in_the_race_of_a_crowded_worker() {
-        assert!(!counts(&mut Thrift::default(), 23, 24), "few regions");
-        assert!(!counts(&mut Thrift::default(), 24, 0), "turned off");
-        let mut thrift = Thrift::default();
-        assert!(counts(&mut thrift, 24, 24));
-        thrift.count(StoreId(2), true);
-        thrift.tick();
-        assert!(!counts(&mut thrift, 24, 24), "the probe has ended");
+    fn acks_are_counted_only_while_a_saturated_worker_probes() {
+        assert!(
+            !counts(&mut ThriftyReplication::default(), 23, 24),
+            "few regions"
+        );
+        assert!(
+            !counts(&mut ThriftyReplication::default(), 24, 0),
+            "turned off"
+        );
+        let mut thrifty = ThriftyReplication::default();
+        assert!(counts(&mut thrifty, 24, 24));
+        thrifty.record_ack(StoreId(2), true);
+        thrifty.tick();
+        assert!(!counts(&mut thrifty, 24, 24), "the probe has ended");
     }
 }

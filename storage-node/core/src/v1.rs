@@ -21,7 +21,7 @@ use yadkv_proto::storagepb::{V1Owner, V1Record};
 
 /// The owner as known to this store.
 #[derive(Debug)]
-pub struct V1(AtomicI32);
+pub struct V1Ownership(AtomicI32);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -32,7 +32,7 @@ pub enum Access {
     Unknown(V1Owner),
 }
 
-impl V1 {
+impl V1Ownership {
     /// Pass [`V1Owner::Nobody`] if the owner is unknown.
     pub fn new(owner: V1Owner) -> Self {
         Self(AtomicI32::new(owner as i32))
@@ -60,7 +60,7 @@ impl V1 {
     }
 
     /// Persists the owner and then publishes it.
-    pub fn learn(&self, kv: &dyn Engine, owner: V1Owner) -> Result<(), yadkv_engine::Error> {
+    pub fn persist(&self, kv: &dyn Engine, owner: V1Owner) -> Result<(), yadkv_engine::Error> {
         let record = V1Record {
             format: FORMAT,
             owner: owner as i32,
@@ -103,8 +103,8 @@ fn claim(kind: Kind, request: &StoreRequest, context: &Context) -> Option<(V1Own
         // Memcomparable split keys suit both kinds of client.
         (_, StoreRequest::SplitRegion(split)) => {
             let is_raw = |key: &Bytes| !codec::is_encoded(key);
-            let cuts = split.is_raw_kv && split.split_keys.iter().any(is_raw);
-            cuts.then_some((V1Owner::Raw, true))
+            let has_raw_key = split.is_raw_kv && split.split_keys.iter().any(is_raw);
+            has_raw_key.then_some((V1Owner::Raw, true))
         }
         (Kind::CheckRegion | Kind::Sweep, _) => None,
         // Lock cleanup and debug reads cover all key spaces.
@@ -113,7 +113,7 @@ fn claim(kind: Kind, request: &StoreRequest, context: &Context) -> Option<(V1Own
             _,
         ) => None,
         (Kind::KvGet | Kind::KvBatchGet | Kind::KvScan, _) => Some((V1Owner::Transactions, false)),
-        (kind, _) if kind.is_judged() => Some((V1Owner::Transactions, true)),
+        (kind, _) if kind.is_txn_command() => Some((V1Owner::Transactions, true)),
         (kind, _) => Some((V1Owner::Raw, kind.is_write())),
     }
 }
@@ -125,7 +125,7 @@ mod tests {
     use yadkv_engine::memory::Memory;
     use yadkv_proto::kvrpcpb::{GetRequest, PrewriteRequest, RawGetRequest, RawPutRequest};
 
-    fn access(v1: &V1, version: ApiVersion, request: impl Into<StoreRequest>) -> Access {
+    fn access(v1: &V1Ownership, version: ApiVersion, request: impl Into<StoreRequest>) -> Access {
         let request = request.into();
         let (kind, _) = describe(&request).expect("it goes to a region");
         let mut context = Context::default();
@@ -134,14 +134,14 @@ mod tests {
     }
 
     #[test]
-    fn raw_keys_of_an_older_release_are_not_given_away() {
+    fn raw_keys_of_an_older_release_imply_the_owner() {
         let kv = Memory::new(layout::FAMILIES.len());
         let mut batch = WriteBatch::new();
         batch.put(layout::RAW, Bytes::from("k"), Bytes::from("v"));
         let engine: &dyn Engine = &kv;
         let written = engine.write(batch, Durability::Synced);
         written.expect("it writes");
-        let v1 = V1::load(&kv).expect("it reads");
+        let v1 = V1Ownership::load(&kv).expect("it reads");
         assert_eq!(
             access(&v1, ApiVersion::V1, RawPutRequest::default()),
             Access::Granted
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn the_first_write_decides() {
         let kv = Memory::new(layout::FAMILIES.len());
-        let v1 = V1::load(&kv).expect("it reads");
+        let v1 = V1Ownership::load(&kv).expect("it reads");
         let put = RawPutRequest::default;
         let prewrite = PrewriteRequest::default;
         let wants = |owner| Access::Unknown(owner);
@@ -166,8 +166,8 @@ mod tests {
             Access::Granted
         );
 
-        v1.learn(&kv, V1Owner::Transactions).expect("it writes");
-        let v1 = V1::load(&kv).expect("it reads");
+        v1.persist(&kv, V1Owner::Transactions).expect("it writes");
+        let v1 = V1Ownership::load(&kv).expect("it reads");
         assert_eq!(access(&v1, ApiVersion::V1, prewrite()), Access::Granted);
         for denied in [
             access(&v1, ApiVersion::V1ttl, put()),

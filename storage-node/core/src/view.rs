@@ -4,15 +4,15 @@
 //! changes, it first retires the old view, which fails all reads still in progress on it. Mutable
 //! state, such as the leader and the region clock, is shared between the views of a replica.
 
-use crate::beats::Beats;
-use crate::load::Reads;
+use crate::beats::StoreLiveness;
+use crate::load::ReadLoad;
 use crate::planted::{self, Planted};
 use crate::refusal;
-use crate::respond::Held;
-use crate::txn::contended::Contended;
-use crate::txn::horizon::Horizon;
+use crate::respond::WriteGuard;
+use crate::txn::contended::ContendedRegions;
+use crate::txn::horizon::ConcurrencyManager;
 use crate::txn::latch::Latches;
-use crate::txn::met::{Deferred, Met};
+use crate::txn::met::{DeferredLock, ResolverQueue};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use imbl::GenericHashMap;
 use imbl::shared_ptr::DefaultSharedPtr;
@@ -31,13 +31,13 @@ use yadkv_proto::time::Moment;
 
 /// Permission to serve local reads of one region in one term, until the lease expires.
 #[derive(Debug)]
-pub struct Delegate {
+pub struct ReadDelegate {
     /// The leader's term; an entry of it is applied.
     pub term: Term,
     lease_until: AtomicU64,
 }
 
-impl Delegate {
+impl ReadDelegate {
     pub fn new(term: Term, until: Moment) -> Self {
         Self {
             term,
@@ -66,53 +66,56 @@ impl Delegate {
 /// Permission to evaluate transactional commands. A result is proposed only if the token is
 /// unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct JudgedIn {
+pub struct EvalToken {
     /// The leader's term; an entry of it is applied.
     pub term: Term,
     /// The number of transactional range deletions so far.
-    pub wipes: u64,
+    pub range_deletions: u64,
 }
 
 /// Blocks command evaluation while a transactional range deletion is in progress.
 #[derive(Debug)]
-pub struct Wipe(Arc<RegionView>);
+pub struct RangeDeletionGuard(Arc<RegionView>);
 
-impl Held for Wipe {}
+impl WriteGuard for RangeDeletionGuard {}
 
-impl Drop for Wipe {
+impl Drop for RangeDeletionGuard {
     fn drop(&mut self) {
-        self.0.vitals.wiped.fetch_add(1, Ordering::SeqCst);
+        self.0
+            .shared
+            .deletions_finished
+            .fetch_add(1, Ordering::SeqCst);
     }
 }
 
 /// Mutable state that all views of a replica share.
 #[derive(Debug, Default)]
-struct Vitals {
+struct SharedState {
     leader: AtomicU64,
     /// The term in which this peer is the leader, or 0.
-    office: AtomicU64,
+    leader_term: AtomicU64,
     /// The same term once an entry of it is applied, or 0.
-    ready: AtomicU64,
+    applied_term: AtomicU64,
     /// Counts of started and finished transactional range deletions.
-    wipes: AtomicU64,
-    wiped: AtomicU64,
+    deletions_started: AtomicU64,
+    deletions_finished: AtomicU64,
     clock_ms: AtomicU64,
     safe_point: AtomicU64,
     garbage: AtomicU64,
     /// Set before the replica's data is deleted or replaced.
-    over: AtomicBool,
+    closed: AtomicBool,
     /// Set once the replica has stopped applying entries.
     halted: AtomicBool,
     /// The last time at which PD confirmed the local epoch version, or 0.
     confirmed_at: AtomicU64,
     /// The time of the last GC lock scan.
-    resolved_at: AtomicU64,
+    lock_scan_at: AtomicU64,
     /// The time since which PD has reported the region gone and no leader has been heard from,
     /// or 0.
-    vanished: AtomicU64,
-    reads: Reads,
+    gone_since: AtomicU64,
+    read_load: ReadLoad,
     /// The store-wide set that this region joins when it is contended.
-    contended: Arc<Contended>,
+    contended: Arc<ContendedRegions>,
 }
 
 /// State that lasts as long as the region's key range. A split or merge starts a new one.
@@ -122,8 +125,8 @@ struct Vitals {
 #[derive(Debug, Default)]
 struct RangeState {
     latches: Arc<Latches>,
-    horizon: Arc<Horizon>,
-    met: Met,
+    concurrency_manager: Arc<ConcurrencyManager>,
+    resolver_queue: ResolverQueue,
     /// The regions that have replaced this range.
     successors: OnceLock<Vec<Region>>,
 }
@@ -131,13 +134,13 @@ struct RangeState {
 /// A released merge source. It has no peer any more, but other local replicas may read its data and
 /// log until a snapshot replaces them.
 #[derive(Debug)]
-pub struct Remains {
+pub struct ReleasedSource {
     /// The merge target, if the source knew it.
     pub target: Option<Region>,
     /// The local replicas that the snapshot will replace. More regions may have been merged since.
     pub replaced: Arc<[RegionId]>,
     /// The time since which PD has reported the region gone, or `u64::MAX`.
-    pub vanished: AtomicU64,
+    pub gone_since: AtomicU64,
 }
 
 /// One replica as readers see it.
@@ -150,37 +153,43 @@ pub struct RegionView {
     /// The regions that have been merged into this one.
     merged: Arc<[u64]>,
     peer: Peer,
-    vitals: Arc<Vitals>,
-    delegate: ArcSwapOption<Delegate>,
+    shared: Arc<SharedState>,
+    delegate: ArcSwapOption<ReadDelegate>,
     range_state: Arc<RangeState>,
-    remains: OnceLock<Remains>,
+    released: OnceLock<ReleasedSource>,
 }
 
 impl RegionView {
     /// A view without leader and delegate.
-    pub fn new(region: Region, peer: Peer, clock_ms: u64, contended: Arc<Contended>) -> Self {
-        let vitals = Vitals {
+    pub fn new(
+        region: Region,
+        peer: Peer,
+        clock_ms: u64,
+        contended: Arc<ContendedRegions>,
+    ) -> Self {
+        let shared = SharedState {
             clock_ms: clock_ms.into(),
             contended,
-            ..Vitals::default()
+            ..SharedState::default()
         };
-        Self::with_vitals(region, peer, Arc::new(vitals))
+        Self::with_shared(region, peer, Arc::new(shared))
     }
 
     /// Sets the regions that have been merged into this one.
     #[must_use]
-    pub fn having_merged(mut self, merged: &[u64]) -> Self {
+    pub fn with_merged(mut self, merged: &[u64]) -> Self {
         self.merged = merged.into();
         self
     }
 
     /// Returns the view after a split or merge. It has no delegate.
-    pub fn followed_by(&self, region: Region, siblings: Vec<Region>) -> Self {
-        let mut next = Self::with_vitals(region, self.peer, self.vitals.clone());
+    pub fn with_range(&self, region: Region, siblings: Vec<Region>) -> Self {
+        let mut next = Self::with_shared(region, self.peer, self.shared.clone());
         next.siblings = siblings;
         next.merged = self.merged.clone();
         if planted::is(Planted::MarkKeptOverMerge) {
-            next.horizon().keep(self.horizon());
+            next.concurrency_manager()
+                .inherit(self.concurrency_manager());
         }
         next
     }
@@ -189,14 +198,14 @@ impl RegionView {
     pub fn with_members(&self, region: Region) -> Self {
         let own = region.peers.iter().find(|peer| peer.id == self.peer.id);
         let own = own.copied().unwrap_or(self.peer);
-        let mut next = Self::with_vitals(region, own, self.vitals.clone());
+        let mut next = Self::with_shared(region, own, self.shared.clone());
         next.siblings = self.siblings.clone();
         next.merged = self.merged.clone();
         next.range_state = self.range_state.clone();
         next
     }
 
-    fn with_vitals(region: Region, peer: Peer, vitals: Arc<Vitals>) -> Self {
+    fn with_shared(region: Region, peer: Peer, shared: Arc<SharedState>) -> Self {
         let range = KeyRange::of(&region);
         Self {
             region,
@@ -204,10 +213,10 @@ impl RegionView {
             siblings: Vec::new(),
             merged: Arc::default(),
             peer,
-            vitals,
+            shared,
             delegate: ArcSwapOption::empty(),
             range_state: Arc::default(),
-            remains: OnceLock::new(),
+            released: OnceLock::new(),
         }
     }
 
@@ -256,150 +265,155 @@ impl RegionView {
 
     /// Returns the applied region clock in Unix milliseconds. Load it before reading the engine.
     pub fn clock_ms(&self) -> u64 {
-        self.vitals.clock_ms.load(Ordering::SeqCst)
+        self.shared.clock_ms.load(Ordering::SeqCst)
     }
 
     /// Advances the region clock. Call this after the write that carried it and before any
     /// response.
     pub fn advance_clock(&self, clock_ms: u64) {
-        self.vitals.clock_ms.fetch_max(clock_ms, Ordering::SeqCst);
+        self.shared.clock_ms.fetch_max(clock_ms, Ordering::SeqCst);
     }
 
     /// Returns the GC safe point. Load it after reading the engine.
     pub fn safe_point(&self) -> u64 {
-        self.vitals.safe_point.load(Ordering::SeqCst)
+        self.shared.safe_point.load(Ordering::SeqCst)
     }
 
     /// Returns the number of rows that GC will delete, now or at a later safe point.
     pub fn garbage(&self) -> u64 {
-        self.vitals.garbage.load(Ordering::Relaxed)
+        self.shared.garbage.load(Ordering::Relaxed)
     }
 
     /// Publishes the safe point and the garbage count. Call this before deleting any version.
-    pub fn note_garbage(&self, safe_point: u64, garbage: u64) {
-        let known = &self.vitals.safe_point;
+    pub fn set_gc_state(&self, safe_point: u64, garbage: u64) {
+        let known = &self.shared.safe_point;
         // The values rarely change. Skipping the write keeps the cache line shared between CPUs.
         if known.load(Ordering::Relaxed) < safe_point {
             known.fetch_max(safe_point, Ordering::SeqCst);
         }
         if self.garbage() != garbage {
-            self.vitals.garbage.store(garbage, Ordering::Relaxed);
+            self.shared.garbage.store(garbage, Ordering::Relaxed);
         }
     }
 
     /// Returns the last known leader.
     pub fn leader(&self) -> Option<Peer> {
-        let id = self.vitals.leader.load(Ordering::Relaxed);
+        let id = self.shared.leader.load(Ordering::Relaxed);
         self.region.peers.iter().find(|peer| peer.id == id).copied()
     }
 
     /// Records the leader; 0 means unknown.
     pub fn set_leader(&self, peer_id: u64) {
-        self.vitals.leader.store(peer_id, Ordering::Relaxed);
+        self.shared.leader.store(peer_id, Ordering::Relaxed);
     }
 
     /// Returns whether this peer is the leader in `term` and has applied nothing of a later term.
     pub fn leads(&self, term: Term) -> bool {
-        self.vitals.office.load(Ordering::SeqCst) == term.0
+        self.shared.leader_term.load(Ordering::SeqCst) == term.0
     }
 
     /// Returns whether this peer is the leader and the region has other peers.
-    pub fn could_hand_over(&self) -> bool {
-        self.vitals.office.load(Ordering::SeqCst) != 0 && self.region.peers.len() > 1
+    pub fn can_transfer_leader(&self) -> bool {
+        self.shared.leader_term.load(Ordering::SeqCst) != 0 && self.region.peers.len() > 1
     }
 
     /// Records the term in which this peer leads, or 0. Call this before submitting another
     /// leader's entry to apply.
-    pub fn set_office(&self, term: Term) {
-        self.vitals.ready.store(0, Ordering::SeqCst);
-        self.vitals.office.store(term.0, Ordering::SeqCst);
-        self.latches().dismiss();
+    pub fn set_leader_term(&self, term: Term) {
+        self.shared.applied_term.store(0, Ordering::SeqCst);
+        self.shared.leader_term.store(term.0, Ordering::SeqCst);
+        self.latches().wake_all();
     }
 
     /// Records that the leader has applied an entry of its term, and therefore all earlier writes.
-    pub fn set_ready(&self, term: Term) {
-        if self.vitals.ready.load(Ordering::Relaxed) != term.0 {
-            self.vitals.ready.store(term.0, Ordering::SeqCst);
+    pub fn set_applied_term(&self, term: Term) {
+        if self.shared.applied_term.load(Ordering::Relaxed) != term.0 {
+            self.shared.applied_term.store(term.0, Ordering::SeqCst);
         }
     }
 
     /// Returns a token if transactional commands may be evaluated. Take it before reading the
     /// engine.
-    pub fn may_judge(&self) -> Option<JudgedIn> {
-        let term = Term(self.vitals.ready.load(Ordering::SeqCst));
-        let wiped = self.vitals.wiped.load(Ordering::SeqCst);
-        let wipes = self.vitals.wipes.load(Ordering::SeqCst);
-        let may = term != Term(0) && wipes == wiped && self.successors().is_none();
-        (may && !self.is_over()).then_some(JudgedIn { term, wipes })
+    pub fn eval_token(&self) -> Option<EvalToken> {
+        let term = Term(self.shared.applied_term.load(Ordering::SeqCst));
+        let deletions_finished = self.shared.deletions_finished.load(Ordering::SeqCst);
+        let deletions_started = self.shared.deletions_started.load(Ordering::SeqCst);
+        let may = term != Term(0)
+            && deletions_started == deletions_finished
+            && self.successors().is_none();
+        (may && !self.is_closed()).then_some(EvalToken {
+            term,
+            range_deletions: deletions_started,
+        })
     }
 
-    pub fn begin_wipe(self: Arc<Self>) -> Wipe {
-        self.vitals.wipes.fetch_add(1, Ordering::SeqCst);
-        Wipe(self)
+    pub fn begin_range_deletion(self: Arc<Self>) -> RangeDeletionGuard {
+        self.shared.deletions_started.fetch_add(1, Ordering::SeqCst);
+        RangeDeletionGuard(self)
     }
 
     pub fn latches(&self) -> &Arc<Latches> {
         &self.range_state.latches
     }
 
-    pub fn horizon(&self) -> &Arc<Horizon> {
-        &self.range_state.horizon
+    pub fn concurrency_manager(&self) -> &Arc<ConcurrencyManager> {
+        &self.range_state.concurrency_manager
     }
 
-    pub fn reads(&self) -> &Reads {
-        &self.vitals.reads
+    pub fn read_load(&self) -> &ReadLoad {
+        &self.shared.read_load
     }
 
     /// Records the time of a GC lock scan.
-    pub fn note_resolved(&self, now: Moment) {
-        self.vitals.resolved_at.store(now.0, Ordering::Relaxed);
+    pub fn record_lock_scan(&self, now: Moment) {
+        self.shared.lock_scan_at.store(now.0, Ordering::Relaxed);
     }
 
     /// Returns whether this is a leader without a lease whose last GC lock scan is at least
     /// `max_age` old.
-    pub fn is_unseen(&self, now: Moment, patience: Duration) -> bool {
-        let leads = self.vitals.office.load(Ordering::SeqCst) != 0;
-        let rests = self.delegate().is_none_or(|delegate| !delegate.covers(now));
-        let seen = Moment(self.vitals.resolved_at.load(Ordering::Relaxed));
-        leads && rests && now.since(seen) >= patience
+    pub fn needs_wake_for_gc(&self, now: Moment, max_age: Duration) -> bool {
+        let leads = self.shared.leader_term.load(Ordering::SeqCst) != 0;
+        let lacks_lease = self.delegate().is_none_or(|delegate| !delegate.covers(now));
+        let seen = Moment(self.shared.lock_scan_at.load(Ordering::Relaxed));
+        leads && lacks_lease && now.since(seen) >= max_age
     }
 
-    pub fn met(&self) -> &Met {
-        &self.range_state.met
+    pub fn resolver_queue(&self) -> &ResolverQueue {
+        &self.range_state.resolver_queue
     }
 
     /// Queues locks that commands leave to the store's lock resolver.
-    pub fn defer(&self, locks: &[Deferred]) {
+    pub fn defer_locks(&self, locks: &[DeferredLock]) {
         if !locks.is_empty() {
-            self.met().note_deferred(locks);
-            self.contend();
+            self.resolver_queue().push_deferred(locks);
+            self.mark_contended();
         }
     }
 
     /// Queues the async-commit locks that a response shows.
-    pub fn meet_all(&self, context: Option<&Context>, answer: &StoreResponse) {
-        self.met().note_all(context, answer);
-        if self.met().any() {
-            self.contend();
+    pub fn meet_all(&self, context: Option<&Context>, response: &StoreResponse) {
+        self.resolver_queue().note_all(context, response);
+        if self.resolver_queue().has_locks() {
+            self.mark_contended();
         }
     }
 
     /// Adds the region to the set that the store polls for lock waits and queued locks.
-    pub fn contend(&self) {
-        self.vitals.contended.note(self.id());
+    pub fn mark_contended(&self) {
+        self.shared.contended.insert(self.id());
     }
 
-    pub fn delegate(&self) -> Option<Arc<Delegate>> {
+    pub fn delegate(&self) -> Option<Arc<ReadDelegate>> {
         self.delegate.load_full()
     }
 
     /// Publishes a delegate for `term`, or extends its lease.
-    pub fn publish(&self, term: Term, until: Moment) {
+    pub fn publish_lease(&self, term: Term, until: Moment) {
         match &*self.delegate.load() {
             Some(delegate) if delegate.term == term => delegate.extend(until),
             _ => self
                 .delegate
-                .store(Some(Arc::new(Delegate::new(term, until)))),
+                .store(Some(Arc::new(ReadDelegate::new(term, until)))),
         }
     }
 
@@ -410,26 +424,26 @@ impl RegionView {
         prefetch::shared(&self.region.peers);
         prefetch::shared(&self.range);
         prefetch::shared(&self.peer);
-        prefetch::shared(&self.vitals);
+        prefetch::shared(&self.shared);
         prefetch::shared(&self.delegate);
     }
 
     /// Prefetches the start and end keys.
-    pub(crate) fn prefetch_borders(&self) {
+    pub(crate) fn prefetch_range(&self) {
         prefetch::shared(&self.range.start[..]);
         prefetch::shared(&self.range.end[..]);
     }
 
     /// Prefetches the fields that a leader updates to publish its lease.
-    pub(crate) fn prefetch_office(&self) {
-        prefetch::shared(&self.vitals.ready);
+    pub(crate) fn prefetch_lease(&self) {
+        prefetch::shared(&self.shared.applied_term);
         if let Some(delegate) = &*self.delegate.load() {
-            prefetch::shared::<Delegate>(delegate);
+            prefetch::shared::<ReadDelegate>(delegate);
         }
     }
 
     /// Withdraws the read delegate.
-    pub fn withdraw(&self) {
+    pub fn withdraw_lease(&self) {
         // An `ArcSwap` store scans every thread's slots, and a follower calls this in every round.
         if self.delegate.load().is_some() {
             self.delegate.store(None);
@@ -440,62 +454,62 @@ impl RegionView {
     pub fn retire(&self, successors: Vec<Region>) {
         let first = self.range_state.successors.set(successors).is_ok();
         assert!(first, "a view is retired only once");
-        self.withdraw();
-        self.latches().dismiss();
+        self.withdraw_lease();
+        self.latches().wake_all();
     }
 
     /// Fails all further reads. Call this before deleting any of the replica's data.
-    pub fn end(&self) {
-        self.vitals.over.store(true, Ordering::SeqCst);
-        self.withdraw();
-        self.latches().dismiss();
+    pub fn close(&self) {
+        self.shared.closed.store(true, Ordering::SeqCst);
+        self.withdraw_lease();
+        self.latches().wake_all();
     }
 
     /// Records that apply has stopped until the store restarts, because an entry needs corrupt
     /// data.
     pub fn halt(&self) {
-        self.vitals.halted.store(true, Ordering::SeqCst);
+        self.shared.halted.store(true, Ordering::SeqCst);
     }
 
     pub fn is_halted(&self) -> bool {
-        self.vitals.halted.load(Ordering::SeqCst)
+        self.shared.halted.load(Ordering::SeqCst)
     }
 
     /// Records that a PD lookup started at `asked` returned the local epoch version.
     pub fn confirm(&self, asked: Moment) {
-        self.vitals
+        self.shared
             .confirmed_at
             .fetch_max(asked.0, Ordering::SeqCst);
     }
 
     /// Records that PD reports the region gone and nothing is left to apply. `None` clears this
     /// after a message from a leader.
-    pub fn vanish(&self, since: Option<Moment>) {
+    pub fn set_gone_since(&self, since: Option<Moment>) {
         let since = since.map_or(0, |since| since.0.max(1));
-        self.vitals.vanished.store(since, Ordering::SeqCst);
+        self.shared.gone_since.store(since, Ordering::SeqCst);
     }
 
-    pub fn vanished(&self) -> Option<Moment> {
-        let since = self.vitals.vanished.load(Ordering::SeqCst);
+    pub fn gone_since(&self) -> Option<Moment> {
+        let since = self.shared.gone_since.load(Ordering::SeqCst);
         (since != 0).then_some(Moment(since))
     }
 
     pub fn confirmed_at(&self) -> Moment {
-        Moment(self.vitals.confirmed_at.load(Ordering::SeqCst))
+        Moment(self.shared.confirmed_at.load(Ordering::SeqCst))
     }
 
     /// Returns whether [`Self::close`] was called. Check it after reading the engine.
-    pub fn is_over(&self) -> bool {
-        self.vitals.over.load(Ordering::SeqCst)
+    pub fn is_closed(&self) -> bool {
+        self.shared.closed.load(Ordering::SeqCst)
     }
 
     /// Marks a closed replica as a released merge source. Only the first call has an effect.
-    pub fn leave(&self, remains: Remains) {
-        let _ = self.remains.set(remains);
+    pub fn release(&self, released: ReleasedSource) {
+        let _ = self.released.set(released);
     }
 
-    pub fn remains(&self) -> Option<&Remains> {
-        self.remains.get()
+    pub fn released(&self) -> Option<&ReleasedSource> {
+        self.released.get()
     }
 
     /// Returns the regions that replaced a retired view.
@@ -535,20 +549,20 @@ pub fn check_store(store: StoreId, context: &Context) -> Result<(), errorpb::Err
 
 /// The views of all replicas on a store, and the liveness of the other stores.
 #[derive(Debug, Default)]
-pub struct Directory {
+pub struct RegionRegistry {
     /// A hash map, because a tree search among hundreds of ids would miss the CPU cache on most
     /// steps.
     views: ArcSwap<GenericHashMap<RegionId, Arc<RegionView>, FxBuildHasher, DefaultSharedPtr>>,
-    beats: Arc<Beats>,
-    contended: Arc<Contended>,
+    liveness: Arc<StoreLiveness>,
+    contended: Arc<ContendedRegions>,
 }
 
-impl Directory {
+impl RegionRegistry {
     pub fn get(&self, region: RegionId) -> Option<Arc<RegionView>> {
         self.views.load().get(&region).cloned()
     }
 
-    pub(crate) fn has(&self, region: RegionId) -> bool {
+    pub(crate) fn contains(&self, region: RegionId) -> bool {
         self.views.load().contains_key(&region)
     }
 
@@ -559,15 +573,15 @@ impl Directory {
         let found: Vec<&RegionView> = found.collect();
         found.iter().for_each(|view| view.prefetch());
         for view in found {
-            prefetch::shared(&*view.vitals);
+            prefetch::shared(&*view.shared);
         }
     }
 
-    pub fn beats(&self) -> &Arc<Beats> {
-        &self.beats
+    pub fn liveness(&self) -> &Arc<StoreLiveness> {
+        &self.liveness
     }
 
-    pub fn attention(&self) -> &Arc<Contended> {
+    pub fn contended_set(&self) -> &Arc<ContendedRegions> {
         &self.contended
     }
 
@@ -575,11 +589,11 @@ impl Directory {
     pub fn contended(&self) -> Vec<Arc<RegionView>> {
         // The view is loaded under the set's lock. One loaded earlier could predate a split, and the region would then leave the
         // set although a command has just begun to wait in its new view.
-        let look = |region| {
+        let if_contended = |region| {
             let view = self.get(region)?;
-            (view.met().any() || view.latches().blocks()).then_some(view)
+            (view.resolver_queue().has_locks() || view.latches().has_lock_waiters()).then_some(view)
         };
-        self.contended.look(look)
+        self.contended.retain_map(if_contended)
     }
 
     /// Adds or replaces a view.
@@ -613,15 +627,15 @@ mod tests {
 
     #[test]
     fn all_views_come_in_the_order_of_their_ids() {
-        let directory = Directory::default();
+        let registry = RegionRegistry::default();
         for id in (1..100).rev() {
             let region = Region {
                 id,
                 ..Region::default()
             };
             let view = RegionView::new(region, Peer::default(), 0, Arc::default());
-            directory.publish(Arc::new(view));
+            registry.publish(Arc::new(view));
         }
-        assert!(directory.all().iter().map(|view| view.id().0).eq(1..100));
+        assert!(registry.all().iter().map(|view| view.id().0).eq(1..100));
     }
 }

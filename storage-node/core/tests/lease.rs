@@ -8,16 +8,16 @@ use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::pdpb::ChangePeer;
-use yadkv_storage_core::message::{ChangeTask, Input};
+use yadkv_storage_core::message::{ConfChangeTask, Input};
 
 #[test]
-fn a_leader_reads_on_under_its_lease_when_the_members_have_changed() {
+fn lease_survives_a_membership_change() {
     let mut cluster = Cluster::new(&[""]);
     while cluster.leader(1).is_none() {
         cluster.tick();
     }
     cluster.tick();
-    let leads = cluster.leader(1).unwrap();
+    let leader = cluster.leader(1).unwrap();
     let learner = ChangePeer {
         peer: Some(Peer {
             id: 1001,
@@ -26,13 +26,13 @@ fn a_leader_reads_on_under_its_lease_when_the_members_have_changed() {
         }),
         change_type: ConfChangeType::AddLearnerNode as i32,
     };
-    let task = ChangeTask {
+    let task = ConfChangeTask {
         epoch: cluster.region(1).unwrap().region_epoch.unwrap(),
         changes: vec![learner],
     };
-    cluster.input(leads, Input::ChangePeers(RegionId(1), task));
+    cluster.input(leader, Input::ChangePeers(RegionId(1), task));
     cluster.settle();
-    let worker = &cluster.stores[&leads].running.as_ref().unwrap().worker;
+    let worker = &cluster.stores[&leader].running.as_ref().unwrap().worker;
     let view = worker.peer(RegionId(1)).unwrap().view();
     assert_eq!(view.region().peers.len(), 4);
     let delegate = view.delegate().expect("it need not wait for a renewal");

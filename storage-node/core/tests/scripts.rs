@@ -51,7 +51,7 @@ mod harness;
 use bytes::Bytes;
 use commands::show::{regions, show};
 use goldenscript::{ArgumentConsumer, Command, Context as ScriptContext, Runner};
-use harness::{Answer, Cluster};
+use harness::{Cluster, ResponseSlot};
 use std::error::Error;
 use std::fmt::Write as _;
 use std::ops::ControlFlow;
@@ -66,13 +66,13 @@ use yadkv_proto::pdpb::ChangePeer;
 use yadkv_proto::yadkvpb::CheckRegionRequest;
 use yadkv_storage_core::config::Config;
 use yadkv_storage_core::inspect::{Inspected, Inspection};
-use yadkv_storage_core::message::{ChangeTask, Input, MergeTask};
+use yadkv_storage_core::message::{ConfChangeTask, Input, MergeTask};
 use yadkv_storage_core::{layout, records};
 
 struct Script {
     cluster: Cluster,
     next_peer: u64,
-    waiting: Vec<(String, Answer)>,
+    waiting: Vec<(String, ResponseSlot)>,
     config: Config,
 }
 
@@ -106,11 +106,11 @@ impl Runner for Script {
         let mut out = String::new();
         match command.name.as_str() {
             "cluster" => {
-                let mut borders = vec![""];
-                while let Some(border) = args.next_pos() {
-                    borders.push(border);
+                let mut boundaries = vec![""];
+                while let Some(boundary) = args.next_pos() {
+                    boundaries.push(boundary);
                 }
-                self.cluster = Cluster::with_config(&borders, self.config.clone());
+                self.cluster = Cluster::with_config(&boundaries, self.config.clone());
                 for _ in 0..30 {
                     self.cluster.tick();
                 }
@@ -123,7 +123,7 @@ impl Runner for Script {
             "cut" => {
                 while let Some(store) = args.next_pos() {
                     let store = self.store(store)?;
-                    self.cluster.cut.insert(store);
+                    self.cluster.partitioned.insert(store);
                 }
             }
             "log_entries" => {
@@ -142,27 +142,27 @@ impl Runner for Script {
             "change" => self.change(&mut args)?,
             "merge" => self.merge(&mut args)?,
             "merges" => self.cluster.merges = args.next_pos().ok_or("true or false?")?.parse()?,
-            "damage" => self.damage(&mut args)?,
-            "lose" => self.lose(&mut args)?,
-            "room" => self.room(&mut args)?,
+            "damage" => self.corrupt(&mut args)?,
+            "lose" => self.lose_region(&mut args)?,
+            "room" => self.disk_space(&mut args)?,
             "clock" => {
                 let store = self.store(args.next_pos().ok_or("which store?")?)?;
                 let behind = take(&mut args, "behind_ms")?.unwrap_or(0);
                 self.cluster.behind_ms.insert(store, behind);
             }
-            "hangs" => self.hangs(&mut args)?,
-            "leave" => self.leave(&mut args)?,
+            "hangs" => self.disk_stall(&mut args)?,
+            "leave" => self.evict_leaders(&mut args)?,
             "yield" => {
                 let mut number = || args.next_pos().unwrap_or_default().parse();
                 let (store, region, target) = (number()?, number()?, number()?);
                 let replaced = [region, target].map(RegionId);
                 let region = RegionId(region);
                 let replaced = Arc::from(replaced);
-                let input = Input::Yield { region, replaced };
+                let input = Input::ReleaseSource { region, replaced };
                 self.cluster.input(store, input);
             }
-            "damaged" => out = self.damaged(&mut args)?,
-            "spoil" => self.spoil(&mut args)?,
+            "damaged" => out = self.corruption(&mut args)?,
+            "spoil" => self.diverge(&mut args)?,
             "members" => out = self.members(&mut args)?,
             "snapshots" => {
                 self.cluster.snapshots = args.next_pos().ok_or("true or false?")?.parse()?
@@ -176,10 +176,12 @@ impl Runner for Script {
                 self.config.split_keys = args.next_pos().ok_or("how many keys?")?.parse()?
             }
             "configure" => self.configure(&mut args)?,
-            "driver" => self.cluster.driver = args.next_pos().ok_or("true or false?")?.parse()?,
+            "driver" => {
+                self.cluster.acks_splits = args.next_pos().ok_or("true or false?")?.parse()?
+            }
             "ids" => self.cluster.ids = args.next_pos().ok_or("true or false?")?.parse()?,
             "regions" => out = regions(&self.cluster.regions) + "\n",
-            "heal" => self.cluster.cut.clear(),
+            "heal" => self.cluster.partitioned.clear(),
             "crash" | "power_loss" | "start" | "stall" | "unstall" => {
                 let written = args.next_pos().ok_or("which store?")?;
                 let store = self.store(written)?;
@@ -203,11 +205,11 @@ impl Runner for Script {
             "compared" => writeln!(out, "{}", self.cluster.compared)?,
             "resting" => {
                 let running = self.cluster.stores.iter();
-                let resting = running.filter_map(|(id, store)| {
+                let hibernating = running.filter_map(|(id, store)| {
                     let worker = &store.running.as_ref()?.worker;
-                    Some(format!("{id}: {}", worker.resting()))
+                    Some(format!("{id}: {}", worker.hibernating()))
                 });
-                writeln!(out, "{}", resting.collect::<Vec<_>>().join(", "))?;
+                writeln!(out, "{}", hibernating.collect::<Vec<_>>().join(", "))?;
             }
             "same" => writeln!(out, "{}", self.same())?,
             "reported" => {
@@ -225,8 +227,8 @@ impl Runner for Script {
             }
             "size" => out = self.size(&mut args)?,
             "answers" => {
-                for (name, answer) in &self.waiting {
-                    let shown = answer.take().map_or("waiting".into(), show);
+                for (name, pending) in &self.waiting {
+                    let shown = pending.take().map_or("waiting".into(), show);
                     writeln!(out, "{name}: {shown}")?;
                 }
                 self.waiting.clear();
@@ -270,7 +272,7 @@ impl Script {
                 change_type: kind as i32,
             });
         }
-        let task = ChangeTask {
+        let task = ConfChangeTask {
             epoch: descriptor.region_epoch.unwrap(),
             changes,
         };
@@ -289,8 +291,8 @@ impl Script {
             epoch: self.cluster.region(source)?.region_epoch.unwrap(),
             target: self.cluster.region(target)?,
         };
-        let order = Input::Merge(RegionId(source), task);
-        self.cluster.input(leader, order);
+        let input = Input::Merge(RegionId(source), task);
+        self.cluster.input(leader, input);
         self.cluster.settle();
         Ok(())
     }
@@ -362,17 +364,17 @@ impl Script {
     fn inspect(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String, Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let region = RegionId(args.next_pos().unwrap_or("1").parse()?);
-        let (sender, answer) = std::sync::mpsc::channel();
+        let (sender, pending) = std::sync::mpsc::channel();
         let inspection = Inspection {
             from: region,
             limit: 1,
             reply: Box::new(move |found| sender.send(found).unwrap()),
         };
         self.cluster.input(store, Input::Inspect(inspection));
-        let Some(found) = answer.recv()?.pop() else {
+        let Some(found) = pending.recv()?.pop() else {
             return Ok("nothing\n".into());
         };
-        let Inspected::Lives(replica) = found else {
+        let Inspected::Active(replica) = found else {
             return Ok(format!("{} in transition\n", found.region()));
         };
         let mut out = String::new();
@@ -387,15 +389,15 @@ impl Script {
         writeln!(
             out,
             "merge target {:?}, {:?}",
-            replica.waits_for, replica.waiting
+            replica.merge_target, replica.waiting
         )?;
         for follower in &replica.followers {
             let lag = replica.last.0 - follower.matched.0;
-            let (store, how) = (follower.peer.store_id, follower.replication);
-            let (silence, snapshot) = (follower.silence, follower.snapshot);
+            let (store, state) = (follower.peer.store_id, follower.replication);
+            let (elapsed, snapshot) = (follower.since_last_message, follower.snapshot);
             writeln!(
                 out,
-                "  {store}: {how:?}, lag {lag}, last message {silence:?}, snapshot {snapshot:?}"
+                "  {store}: {state:?}, lag {lag}, last message {elapsed:?}, snapshot {snapshot:?}"
             )?;
         }
         Ok(out)
@@ -416,8 +418,8 @@ impl Script {
                 value: Bytes::from_static(b"v"),
                 ..Default::default()
             };
-            let answer = self.cluster.call(store, put.into()).take();
-            let shown = answer.map_or("waiting".into(), show);
+            let pending = self.cluster.call(store, put.into()).take();
+            let shown = pending.map_or("waiting".into(), show);
             if shown != "ok" {
                 return Err(format!("put {number}: {shown}").into());
             }
@@ -450,12 +452,12 @@ impl Script {
         let store = self.store(written)?;
         let request = self.request(name, store, args)?;
         if take::<bool>(args, "later")?.unwrap_or(false) {
-            let answer = self.cluster.submit(store, request);
-            self.waiting.push((name.into(), answer));
+            let pending = self.cluster.submit(store, request);
+            self.waiting.push((name.into(), pending));
             return Ok(String::new());
         }
-        let answer = self.cluster.call(store, request).take();
-        Ok(format!("{}\n", answer.map_or("waiting".into(), show)))
+        let pending = self.cluster.call(store, request).take();
+        Ok(format!("{}\n", pending.map_or("waiting".into(), show)))
     }
 
     fn request(
@@ -477,12 +479,12 @@ impl Script {
         }
         let first = operands.first().cloned().unwrap_or_default();
         let second = operands.get(1).cloned().unwrap_or_default();
-        let place = if api == ApiVersion::V2 {
+        let stored_key = if api == ApiVersion::V2 {
             yadkv_proto::codec::encode(&first)
         } else {
             first.clone()
         };
-        let mut context = self.cluster.context(store, &place, api);
+        let mut context = self.cluster.context(store, &stored_key, api);
         context.replica_read = take(args, "replica")?.unwrap_or(false);
         if let Some(version) = take(args, "version")? {
             context.region_epoch.as_mut().unwrap().version = version;

@@ -3,7 +3,7 @@
 
 mod harness;
 
-use harness::{Answer, Cluster};
+use harness::{Cluster, ResponseSlot};
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::errorpb::Error;
 use yadkv_proto::id::RegionId;
@@ -18,18 +18,18 @@ const HEARTBEAT: u32 = 8;
 const LATER_TERM: u64 = 99;
 
 /// A cluster of one region, and the store that leads it.
-fn led() -> (Cluster, u64) {
+fn start_cluster() -> (Cluster, u64) {
     let mut cluster = Cluster::new(&[""]);
     while cluster.leader(1).is_none() {
         cluster.tick();
     }
     cluster.tick();
-    let leads = cluster.leader(1).unwrap();
-    (cluster, leads)
+    let leader = cluster.leader(1).unwrap();
+    (cluster, leader)
 }
 
 /// Addresses a message from the next leader to the current one.
-fn from_the_next(cluster: &Cluster, leads: u64, mut message: RaftMessage) -> Envelope {
+fn from_next_leader(cluster: &Cluster, leader: u64, mut message: RaftMessage) -> Envelope {
     let region = cluster.region(1).unwrap();
     let peer = |store| {
         region
@@ -38,7 +38,7 @@ fn from_the_next(cluster: &Cluster, leads: u64, mut message: RaftMessage) -> Env
             .find(|peer| peer.store_id == store)
             .copied()
     };
-    let (from, to) = (peer(leads % 3 + 1), peer(leads));
+    let (from, to) = (peer(leader % 3 + 1), peer(leader));
     (message.from, message.to) = (from.unwrap().id, to.unwrap().id);
     message.term = LATER_TERM;
     Envelope {
@@ -52,32 +52,35 @@ fn from_the_next(cluster: &Cluster, leads: u64, mut message: RaftMessage) -> Env
 }
 
 /// Delivers a higher term to the leader without running a round.
-fn depose(cluster: &mut Cluster, leads: u64) {
+fn depose(cluster: &mut Cluster, leader: u64) {
     let heartbeat = RaftMessage {
         kind: HEARTBEAT,
         ..Default::default()
     };
-    cluster.input(leads, Input::Raft(from_the_next(cluster, leads, heartbeat)));
+    cluster.input(
+        leader,
+        Input::Raft(from_next_leader(cluster, leader, heartbeat)),
+    );
 }
 
 /// Notifies the leader that it has been removed.
-fn remove(cluster: &mut Cluster, leads: u64) {
-    let mut gone = from_the_next(cluster, leads, RaftMessage::default());
+fn remove(cluster: &mut Cluster, leader: u64) {
+    let mut gone = from_next_leader(cluster, leader, RaftMessage::default());
     (gone.message, gone.gone) = (None, true);
     gone.epoch.as_mut().unwrap().conf_ver += 1;
-    cluster.input(leads, Input::Raft(gone));
+    cluster.input(leader, Input::Raft(gone));
 }
 
 /// Requests a split and runs the cluster until it is idle.
-fn split(cluster: &mut Cluster, leads: u64, key: &'static str) -> Answer {
-    let context = cluster.context(leads, key.as_bytes(), ApiVersion::V1);
+fn split(cluster: &mut Cluster, leader: u64, key: &'static str) -> ResponseSlot {
+    let context = cluster.context(leader, key.as_bytes(), ApiVersion::V1);
     let split = SplitRegionRequest {
         context: Some(Box::new(context)),
         split_keys: vec![key.into()],
         is_raw_kv: true,
         ..Default::default()
     };
-    cluster.call(leads, split.into())
+    cluster.call(leader, split.into())
 }
 
 /// Returns the input that acknowledges the last split report.
@@ -87,17 +90,17 @@ fn reported(cluster: &Cluster) -> Input {
 }
 
 #[track_caller]
-fn assert_is_cut(answer: &Answer) {
-    let Some(StoreResponse::SplitRegion(answer)) = answer.take() else {
+fn assert_is_split(response: &ResponseSlot) {
+    let Some(StoreResponse::SplitRegion(response)) = response.take() else {
         panic!("no response");
     };
-    assert_eq!(answer.region_error, None);
-    assert_eq!(answer.regions.len(), 2);
+    assert_eq!(response.region_error, None);
+    assert_eq!(response.regions.len(), 2);
 }
 
 #[track_caller]
-fn assert_is_unknown(answer: &Answer) {
-    let error = answer.take().unwrap().take_region_error().unwrap();
+fn assert_is_unknown(response: &ResponseSlot) {
+    let error = response.take().unwrap().take_region_error().unwrap();
     assert!(error.stale_command.is_some(), "{error:?}");
 }
 
@@ -106,50 +109,50 @@ fn assert_is_unknown(answer: &Answer) {
 #[test]
 fn a_split_that_was_applied_just_before_waits_for_the_placement_driver() {
     for is_reported in [true, false] {
-        let (mut cluster, leads) = led();
-        cluster.driver = false;
-        let answer = split(&mut cluster, leads, "m");
-        depose(&mut cluster, leads);
+        let (mut cluster, leader) = start_cluster();
+        cluster.acks_splits = false;
+        let response = split(&mut cluster, leader, "m");
+        depose(&mut cluster, leader);
         cluster.settle();
-        assert_eq!(answer.take(), None);
+        assert_eq!(response.take(), None);
         match is_reported {
-            true => cluster.input(leads, reported(&cluster)),
+            true => cluster.input(leader, reported(&cluster)),
             false => (0..3).for_each(|_| cluster.tick()),
         }
-        assert_is_cut(&answer);
+        assert_is_split(&response);
     }
 }
 
 /// After an error, the caller would retry and find that the key is already a boundary.
 #[test]
-fn a_split_that_is_committed_and_applied_after_is_no_refusal() {
+fn committed_split_succeeds_after_stepping_down() {
     for has_made_a_round in [false, true] {
-        let (mut cluster, leads) = led();
-        cluster.stalled.insert(leads);
-        let answer = split(&mut cluster, leads, "m");
-        depose(&mut cluster, leads);
+        let (mut cluster, leader) = start_cluster();
+        cluster.stalled.insert(leader);
+        let response = split(&mut cluster, leader, "m");
+        depose(&mut cluster, leader);
         if has_made_a_round {
             cluster.settle();
         }
-        assert_eq!(answer.take(), None, "it is committed, and not applied");
-        cluster.driver = false;
-        cluster.unstall(leads);
-        assert_eq!(answer.take(), None, "the report to PD comes first");
-        cluster.input(leads, reported(&cluster));
-        assert_is_cut(&answer);
+        assert_eq!(response.take(), None, "it is committed, and not applied");
+        cluster.acks_splits = false;
+        cluster.unstall(leader);
+        assert_eq!(response.take(), None, "the report to PD comes first");
+        cluster.input(leader, reported(&cluster));
+        assert_is_split(&response);
     }
 }
 
 /// The index is committed, but its entry could be another caller's split.
 #[test]
-fn a_split_whose_place_the_next_leader_has_taken_is_unknown() {
-    let (mut cluster, leads) = led();
-    let worker = &cluster.stores[&leads].running.as_ref().unwrap().worker;
+fn overwritten_split_has_an_unknown_outcome() {
+    let (mut cluster, leader) = start_cluster();
+    let worker = &cluster.stores[&leader].running.as_ref().unwrap().worker;
     let node = worker.peer(RegionId(1)).unwrap().node();
     let (last, term) = (node.last_index().0, node.term().0);
-    cluster.cut.insert(leads);
-    let answer = split(&mut cluster, leads, "m");
-    assert_eq!(answer.take(), None);
+    cluster.partitioned.insert(leader);
+    let response = split(&mut cluster, leader, "m");
+    assert_eq!(response.take(), None);
     let append = RaftMessage {
         kind: APPEND,
         index: last,
@@ -167,49 +170,52 @@ fn a_split_whose_place_the_next_leader_has_taken_is_unknown() {
         ..Default::default()
     };
     for message in [append, heartbeat] {
-        cluster.input(leads, Input::Raft(from_the_next(&cluster, leads, message)));
+        cluster.input(
+            leader,
+            Input::Raft(from_next_leader(&cluster, leader, message)),
+        );
     }
     cluster.settle();
-    assert_is_unknown(&answer);
+    assert_is_unknown(&response);
 }
 
 /// A report has only the regions that its own split made.
 #[test]
 fn each_split_waits_for_its_own_report() {
     for first in [0, 1] {
-        let (mut cluster, leads) = led();
-        cluster.driver = false;
-        let cuts = ["m", "t"].map(|key| (split(&mut cluster, leads, key), reported(&cluster)));
-        let mut cuts = Vec::from(cuts);
-        cuts.rotate_left(first);
-        for (answer, reported) in cuts {
-            assert_eq!(answer.take(), None);
-            cluster.input(leads, reported);
-            assert_is_cut(&answer);
+        let (mut cluster, leader) = start_cluster();
+        cluster.acks_splits = false;
+        let splits = ["m", "t"].map(|key| (split(&mut cluster, leader, key), reported(&cluster)));
+        let mut splits = Vec::from(splits);
+        splits.rotate_left(first);
+        for (response, reported) in splits {
+            assert_eq!(response.take(), None);
+            cluster.input(leader, reported);
+            assert_is_split(&response);
         }
     }
 }
 
 #[test]
-fn a_replica_that_ends_says_what_it_knows_of_its_splits() {
-    let (mut cluster, leads) = led();
-    cluster.driver = false;
-    let applied = split(&mut cluster, leads, "m");
-    cluster.stalled.insert(leads);
-    let committed = split(&mut cluster, leads, "t");
+fn removed_peer_responds_to_its_pending_splits() {
+    let (mut cluster, leader) = start_cluster();
+    cluster.acks_splits = false;
+    let applied = split(&mut cluster, leader, "m");
+    cluster.stalled.insert(leader);
+    let committed = split(&mut cluster, leader, "t");
     assert_eq!((applied.take(), committed.take()), (None, None));
-    remove(&mut cluster, leads);
-    assert_is_cut(&applied);
+    remove(&mut cluster, leader);
+    assert_is_split(&applied);
     assert_is_unknown(&committed);
 }
 
 /// The next leader reports it once more.
 #[test]
 fn a_split_is_counted_once() {
-    let (mut cluster, leads) = led();
-    split(&mut cluster, leads, "m");
+    let (mut cluster, leader) = start_cluster();
+    split(&mut cluster, leader, "m");
     cluster.tick();
-    cluster.crash(leads);
+    cluster.crash(leader);
     while cluster.leader(1).is_none() {
         cluster.tick();
     }
@@ -217,25 +223,25 @@ fn a_split_is_counted_once() {
 }
 
 /// Returns the error of a put whose leader is deposed after `exchanges` message exchanges.
-fn put_deposed_after(ways: usize) -> Option<Error> {
-    let (mut cluster, leads) = led();
+fn put_deposed_after(exchanges: usize) -> Option<Error> {
+    let (mut cluster, leader) = start_cluster();
     let put = RawPutRequest {
-        context: Some(Box::new(cluster.context(leads, b"k", ApiVersion::V1))),
+        context: Some(Box::new(cluster.context(leader, b"k", ApiVersion::V1))),
         key: "k".into(),
         value: "v".into(),
         ..Default::default()
     };
-    let answer = cluster.submit(leads, put.into());
-    for _ in 0..ways {
+    let response = cluster.submit(leader, put.into());
+    for _ in 0..exchanges {
         cluster.exchange();
     }
-    assert_eq!(answer.take(), None);
-    depose(&mut cluster, leads);
+    assert_eq!(response.take(), None);
+    depose(&mut cluster, leader);
     cluster.settle();
     // It waits this long to learn the outcome from the next leader.
-    cluster.cut.insert(leads);
+    cluster.partitioned.insert(leader);
     (0..15).for_each(|_| cluster.tick());
-    let error = answer.take().unwrap().take_region_error();
+    let error = response.take().unwrap().take_region_error();
     error.map(|error| *error)
 }
 
@@ -247,6 +253,6 @@ fn a_put_that_is_committed_in_the_same_round_is_done() {
 }
 
 #[test]
-fn a_put_that_nobody_has_acknowledged_is_unknown() {
+fn unacknowledged_put_has_an_unknown_outcome() {
     assert!(put_deposed_after(1).unwrap().stale_command.is_some());
 }

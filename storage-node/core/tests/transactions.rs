@@ -4,7 +4,7 @@
 mod harness;
 
 use bytes::Bytes;
-use harness::{Answer, Cluster};
+use harness::{Cluster, ResponseSlot};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::*;
@@ -21,7 +21,7 @@ fn key(number: usize) -> Bytes {
 }
 
 /// Returns the store that leads a key's region.
-fn leads(cluster: &Cluster, number: usize) -> u64 {
+fn leader_of(cluster: &Cluster, number: usize) -> u64 {
     let stored = yadkv_proto::codec::encode(&key(number));
     let region = cluster.context(1, &stored, ApiVersion::V2).region_id;
     cluster.leader(region).unwrap()
@@ -33,13 +33,13 @@ fn context_at(cluster: &Cluster, store: u64, number: usize) -> Context {
 }
 
 fn context(cluster: &Cluster) -> Option<Box<Context>> {
-    Some(Box::new(context_at(cluster, leads(cluster, 0), 0)))
+    Some(Box::new(context_at(cluster, leader_of(cluster, 0), 0)))
 }
 
 /// Starts a cluster and waits for all leaders.
-fn led(borders: &[&str]) -> Cluster {
-    let mut cluster = Cluster::new(borders);
-    while (1..=borders.len() as u64).any(|region| cluster.leader(region).is_none()) {
+fn start_cluster(boundaries: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new(boundaries);
+    while (1..=boundaries.len() as u64).any(|region| cluster.leader(region).is_none()) {
         cluster.tick();
     }
     cluster.tick();
@@ -48,7 +48,7 @@ fn led(borders: &[&str]) -> Cluster {
 
 /// A cluster in whose only region a dead transaction holds many locks.
 fn locked(locks: usize) -> Cluster {
-    let mut cluster = led(&[""]);
+    let mut cluster = start_cluster(&[""]);
     let mutation = |number| Mutation {
         op: Op::Put as i32,
         key: key(number),
@@ -63,19 +63,19 @@ fn locked(locks: usize) -> Cluster {
         lock_ttl: 1,
         ..Default::default()
     };
-    let Some(StoreResponse::KvPrewrite(answer)) = ask(&mut cluster, prewrite).take() else {
+    let Some(StoreResponse::KvPrewrite(response)) = ask(&mut cluster, prewrite).take() else {
         panic!("no response to the prewrite");
     };
-    assert_eq!(answer, PrewriteResponse::default());
+    assert_eq!(response, PrewriteResponse::default());
     cluster
 }
 
-fn ask(cluster: &mut Cluster, request: impl Into<StoreRequest>) -> Answer {
-    let leads = cluster.leader(1).unwrap();
-    cluster.call(leads, request.into())
+fn ask(cluster: &mut Cluster, request: impl Into<StoreRequest>) -> ResponseSlot {
+    let leader = cluster.leader(1).unwrap();
+    cluster.call(leader, request.into())
 }
 
-fn end_all(cluster: &Cluster) -> StoreRequest {
+fn resolve_all(cluster: &Cluster) -> StoreRequest {
     ResolveLockRequest {
         context: context(cluster),
         start_version: START,
@@ -85,16 +85,16 @@ fn end_all(cluster: &Cluster) -> StoreRequest {
 }
 
 /// Counts the locks in the region that contains key `from`.
-fn left(cluster: &mut Cluster, region: u64, from: usize) -> usize {
-    let leads = cluster.leader(region).unwrap();
+fn count_locks(cluster: &mut Cluster, region: u64, from: usize) -> usize {
+    let leader = cluster.leader(region).unwrap();
     let scan = ScanLockRequest {
-        context: Some(Box::new(context_at(cluster, leads, from))),
+        context: Some(Box::new(context_at(cluster, leader, from))),
         max_version: u64::MAX,
         ..Default::default()
     };
-    match cluster.call(leads, scan.into()).take() {
-        Some(StoreResponse::KvScanLock(answer)) if answer.region_error.is_none() => {
-            answer.locks.len()
+    match cluster.call(leader, scan.into()).take() {
+        Some(StoreResponse::KvScanLock(response)) if response.region_error.is_none() => {
+            response.locks.len()
         }
         other => panic!("no response to the scan: {other:?}"),
     }
@@ -102,29 +102,29 @@ fn left(cluster: &mut Cluster, region: u64, from: usize) -> usize {
 
 /// A client remembers that the region is clean, and would wait forever on a remaining lock.
 #[test]
-fn all_locks_of_a_region_end_before_it_is_called_clean() {
+fn region_wide_resolve_covers_all_pages() {
     let mut cluster = locked(700);
-    assert_eq!(left(&mut cluster, 1, 0), 700);
-    let request = end_all(&cluster);
-    let answer = ask(&mut cluster, request).take();
+    assert_eq!(count_locks(&mut cluster, 1, 0), 700);
+    let request = resolve_all(&cluster);
+    let response = ask(&mut cluster, request).take();
     assert_eq!(
-        answer,
+        response,
         Some(StoreResponse::KvResolveLock(Default::default()))
     );
-    assert_eq!(left(&mut cluster, 1, 0), 0);
+    assert_eq!(count_locks(&mut cluster, 1, 0), 0);
 }
 
 #[test]
-fn a_region_that_is_split_meanwhile_is_not_called_clean() {
+fn region_wide_resolve_fails_on_a_split() {
     let mut cluster = locked(700);
-    let leads = cluster.leader(1).unwrap();
-    let resolved = cluster.submit(leads, end_all(&cluster));
+    let leader = cluster.leader(1).unwrap();
+    let resolved = cluster.submit(leader, resolve_all(&cluster));
     let split = SplitRegionRequest {
         context: context(&cluster),
         split_keys: vec![key(600)],
         ..Default::default()
     };
-    let split = cluster.submit(leads, split.into());
+    let split = cluster.submit(leader, split.into());
     cluster.settle();
     for _ in 0..10 {
         cluster.tick();
@@ -139,22 +139,28 @@ fn a_region_that_is_split_meanwhile_is_not_called_clean() {
         cluster.tick();
     }
     let (behind, before) = match cluster.regions[0].id {
-        1 => (left(&mut cluster, other, 600), left(&mut cluster, 1, 0)),
-        _ => (left(&mut cluster, 1, 600), left(&mut cluster, other, 0)),
+        1 => (
+            count_locks(&mut cluster, other, 600),
+            count_locks(&mut cluster, 1, 0),
+        ),
+        _ => (
+            count_locks(&mut cluster, 1, 600),
+            count_locks(&mut cluster, other, 0),
+        ),
     };
     assert!(behind + before > 0, "the split came too late to matter");
-    let Some(StoreResponse::KvResolveLock(answer)) = resolved.take() else {
+    let Some(StoreResponse::KvResolveLock(response)) = resolved.take() else {
         panic!("no response");
     };
-    assert!(answer.region_error.is_some(), "{answer:?}");
+    assert!(response.region_error.is_some(), "{response:?}");
 }
 
 /// Commits one mutation with 1PC.
-fn at_once(cluster: &mut Cluster, number: usize, start_version: u64, op: Op) -> PrewriteResponse {
-    let leads = leads(cluster, number);
+fn one_pc(cluster: &mut Cluster, number: usize, start_version: u64, op: Op) -> PrewriteResponse {
+    let leader = leader_of(cluster, number);
     let request = change(cluster, number, start_version, op);
-    match cluster.call(leads, request.into()).take() {
-        Some(StoreResponse::KvPrewrite(answer)) => answer,
+    match cluster.call(leader, request.into()).take() {
+        Some(StoreResponse::KvPrewrite(response)) => response,
         other => panic!("no response: {other:?}"),
     }
 }
@@ -163,7 +169,7 @@ fn change(cluster: &Cluster, number: usize, start_version: u64, op: Op) -> Prewr
     PrewriteRequest {
         context: Some(Box::new(context_at(
             cluster,
-            leads(cluster, number),
+            leader_of(cluster, number),
             number,
         ))),
         mutations: vec![Mutation {
@@ -183,9 +189,12 @@ fn change(cluster: &Cluster, number: usize, start_version: u64, op: Op) -> Prewr
 
 /// Puts a key with 1PC and returns its commit timestamp.
 fn put(cluster: &mut Cluster, number: usize, start: u64) -> u64 {
-    let answer = at_once(cluster, number, start, Op::Put);
-    assert!(answer.one_pc_commit_ts != 0, "not committed: {answer:?}");
-    answer.one_pc_commit_ts
+    let response = one_pc(cluster, number, start, Op::Put);
+    assert!(
+        response.one_pc_commit_ts != 0,
+        "not committed: {response:?}"
+    );
+    response.one_pc_commit_ts
 }
 
 /// Returns the commit timestamp that a replica read sees on `store`.
@@ -199,13 +208,13 @@ fn read(cluster: &mut Cluster, store: u64, number: usize, version: u64) -> u64 {
         ..Default::default()
     };
     match cluster.call(store, get.into()).take() {
-        Some(StoreResponse::KvGet(answer)) => answer.commit_ts,
+        Some(StoreResponse::KvGet(response)) => response.commit_ts,
         other => panic!("no response to the read: {other:?}"),
     }
 }
 
 #[test]
-fn a_commit_that_comes_again_when_it_is_forgotten_is_neither_done_nor_refused() {
+fn commit_retried_after_gc_is_undetermined() {
     let mut cluster = locked(1);
     let commit = |cluster: &mut Cluster, start_version| {
         let request = CommitRequest {
@@ -216,7 +225,7 @@ fn a_commit_that_comes_again_when_it_is_forgotten_is_neither_done_nor_refused() 
             ..Default::default()
         };
         match ask(cluster, request).take() {
-            Some(StoreResponse::KvCommit(answer)) => answer,
+            Some(StoreResponse::KvCommit(response)) => response,
             other => panic!("no response to the commit: {other:?}"),
         }
     };
@@ -236,13 +245,13 @@ fn a_commit_that_comes_again_when_it_is_forgotten_is_neither_done_nor_refused() 
         panic!("no response to the sweep");
     };
     assert_eq!((swept.deleted, &swept.next[..]), (1, &b""[..]));
-    let answer = commit(&mut cluster, START);
-    let unknown = answer.region_error.expect("a region error");
+    let response = commit(&mut cluster, START);
+    let unknown = response.region_error.expect("a region error");
     assert!(unknown.undetermined_result.is_some(), "{unknown:?}");
     // Above the safe point, the outcome is still known.
-    let refused = commit(&mut cluster, replaced + 1).error;
+    let rejected = commit(&mut cluster, replaced + 1).error;
     assert!(
-        refused
+        rejected
             .expect("it has no lock")
             .txn_lock_not_found
             .is_some()
@@ -250,8 +259,8 @@ fn a_commit_that_comes_again_when_it_is_forgotten_is_neither_done_nor_refused() 
 }
 
 #[test]
-fn a_commit_at_once_is_later_than_what_any_replica_was_read_at() {
-    let mut cluster = led(&[""]);
+fn one_pc_commits_above_replica_reads() {
+    let mut cluster = start_cluster(&[""]);
     let first = put(&mut cluster, 0, START);
     assert!(first > START);
     assert_eq!(put(&mut cluster, 0, START), first, "duplicate");
@@ -265,8 +274,8 @@ fn a_commit_at_once_is_later_than_what_any_replica_was_read_at() {
 }
 
 #[test]
-fn a_region_knows_how_far_its_parts_were_read_before_they_merged() {
-    let mut cluster = led(&["", "x\0\0\u{1}key1"]);
+fn max_ts_covers_reads_of_a_merge_source() {
+    let mut cluster = start_cluster(&["", "x\0\0\u{1}key1"]);
     let (near, far) = (0, 1000);
     put(&mut cluster, near, START);
     let first = put(&mut cluster, far, START);
@@ -274,7 +283,7 @@ fn a_region_knows_how_far_its_parts_were_read_before_they_merged() {
         cluster.tick();
     }
     let reads = cluster.now.wall_ms << 18;
-    let source = leads(&cluster, far);
+    let source = leader_of(&cluster, far);
     assert_eq!(read(&mut cluster, source, far, reads), first);
     let task = MergeTask {
         epoch: cluster.region(2).unwrap().region_epoch.unwrap(),
@@ -290,27 +299,27 @@ fn a_region_knows_how_far_its_parts_were_read_before_they_merged() {
 }
 
 #[test]
-fn a_leader_whose_lease_is_over_does_not_say_that_a_key_exists() {
-    let mut cluster = led(&[""]);
+fn read_only_result_needs_a_valid_lease() {
+    let mut cluster = start_cluster(&[""]);
     let first = put(&mut cluster, 0, START);
-    let told = at_once(&mut cluster, 0, first, Op::Insert);
-    assert!(told.errors[0].already_exist.is_some());
-    let leads = leads(&cluster, 0);
+    let result = one_pc(&mut cluster, 0, first, Op::Insert);
+    assert!(result.errors[0].already_exist.is_some());
+    let leader = leader_of(&cluster, 0);
     let insert = change(&cluster, 0, first, Op::Insert);
-    cluster.cut.insert(leads);
+    cluster.partitioned.insert(leader);
     for _ in 0..6 {
         cluster.tick();
     }
     // A new leader may have deleted the key.
-    assert_eq!(cluster.call(leads, insert.into()).take(), None);
+    assert_eq!(cluster.call(leader, insert.into()).take(), None);
 }
 
 /// Requests a pessimistic lock on the first key.
-fn hold(cluster: &mut Cluster, start_version: u64) -> Answer {
-    hold_one(cluster, 0, start_version)
+fn lock_first(cluster: &mut Cluster, start_version: u64) -> ResponseSlot {
+    lock_key(cluster, 0, start_version)
 }
 
-fn hold_one(cluster: &mut Cluster, number: usize, start_version: u64) -> Answer {
+fn lock_key(cluster: &mut Cluster, number: usize, start_version: u64) -> ResponseSlot {
     let request = PessimisticLockRequest {
         context: context(cluster),
         mutations: vec![Mutation {
@@ -324,12 +333,12 @@ fn hold_one(cluster: &mut Cluster, number: usize, start_version: u64) -> Answer 
         lock_ttl: 3000,
         ..Default::default()
     };
-    let leads = leads(cluster, 0);
-    cluster.call(leads, request.into())
+    let leader = leader_of(cluster, 0);
+    cluster.call(leader, request.into())
 }
 
 /// Releases all of a transaction's pessimistic locks in the region.
-fn let_go(cluster: &mut Cluster, start_version: u64) {
+fn unlock_all(cluster: &mut Cluster, start_version: u64) {
     let request = PessimisticRollbackRequest {
         context: context(cluster),
         start_version,
@@ -342,16 +351,16 @@ fn let_go(cluster: &mut Cluster, start_version: u64) {
 }
 
 #[test]
-fn a_lock_of_others_is_waited_for() {
+fn lock_wait_ends_on_release_timeout_or_split() {
     let taken = Some(StoreResponse::KvPessimisticLock(Default::default()));
-    let mut cluster = led(&[""]);
-    assert_eq!(hold(&mut cluster, START).take(), taken);
-    let second = hold(&mut cluster, START + 1);
+    let mut cluster = start_cluster(&[""]);
+    assert_eq!(lock_first(&mut cluster, START).take(), taken);
+    let second = lock_first(&mut cluster, START + 1);
     assert_eq!(second.take(), None, "it waits");
-    let_go(&mut cluster, START);
+    unlock_all(&mut cluster, START);
     assert_eq!(second.take(), taken);
 
-    let third = hold(&mut cluster, START + 2);
+    let third = lock_first(&mut cluster, START + 2);
     for _ in 0..9 {
         cluster.tick();
         assert_eq!(third.take(), None, "it waits");
@@ -363,7 +372,7 @@ fn a_lock_of_others_is_waited_for() {
     let lock = late.errors[0].locked.clone().unwrap();
     assert_eq!(lock.lock_version, START + 1);
 
-    let fourth = hold(&mut cluster, START + 3);
+    let fourth = lock_first(&mut cluster, START + 3);
     let split = SplitRegionRequest {
         context: context(&cluster),
         split_keys: vec![key(5)],
@@ -378,19 +387,19 @@ fn a_lock_of_others_is_waited_for() {
 }
 
 #[test]
-fn who_began_first_comes_next_whoever_asked_first() {
+fn oldest_waiter_is_woken_first() {
     let taken = Some(StoreResponse::KvPessimisticLock(Default::default()));
-    let mut cluster = led(&[""]);
-    assert_eq!(hold(&mut cluster, START).take(), taken);
-    let young = hold(&mut cluster, START + 9);
-    let old = hold(&mut cluster, START + 1);
-    let_go(&mut cluster, START);
+    let mut cluster = start_cluster(&[""]);
+    assert_eq!(lock_first(&mut cluster, START).take(), taken);
+    let young = lock_first(&mut cluster, START + 9);
+    let old = lock_first(&mut cluster, START + 1);
+    unlock_all(&mut cluster, START);
     assert_eq!((old.take(), young.take()), (taken.clone(), None));
     // Retries after a client timeout succeed once the first request gets the lock.
-    let [once, again] = [(); 2].map(|()| hold(&mut cluster, START + 9));
+    let [once, again] = [(); 2].map(|()| lock_first(&mut cluster, START + 9));
     assert_eq!((once.take(), again.take()), (None, None));
     // A waiter whose transaction has ended passes the wake-up on.
-    let ended = hold(&mut cluster, START + 2);
+    let ended = lock_first(&mut cluster, START + 2);
     let rollback = BatchRollbackRequest {
         context: context(&cluster),
         start_version: START + 2,
@@ -398,53 +407,56 @@ fn who_began_first_comes_next_whoever_asked_first() {
         ..Default::default()
     };
     ask(&mut cluster, rollback);
-    let_go(&mut cluster, START + 1);
-    let Some(StoreResponse::KvPessimisticLock(answer)) = ended.take() else {
+    unlock_all(&mut cluster, START + 1);
+    let Some(StoreResponse::KvPessimisticLock(response)) = ended.take() else {
         panic!("no response");
     };
-    assert!(answer.errors[0].abort.contains("has ended"), "{answer:?}");
+    assert!(
+        response.errors[0].abort.contains("has ended"),
+        "{response:?}"
+    );
     assert_eq!(young.take(), taken);
     assert_eq!((once.take(), again.take()), (taken.clone(), taken));
 }
 
 #[test]
-fn two_that_wait_for_each_other_are_told_and_one_of_them_ends() {
+fn deadlock_is_reported_and_its_victim_aborted() {
     let taken = Some(StoreResponse::KvPessimisticLock(Default::default()));
-    let mut cluster = led(&[""]);
+    let mut cluster = start_cluster(&[""]);
     let (one, two) = (START, START + 1);
-    assert_eq!(hold_one(&mut cluster, 1, one).take(), taken);
-    assert_eq!(hold_one(&mut cluster, 2, two).take(), taken);
-    let first = hold_one(&mut cluster, 2, one);
-    let second = hold_one(&mut cluster, 1, two);
+    assert_eq!(lock_key(&mut cluster, 1, one).take(), taken);
+    assert_eq!(lock_key(&mut cluster, 2, two).take(), taken);
+    let first = lock_key(&mut cluster, 2, one);
+    let second = lock_key(&mut cluster, 1, two);
     cluster.tick();
     let leader = cluster.leader(1).unwrap();
     let now = cluster.now.moment;
-    let directory = |cluster: &Cluster| {
+    let registry = |cluster: &Cluster| {
         let running = cluster.stores[&leader].running.as_ref().unwrap();
-        running.front.directory.clone()
+        running.dispatcher.registry.clone()
     };
-    let directory = directory(&cluster);
-    let waits = deadlock::waits(&directory, now);
+    let registry = registry(&cluster);
+    let waits = deadlock::wait_for_entries(&registry, now);
     let edges: Vec<_> = waits
         .iter()
         .map(|wait| (wait.txn, wait.wait_for_txn))
         .collect();
     assert_eq!(edges, [(one, two), (two, one)]);
     let cycle = [waits[1].clone(), waits[0].clone()];
-    deadlock::end(&directory, &cycle);
+    deadlock::abort_victim(&registry, &cycle);
     assert_eq!(first.take(), None, "it waits");
     let Some(StoreResponse::KvPessimisticLock(ended)) = second.take() else {
         panic!("it waits for ever");
     };
-    let told = ended.errors[0].deadlock.clone().unwrap();
+    let result = ended.errors[0].deadlock.clone().unwrap();
     // The deadlock key is the one that the victim holds.
-    assert_eq!((told.lock_ts, &told.deadlock_key), (one, &key(2)));
-    assert_eq!(told.deadlock_key_hash, waits[0].key_hash);
+    assert_eq!((result.lock_ts, &result.deadlock_key), (one, &key(2)));
+    assert_eq!(result.deadlock_key_hash, waits[0].key_hash);
     // A remaining waiter now waits for the new holder.
-    let third = hold_one(&mut cluster, 2, START + 9);
-    let_go(&mut cluster, two);
+    let third = lock_key(&mut cluster, 2, START + 9);
+    unlock_all(&mut cluster, two);
     assert_eq!((first.take(), third.take()), (taken, None));
     cluster.tick();
-    let waits = deadlock::waits(&directory, cluster.now.moment);
+    let waits = deadlock::wait_for_entries(&registry, cluster.now.moment);
     assert_eq!((waits[0].txn, waits[0].wait_for_txn), (START + 9, one));
 }

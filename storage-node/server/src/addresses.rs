@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_sent_to_all_interfaces() {
+    fn wildcard_address_is_never_advertised() {
         let cases = [
             (
                 "",
@@ -82,7 +82,7 @@ mod tests {
             };
             assert_eq!(of(advertised, bound, listens), Ok(expected));
         }
-        let refused = of("", "0.0.0.0:20160", None).unwrap_err();
-        assert!(refused.contains("store.advertise_addr"), "{refused}");
+        let rejected = of("", "0.0.0.0:20160", None).unwrap_err();
+        assert!(rejected.contains("store.advertise_addr"), "{rejected}");
     }
 }

@@ -193,7 +193,7 @@ impl Default for RegionSection {
             lag_entries: core.lag_entries,
             lag_size: ByteSize::b(core.lag_bytes),
             check_interval: core.check_interval,
-            rest_after: core.rest_after,
+            rest_after: core.hibernate_after,
             thrifty_from: core.thrifty_from,
             tick: core.tick,
         }
@@ -256,17 +256,17 @@ impl Config {
     }
 
     /// Responses in flight.
-    pub fn answer_bytes(&self) -> usize {
+    pub fn response_bytes(&self) -> usize {
         self.memory(2)
     }
 
     /// The single oversized response. It is rare, and outside the budget.
-    pub fn large_answer_bytes(&self) -> usize {
+    pub fn large_response_bytes(&self) -> usize {
         self.memory(16)
     }
 
     /// Entries in incoming Raft messages.
-    pub fn arriving_bytes(&self) -> usize {
+    pub fn incoming_bytes(&self) -> usize {
         self.memory(1)
     }
 
@@ -294,7 +294,7 @@ impl Config {
             lag_entries: self.region.lag_entries,
             lag_bytes: self.region.lag_size.as_u64(),
             check_interval: self.region.check_interval,
-            rest_after: self.region.rest_after,
+            hibernate_after: self.region.rest_after,
             thrifty_from: self.region.thrifty_from,
             tick: self.region.tick,
             ..yadkv_storage_core::config::Config::default()
@@ -394,7 +394,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_the_logs_are_small_beside_what_the_logs_may_take() {
+    fn log_segments_are_a_fraction_of_the_log_size() {
         let bytes = |memory: ByteSize, log_size: ByteSize| {
             let mut config = Config::default();
             config.store.memory = memory;

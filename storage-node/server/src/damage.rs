@@ -9,34 +9,34 @@ use crate::threads::Failure;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_engine::Engine;
-use yadkv_storage_core::damage::{self, Damage};
+use yadkv_storage_core::damage::{self, Corruption};
 use yadkv_storage_core::message::Input;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-pub struct DamageWatch {
+pub struct CorruptionWatch {
     pub kv: Arc<dyn Engine>,
     pub router: Router,
     pub metrics: Metrics,
     pub failure: Failure,
 }
 
-impl DamageWatch {
+impl CorruptionWatch {
     /// Polls until it is dropped or finds a fatal error.
     pub async fn run(self) {
         let mut interval = tokio::time::interval(INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut last = Damage::default();
+        let mut last = Corruption::default();
         loop {
             interval.tick().await;
-            match damage::look(&*self.kv) {
-                Ok(found) => self.tell(found, &mut last),
+            match damage::find(&*self.kv) {
+                Ok(found) => self.publish(found, &mut last),
                 Err(error) => return self.failure.report("corruption check", &error),
             }
         }
     }
 
-    fn tell(&self, found: Damage, last: &mut Damage) {
+    fn publish(&self, found: Corruption, last: &mut Corruption) {
         for file in found.files.iter().filter(|file| !last.files.contains(file)) {
             tracing::error!(
                 file = file.name,
@@ -50,9 +50,9 @@ impl DamageWatch {
             tracing::info!("no corrupt SST files remain");
         }
         // Repeat this on every poll, because a full inbox drops it.
-        self.router.offer(|| Input::Damaged(found.regions.clone()));
+        self.router.offer(|| Input::Corrupt(found.regions.clone()));
         let files = i64::try_from(found.files.len()).unwrap_or(i64::MAX);
-        self.metrics.moves.damaged_files.set(files);
+        self.metrics.regions.corrupt_files.set(files);
         *last = found;
     }
 }

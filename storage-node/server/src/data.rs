@@ -29,20 +29,20 @@ use yadkv_storage_core::{layout, records};
 
 /// The SST file size of the transactional column families. It is small because each GC batch causes
 /// the files of its key range to be rewritten.
-const STATES_TABLE_BYTES: u64 = 2 << 20;
+const TXN_SST_BYTES: u64 = 2 << 20;
 /// The growth factor per level. Files reach 8 MiB with hundreds of gigabytes of data.
-const STATES_TABLE_GROWTH: u8 = 2;
+const TXN_SST_GROWTH: u8 = 2;
 
 /// Raises the open file limit, often 1,024, to its maximum, because RocksDB keeps every SST file
 /// open.
-fn keep_tables_open() {
+fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    let Some(most) = limit.maximum.filter(|_| limit.current != limit.maximum) else {
+    let Some(maximum) = limit.maximum.filter(|_| limit.current != limit.maximum) else {
         return;
     };
-    let current = Some(most);
+    let current = Some(maximum);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
-        tracing::warn!(%error, most, "the limit of open files cannot be raised: see `ulimit -n`");
+        tracing::warn!(%error, maximum, "the limit of open files cannot be raised: see `ulimit -n`");
     }
 }
 
@@ -68,7 +68,7 @@ pub enum OpenError {
 }
 
 /// An open data directory. It stays locked until this is dropped.
-pub struct Data {
+pub struct DataDir {
     /// The data engine.
     pub kv: Arc<dyn Engine>,
     /// Its SST ingestion interface.
@@ -82,7 +82,7 @@ pub struct Data {
     _lock: File,
 }
 
-impl Data {
+impl DataDir {
     /// Opens or creates the directory.
     pub fn open(config: &Config) -> Result<Self, OpenError> {
         let root = &config.store.data_dir;
@@ -103,8 +103,8 @@ impl Data {
         let mut families = layout::FAMILIES.map(FamilyOptions::new);
         for family in layout::TRANSACTIONAL {
             let family = &mut families[usize::from(family.0)];
-            family.table_bytes = STATES_TABLE_BYTES;
-            family.table_growth = STATES_TABLE_GROWTH;
+            family.table_bytes = TXN_SST_BYTES;
+            family.table_growth = TXN_SST_GROWTH;
         }
         // Transactions gain little from lazily sorted memtables, whose index does not count towards
         // the shared memtable budget. `meta` suits them: its apply states are written with every
@@ -115,7 +115,7 @@ impl Data {
         let mut options = Options::new(families.into(), cache).unlogged();
         options.write_buffer_bytes = config.data_memtable_bytes();
         options.background_rate = config.store.background_rate.as_u64();
-        keep_tables_open();
+        raise_open_file_limit();
         let rocks = Arc::new(Rocks::open(root.join("kv"), &options)?);
         let (families, bytes) = (layout::DATA, config.row_bytes());
         let rows = RowCache::new(rocks.clone(), &families, bytes, RandomState::new());

@@ -24,16 +24,16 @@ use tokio::time::Instant;
 use yadkv_consensus::LogStore;
 use yadkv_engine::Statistics;
 use yadkv_storage_core::disk_space::DiskSpace;
-use yadkv_storage_core::front::Front;
+use yadkv_storage_core::front::Dispatcher;
 use yadkv_storage_core::message::Input;
 
 /// Client writes are rejected below this much free space. Hard states, apply and flushes use the
 /// reserve.
 const RESERVE_BYTES: u64 = 256 << 20;
 /// Appends from other stores are dropped below this much free space.
-const LAST_BYTES: u64 = RESERVE_BYTES / 2;
+const CRITICAL_BYTES: u64 = RESERVE_BYTES / 2;
 /// A rewrite is worthwhile once `1 / RECLAIM_DIVISOR` of the used log space is dead.
-const RECLAIM_PART: u64 = 16;
+const RECLAIM_DIVISOR: u64 = 16;
 /// At 200 MB/s the reserve lasts longer than this.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum downtime after a full disk, because the exhausted resource may be one that is not
@@ -41,7 +41,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const WAIT_MIN: Duration = Duration::from_secs(2);
 
 pub struct DiskWatch {
-    pub front: Arc<Front>,
+    pub dispatcher: Arc<Dispatcher>,
     pub router: Router,
     pub log: LogStore,
     pub data_dir: PathBuf,
@@ -57,7 +57,7 @@ pub struct DiskWatch {
 
 impl DiskWatch {
     pub fn new(
-        front: Arc<Front>,
+        dispatcher: Arc<Dispatcher>,
         router: Router,
         log: LogStore,
         settings: watch::Receiver<Config>,
@@ -71,7 +71,7 @@ impl DiskWatch {
             data_dir,
             index_bytes_max: index_bytes_max as u64,
             settings,
-            front,
+            dispatcher,
             router,
             log,
             changed,
@@ -86,7 +86,7 @@ impl DiskWatch {
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             interval.tick().await;
-            self.look();
+            self.check();
             self.reclaim();
         }
     }
@@ -96,20 +96,20 @@ impl DiskWatch {
         let log = self.log.engine().recent_statistics();
         let bytes_max = self.log_bytes_max();
         if is_large(&log, bytes_max) || log.memory_bytes > self.index_bytes_max {
-            self.router.offer(|| Input::ShortenLogs);
+            self.router.offer(|| Input::CompactLogs);
         }
         let runs = self
             .reclaiming
             .as_ref()
             .is_some_and(|job| !job.is_finished());
-        let Some(space) = Space::due(&log, bytes_max, self.free).filter(|_| !runs) else {
+        let Some(space) = Reclaim::due(&log, bytes_max, self.free).filter(|_| !runs) else {
             return;
         };
         let engine = self.log.engine().clone();
         self.reclaiming = Some(tokio::task::spawn_blocking(move || {
             let done = match space {
-                Space::Kept => engine.give_back(),
-                Space::All => engine.reclaim(),
+                Reclaim::Recycled => engine.give_back(),
+                Reclaim::All => engine.reclaim(),
             };
             if let Err(error) = done {
                 tracing::error!(%error, "cannot reclaim Raft log space");
@@ -126,20 +126,20 @@ impl DiskWatch {
     }
 
     /// Measures the free space, and blocks or unblocks writes.
-    pub fn look(&mut self) {
+    pub fn check(&mut self) {
         let log_bytes = self.log_bytes();
         let available = fs4::available_space(&self.data_dir);
         let free = *available.as_ref().unwrap_or(&0);
-        let room = match free {
-            RESERVE_BYTES.. => DiskSpace::Plenty,
-            LAST_BYTES.. => DiskSpace::Scarce,
-            _ => DiskSpace::None,
+        let level = match free {
+            RESERVE_BYTES.. => DiskSpace::Normal,
+            CRITICAL_BYTES.. => DiskSpace::AlmostFull,
+            _ => DiskSpace::Full,
         };
         self.free = free;
         // Repeat this on every check, because a full inbox drops it.
-        self.router.offer(|| Input::DiskSpace(room));
-        let full = log_bytes > self.log_bytes_max() || room != DiskSpace::Plenty;
-        let was = self.front.log_full.swap(full, Ordering::Relaxed);
+        self.router.offer(|| Input::DiskSpace(level));
+        let full = log_bytes > self.log_bytes_max() || level != DiskSpace::Normal;
+        let was = self.dispatcher.log_full.swap(full, Ordering::Relaxed);
         if full != was {
             self.changed.notify_one();
         }
@@ -170,27 +170,27 @@ fn is_large(log: &Statistics, bytes_max: u64) -> bool {
 
 /// The log space to reclaim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Space {
+enum Reclaim {
     /// The recycled segments.
-    Kept,
+    Recycled,
     /// Dead entries as well, by rewriting the live ones segment by segment.
     All,
 }
 
-impl Space {
+impl Reclaim {
     /// Returns the cheapest worthwhile reclamation.
     fn due(log: &Statistics, bytes_max: u64, free: u64) -> Option<Self> {
         let is_over = |gone: u64| log.disk_bytes.saturating_sub(gone) > bytes_max;
         let is_full = |more: u64| free.saturating_add(more) < RESERVE_BYTES;
         let kept = log.kept_bytes;
         if is_over(0) && !is_over(kept) || is_full(0) && !is_full(kept) {
-            return Some(Self::Kept);
+            return Some(Self::Recycled);
         }
-        let much = log.dead_bytes >= used_bytes(log) / RECLAIM_PART;
-        let lets_in = is_over(0) && !is_over(kept.saturating_add(log.dead_bytes));
+        let much = log.dead_bytes >= used_bytes(log) / RECLAIM_DIVISOR;
+        let unblocks = is_over(0) && !is_over(kept.saturating_add(log.dead_bytes));
         // A rewrite needs a segment or two before it frees the first one.
-        let fits = free >= LAST_BYTES;
-        (fits && is_large(log, bytes_max) && (much || lets_in)).then_some(Self::All)
+        let fits = free >= CRITICAL_BYTES;
+        (fits && is_large(log, bytes_max) && (much || unblocks)).then_some(Self::All)
     }
 }
 
@@ -215,19 +215,19 @@ mod tests {
     use super::*;
 
     /// Returns the action for a log of 1,600 used bytes.
-    fn due(kept_bytes: u64, dead_bytes: u64, bytes_max: u64, free: u64) -> Option<Space> {
+    fn due(kept_bytes: u64, dead_bytes: u64, bytes_max: u64, free: u64) -> Option<Reclaim> {
         let log = Statistics {
             disk_bytes: 1600 + kept_bytes,
             kept_bytes,
             dead_bytes,
             memory_bytes: 0,
         };
-        Space::due(&log, bytes_max, free)
+        Reclaim::due(&log, bytes_max, free)
     }
 
     #[test]
-    fn all_is_written_again_for_a_sixteenth_or_to_let_writes_in() {
-        let (no, all) = (None, Some(Space::All));
+    fn rewrites_if_a_sixteenth_is_dead_or_writes_are_unblocked() {
+        let (no, all) = (None, Some(Reclaim::All));
         let with = |bytes_max| [0, 50, 99, 100].map(|dead| due(0, dead, bytes_max, RESERVE_BYTES));
         assert_eq!(with(3200), [no; 4], "it is not large");
         assert_eq!(with(1600), [no, no, no, all]);
@@ -236,8 +236,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_goes_first_and_only_if_that_lets_writes_in() {
-        let (no, kept, all) = (None, Some(Space::Kept), Some(Space::All));
+    fn recycled_segments_go_first_and_only_to_unblock_writes() {
+        let (no, kept, all) = (None, Some(Reclaim::Recycled), Some(Reclaim::All));
         let with = |dead| {
             let bounds = [3200, 1700, 1600, 1599];
             bounds.map(|bytes_max| due(100, dead, bytes_max, RESERVE_BYTES))
@@ -250,7 +250,7 @@ mod tests {
         assert_eq!(with(RESERVE_BYTES - 1), [kept, kept]);
         assert_eq!(with(RESERVE_BYTES - 100), [kept, kept]);
         assert_eq!(with(RESERVE_BYTES - 101), [no, all], "it lets nothing in");
-        assert_eq!(with(LAST_BYTES), [no, all]);
-        assert_eq!(with(LAST_BYTES - 1), [no, no], "it might not fit");
+        assert_eq!(with(CRITICAL_BYTES), [no, all]);
+        assert_eq!(with(CRITICAL_BYTES - 1), [no, no], "it might not fit");
     }
 }

@@ -13,20 +13,20 @@ pub fn parse(text: &str) -> Result<Vec<StoreLabel>, ConfigError> {
         return Ok(labels);
     }
     for label in text.split(',') {
-        let refuse_unless =
+        let require =
             |ok, allowed| check(ok, "store.labels", format!("{:?}", label.trim()), allowed);
-        refuse_unless(labels.len() < LABELS_MAX, "at most 16 labels")?;
+        require(labels.len() < LABELS_MAX, "at most 16 labels")?;
         let (key, value) = label.split_once('=').unwrap_or_default();
         let (key, value) = (key.trim(), value.trim());
-        refuse_unless(
+        require(
             !key.is_empty() && !value.is_empty(),
             "NAME=VALUE, neither of them empty, with a comma between two labels",
         )?;
-        refuse_unless(
+        require(
             key.chars().chain(value.chars()).all(is_allowed),
             "names and values of the letters a to z and A to Z, digits, -, _, . and /",
         )?;
-        refuse_unless(
+        require(
             labels.iter().all(|other| other.key != key),
             "each name once",
         )?;
@@ -46,7 +46,7 @@ fn is_allowed(letter: char) -> bool {
 mod tests {
     use super::*;
 
-    fn shown(text: &str) -> Result<String, String> {
+    fn formatted(text: &str) -> Result<String, String> {
         let labels = parse(text).map_err(|error| error.to_string())?;
         let labels = labels
             .iter()
@@ -65,14 +65,14 @@ mod tests {
                 "zone:eu-west_1.a/b Zone:A",
             ),
         ] {
-            assert_eq!(shown(text).as_deref(), Ok(expected), "{text:?}");
+            assert_eq!(formatted(text).as_deref(), Ok(expected), "{text:?}");
         }
         let most: Vec<_> = (0..16).map(|number| format!("n{number}=v")).collect();
         assert_eq!(parse(&most.join(",")).map(|labels| labels.len()), Ok(16));
     }
 
     #[test]
-    fn a_refusal_names_the_label_and_what_is_allowed() {
+    fn error_names_the_label_and_the_allowed_form() {
         let many: Vec<_> = (0..17).map(|number| format!("n{number}=v")).collect();
         for (text, label, allowed) in [
             ("zone=a,rack", "rack", "NAME=VALUE"),
@@ -85,10 +85,10 @@ mod tests {
             ("zone=ä", "zone=ä", "letters a to z"),
             (&many.join(","), "n16=v", "at most 16"),
         ] {
-            let refused = shown(text).expect_err(text);
+            let rejected = formatted(text).expect_err(text);
             let named = format!("store.labels = {label:?} is not allowed: use ");
-            assert!(refused.starts_with(&named), "{refused}");
-            assert!(refused.contains(allowed), "{refused}");
+            assert!(rejected.starts_with(&named), "{rejected}");
+            assert!(rejected.contains(allowed), "{rejected}");
         }
     }
 }

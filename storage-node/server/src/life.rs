@@ -11,75 +11,75 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
-use yadkv_storage_core::front::Front;
+use yadkv_storage_core::front::Dispatcher;
 use yadkv_storage_core::message::Input;
 
 /// The limit for leader transfers. Together with draining calls, it stays below the 10 s after
 /// which a stopping store is killed.
-const HAND_OVER_MAX: Duration = Duration::from_secs(4);
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time for redirecting requests that were already in flight.
-const FAREWELL: Duration = Duration::from_millis(500);
-const LOOK: Duration = Duration::from_millis(20);
+const REDIRECT_TIME: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The store's readiness state. Cheap to clone.
 #[derive(Clone)]
-pub struct Life {
-    front: Arc<Front>,
+pub struct Lifecycle {
+    dispatcher: Arc<Dispatcher>,
     router: Router,
-    stages: Arc<Stages>,
+    state: Arc<State>,
 }
 
 #[derive(Default)]
-struct Stages {
+struct State {
     registered: AtomicBool,
-    leaves: AtomicBool,
+    shutting_down: AtomicBool,
     changed: Arc<Notify>,
 }
 
-impl Life {
-    pub fn new(front: Arc<Front>, router: Router) -> Self {
+impl Lifecycle {
+    pub fn new(dispatcher: Arc<Dispatcher>, router: Router) -> Self {
         Self {
-            front,
+            dispatcher,
             router,
-            stages: Arc::default(),
+            state: Arc::default(),
         }
     }
 
     /// Returns the notifier that triggers an immediate store heartbeat.
     pub fn changed(&self) -> Arc<Notify> {
-        self.stages.changed.clone()
+        self.state.changed.clone()
     }
 
     /// Records that the store has registered with PD.
-    pub fn registered(&self) {
-        self.stages.registered.store(true, Ordering::Relaxed);
+    pub fn set_registered(&self) {
+        self.state.registered.store(true, Ordering::Relaxed);
     }
 
-    pub fn leaves(&self) -> bool {
-        self.stages.leaves.load(Ordering::Relaxed)
+    pub fn is_shutting_down(&self) -> bool {
+        self.state.shutting_down.load(Ordering::Relaxed)
     }
 
-    pub fn disk_hangs(&self) -> bool {
-        self.front.writes.hang(clock::moment())
+    pub fn is_disk_stalled(&self) -> bool {
+        self.dispatcher.disk_stalls.is_stalled(clock::moment())
     }
 
     /// Returns the reason if the store is not ready.
     pub fn ready(&self) -> Result<(), String> {
-        if self.leaves() {
+        if self.is_shutting_down() {
             return Err("the store is shutting down".into());
         }
-        if !self.stages.registered.load(Ordering::Relaxed) {
+        if !self.state.registered.load(Ordering::Relaxed) {
             return Err("not registered with the placement driver yet".into());
         }
-        if self.disk_hangs() {
+        if self.is_disk_stalled() {
             return Err("the disk is stalled".into());
         }
-        let views = self.front.directory.all();
-        let lonely = views.iter().filter(|view| view.leader().is_none()).count();
-        match lonely {
+        let views = self.dispatcher.registry.all();
+        let leaderless = views.iter().filter(|view| view.leader().is_none()).count();
+        match leaderless {
             0 => Ok(()),
             _ => Err(format!(
-                "{lonely} of {} replicas know no leader",
+                "{leaderless} of {} replicas know no leader",
                 views.len()
             )),
         }
@@ -87,24 +87,27 @@ impl Life {
 
     /// Starts the shutdown, and waits until all leaders have moved or [`EVICTION_TIMEOUT`] has
     /// passed.
-    pub async fn leave(&self) {
-        self.stages.leaves.store(true, Ordering::Relaxed);
-        self.stages.changed.notify_one();
+    pub async fn evict_leaders(&self) {
+        self.state.shutting_down.store(true, Ordering::Relaxed);
+        self.state.changed.notify_one();
         let began = Instant::now();
-        let leads = || {
-            let views = self.front.directory.all();
-            views.iter().filter(|view| view.could_hand_over()).count()
+        let count_leaders = || {
+            let views = self.dispatcher.registry.all();
+            views
+                .iter()
+                .filter(|view| view.can_transfer_leader())
+                .count()
         };
-        let first = leads();
-        while leads() > 0 && began.elapsed() < HAND_OVER_MAX {
+        let first = count_leaders();
+        while count_leaders() > 0 && began.elapsed() < EVICTION_TIMEOUT {
             // Repeat the input, because a full inbox drops it.
-            self.router.offer(|| Input::Leave);
-            sleep(LOOK).await;
+            self.router.offer(|| Input::EvictLeaders);
+            sleep(POLL_INTERVAL).await;
         }
-        let (left, milliseconds) = (leads(), began.elapsed().as_millis());
+        let (left, milliseconds) = (count_leaders(), began.elapsed().as_millis());
         tracing::info!(leaders = first, left, milliseconds, "leaders transferred");
         if first > left {
-            sleep(FAREWELL).await;
+            sleep(REDIRECT_TIME).await;
         }
     }
 }

@@ -15,8 +15,8 @@ use tokio::sync::mpsc::{self, Sender};
 use tokio::time::MissedTickBehavior;
 use yadkv_client::{Api, Client, Error, Options, TlsFiles};
 use yadkv_engine::Engine;
-use yadkv_storage_core::front::Front;
-use yadkv_storage_core::txn::met::Unsettled;
+use yadkv_storage_core::front::Dispatcher;
+use yadkv_storage_core::txn::met::UnresolvedLock;
 
 /// The interval between polls of the regions' queues. It adds to the wait of readers behind a dead
 /// client's lock.
@@ -27,16 +27,20 @@ const QUEUE: usize = 1024;
 const CONCURRENCY: usize = 16;
 
 /// Passes the due locks of all contended regions to the resolver. Never returns.
-pub async fn run(front: Arc<Front>, kv: Arc<dyn Engine>, settler: Sender<Unsettled>) {
+pub async fn poll_queues(
+    dispatcher: Arc<Dispatcher>,
+    kv: Arc<dyn Engine>,
+    lock_resolver: Sender<UnresolvedLock>,
+) {
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        for view in front.directory.contended() {
-            match view.met().left(clock::moment(), &*kv) {
-                Ok(locks) => locks.into_iter().for_each(|one| {
+        for view in dispatcher.registry.contended() {
+            match view.resolver_queue().left(clock::moment(), &*kv) {
+                Ok(locks) => locks.into_iter().for_each(|lock| {
                     // The next request that encounters a dropped lock queues it again.
-                    let _ = settler.try_send(one);
+                    let _ = lock_resolver.try_send(lock);
                 }),
                 Err(error) => tracing::warn!(%error, "cannot read a queued lock"),
             }
@@ -52,12 +56,12 @@ struct Clients {
 }
 
 /// Spawns the resolver, which runs until all senders are dropped.
-pub(crate) fn start(config: &Config) -> Sender<Unsettled> {
+pub(crate) fn start(config: &Config) -> Sender<UnresolvedLock> {
     let (sender, mut receiver) = mpsc::channel(QUEUE);
-    let (pd, tls) = (config.store.pd.clone(), files(config));
+    let (pd, tls) = (config.store.pd.clone(), tls_files(config));
     let clients = Arc::new(Clients::default());
     let locks = stream::poll_fn(move |context| receiver.poll_recv(context));
-    let settling = locks.for_each_concurrent(CONCURRENCY, move |queued: Unsettled| {
+    let resolving = locks.for_each_concurrent(CONCURRENCY, move |queued: UnresolvedLock| {
         let (clients, pd, tls) = (clients.clone(), pd.clone(), tls.clone());
         async move {
             let start = queued.lock.lock_version;
@@ -67,14 +71,14 @@ pub(crate) fn start(config: &Config) -> Sender<Unsettled> {
             }
         }
     });
-    tokio::spawn(settling);
+    tokio::spawn(resolving);
     sender
 }
 
 async fn resolve(
     clients: &Clients,
     (pd, tls): (Vec<String>, Option<TlsFiles>),
-    Unsettled { lock, v2 }: Unsettled,
+    UnresolvedLock { lock, v2 }: UnresolvedLock,
 ) -> Result<(), Error> {
     let (client, api) = match v2 {
         true => (&clients.v2, Api::default()),
@@ -92,7 +96,7 @@ async fn resolve(
 }
 
 /// Returns the store's certificate for use as a client certificate.
-fn files(config: &Config) -> Option<TlsFiles> {
+fn tls_files(config: &Config) -> Option<TlsFiles> {
     let tls = &config.tls;
     let given = !tls.ca.as_os_str().is_empty();
     given.then(|| TlsFiles {

@@ -8,20 +8,20 @@ mod serve;
 mod start;
 
 use crate::config::Config;
-use crate::data::{Data, OpenError};
+use crate::data::{DataDir, OpenError};
 use crate::disk::is_full;
-use crate::life::Life;
+use crate::life::Lifecycle;
 use crate::lock_resolver;
 use crate::online::Settings;
 use crate::pd::register::RegisterError;
 use crate::pd::{Pd, register, splits};
 use crate::resources;
 use crate::router::Router;
-use crate::service::Door;
+use crate::service::RequestHandler;
 use crate::threads::inbox::Spawner;
 use crate::threads::{Failure, reads};
-use crate::transport::Resolver;
-use crate::transport::snapshots::UnderWay;
+use crate::transport::AddressResolver;
+use crate::transport::snapshots::SnapshotProgress;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -33,7 +33,7 @@ use yadkv_metrics::Meters;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::config::ConfigError;
-use yadkv_storage_core::front::Question;
+use yadkv_storage_core::front::PendingLookup;
 use yadkv_storage_core::records::StoreError;
 use yadkv_tls::{LoadError, Tls};
 
@@ -83,7 +83,7 @@ pub async fn run(
 ) -> Result<(), NodeError> {
     config.validate()?;
     let tls = Tls::server(&config.tls)?;
-    let data = Data::open(&config).map_err(|error| match is_full(&error) {
+    let data = DataDir::open(&config).map_err(|error| match is_full(&error) {
         true => NodeError::Full(error.to_string()),
         false => error.into(),
     })?;
@@ -99,10 +99,10 @@ pub async fn run(
     let node = Node::start(&config, data, record, (pd, tls))?;
     let failure = node.failure.clone();
     tokio::spawn({
-        let (life, stopped) = (node.life.clone(), failure.stop.clone());
+        let (lifecycle, stopped) = (node.lifecycle.clone(), failure.stop.clone());
         let leaving = async move {
             leave.cancelled().await;
-            life.leave().await;
+            lifecycle.evict_leaders().await;
         };
         async move {
             tokio::select! {
@@ -115,13 +115,13 @@ pub async fn run(
     });
     let served = tokio::select! {
         served = node.serve(&config, listener, status) => served,
-        () = node.look_after_locks(lock_resolver::start(&config)) => Ok(()),
+        () = node.run_txn_tasks(lock_resolver::start(&config)) => Ok(()),
     };
     failure.stop.cancel();
     let ended = tokio::task::spawn_blocking(move || node.join()).await;
     match failure.take() {
         Some(reason) if is_full(&reason) => Err(NodeError::Full(reason)),
-        Some(reason) if is_damaged(&*kv, &*raft) => Err(NodeError::Damaged(reason)),
+        Some(reason) if is_corrupt(&*kv, &*raft) => Err(NodeError::Damaged(reason)),
         Some(reason) => Err(NodeError::Fatal(reason)),
         None => ended
             .map_err(|error| NodeError::Fatal(error.to_string()))
@@ -130,36 +130,36 @@ pub async fn run(
 }
 
 /// Returns whether corruption in the data engine is the only cause of the write failure.
-fn is_damaged(kv: &dyn Engine, raft: &dyn LogEngine) -> bool {
+fn is_corrupt(kv: &dyn Engine, raft: &dyn LogEngine) -> bool {
     let known = kv.damaged().is_ok_and(|files| !files.is_empty());
     known && kv.sync().is_err() && raft.sync().is_ok()
 }
 
 /// The receiving ends of the workers' channels to the PD tasks.
-struct Conversations {
+struct PdChannels {
     reports: mpsc::Receiver<RegionHeartbeatRequest>,
     splits: mpsc::Receiver<splits::Job>,
 }
 
 struct Node {
     record: StoreRecord,
-    data: Data,
+    data: DataDir,
     pd: Arc<Pd>,
-    stores: Arc<dyn Resolver>,
+    stores: Arc<dyn AddressResolver>,
     tls: Tls,
     router: Router,
     /// The worker's connection spawner, if the store has only one worker.
     only_worker: Option<Spawner>,
-    door: Door,
+    handler: RequestHandler,
     meters: Meters,
     /// Keeps the sources of the scrape-time gauges alive.
     sources: Option<Arc<resources::Sources>>,
-    under_way: UnderWay,
-    life: Life,
+    snapshot_progress: SnapshotProgress,
+    lifecycle: Lifecycle,
     settings: Settings,
     failure: Failure,
-    conversations: Mutex<Option<Conversations>>,
-    questioned: Mutex<Option<mpsc::Receiver<Box<Question>>>>,
+    pd_channels: Mutex<Option<PdChannels>>,
+    lookups: Mutex<Option<mpsc::Receiver<Box<PendingLookup>>>>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -169,7 +169,7 @@ impl Node {
         self.router.wake_all();
         for _ in 0..self.threads.len() {
             // Send at least one per read thread. They are still running, so a full queue drains.
-            let _ = self.door.reads.send(reads::ReadJob::Stop);
+            let _ = self.handler.reads.send(reads::ReadJob::Stop);
         }
         for thread in self.threads {
             if thread.join().is_err() {
@@ -180,7 +180,7 @@ impl Node {
 }
 
 /// Converts the error for a duplicate or malformed metric name.
-fn unmeasured(error: yadkv_metrics::Error) -> NodeError {
+fn metrics_error(error: yadkv_metrics::Error) -> NodeError {
     NodeError::Serve(error.to_string())
 }
 

@@ -50,13 +50,13 @@ pub static CHANGEABLE: &[Changeable<Config>] = changeable![
 /// Creates the effective settings at startup.
 pub fn settings(config: &Config) -> Settings {
     let validate = |config: &Config| config.validate().map_err(|error| error.to_string());
-    let tell = Box::new(
+    let on_change = Box::new(
         |_: Config, _| -> BoxFuture<'static, Result<&'static str, Refusal>> {
             // Nothing to do here: consumers watch the settings.
             Box::pin(async { Ok(LASTS) })
         },
     );
-    Arc::new(Live::new(config.clone(), CHANGEABLE, validate, tell))
+    Arc::new(Live::new(config.clone(), CHANGEABLE, validate, on_change))
 }
 
 /// Returns the access rule for changing settings.
@@ -77,11 +77,11 @@ mod tests {
         let written = wanted.iter().map(|text| Written::parse(text).unwrap());
         let written: Vec<_> = written.collect();
         let changed = settings.change(&written).await;
-        changed.map(drop).map_err(|refusal| refusal.to_string())
+        changed.map(drop).map_err(|error| error.to_string())
     }
 
     #[tokio::test]
-    async fn a_change_is_judged_as_the_start_would() {
+    async fn change_is_validated_as_at_startup() {
         let settings = settings(&Config::default());
         let watch = settings.watch();
         let before = watch.borrow().core();
@@ -108,8 +108,8 @@ mod tests {
                 "region.park_time = long is not allowed",
             ),
         ] {
-            let refusal = change(&settings, wanted).await.unwrap_err();
-            assert!(refusal.starts_with(reason), "{refusal}");
+            let error = change(&settings, wanted).await.unwrap_err();
+            assert!(error.starts_with(reason), "{error}");
             assert_eq!(watch.borrow().core(), before, "{wanted:?}");
         }
         change(
@@ -123,7 +123,7 @@ mod tests {
 
     /// A setting without a consumer would appear effective but change nothing.
     #[tokio::test]
-    async fn nobody_forgets_a_setting() {
+    async fn every_online_setting_has_a_consumer() {
         let watched = [
             "store.heartbeat_interval",
             "store.snapshot_rate",
@@ -143,7 +143,7 @@ mod tests {
             let written = Written::parse(&format!("{}={wanted}", setting.name)).unwrap();
             written.put(&mut table).unwrap();
             (setting.take)(&mut other, &table.try_into().unwrap());
-            assert!(core.take_changeable(&other.core()), "{}", setting.name);
+            assert!(core.update_online(&other.core()), "{}", setting.name);
         }
     }
 }

@@ -7,8 +7,8 @@ use crate::clock;
 use crate::config::Config;
 use crate::metrics::{Metrics, PREFIX};
 use crate::router::Router;
-use crate::service::Door;
-use crate::transport::Outgoing;
+use crate::service::RequestHandler;
+use crate::transport::RaftClient;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,9 +34,9 @@ pub fn describe() -> Result<Vec<Description>, Error> {
 /// The components that the gauges read.
 pub struct Sources {
     pub config: Config,
-    pub door: Door,
+    pub handler: RequestHandler,
     pub router: Router,
-    pub outgoing: Outgoing,
+    pub outgoing: RaftClient,
     pub log: LogStore,
     pub rocks: Arc<Rocks>,
     pub rows: Arc<RowCache<Rocks>>,
@@ -45,13 +45,13 @@ pub struct Sources {
 pub struct Gauges {
     peers: IntGaugeVec,
     queues: IntGaugeVec,
-    refusing: IntGauge,
+    writes_rejected: IntGauge,
     memory: IntGaugeVec,
     memory_max: IntGaugeVec,
     disk: IntGaugeVec,
     disk_free: IntGauge,
     disk_size: IntGauge,
-    disk_hung: IntGauge,
+    disk_stall: IntGauge,
     engine: Engine,
 }
 
@@ -87,7 +87,7 @@ impl Gauges {
                 "Which thread pool is saturated?",
                 "queue",
             )?,
-            refusing: meters.gauge(about(
+            writes_rejected: meters.gauge(about(
                 "writes_refused",
                 "1 while writes are rejected because the Raft logs exceed their limit or the disk is full.",
                 "Does the disk have to be cleaned up?",
@@ -120,7 +120,7 @@ impl Gauges {
                 "Capacity of the data directory's disk.",
                 "What part of the disk is free?",
             ))?,
-            disk_hung: meters.gauge(about(
+            disk_stall: meters.gauge(about(
                 "disk_hung_seconds",
                 "Duration of the current Raft log write stall; 0 below one second.",
                 "Is the disk stalled?",
@@ -131,24 +131,24 @@ impl Gauges {
 
     /// Updates the gauges before each scrape. The reference is weak, because the status server may
     /// outlive the node.
-    pub fn show(self, meters: &Meters, sources: &Arc<Sources>) {
+    pub fn register(self, meters: &Meters, sources: &Arc<Sources>) {
         let sources = Arc::downgrade(sources);
         meters.before_text(move || {
             let Some(sources) = sources.upgrade() else {
                 return;
             };
-            self.show_peers(&sources);
-            self.show_queues(&sources);
+            self.update_peers(&sources);
+            self.update_queues(&sources);
             let (activity, rows) = (sources.rocks.activity(), sources.rows.counts());
-            self.show_memory(&sources, &activity, rows);
-            self.show_disk(&sources);
-            self.engine.show(&activity, rows);
+            self.update_memory(&sources, &activity, rows);
+            self.update_disk(&sources);
+            self.engine.update(&activity, rows);
         });
     }
 
-    fn show_peers(&self, sources: &Sources) {
+    fn update_peers(&self, sources: &Sources) {
         let (mut leaders, mut followers, mut halted) = (0, 0, 0);
-        for view in sources.door.front.directory.all() {
+        for view in sources.handler.dispatcher.registry.all() {
             match (view.is_halted(), view.delegate().is_some()) {
                 (true, _) => halted += 1,
                 (false, true) => leaders += 1,
@@ -165,22 +165,22 @@ impl Gauges {
         }
     }
 
-    fn show_queues(&self, sources: &Sources) {
+    fn update_queues(&self, sources: &Sources) {
         let show = |name, length: usize| {
             let gauge = self.queues.with_label_values(&[name]);
             gauge.set(level(length));
         };
         show("worker", sources.router.waiting());
-        show("read", sources.door.reads.len());
-        let refuses = sources.door.front.log_full.load(Ordering::Relaxed);
-        self.refusing.set(refuses.into());
+        show("read", sources.handler.reads.len());
+        let refuses = sources.handler.dispatcher.log_full.load(Ordering::Relaxed);
+        self.writes_rejected.set(refuses.into());
     }
 
-    fn show_memory(&self, sources: &Sources, activity: &Activity, rows: RowCounts) {
-        let (config, door) = (&sources.config, &sources.door);
+    fn update_memory(&self, sources: &Sources, activity: &Activity, rows: RowCounts) {
+        let (config, handler) = (&sources.config, &sources.handler);
         let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let index = sources.log.engine().recent_statistics().memory_bytes;
-        let waiting = usize::try_from(door.metrics.apply.queue_bytes.get()).unwrap_or(0);
+        let waiting = usize::try_from(handler.metrics.apply.queue_bytes.get()).unwrap_or(0);
         let budgets = [
             (
                 "block_cache",
@@ -199,12 +199,16 @@ impl Gauges {
                 sources.log.cached_bytes(),
                 config.entry_bytes(),
             ),
-            ("requests", door.admission.held(), config.request_bytes()),
-            ("answers", door.answers.held(), config.answer_bytes()),
+            ("requests", handler.admission.held(), config.request_bytes()),
+            (
+                "answers",
+                handler.response_budget.held(),
+                config.response_bytes(),
+            ),
             (
                 "arriving_messages",
-                sources.router.arriving_bytes(),
-                config.arriving_bytes(),
+                sources.router.incoming_bytes(),
+                config.incoming_bytes(),
             ),
             (
                 "leaving_messages",
@@ -213,13 +217,13 @@ impl Gauges {
             ),
             ("apply_queue", waiting, config.core().apply_queue_bytes),
         ];
-        for (name, used, most) in budgets {
+        for (name, used, limit) in budgets {
             self.memory.with_label_values(&[name]).set(level(used));
-            self.memory_max.with_label_values(&[name]).set(level(most));
+            self.memory_max.with_label_values(&[name]).set(level(limit));
         }
     }
 
-    fn show_disk(&self, sources: &Sources) {
+    fn update_disk(&self, sources: &Sources) {
         let data = sources.rocks.statistics().disk_bytes;
         let log = sources.log.engine().recent_statistics().disk_bytes;
         for (name, bytes) in [("data", data), ("log", log)] {
@@ -231,9 +235,13 @@ impl Gauges {
         self.disk_free.set(level(free));
         let size = fs4::total_space(folder).unwrap_or(0);
         self.disk_size.set(level(size));
-        let hung = sources.door.front.writes.hung_for(clock::moment());
-        self.disk_hung
-            .set(level(hung.unwrap_or_default().as_secs()));
+        let stall = sources
+            .handler
+            .dispatcher
+            .disk_stalls
+            .stalled_for(clock::moment());
+        self.disk_stall
+            .set(level(stall.unwrap_or_default().as_secs()));
     }
 }
 
@@ -314,7 +322,7 @@ impl Engine {
         })
     }
 
-    fn show(&self, now: &Activity, rows: RowCounts) {
+    fn update(&self, now: &Activity, rows: RowCounts) {
         for (result, total) in [("hit", rows.hits), ("miss", rows.misses)] {
             catch_up(&self.rows.with_label_values(&[result]), total);
         }

@@ -8,7 +8,7 @@
 //! number of regions.
 
 use crate::threads::inbox::Wakeup;
-use crate::transport::size;
+use crate::transport::entry_bytes;
 use crossbeam::channel::{Sender, TrySendError};
 use indexmap::IndexMap;
 use indexmap::map::Entry;
@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::yadkvpb::Envelope;
-use yadkv_storage_core::apply::{Adopted, Progress};
+use yadkv_storage_core::apply::{Progress, SplitPeer};
 use yadkv_storage_core::message::Input;
-use yadkv_storage_core::snapshot::install::Moved;
+use yadkv_storage_core::snapshot::install::LifecycleDone;
 use yadkv_storage_core::store::Shard;
 
 /// An item in a worker's inbox.
@@ -51,8 +51,8 @@ impl Message {
 pub struct Mail {
     /// Apply results, merged by region.
     pub applied: IndexMap<RegionId, Progress, FxBuildHasher>,
-    pub adopted: Vec<Adopted>,
-    pub moved: Vec<Moved>,
+    pub split_peers: Vec<SplitPeer>,
+    pub lifecycle_done: Vec<LifecycleDone>,
 }
 
 /// A worker's reliable results, and the byte budget of its inbox.
@@ -83,12 +83,12 @@ impl Mailbox {
         let before = self.entry_bytes.fetch_add(bytes, Ordering::Relaxed);
         let fits = before == 0 || before.saturating_add(bytes) <= self.entry_bytes_max;
         if !fits {
-            self.give_back(bytes);
+            self.release(bytes);
         }
         fits
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         if bytes > 0 {
             self.entry_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
@@ -97,7 +97,7 @@ impl Mailbox {
     /// Releases the bytes of an input that has left the inbox.
     pub fn taken(&self, input: &Input) {
         if let Input::Raft(envelope) = input {
-            self.give_back(size(envelope));
+            self.release(entry_bytes(envelope));
         }
     }
 
@@ -113,14 +113,14 @@ impl Mailbox {
 
 /// The sending ends of one worker.
 #[derive(Debug)]
-pub struct Line {
+pub struct WorkerHandle {
     pub sender: Sender<Message>,
     pub mailbox: Arc<Mailbox>,
     /// Must be triggered after each message.
     pub wakeup: Wakeup,
 }
 
-impl Line {
+impl WorkerHandle {
     fn try_send(&self, message: Message) -> Result<(), TrySendError<Message>> {
         self.sender.try_send(message)?;
         self.wakeup.wake();
@@ -136,12 +136,12 @@ impl Line {
 /// Sends inputs to workers. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Router {
-    workers: Arc<[Line]>,
+    workers: Arc<[WorkerHandle]>,
 }
 
 impl Router {
     /// A router to these workers, by their number.
-    pub fn new(workers: Vec<Line>) -> Self {
+    pub fn new(workers: Vec<WorkerHandle>) -> Self {
         Self {
             workers: workers.into(),
         }
@@ -149,12 +149,12 @@ impl Router {
 
     /// Inputs that wait for workers.
     pub fn waiting(&self) -> usize {
-        self.workers.iter().map(|line| line.sender.len()).sum()
+        self.workers.iter().map(|handle| handle.sender.len()).sum()
     }
 
     /// Bytes of entries in Raft messages that wait for workers.
-    pub fn arriving_bytes(&self) -> usize {
-        let mailboxes = self.workers.iter().map(|line| &line.mailbox);
+    pub fn incoming_bytes(&self) -> usize {
+        let mailboxes = self.workers.iter().map(|handle| &handle.mailbox);
         mailboxes
             .map(|mailbox| mailbox.entry_bytes.load(Ordering::Relaxed))
             .sum()
@@ -165,7 +165,7 @@ impl Router {
         usize::try_from(owner).unwrap_or(0)
     }
 
-    fn worker(&self, region: RegionId) -> &Line {
+    fn worker(&self, region: RegionId) -> &WorkerHandle {
         &self.workers[self.owner(region)]
     }
 
@@ -175,11 +175,11 @@ impl Router {
         match self.worker(region).try_send(Message::of(input)) {
             Ok(()) => true,
             Err(TrySendError::Full(Message::Input(input))) => {
-                input.refuse_busy();
+                input.reject_busy();
                 false
             }
             Err(TrySendError::Disconnected(Message::Input(input))) => {
-                input.refuse_stopping();
+                input.reject_stopping();
                 false
             }
             Err(_) => false,
@@ -188,32 +188,32 @@ impl Router {
 
     /// Routes a Raft message, or drops it if the inbox is full.
     pub fn receive(&self, envelope: Envelope) {
-        let line = self.worker(RegionId(envelope.region_id));
-        let (mailbox, bytes) = (&line.mailbox, size(&envelope));
+        let handle = self.worker(RegionId(envelope.region_id));
+        let (mailbox, bytes) = (&handle.mailbox, entry_bytes(&envelope));
         if !mailbox.admit(bytes) {
             mailbox.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }
-        let sent = line.try_send(Message::of(Input::Raft(envelope)));
+        let sent = handle.try_send(Message::of(Input::Raft(envelope)));
         if sent.is_err() {
-            mailbox.give_back(bytes);
+            mailbox.release(bytes);
             mailbox.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Sends an input to every worker; blocks while an inbox is full.
     pub fn broadcast(&self, mut input: impl FnMut() -> Input) {
-        for line in self.workers.iter() {
+        for handle in self.workers.iter() {
             // An error means that the node is stopping.
-            let _ = line.sender.send(Message::of(input()));
-            line.wakeup.wake();
+            let _ = handle.sender.send(Message::of(input()));
+            handle.wakeup.wake();
         }
     }
 
     /// Sends an input to every worker whose inbox is not full.
     pub fn offer(&self, mut input: impl FnMut() -> Input) {
-        for line in self.workers.iter() {
-            let _ = line.try_send(Message::of(input()));
+        for handle in self.workers.iter() {
+            let _ = handle.try_send(Message::of(input()));
         }
     }
 
@@ -244,43 +244,43 @@ impl Router {
     }
 
     /// Delivers the peers of a split to their workers.
-    pub fn adopt(&self, adopted: Vec<Adopted>) {
+    pub fn start_split_peers(&self, peers: Vec<SplitPeer>) {
         let mut woken = vec![false; self.workers.len()];
-        for new in adopted {
+        for new in peers {
             let number = self.owner(RegionId(new.region.id));
             let mut mail = self.workers[number].mailbox.content.lock();
-            mail.adopted.push(new);
+            mail.split_peers.push(new);
             woken[number] = true;
         }
         self.wake(woken);
     }
 
     /// Reports a finished lifecycle task.
-    pub fn moved(&self, moved: Moved) {
-        let line = self.worker(moved.region);
-        line.mailbox.content.lock().moved.push(moved);
-        line.wake();
+    pub fn lifecycle_done(&self, done: LifecycleDone) {
+        let handle = self.worker(done.region);
+        handle.mailbox.content.lock().lifecycle_done.push(done);
+        handle.wake();
     }
 
     fn wake(&self, woken: Vec<bool>) {
-        for (line, woken) in self.workers.iter().zip(woken) {
+        for (handle, woken) in self.workers.iter().zip(woken) {
             if woken {
-                line.wake();
+                handle.wake();
             }
         }
     }
 
     /// Returns whether any inbox is more than half full.
-    pub fn is_crowded(&self) -> bool {
+    pub fn is_backlogged(&self) -> bool {
         let half = |sender: &Sender<Message>| {
-            let room = sender.capacity().unwrap_or(usize::MAX);
-            sender.len() > room / 2
+            let capacity = sender.capacity().unwrap_or(usize::MAX);
+            sender.len() > capacity / 2
         };
-        self.workers.iter().any(|line| half(&line.sender))
+        self.workers.iter().any(|handle| half(&handle.sender))
     }
 
     pub fn wake_all(&self) {
-        self.workers.iter().for_each(Line::wake);
+        self.workers.iter().for_each(WorkerHandle::wake);
     }
 }
 
@@ -290,7 +290,7 @@ mod tests {
     use crossbeam::channel;
     use yadkv_proto::id::{Index, Term};
     use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
-    use yadkv_storage_core::records::Applied;
+    use yadkv_storage_core::records::ApplyState;
 
     fn message(bytes: usize) -> Envelope {
         let entry = LogEntry {
@@ -310,10 +310,10 @@ mod tests {
 
     /// Otherwise the worker would notice only on its next tick.
     #[test]
-    fn what_a_worker_is_given_wakes_it() {
+    fn every_delivery_wakes_the_worker() {
         let (sender, _inbox) = channel::bounded(100);
         let wakeup = Wakeup::default();
-        let router = Router::new(vec![Line {
+        let router = Router::new(vec![WorkerHandle {
             sender,
             mailbox: Mailbox::new(1000).into(),
             wakeup: wakeup.clone(),
@@ -323,7 +323,7 @@ mod tests {
             way();
             woken.try_recv().is_ok()
         };
-        let new = || Adopted {
+        let new = || SplitPeer {
             region: Default::default(),
             campaign: false,
             size: Default::default(),
@@ -333,8 +333,8 @@ mod tests {
         assert!(wakes(&|| router.broadcast(|| Input::Tick)));
         assert!(wakes(&|| router.offer(|| Input::Tick)));
         assert!(wakes(&|| router.offer_to(RegionId(1), Input::Tick)));
-        assert!(wakes(&|| router.adopt(vec![new()])));
-        assert!(wakes(&|| router.moved(Moved {
+        assert!(wakes(&|| router.start_split_peers(vec![new()])));
+        assert!(wakes(&|| router.lifecycle_done(LifecycleDone {
             region: RegionId(1)
         })));
         assert!(wakes(&|| router.wake_all()));
@@ -344,7 +344,7 @@ mod tests {
 
     fn progress() -> Progress {
         Progress {
-            applied: Applied {
+            applied: ApplyState {
                 region: RegionId(1),
                 index: Index(6),
                 term: Term(6),
@@ -363,10 +363,10 @@ mod tests {
     }
 
     #[test]
-    fn entries_before_a_worker_that_stands_still_are_bounded() {
+    fn entry_bytes_of_a_stalled_worker_are_bounded() {
         let (sender, inbox) = channel::bounded(100);
         let mailbox = Arc::new(Mailbox::new(1000));
-        let router = Router::new(vec![Line {
+        let router = Router::new(vec![WorkerHandle {
             sender,
             mailbox: mailbox.clone(),
             wakeup: Wakeup::default(),

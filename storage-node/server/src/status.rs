@@ -12,10 +12,10 @@
 mod live;
 mod regions;
 
-use crate::life::Life;
+use crate::life::Lifecycle;
 use crate::online::Settings;
 use crate::router::Router as Workers;
-use crate::transport::snapshots::UnderWay;
+use crate::transport::snapshots::SnapshotProgress;
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -31,12 +31,12 @@ use yadkv_tls::{Caller, Incoming};
 
 /// The state behind the endpoints.
 #[derive(Clone)]
-pub struct Pages {
+pub struct StatusState {
     pub store: StoreId,
     pub meters: Meters,
     pub router: Workers,
-    pub under_way: UnderWay,
-    pub life: Life,
+    pub snapshot_progress: SnapshotProgress,
+    pub lifecycle: Lifecycle,
     pub settings: Settings,
     /// The access rule for changing settings.
     pub local_only: LocalOnly,
@@ -47,19 +47,19 @@ pub struct Pages {
 /// Serves until `shutdown` completes. `more` holds the embedder's routes.
 pub async fn serve(
     incoming: Incoming,
-    pages: Pages,
+    state: StatusState,
     more: Router,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
     let app = Router::new()
         .route("/metrics", get(metrics))
         .route("/ready", get(ready))
-        .with_state(pages.clone())
-        .merge(live::routes(pages.clone()))
-        .merge(page::routes(pages.settings.clone(), pages.local_only))
+        .with_state(state.clone())
+        .merge(live::routes(state.clone()))
+        .merge(page::routes(state.settings.clone(), state.local_only))
         .merge(more)
-        .merge(regions::routes(pages.clone()));
-    let app = pages.guard.protect(app);
+        .merge(regions::routes(state.clone()));
+    let app = state.guard.protect(app);
     let app = app.layer(axum::middleware::from_fn(admit));
     let app = app.into_make_service_with_connect_info::<Caller>();
     axum::serve(incoming, app)
@@ -67,13 +67,13 @@ pub async fn serve(
         .await
 }
 
-async fn metrics(State(pages): State<Pages>) -> Result<String, (StatusCode, String)> {
-    let text = pages.meters.text();
+async fn metrics(State(state): State<StatusState>) -> Result<String, (StatusCode, String)> {
+    let text = state.meters.text();
     text.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
-async fn ready(State(pages): State<Pages>) -> Result<&'static str, (StatusCode, String)> {
-    let ready = pages.life.ready();
+async fn ready(State(state): State<StatusState>) -> Result<&'static str, (StatusCode, String)> {
+    let ready = state.lifecycle.ready();
     ready.map_err(|reason| (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"))?;
     Ok("ok\n")
 }

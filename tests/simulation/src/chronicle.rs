@@ -69,7 +69,7 @@ fn words(change: &Change, stores: &BTreeMap<u64, usize>) -> String {
             let parts: Vec<String> = done.regions().iter().map(range).collect();
             format!("region {id} is cut: {}", parts.join(", "))
         }
-        Change::Members(done) => {
+        Change::ConfChange(done) => {
             let members: Vec<String> = done
                 .region
                 .peers
@@ -85,7 +85,7 @@ fn words(change: &Change, stores: &BTreeMap<u64, usize>) -> String {
             done.source,
             range(&done.region)
         ),
-        Change::TakenIn(_) => format!("region {id} is over: part of its neighbour"),
+        Change::Absorbed(_) => format!("region {id} is over: part of its neighbour"),
     }
 }
 

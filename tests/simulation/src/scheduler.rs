@@ -33,9 +33,9 @@ use yadkv_proto::pdpb::RegionHeartbeatResponse;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, JoinMemberResponse, SnapshotChunk};
 use yadkv_storage_core::check::DigestTask;
-use yadkv_storage_core::front::Question;
-use yadkv_storage_core::message::{ChangeTask, MergeTask, SizeTask};
-use yadkv_storage_core::request::{SplitTask, describe};
+use yadkv_storage_core::front::PendingLookup;
+use yadkv_storage_core::message::{ConfChangeTask, MergeTask, SizeCheckTask};
+use yadkv_storage_core::request::{AllocatedSplit, describe};
 use yadkv_storage_core::snapshot::send::SendTask;
 
 /// Wall clock of a correct machine when a run begins, milliseconds since the Unix epoch.
@@ -180,13 +180,13 @@ pub enum StoreEvent {
     /// Cut a region at a border, as a caller asks for it.
     Cut(u64, Bytes),
     /// Ids for that.
-    Split(Box<SplitTask>),
+    Split(Box<AllocatedSplit>),
     /// The placement driver was told of the split that gave a region this version, or could not be.
     SplitReported(RegionId, u64),
     /// The data engine makes applied positions durable.
     Flushed(Vec<(RegionId, Index)>),
     /// A region is measured.
-    Look(Box<SizeTask>),
+    Look(Box<SizeCheckTask>),
     /// A replica's data is read for a check.
     Digest(Box<DigestTask>),
     /// The data engine writes back what it holds.
@@ -194,7 +194,7 @@ pub enum StoreEvent {
     /// Logs are large.
     ShortenLogs,
     /// Members of a region change.
-    ChangePeers(u64, Box<ChangeTask>),
+    ChangePeers(u64, Box<ConfChangeTask>),
     /// A snapshot is read and sent.
     SendSnapshot(Box<SendTask>),
     /// One that was sent has had time enough.
@@ -214,7 +214,7 @@ pub enum StoreEvent {
     /// A region is to become part of its neighbour.
     Merge(RegionId, Box<MergeTask>),
     /// A request waited for a timestamp; 0: there is none.
-    Told(Box<Question>, u64),
+    Told(Box<PendingLookup>, u64),
 }
 
 /// A step of a placement driver's process.
@@ -477,7 +477,7 @@ impl Scheduler {
                     return;
                 };
                 if let Message::StoreCall(_, request) = &other
-                    && describe(request).is_some_and(|(kind, _)| kind.is_judged())
+                    && describe(request).is_some_and(|(kind, _)| kind.is_txn_command())
                 {
                     delay += self.network.late(link);
                 }

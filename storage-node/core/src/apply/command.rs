@@ -32,8 +32,8 @@ pub(super) fn apply(
         return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
     }
     // ANCHOR_END: version
-    let ends_wait = matches!(command.operation, Some(Operation::RollbackMerge(_)));
-    if replica.merging.is_some() && !ends_wait {
+    let is_rollback = matches!(command.operation, Some(Operation::RollbackMerge(_)));
+    if replica.merging.is_some() && !is_rollback {
         return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
     }
     let (region, index) = (replica.applied.region, replica.applied.index.next());
@@ -98,7 +98,7 @@ pub(super) fn apply(
         }
         Some(Operation::DestroyRange(destroy)) => {
             let range = KeyRange::new(destroy.start, destroy.end).intersect(&replica.range());
-            for KeyRange { start, end } in keys::reached(destroy.v2, &range) {
+            for KeyRange { start, end } in keys::accessible_ranges(destroy.v2, &range) {
                 for family in layout::TRANSACTIONAL {
                     staged.delete_range(family, start.clone(), end.clone());
                 }
@@ -184,11 +184,11 @@ fn compare_and_swap(
     family: Family,
     cas: CompareAndSwap,
 ) -> Result<Outcome, ApplyError> {
-    let present = staged
+    let current = staged
         .get(family, &cas.key)?
         .map(RawValue::decode)
         .transpose()?;
-    let previous = present
+    let previous = current
         .filter(|value| value.is_live(replica.applied.clock_ms))
         .map(|value| value.value);
     let succeeded = previous == cas.previous;

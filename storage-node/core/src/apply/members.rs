@@ -8,7 +8,7 @@
 //! reused. The log is deleted once that batch is durable ([`crate::raftstore::snapshot::install`]).
 
 use super::error::{ApplyError, Rejection};
-use super::replica::{Change, MembersDone, Replica};
+use super::replica::{Change, ConfChangeResult, Replica};
 use super::staged::Staged;
 use crate::layout;
 use crate::members;
@@ -26,9 +26,9 @@ pub(super) fn apply(
     if epoch.conf_ver != change.conf_ver {
         return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
     }
-    let (region, change) = match members::next(&replica.region, &change.changes) {
+    let (region, change) = match members::apply(&replica.region, &change.changes) {
         Ok(next) => next,
-        Err(unfit) => return Ok(Err(Rejection::Invalid(unfit.to_string()))),
+        Err(invalid) => return Ok(Err(Rejection::Invalid(invalid.to_string()))),
     };
     let id = RegionId(region.id);
     replica.region = region.clone();
@@ -36,14 +36,14 @@ pub(super) fn apply(
         replica.peer = *own;
         staged.put_meta(layout::region_key(id), replica.record());
     } else {
-        bury(staged, replica);
+        write_tombstone(staged, replica);
     }
-    let done = MembersDone { region, change };
-    replica.changes.push(Change::Members(done));
+    let done = ConfChangeResult { region, change };
+    replica.changes.push(Change::ConfChange(done));
     Ok(Ok(()))
 }
 
-fn bury(staged: &mut Staged, replica: &Replica) {
+fn write_tombstone(staged: &mut Staged, replica: &Replica) {
     let id = RegionId(replica.region.id);
     let KeyRange { start, end } = replica.range();
     for family in layout::DATA {

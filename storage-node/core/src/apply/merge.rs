@@ -19,7 +19,7 @@
 //! See "Epochs" in `proto/README.md`.
 
 use super::error::{ApplyError, Rejection};
-use super::replica::{Change, MergedDone, Replica};
+use super::replica::{Change, MergeResult, Replica};
 use super::staged::Staged;
 use crate::layout;
 use crate::planted::{self, Planted};
@@ -33,7 +33,7 @@ use yadkv_proto::yadkvpb::{PrepareMerge, RollbackMerge};
 const MERGED_MAX: usize = 64;
 
 /// Returns the reason why two regions cannot merge, if any.
-pub(crate) fn misfit(source: &Region, target: &Region) -> Option<&'static str> {
+pub(crate) fn merge_obstacle(source: &Region, target: &Region) -> Option<&'static str> {
     let neighbours =
         |left: &Region, right: &Region| !left.end_key.is_empty() && left.end_key == right.start_key;
     if source.id == target.id {
@@ -66,7 +66,7 @@ pub(super) fn prepare(
         return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
     }
     let target = merge.target.unwrap_or_default();
-    if let Some(reason) = misfit(&replica.region, &target) {
+    if let Some(reason) = merge_obstacle(&replica.region, &target) {
         return Ok(Err(Rejection::Invalid(reason.into())));
     }
     epoch.version += 1;
@@ -78,7 +78,7 @@ pub(super) fn prepare(
     };
     replica.merging = Some(merging.clone());
     let change = Change::MergePrepared(replica.region.clone(), merging);
-    changed(staged, replica, change);
+    record_change(staged, replica, change);
     Ok(Ok(()))
 }
 
@@ -96,11 +96,11 @@ pub(super) fn rollback(
     let epoch = replica.region.region_epoch.get_or_insert_default();
     epoch.version += 1;
     let change = Change::MergeRolledBack(replica.region.clone());
-    changed(staged, replica, change);
+    record_change(staged, replica, change);
     Ok(Ok(()))
 }
 
-fn changed(staged: &mut Staged, replica: &mut Replica, change: Change) {
+fn record_change(staged: &mut Staged, replica: &mut Replica, change: Change) {
     let key = layout::region_key(replica.applied.region);
     staged.put_meta(key, replica.record());
     staged.must_sync();
@@ -108,7 +108,7 @@ fn changed(staged: &mut Staged, replica: &mut Replica, change: Change) {
 }
 
 /// Merges the source, which has applied its log up to `PrepareMerge`, into the target.
-pub(super) fn take_in(
+pub(super) fn commit(
     staged: &mut Staged,
     replica: &mut Replica,
     source: &mut Replica,
@@ -122,8 +122,8 @@ pub(super) fn take_in(
     replica.region = joined.clone();
     replica.merged.extend(source.merged.iter());
     replica.merged.push(source.region.id);
-    let forgotten = replica.merged.len().saturating_sub(MERGED_MAX);
-    replica.merged.drain(..forgotten);
+    let excess = replica.merged.len().saturating_sub(MERGED_MAX);
+    replica.merged.drain(..excess);
     let clock_ms = &mut replica.applied.clock_ms;
     *clock_ms = source.applied.clock_ms.max(*clock_ms);
     let expiry_ms = &mut replica.applied.latest_expiry_ms;
@@ -131,8 +131,8 @@ pub(super) fn take_in(
     let safe_point = &mut replica.applied.safe_point;
     *safe_point = source.applied.safe_point.max(*safe_point);
     replica.applied.garbage += source.applied.garbage;
-    source.taken_in = true;
-    source.changes.push(Change::TakenIn(source.region.clone()));
+    source.absorbed = true;
+    source.changes.push(Change::Absorbed(source.region.clone()));
     let record = layout::region_record(&source.region, source.peer, PeerState::Tombstone);
     staged.put_meta(layout::region_key(source.applied.region), record);
     let key = layout::applied_key(source.applied.region);
@@ -141,7 +141,7 @@ pub(super) fn take_in(
     if !planted::is(Planted::MergeNotSynced) {
         staged.must_sync();
     }
-    replica.changes.push(Change::Merged(MergedDone {
+    replica.changes.push(Change::Merged(MergeResult {
         region: joined,
         source: source.applied.region,
         prepared: Index(merging.commit),

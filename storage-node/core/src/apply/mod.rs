@@ -25,14 +25,14 @@ mod split;
 mod staged;
 
 pub use error::ApplyError;
-pub use replica::{Adopted, Change, MembersDone, MergedDone, Progress, SplitDone};
+pub use replica::{Change, ConfChangeResult, MergeResult, Progress, SplitPeer, SplitResult};
 
-use crate::check::Point;
+use crate::check::CheckSnapshot;
 use crate::layout::{self, FORMAT};
 use crate::planted::{self, Planted};
 use crate::refusal;
 use crate::respond::{Outcome, Responder};
-use crate::view::{Directory, RegionView};
+use crate::view::{RegionRegistry, RegionView};
 use error::Rejection;
 use indexmap::IndexMap;
 use parked::{Parked, Until};
@@ -54,27 +54,27 @@ use yadkv_proto::yadkvpb::{Command, CommitMerge, LogEntry, RegionEntry};
 pub struct Applier {
     engine: Arc<dyn Engine>,
     log: LogStore,
-    directory: Arc<Directory>,
+    registry: Arc<RegionRegistry>,
     /// A task takes its replica out and puts it back, leaving the slot in place.
     replicas: IndexMap<RegionId, Option<Box<Replica>>, FxBuildHasher>,
     /// Regions that are applying a snapshot or being destroyed.
-    moving: BTreeSet<RegionId>,
+    suspended: BTreeSet<RegionId>,
     /// The index up to which a merge target has applied each source's log, ahead of the source's
     /// own tasks.
-    brought: BTreeMap<RegionId, Index>,
+    caught_up: BTreeMap<RegionId, Index>,
     parked: Parked,
     /// Approximate entry bytes per batch.
     bytes_max: usize,
 }
 
 /// A prepared write, with the responses that depend on it.
-pub struct Prepared {
+pub struct ApplyBatch {
     /// The batch for the data engine.
     pub batch: WriteBatch,
     /// Synced after a split or merge step. Otherwise buffered, because the log can replay it.
     pub durability: Durability,
     /// Tasks that did not fit. Requeue them before taking more from the queue.
-    pub rest: Vec<ApplyTask>,
+    pub remaining: Vec<ApplyTask>,
     /// Number of entries in it.
     pub entries: u64,
     progress: Vec<(Arc<RegionView>, Progress)>,
@@ -82,37 +82,37 @@ pub struct Prepared {
     /// descriptor, the entry's index and the comparing peer.
     checks: Vec<(usize, Region, (Index, PeerId))>,
     engine: Arc<dyn Engine>,
-    answers: Answers,
+    responses: Responses,
 }
 
-type Answers = Vec<(Responder, Result<Outcome, Rejection>)>;
+type Responses = Vec<(Responder, Result<Outcome, Rejection>)>;
 
 /// The batch under construction.
 struct Work {
     staged: Staged,
     /// May contain duplicates.
     touched: Vec<RegionId>,
-    answers: Answers,
+    responses: Responses,
     entries: u64,
     /// The total size of the applied entries.
     bytes: usize,
     /// Tasks that did not fit.
-    rest: Vec<ApplyTask>,
+    remaining: Vec<ApplyTask>,
     /// A partly applied task. It is requeued behind the others.
-    begun: Option<ApplyTask>,
+    partial: Option<ApplyTask>,
 }
 
 /// The result of trying to apply one entry.
 enum Step {
     Done,
     /// Applied, but the next entry must wait until the batch is written.
-    Pauses,
+    Pause,
     /// Not applied: this merge source has a lifecycle task in progress.
     WaitsFor(RegionId),
     /// Not applied: the merge source's remaining entries do not fit into this batch.
-    Later,
+    BatchFull,
     /// The replica has halted, because the entry needs corrupt or missing data.
-    Halts,
+    Halted,
 }
 
 impl Applier {
@@ -120,16 +120,16 @@ impl Applier {
     pub fn new(
         engine: Arc<dyn Engine>,
         log: LogStore,
-        directory: Arc<Directory>,
+        registry: Arc<RegionRegistry>,
         bytes_max: usize,
     ) -> Self {
         Self {
             engine,
             log,
-            directory,
+            registry,
             replicas: IndexMap::default(),
-            moving: BTreeSet::new(),
-            brought: BTreeMap::new(),
+            suspended: BTreeSet::new(),
+            caught_up: BTreeMap::new(),
             parked: Parked::default(),
             bytes_max,
         }
@@ -137,51 +137,51 @@ impl Applier {
 
     /// Suspends a region for a lifecycle task, until [`Applier::resume`]. All prepared batches must
     /// have been written.
-    pub fn moves(&mut self, region: RegionId) {
+    pub fn suspend(&mut self, region: RegionId) {
         self.forget(region);
-        self.moving.insert(region);
+        self.suspended.insert(region);
     }
 
     /// Drops a replica from memory and from the registry. Its data stays on disk.
     pub fn forget(&mut self, region: RegionId) {
         self.replicas.swap_remove(&region);
-        self.brought.remove(&region);
+        self.caught_up.remove(&region);
         self.parked.forget(region);
-        self.directory.remove(region);
+        self.registry.remove(region);
     }
 
     /// Ends a region's suspension. Returns whether parked tasks are ready for [`Applier::prepare`].
-    pub fn settled(&mut self, region: RegionId) -> bool {
-        self.moving.remove(&region);
-        self.parked.settled(region)
+    pub fn resume(&mut self, region: RegionId) -> bool {
+        self.suspended.remove(&region);
+        self.parked.on_resumed(region)
     }
 
     /// Unparks the tasks that waited for the last batch. Returns whether any are ready.
-    pub fn continues(&mut self) -> bool {
-        self.parked.written()
+    pub fn on_batch_written(&mut self) -> bool {
+        self.parked.on_written()
     }
 
     /// Stages the tasks in a batch.
-    pub fn prepare(&mut self, tasks: Vec<ApplyTask>) -> Result<Prepared, ApplyError> {
+    pub fn prepare(&mut self, tasks: Vec<ApplyTask>) -> Result<ApplyBatch, ApplyError> {
         // Expect one write per entry, plus each region's apply state.
         let changes = tasks.iter().map(|task| task.entries.len() + 1).sum();
         let callers = tasks.iter().flat_map(|task| &task.responders);
         let mut work = Work {
             staged: Staged::new(self.engine.clone(), changes),
             touched: Vec::with_capacity(tasks.len()),
-            answers: Vec::with_capacity(callers.map(|(_, callers)| callers.len()).sum()),
+            responses: Vec::with_capacity(callers.map(|(_, callers)| callers.len()).sum()),
             entries: 0,
             bytes: 0,
-            rest: Vec::new(),
-            begun: None,
+            remaining: Vec::new(),
+            partial: None,
         };
         self.prefetch(&tasks);
-        for task in self.parked.resumed().into_iter().chain(tasks) {
+        for task in self.parked.take_ready().into_iter().chain(tasks) {
             if let Some(task) = self.parked.join(task) {
-                self.carry_out(task, &mut work)?;
+                self.apply_task(task, &mut work)?;
             }
         }
-        work.rest.extend(work.begun.take());
+        work.remaining.extend(work.partial.take());
         work.touched.sort_unstable();
         work.touched.dedup();
         let mut progress = Vec::with_capacity(work.touched.len());
@@ -190,47 +190,47 @@ impl Applier {
             let Some(Some(replica)) = self.replicas.get_mut(&region) else {
                 continue;
             };
-            let over = replica.is_over();
-            if !over {
+            let is_removed = replica.is_removed();
+            if !is_removed {
                 let record = replica.applied.record();
                 work.staged.put_meta(layout::applied_key(region), record);
             }
-            let Some(view) = self.directory.get(region) else {
+            let Some(view) = self.registry.get(region) else {
                 // The replica has been unregistered and will not return.
                 self.replicas.swap_remove(&region);
                 continue;
             };
-            if over {
-                view.end();
+            if is_removed {
+                view.close();
             }
             // Publish the safe point before the deletions are written. Readers check it after
             // reading.
-            view.note_garbage(replica.applied.safe_point, replica.applied.garbage);
+            view.set_gc_state(replica.applied.safe_point, replica.applied.garbage);
             if let Some(check) = replica.check.take() {
                 checks.push((progress.len(), replica.region.clone(), check));
             }
             progress.push((view, replica.take_progress()));
         }
         let (batch, durability) = work.staged.into_batch();
-        Ok(Prepared {
+        Ok(ApplyBatch {
             batch,
             durability,
-            rest: work.rest,
+            remaining: work.remaining,
             entries: work.entries,
             progress,
             checks,
             engine: self.engine.clone(),
-            answers: work.answers,
+            responses: work.responses,
         })
     }
 
-    fn carry_out(&mut self, task: ApplyTask, work: &mut Work) -> Result<(), ApplyError> {
+    fn apply_task(&mut self, task: ApplyTask, work: &mut Work) -> Result<(), ApplyError> {
         let region = task.region;
-        if !self.directory.has(region) {
+        if !self.registry.contains(region) {
             return Err(ApplyError::Unknown(region));
         }
         if work.bytes >= self.bytes_max {
-            work.rest.push(task);
+            work.remaining.push(task);
             return Ok(());
         }
         let mut replica = self.take(region)?;
@@ -239,13 +239,13 @@ impl Applier {
             return Ok(());
         }
         work.touched.push(region);
-        let done = self.entries(&mut replica, task, work);
+        let done = self.apply_entries(&mut replica, task, work);
         self.replicas.insert(region, Some(replica));
         done
     }
 
     /// Applies as many of a task's entries as possible. The remainder is parked or requeued.
-    fn entries(
+    fn apply_entries(
         &mut self,
         replica: &mut Replica,
         mut task: ApplyTask,
@@ -254,13 +254,14 @@ impl Applier {
         let mut entries = std::mem::take(&mut task.entries).into_iter().peekable();
         // A removed or merged replica applies no further entries.
         let until = loop {
-            if replica.is_over() || (entries.peek().is_none() && replica.applied.index >= task.last)
+            if replica.is_removed()
+                || (entries.peek().is_none() && replica.applied.index >= task.last)
             {
                 return Ok(());
             }
             if work.bytes >= self.bytes_max {
                 task.entries.extend(entries);
-                work.begun = Some(task);
+                work.partial = Some(task);
                 return Ok(());
             }
             let Some(entry) = entries.next() else {
@@ -273,7 +274,7 @@ impl Applier {
             };
             let index = Index(entry.index);
             if self
-                .brought
+                .caught_up
                 .get(&task.region)
                 .is_some_and(|end| index <= *end)
             {
@@ -282,13 +283,13 @@ impl Applier {
             let waiting = task.take_callers(index);
             match self.apply_entry(replica, &entry, waiting, work)? {
                 Step::Done => {}
-                Step::Halts => return Ok(()),
-                Step::Pauses => break Until::Written,
+                Step::Halted => return Ok(()),
+                Step::Pause => break Until::Written,
                 Step::WaitsFor(source) => {
                     task.entries.push(entry);
-                    break Until::Settled(source);
+                    break Until::Resumed(source);
                 }
-                Step::Later => {
+                Step::BatchFull => {
                     task.entries.push(entry);
                     break Until::Written;
                 }
@@ -318,7 +319,10 @@ impl Applier {
         waiting: Vec<Responder>,
         work: &mut Work,
     ) -> Result<Step, ApplyError> {
-        let (applied, mark) = (replica.applied, (work.staged.mark(), work.answers.len()));
+        let (applied, savepoint) = (
+            replica.applied,
+            (work.staged.savepoint(), work.responses.len()),
+        );
         let region = applied.region;
         match self.step(replica, entry, waiting, work) {
             Err(
@@ -328,17 +332,17 @@ impl Applier {
                 tracing::error!(region = region.0, %error, "replica halted: cannot apply further entries");
                 // Undo the partly applied entry.
                 replica.applied = applied;
-                work.staged.forget_since(mark.0);
-                work.answers.truncate(mark.1);
+                work.staged.rollback_to(savepoint.0);
+                work.responses.truncate(savepoint.1);
                 // Any reaction to the halt is written after this batch, so it cannot be durable
                 // without the flag.
                 replica.halted = true;
                 let key = layout::region_key(region);
                 work.staged.put_meta(key, replica.record());
-                if let Some(view) = self.directory.get(region) {
+                if let Some(view) = self.registry.get(region) {
                     view.halt();
                 }
-                Ok(Step::Halts)
+                Ok(Step::Halted)
             }
             step => step,
         }
@@ -381,15 +385,15 @@ impl Applier {
             },
         ] = &packed.commands[..]
         {
-            match self.merge(replica, *version, merge, work)? {
+            match self.commit_merge(replica, *version, merge, work)? {
                 Step::Done => {}
                 step => return Ok(step),
             }
         } else {
             replica.applied.clock_ms = clock_ms;
             for command in packed.commands {
-                let about_members = matches!(command.operation, Some(Operation::ChangePeers(_)));
-                if about_members != changes_members {
+                let is_conf_change = matches!(command.operation, Some(Operation::ChangePeers(_)));
+                if is_conf_change != changes_members {
                     let reason = "the entry type does not match its commands".into();
                     return Err(ApplyError::Entry {
                         region,
@@ -399,7 +403,7 @@ impl Applier {
                 }
                 let outcome = command::apply(&mut work.staged, replica, command)?;
                 if let Some(responder) = responders.next() {
-                    work.answers.push((responder, outcome));
+                    work.responses.push((responder, outcome));
                 }
             }
         }
@@ -410,13 +414,13 @@ impl Applier {
         work.bytes += size(entry);
         work.entries += 1;
         match replica.check {
-            Some(_) if !planted::is(Planted::CheckNotPaused) => Ok(Step::Pauses),
+            Some(_) if !planted::is(Planted::CheckNotPaused) => Ok(Step::Pause),
             _ => Ok(Step::Done),
         }
     }
 
     /// Applies `CommitMerge` if the target's epoch is unchanged.
-    fn merge(
+    fn commit_merge(
         &mut self,
         replica: &mut Replica,
         version: u64,
@@ -431,26 +435,26 @@ impl Applier {
             return Ok(Step::Done);
         }
         let source = RegionId(merge.source.as_ref().map_or(0, |source| source.id));
-        let step = self.bring(source, merge.prepared.as_ref(), work)?;
+        let step = self.catch_up_source(source, merge.prepared.as_ref(), work)?;
         if let Step::Done = step {
-            let mut brought = self.take(source)?;
-            if merge::take_in(&mut work.staged, replica, &mut brought).is_ok() {
+            let mut caught_up = self.take(source)?;
+            if merge::commit(&mut work.staged, replica, &mut caught_up).is_ok() {
                 // The source's own tasks are now obsolete.
                 self.parked.forget(source);
             }
-            self.replicas.insert(source, Some(brought));
+            self.replicas.insert(source, Some(caught_up));
         }
         Ok(step)
     }
 
     /// Applies a merge source's log up to its `PrepareMerge`. This may take several batches.
-    fn bring(
+    fn catch_up_source(
         &mut self,
         source: RegionId,
         prepared: Option<&LogEntry>,
         work: &mut Work,
     ) -> Result<Step, ApplyError> {
-        if self.moving.contains(&source) {
+        if self.suspended.contains(&source) {
             return Ok(Step::WaitsFor(source));
         }
         let missing = ApplyError::SourceMissing { region: source };
@@ -466,7 +470,7 @@ impl Applier {
         // A region that is being merged away needs no consistency check.
         replica.check = None;
         let mut stops = Step::Done;
-        'brought: while replica.applied.index.0 < prepared.index {
+        'caught_up: while replica.applied.index.0 < prepared.index {
             let next = replica.applied.index.next();
             let entries = match next.0 == prepared.index {
                 true => vec![prepared.clone()],
@@ -477,15 +481,15 @@ impl Applier {
             };
             for entry in entries {
                 if work.bytes >= self.bytes_max {
-                    stops = Step::Later;
-                    break 'brought;
+                    stops = Step::BatchFull;
+                    break 'caught_up;
                 }
                 let step = self.step(&mut replica, &entry, Vec::new(), work);
                 replica.check = None;
                 match step {
-                    Ok(step @ (Step::WaitsFor(_) | Step::Later)) => {
+                    Ok(step @ (Step::WaitsFor(_) | Step::BatchFull)) => {
                         stops = step;
-                        break 'brought;
+                        break 'caught_up;
                     }
                     Ok(_) => {}
                     Err(error) => {
@@ -496,7 +500,7 @@ impl Applier {
             }
         }
         // The source's worker submits these entries too; they must be skipped then.
-        self.brought.insert(source, replica.applied.index);
+        self.caught_up.insert(source, replica.applied.index);
         self.replicas.insert(source, Some(replica));
         Ok(stops)
     }
@@ -504,7 +508,7 @@ impl Applier {
 
 /// Decodes an entry, and returns whether it is a membership change.
 fn unpack(region: RegionId, entry: &LogEntry) -> Result<(RegionEntry, bool), ApplyError> {
-    let refuse = |reason: String| ApplyError::Entry {
+    let invalid = |reason: String| ApplyError::Entry {
         region,
         index: Index(entry.index),
         reason,
@@ -514,16 +518,16 @@ fn unpack(region: RegionId, entry: &LogEntry) -> Result<(RegionEntry, bool), App
         MEMBERS_ENTRY => (true, &entry.context),
         other => {
             let reason = format!("entry kind {other} is not known to this release");
-            return Err(refuse(reason));
+            return Err(invalid(reason));
         }
     };
     if packed.is_empty() {
         return Ok((RegionEntry::default(), changes_members));
     }
     prefetch::entry(packed);
-    let packed = RegionEntry::decode(packed.clone()).map_err(|error| refuse(error.to_string()))?;
+    let packed = RegionEntry::decode(packed.clone()).map_err(|error| invalid(error.to_string()))?;
     if packed.format != FORMAT {
-        return Err(refuse(format!(
+        return Err(invalid(format!(
             "entry format {} is not known to this release",
             packed.format
         )));
@@ -531,7 +535,7 @@ fn unpack(region: RegionId, entry: &LogEntry) -> Result<(RegionEntry, bool), App
     Ok((packed, changes_members))
 }
 
-impl Prepared {
+impl ApplyBatch {
     // ANCHOR: finish
     /// Advances the region clocks, responds to clients and returns the progress. Call this after
     /// writing the batch.
@@ -542,17 +546,17 @@ impl Prepared {
             let progress = &mut all[number].1;
             let at = (index, progress.applied.clock_ms);
             let view = self.engine.clone().hold();
-            progress.check = Some(Box::new(Point::new(region, at, asked_by, view)));
+            progress.check = Some(Box::new(CheckSnapshot::new(region, at, asked_by, view)));
         }
         for (view, progress) in all {
             view.advance_clock(progress.applied.clock_ms);
             done.push(progress);
         }
-        for (responder, outcome) in self.answers {
+        for (responder, outcome) in self.responses {
             match outcome {
                 Ok(outcome) => responder.done(outcome),
                 Err(Rejection::EpochChanged(region)) => {
-                    responder.refuse(refusal::epoch_not_match(vec![region]))
+                    responder.reject(refusal::epoch_not_match(vec![region]))
                 }
                 Err(Rejection::Invalid(reason)) => responder.invalid(reason),
             }

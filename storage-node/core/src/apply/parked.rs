@@ -27,15 +27,15 @@ pub(super) enum Until {
     /// The current batch is written.
     Written,
     /// This region's lifecycle task has finished.
-    Settled(RegionId),
+    Resumed(RegionId),
 }
 
 impl Parked {
     /// Parks a task. A wait for a lifecycle task can be long, so its entries are evicted from
     /// memory.
     pub(super) fn park(&mut self, mut task: ApplyTask, until: Until) {
-        if let Until::Settled(_) = until {
-            task.leave();
+        if let Until::Resumed(_) = until {
+            task.evict_entries();
         }
         self.waiting.insert(task.region, Waiting { until, task });
     }
@@ -52,24 +52,24 @@ impl Parked {
     }
 
     /// Unparks the tasks that waited for `source`. Returns whether any task is ready.
-    pub(super) fn settled(&mut self, source: RegionId) -> bool {
-        self.over(Until::Settled(source))
+    pub(super) fn on_resumed(&mut self, source: RegionId) -> bool {
+        self.unpark(Until::Resumed(source))
     }
 
     /// Unparks the tasks that waited for the batch. Returns whether any task is ready.
-    pub(super) fn written(&mut self) -> bool {
-        self.over(Until::Written)
+    pub(super) fn on_written(&mut self) -> bool {
+        self.unpark(Until::Written)
     }
 
-    fn over(&mut self, until: Until) -> bool {
+    fn unpark(&mut self, until: Until) -> bool {
         let waited = |_: &RegionId, waiting: &mut Waiting| waiting.until == until;
-        let over = self.waiting.extract_if(.., waited);
-        self.resumed.extend(over.map(|(_, waiting)| waiting.task));
+        let ready = self.waiting.extract_if(.., waited);
+        self.resumed.extend(ready.map(|(_, waiting)| waiting.task));
         !self.resumed.is_empty()
     }
 
     /// Takes the ready tasks.
-    pub(super) fn resumed(&mut self) -> Vec<ApplyTask> {
+    pub(super) fn take_ready(&mut self) -> Vec<ApplyTask> {
         std::mem::take(&mut self.resumed)
     }
 

@@ -32,8 +32,7 @@ impl Applier {
         let firsts = || tasks.iter().filter_map(|task| task.entries.first());
         prefetch::own_all(&replicas);
         firsts().for_each(prefetch::shared);
-        self.directory
-            .prefetch(tasks.iter().map(|task| task.region));
+        self.registry.prefetch(tasks.iter().map(|task| task.region));
         for replica in replicas {
             prefetch::shared(&replica.region.peers[..]);
         }

@@ -18,7 +18,7 @@
 //! A region's tasks keep their order, and a [`Barrier`] runs after everything submitted before it.
 
 use crate::respond::Responder;
-use crate::snapshot::install::Move;
+use crate::snapshot::install::LifecycleTask;
 use indexmap::IndexMap;
 use rustc_hash::FxBuildHasher;
 use std::collections::VecDeque;
@@ -28,7 +28,7 @@ use yadkv_proto::yadkvpb::LogEntry;
 /// Minimum batch size for tasks without clients. Tasks with clients may wait behind one such batch.
 const UNAWAITED_BYTES: usize = 64 << 10;
 /// That batch grows to this fraction of the queue, so that followers keep up.
-const UNAWAITED_PART: usize = 8;
+const UNAWAITED_DIVISOR: usize = 8;
 
 /// The responders of each entry, in log order. A deque is cheaper to concatenate than a tree, and
 /// most tasks have one entry.
@@ -48,11 +48,11 @@ pub struct ApplyTask {
 
 /// An action that runs after all earlier tasks are applied.
 #[derive(Debug)]
-pub enum Order {
+pub enum Barrier {
     /// Install a snapshot or destroy a peer.
-    Move(Move),
+    Lifecycle(LifecycleTask),
     /// The worker has processed the end of the region's lifecycle task.
-    Settled(RegionId),
+    Resume(RegionId),
     /// Drop a replica that no longer has a peer.
     Forget(RegionId),
 }
@@ -62,16 +62,16 @@ pub enum Order {
 pub enum Next {
     /// Tasks for one batch.
     Apply(Vec<ApplyTask>),
-    Carry(Order),
+    Barrier(Barrier),
 }
 
 #[derive(Debug)]
-pub struct Queue {
+pub struct ApplyQueue {
     segments: VecDeque<Segment>,
     bytes: usize,
     bytes_max: usize,
     /// True if the last batch came from the lane with clients.
-    served: bool,
+    served_clients: bool,
 }
 
 /// The tasks before one barrier.
@@ -81,7 +81,7 @@ struct Segment {
     awaited: VecDeque<RegionId>,
     unawaited: VecDeque<RegionId>,
     tasks: IndexMap<RegionId, ApplyTask, FxBuildHasher>,
-    order: Option<Order>,
+    barrier: Option<Barrier>,
 }
 
 /// Returns the size of an entry for accounting.
@@ -111,7 +111,7 @@ impl ApplyTask {
 
     /// Appends the next task. Its entries are evicted if earlier ones have been.
     pub(super) fn join(&mut self, mut later: Self) {
-        if self.is_whole() {
+        if self.is_in_memory() {
             self.entries.append(&mut later.entries);
         }
         self.last = later.last;
@@ -120,7 +120,7 @@ impl ApplyTask {
 
     /// Shortens a task without clients to about `bytes_max`, keeping at least one entry. Returns
     /// the remainder, if more entries are in memory.
-    fn cut(&mut self, bytes_max: usize) -> Option<Self> {
+    fn split_off(&mut self, bytes_max: usize) -> Option<Self> {
         if !self.responders.is_empty() {
             return None;
         }
@@ -138,13 +138,13 @@ impl ApplyTask {
         })
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_in_memory(&self) -> bool {
         let last = self.entries.last();
         last.is_some_and(|entry| entry.index == self.last.0)
     }
 
     /// Drops the in-memory entries. Apply reads them back from the log.
-    pub(super) fn leave(&mut self) {
+    pub(super) fn evict_entries(&mut self) {
         self.entries = Vec::new();
     }
 
@@ -155,7 +155,7 @@ impl ApplyTask {
 }
 
 impl Segment {
-    fn line_up(&mut self, task: &ApplyTask) {
+    fn enqueue(&mut self, task: &ApplyTask) {
         match task.responders.is_empty() {
             true => self.unawaited.push_back(task.region),
             false => self.awaited.push_back(task.region),
@@ -163,14 +163,14 @@ impl Segment {
     }
 }
 
-impl Queue {
+impl ApplyQueue {
     /// Creates a queue that keeps up to `bytes_max` of entries in memory.
     pub fn new(bytes_max: usize) -> Self {
         Self {
             segments: VecDeque::new(),
             bytes: 0,
             bytes_max,
-            served: false,
+            served_clients: false,
         }
     }
 
@@ -185,9 +185,9 @@ impl Queue {
     }
 
     /// Returns the number of tasks with evicted entries.
-    pub fn left(&self) -> usize {
+    pub fn evicted(&self) -> usize {
         let tasks = self.segments.iter().flat_map(|one| one.tasks.values());
-        tasks.filter(|task| !task.is_whole()).count()
+        tasks.filter(|task| !task.is_in_memory()).count()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -207,14 +207,18 @@ impl Queue {
             let full = self.bytes + bytes > self.bytes_max;
             let segment = self.open();
             let waiting = segment.tasks.get_mut(&task.region);
-            if full || waiting.as_ref().is_some_and(|before| !before.is_whole()) {
-                task.leave();
+            if full
+                || waiting
+                    .as_ref()
+                    .is_some_and(|before| !before.is_in_memory())
+            {
+                task.evict_entries();
                 bytes = 0;
             }
             match waiting {
                 Some(before) => before.join(task),
                 None => {
-                    segment.line_up(&task);
+                    segment.enqueue(&task);
                     segment.tasks.insert(task.region, task);
                 }
             }
@@ -223,13 +227,13 @@ impl Queue {
     }
 
     /// Requeues unapplied tasks behind the other regions. Call this before the next [`Self::next`].
-    pub fn give_back(&mut self, tasks: Vec<ApplyTask>) {
+    pub fn requeue(&mut self, tasks: Vec<ApplyTask>) {
         if !tasks.is_empty() && self.segments.is_empty() {
             self.segments.push_front(Segment::default());
         }
         for mut task in tasks {
             if self.bytes + task.bytes() > self.bytes_max {
-                task.leave();
+                task.evict_entries();
             }
             let segment = self
                 .segments
@@ -240,7 +244,7 @@ impl Queue {
                     self.bytes -= later.bytes();
                     task.join(later);
                 }
-                None => segment.line_up(&task),
+                None => segment.enqueue(&task),
             }
             self.bytes += task.bytes();
             segment.tasks.insert(task.region, task);
@@ -248,13 +252,17 @@ impl Queue {
     }
 
     /// Adds a barrier behind all queued tasks.
-    pub fn order(&mut self, order: Order) {
-        self.open().order = Some(order);
+    pub fn push_barrier(&mut self, barrier: Barrier) {
+        self.open().barrier = Some(barrier);
     }
 
     /// The segment that tasks go into.
     fn open(&mut self) -> &mut Segment {
-        if self.segments.back().is_none_or(|last| last.order.is_some()) {
+        if self
+            .segments
+            .back()
+            .is_none_or(|last| last.barrier.is_some())
+        {
             self.segments.push_back(Segment::default());
         }
         self.segments
@@ -266,22 +274,23 @@ impl Queue {
     /// due.
     pub fn next(&mut self, bytes_max: usize) -> Option<Next> {
         let segment = self.segments.front_mut()?;
-        self.served = !segment.awaited.is_empty() && (!self.served || segment.unawaited.is_empty());
-        let portion = UNAWAITED_BYTES.max(self.bytes / UNAWAITED_PART);
-        let (turn, bytes_max) = match self.served {
+        self.served_clients =
+            !segment.awaited.is_empty() && (!self.served_clients || segment.unawaited.is_empty());
+        let slice = UNAWAITED_BYTES.max(self.bytes / UNAWAITED_DIVISOR);
+        let (lane, bytes_max) = match self.served_clients {
             true => (&mut segment.awaited, bytes_max),
-            false => (&mut segment.unawaited, bytes_max.min(portion)),
+            false => (&mut segment.unawaited, bytes_max.min(slice)),
         };
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while bytes < bytes_max {
-            let Some(mut task) = turn
+            let Some(mut task) = lane
                 .pop_front()
                 .and_then(|region| segment.tasks.swap_remove(&region))
             else {
                 break;
             };
-            if let Some(rest) = task.cut(bytes_max) {
-                turn.push_back(rest.region);
+            if let Some(rest) = task.split_off(bytes_max) {
+                lane.push_back(rest.region);
                 segment.tasks.insert(rest.region, rest);
             }
             bytes += task.bytes();
@@ -289,13 +298,13 @@ impl Queue {
         }
         self.bytes -= bytes;
         if !taken.is_empty() {
-            if segment.tasks.is_empty() && segment.order.is_none() {
+            if segment.tasks.is_empty() && segment.barrier.is_none() {
                 self.segments.pop_front();
             }
             return Some(Next::Apply(taken));
         }
-        let order = self.segments.pop_front()?.order?;
-        Some(Next::Carry(order))
+        let barrier = self.segments.pop_front()?.barrier?;
+        Some(Next::Barrier(barrier))
     }
 }
 
@@ -320,10 +329,10 @@ mod tests {
         ApplyTask::new(RegionId(region), entries(range), Callers::new()).expect("entries")
     }
 
-    fn shown(next: Option<Next>) -> String {
+    fn describe(next: Option<Next>) -> String {
         match next {
             None => "nothing".into(),
-            Some(Next::Carry(order)) => format!("{order:?}"),
+            Some(Next::Barrier(barrier)) => format!("{barrier:?}"),
             Some(Next::Apply(tasks)) => {
                 let one = |task: &ApplyTask| {
                     let held: Vec<_> = task.entries.iter().map(|entry| entry.index).collect();
@@ -336,30 +345,30 @@ mod tests {
 
     #[test]
     fn entries_beyond_the_bytes_stay_in_the_log() {
-        let mut queue = Queue::new(300);
+        let mut queue = ApplyQueue::new(300);
         queue.add([task(1, 6..8), task(2, 6..7), task(1, 8..10)]);
         queue.add([task(1, 10..11)]);
-        assert_eq!((queue.bytes(), queue.len(), queue.left()), (300, 2, 1));
-        assert_eq!(shown(queue.next(1000)), "1: [6, 7] to 10, 2: [6] to 6");
+        assert_eq!((queue.bytes(), queue.len(), queue.evicted()), (300, 2, 1));
+        assert_eq!(describe(queue.next(1000)), "1: [6, 7] to 10, 2: [6] to 6");
         assert_eq!(queue.bytes(), 0);
         queue.add([task(1, 11..13)]);
-        assert_eq!(shown(queue.next(1000)), "1: [11, 12] to 12");
-        assert_eq!(shown(queue.next(1000)), "nothing");
+        assert_eq!(describe(queue.next(1000)), "1: [11, 12] to 12");
+        assert_eq!(describe(queue.next(1000)), "nothing");
         assert!(queue.is_empty());
     }
 
     #[test]
     fn regions_take_turns() {
-        let mut queue = Queue::new(1000);
+        let mut queue = ApplyQueue::new(1000);
         queue.add([task(2, 6..7), task(1, 6..7)]);
-        assert_eq!(shown(queue.next(100)), "2: [6] to 6");
+        assert_eq!(describe(queue.next(100)), "2: [6] to 6");
         queue.add([task(2, 7..8)]);
-        assert_eq!(shown(queue.next(100)), "1: [6] to 6");
-        assert_eq!(shown(queue.next(100)), "2: [7] to 7");
+        assert_eq!(describe(queue.next(100)), "1: [6] to 6");
+        assert_eq!(describe(queue.next(100)), "2: [7] to 7");
     }
 
     #[test]
-    fn callers_are_found_by_their_entry_behind_those_that_are_left() {
+    fn callers_are_found_by_index() {
         let caller = || Responder::new(Kind::RawPut, Box::new(|_: StoreResponse| ()));
         let awaited = |index: u64| ApplyTask {
             responders: [(Index(index), (0..index).map(|_| caller()).collect())].into(),
@@ -373,16 +382,16 @@ mod tests {
     }
 
     #[test]
-    fn callers_wait_for_one_portion_of_what_nobody_waits_for() {
+    fn clients_wait_for_at_most_one_follower_batch() {
         let awaited = |range: std::ops::Range<u64>| ApplyTask {
             responders: [(Index(range.start), Vec::new())].into(),
             ..task(9, range)
         };
-        let regions = |queue: &mut Queue| match queue.next(usize::MAX) {
+        let regions = |queue: &mut ApplyQueue| match queue.next(usize::MAX) {
             Some(Next::Apply(tasks)) => tasks.iter().map(|task| task.region.0).collect(),
             _ => Vec::new(),
         };
-        let mut queue = Queue::new(usize::MAX);
+        let mut queue = ApplyQueue::new(usize::MAX);
         queue.add((1..=4).map(|region| task(region, 6..406)));
         assert!(queue.can_wait());
         queue.add([awaited(6..7)]);
@@ -402,72 +411,67 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_waits_for_is_taken_in_portions() {
-        let spans = |queue: &mut Queue| match queue.next(usize::MAX) {
+    fn tasks_without_clients_are_sliced() {
+        let spans = |queue: &mut ApplyQueue| match queue.next(usize::MAX) {
             Some(Next::Apply(tasks)) => {
                 let span = |task: &ApplyTask| (task.region.0, task.entries[0].index, task.last.0);
                 tasks.iter().map(span).collect()
             }
             _ => Vec::new(),
         };
-        let portion = UNAWAITED_BYTES.div_ceil(100) as u64;
-        let mut queue = Queue::new(usize::MAX);
-        queue.add([task(1, 1..3 * portion), task(2, 1..3)]);
-        assert_eq!(spans(&mut queue), [(1, 1, portion)]);
-        assert_eq!(
-            spans(&mut queue),
-            [(2, 1, 2), (1, portion + 1, 2 * portion)]
-        );
-        let mut awaited = task(1, 3 * portion..5 * portion);
-        awaited
-            .responders
-            .push_back((Index(4 * portion), Vec::new()));
+        let slice = UNAWAITED_BYTES.div_ceil(100) as u64;
+        let mut queue = ApplyQueue::new(usize::MAX);
+        queue.add([task(1, 1..3 * slice), task(2, 1..3)]);
+        assert_eq!(spans(&mut queue), [(1, 1, slice)]);
+        assert_eq!(spans(&mut queue), [(2, 1, 2), (1, slice + 1, 2 * slice)]);
+        let mut awaited = task(1, 3 * slice..5 * slice);
+        awaited.responders.push_back((Index(4 * slice), Vec::new()));
         queue.add([awaited]);
-        let whole = (1, 2 * portion + 1, 5 * portion - 1);
+        let whole = (1, 2 * slice + 1, 5 * slice - 1);
         assert_eq!(spans(&mut queue), [whole], "it now has a client");
         assert_eq!((queue.bytes(), queue.is_empty()), (0, true));
     }
 
     #[test]
-    fn what_is_given_back_stays_before_what_came_later() {
-        let mut queue = Queue::new(1000);
+    fn requeued_entries_precede_later_ones() {
+        let mut queue = ApplyQueue::new(1000);
         queue.add([task(1, 6..9), task(2, 6..7)]);
         let Some(Next::Apply(mut tasks)) = queue.next(300) else {
             panic!("a task")
         };
         queue.add([task(1, 9..10)]);
-        queue.order(Order::Forget(RegionId(1)));
+        queue.push_barrier(Barrier::Forget(RegionId(1)));
         tasks[0].entries.remove(0);
-        queue.give_back(tasks);
-        assert_eq!(shown(queue.next(100)), "2: [6] to 6");
-        assert_eq!(shown(queue.next(300)), "1: [7, 8, 9] to 9");
-        assert_eq!(shown(queue.next(100)), "Forget(RegionId(1))");
+        queue.requeue(tasks);
+        assert_eq!(describe(queue.next(100)), "2: [6] to 6");
+        assert_eq!(describe(queue.next(300)), "1: [7, 8, 9] to 9");
+        assert_eq!(describe(queue.next(100)), "Forget(RegionId(1))");
         assert!(queue.is_empty());
     }
 
     #[test]
-    fn an_order_keeps_its_place() {
-        let mut queue = Queue::new(1000);
-        queue.order(Order::Settled(RegionId(9)));
+    fn barriers_keep_their_order() {
+        let mut queue = ApplyQueue::new(1000);
+        queue.push_barrier(Barrier::Resume(RegionId(9)));
         queue.add([task(1, 6..7)]);
-        queue.order(Order::Forget(RegionId(1)));
+        queue.push_barrier(Barrier::Forget(RegionId(1)));
         queue.add([task(1, 7..8)]);
-        assert_eq!(shown(queue.next(1000)), "Resume(RegionId(9))");
-        assert_eq!(shown(queue.next(1000)), "1: [6] to 6");
-        assert_eq!(shown(queue.next(1000)), "Forget(RegionId(1))");
-        assert_eq!(shown(queue.next(1000)), "1: [7] to 7");
+        assert_eq!(describe(queue.next(1000)), "Resume(RegionId(9))");
+        assert_eq!(describe(queue.next(1000)), "1: [6] to 6");
+        assert_eq!(describe(queue.next(1000)), "Forget(RegionId(1))");
+        assert_eq!(describe(queue.next(1000)), "1: [7] to 7");
     }
 
     proptest! {
         #[test]
-        fn every_region_gets_all_positions_in_order(
+        fn every_region_gets_all_indexes_in_order(
             steps in proptest::collection::vec((0_u64..4, 1_u64..5, 0_usize..600), 1..60),
             bytes_max in 0_usize..2000,
         ) {
-            let mut queue = Queue::new(bytes_max);
+            let mut queue = ApplyQueue::new(bytes_max);
             let (mut given, mut taken) = ([0_u64; 4], [0_u64; 4]);
             // Applies a batch, and requeues each task's entries beyond its first two.
-            let take = |queue: &mut Queue, bytes: usize, taken: &mut [u64; 4]| {
+            let take = |queue: &mut ApplyQueue, bytes: usize, taken: &mut [u64; 4]| {
                 let Some(Next::Apply(mut tasks)) = queue.next(bytes) else { return false };
                 let mut rest = Vec::new();
                 for task in &mut tasks {
@@ -481,15 +485,15 @@ mod tests {
                         task.last = Index(task.entries[1].index);
                     }
                 }
-                queue.give_back(rest);
+                queue.requeue(rest);
                 for task in tasks {
-                    let place = &mut taken[task.region.0 as usize];
+                    let applied = &mut taken[task.region.0 as usize];
                     for entry in &task.entries {
-                        *place += 1;
-                        assert_eq!(entry.index, *place, "in order, without a hole");
+                        *applied += 1;
+                        assert_eq!(entry.index, *applied, "in order, without a hole");
                     }
-                    assert!(task.last.0 >= *place);
-                    *place = task.last.0;
+                    assert!(task.last.0 >= *applied);
+                    *applied = task.last.0;
                 }
                 true
             };

@@ -4,11 +4,11 @@
 //! written.
 
 use super::error::ApplyError;
-use crate::check::Point;
+use crate::check::CheckSnapshot;
 use crate::layout::{self, FORMAT};
 use crate::records;
-use crate::records::Applied;
-use crate::size::{Deleted, Size};
+use crate::records::ApplyState;
+use crate::size::{Deleted, SizeTracker};
 use crate::split::measure::Amount;
 use bytes::Bytes;
 use prost::Message;
@@ -21,17 +21,17 @@ use yadkv_proto::storagepb::{Merging, PeerState, RegionRecord};
 
 /// A peer that a split created. Its records are already on disk.
 #[derive(Debug)]
-pub struct Adopted {
+pub struct SplitPeer {
     pub region: Region,
     /// True if the parent peer is the leader, so that the new peer campaigns immediately.
     pub campaign: bool,
-    pub size: Size,
+    pub size: SizeTracker,
 }
 
 /// A region's apply results since its previous report.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Progress {
-    pub applied: Applied,
+    pub applied: ApplyState,
     pub written: Amount,
     pub deleted: Deleted,
     /// The total size of the applied entries.
@@ -41,26 +41,26 @@ pub struct Progress {
     /// The log may be truncated to this index once the data engine is durable up to it.
     pub truncate: Option<Index>,
     /// The snapshot for a consistency check, if the last entry requested one.
-    pub check: Option<Box<Point>>,
+    pub check: Option<Box<CheckSnapshot>>,
 }
 
 /// A change of the descriptor that was applied.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
-    Split(SplitDone),
-    Members(MembersDone),
+    Split(SplitResult),
+    ConfChange(ConfChangeResult),
     MergePrepared(Region, Merging),
     MergeRolledBack(Region),
     /// This region has absorbed a merge source.
-    Merged(MergedDone),
+    Merged(MergeResult),
     /// This region was the source of a committed merge. Its tombstone is written, and its data
     /// belongs to the target.
-    TakenIn(Region),
+    Absorbed(Region),
 }
 
 /// The target's result of a committed merge.
 #[derive(Clone, Debug, PartialEq)]
-pub struct MergedDone {
+pub struct MergeResult {
     /// The new descriptor.
     pub region: Region,
     pub source: RegionId,
@@ -72,7 +72,7 @@ pub struct MergedDone {
 
 /// An applied membership change.
 #[derive(Clone, Debug, PartialEq)]
-pub struct MembersDone {
+pub struct ConfChangeResult {
     /// The new descriptor. If it lacks the local peer, that peer's data is already deleted.
     pub region: Region,
     /// The change for the Raft node.
@@ -81,12 +81,12 @@ pub struct MembersDone {
 
 /// A split that was applied.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SplitDone {
+pub struct SplitResult {
     pub index: Index,
     /// The parent's new descriptor.
     pub region: Region,
     /// The new regions, in key order.
-    pub parts: Vec<Region>,
+    pub children: Vec<Region>,
     /// The new regions to start on this store. It excludes those that already have a record, such
     /// as a tombstone.
     pub created: Vec<RegionId>,
@@ -110,22 +110,22 @@ impl Change {
     pub fn region(&self) -> &Region {
         match self {
             Self::Split(done) => &done.region,
-            Self::Members(done) => &done.region,
+            Self::ConfChange(done) => &done.region,
             Self::Merged(done) => &done.region,
             Self::MergePrepared(region, _)
             | Self::MergeRolledBack(region)
-            | Self::TakenIn(region) => region,
+            | Self::Absorbed(region) => region,
         }
     }
 }
 
-impl SplitDone {
+impl SplitResult {
     /// Returns the peers to start on this store, each with the size estimate `size`.
-    pub fn created(self, campaign: bool, size: Size) -> impl Iterator<Item = Adopted> {
+    pub fn created(self, campaign: bool, size: SizeTracker) -> impl Iterator<Item = SplitPeer> {
         let created = self.created;
-        let parts = self.parts.into_iter();
+        let parts = self.children.into_iter();
         let here = parts.filter(move |part| created.contains(&RegionId(part.id)));
-        here.map(move |region| Adopted {
+        here.map(move |region| SplitPeer {
             region,
             campaign,
             size: size.clone(),
@@ -134,7 +134,7 @@ impl SplitDone {
 
     /// Returns all resulting descriptors, in key order.
     pub fn regions(&self) -> Vec<Region> {
-        let mut regions = self.parts.clone();
+        let mut regions = self.children.clone();
         regions.push(self.region.clone());
         regions
     }
@@ -142,7 +142,7 @@ impl SplitDone {
 
 #[derive(Clone)]
 pub(super) struct Replica {
-    pub(super) applied: Applied,
+    pub(super) applied: ApplyState,
     pub(super) region: Region,
     /// The local peer.
     pub(super) peer: Peer,
@@ -153,7 +153,7 @@ pub(super) struct Replica {
     /// Set once an entry has needed corrupt data. No further entry is applied.
     pub(super) halted: bool,
     /// Set once the region has been merged into another one.
-    pub(super) taken_in: bool,
+    pub(super) absorbed: bool,
     pub(super) written: Amount,
     pub(super) deleted: Deleted,
     pub(super) consumed: u64,
@@ -166,10 +166,10 @@ pub(super) struct Replica {
 
 impl Replica {
     pub(super) fn load(engine: &dyn Engine, id: RegionId) -> Result<Self, ApplyError> {
-        let applied = records::load_applied(engine, id)?.ok_or(ApplyError::Unknown(id))?;
+        let applied = records::load_apply_state(engine, id)?.ok_or(ApplyError::Unknown(id))?;
         let record: RegionRecord =
             layout::load(engine, &layout::region_key(id))?.ok_or(ApplyError::Unknown(id))?;
-        if !layout::lives(&record) {
+        if !layout::is_active(&record) {
             return Err(ApplyError::Unknown(id));
         }
         Ok(Self {
@@ -179,7 +179,7 @@ impl Replica {
             merging: record.merging,
             merged: record.merged,
             halted: record.halted,
-            taken_in: false,
+            absorbed: false,
             written: Amount::default(),
             deleted: Deleted::default(),
             consumed: 0,
@@ -217,8 +217,8 @@ impl Replica {
     }
 
     /// Returns whether the local peer has been removed or the region merged away.
-    pub(super) fn is_over(&self) -> bool {
-        self.taken_in || self.region.peers.iter().all(|peer| peer.id != self.peer.id)
+    pub(super) fn is_removed(&self) -> bool {
+        self.absorbed || self.region.peers.iter().all(|peer| peer.id != self.peer.id)
     }
 
     pub(super) fn range(&self) -> KeyRange {

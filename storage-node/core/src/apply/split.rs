@@ -15,11 +15,11 @@
 //! reappears. A child whose local replica was already destroyed is not re-created.
 
 use super::error::{ApplyError, Rejection};
-use super::replica::{Change, Replica, SplitDone};
+use super::replica::{Change, Replica, SplitResult};
 use super::staged::Staged;
 use crate::layout::{self, FORMAT, META};
 use crate::planted::{self, Planted};
-use crate::records::Applied;
+use crate::records::ApplyState;
 use bytes::Bytes;
 use prost::Message;
 use yadkv_consensus::{FIRST_INDEX, FIRST_TERM};
@@ -38,14 +38,14 @@ pub(super) fn apply(
     if epoch.conf_ver != split.conf_ver {
         return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
     }
-    if let Err(reason) = fits(&replica.region, &split.parts) {
+    if let Err(reason) = validate(&replica.region, &split.parts) {
         return Ok(Err(Rejection::Invalid(reason.into())));
     }
     let epoch = RegionEpoch {
         conf_ver: epoch.conf_ver,
         version: epoch.version + split.parts.len() as u64,
     };
-    let (parts, region) = cut(&replica.region, &split.parts, epoch);
+    let (parts, region) = split_descriptor(&replica.region, &split.parts, epoch);
     let mut created = Vec::new();
     for part in &parts {
         let id = RegionId(part.id);
@@ -64,7 +64,7 @@ pub(super) fn apply(
             ..RegionRecord::default()
         };
         staged.put_meta(layout::region_key(id), record.encode_to_vec().into());
-        let first = Applied {
+        let first = ApplyState {
             region: id,
             index: FIRST_INDEX,
             term: FIRST_TERM,
@@ -78,10 +78,10 @@ pub(super) fn apply(
     if !planted::is(Planted::SplitNotSynced) {
         staged.must_sync();
     }
-    let done = SplitDone {
+    let done = SplitResult {
         index: replica.applied.index.next(),
         region,
-        parts,
+        children: parts,
         created,
     };
     let regions = done.regions();
@@ -90,7 +90,7 @@ pub(super) fn apply(
 }
 
 /// Repeats the leader's validation of the split keys and ids.
-fn fits(region: &Region, parts: &[SplitPart]) -> Result<(), &'static str> {
+fn validate(region: &Region, parts: &[SplitPart]) -> Result<(), &'static str> {
     let mut start = &region.start_key;
     for part in parts {
         if part.end_key <= *start {
@@ -111,14 +111,18 @@ fn fits(region: &Region, parts: &[SplitPart]) -> Result<(), &'static str> {
 }
 
 // ANCHOR: cut
-fn cut(region: &Region, parts: &[SplitPart], epoch: RegionEpoch) -> (Vec<Region>, Region) {
+fn split_descriptor(
+    region: &Region,
+    parts: &[SplitPart],
+    epoch: RegionEpoch,
+) -> (Vec<Region>, Region) {
     let mut start_key = region.start_key.clone();
-    let mut cut_off = Vec::with_capacity(parts.len());
+    let mut children = Vec::with_capacity(parts.len());
     for part in parts {
         let peers = region.peers.iter().zip(&part.peer_ids);
         // Copy the key. A slice would pin its whole network buffer for the lifetime of the region.
         let end_key = Bytes::copy_from_slice(&part.end_key);
-        cut_off.push(Region {
+        children.push(Region {
             id: part.region_id,
             start_key: std::mem::replace(&mut start_key, end_key.clone()),
             end_key,
@@ -127,12 +131,12 @@ fn cut(region: &Region, parts: &[SplitPart], epoch: RegionEpoch) -> (Vec<Region>
             ..Default::default()
         });
     }
-    let rest = Region {
+    let parent = Region {
         start_key,
         region_epoch: Some(epoch),
         ..region.clone()
     };
-    (cut_off, rest)
+    (children, parent)
 }
 // ANCHOR_END: cut
 
@@ -141,14 +145,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn borders_keep_nothing_of_the_frame_that_brought_them() {
+    fn boundaries_do_not_pin_the_network_buffer() {
         let frame = Bytes::from(vec![b'm'; 1000]);
         let part = SplitPart {
             end_key: frame.slice(..1),
             ..Default::default()
         };
-        let (parts, rest) = cut(&Region::default(), &[part], RegionEpoch::default());
-        assert!(parts[0].end_key == "m" && rest.start_key == "m");
+        let (parts, parent) = split_descriptor(&Region::default(), &[part], RegionEpoch::default());
+        assert!(parts[0].end_key == "m" && parent.start_key == "m");
         assert!(frame.is_unique());
     }
 }

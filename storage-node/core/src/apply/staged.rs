@@ -64,13 +64,13 @@ impl Staged {
     }
 
     /// Returns the current position, for [`Self::rollback_to`].
-    pub(super) fn mark(&self) -> usize {
+    pub(super) fn savepoint(&self) -> usize {
         self.batch.operations().len()
     }
 
     /// Discards all changes after a savepoint.
-    pub(super) fn forget_since(&mut self, mark: usize) {
-        self.batch.truncate(mark);
+    pub(super) fn rollback_to(&mut self, savepoint: usize) {
+        self.batch.truncate(savepoint);
         self.index = None;
     }
 

@@ -4,7 +4,7 @@
 //! per-pair digests of the first differing range, to find the key. Each stage ignores replies to
 //! the other one, and waits at most [`WAIT_MAX`].
 
-use super::digest::{Part, Scope, first_difference};
+use super::digest::{Digest, Scope, first_difference};
 use super::report::{Difference, Report};
 use crate::respond::{Outcome, Responder};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use yadkv_proto::time::Moment;
 pub const WAIT_MAX: Duration = Duration::from_secs(45);
 
 /// A replica's digests, or the reason why it has none.
-pub type Answer = Result<Vec<Part>, String>;
+pub type DigestReply = Result<Vec<Digest>, String>;
 
 /// A consistency check that this peer coordinates.
 pub struct Comparison {
@@ -27,7 +27,7 @@ pub struct Comparison {
     /// The descriptor at the check's index, once that is applied.
     region: Option<Region>,
     own: PeerId,
-    answers: BTreeMap<PeerId, Answer>,
+    replies: BTreeMap<PeerId, DigestReply>,
     stage: Stage,
 }
 
@@ -44,7 +44,7 @@ pub enum Next {
     Wait,
     /// Request per-pair digests of this range from these peers.
     List(Scope, Vec<Peer>),
-    Over(Report),
+    Done(Report),
 }
 
 impl Comparison {
@@ -55,7 +55,7 @@ impl Comparison {
             caller,
             region: None,
             own,
-            answers: BTreeMap::new(),
+            replies: BTreeMap::new(),
             stage: Stage::Whole,
         }
     }
@@ -80,9 +80,15 @@ impl Comparison {
     }
 
     /// Records a reply. `is_pairs` tells the stage that it belongs to.
-    pub fn answer(&mut self, from: PeerId, is_pairs: bool, answer: Answer, now: Moment) -> Next {
+    pub fn on_reply(
+        &mut self,
+        from: PeerId,
+        is_pairs: bool,
+        reply: DigestReply,
+        now: Moment,
+    ) -> Next {
         if is_pairs == self.lists_pairs() {
-            self.answers.entry(from).or_insert(answer);
+            self.replies.entry(from).or_insert(reply);
         }
         self.advance(now)
     }
@@ -96,45 +102,45 @@ impl Comparison {
             Stage::Whole => &region.peers,
             Stage::Pairs(_, report) => &report.compared,
         };
-        let missing = |peer: &Peer| !self.answers.contains_key(&PeerId(peer.id));
+        let missing = |peer: &Peer| !self.replies.contains_key(&PeerId(peer.id));
         if asked.iter().any(missing) && now.since(self.since) < WAIT_MAX {
             return Next::Wait;
         }
-        let answers = std::mem::take(&mut self.answers);
+        let replies = std::mem::take(&mut self.replies);
         match std::mem::replace(&mut self.stage, Stage::Whole) {
-            Stage::Whole => self.judge(answers, now),
-            Stage::Pairs(scope, report) => Next::Over(locate(scope, *report, &answers)),
+            Stage::Whole => self.compare_ranges(replies, now),
+            Stage::Pairs(scope, report) => Next::Done(locate(scope, *report, &replies)),
         }
     }
 
     /// Compares the range digests of the first stage.
-    fn judge(&mut self, answers: BTreeMap<PeerId, Answer>, now: Moment) -> Next {
+    fn compare_ranges(&mut self, replies: BTreeMap<PeerId, DigestReply>, now: Moment) -> Next {
         let region = self.region.clone().unwrap_or_default();
-        let (mut compared, mut silent) = (Vec::new(), Vec::new());
-        let mut lists: Vec<(Peer, &[Part])> = Vec::new();
+        let (mut compared, mut unresponsive) = (Vec::new(), Vec::new());
+        let mut lists: Vec<(Peer, &[Digest])> = Vec::new();
         for peer in region.peers {
-            match answers.get(&PeerId(peer.id)) {
-                Some(Ok(parts)) => {
+            match replies.get(&PeerId(peer.id)) {
+                Some(Ok(digests)) => {
                     compared.push(peer);
-                    lists.push((peer, parts));
+                    lists.push((peer, digests));
                 }
-                Some(Err(reason)) => silent.push((peer, reason.clone())),
-                None => silent.push((peer, "no response before the timeout".into())),
+                Some(Err(reason)) => unresponsive.push((peer, reason.clone())),
+                None => unresponsive.push((peer, "no response before the timeout".into())),
             }
         }
         lists.sort_by_key(|(peer, _)| (peer.id != self.own.0, peer.id));
-        let leads = lists.first().map_or(&[][..], |(_, parts)| *parts);
+        let leader_digests = lists.first().map_or(&[][..], |(_, digests)| *digests);
         let mut report = Report {
             region: RegionId(region.id),
             index: self.index,
-            pairs: leads.iter().map(|part| part.pairs).sum(),
+            pairs: leader_digests.iter().map(|digest| digest.pairs).sum(),
             compared,
-            silent,
+            unresponsive,
             difference: None,
         };
-        let parts: Vec<_> = lists.iter().map(|(_, parts)| *parts).collect();
-        let Some(scope) = first_difference(&parts) else {
-            return Next::Over(report);
+        let digests: Vec<_> = lists.iter().map(|(_, digests)| *digests).collect();
+        let Some(scope) = first_difference(&digests) else {
+            return Next::Done(report);
         };
         report.difference = Some(Difference {
             family: scope.family,
@@ -148,7 +154,7 @@ impl Comparison {
         Next::List(scope, asked)
     }
 
-    pub fn tell(mut self, report: &Report) {
+    pub fn respond(mut self, report: &Report) {
         if let Some(caller) = self.caller.take() {
             caller.done(Outcome::Checked(Box::new(report.clone())));
         }
@@ -161,24 +167,24 @@ impl Comparison {
 }
 
 /// Groups the replicas with equal digests, in order of first appearance.
-fn groups(lists: &[(Peer, &[Part])]) -> Vec<Vec<Peer>> {
-    let mut groups: Vec<(&[Part], Vec<Peer>)> = Vec::new();
-    for (peer, parts) in lists {
-        match groups.iter_mut().find(|(same, _)| same == parts) {
+fn groups(lists: &[(Peer, &[Digest])]) -> Vec<Vec<Peer>> {
+    let mut groups: Vec<(&[Digest], Vec<Peer>)> = Vec::new();
+    for (peer, digests) in lists {
+        match groups.iter_mut().find(|(same, _)| same == digests) {
             Some((_, peers)) => peers.push(*peer),
-            None => groups.push((parts, vec![*peer])),
+            None => groups.push((digests, vec![*peer])),
         }
     }
     groups.into_iter().map(|(_, peers)| peers).collect()
 }
 
 /// Adds the exact key to the report, if the per-pair digests reveal it.
-fn locate(scope: Scope, mut report: Report, answers: &BTreeMap<PeerId, Answer>) -> Report {
-    let lists = answers.values().filter_map(|answer| answer.as_deref().ok());
-    let lists: Vec<&[Part]> = lists.collect();
-    let place = first_difference(&lists).filter(|place| place.family == scope.family);
-    if let (Some(place), Some(difference)) = (place, &mut report.difference) {
-        difference.key = place.range.start;
+fn locate(scope: Scope, mut report: Report, replies: &BTreeMap<PeerId, DigestReply>) -> Report {
+    let lists = replies.values().filter_map(|reply| reply.as_deref().ok());
+    let lists: Vec<&[Digest]> = lists.collect();
+    let differing = first_difference(&lists).filter(|differing| differing.family == scope.family);
+    if let (Some(differing), Some(difference)) = (differing, &mut report.difference) {
+        difference.key = differing.range.start;
         difference.exact = true;
     }
     report

@@ -22,7 +22,7 @@ const PAIRS_MAX: u64 = 8 * PAIRS_MEAN;
 /// Bytes of keys and values after which a range ends.
 const BYTES_MAX: u64 = 16 << 20;
 /// Maximum ranges per list, about 16 million pairs. The last range takes the remainder.
-const PARTS_MAX: usize = 16 << 10;
+const RANGES_MAX: usize = 16 << 10;
 /// The length of a raw value's flag and expiry.
 const RAW_HEAD_BYTES: usize = 9;
 /// Bytes of keys after which a list of pairs ends.
@@ -30,7 +30,7 @@ const KEY_BYTES_MAX: usize = 4 << 20;
 
 /// The hash of consecutive pairs in one column family.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
+pub struct Digest {
     pub family: Family,
     /// The first key.
     pub first: Bytes,
@@ -38,14 +38,14 @@ pub struct Part {
     pub hash: u64,
 }
 
-impl Part {
-    pub fn of(part: DigestPart) -> Self {
+impl Digest {
+    pub fn from_message(digest: DigestPart) -> Self {
         Self {
             // An invalid number maps to one that equals no real column family.
-            family: Family(u8::try_from(part.family).unwrap_or(u8::MAX)),
-            first: part.first,
-            pairs: part.pairs,
-            hash: part.hash,
+            family: Family(u8::try_from(digest.family).unwrap_or(u8::MAX)),
+            first: digest.first,
+            pairs: digest.pairs,
+            hash: digest.hash,
         }
     }
 
@@ -58,7 +58,7 @@ impl Part {
         }
     }
 
-    fn place(&self) -> (Family, &Bytes) {
+    fn position(&self) -> (Family, &Bytes) {
         (self.family, &self.first)
     }
 }
@@ -73,7 +73,7 @@ pub struct Scope {
 
 impl Scope {
     /// Returns `None` for an unknown column family.
-    pub fn of(scope: DigestScope) -> Option<Self> {
+    pub fn from_message(scope: DigestScope) -> Option<Self> {
         let mut data = DATA.into_iter();
         let family = data.find(|family| u32::from(family.0) == scope.family)?;
         let range = KeyRange::new(scope.start, scope.end);
@@ -90,18 +90,18 @@ impl Scope {
 }
 
 /// Returns the range digests of all data in `range`.
-pub fn whole(view: &dyn Snapshot, range: &KeyRange, clock_ms: u64) -> Result<Vec<Part>> {
-    let mut parts = Vec::new();
+pub fn range_digests(view: &dyn Snapshot, range: &KeyRange, clock_ms: u64) -> Result<Vec<Digest>> {
+    let mut digests = Vec::new();
     for family in DATA {
-        let mut open: Option<Open> = None;
+        let mut open: Option<DigestBuilder> = None;
         let mut visit = |key: &[u8], value: &[u8]| {
             if !is_visible(family, value, clock_ms) {
                 return ControlFlow::Continue(());
             }
-            let part = open.get_or_insert_with(|| Open::new(family, key));
-            let is_cut = part.add(key, value) && parts.len() + 1 < PARTS_MAX;
-            if is_cut {
-                parts.extend(open.take().map(Open::close));
+            let digest = open.get_or_insert_with(|| DigestBuilder::new(family, key));
+            let ends_range = digest.add(key, value) && digests.len() + 1 < RANGES_MAX;
+            if ends_range {
+                digests.extend(open.take().map(DigestBuilder::close));
             }
             ControlFlow::Continue(())
         };
@@ -112,25 +112,25 @@ pub fn whole(view: &dyn Snapshot, range: &KeyRange, clock_ms: u64) -> Result<Vec
             Direction::Forward,
             &mut visit,
         )?;
-        parts.extend(open.map(Open::close));
+        digests.extend(open.map(DigestBuilder::close));
     }
-    Ok(parts)
+    Ok(digests)
 }
 
 /// Returns one digest for each pair in `scope`.
-pub fn pairs(view: &dyn Snapshot, scope: &Scope, clock_ms: u64) -> Result<Vec<Part>> {
+pub fn pair_digests(view: &dyn Snapshot, scope: &Scope, clock_ms: u64) -> Result<Vec<Digest>> {
     let Scope { family, range } = scope;
     let family = *family;
-    let (mut parts, mut key_bytes) = (Vec::new(), 0);
+    let (mut digests, mut key_bytes) = (Vec::new(), 0);
     let mut visit = |key: &[u8], value: &[u8]| {
         if !is_visible(family, value, clock_ms) {
             return ControlFlow::Continue(());
         }
-        let mut part = Open::new(family, key);
-        part.add(key, value);
-        parts.push(part.close());
+        let mut digest = DigestBuilder::new(family, key);
+        digest.add(key, value);
+        digests.push(digest.close());
         key_bytes += key.len();
-        match parts.len() as u64 >= 2 * PAIRS_MAX || key_bytes >= KEY_BYTES_MAX {
+        match digests.len() as u64 >= 2 * PAIRS_MAX || key_bytes >= KEY_BYTES_MAX {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
         }
@@ -142,24 +142,28 @@ pub fn pairs(view: &dyn Snapshot, scope: &Scope, clock_ms: u64) -> Result<Vec<Pa
         Direction::Forward,
         &mut visit,
     )?;
-    Ok(parts)
+    Ok(digests)
 }
 
 /// Returns the first range in which the lists differ, or `None` if they are equal.
-pub fn first_difference(lists: &[&[Part]]) -> Option<Scope> {
+pub fn first_difference(lists: &[&[Digest]]) -> Option<Scope> {
     let longest = lists.iter().map(|list| list.len()).max()?;
     let differs = |number: &usize| {
-        let mut parts = lists.iter().map(|list| list.get(*number));
-        let first = parts.next().flatten();
-        parts.any(|part| part != first)
+        let mut digests = lists.iter().map(|list| list.get(*number));
+        let first = digests.next().flatten();
+        digests.any(|digest| digest != first)
     };
     let number = (0..longest).find(differs)?;
     let begins = lists.iter().filter_map(|list| list.get(number));
-    let (family, start) = begins.map(Part::place).min()?;
+    let (family, start) = begins.map(Digest::position).min()?;
     let mut end = Some(Bytes::new());
     for list in lists {
-        let here = list.get(number).is_some_and(|part| part.family == family);
-        let next = list.get(number + 1).filter(|part| part.family == family);
+        let here = list
+            .get(number)
+            .is_some_and(|digest| digest.family == family);
+        let next = list
+            .get(number + 1)
+            .filter(|digest| digest.family == family);
         end = match (here, next, end) {
             (false, _, end) => end,
             (true, None, _) => None,
@@ -181,16 +185,16 @@ fn is_visible(family: Family, value: &[u8], clock_ms: u64) -> bool {
     RawValue::decode(head).map_or(true, |value| value.is_live(clock_ms))
 }
 
-struct Open {
-    part: Part,
+struct DigestBuilder {
+    digest: Digest,
     bytes: u64,
     hash: Xxh3,
 }
 
-impl Open {
+impl DigestBuilder {
     fn new(family: Family, first: &[u8]) -> Self {
         Self {
-            part: Part {
+            digest: Digest {
                 family,
                 first: Bytes::copy_from_slice(first),
                 pairs: 0,
@@ -207,16 +211,16 @@ impl Open {
             self.hash.update(&(piece.len() as u64).to_le_bytes());
             self.hash.update(piece);
         }
-        self.part.pairs += 1;
+        self.digest.pairs += 1;
         self.bytes += (key.len() + value.len()) as u64;
         xxh3_64(key).is_multiple_of(PAIRS_MEAN)
-            || self.part.pairs >= PAIRS_MAX
+            || self.digest.pairs >= PAIRS_MAX
             || self.bytes >= BYTES_MAX
     }
 
-    fn close(mut self) -> Part {
-        self.part.hash = self.hash.digest();
-        self.part
+    fn close(mut self) -> Digest {
+        self.digest.hash = self.hash.digest();
+        self.digest
     }
 }
 
@@ -248,11 +252,11 @@ mod tests {
     /// Runs both stages and returns the first differing key.
     fn found(one: &Memory, other: &Memory) -> Option<Bytes> {
         let range = KeyRange::new(Bytes::new(), Bytes::new());
-        let whole = |memory: &Memory| whole(&*memory.snapshot(), &range, 0).unwrap();
+        let whole = |memory: &Memory| range_digests(&*memory.snapshot(), &range, 0).unwrap();
         let scope = first_difference(&[&whole(one), &whole(other)])?;
-        let pairs = |memory: &Memory| pairs(&*memory.snapshot(), &scope, 0).unwrap();
-        let place = first_difference(&[&pairs(one), &pairs(other)]);
-        Some(place.expect("the range differs").range.start)
+        let pairs = |memory: &Memory| pair_digests(&*memory.snapshot(), &scope, 0).unwrap();
+        let position = first_difference(&[&pairs(one), &pairs(other)]);
+        Some(position.expect("the range differs").range.start)
     }
 
     proptest! {
@@ -276,29 +280,30 @@ mod tests {
     }
 
     #[test]
-    fn a_part_too_many_changes_few_parts() {
+    fn missing_pair_changes_few_digests() {
         let pairs: Pairs = (0..30_000).map(|number| (number, 0)).collect();
         let mut other = pairs.clone();
         other.remove(&15_000);
         let range = KeyRange::new(Bytes::new(), Bytes::new());
-        let parts = [&pairs, &other].map(|pairs| {
+        let digests = [&pairs, &other].map(|pairs| {
             let memory = store(pairs);
-            whole(&*memory.snapshot(), &range, 0).unwrap()
+            range_digests(&*memory.snapshot(), &range, 0).unwrap()
         });
-        assert!(parts[0].len() > 15, "{}", parts[0].len());
-        let lacks = |part: &&Part| !parts[1].contains(part);
-        let differ = parts[0].iter().filter(lacks).count();
+        assert!(digests[0].len() > 15, "{}", digests[0].len());
+        let lacks = |digest: &&Digest| !digests[1].contains(digest);
+        let differ = digests[0].iter().filter(lacks).count();
         assert!((1..=2).contains(&differ), "{differ}");
     }
 
     #[test]
-    fn what_has_expired_is_not_compared() {
+    fn expired_values_are_not_compared() {
         let memory = store(&Pairs::from([(1, 1)]));
-        let lasting = whole(&*memory.snapshot(), &KeyRange::default(), 5).unwrap();
+        let lasting = range_digests(&*memory.snapshot(), &KeyRange::default(), 5).unwrap();
         let mut batch = WriteBatch::default();
         batch.put(RAW, key(2), RawValue::encode(b"x", Some(5)));
         memory.write(batch, Durability::Buffered).unwrap();
-        let digest = |clock_ms| whole(&*memory.snapshot(), &KeyRange::default(), clock_ms).unwrap();
+        let digest =
+            |clock_ms| range_digests(&*memory.snapshot(), &KeyRange::default(), clock_ms).unwrap();
         assert_eq!(digest(5), lasting);
         assert_ne!(digest(4), lasting);
     }

@@ -12,7 +12,7 @@ pub mod compare;
 pub mod digest;
 pub mod report;
 
-use digest::{Part, Scope};
+use digest::{Digest, Scope};
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use yadkv_engine::Snapshot;
@@ -22,36 +22,36 @@ use yadkv_proto::metapb::Region;
 
 /// A replica's data, descriptor and region clock at the index of a check entry.
 #[derive(Clone)]
-pub struct Point {
+pub struct CheckSnapshot {
     pub region: Region,
     pub index: Index,
     pub clock_ms: u64,
     /// The peer that compares the digests.
     pub asked_by: PeerId,
-    view: Arc<Mutex<Box<dyn Snapshot + Send>>>,
+    snapshot: Arc<Mutex<Box<dyn Snapshot + Send>>>,
 }
 
-impl Point {
+impl CheckSnapshot {
     pub fn new(
         region: Region,
         (index, clock_ms): (Index, u64),
         asked_by: PeerId,
-        view: Box<dyn Snapshot + Send>,
+        snapshot: Box<dyn Snapshot + Send>,
     ) -> Self {
         Self {
             region,
             index,
             clock_ms,
             asked_by,
-            view: Arc::new(Mutex::new(view)),
+            snapshot: Arc::new(Mutex::new(snapshot)),
         }
     }
 
-    pub fn digest(&self, task: &DigestTask) -> yadkv_engine::Result<Vec<Part>> {
-        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn digest(&self, task: &DigestTask) -> yadkv_engine::Result<Vec<Digest>> {
+        let snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
         let range = KeyRange::of(&self.region);
         match &task.scope {
-            None => digest::whole(&**view, &range, self.clock_ms),
+            None => digest::range_digests(&**snapshot, &range, self.clock_ms),
             Some(Scope {
                 family,
                 range: wanted,
@@ -60,19 +60,19 @@ impl Point {
                     family: *family,
                     range: wanted.intersect(&range),
                 };
-                digest::pairs(&**view, &scope, self.clock_ms)
+                digest::pair_digests(&**snapshot, &scope, self.clock_ms)
             }
         }
     }
 }
 
-impl PartialEq for Point {
+impl PartialEq for CheckSnapshot {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.view, &other.view)
+        Arc::ptr_eq(&self.snapshot, &other.snapshot)
     }
 }
 
-impl fmt::Debug for Point {
+impl fmt::Debug for CheckSnapshot {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             formatter,
@@ -85,7 +85,7 @@ impl fmt::Debug for Point {
 /// A background task that hashes a snapshot. Completes with `Input::Digested`.
 #[derive(Clone, Debug)]
 pub struct DigestTask {
-    pub point: Point,
+    pub snapshot: CheckSnapshot,
     /// The range to hash pair by pair, or `None` for range digests of the whole region.
     pub scope: Option<Scope>,
 }

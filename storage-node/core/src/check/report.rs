@@ -17,13 +17,13 @@ pub struct Report {
     /// Replicas whose data was read.
     pub compared: Vec<Peer>,
     /// Replicas that sent no digests, with the reason.
-    pub silent: Vec<(Peer, String)>,
+    pub unresponsive: Vec<(Peer, String)>,
     pub difference: Option<Difference>,
 }
 
 impl Report {
     pub fn into_response(self) -> CheckRegionResponse {
-        let silence = |(peer, reason)| CheckSilence {
+        let unresponsive = |(peer, reason)| CheckSilence {
             peer: Some(peer),
             reason,
         };
@@ -39,7 +39,7 @@ impl Report {
             index: self.index.0,
             pairs: self.pairs,
             compared: self.compared,
-            silent: self.silent.into_iter().map(silence).collect(),
+            silent: self.unresponsive.into_iter().map(unresponsive).collect(),
             difference: self.difference.map(difference),
             ..CheckRegionResponse::default()
         }

@@ -5,10 +5,10 @@
 //! cancelled if its entry is rejected or its leader steps down; the caller may retry.
 
 use super::Peer;
-use crate::check::compare::{Answer, Comparison, Next};
-use crate::check::digest::{Part, Scope};
+use crate::check::compare::{Comparison, DigestReply, Next};
+use crate::check::digest::{Digest, Scope};
 use crate::check::report::Report;
-use crate::check::{DigestTask, Point};
+use crate::check::{CheckSnapshot, DigestTask};
 use crate::config::Config;
 use crate::layout::FORMAT;
 use crate::message::Effects;
@@ -29,8 +29,8 @@ const HOLD_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
 pub(super) struct Checks {
-    leads: Option<Box<Comparison>>,
-    held: Option<(Moment, Box<Point>)>,
+    running: Option<Box<Comparison>>,
+    held: Option<(Moment, Box<CheckSnapshot>)>,
     /// The time of the next periodic check, once scheduled.
     due: Option<Moment>,
 }
@@ -38,34 +38,36 @@ pub(super) struct Checks {
 impl Peer {
     /// Starts a check on request.
     pub fn check_replicas(&mut self, task: CheckTask, store: StoreId, now: Now) {
-        match self.check(&task.context, store) {
+        match self.check_context(&task.context, store) {
             Ok(()) => self.propose_check(Some(task.responder), now),
-            Err(error) => task.responder.refuse(error),
+            Err(error) => task.responder.reject(error),
         }
     }
 
     /// Advances the running check and starts the periodic one when it is due.
     pub(super) fn check_if_due(&mut self, now: Now, config: &Config, effects: &mut Effects) {
-        self.expire_view(now.moment);
+        self.expire_check_snapshot(now.moment);
         self.advance_check(now.moment, effects);
         // Stagger the first check by region.
-        let first = now.moment.after(share(config.check_interval, self.id().0));
+        let first = now
+            .moment
+            .after(stagger(config.check_interval, self.id().0));
         let due = self.checks.due.get_or_insert(first);
         if *due <= now.moment {
             *due = now.moment.after(config.check_interval);
-            if self.is_leader() && self.checks.leads.is_none() {
+            if self.is_leader() && self.checks.running.is_none() {
                 self.propose_check(None, now);
             }
         }
     }
 
     pub(super) fn is_comparing(&self) -> bool {
-        self.checks.leads.is_some()
+        self.checks.running.is_some()
     }
 
-    pub(super) fn expire_view(&mut self, now: Moment) {
-        let over = |(since, _): &mut (Moment, _)| now.since(*since) >= HOLD_MAX;
-        self.checks.held.take_if(over);
+    pub(super) fn expire_check_snapshot(&mut self, now: Moment) {
+        let is_expired = |(since, _): &mut (Moment, _)| now.since(*since) >= HOLD_MAX;
+        self.checks.held.take_if(is_expired);
     }
 
     /// Returns the time of this leader's next periodic check.
@@ -80,34 +82,34 @@ impl Peer {
 
     /// Handles timeouts, and stops waiting for peers that are down.
     fn advance_check(&mut self, now: Moment, effects: &mut Effects) {
-        let down = match self.checks.leads {
-            Some(_) => self.down(),
+        let down = match self.checks.running {
+            Some(_) => self.down_peers(),
             None => return,
         };
         for stats in down {
             let peer = PeerId(stats.peer.unwrap_or_default().id);
             let reason = format!("unresponsive for {} s", stats.down_seconds);
-            let leads = self.checks.leads.as_deref_mut();
-            let Some(leads) = leads.filter(|leads| leads.has_started()) else {
+            let running = self.checks.running.as_deref_mut();
+            let Some(running) = running.filter(|running| running.has_started()) else {
                 return;
             };
-            let is_pairs = leads.lists_pairs();
-            let next = leads.answer(peer, is_pairs, Err(reason), now);
-            self.go_on_checking(next, effects);
+            let is_pairs = running.lists_pairs();
+            let next = running.on_reply(peer, is_pairs, Err(reason), now);
+            self.continue_check(next, effects);
         }
-        if let Some(leads) = &mut self.checks.leads {
-            let next = leads.advance(now);
-            self.go_on_checking(next, effects);
+        if let Some(running) = &mut self.checks.running {
+            let next = running.advance(now);
+            self.continue_check(next, effects);
         }
     }
 
     fn propose_check(&mut self, caller: Option<Responder>, now: Now) {
-        let busy = self.checks.leads.is_some() || self.holds_writes();
+        let busy = self.checks.running.is_some() || self.holds_writes();
         if busy {
             let error = refusal::busy("a consistency check, split or merge is in progress");
             return caller
                 .into_iter()
-                .for_each(|caller| caller.refuse(error.clone()));
+                .for_each(|caller| caller.reject(error.clone()));
         }
         let own = PeerId(self.view.peer().id);
         let command = Command {
@@ -122,13 +124,13 @@ impl Peer {
         match self.node.propose(entry.encode_to_vec().into(), now.moment) {
             Ok(proposal) => {
                 let comparison = Comparison::new(proposal.index, own, caller, now.moment);
-                self.checks.leads = Some(Box::new(comparison));
+                self.checks.running = Some(Box::new(comparison));
             }
             Err(error) => {
                 let error = refusal::busy(&error.to_string());
                 caller
                     .into_iter()
-                    .for_each(|caller| caller.refuse(error.clone()));
+                    .for_each(|caller| caller.reject(error.clone()));
             }
         }
     }
@@ -136,51 +138,57 @@ impl Peer {
     /// Starts hashing if apply took a snapshot, or cancels a check whose entry had no effect.
     pub(super) fn check_applied(
         &mut self,
-        point: Option<Box<Point>>,
+        snapshot: Option<Box<CheckSnapshot>>,
         now: Moment,
         effects: &mut Effects,
     ) {
-        if let Some(point) = point {
-            let leads = self.checks.leads.as_deref_mut();
-            if let Some(leads) = leads.filter(|leads| leads.index() == point.index) {
-                leads.start(point.region.clone(), now);
+        if let Some(snapshot) = snapshot {
+            let running = self.checks.running.as_deref_mut();
+            if let Some(running) = running.filter(|running| running.index() == snapshot.index) {
+                running.start(snapshot.region.clone(), now);
                 self.node.announce_commit();
             }
             effects.digests.push(DigestTask {
-                point: Point::clone(&point),
+                snapshot: CheckSnapshot::clone(&snapshot),
                 scope: None,
             });
-            self.checks.held = Some((now, point));
+            self.checks.held = Some((now, snapshot));
         }
         let applied = self.applied.index;
-        let void = |leads: &mut Box<Comparison>| leads.index() <= applied && !leads.has_started();
+        let is_rejected =
+            |running: &mut Box<Comparison>| running.index() <= applied && !running.has_started();
         if let Some(caller) = self
             .checks
-            .leads
-            .take_if(void)
-            .and_then(|leads| leads.abandon())
+            .running
+            .take_if(is_rejected)
+            .and_then(|running| running.abandon())
         {
-            caller.refuse(refusal::epoch_not_match(self.view.current_regions()));
+            caller.reject(refusal::epoch_not_match(self.view.current_regions()));
         }
     }
 
     /// Delivers the local digests to the comparing peer.
-    pub fn digested(
+    pub fn on_digested(
         &mut self,
         task: &DigestTask,
-        answer: Answer,
+        reply: DigestReply,
         now: Moment,
         effects: &mut Effects,
     ) {
-        let (asked_by, own) = (task.point.asked_by, self.view.peer().id);
+        let (asked_by, own) = (task.snapshot.asked_by, self.view.peer().id);
         let is_pairs = task.scope.is_some();
         if asked_by.0 == own {
             let from = PeerId(own);
-            return self.take_answer(task.point.index, (from, is_pairs, answer), now, effects);
+            return self.on_digest_reply(
+                task.snapshot.index,
+                (from, is_pairs, reply),
+                now,
+                effects,
+            );
         }
-        let what = match answer {
+        let what = match reply {
             Ok(parts) => {
-                let parts = parts.into_iter().map(Part::into_message).collect();
+                let parts = parts.into_iter().map(Digest::into_message).collect();
                 match is_pairs {
                     true => What::Pairs(Digests { parts }),
                     false => What::Whole(Digests { parts }),
@@ -188,11 +196,11 @@ impl Peer {
             }
             Err(reason) => What::Failed(reason),
         };
-        self.send_check(asked_by, task.point.index, what, effects);
+        self.send_check(asked_by, task.snapshot.index, what, effects);
     }
 
     /// Handles a digest request or reply from another peer.
-    pub fn check_message(
+    pub fn on_check_message(
         &mut self,
         from: PeerId,
         message: CheckMessage,
@@ -200,26 +208,35 @@ impl Peer {
         effects: &mut Effects,
     ) {
         let index = Index(message.index);
-        let list = |digests: Digests| Ok(digests.parts.into_iter().map(Part::of).collect());
-        let (is_pairs, answer) = match message.what {
-            Some(What::List(scope)) => return self.list(from, index, Scope::of(scope), effects),
+        let list = |digests: Digests| {
+            Ok(digests
+                .parts
+                .into_iter()
+                .map(Digest::from_message)
+                .collect())
+        };
+        let (is_pairs, reply) = match message.what {
+            Some(What::List(scope)) => {
+                return self.list(from, index, Scope::from_message(scope), effects);
+            }
             Some(What::Whole(digests)) => (false, list(digests)),
             Some(What::Pairs(digests)) => (true, list(digests)),
             Some(What::Failed(reason)) => {
-                let leads = self.checks.leads.as_deref();
-                (leads.is_some_and(Comparison::lists_pairs), Err(reason))
+                let running = self.checks.running.as_deref();
+                (running.is_some_and(Comparison::lists_pairs), Err(reason))
             }
             None => return,
         };
-        self.take_answer(index, (from, is_pairs, answer), now, effects);
+        self.on_digest_reply(index, (from, is_pairs, reply), now, effects);
     }
 
     fn list(&mut self, from: PeerId, index: Index, scope: Option<Scope>, effects: &mut Effects) {
         let held = self.checks.held.as_ref();
-        let held = held.filter(|(_, point)| point.index == index && point.asked_by == from);
+        let held =
+            held.filter(|(_, snapshot)| snapshot.index == index && snapshot.asked_by == from);
         match (held, scope) {
-            (Some((_, point)), Some(scope)) => effects.digests.push(DigestTask {
-                point: Point::clone(point),
+            (Some((_, snapshot)), Some(scope)) => effects.digests.push(DigestTask {
+                snapshot: CheckSnapshot::clone(snapshot),
                 scope: Some(scope),
             }),
             _ => {
@@ -229,36 +246,36 @@ impl Peer {
         }
     }
 
-    fn take_answer(
+    fn on_digest_reply(
         &mut self,
         index: Index,
-        (from, is_pairs, answer): (PeerId, bool, Answer),
+        (from, is_pairs, reply): (PeerId, bool, DigestReply),
         now: Moment,
         effects: &mut Effects,
     ) {
-        let leads = self.checks.leads.as_deref_mut();
-        if let Some(leads) = leads.filter(|leads| leads.index() == index) {
-            let next = leads.answer(from, is_pairs, answer, now);
-            self.go_on_checking(next, effects);
+        let running = self.checks.running.as_deref_mut();
+        if let Some(running) = running.filter(|running| running.index() == index) {
+            let next = running.on_reply(from, is_pairs, reply, now);
+            self.continue_check(next, effects);
         }
     }
 
-    fn go_on_checking(&mut self, next: Next, effects: &mut Effects) {
+    fn continue_check(&mut self, next: Next, effects: &mut Effects) {
         match next {
             Next::Wait => {}
             Next::List(scope, peers) => self.ask_for_pairs(&scope, &peers, effects),
-            Next::Over(report) => {
-                if let Some(leads) = self.checks.leads.take() {
-                    leads.tell(&report);
+            Next::Done(report) => {
+                if let Some(running) = self.checks.running.take() {
+                    running.respond(&report);
                 }
-                say(&report);
+                log_report(&report);
                 effects.checks.push(report);
             }
         }
     }
 
     fn ask_for_pairs(&mut self, scope: &Scope, peers: &[metapb::Peer], effects: &mut Effects) {
-        let Some(index) = self.checks.leads.as_deref().map(Comparison::index) else {
+        let Some(index) = self.checks.running.as_deref().map(Comparison::index) else {
             return;
         };
         let own = PeerId(self.view.peer().id);
@@ -293,21 +310,26 @@ impl Peer {
 
     /// Cancels the running check when the peer steps down or stops.
     pub(super) fn abandon_check(&mut self) {
-        if let Some(caller) = self.checks.leads.take().and_then(|leads| leads.abandon()) {
-            caller.refuse(self.not_leader());
+        if let Some(caller) = self
+            .checks
+            .running
+            .take()
+            .and_then(|running| running.abandon())
+        {
+            caller.reject(self.not_leader());
         }
     }
 }
 
 /// Returns a region's offset within the interval, by Fibonacci hashing.
-fn share(interval: Duration, region: u64) -> Duration {
+fn stagger(interval: Duration, region: u64) -> Duration {
     let part = region.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 48;
     interval.mul_f64(part as f64 / 65536.0)
 }
 
-fn say(report: &Report) {
+fn log_report(report: &Report) {
     let region = report.region.0;
-    for (peer, reason) in &report.silent {
+    for (peer, reason) in &report.unresponsive {
         tracing::warn!(
             region,
             peer = peer.id,

@@ -1,14 +1,14 @@
 //! Builds a peer's [`ReplicaStatus`].
 
 use super::Peer;
-use crate::inspect::{Follower, Replica, Waiting};
+use crate::inspect::{Follower, ReplicaStatus, PendingRequests};
 use yadkv_proto::id::{PeerId, RegionId};
 use yadkv_proto::time::Moment;
 
 impl Peer {
-    pub fn inspect(&self, now: Moment) -> Replica {
+    pub fn inspect(&self, now: Moment) -> ReplicaStatus {
         let leads = self.is_leader();
-        Replica {
+        ReplicaStatus {
             region: self.view.region().clone(),
             peer: *self.view.peer(),
             role: self.node.role(),
@@ -18,19 +18,19 @@ impl Peer {
             applied: self.applied.index,
             first: self.node.truncated_index().next(),
             last: self.node.last_index(),
-            waits_for: self.waits_for().map(|merging| {
+            merge_target: self.prepared_merge().map(|merging| {
                 let target = merging.target.as_ref();
                 RegionId(target.map_or(0, |target| target.id))
             }),
-            rests: self.rests(),
-            waiting: self.waiting(),
+            is_hibernating: self.is_hibernating(),
+            waiting: self.pending_requests(),
             size: self.size.known().filter(|_| leads),
             followers: self.followers(now),
         }
     }
 
-    pub fn waiting(&self) -> Waiting {
-        Waiting {
+    pub fn pending_requests(&self) -> PendingRequests {
+        PendingRequests {
             queued: self.queue.len(),
             queued_bytes: self.queue.bytes(),
             proposed: self.proposals.len(),
@@ -49,8 +49,8 @@ impl Peer {
                 peer: *peer,
                 matched: known.matched,
                 replication: known.replication,
-                silence: self.silence(id, now),
-                snapshot: self.sending.get(&id).map(|since| now.since(*since)),
+                since_last_message: self.since_last_message(id, now),
+                snapshot: self.snapshots_in_flight.get(&id).map(|since| now.since(*since)),
             })
         });
         others.collect()

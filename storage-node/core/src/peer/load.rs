@@ -5,8 +5,8 @@
 //! useful split key, the region stays whole, which PD observes.
 
 use super::Peer;
-use crate::load::{EACH, Reads, Span};
-use crate::message::{Effects, PartTask};
+use crate::load::{ReadLoad, SAMPLE_INTERVAL, Span};
+use crate::message::{Effects, LoadSplitTask};
 use crate::raw::write;
 use crate::request::WriteTask;
 use crate::split::busy;
@@ -18,28 +18,28 @@ use yadkv_proto::time::Moment;
 use yadkv_proto::work::Counts;
 
 /// Minimum reporting interval, because the heartbeat's interval is in whole seconds.
-const COUNT_MIN: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// Minimum time before a load change triggers a heartbeat.
-const NEWS_PACE: Duration = Duration::from_secs(10);
+const CHANGE_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum load per second for a change to trigger a heartbeat.
-const NEWS_MIN: f64 = 1000.0;
-const WATCH_MAX: Duration = Duration::from_secs(20);
+const CHANGE_RATE_MIN: f64 = 1000.0;
+const SAMPLING_TIMEOUT: Duration = Duration::from_secs(20);
 /// Minimum keys per child region. Smaller regions cost more than they help.
-const PART_KEYS: u64 = 64;
+const CHILD_KEYS_MIN: u64 = 64;
 
 #[derive(Default)]
 pub(super) struct Load {
     writes: u64,
     written_bytes: u64,
-    told: Option<Told>,
+    reported: Option<Reported>,
     /// The load per second in the last report.
     rate: f64,
     /// The time at which sampling started.
-    watched: Option<Moment>,
+    sampling_since: Option<Moment>,
 }
 
 /// The counters at the time of a report.
-struct Told {
+struct Reported {
     at: Moment,
     counts: Counts,
     term: Term,
@@ -47,22 +47,22 @@ struct Told {
 }
 
 impl Load {
-    pub(super) fn wrote(&mut self, task: &WriteTask, view: &RegionView) {
+    pub(super) fn record_write(&mut self, task: &WriteTask, view: &RegionView) {
         self.writes += 1;
         self.written_bytes += task.bytes as u64;
-        if self.watched.is_some() && self.writes.is_multiple_of(EACH) {
+        if self.sampling_since.is_some() && self.writes.is_multiple_of(SAMPLE_INTERVAL) {
             let key = write::point_keys(&task.operation).next();
             let span = key.cloned().map(Span::of);
-            span.into_iter().for_each(|span| view.reads().add(span));
+            span.into_iter().for_each(|span| view.read_load().add(span));
         }
     }
 
-    pub(super) fn is_watched(&self) -> bool {
-        self.watched.is_some()
+    pub(super) fn is_sampling(&self) -> bool {
+        self.sampling_since.is_some()
     }
 
-    fn counts(&self, reads: &Reads) -> Counts {
-        let (reads, read_bytes) = reads.sum();
+    fn counts(&self, reads: &ReadLoad) -> Counts {
+        let (reads, read_bytes) = reads.totals();
         Counts {
             reads,
             read_bytes,
@@ -74,71 +74,74 @@ impl Load {
 
 impl Peer {
     /// Adds the load since the previous report to a heartbeat.
-    pub(super) fn tell_work(&mut self, report: &mut RegionHeartbeatRequest) {
+    pub(super) fn add_load_to_heartbeat(&mut self, report: &mut RegionHeartbeatRequest) {
         let clock = self.clock();
-        let present = Told {
+        let current = Reported {
             at: clock.moment,
-            counts: self.load.counts(self.view.reads()),
+            counts: self.load.counts(self.view.read_load()),
             term: self.node.term(),
             version: self.view.version(),
         };
-        let before = self.load.told.as_ref();
-        let same = |told: &&Told| (told.term, told.version) == (present.term, present.version);
-        if let Some(told) = before.filter(same) {
-            let since = present.at.since(told.at);
-            if since < COUNT_MIN {
+        let before = self.load.reported.as_ref();
+        let same = |reported: &&Reported| {
+            (reported.term, reported.version) == (current.term, current.version)
+        };
+        if let Some(reported) = before.filter(same) {
+            let since = current.at.since(reported.at);
+            if since < REPORT_INTERVAL_MIN {
                 return;
             }
-            let counts = present.counts - told.counts;
+            let counts = current.counts - reported.counts;
             counts.tell(report, since, clock.wall_ms);
             self.load.rate = counts.work().leads() / since.as_secs_f64();
         }
-        self.load.told = Some(present);
+        self.load.reported = Some(current);
     }
 
     /// Returns whether the load differs by more than half from the last report.
-    pub(super) fn has_news_of_work(&self) -> bool {
+    pub(super) fn has_load_changed(&self) -> bool {
         let now = self.last_tick();
-        let told = self.load.told.as_ref();
-        let Some(told) = told.filter(|told| now.since(told.at) >= NEWS_PACE) else {
+        let reported = self.load.reported.as_ref();
+        let Some(reported) = reported.filter(|reported| now.since(reported.at) >= CHANGE_INTERVAL)
+        else {
             return false;
         };
-        let counts = self.load.counts(self.view.reads()) - told.counts;
-        let rate = counts.work().leads() / now.since(told.at).as_secs_f64();
+        let counts = self.load.counts(self.view.read_load()) - reported.counts;
+        let rate = counts.work().leads() / now.since(reported.at).as_secs_f64();
         let before = self.load.rate;
-        rate.max(before) >= NEWS_MIN && (rate - before).abs() > before / 2.0
+        rate.max(before) >= CHANGE_RATE_MIN && (rate - before).abs() > before / 2.0
     }
 
     /// Starts sampling for a load-based split.
-    pub fn find_busy_parts(&mut self, task: PartTask, now: Moment) {
+    pub fn start_load_split(&mut self, task: LoadSplitTask, now: Moment) {
         let is_same = self.view.region().region_epoch == Some(task.epoch);
-        if self.is_leader() && is_same && self.load.watched.is_none() {
-            self.view.reads().want();
-            self.load.watched = Some(now);
+        if self.is_leader() && is_same && self.load.sampling_since.is_none() {
+            self.view.read_load().start_sampling();
+            self.load.sampling_since = Some(now);
         }
     }
 
     /// Splits the region once sampling has finished.
-    pub(super) fn cut_if_busy(&mut self, now: Moment, effects: &mut Effects) {
-        let Some(since) = self.load.watched else {
+    pub(super) fn finish_load_split(&mut self, now: Moment, effects: &mut Effects) {
+        let Some(since) = self.load.sampling_since else {
             return;
         };
-        if !self.view.reads().are_enough() && now.since(since) < WATCH_MAX {
+        if !self.view.read_load().is_sample_full() && now.since(since) < SAMPLING_TIMEOUT {
             return;
         }
-        self.load.watched = None;
-        let spans = self.view.reads().take();
-        let parts = self.size().estimate().keys / PART_KEYS;
+        self.load.sampling_since = None;
+        let spans = self.view.read_load().finish_sampling();
+        let parts = self.size().estimate().keys / CHILD_KEYS_MIN;
         let parts = busy::PARTS_MAX.min(parts as usize);
-        let borders = busy::borders(self.view.range(), &spans, parts);
+        let split_keys = busy::split_keys(self.view.range(), &spans, parts);
         tracing::info!(
             region = self.id().0,
             requests = spans.len(),
-            borders = borders.len(),
+            split_keys = split_keys.len(),
             "sampled hot region for a load-based split"
         );
-        if !borders.is_empty() {
-            self.cut_by_itself(borders, now, effects);
+        if !split_keys.is_empty() {
+            self.request_auto_split(split_keys, now, effects);
         }
     }
 }

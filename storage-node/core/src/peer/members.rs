@@ -7,10 +7,10 @@
 //! the next heartbeat and decides again.
 
 use super::Peer;
-use crate::apply::MembersDone;
+use crate::apply::ConfChangeResult;
 use crate::layout::FORMAT;
-use crate::members::{self, Unfit};
-use crate::message::{ChangeTask, Effects};
+use crate::members::{self, InvalidChange};
+use crate::message::{ConfChangeTask, Effects};
 use prost::Message;
 use yadkv_consensus::{MemberChange, MembersChange};
 use yadkv_proto::id::PeerId;
@@ -22,22 +22,26 @@ use yadkv_proto::yadkvpb::{ChangePeers, Command, RegionEntry};
 
 impl Peer {
     /// Handles a membership change from PD.
-    pub fn change_peers(&mut self, task: &ChangeTask, now: Now) {
+    pub fn change_peers(&mut self, task: &ConfChangeTask, now: Now) {
         if self.view.region().region_epoch != Some(task.epoch) || !self.is_leader() {
             return;
         }
-        if let Err(reason) = self.propose_members(&task.changes, now) {
+        if let Err(reason) = self.propose_conf_change(&task.changes, now) {
             tracing::info!(region = self.id().0, %reason, "membership change rejected");
         }
     }
 
-    fn propose_members(&mut self, changes: &[ChangePeer], now: Now) -> Result<(), Unfit> {
+    fn propose_conf_change(
+        &mut self,
+        changes: &[ChangePeer],
+        now: Now,
+    ) -> Result<(), InvalidChange> {
         if self.merge.holds_writes() {
-            return Err(Unfit("the region is being merged".into()));
+            return Err(InvalidChange("the region is being merged".into()));
         }
         let epoch = self.view.region().region_epoch.unwrap_or_default();
-        let (next, change) = members::next(self.view.region(), changes)?;
-        self.judge(&next, &change, now.moment)?;
+        let (next, change) = members::apply(self.view.region(), changes)?;
+        self.validate_conf_change(&next, &change, now.moment)?;
         let command = Command {
             version: epoch.version,
             operation: Some(Operation::ChangePeers(ChangePeers {
@@ -62,12 +66,17 @@ impl Peer {
                 );
                 Ok(())
             }
-            Err(error) => Err(Unfit(error.to_string())),
+            Err(error) => Err(InvalidChange(error.to_string())),
         }
     }
 
     /// Checks that the change is safe for this leader to propose.
-    fn judge(&self, next: &Region, change: &MembersChange, now: Moment) -> Result<(), Unfit> {
+    fn validate_conf_change(
+        &self,
+        next: &Region,
+        change: &MembersChange,
+        now: Moment,
+    ) -> Result<(), InvalidChange> {
         let own = PeerId(self.view.peer().id);
         let each = match change {
             MembersChange::Simple(change) => std::slice::from_ref(change),
@@ -78,24 +87,27 @@ impl Peer {
             match change {
                 MemberChange::Voter(peer) if !self.node.follows(*peer) => {
                     let reason = format!("peer {} is lagging and cannot be promoted yet", peer.0);
-                    return Err(Unfit(reason));
+                    return Err(InvalidChange(reason));
                 }
                 MemberChange::Learner(peer) | MemberChange::Remove(peer) if *peer == own => {
-                    return Err(Unfit(
+                    return Err(InvalidChange(
                         "cannot remove or demote the leader; transfer leadership first".into(),
                     ));
                 }
                 _ => {}
             }
         }
-        let voters = members::of(next).voters;
+        let voters = members::members(next).voters;
         // An uninitialised peer answers heartbeats but cannot acknowledge entries.
         let serves = |peer: &&PeerId| {
-            self.hears(**peer, now) && (**peer == own || !self.node.knows_nothing_of(**peer))
+            self.is_responsive(**peer, now)
+                && (**peer == own || !self.node.knows_nothing_of(**peer))
         };
         let serving = voters.iter().filter(serves).count();
         if serving * 2 <= voters.len() && *change != MembersChange::Leave {
-            return Err(Unfit("the change would leave no responsive quorum".into()));
+            return Err(InvalidChange(
+                "the change would leave no responsive quorum".into(),
+            ));
         }
         Ok(())
     }
@@ -107,17 +119,22 @@ impl Peer {
             return;
         }
         if self.view.peer().role() == PeerRole::DemotingVoter {
-            if let Some(heir) = self.heir(now.moment) {
-                self.transfer_leader(&heir, now.moment);
+            if let Some(target) = self.transfer_target(now.moment) {
+                self.transfer_leader(&target, now.moment);
             }
             return;
         }
-        if let Err(reason) = self.propose_members(&[], now) {
+        if let Err(reason) = self.propose_conf_change(&[], now) {
             tracing::debug!(region = self.id().0, %reason, "cannot leave the joint state yet");
         }
     }
 
-    pub(super) fn members_done(&mut self, done: MembersDone, now: Moment, effects: &mut Effects) {
+    pub(super) fn on_conf_change_applied(
+        &mut self,
+        done: ConfChangeResult,
+        now: Moment,
+        effects: &mut Effects,
+    ) {
         let epoch = done.region.region_epoch.unwrap_or_default();
         tracing::info!(
             region = self.id().0,
@@ -126,22 +143,22 @@ impl Peer {
             change = ?done.change,
             "membership changed"
         );
-        let members = members::of(&done.region);
+        let members = members::members(&done.region);
         self.replace_view(self.view.with_members(done.region));
-        if self.is_over() {
+        if self.is_removed() {
             // The remaining peers can continue only if they know that the change is committed.
             return self.node.announce_commit();
         }
         self.node.change_members(&done.change, &members, now);
         if self.is_leader() {
             self.node.announce_commit();
-            self.report(effects);
+            self.heartbeat_pd(effects);
         }
     }
 
     /// Returns whether this peer has been removed or its region merged away.
-    pub fn is_over(&self) -> bool {
+    pub fn is_removed(&self) -> bool {
         let own = self.view.peer().id;
-        self.merge.is_over() || self.view.region().peers.iter().all(|peer| peer.id != own)
+        self.merge.is_absorbed() || self.view.region().peers.iter().all(|peer| peer.id != own)
     }
 }

@@ -12,14 +12,14 @@
 //! `RollbackMerge` when it sees that, or when a follower reports it.
 
 use super::Peer;
-use crate::apply::merge::misfit;
-use crate::apply::{Change, MergedDone};
+use crate::apply::merge::merge_obstacle;
+use crate::apply::{Change, MergeResult};
 use crate::config::Config;
 use crate::layout::FORMAT;
-use crate::message::{Effects, MergeCall, MergeTask};
+use crate::message::{CommitMergeRequest, Effects, MergeTask};
 use crate::planted::{self, Planted};
 use crate::refusal;
-use crate::size::Size;
+use crate::size::SizeTracker;
 use prost::Message;
 use std::time::Duration;
 use yadkv_consensus::LogStore;
@@ -34,43 +34,43 @@ use yadkv_proto::yadkvpb::{
 };
 
 /// The time for which writes are held back before the request is dropped. PD then sends it again.
-const ASK_MAX: Duration = Duration::from_secs(1);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct Merge {
+pub(super) struct MergeState {
     /// PD's pending request and its arrival time.
-    asked: Option<Box<(Moment, MergeTask)>>,
+    requested: Option<Box<(Moment, MergeTask)>>,
     /// The index of an unapplied merge proposal, and whether it is `PrepareMerge`.
     proposed: Option<(Index, bool)>,
     /// The applied `PrepareMerge` of this region.
-    waits: Option<Box<Merging>>,
+    prepared: Option<Box<Merging>>,
     /// Set once the region has been merged away.
-    over: bool,
+    absorbed: bool,
     /// The local source that waits for this target: its id, `PrepareMerge` index and size.
-    beside: Option<((RegionId, Index), Box<Size>)>,
+    source: Option<((RegionId, Index), Box<SizeTracker>)>,
 }
 
-impl Merge {
-    pub(super) fn new(waits: Option<Merging>) -> Self {
+impl MergeState {
+    pub(super) fn new(prepared: Option<Merging>) -> Self {
         Self {
-            waits: waits.map(Box::new),
+            prepared: prepared.map(Box::new),
             ..Self::default()
         }
     }
 
     pub(super) fn holds_writes(&self) -> bool {
-        self.asked.is_some() || self.proposed.is_some() || self.waits.is_some()
+        self.requested.is_some() || self.proposed.is_some() || self.prepared.is_some()
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.over
+    pub(super) fn is_absorbed(&self) -> bool {
+        self.absorbed
     }
 }
 
 impl Peer {
     /// Handles PD's request to merge this region into a neighbour.
     pub fn merge(&mut self, task: MergeTask, now: Now) {
-        let refuse = |reason: &str| {
+        let reject = |reason: &str| {
             tracing::info!(
                 region = task.target.id,
                 reason,
@@ -78,48 +78,48 @@ impl Peer {
             );
         };
         if !self.is_leader() || self.view.region().region_epoch != Some(task.epoch) {
-            return refuse("not the leader, or the epoch has changed");
+            return reject("not the leader, or the epoch has changed");
         }
         if self.merge.holds_writes() || self.holds_writes() {
-            return refuse("another split or merge is in progress");
+            return reject("another split or merge is in progress");
         }
-        if let Some(reason) = misfit(self.view.region(), &task.target) {
-            return refuse(reason);
+        if let Some(reason) = merge_obstacle(self.view.region(), &task.target) {
+            return reject(reason);
         }
-        self.merge.asked = Some(Box::new((now.moment, task)));
+        self.merge.requested = Some(Box::new((now.moment, task)));
         self.prepare_merge(now);
     }
 
     /// Proposes `PrepareMerge` once all earlier entries are on every replica.
     pub(super) fn prepare_merge(&mut self, now: Now) {
-        let Some((since, task)) = self.merge.asked.as_deref() else {
+        let Some((since, task)) = self.merge.requested.as_deref() else {
             return;
         };
         let same = self.view.region().region_epoch == Some(task.epoch);
-        if !same || !self.is_leader() || now.moment.since(*since) >= ASK_MAX {
+        if !same || !self.is_leader() || now.moment.since(*since) >= PREPARE_TIMEOUT {
             tracing::info!(
                 region = self.id().0,
                 target = task.target.id,
                 "merge abandoned"
             );
-            self.merge.asked = None;
+            self.merge.requested = None;
             return;
         }
         let last = self.node.last_index();
         let own = self.view.peer().id;
         let others = self.view.region().peers.iter();
         let mut others = others.filter(|peer| peer.id != own);
-        let everywhere = others.all(|peer| self.node.follows(PeerId(peer.id)))
+        let is_replicated = others.all(|peer| self.node.follows(PeerId(peer.id)))
             && self.node.replicated_index() == Some(last)
             && self.applied.index == last;
-        if !everywhere {
+        if !is_replicated {
             return;
         }
         let operation = Operation::PrepareMerge(Box::new(PrepareMerge {
             conf_ver: task.epoch.conf_ver,
             target: Some(task.target.clone()),
         }));
-        self.merge.asked = None;
+        self.merge.requested = None;
         self.propose_merge(operation, now);
     }
 
@@ -143,14 +143,23 @@ impl Peer {
     }
 
     /// Proposes `CommitMerge` if this peer is the leader and has the expected epoch.
-    pub fn commit_merge(&mut self, call: MergeCall, log: &LogStore, now: Now, config: &Config) {
+    pub fn commit_merge(
+        &mut self,
+        request: CommitMergeRequest,
+        log: &LogStore,
+        now: Now,
+        config: &Config,
+    ) {
         // Followers record the size too, because each replica tracks its own estimate.
-        self.merge.beside = Some(((call.source_id(), call.commit), Box::new(call.size.clone())));
-        let as_expected = self.view.region().region_epoch == Some(call.expected);
+        self.merge.source = Some((
+            (request.source_id(), request.commit),
+            Box::new(request.size.clone()),
+        ));
+        let as_expected = self.view.region().region_epoch == Some(request.expected);
         if !as_expected || !self.is_leader() || self.holds_writes() || self.merge.holds_writes() {
             return;
         }
-        let entries = log.entries(call.source_id(), call.commit, call.commit);
+        let entries = log.entries(request.source_id(), request.commit, request.commit);
         let prepared = match entries {
             Ok(mut entries) => entries.pop(),
             Err(error) => {
@@ -161,29 +170,29 @@ impl Peer {
         // Queued writes were validated under this epoch, so they go first.
         self.propose_queued(now, config, None);
         let operation = Operation::CommitMerge(Box::new(CommitMerge {
-            conf_ver: call.expected.conf_ver,
-            source: Some(call.source),
+            conf_ver: request.expected.conf_ver,
+            source: Some(request.source),
             prepared,
         }));
         self.propose_merge(operation, now);
     }
 
-    pub fn waits_for(&self) -> Option<&Merging> {
-        self.merge.waits.as_deref()
+    pub fn prepared_merge(&self) -> Option<&Merging> {
+        self.merge.prepared.as_deref()
     }
 
     /// Proposes a rollback of the merge prepared at `commit`, whose target has changed.
     pub fn merge_failed(&mut self, commit: u64, now: Now) {
-        let waits = self.merge.waits.as_ref();
-        let this = waits.is_some_and(|waits| waits.commit == commit);
+        let prepared = self.merge.prepared.as_ref();
+        let this = prepared.is_some_and(|prepared| prepared.commit == commit);
         if this && self.is_leader() && self.merge.proposed.is_none() {
             self.propose_merge(Operation::RollbackMerge(RollbackMerge { commit }), now);
         }
     }
 
     /// Rolls the merge back, or asks the leader to.
-    pub(crate) fn give_merge_up(&mut self, now: Now, effects: &mut Effects) {
-        let Some(commit) = self.merge.waits.as_ref().map(|waits| waits.commit) else {
+    pub(crate) fn request_merge_rollback(&mut self, now: Now, effects: &mut Effects) {
+        let Some(commit) = self.merge.prepared.as_ref().map(|prepared| prepared.commit) else {
             return;
         };
         if self.is_leader() {
@@ -210,89 +219,93 @@ impl Peer {
             prepares && index <= self.node.commit() && index > self.applied.index
         };
         !planted::is(Planted::LeaseKeptByMerge)
-            && (self.merge.waits.is_some() || self.merge.proposed.is_some_and(committed))
+            && (self.merge.prepared.is_some() || self.merge.proposed.is_some_and(committed))
     }
 
     /// Returns the error for all requests while a merge is prepared.
-    pub(super) fn refused_by_merge(&self) -> Option<errorpb::Error> {
-        let waits = self.merge.waits.is_some();
-        waits.then(|| refusal::merging(self.id()))
+    pub(super) fn merging_error(&self) -> Option<errorpb::Error> {
+        let prepared = self.merge.prepared.is_some();
+        prepared.then(|| refusal::merging(self.id()))
     }
 
-    pub(super) fn merge_done(&mut self, change: Change, effects: &mut Effects) {
+    pub(super) fn on_merge_applied(&mut self, change: Change, effects: &mut Effects) {
         match change {
             Change::MergePrepared(region, merging) => {
                 tracing::info!(region = self.id().0, "merge prepared");
-                self.merge.asked = None;
-                self.merge.waits = Some(Box::new(merging));
-                self.take_view(region, effects);
+                self.merge.requested = None;
+                self.merge.prepared = Some(Box::new(merging));
+                self.update_epoch(region, effects);
                 let error = refusal::merging(self.id());
                 for responder in self.take_queued() {
-                    responder.refuse(error.clone());
+                    responder.reject(error.clone());
                 }
             }
             Change::MergeRolledBack(region) => {
                 tracing::info!(region = self.id().0, "merge rolled back");
-                self.merge.waits = None;
-                self.take_view(region, effects);
+                self.merge.prepared = None;
+                self.update_epoch(region, effects);
             }
-            Change::Merged(done) => self.merged(done, effects),
-            Change::TakenIn(_) | Change::Split(_) | Change::Members(_) => {}
+            Change::Merged(done) => self.on_merge_committed(done, effects),
+            Change::Absorbed(_) | Change::Split(_) | Change::ConfChange(_) => {}
         }
     }
 
     /// Handles the region being merged away. Its Raft node may not know of the last changes, but
     /// the children of any splits among them must still start.
-    pub(super) fn taken_in(&mut self, changes: Vec<Change>, end: usize, effects: &mut Effects) {
-        self.merge.over = true;
+    pub(super) fn on_absorbed(&mut self, changes: Vec<Change>, end: usize, effects: &mut Effects) {
+        self.merge.absorbed = true;
         for change in changes.into_iter().take(end) {
             if let Change::Split(done) = change {
-                effects.adopt.extend(done.created(false, Size::default()));
+                effects
+                    .split_peers
+                    .extend(done.created(false, SizeTracker::default()));
             }
         }
     }
 
     /// Installs a descriptor with the same range and a new epoch.
-    fn take_view(&mut self, region: Region, effects: &mut Effects) {
+    fn update_epoch(&mut self, region: Region, effects: &mut Effects) {
         self.replace_view(self.view.with_members(region));
         if self.is_leader() {
             self.node.announce_commit();
-            self.report(effects);
+            self.heartbeat_pd(effects);
         }
     }
 
-    fn merged(&mut self, done: MergedDone, effects: &mut Effects) {
+    fn on_merge_committed(&mut self, done: MergeResult, effects: &mut Effects) {
         tracing::info!(
             region = self.id().0,
             source = done.source.0,
             leader = self.is_leader(),
             "regions merged"
         );
-        let next = self.view.followed_by(done.region.clone(), Vec::new());
+        let next = self.view.with_range(done.region.clone(), Vec::new());
         self.view.retire(vec![done.region.clone()]);
-        self.replace_view(next.having_merged(&done.merged));
-        let source = self.merge.beside.take();
+        self.replace_view(next.with_merged(&done.merged));
+        let source = self.merge.source.take();
         let source = source.filter(|(source, _)| *source == (done.source, done.prepared));
-        self.size = self.size.joined(source.as_ref().map(|(_, size)| &**size));
+        self.size = self
+            .size
+            .after_merge(source.as_ref().map(|(_, size)| &**size));
         let error = refusal::epoch_not_match(vec![done.region]);
         for responder in self.take_queued() {
-            responder.refuse(error.clone());
+            responder.reject(error.clone());
         }
         if self.is_leader() {
             self.node.announce_commit();
-            self.report(effects);
+            self.heartbeat_pd(effects);
         }
     }
 
     /// Clears a proposal that apply has passed.
-    pub(super) fn merges_applied(&mut self) {
+    pub(super) fn clear_applied_merge(&mut self) {
         let applied = self.applied.index;
         self.merge.proposed.take_if(|(index, _)| *index <= applied);
     }
 
     /// Drops the leader's merge state when it steps down.
     pub(super) fn abandon_merge(&mut self) {
-        self.merge.asked = None;
+        self.merge.requested = None;
         self.merge.proposed = None;
     }
 }

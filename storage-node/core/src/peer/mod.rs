@@ -26,15 +26,15 @@ mod split;
 mod stale;
 mod truncate;
 
-pub use stale::ALONE_MAX;
+pub use stale::LEADER_MISSING_TIMEOUT;
 
-use crate::beats::Beats;
+use crate::beats::StoreLiveness;
 use crate::config::Config;
 use crate::message::Effects;
-use crate::records::Applied;
+use crate::records::ApplyState;
 use crate::refusal;
-use crate::size::Size;
-use crate::tally::Tally;
+use crate::size::SizeTracker;
+use crate::tally::RaftStats;
 use crate::view::RegionView;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,70 +52,70 @@ use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
 pub struct Peer {
     view: Arc<RegionView>,
     node: Node,
-    applied: Applied,
+    applied: ApplyState,
     /// The last index submitted to apply.
-    handed: Index,
+    submitted: Index,
     /// The commit index when this peer last became the leader.
-    inherited: Index,
+    commit_at_election: Index,
     /// Bytes submitted to apply and not yet reported as applied.
     unapplied_bytes: u64,
     /// A copy of the published lease, so that most rounds need not touch the shared view.
     published: Option<(Term, Moment)>,
     queue: propose::Queue,
     proposals: propose::Proposals,
-    reads: read_index::Reads,
+    reads: read_index::PendingReads,
     parked: park::Parked,
-    reports: report::Reports,
+    heartbeats: report::Heartbeats,
     load: load::Load,
-    size: Size,
-    splitting: split::Splitting,
-    merge: merge::Merge,
-    truncation: truncate::Truncation,
+    size: SizeTracker,
+    splitting: split::SplitState,
+    merge: merge::MergeState,
+    compaction: truncate::LogCompaction,
     checks: check::Checks,
-    handover: handover::Handover,
+    eviction: handover::LeaderEviction,
     clock_proposed: Moment,
-    heard: stale::Heard,
-    beats: Arc<Beats>,
-    sleep: sleep::Sleep,
+    contacts: stale::Contacts,
+    liveness: Arc<StoreLiveness>,
+    hibernation: sleep::Hibernation,
     /// The start time of each snapshot in flight.
-    sending: BTreeMap<PeerId, Moment>,
-    tally: Tally,
+    snapshots_in_flight: BTreeMap<PeerId, Moment>,
+    stats: RaftStats,
 }
 
 impl Peer {
     pub fn new(
         view: Arc<RegionView>,
         node: Node,
-        applied: Applied,
+        applied: ApplyState,
         merging: Option<Merging>,
-        (beats, now): (Arc<Beats>, Moment),
+        (liveness, now): (Arc<StoreLiveness>, Moment),
     ) -> Self {
         Self {
             view,
             node,
             applied,
-            handed: applied.index,
-            inherited: Index(0),
+            submitted: applied.index,
+            commit_at_election: Index(0),
             unapplied_bytes: 0,
             published: None,
             queue: propose::Queue::default(),
             proposals: propose::Proposals::default(),
-            reads: read_index::Reads::default(),
+            reads: read_index::PendingReads::default(),
             parked: park::Parked::default(),
-            reports: report::Reports::new(now),
+            heartbeats: report::Heartbeats::new(now),
             load: load::Load::default(),
-            size: Size::default(),
-            splitting: split::Splitting::default(),
-            merge: merge::Merge::new(merging),
-            truncation: truncate::Truncation::default(),
+            size: SizeTracker::default(),
+            splitting: split::SplitState::default(),
+            merge: merge::MergeState::new(merging),
+            compaction: truncate::LogCompaction::default(),
             checks: check::Checks::default(),
-            handover: handover::Handover::default(),
+            eviction: handover::LeaderEviction::default(),
             clock_proposed: Moment(0),
-            heard: stale::Heard::new(now),
-            beats,
-            sleep: sleep::Sleep::default(),
-            sending: BTreeMap::new(),
-            tally: Tally::default(),
+            contacts: stale::Contacts::new(now),
+            liveness,
+            hibernation: sleep::Hibernation::default(),
+            snapshots_in_flight: BTreeMap::new(),
+            stats: RaftStats::default(),
         }
     }
 
@@ -131,13 +131,13 @@ impl Peer {
         &self.node
     }
 
-    pub fn applied(&self) -> Applied {
+    pub fn applied(&self) -> ApplyState {
         self.applied
     }
 
     /// Returns whether apply still has entries of this region, which could for example split it.
     pub fn has_unapplied(&self) -> bool {
-        self.applied.index < self.handed && !self.view.is_halted()
+        self.applied.index < self.submitted && !self.view.is_halted()
     }
 
     pub fn is_leader(&self) -> bool {
@@ -149,7 +149,7 @@ impl Peer {
         self.node.has_ready()
             || (self.is_leader() && !self.queue.is_empty() && self.may_propose(config))
             || self.reads.wants_round()
-            || self.lets_go()
+            || self.can_release_read_index()
             || self.may_truncate()
     }
 
@@ -159,21 +159,21 @@ impl Peer {
         self.expire_parked(now.moment, config);
         self.expire_reads(now.moment, config);
         self.proposals.expire(now.moment);
-        self.expire_announcements(now.moment);
-        self.look_if_due(now.moment, config, effects);
-        self.cut_if_busy(now.moment, effects);
+        self.expire_split_reports(now.moment);
+        self.check_size_if_due(now.moment, config, effects);
+        self.finish_load_split(now.moment, effects);
         self.propose_truncation(now, config);
-        self.ask_for_durability(now.moment, effects);
+        self.request_flush(now.moment, effects);
         self.propose_clock(now);
         self.expire_snapshots(now.moment);
         self.leave_joint(now);
         self.prepare_merge(now);
         self.check_if_due(now, config, effects);
-        self.hand_over_if_due(now.moment);
-        self.ask_if_alone(now.moment, effects);
-        self.report_if_due(now, config, effects);
-        self.rest_if_due(now.moment, config, effects);
-        self.rest_if_asked(now.moment, effects);
+        self.evict_leader_if_due(now.moment);
+        self.check_stale(now.moment, effects);
+        self.heartbeat_pd_if_due(now, config, effects);
+        self.hibernate_if_idle(now.moment, config, effects);
+        self.hibernate_if_announced(now.moment, effects);
     }
 
     /// Only counts a tick if this is a follower that hears its leader, deferring its periodic work.
@@ -194,7 +194,7 @@ impl Peer {
         if !member || !self.is_leader() || to.id == self.view.peer().id {
             return;
         }
-        if !self.could_take_over(PeerId(to.id), now) {
+        if !self.can_become_leader(PeerId(to.id), now) {
             tracing::info!(
                 region = self.id().0,
                 to = to.id,
@@ -217,10 +217,10 @@ impl Peer {
         now: Moment,
     ) -> Result<(), yadkv_consensus::StepError> {
         let (from, leads) = (PeerId(message.from), acts_as_leader(&message));
-        if let Some(message) = self.hold(read_ts, message) {
+        if let Some(message) = self.hold_read_index(read_ts, message) {
             self.node.step(message, now)?;
         }
-        self.heard(from, leads, now);
+        self.record_message(from, leads, now);
         Ok(())
     }
 
@@ -238,7 +238,7 @@ impl Peer {
     }
 
     /// Validates a request context in the protocol's order: peer, leader, term, epoch.
-    fn check(
+    fn check_context(
         &self,
         context: &Context,
         store: yadkv_proto::id::StoreId,
@@ -255,7 +255,7 @@ impl Peer {
             return Err(refusal::stale_command());
         }
         self.view.check(store, context)?;
-        self.refused_by_merge().map_or(Ok(()), Err)
+        self.merging_error().map_or(Ok(()), Err)
     }
 
     fn not_leader(&self) -> errorpb::Error {
@@ -282,19 +282,19 @@ impl Peer {
             };
             // A store that has no replica yet needs the descriptor.
             let elects = is_vote_request(&message) && self.node.commit() <= FIRST_INDEX;
-            let unheard = elects || self.node.knows_nothing_of(PeerId(to.id));
+            let may_be_missing = elects || self.node.knows_nothing_of(PeerId(to.id));
             out.push(Envelope {
                 region_id: region.id,
                 from: Some(*self.view.peer()),
                 to: Some(to),
                 epoch: region.region_epoch,
                 reads_at: match asks_for_index(&message) {
-                    true => self.reads.reads_at,
+                    true => self.reads.read_ts,
                     false => 0,
                 },
                 message: Some(message),
-                region: unheard.then(|| Box::new(region.clone())),
-                merged: match unheard {
+                region: may_be_missing.then(|| Box::new(region.clone())),
+                merged: match may_be_missing {
                     true => self.view.merged().to_vec(),
                     false => Vec::new(),
                 },
@@ -305,22 +305,22 @@ impl Peer {
 
     /// Stops the peer before it is destroyed or replaced by a snapshot, and fails all its pending
     /// requests.
-    pub fn end(mut self) {
-        self.view.end();
-        self.view.set_office(Term(0));
+    pub fn stop(mut self) {
+        self.view.close();
+        self.view.set_leader_term(Term(0));
         self.proposals.abandon();
         self.end_splits();
         self.abandon_merge();
         self.abandon_check();
-        self.refuse_all();
+        self.reject_all();
     }
 
-    fn refuse_all(&mut self) {
+    fn reject_all(&mut self) {
         let error = refusal::region_not_found(self.id().0);
         for responder in self.take_queued() {
-            responder.refuse(error.clone());
+            responder.reject(error.clone());
         }
-        self.refuse_reads(&error);
-        self.refuse_parked(&error);
+        self.reject_reads(&error);
+        self.reject_parked(&error);
     }
 }

@@ -27,10 +27,10 @@ impl Request {
         }
     }
 
-    fn refuse(self, error: errorpb::Error) {
+    fn reject(self, error: errorpb::Error) {
         match self {
-            Self::Write(task) => task.responder.refuse(error),
-            Self::Read(task) => task.responder.refuse(error),
+            Self::Write(task) => task.responder.reject(error),
+            Self::Read(task) => task.responder.reject(error),
         }
     }
 }
@@ -50,11 +50,11 @@ impl Parked {
 impl Peer {
     fn may_park(&self, error: &errorpb::Error, config: &Config) -> bool {
         let leaderless = error.not_leader.is_some() && self.node.leader().is_none();
-        let waits = error.proposal_in_merging_mode.is_some();
-        (leaderless || waits) && self.parked.requests.len() < config.parked_max
+        let is_merging = error.proposal_in_merging_mode.is_some();
+        (leaderless || is_merging) && self.parked.requests.len() < config.parked_max
     }
 
-    pub(super) fn refuse_or_park_write(
+    pub(super) fn reject_or_park_write(
         &mut self,
         task: WriteTask,
         error: errorpb::Error,
@@ -63,11 +63,11 @@ impl Peer {
         if self.may_park(&error, config) {
             self.parked.requests.push_back(Request::Write(task));
         } else {
-            self.refuse_soon(task.responder, error, config);
+            self.reject_or_delay(task.responder, error, config);
         }
     }
 
-    pub(super) fn refuse_or_park_read(
+    pub(super) fn reject_or_park_read(
         &mut self,
         task: ReadTask,
         error: errorpb::Error,
@@ -76,14 +76,14 @@ impl Peer {
         if self.may_park(&error, config) {
             self.parked.requests.push_back(Request::Read(task));
         } else {
-            self.refuse_soon(task.responder, error, config);
+            self.reject_or_delay(task.responder, error, config);
         }
     }
 
     /// Rejects a request. After a split, the error is delayed until PD knows the new regions.
-    fn refuse_soon(&mut self, responder: Responder, error: errorpb::Error, config: &Config) {
-        if let Some((responder, error)) = self.hold_refusal(responder, error, config) {
-            responder.refuse(error);
+    fn reject_or_delay(&mut self, responder: Responder, error: errorpb::Error, config: &Config) {
+        if let Some((responder, error)) = self.delay_rejection(responder, error, config) {
+            responder.reject(error);
         }
     }
 
@@ -97,18 +97,18 @@ impl Peer {
         }
     }
 
-    pub(super) fn refuse_parked(&mut self, error: &errorpb::Error) {
+    pub(super) fn reject_parked(&mut self, error: &errorpb::Error) {
         for request in std::mem::take(&mut self.parked.requests) {
-            request.refuse(error.clone());
+            request.reject(error.clone());
         }
     }
 
     pub(super) fn expire_parked(&mut self, now: Moment, config: &Config) {
         let expired = |request: &Request| now.since(request.arrived()) >= config.park;
         while self.parked.requests.front().is_some_and(expired) {
-            let error = self.refused_by_merge().unwrap_or_else(|| self.not_leader());
+            let error = self.merging_error().unwrap_or_else(|| self.not_leader());
             if let Some(request) = self.parked.requests.pop_front() {
-                request.refuse(error);
+                request.reject(error);
             }
         }
     }

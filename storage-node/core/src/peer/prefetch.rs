@@ -11,7 +11,7 @@ impl Peer {
     /// For writes, their messages, and ticks.
     pub(crate) fn prefetch_near(&self) {
         self.view.prefetch();
-        self.heard.prefetch();
+        self.contacts.prefetch();
         if self.is_leader() {
             self.prefetch_writes();
         }
@@ -21,8 +21,8 @@ impl Peer {
     pub(crate) fn prefetch_far(&self) {
         prefetch::shared(&self.view.region().peers[..]);
         if self.published.is_some() {
-            self.view.prefetch_borders();
-            self.view.prefetch_office();
+            self.view.prefetch_range();
+            self.view.prefetch_lease();
         }
     }
 

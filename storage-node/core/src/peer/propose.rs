@@ -87,8 +87,8 @@ impl Queue {
             };
             self.bytes -= next.bytes;
             let kept = planted::is(Planted::VerdictKeptOverTerms);
-            if next.term.is_some_and(|judged| judged != term) && !kept {
-                next.responder.refuse(refusal::stale_command());
+            if next.term.is_some_and(|evaluated| evaluated != term) && !kept {
+                next.responder.reject(refusal::stale_command());
                 continue;
             }
             bytes += next.bytes;
@@ -136,7 +136,7 @@ impl Proposals {
     }
 
     /// Records a proposal with one responder per command.
-    pub(super) fn note(&mut self, proposal: Proposal, at: Moment, responders: Vec<Responder>) {
+    pub(super) fn push(&mut self, proposal: Proposal, at: Moment, responders: Vec<Responder>) {
         self.entries.push_back(Proposed {
             index: proposal.index,
             term: proposal.term,
@@ -152,8 +152,8 @@ impl Proposals {
     pub(super) fn resolve(
         &mut self,
         committed: &[LogEntry],
-        refuse: impl Fn() -> yadkv_proto::errorpb::Error,
-        mut took: impl FnMut(Moment),
+        reject: impl Fn() -> yadkv_proto::errorpb::Error,
+        mut on_commit: impl FnMut(Moment),
     ) -> Callers {
         let mut matched = Callers::new();
         for entry in committed {
@@ -162,11 +162,11 @@ impl Proposals {
                 |first: &mut Proposed| (first.term.0, first.index.0) <= (entry.term, entry.index);
             while let Some(proposed) = self.entries.pop_front_if(is_decided) {
                 if (proposed.index.0, proposed.term.0) == (entry.index, entry.term) {
-                    took(proposed.at);
+                    on_commit(proposed.at);
                     matched.push_back((proposed.index, proposed.responders));
                 } else {
                     let responders = proposed.responders.into_iter();
-                    responders.for_each(|responder| responder.refuse(refuse()));
+                    responders.for_each(|responder| responder.reject(reject()));
                 }
             }
         }
@@ -183,8 +183,8 @@ impl Proposals {
 
     /// Gives up the proposals whose wait is over.
     pub(super) fn expire(&mut self, now: Moment) {
-        let is_over = |first: &mut Proposed| first.deadline.is_some_and(|end| end <= now);
-        while let Some(proposed) = self.entries.pop_front_if(is_over) {
+        let is_expired = |first: &mut Proposed| first.deadline.is_some_and(|end| end <= now);
+        while let Some(proposed) = self.entries.pop_front_if(is_expired) {
             proposed.give_up();
         }
     }
@@ -198,7 +198,7 @@ impl Proposals {
 impl Proposed {
     fn give_up(self) {
         for responder in self.responders {
-            responder.refuse(refusal::outcome_unknown());
+            responder.reject(refusal::outcome_unknown());
         }
     }
 }
@@ -206,28 +206,28 @@ impl Proposed {
 impl Peer {
     /// Validates and queues a write.
     pub fn write(&mut self, task: WriteTask, store: StoreId, config: &Config) {
-        match self.check(&task.context, store) {
+        match self.check_context(&task.context, store) {
             // Do not park an evaluated command: its retry must be evaluated again.
-            Err(error) if task.judged.is_some() => return task.responder.refuse(error),
-            Err(error) => return self.refuse_or_park_write(task, error, config),
+            Err(error) if task.token.is_some() => return task.responder.reject(error),
+            Err(error) => return self.reject_or_park_write(task, error, config),
             Ok(()) => {}
         }
         let kept = planted::is(Planted::VerdictKeptOverTerms);
-        if task.judged.is_some() && task.judged != self.view.may_judge() && !kept {
-            return task.responder.refuse(refusal::stale_command());
+        if task.token.is_some() && task.token != self.view.eval_token() && !kept {
+            return task.responder.reject(refusal::stale_command());
         }
         let outside =
             write::point_keys(&task.operation).find(|key| !self.view.range().contains(key));
         if let Some(key) = outside {
             let error = refusal::key_not_in_region(key, self.view.region());
-            return task.responder.refuse(error);
+            return task.responder.reject(error);
         }
         if self.queue.bytes + task.bytes > config.queued_bytes_max {
             return task
                 .responder
-                .refuse(refusal::busy("the region's write queue is full"));
+                .reject(refusal::busy("the region's write queue is full"));
         }
-        self.load.wrote(&task, &self.view);
+        self.load.record_write(&task, &self.view);
         let command = Command {
             version: self.view.version(),
             operation: Some(task.operation),
@@ -237,14 +237,14 @@ impl Peer {
             command,
             bytes: task.bytes,
             responder: task.responder,
-            term: task.judged.map(|judged| judged.term),
+            term: task.token.map(|evaluated| evaluated.term),
         });
     }
 
     /// Proposes queued commands until Raft pushes back. Appends to `slowest` may be deferred.
     pub(super) fn propose_queued(&mut self, now: Now, config: &Config, slowest: Option<PeerId>) {
         if !self.is_leader() {
-            return self.refuse_queued();
+            return self.reject_queued();
         }
         while !self.queue.is_empty() && self.may_propose(config) {
             let mut packed = self.queue.pack(config.pack_bytes, self.node.term());
@@ -259,10 +259,10 @@ impl Peer {
             let data = entry.encode_to_vec().into();
             match self.node.propose_without(slowest, data, now.moment) {
                 Ok(proposal) => {
-                    self.tally.proposals += 1;
-                    self.tally.put_off += u64::from(self.node.has_put_off());
-                    self.tally.commands += packed.responders.len() as u64;
-                    self.proposals.note(proposal, now.moment, packed.responders);
+                    self.stats.proposals += 1;
+                    self.stats.deferred += u64::from(self.node.has_put_off());
+                    self.stats.commands += packed.responders.len() as u64;
+                    self.proposals.push(proposal, now.moment, packed.responders);
                 }
                 Err(
                     ProposeError::Busy
@@ -278,14 +278,14 @@ impl Peer {
                     packed
                         .responders
                         .into_iter()
-                        .for_each(|responder| responder.refuse(error.clone()));
+                        .for_each(|responder| responder.reject(error.clone()));
                 }
                 Err(ProposeError::NotLeader { .. } | ProposeError::Damaged) => {
                     let error = self.not_leader();
                     packed
                         .responders
                         .into_iter()
-                        .for_each(|responder| responder.refuse(error.clone()));
+                        .for_each(|responder| responder.reject(error.clone()));
                 }
             }
         }
@@ -303,10 +303,10 @@ impl Peer {
 
     /// Rejects the queued writes. They are not in the log, so clients can safely retry on the new
     /// leader.
-    pub(super) fn refuse_queued(&mut self) {
+    pub(super) fn reject_queued(&mut self) {
         let error = self.not_leader();
         for responder in self.take_queued() {
-            responder.refuse(error.clone());
+            responder.reject(error.clone());
         }
     }
 
@@ -328,7 +328,7 @@ impl Peer {
                     .saturating_add(CLOCK_ENTRY_INTERVAL_MS)
             && now.moment.since(self.clock_proposed).as_millis()
                 >= u128::from(CLOCK_ENTRY_INTERVAL_MS);
-        if !due || !self.is_leader() || self.waits_for().is_some() {
+        if !due || !self.is_leader() || self.prepared_merge().is_some() {
             return;
         }
         self.clock_proposed = now.moment;
@@ -352,14 +352,14 @@ mod tests {
     /// An evaluation from another term may rest on data that has changed. A raw put has no such
     /// dependency.
     #[test]
-    fn what_was_judged_is_proposed_in_its_term_alone() {
-        let refused = Arc::new(Mutex::new(Vec::new()));
+    fn evaluated_command_is_proposed_only_in_its_term() {
+        let rejected = Arc::new(Mutex::new(Vec::new()));
         let mut queue = Queue::default();
         for term in [None, Some(Term(5)), Some(Term(6))] {
-            let refused = refused.clone();
-            let answer = move |mut response: StoreResponse| {
+            let rejected = rejected.clone();
+            let response = move |mut response: StoreResponse| {
                 let error = response.take_region_error().expect("refused");
-                refused
+                rejected
                     .lock()
                     .expect("no test panics")
                     .push((term, error.stale_command.is_some()));
@@ -368,14 +368,14 @@ mod tests {
             queue.commands.push_back(Queued {
                 command: Command::default(),
                 bytes: 10,
-                responder: Responder::new(Kind::KvCommit, Box::new(answer)),
+                responder: Responder::new(Kind::KvCommit, Box::new(response)),
                 term,
             });
         }
         let packed = queue.pack(1000, Term(6));
         assert_eq!(packed.terms, [None, Some(Term(6))]);
         assert_eq!(
-            *refused.lock().expect("no test panics"),
+            *rejected.lock().expect("no test panics"),
             [(Some(Term(5)), true)]
         );
         queue.put_back(packed);

@@ -16,7 +16,7 @@ use crate::message::Effects;
 use crate::read::ConfirmedRead;
 use crate::refusal;
 use crate::request::{ReadTask, describe};
-use crate::txn::read::reads_at;
+use crate::txn::read::read_ts;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use yadkv_consensus::{ReadReady, ReadToken};
@@ -31,32 +31,32 @@ const READ_WAIT: Duration = Duration::from_millis(1800);
 const HELD_MAX: usize = 256;
 
 #[derive(Default)]
-pub(super) struct Reads {
+pub(super) struct PendingReads {
     /// Reads without a ReadIndex request yet.
     fresh: Vec<ReadTask>,
     /// Reads that wait for their index.
-    asked: BTreeMap<ReadToken, Vec<ReadTask>>,
+    requested: BTreeMap<ReadToken, Vec<ReadTask>>,
     /// Confirmed, waiting until the index is applied.
     confirmed: Vec<(Index, Vec<ReadTask>)>,
     /// The highest MVCC timestamp of any registered read.
-    pub(super) reads_at: u64,
+    pub(super) read_ts: u64,
     /// ReadIndex requests of followers that wait for in-memory locks, with their read timestamps.
     held: VecDeque<(u64, RaftMessage)>,
 }
 
-impl Reads {
+impl PendingReads {
     pub(super) fn wants_round(&self) -> bool {
         !self.fresh.is_empty()
     }
 
-    pub(super) fn holds_questions(&self) -> bool {
+    pub(super) fn has_held_requests(&self) -> bool {
         !self.held.is_empty()
     }
 
     pub(super) fn len(&self) -> usize {
-        let asked: usize = self.asked.values().map(Vec::len).sum();
+        let requested: usize = self.requested.values().map(Vec::len).sum();
         let confirmed: usize = self.confirmed.iter().map(|(_, tasks)| tasks.len()).sum();
-        self.fresh.len() + asked + confirmed
+        self.fresh.len() + requested + confirmed
     }
 }
 
@@ -64,14 +64,14 @@ impl Peer {
     /// Validates and queues a read.
     pub fn read(&mut self, task: ReadTask, store: StoreId, config: &Config) {
         let checked = match describe(&task.request) {
-            Some((_, context)) => self.check(context, store),
-            None => return task.responder.refuse(refusal::region_not_found(0)),
+            Some((_, context)) => self.check_context(context, store),
+            None => return task.responder.reject(refusal::region_not_found(0)),
         };
         match checked {
-            Err(error) => self.refuse_or_park_read(task, error, config),
+            Err(error) => self.reject_or_park_read(task, error, config),
             Ok(()) if self.reads.len() >= config.parked_max => {
                 task.responder
-                    .refuse(refusal::busy("the region has too many unconfirmed reads"));
+                    .reject(refusal::busy("the region has too many unconfirmed reads"));
             }
             Ok(()) => self.reads.fresh.push(task),
         }
@@ -86,38 +86,42 @@ impl Peer {
         // for a later round.
         if let Ok(token) = self.node.read_index(now) {
             let tasks = std::mem::take(&mut self.reads.fresh);
-            let latest = tasks.iter().filter_map(|task| reads_at(&task.request));
-            self.reads.reads_at = latest.max().unwrap_or(0).max(self.reads.reads_at);
-            self.reads.asked.insert(token, tasks);
+            let latest = tasks.iter().filter_map(|task| read_ts(&task.request));
+            self.reads.read_ts = latest.max().unwrap_or(0).max(self.reads.read_ts);
+            self.reads.requested.insert(token, tasks);
         }
     }
 
     /// Returns the message, unless in-memory locks block the follower's read timestamp. It is then
     /// held until they are applied. If too many are held, it is dropped and the follower resends
     /// it.
-    pub(super) fn hold(&mut self, reads_at: u64, question: RaftMessage) -> Option<RaftMessage> {
-        if reads_at == 0 || self.view.horizon().is_clear(reads_at) {
-            return Some(question);
+    pub(super) fn hold_read_index(
+        &mut self,
+        read_ts: u64,
+        message: RaftMessage,
+    ) -> Option<RaftMessage> {
+        if read_ts == 0 || self.view.concurrency_manager().is_clear(read_ts) {
+            return Some(message);
         }
         if self.reads.held.len() < HELD_MAX {
-            self.reads.held.push_back((reads_at, question));
+            self.reads.held.push_back((read_ts, message));
         }
         None
     }
 
     /// Returns whether the oldest held request is unblocked.
-    pub(super) fn lets_go(&self) -> bool {
+    pub(super) fn can_release_read_index(&self) -> bool {
         let first = self.reads.held.front();
-        first.is_some_and(|(reads_at, _)| self.view.horizon().is_clear(*reads_at))
+        first.is_some_and(|(read_ts, _)| self.view.concurrency_manager().is_clear(*read_ts))
     }
 
     /// Steps the held requests that are unblocked.
-    pub(super) fn let_go(&mut self, now: Moment) {
-        while self.lets_go()
-            && let Some((_, question)) = self.reads.held.pop_front()
+    pub(super) fn release_read_index(&mut self, now: Moment) {
+        while self.can_release_read_index()
+            && let Some((_, message)) = self.reads.held.pop_front()
         {
             // The follower resends a request from another term.
-            let _ = self.node.step(question, now);
+            let _ = self.node.step(message, now);
         }
     }
 
@@ -129,11 +133,11 @@ impl Peer {
         effects: &mut Effects,
     ) {
         for token in lost {
-            let mut tasks = self.reads.asked.remove(&token).unwrap_or_default();
+            let mut tasks = self.reads.requested.remove(&token).unwrap_or_default();
             self.reads.fresh.append(&mut tasks);
         }
         for read in ready {
-            if let Some(tasks) = self.reads.asked.remove(&read.token) {
+            if let Some(tasks) = self.reads.requested.remove(&read.token) {
                 self.reads.confirmed.push((read.index, tasks));
             }
         }
@@ -153,12 +157,12 @@ impl Peer {
         for task in served.into_iter().flat_map(|(_, tasks)| tasks) {
             if self.has_changed_since(&task) {
                 let error = refusal::epoch_not_match(self.view.current_regions());
-                task.responder.refuse(error);
+                task.responder.reject(error);
                 continue;
             }
             effects.reads.push(ConfirmedRead {
                 view: self.view.clone(),
-                office: (!of_any_replica(&task)).then(|| self.node.term()),
+                leader_term: (!is_replica_read(&task)).then(|| self.node.term()),
                 request: task.request,
                 responder: task.responder,
             });
@@ -173,13 +177,13 @@ impl Peer {
     }
 
     /// Resubmits all reads except replica reads after the leader steps down.
-    pub(super) fn return_reads(&mut self, store: StoreId, config: &Config) {
+    pub(super) fn resubmit_leader_reads(&mut self, store: StoreId, config: &Config) {
         let mut returned = Vec::new();
         let mut take = |tasks: &mut Vec<ReadTask>| {
-            returned.extend(tasks.extract_if(.., |task| !of_any_replica(task)));
+            returned.extend(tasks.extract_if(.., |task| !is_replica_read(task)));
         };
         take(&mut self.reads.fresh);
-        self.reads.asked.values_mut().for_each(&mut take);
+        self.reads.requested.values_mut().for_each(&mut take);
         self.reads
             .confirmed
             .iter_mut()
@@ -189,12 +193,12 @@ impl Peer {
         }
     }
 
-    pub(super) fn refuse_reads(&mut self, error: &yadkv_proto::errorpb::Error) {
+    pub(super) fn reject_reads(&mut self, error: &yadkv_proto::errorpb::Error) {
         let reads = std::mem::take(&mut self.reads);
         let confirmed = reads.confirmed.into_iter().map(|(_, tasks)| tasks);
-        let waiting = reads.asked.into_values().chain(confirmed).flatten();
+        let waiting = reads.requested.into_values().chain(confirmed).flatten();
         for task in reads.fresh.into_iter().chain(waiting) {
-            task.responder.refuse(error.clone());
+            task.responder.reject(error.clone());
         }
     }
 
@@ -202,23 +206,23 @@ impl Peer {
         let id = self.id();
         let expire = |tasks: &mut Vec<ReadTask>, wait: Duration| {
             for task in tasks.extract_if(.., |task| now.since(task.arrived) >= wait) {
-                task.responder.refuse(refusal::read_index_not_ready(id));
+                task.responder.reject(refusal::read_index_not_ready(id));
             }
         };
         expire(&mut self.reads.fresh, config.park);
         self.reads
-            .asked
+            .requested
             .values_mut()
             .for_each(|tasks| expire(tasks, READ_WAIT));
         self.reads
             .confirmed
             .iter_mut()
             .for_each(|(_, tasks)| expire(tasks, READ_WAIT));
-        self.reads.asked.retain(|_, tasks| !tasks.is_empty());
+        self.reads.requested.retain(|_, tasks| !tasks.is_empty());
         self.reads.confirmed.retain(|(_, tasks)| !tasks.is_empty());
     }
 }
 
-pub(super) fn of_any_replica(task: &ReadTask) -> bool {
+pub(super) fn is_replica_read(task: &ReadTask) -> bool {
     describe(&task.request).is_some_and(|(_, context)| context.replica_read)
 }

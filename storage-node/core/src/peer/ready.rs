@@ -13,7 +13,7 @@ use crate::apply::{Change, Progress};
 use crate::config::Config;
 use crate::message::{Effects, RegionRound, Round};
 use crate::refusal;
-use crate::thrift::Thrift;
+use crate::thrift::ThriftyReplication;
 use crate::view::RegionView;
 use std::sync::Arc;
 use yadkv_consensus::{Role, RoleChange, RoundNumber};
@@ -29,19 +29,19 @@ impl Peer {
         now: Now,
         store: StoreId,
         config: &Config,
-        thrift: &Thrift,
+        thrifty: &ThriftyReplication,
         round: &mut Round,
     ) -> bool {
         self.prepare_merge(now);
         if !self.queue.is_empty() {
-            let slowest = thrift.slowest(self.view.region(), self.node.config().peer);
+            let slowest = thrifty.slowest(self.view.region(), self.node.config().peer);
             self.propose_queued(now, config, slowest);
         }
         self.register_reads(now.moment);
-        self.let_go(now.moment);
+        self.release_read_index(now.moment);
         self.truncate_log(&mut round.batch);
         let Some(mut ready) = self.node.ready(&mut round.batch, now.moment) else {
-            round.effects.tally.add(std::mem::take(&mut self.tally));
+            round.effects.stats.add(std::mem::take(&mut self.stats));
             self.publish_lease();
             return false;
         };
@@ -69,7 +69,7 @@ impl Peer {
             self.publish_lease();
             self.envelopes(messages, &mut round.effects.send);
         }
-        round.effects.tally.add(std::mem::take(&mut self.tally));
+        round.effects.stats.add(std::mem::take(&mut self.stats));
         self.wants_round(config)
     }
 
@@ -87,33 +87,34 @@ impl Peer {
         assert!(applied.index >= self.applied.index, "apply never goes back");
         let first_of_term = self.applied.term != applied.term;
         self.applied = applied;
-        self.size.changed(progress.written, progress.deleted, now);
+        self.size
+            .record_writes(progress.written, progress.deleted, now);
         self.unapplied_bytes = self.unapplied_bytes.saturating_sub(progress.consumed);
         self.truncation_applied(progress.truncate, progress.consumed);
-        let taken_in = |change: &Change| matches!(change, Change::TakenIn(_));
-        if let Some(end) = progress.changes.iter().rposition(taken_in) {
-            return self.taken_in(progress.changes, end, effects);
+        let is_absorbed = |change: &Change| matches!(change, Change::Absorbed(_));
+        if let Some(end) = progress.changes.iter().rposition(is_absorbed) {
+            return self.on_absorbed(progress.changes, end, effects);
         }
         for change in progress.changes {
             match change {
-                Change::Split(done) => self.split_done(done, now, effects),
-                Change::Members(done) => self.members_done(done, now, effects),
-                change => self.merge_done(change, effects),
+                Change::Split(done) => self.on_split_applied(done, now, effects),
+                Change::ConfChange(done) => self.on_conf_change_applied(done, now, effects),
+                change => self.on_merge_applied(change, effects),
             }
         }
-        if self.is_over() {
+        if self.is_removed() {
             return;
         }
         // This lets Raft accept the next membership change. A merge target may have applied this
         // region's log beyond the local commit index.
         self.node.applied(applied.index.min(self.node.commit()));
-        self.splits_applied();
-        self.merges_applied();
+        self.clear_applied_split();
+        self.clear_applied_merge();
         self.check_applied(progress.check, now, effects);
         self.publish_lease();
         self.serve_confirmed(effects);
         if first_of_term && self.is_leader() {
-            self.report(effects);
+            self.heartbeat_pd(effects);
         }
     }
 
@@ -123,11 +124,13 @@ impl Peer {
         }
         let (region, leader) = (self.id(), self.leader_hint());
         let error = || refusal::not_leader(region, leader);
-        let times = &mut effects.tally.commit_times;
-        let took = |proposed| times.push(now.since(proposed));
-        let responders = self.proposals.resolve(&entries, error, took);
-        self.tally.committed += entries.len() as u64;
-        self.handed = entries.last().map_or(self.handed, |last| Index(last.index));
+        let times = &mut effects.stats.commit_times;
+        let on_commit = |proposed| times.push(now.since(proposed));
+        let responders = self.proposals.resolve(&entries, error, on_commit);
+        self.stats.committed += entries.len() as u64;
+        self.submitted = entries
+            .last()
+            .map_or(self.submitted, |last| Index(last.index));
         let task = ApplyTask::new(self.id(), entries, responders);
         self.unapplied_bytes += task.as_ref().map_or(0, |task| task.bytes() as u64);
         effects.apply.extend(task);
@@ -151,28 +154,28 @@ impl Peer {
             "role changed"
         );
         self.view.set_leader(leader);
-        self.tally.elections += u64::from(change.role == Role::PreCandidate);
-        self.tally.leaders += u64::from(change.role == Role::Leader);
+        self.stats.elections += u64::from(change.role == Role::PreCandidate);
+        self.stats.leaders += u64::from(change.role == Role::Leader);
         if change.role == Role::Leader {
-            self.view.set_office(change.term);
-            self.inherited = self.node.commit();
-            self.report(effects);
-            self.tell_split(effects);
+            self.view.set_leader_term(change.term);
+            self.commit_at_election = self.node.commit();
+            self.heartbeat_pd(effects);
+            self.report_missed_split(effects);
         } else {
-            self.withdraw();
-            self.view.set_office(Term(0));
+            self.withdraw_lease();
+            self.view.set_leader_term(Term(0));
             self.proposals.step_down(now);
             self.abandon_split();
             self.abandon_merge();
             self.abandon_check();
-            self.return_reads(store, config);
+            self.resubmit_leader_reads(store, config);
         }
         if leader != 0 {
             self.unpark(store, config);
             // A new leader proposes the queued writes in the next round, because the node accepts
             // no input until this one is persisted. Other peers redirect them now.
             if !self.is_leader() {
-                self.refuse_queued();
+                self.reject_queued();
             }
         }
     }
@@ -183,30 +186,30 @@ impl Peer {
         let term = self.node.term();
         let applied_own_term = self.applied.term == term;
         if applied_own_term && self.is_leader() && self.published.is_none_or(|(of, _)| of != term) {
-            self.view.set_ready(term);
+            self.view.set_applied_term(term);
         }
         let lease = self.node.lease();
         match lease.filter(|_| applied_own_term && !self.has_merge_committed()) {
             Some(until) if self.published == Some((term, until)) => {}
             Some(_) if self.has_unapplied_split() => {}
             Some(until) => {
-                self.view.publish(term, until);
+                self.view.publish_lease(term, until);
                 self.published = Some((term, until));
             }
-            None if self.published.is_some() => self.withdraw(),
+            None if self.published.is_some() => self.withdraw_lease(),
             None => {}
         }
     }
     // ANCHOR_END: publish-lease
 
-    fn withdraw(&mut self) {
-        self.view.withdraw();
+    fn withdraw_lease(&mut self) {
+        self.view.withdraw_lease();
         self.published = None;
     }
 
     /// Installs a new view. Its lease must be published again.
     pub(super) fn replace_view(&mut self, next: RegionView) {
-        self.withdraw();
+        self.withdraw_lease();
         self.view = Arc::new(next);
     }
 }

@@ -18,13 +18,13 @@ use yadkv_proto::pdpb::{PeerStats, RegionHeartbeatRequest};
 use yadkv_proto::time::{Moment, Now};
 
 /// Minimum interval between change-triggered heartbeats, so that a flapping peer cannot flood PD.
-const CHANGE_PACE: Duration = Duration::from_secs(1);
+const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time without a message after which a peer is down. It exceeds an election and a short disk
 /// stall.
-const DOWN_MIN: Duration = Duration::from_secs(5);
+const DOWN_AFTER: Duration = Duration::from_secs(5);
 
 /// The contents and times of the last heartbeats.
-pub(super) struct Reports {
+pub(super) struct Heartbeats {
     /// The time of the last periodic heartbeat.
     last: Moment,
     /// Peers reported as lagging.
@@ -39,7 +39,7 @@ pub(super) struct Reports {
     clock: Now,
 }
 
-impl Reports {
+impl Heartbeats {
     pub(super) fn new(now: Moment) -> Self {
         Self {
             last: now,
@@ -57,28 +57,28 @@ impl Reports {
 
 impl Peer {
     /// Sends a heartbeat if this peer is the leader.
-    pub fn report(&mut self, effects: &mut Effects) {
+    pub fn heartbeat_pd(&mut self, effects: &mut Effects) {
         if !self.is_leader() {
             return;
         }
-        self.reports.pending = self.pending();
-        let down = self.down();
-        self.reports.down = down.iter().map(id_of).collect();
-        self.reports.size = self.known_size();
+        self.heartbeats.pending = self.pending_peers();
+        let down = self.down_peers();
+        self.heartbeats.down = down.iter().map(id_of).collect();
+        self.heartbeats.size = self.known_size();
         let size = self.size.estimate();
         let mut report = RegionHeartbeatRequest {
             region: Some(self.view.region().clone()),
             leader: Some(*self.view.peer()),
             term: self.node.term().0,
             down_peers: down,
-            pending_peers: self.reports.pending.clone(),
+            pending_peers: self.heartbeats.pending.clone(),
             approximate_size: size.bytes,
             approximate_keys: size.keys,
-            approximate_kv_size: self.reports.size.unwrap_or(0),
+            approximate_kv_size: self.heartbeats.size.unwrap_or(0),
             ..Default::default()
         };
-        self.tell_work(&mut report);
-        effects.reports.push(report);
+        self.add_load_to_heartbeat(&mut report);
+        effects.heartbeats.push(report);
     }
 
     /// Returns the region size if it is known. An empty region reports 1, because 0 means unknown.
@@ -90,16 +90,16 @@ impl Peer {
         known.map(|size| size.bytes.max(1))
     }
 
-    fn has_news_of_size(&self) -> bool {
-        match (self.reports.size, self.known_size()) {
+    fn has_size_changed(&self) -> bool {
+        match (self.heartbeats.size, self.known_size()) {
             (None, Some(_)) => true,
-            (Some(told), Some(size)) => size < told / 2,
+            (Some(reported), Some(size)) => size < reported / 2,
             (_, None) => false,
         }
     }
 
     /// Peers that do not keep up with this leader.
-    fn pending(&self) -> Vec<metapb::Peer> {
+    fn pending_peers(&self) -> Vec<metapb::Peer> {
         let own = self.view.peer().id;
         let peers = self.view.region().peers.iter();
         peers
@@ -109,57 +109,59 @@ impl Peer {
     }
 
     /// Returns the unresponsive peers, except those that may be busy with a snapshot.
-    pub(super) fn down(&self) -> Vec<PeerStats> {
+    pub(super) fn down_peers(&self) -> Vec<PeerStats> {
         let own = self.view.peer().id;
         let peers = self.view.region().peers.iter();
-        let silent = peers.filter_map(|peer| {
+        let unresponsive = peers.filter_map(|peer| {
             let id = PeerId(peer.id);
-            let silence = self.silence(id, self.last_tick());
-            let down = silence >= DOWN_MIN && peer.id != own && !self.sending.contains_key(&id);
+            let elapsed = self.since_last_message(id, self.last_tick());
+            let down = elapsed >= DOWN_AFTER
+                && peer.id != own
+                && !self.snapshots_in_flight.contains_key(&id);
             down.then_some(PeerStats {
                 peer: Some(*peer),
-                down_seconds: silence.as_secs(),
+                down_seconds: elapsed.as_secs(),
             })
         });
-        silent.collect()
+        unresponsive.collect()
     }
 
     fn has_changed_peers(&self) -> bool {
-        self.pending() != self.reports.pending
+        self.pending_peers() != self.heartbeats.pending
             || self
-                .down()
+                .down_peers()
                 .iter()
                 .map(id_of)
-                .ne(self.reports.down.iter().copied())
+                .ne(self.heartbeats.down.iter().copied())
     }
 
     /// Returns the time of the last tick, which is precise enough for timeouts of many ticks.
     pub(super) fn last_tick(&self) -> Moment {
-        self.reports.clock.moment
+        self.heartbeats.clock.moment
     }
 
     /// Returns both clocks at the last tick. The wall clock is 0 before the first one.
     pub(super) fn clock(&self) -> Now {
-        self.reports.clock
+        self.heartbeats.clock
     }
 
     /// Returns the time of the next periodic heartbeat.
-    pub(super) fn next_report(&self, config: &Config) -> Moment {
-        self.reports.last.after(config.region_heartbeat)
+    pub(super) fn next_pd_heartbeat(&self, config: &Config) -> Moment {
+        self.heartbeats.last.after(config.region_heartbeat)
     }
 
-    pub(super) fn report_if_due(&mut self, now: Now, config: &Config, effects: &mut Effects) {
-        self.reports.clock = now;
-        let paced = now.moment.since(self.reports.changed) >= CHANGE_PACE;
-        if now.moment.since(self.reports.last) >= config.region_heartbeat {
-            self.reports.last = now.moment;
-            self.report(effects);
+    pub(super) fn heartbeat_pd_if_due(&mut self, now: Now, config: &Config, effects: &mut Effects) {
+        self.heartbeats.clock = now;
+        let may_report = now.moment.since(self.heartbeats.changed) >= CHANGE_INTERVAL;
+        if now.moment.since(self.heartbeats.last) >= config.region_heartbeat {
+            self.heartbeats.last = now.moment;
+            self.heartbeat_pd(effects);
         } else if self.is_leader()
-            && paced
-            && (self.has_news_of_size() || self.has_changed_peers() || self.has_news_of_work())
+            && may_report
+            && (self.has_size_changed() || self.has_changed_peers() || self.has_load_changed())
         {
-            self.reports.changed = now.moment;
-            self.report(effects);
+            self.heartbeats.changed = now.moment;
+            self.heartbeat_pd(effects);
         }
     }
 }

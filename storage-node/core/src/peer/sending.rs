@@ -12,7 +12,7 @@ use yadkv_proto::time::Moment;
 
 /// The time after which a snapshot counts as failed. The largest region needs a fraction of it at
 /// the send rate.
-const SEND_MAX: Duration = Duration::from_secs(1800);
+const SEND_TIMEOUT: Duration = Duration::from_secs(1800);
 
 impl Peer {
     pub(super) fn send_snapshots(
@@ -26,28 +26,28 @@ impl Peer {
             let Some(to) = members.iter().find(|peer| peer.id == id.0).copied() else {
                 continue;
             };
-            self.sending.insert(id, now);
+            self.snapshots_in_flight.insert(id, now);
             effects.snapshots.push(SendTask {
                 region: self.id(),
                 from: *self.view.peer(),
                 to,
                 term: self.node.term(),
-                least: self.inherited,
+                min_index: self.commit_at_election,
             });
         }
     }
 
     /// Reports the result of a snapshot to Raft.
     pub fn snapshot_sent(&mut self, to: PeerId, arrived: bool) {
-        if self.sending.remove(&to).is_some() {
-            self.expect(to, self.last_tick());
+        if self.snapshots_in_flight.remove(&to).is_some() {
+            self.reset_contact(to, self.last_tick());
             self.node.report_snapshot(to, arrived);
         }
     }
 
     pub(super) fn expire_snapshots(&mut self, now: Moment) {
-        let late = |since: &Moment| now.since(*since) >= SEND_MAX;
-        let lost: Vec<_> = (self.sending.iter())
+        let late = |since: &Moment| now.since(*since) >= SEND_TIMEOUT;
+        let lost: Vec<_> = (self.snapshots_in_flight.iter())
             .filter(|(_, since)| late(since))
             .map(|(peer, _)| *peer)
             .collect();

@@ -2,62 +2,73 @@
 
 use super::Peer;
 use crate::config::Config;
-use crate::message::{Effects, SizeTask};
-use crate::size::Size;
-use crate::split::look::Found;
+use crate::message::{Effects, SizeCheckTask};
+use crate::size::SizeTracker;
+use crate::split::look::SizeCheckResult;
 use yadkv_proto::time::Moment;
 
 /// Maximum size checks per worker round. After a restart every region needs one, and the checker's
 /// queue is bounded. The others retry on the next tick.
-const LOOKS_MAX: usize = 32;
+const CHECKS_PER_ROUND_MAX: usize = 32;
 
 impl Peer {
-    pub(super) fn look_if_due(&mut self, now: Moment, config: &Config, effects: &mut Effects) {
-        self.size.give_up_if_lost(now);
-        if self.size.is_looked_at() || effects.looks.len() >= LOOKS_MAX {
+    pub(super) fn check_size_if_due(
+        &mut self,
+        now: Moment,
+        config: &Config,
+        effects: &mut Effects,
+    ) {
+        self.size.expire_check(now);
+        if self.size.is_checking() || effects.size_checks.len() >= CHECKS_PER_ROUND_MAX {
             return;
         }
         let due = self.size.due(self.is_leader(), &config.limits(), now);
-        if let Some(look) = due {
-            self.size.begin(&look, self.view.version(), now);
-            effects.looks.push(SizeTask {
+        if let Some(check) = due {
+            self.size.begin(&check, self.view.version(), now);
+            effects.size_checks.push(SizeCheckTask {
                 region: self.view.region().clone(),
-                look,
+                check,
             });
         }
     }
 
     /// Returns whether no size check will become due without further writes.
-    pub(super) fn is_size_settled(&self, config: &Config) -> bool {
+    pub(super) fn is_size_current(&self, config: &Config) -> bool {
         let whenever = Moment(u64::MAX);
         self.size.due(true, &config.limits(), whenever).is_none()
     }
 
     /// Records that a new region is empty and needs no measurement.
-    pub fn begins_empty(&mut self) {
-        self.size = Size::nothing();
+    pub fn init_empty_size(&mut self) {
+        self.size = SizeTracker::empty();
     }
 
     /// Sets the estimate inherited from a split's parent.
-    pub(crate) fn begins_with(&mut self, size: Size) {
+    pub(crate) fn init_size(&mut self, size: SizeTracker) {
         self.size = size;
     }
 
-    pub(crate) fn size(&self) -> &Size {
+    pub(crate) fn size(&self) -> &SizeTracker {
         &self.size
     }
 
     pub fn limits_changed(&mut self) {
-        self.size.judge_anew();
+        self.size.on_limits_changed();
     }
 
     /// Handles the result of a check that started at epoch `version`.
-    pub fn looked(&mut self, version: u64, found: Found, now: Moment, effects: &mut Effects) {
+    pub fn on_size_checked(
+        &mut self,
+        version: u64,
+        found: SizeCheckResult,
+        now: Moment,
+        effects: &mut Effects,
+    ) {
         // A result from another version may cover a different range.
-        let Some(found) = self.size.take(found, version) else {
+        let Some(found) = self.size.finish(found, version) else {
             return;
         };
-        if found.uncuttable {
+        if found.unsplittable {
             tracing::warn!(
                 region = self.id().0,
                 bytes = found.size.bytes,
@@ -65,8 +76,8 @@ impl Peer {
                 "cannot split oversized region: all its rows belong to one encoded key"
             );
         }
-        if !found.borders.is_empty() && version == self.view.version() {
-            self.cut_by_itself(found.borders, now, effects);
+        if !found.split_keys.is_empty() && version == self.view.version() {
+            self.request_auto_split(found.split_keys, now, effects);
         }
     }
 }

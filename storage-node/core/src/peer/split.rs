@@ -15,13 +15,13 @@
 //! before applying it.
 
 use super::Peer;
-use crate::apply::SplitDone;
+use crate::apply::SplitResult;
 use crate::config::Config;
 use crate::layout::FORMAT;
 use crate::message::{Effects, SplitReport};
 use crate::planted::{self, Planted};
 use crate::refusal;
-use crate::request::{CutTask, IdRequest, SplitTask};
+use crate::request::{AllocatedSplit, SplitIdRequest, SplitTask};
 use crate::respond::{Outcome, Responder};
 use crate::split::border;
 use prost::Message;
@@ -35,19 +35,19 @@ use yadkv_proto::yadkvpb::{Command, RegionEntry, Split, SplitPart};
 
 /// The longest that responses wait for the report to PD. Some clients query PD immediately and
 /// would get the old boundaries again.
-const ANNOUNCE_MAX: Duration = Duration::from_millis(200);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The time after which an automatic split may request ids again.
-const ASK_MAX: Duration = Duration::from_secs(10);
+const ID_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(super) struct Splitting {
+pub(super) struct SplitState {
     /// The time at which an automatic split requested ids.
-    asked: Option<Moment>,
+    requested: Option<Moment>,
     proposed: Option<Proposed>,
     /// Reports in flight, oldest first. None is older than [`REPORT_TIMEOUT`] plus a tick.
-    announcing: Vec<Announcing>,
+    reports: Vec<PendingReport>,
     /// True if the last split was applied as a follower, so PD may not know of it.
-    untold: bool,
+    unreported: bool,
 }
 
 /// A split that was proposed and is not applied.
@@ -57,57 +57,57 @@ struct Proposed {
 }
 
 /// A split report in flight, with the responses that wait for it.
-struct Announcing {
+struct PendingReport {
     /// The epoch version after the split. It identifies the report, because reports can be
     /// reordered and each has only its own new regions.
     version: u64,
     since: Moment,
     caller: Option<(Responder, Vec<Region>)>,
     /// Requests that carried the old epoch.
-    refused: Vec<(Responder, errorpb::Error)>,
+    rejected: Vec<(Responder, errorpb::Error)>,
 }
 
-impl Announcing {
-    fn answer(self) {
+impl PendingReport {
+    fn respond(self) {
         if let Some((caller, regions)) = self.caller {
             caller.done(Outcome::Split(regions));
         }
-        for (responder, error) in self.refused {
-            responder.refuse(error);
+        for (responder, error) in self.rejected {
+            responder.reject(error);
         }
     }
 }
 
-impl Splitting {
+impl SplitState {
     /// Sends the responses of the matching reports.
-    fn answer(&mut self, is_over: impl Fn(&Announcing) -> bool) {
-        let over = self.announcing.extract_if(.., |told| is_over(told));
-        over.for_each(Announcing::answer);
+    fn respond(&mut self, is_finished: impl Fn(&PendingReport) -> bool) {
+        let finished = self.reports.extract_if(.., |report| is_finished(report));
+        finished.for_each(PendingReport::respond);
     }
 
     /// Reports an unknown outcome for the pending proposal.
     fn give_up(&mut self) {
         if let Some(caller) = self.proposed.take().and_then(|split| split.caller) {
-            caller.refuse(refusal::outcome_unknown());
+            caller.reject(refusal::outcome_unknown());
         }
     }
 }
 
 impl Peer {
     /// Validates a split request and asks PD for ids.
-    pub fn cut(&mut self, task: CutTask, store: StoreId, effects: &mut Effects) {
-        let CutTask {
+    pub fn request_split(&mut self, task: SplitTask, store: StoreId, effects: &mut Effects) {
+        let SplitTask {
             context,
             keys,
             responder,
         } = task;
-        if let Err(error) = self.check(&context, store) {
-            return responder.refuse(error);
+        if let Err(error) = self.check_context(&context, store) {
+            return responder.reject(error);
         }
-        if let Err(unfit) = border::check(self.view.range(), &keys) {
-            return responder.invalid(unfit.to_string());
+        if let Err(invalid) = border::check(self.view.range(), &keys) {
+            return responder.invalid(invalid.to_string());
         }
-        effects.ids.push(IdRequest {
+        effects.ids.push(SplitIdRequest {
             region: self.view.region().clone(),
             keys,
             responder: Some(responder),
@@ -115,19 +115,19 @@ impl Peer {
     }
 
     /// Starts a split by size or load, unless one is in progress.
-    pub(super) fn cut_by_itself(
+    pub(super) fn request_auto_split(
         &mut self,
         keys: Vec<bytes::Bytes>,
         now: Moment,
         effects: &mut Effects,
     ) {
-        let asked = self.splitting.asked;
-        let waits = asked.is_some_and(|asked| now.since(asked) < ASK_MAX);
+        let requested = self.splitting.requested;
+        let waits = requested.is_some_and(|requested| now.since(requested) < ID_TIMEOUT);
         if waits || !self.is_leader() || self.splitting.proposed.is_some() {
             return;
         }
-        self.splitting.asked = Some(now);
-        effects.ids.push(IdRequest {
+        self.splitting.requested = Some(now);
+        effects.ids.push(SplitIdRequest {
             region: self.view.region().clone(),
             keys,
             responder: None,
@@ -135,8 +135,8 @@ impl Peer {
     }
 
     /// Proposes a split whose ids have arrived.
-    pub fn split(&mut self, task: SplitTask, now: Now, config: &Config) {
-        self.splitting.asked = None;
+    pub fn on_split_ids(&mut self, task: AllocatedSplit, now: Now, config: &Config) {
+        self.splitting.requested = None;
         match self.propose_split(&task.region, task.parts, now, config) {
             Ok(index) => {
                 let caller = task.responder;
@@ -149,7 +149,7 @@ impl Peer {
                     "split rejected"
                 );
                 if let Some(caller) = task.responder {
-                    caller.refuse(error);
+                    caller.reject(error);
                 }
             }
         }
@@ -157,7 +157,7 @@ impl Peer {
 
     fn propose_split(
         &mut self,
-        asked: &Region,
+        requested: &Region,
         parts: Vec<SplitPart>,
         now: Now,
         config: &Config,
@@ -166,7 +166,7 @@ impl Peer {
             return Err(self.not_leader());
         }
         let epoch = self.view.region().region_epoch.unwrap_or_default();
-        if asked.region_epoch != Some(epoch) {
+        if requested.region_epoch != Some(epoch) {
             return Err(refusal::epoch_not_match(self.view.current_regions()));
         }
         if self.splitting.proposed.is_some() || self.merge.holds_writes() {
@@ -211,35 +211,42 @@ impl Peer {
     }
 
     /// Fails a proposal that apply has passed without splitting.
-    pub(super) fn splits_applied(&mut self) {
+    pub(super) fn clear_applied_split(&mut self) {
         let applied = self.applied.index;
-        let over = |split: &mut Proposed| split.index <= applied;
-        if let Some(rejected) = self.splitting.proposed.take_if(over)
+        let finished = |split: &mut Proposed| split.index <= applied;
+        if let Some(rejected) = self.splitting.proposed.take_if(finished)
             && let Some(caller) = rejected.caller
         {
-            caller.refuse(refusal::epoch_not_match(self.view.current_regions()));
+            caller.reject(refusal::epoch_not_match(self.view.current_regions()));
         }
     }
 
-    pub(super) fn split_done(&mut self, done: SplitDone, now: Moment, effects: &mut Effects) {
+    pub(super) fn on_split_applied(
+        &mut self,
+        done: SplitResult,
+        now: Moment,
+        effects: &mut Effects,
+    ) {
         tracing::info!(
             region = self.id().0,
-            parts = done.parts.len(),
+            parts = done.children.len(),
             leader = self.is_leader(),
             "region split"
         );
         let regions = done.regions();
         let next = self
             .view
-            .followed_by(done.region.clone(), done.parts.clone());
+            .with_range(done.region.clone(), done.children.clone());
         self.view.retire(regions.clone());
-        self.size = self.size.cut(self.view.range(), regions.len() as u64);
+        self.size = self
+            .size
+            .after_split(self.view.range(), regions.len() as u64);
         self.replace_view(next);
         let (campaign, index) = (self.is_leader(), done.index);
         effects
-            .adopt
+            .split_peers
             .extend(done.created(campaign, self.size.clone()));
-        self.splitting.untold = !campaign;
+        self.splitting.unreported = !campaign;
         let own = |split: &mut Proposed| split.index == index;
         let caller = self.splitting.proposed.take_if(own);
         let caller = caller.and_then(|split| split.caller);
@@ -247,22 +254,22 @@ impl Peer {
         if campaign {
             // The new peers can vote only after the followers have applied the split.
             self.node.announce_commit();
-            effects.tally.splits += 1;
+            effects.stats.splits += 1;
         } else if caller.is_none() {
             return;
         }
         let error = refusal::epoch_not_match(regions.clone());
         let queued = self.take_queued().into_iter();
-        let refused = queued.map(|responder| (responder, error.clone()));
+        let rejected = queued.map(|responder| (responder, error.clone()));
         let report = self.split_report(regions.clone());
-        self.splitting.announcing.push(Announcing {
+        self.splitting.reports.push(PendingReport {
             version: report.version,
             since: now,
             caller: caller.map(|caller| (caller, regions)),
-            refused: refused.collect(),
+            rejected: rejected.collect(),
         });
         effects.split_reports.push(report);
-        self.report(effects);
+        self.heartbeat_pd(effects);
     }
 
     fn split_report(&self, regions: Vec<Region>) -> SplitReport {
@@ -275,17 +282,17 @@ impl Peer {
 
     /// Holds an `EpochNotMatch` until PD knows the last split. Returns the error if it need not
     /// wait.
-    pub(super) fn hold_refusal(
+    pub(super) fn delay_rejection(
         &mut self,
         responder: Responder,
         error: errorpb::Error,
         config: &Config,
     ) -> Option<(Responder, errorpb::Error)> {
-        let announcing = &mut self.splitting.announcing;
-        let held: usize = announcing.iter().map(|told| told.refused.len()).sum();
-        match announcing.last_mut() {
+        let reports = &mut self.splitting.reports;
+        let held: usize = reports.iter().map(|report| report.rejected.len()).sum();
+        match reports.last_mut() {
             Some(last) if error.epoch_not_match.is_some() && held < config.parked_max => {
-                last.refused.push((responder, error));
+                last.rejected.push((responder, error));
                 None
             }
             _ => Some((responder, error)),
@@ -293,31 +300,31 @@ impl Peer {
     }
 
     /// Handles the success or failure of the report for `version`.
-    pub fn split_announced(&mut self, version: u64) {
-        self.splitting.answer(|told| told.version == version);
+    pub fn on_split_reported(&mut self, version: u64) {
+        self.splitting.respond(|report| report.version == version);
     }
 
-    pub(super) fn expire_announcements(&mut self, now: Moment) {
+    pub(super) fn expire_split_reports(&mut self, now: Moment) {
         self.splitting
-            .answer(|told| now.since(told.since) >= ANNOUNCE_MAX);
+            .respond(|report| now.since(report.since) >= REPORT_TIMEOUT);
     }
 
     /// On becoming the leader, reports a split that was applied as a follower. The previous leader
     /// may have failed before reporting it.
-    pub(super) fn tell_split(&mut self, effects: &mut Effects) {
-        if std::mem::take(&mut self.splitting.untold) {
+    pub(super) fn report_missed_split(&mut self, effects: &mut Effects) {
+        if std::mem::take(&mut self.splitting.unreported) {
             let report = self.split_report(self.view.current_regions());
             effects.split_reports.push(report);
         }
     }
 
     /// Returns whether a split is in any stage, including sampling.
-    pub(super) fn is_being_cut(&self) -> bool {
+    pub(super) fn is_splitting(&self) -> bool {
         let splitting = &self.splitting;
-        splitting.asked.is_some()
+        splitting.requested.is_some()
             || splitting.proposed.is_some()
-            || !splitting.announcing.is_empty()
-            || self.load.is_watched()
+            || !splitting.reports.is_empty()
+            || self.load.is_sampling()
     }
 
     /// Handles stepping down. Committed splits and reports are still awaited.
@@ -327,12 +334,12 @@ impl Peer {
         if self.splitting.proposed.as_ref().is_some_and(is_unsure) {
             self.splitting.give_up();
         }
-        self.splitting.asked = None;
+        self.splitting.requested = None;
     }
 
     /// Responds to all waiting callers when the peer stops.
     pub(super) fn end_splits(&mut self) {
         self.splitting.give_up();
-        self.splitting.answer(|_| true);
+        self.splitting.respond(|_| true);
     }
 }

@@ -6,7 +6,7 @@
 //! it was merged.
 
 use super::Peer;
-use crate::message::{Effects, Lookup};
+use crate::message::{Effects, RegionLookup};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_engine::prefetch;
@@ -15,18 +15,18 @@ use yadkv_proto::metapb::{self, Region};
 use yadkv_proto::time::Moment;
 
 /// The time without a leader before, and between, PD lookups.
-pub const ALONE_MAX: Duration = Duration::from_secs(10);
+pub const LEADER_MISSING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time without a message after which a peer is unresponsive: a few heartbeats plus a disk
 /// stall.
-pub(super) const SILENT_MAX: Duration = Duration::from_secs(2);
+pub(super) const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(2);
 /// Maximum remembered peers from a newer membership.
 const NEWER_MEMBERS_MAX: usize = 4;
 
-pub(super) struct Heard {
+pub(super) struct Contacts {
     /// The time of the last leader message or PD lookup.
     leader: Moment,
     /// The time since which PD has reported the region gone. A leader's message clears it.
-    vanished: Option<Moment>,
+    gone_since: Option<Moment>,
     /// Senders from a newer membership than the local one.
     newer_members: Vec<metapb::Peer>,
     /// The time of each peer's last message. A vector is fastest for so few entries.
@@ -36,18 +36,18 @@ pub(super) struct Heard {
     expected: BTreeMap<PeerId, Moment>,
 }
 
-impl Heard {
+impl Contacts {
     pub(super) fn new(now: Moment) -> Self {
         Self {
             leader: now,
-            vanished: None,
+            gone_since: None,
             newer_members: Vec::new(),
             members: Vec::new(),
             expected: BTreeMap::new(),
         }
     }
 
-    fn of(&self, member: PeerId) -> Option<&Moment> {
+    fn last_message(&self, member: PeerId) -> Option<&Moment> {
         let found = self.members.iter().find(|one| one.0 == member);
         found.map(|(_, since)| since)
     }
@@ -58,65 +58,67 @@ impl Heard {
 }
 
 impl Peer {
-    pub(super) fn heard(&mut self, from: PeerId, leads: bool, now: Moment) {
-        if leads {
-            self.heard.leader = now;
-            if self.heard.vanished.take().is_some() {
-                self.view.vanish(None);
+    pub(super) fn record_message(&mut self, from: PeerId, from_leader: bool, now: Moment) {
+        if from_leader {
+            self.contacts.leader = now;
+            if self.contacts.gone_since.take().is_some() {
+                self.view.set_gone_since(None);
             }
         }
-        if let Some((_, since)) = self.heard.members.iter_mut().find(|one| one.0 == from) {
+        if let Some((_, since)) = self.contacts.members.iter_mut().find(|one| one.0 == from) {
             *since = now;
         } else if self.address(from.0).is_some() {
             let members = &self.view.region().peers;
             let member = |peer: &PeerId| members.iter().any(|member| member.id == peer.0);
-            self.heard.members.retain(|(peer, _)| member(peer));
-            self.heard.members.push((from, now));
+            self.contacts.members.retain(|(peer, _)| member(peer));
+            self.contacts.members.push((from, now));
         }
     }
 
     /// Returns whether a peer has been in contact recently. This peer always has.
-    pub(super) fn hears(&self, peer: PeerId, now: Moment) -> bool {
-        let since = self.heard.of(peer);
+    pub(super) fn is_responsive(&self, peer: PeerId, now: Moment) -> bool {
+        let since = self.contacts.last_message(peer);
         let member = self.view.region().peers.iter().find(|one| one.id == peer.0);
         peer.0 == self.view.peer().id
-            || since.is_some_and(|since| now.since(*since) < SILENT_MAX)
-            || member.is_some_and(|member| self.speaks_for(member, now))
+            || since.is_some_and(|since| now.since(*since) < UNRESPONSIVE_AFTER)
+            || member.is_some_and(|member| self.is_covered_by_liveness(member, now))
     }
 
     /// Returns the time since the leader heard from a peer. Returns zero on followers and for peers
     /// just added.
-    pub(super) fn silence(&self, peer: PeerId, now: Moment) -> Duration {
-        let Some(expected) = self.heard.expected.get(&peer) else {
+    pub(super) fn since_last_message(&self, peer: PeerId, now: Moment) -> Duration {
+        let Some(expected) = self.contacts.expected.get(&peer) else {
             return Duration::ZERO;
         };
         let members = self.view.region().peers.iter();
-        let rests = self.rests();
+        let is_hibernating = self.is_hibernating();
         if members
-            .filter(|one| rests && one.id == peer.0)
-            .any(|one| self.speaks_for(one, now))
+            .filter(|one| is_hibernating && one.id == peer.0)
+            .any(|one| self.is_covered_by_liveness(one, now))
         {
             return Duration::ZERO;
         }
-        let heard = self.heard.of(peer).unwrap_or(expected);
+        let heard = self.contacts.last_message(peer).unwrap_or(expected);
         now.since(*heard.max(expected))
     }
 
     /// Restarts a peer's timeout after a period in which it could not send messages.
-    pub(super) fn expect(&mut self, peer: PeerId, now: Moment) {
-        if let Some(since) = self.heard.expected.get_mut(&peer) {
+    pub(super) fn reset_contact(&mut self, peer: PeerId, now: Moment) {
+        if let Some(since) = self.contacts.expected.get_mut(&peer) {
             *since = now;
         }
     }
 
     /// Restarts the timeouts of the leader and of `members` after hibernation.
-    pub(super) fn hear_again(&mut self, members: &[PeerId], now: Moment) {
-        self.heard.leader = now;
-        members.iter().for_each(|peer| self.expect(*peer, now));
+    pub(super) fn reset_contacts(&mut self, members: &[PeerId], now: Moment) {
+        self.contacts.leader = now;
+        members
+            .iter()
+            .for_each(|peer| self.reset_contact(*peer, now));
     }
 
     fn expect_members(&mut self, now: Moment) {
-        let expected = &mut self.heard.expected;
+        let expected = &mut self.contacts.expected;
         let members = &self.view.region().peers;
         expected.retain(|peer, _| members.iter().any(|member| member.id == peer.0));
         for member in members {
@@ -125,44 +127,44 @@ impl Peer {
     }
 
     /// Remembers a sender from a newer membership, so that it can be answered.
-    pub fn meet(&mut self, stranger: metapb::Peer) {
-        let known = &mut self.heard.newer_members;
-        known.retain(|peer| peer.id != stranger.id);
+    pub fn remember_newer_peer(&mut self, sender: metapb::Peer) {
+        let known = &mut self.contacts.newer_members;
+        known.retain(|peer| peer.id != sender.id);
         if known.len() >= NEWER_MEMBERS_MAX {
             known.remove(0);
         }
-        known.push(stranger);
+        known.push(sender);
     }
 
     /// Finds a peer among the members and the remembered newer ones.
     pub(super) fn address(&self, id: u64) -> Option<metapb::Peer> {
         let members = self.view.region().peers.iter();
-        let all = members.chain(&self.heard.newer_members);
+        let all = members.chain(&self.contacts.newer_members);
         all.into_iter().find(|peer| peer.id == id).copied()
     }
 
-    pub(super) fn ask_if_alone(&mut self, now: Moment, effects: &mut Effects) {
+    pub(super) fn check_stale(&mut self, now: Moment, effects: &mut Effects) {
         if self.is_leader() {
-            self.heard.leader = now;
+            self.contacts.leader = now;
             return self.expect_members(now);
         }
-        self.heard.expected.clear();
-        if now.since(self.heard.leader) >= ALONE_MAX {
-            self.heard.leader = now;
-            effects.lookups.push(Lookup::of(&self.view, now));
+        self.contacts.expected.clear();
+        if now.since(self.contacts.leader) >= LEADER_MISSING_TIMEOUT {
+            self.contacts.leader = now;
+            effects.lookups.push(RegionLookup::of(&self.view, now));
         }
     }
 
     /// Returns the time since which PD has reported the region gone.
-    pub fn vanished(&self) -> Option<Moment> {
-        self.heard.vanished
+    pub fn gone_since(&self) -> Option<Moment> {
+        self.contacts.gone_since
     }
 
     /// Records that PD reports the region gone, and returns the time of the first such report.
-    pub fn vanished_since(&mut self, now: Moment) -> Moment {
-        let since = *self.heard.vanished.get_or_insert(now);
+    pub fn mark_gone(&mut self, now: Moment) -> Moment {
+        let since = *self.contacts.gone_since.get_or_insert(now);
         if !self.has_unapplied() {
-            self.view.vanish(Some(since));
+            self.view.set_gone_since(Some(since));
         }
         since
     }

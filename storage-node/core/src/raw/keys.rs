@@ -17,7 +17,7 @@ use yadkv_proto::kvrpcpb::{ApiVersion, Context};
 use yadkv_proto::yadkvpb::Space;
 
 /// First byte of every raw V2 key.
-const V2_MARK: u8 = b'r';
+const V2_MODE: u8 = b'r';
 /// Length of the V2 prefix: the mode byte and the keyspace id.
 const V2_PREFIX_LEN: usize = 4;
 
@@ -58,7 +58,7 @@ impl KeySpace {
     pub fn stored(self, key: &Bytes) -> Result<Bytes, Invalid> {
         let prefix_len = match self.space {
             Space::RawV1 => 0,
-            Space::RawV2 if key.len() >= V2_PREFIX_LEN && key[0] == V2_MARK => V2_PREFIX_LEN,
+            Space::RawV2 if key.len() >= V2_PREFIX_LEN && key[0] == V2_MODE => V2_PREFIX_LEN,
             Space::RawV2 => {
                 return Err(Invalid(
                     "an API V2 raw key begins with 'r' and a keyspace id of 3 bytes".into(),
@@ -92,7 +92,7 @@ impl KeySpace {
 
     /// Returns the client's form of a stored key, decoding into `scratch` if necessary. Returns
     /// `None` if the key is corrupt.
-    pub fn shown<'a>(self, stored: &'a [u8], scratch: &'a mut BytesMut) -> Option<&'a [u8]> {
+    pub fn client_key<'a>(self, stored: &'a [u8], scratch: &'a mut BytesMut) -> Option<&'a [u8]> {
         match self.space {
             Space::RawV1 => Some(stored),
             Space::RawV2 => {
@@ -130,25 +130,32 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_key_is_not_shown() {
+    fn corrupt_key_does_not_decode() {
         let space = space(ApiVersion::V2);
         let stored = space.stored(&Bytes::from("r\0\0\0key")).expect("valid");
         let mut scratch = BytesMut::new();
-        for cut in 0..stored.len() {
-            assert_eq!(space.shown(&stored[..cut], &mut scratch), None, "{cut}");
+        for length in 0..stored.len() {
+            assert_eq!(
+                space.client_key(&stored[..length], &mut scratch),
+                None,
+                "{length}"
+            );
         }
-        assert_eq!(space.shown(&stored, &mut scratch), Some(&b"r\0\0\0key"[..]));
+        assert_eq!(
+            space.client_key(&stored, &mut scratch),
+            Some(&b"r\0\0\0key"[..])
+        );
     }
 
     proptest! {
         #[test]
-        fn shown_undoes_stored(key in proptest::collection::vec(any::<u8>(), 1..40)) {
+        fn keys_round_trip(key in proptest::collection::vec(any::<u8>(), 1..40)) {
             let key = Bytes::from([b"r\0\0\0".as_slice(), &key].concat());
             for version in [ApiVersion::V1, ApiVersion::V1ttl, ApiVersion::V2] {
                 let space = space(version);
                 let mut scratch = BytesMut::from("previous key");
                 let stored = space.stored(&key).expect("valid");
-                prop_assert_eq!(space.shown(&stored, &mut scratch), Some(&key[..]));
+                prop_assert_eq!(space.client_key(&stored, &mut scratch), Some(&key[..]));
             }
         }
     }

@@ -10,7 +10,7 @@
 //! See "Raw calls" in `proto/README.md`.
 
 use super::keys::KeySpace;
-use crate::answer::{Answer, Invalid, ReadError};
+use crate::answer::{Invalid, ReadError, ReadResult};
 use crate::layout::{self, RawValue};
 use crate::planted::{self, Planted};
 use crate::refusal;
@@ -27,7 +27,7 @@ use yadkv_proto::kvrpcpb::{
 };
 
 /// Scanned bytes after which a read checks whether its client still waits.
-const WATCH_BYTES: usize = 1 << 20;
+const CANCEL_CHECK_BYTES: usize = 1 << 20;
 /// The overhead per pair that counts towards [`CANCEL_CHECK_BYTES`].
 const PAIR_BYTES: usize = 64;
 /// Maximum pairs to preallocate.
@@ -37,7 +37,7 @@ const PAIRS_EXPECTED_MAX: u32 = 256;
 static CRC64: crc::Crc<u64, crc::Table<16>> = crc::Crc::<u64, crc::Table<16>>::new(&crc::CRC_64_XZ);
 
 /// Evaluates raw reads on one region.
-pub struct View<'a> {
+pub struct RawReader<'a> {
     pub snapshot: &'a dyn Snapshot,
     pub region: &'a RegionView,
     /// The region clock, read before the snapshot was taken.
@@ -45,7 +45,7 @@ pub struct View<'a> {
     pub caller: &'a dyn Caller,
 }
 
-fn damaged(key: &[u8], reason: impl std::fmt::Display) -> yadkv_engine::Error {
+fn corrupt(key: &[u8], reason: impl std::fmt::Display) -> yadkv_engine::Error {
     yadkv_engine::Error::Corrupt {
         place: format!("raw key {key:02x?}"),
         reason: reason.to_string(),
@@ -53,7 +53,7 @@ fn damaged(key: &[u8], reason: impl std::fmt::Display) -> yadkv_engine::Error {
 }
 
 fn live(key: &[u8], stored: Bytes, clock_ms: u64) -> Result<Option<RawValue>, yadkv_engine::Error> {
-    let value = RawValue::decode(stored).map_err(|error| damaged(key, error))?;
+    let value = RawValue::decode(stored).map_err(|error| corrupt(key, error))?;
     Ok(value.is_live(clock_ms).then_some(value))
 }
 
@@ -66,7 +66,7 @@ pub fn get_cached(
 ) -> Result<Option<RawGetResponse>, ReadError> {
     let keys = key_space(request.context.as_deref(), &request.cf)?;
     let key = keys.stored(&request.key)?;
-    inside(region, &key)?;
+    check_in_region(region, &key)?;
     let found = match engine.get_cached(keys.family(), &key)? {
         Cached::Unknown => return Ok(None),
         Cached::Missing => None,
@@ -75,7 +75,7 @@ pub fn get_cached(
     Ok(Some(get_response(found)))
 }
 
-fn inside(region: &RegionView, key: &[u8]) -> Result<(), ReadError> {
+fn check_in_region(region: &RegionView, key: &[u8]) -> Result<(), ReadError> {
     if region.range().contains(key) {
         return Ok(());
     }
@@ -102,14 +102,14 @@ fn key_space(context: Option<&Context>, cf: &str) -> Result<KeySpace, Invalid> {
     KeySpace::of(context.unwrap_or(&Context::default()), cf)
 }
 
-impl View<'_> {
-    fn answer(&self) -> Answer<'_> {
-        Answer::new(self.caller)
+impl RawReader<'_> {
+    fn new_result(&self) -> ReadResult<'_> {
+        ReadResult::new(self.caller)
     }
 
     fn point(&self, keys: KeySpace, key: &Bytes) -> Result<Option<RawValue>, ReadError> {
         let key = keys.stored(key)?;
-        inside(self.region, &key)?;
+        check_in_region(self.region, &key)?;
         let found = match self.snapshot.get(keys.family(), &key) {
             Err(yadkv_engine::Error::Corrupt { .. })
                 if planted::is(Planted::DamageReadAsMissing) =>
@@ -135,14 +135,14 @@ impl View<'_> {
         request: &kvrpcpb::RawBatchGetRequest,
     ) -> Result<RawBatchGetResponse, ReadError> {
         let keys = key_space(request.context.as_deref(), &request.cf)?;
-        let mut answer = self.answer();
+        let mut result = self.new_result();
         for key in &request.keys {
             if let Some(found) = self.point(keys, key)? {
-                answer.push(key.clone(), found.value)?;
+                result.push(key.clone(), found.value)?;
             }
         }
         Ok(RawBatchGetResponse {
-            pairs: answer.pairs,
+            pairs: result.pairs,
             ..Default::default()
         })
     }
@@ -184,17 +184,17 @@ impl View<'_> {
                 keys.stored_range(&request.start_key, &request.end_key),
             )
         };
-        let mut answer = self.answer();
+        let mut result = self.new_result();
         self.collect(
             keys,
             &range,
             direction,
             request.limit,
             request.key_only,
-            &mut answer,
+            &mut result,
         )?;
         Ok(RawScanResponse {
-            kvs: answer.pairs,
+            kvs: result.pairs,
             ..Default::default()
         })
     }
@@ -205,7 +205,7 @@ impl View<'_> {
         request: &RawBatchScanRequest,
     ) -> Result<RawBatchScanResponse, ReadError> {
         let keys = key_space(request.context.as_deref(), &request.cf)?;
-        let mut answer = self.answer();
+        let mut result = self.new_result();
         for (position, range) in request.ranges.iter().enumerate() {
             let open_end = request
                 .ranges
@@ -238,11 +238,11 @@ impl View<'_> {
                 direction,
                 request.each_limit,
                 request.key_only,
-                &mut answer,
+                &mut result,
             )?;
         }
         Ok(RawBatchScanResponse {
-            kvs: answer.pairs,
+            kvs: result.pairs,
             ..Default::default()
         })
     }
@@ -281,18 +281,18 @@ impl View<'_> {
         direction: Direction,
         limit: u32,
         key_only: bool,
-        answer: &mut Answer<'_>,
+        result: &mut ReadResult<'_>,
     ) -> Result<(), ReadError> {
         let mut left = limit;
         if left == 0 {
             return Ok(());
         }
         let mut pushed = Ok(());
-        answer.pairs.reserve(left.min(PAIRS_EXPECTED_MAX) as usize);
+        result.pairs.reserve(left.min(PAIRS_EXPECTED_MAX) as usize);
         self.walk(keys, range, direction, &mut |key, value| {
-            let shown: &[u8] = if key_only { &[] } else { value };
-            let (key, value) = answer.packer.pack(key, shown, left);
-            pushed = answer.push(key, value);
+            let returned: &[u8] = if key_only { &[] } else { value };
+            let (key, value) = result.packer.pack(key, returned, left);
+            pushed = result.push(key, value);
             left -= 1;
             if left == 0 || pushed.is_err() {
                 ControlFlow::Break(())
@@ -317,33 +317,33 @@ impl View<'_> {
         }
         let mut failure: Option<ReadError> = None;
         let mut scratch = BytesMut::new();
-        let mut unwatched = 0;
+        let mut unchecked_bytes = 0;
         self.snapshot.scan(
             keys.family(),
             &start,
             &end,
             direction,
             &mut |key, stored| {
-                unwatched += PAIR_BYTES + key.len() + stored.len();
-                if unwatched > WATCH_BYTES {
-                    unwatched = 0;
-                    if !self.caller.waits() {
+                unchecked_bytes += PAIR_BYTES + key.len() + stored.len();
+                if unchecked_bytes > CANCEL_CHECK_BYTES {
+                    unchecked_bytes = 0;
+                    if !self.caller.is_waiting() {
                         failure = Some(ReadError::Abandoned);
                         return ControlFlow::Break(());
                     }
                 }
-                let value = match RawValue::look(stored) {
+                let value = match RawValue::parse(stored) {
                     Ok((value, expires)) if layout::is_live(expires, self.clock_ms) => value,
                     Ok(_) => return ControlFlow::Continue(()),
                     Err(error) => {
-                        failure = Some(damaged(key, error).into());
+                        failure = Some(corrupt(key, error).into());
                         return ControlFlow::Break(());
                     }
                 };
-                match keys.shown(key, &mut scratch) {
+                match keys.client_key(key, &mut scratch) {
                     Some(key) => visit(key, value),
                     None => {
-                        failure = Some(damaged(key, "no memcomparable encoding").into());
+                        failure = Some(corrupt(key, "no memcomparable encoding").into());
                         ControlFlow::Break(())
                     }
                 }

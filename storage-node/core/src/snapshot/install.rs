@@ -21,11 +21,11 @@
 //! All tasks of a store advance together, because one flush of the data engine serves any number of
 //! them.
 
-use super::receive::{Head, Received};
+use super::receive::{Header, StagedSnapshot};
 use crate::layout::{self, FORMAT, META};
 use crate::planted::{self, Planted};
 use crate::records;
-use crate::records::{StoreError, damaged};
+use crate::records::{StoreError, inconsistent};
 use prost::Message;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -37,21 +37,21 @@ use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::storagepb::{AppliedRecord, PeerState, RegionRecord};
 
 #[derive(Debug)]
-pub enum Move {
+pub enum LifecycleTask {
     /// Create or replace a replica from a snapshot.
-    Install(Box<Received>),
+    Install(Box<StagedSnapshot>),
     Destroy(RegionId),
 }
 
 /// A finished task. The region's state on disk is consistent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moved {
+pub struct LifecycleDone {
     pub region: RegionId,
 }
 
 /// The engines that lifecycle tasks write to.
 #[derive(Clone)]
-pub struct Places {
+pub struct Engines {
     pub kv: Arc<dyn Engine>,
     /// The data engine's SST ingestion interface.
     pub intake: Arc<dyn Intake>,
@@ -61,12 +61,12 @@ pub struct Places {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Mark,
-    Reset,
-    TakeIn,
-    Normal,
-    Forget,
-    Bury,
-    Wipe,
+    ResetLog,
+    Ingest,
+    Finish,
+    CleanUp,
+    Tombstone,
+    DeleteLog,
     Done,
 }
 
@@ -78,39 +78,44 @@ enum Wrote {
 }
 
 /// Runs one step of every job and syncs the engines. Removes and returns the finished jobs.
-pub fn advance(moving: &mut Vec<Moving>, places: &Places) -> Result<Vec<Moved>, StoreError> {
+pub fn advance(
+    jobs: &mut Vec<LifecycleJob>,
+    engines: &Engines,
+) -> Result<Vec<LifecycleDone>, StoreError> {
     let (mut data, mut log) = (false, false);
-    for one in &mut *moving {
-        match one.step(places)? {
+    for job in &mut *jobs {
+        match job.step(engines)? {
             Some(Wrote::Data) => data = true,
             Some(Wrote::Log) => log = true,
             None => {}
         }
     }
     if data {
-        places.kv.sync()?;
+        engines.kv.sync()?;
     }
     if log && !planted::is(Planted::ResetNotSynced) {
-        places.log.engine().sync()?;
+        engines.log.engine().sync()?;
     }
-    let over = |one: &Moving| one.step == Step::Done;
-    let moved = moving.iter().filter(|one| over(one));
-    let moved = moved.map(|one| Moved { region: one.region }).collect();
-    moving.retain(|one| !over(one));
-    Ok(moved)
+    let is_done = |job: &LifecycleJob| job.step == Step::Done;
+    let done = jobs.iter().filter(|job| is_done(job));
+    let done = done
+        .map(|job| LifecycleDone { region: job.region })
+        .collect();
+    jobs.retain(|job| !is_done(job));
+    Ok(done)
 }
 
 /// A lifecycle task in progress.
-pub struct Moving {
+pub struct LifecycleJob {
     region: RegionId,
     step: Step,
-    what: What,
+    kind: JobKind,
     /// The reason why the snapshot was rejected.
-    refusal: Option<String>,
+    rejection: Option<String>,
 }
 
-enum What {
-    Install(Installation, Option<Box<Received>>),
+enum JobKind {
+    Install(Installation, Option<Box<StagedSnapshot>>),
     Destroy,
 }
 
@@ -125,52 +130,52 @@ struct Installation {
     replaced: Vec<RegionId>,
 }
 
-impl Move {
+impl LifecycleTask {
     pub fn region(&self) -> RegionId {
         match self {
-            Self::Install(received) => RegionId(received.head.region.id),
+            Self::Install(received) => RegionId(received.header.region.id),
             Self::Destroy(region) => *region,
         }
     }
 
     /// Starts the task. Apply must have finished the region's earlier tasks and dropped its state.
-    pub fn begin(self) -> Moving {
+    pub fn begin(self) -> LifecycleJob {
         let region = self.region();
         match self {
             Self::Install(received) => {
-                let Head {
+                let Header {
                     to,
                     region: descriptor,
                     applied,
                     merged,
                     ..
-                } = received.head.clone();
+                } = received.header.clone();
                 let installation = Installation {
                     region: descriptor,
                     peer: to,
                     applied,
-                    set: received.head.set(),
+                    set: received.header.staging_name(),
                     merged,
                     replaced: received.replaced.clone(),
                 };
-                Moving {
+                LifecycleJob {
                     region,
                     step: Step::Mark,
-                    what: What::Install(installation, Some(received)),
-                    refusal: None,
+                    kind: JobKind::Install(installation, Some(received)),
+                    rejection: None,
                 }
             }
-            Self::Destroy(region) => Moving {
+            Self::Destroy(region) => LifecycleJob {
                 region,
-                step: Step::Bury,
-                what: What::Destroy,
-                refusal: None,
+                step: Step::Tombstone,
+                kind: JobKind::Destroy,
+                rejection: None,
             },
         }
     }
 }
 
-impl Moving {
+impl LifecycleJob {
     /// Resumes an installation after a crash. Returns `None` unless the state is `Applying`.
     pub(crate) fn resume(record: &RegionRecord) -> Option<Self> {
         if record.state() != PeerState::Applying {
@@ -190,53 +195,53 @@ impl Moving {
             region: id,
             // The old log may be longer, and contradict the snapshot.
             step: match planted::is(Planted::LogKeptOnResume) {
-                true => Step::TakeIn,
-                false => Step::Reset,
+                true => Step::Ingest,
+                false => Step::ResetLog,
             },
-            what: What::Install(installation, None),
-            refusal: None,
+            kind: JobKind::Install(installation, None),
+            rejection: None,
         })
     }
 
     /// Runs one step, and returns the engine to sync before the next.
-    fn step(&mut self, places: &Places) -> Result<Option<Wrote>, StoreError> {
-        let (next, wrote) = match (&mut self.what, self.step) {
-            (What::Install(this, _), Step::Mark) => match this.mark(places)? {
-                Ok(()) => (Step::Reset, Some(Wrote::Data)),
+    fn step(&mut self, engines: &Engines) -> Result<Option<Wrote>, StoreError> {
+        let (next, wrote) = match (&mut self.kind, self.step) {
+            (JobKind::Install(this, _), Step::Mark) => match this.mark(engines)? {
+                Ok(()) => (Step::ResetLog, Some(Wrote::Data)),
                 Err(reason) => {
                     tracing::info!(region = self.region.0, reason, "snapshot rejected");
-                    self.refusal = Some(reason);
-                    (Step::Forget, None)
+                    self.rejection = Some(reason);
+                    (Step::CleanUp, None)
                 }
             },
-            (What::Install(this, _), Step::Reset) => {
-                this.reset(places)?;
-                (Step::TakeIn, Some(Wrote::Log))
+            (JobKind::Install(this, _), Step::ResetLog) => {
+                this.reset(engines)?;
+                (Step::Ingest, Some(Wrote::Log))
             }
-            (What::Install(this, _), Step::TakeIn) => {
-                places.intake.ingest(&this.set)?;
-                (Step::Normal, None)
+            (JobKind::Install(this, _), Step::Ingest) => {
+                engines.intake.ingest(&this.set)?;
+                (Step::Finish, None)
             }
-            (What::Install(this, _), Step::Normal) => {
-                this.finish(places)?;
-                (Step::Forget, Some(Wrote::Data))
+            (JobKind::Install(this, _), Step::Finish) => {
+                this.finish(engines)?;
+                (Step::CleanUp, Some(Wrote::Data))
             }
-            (What::Install(this, received), Step::Forget) => {
-                places.intake.discard(&this.set)?;
-                match (received.take(), self.refusal.take()) {
-                    (Some(received), Some(reason)) => received.refuse(reason),
+            (JobKind::Install(this, received), Step::CleanUp) => {
+                engines.intake.discard(&this.set)?;
+                match (received.take(), self.rejection.take()) {
+                    (Some(received), Some(reason)) => received.reject(reason),
                     (Some(received), None) => received.done(),
                     (None, _) => {}
                 }
                 (Step::Done, None)
             }
-            (What::Destroy, Step::Bury) => {
-                bury(places, self.region)?;
+            (JobKind::Destroy, Step::Tombstone) => {
+                destroy_data(engines, self.region)?;
                 let synced = !planted::is(Planted::MergeNotSynced);
-                (Step::Wipe, synced.then_some(Wrote::Data))
+                (Step::DeleteLog, synced.then_some(Wrote::Data))
             }
-            (What::Destroy, Step::Wipe) => {
-                wipe(places, self.region, Durability::Buffered)?;
+            (JobKind::Destroy, Step::DeleteLog) => {
+                delete_log(engines, self.region, Durability::Buffered)?;
                 (Step::Done, Some(Wrote::Log))
             }
             (_, step) => (step, None),
@@ -252,27 +257,27 @@ impl Installation {
     }
 
     /// Clears the range and writes the `Applying` state, or returns the reason for rejection.
-    fn mark(&mut self, places: &Places) -> Result<Result<(), String>, StoreError> {
+    fn mark(&mut self, engines: &Engines) -> Result<Result<(), String>, StoreError> {
         let range = KeyRange::of(&self.region);
         let mut batch = WriteBatch::new();
-        for record in records::load_regions(&*places.kv)? {
-            let lives = record.state() != PeerState::Tombstone;
+        for record in records::load_regions(&*engines.kv)? {
+            let is_live = record.state() != PeerState::Tombstone;
             let region = record.region.clone().unwrap_or_default();
             if region.id == self.region.id {
-                if let Some(reason) = self.older_than(places, &record)? {
+                if let Some(reason) = self.older_than(engines, &record)? {
                     return Ok(Err(reason));
                 }
-                let lives = lives && !planted::is(Planted::OldDataKept);
-                delete_data(&mut batch, &KeyRange::of(&region), lives);
-            } else if layout::lives(&record) && self.replaced.contains(&RegionId(region.id)) {
+                let is_live = is_live && !planted::is(Planted::OldDataKept);
+                delete_data(&mut batch, &KeyRange::of(&region), is_live);
+            } else if layout::is_active(&record) && self.replaced.contains(&RegionId(region.id)) {
                 // This merge source has been released, and the snapshot supersedes its data.
-                bury_in(&mut batch, &region, record.peer.unwrap_or_default());
-            } else if lives && KeyRange::of(&region).overlaps(&range) {
+                stage_tombstone(&mut batch, &region, record.peer.unwrap_or_default());
+            } else if is_live && KeyRange::of(&region).overlaps(&range) {
                 let reason = format!("the range overlaps local region {}", region.id);
                 return Ok(Err(reason));
             }
         }
-        if !planted::is(Planted::OldDataKept) && holds_data(&*places.kv, &range) {
+        if !planted::is(Planted::OldDataKept) && holds_data(&*engines.kv, &range) {
             delete_data(&mut batch, &range, true);
         }
         let record = RegionRecord {
@@ -287,14 +292,14 @@ impl Installation {
         };
         let key = layout::region_key(self.id());
         batch.put(META, key, record.encode_to_vec());
-        places.kv.write(batch, Durability::Buffered)?;
+        engines.kv.write(batch, Durability::Buffered)?;
         Ok(Ok(()))
     }
 
     /// Returns the reason why the existing replica or tombstone must stay, if any.
     fn older_than(
         &self,
-        places: &Places,
+        engines: &Engines,
         record: &RegionRecord,
     ) -> Result<Option<String>, StoreError> {
         let known = record.peer.unwrap_or_default().id;
@@ -306,25 +311,25 @@ impl Installation {
         if known != own {
             return Ok(Some(format!("this store has peer {known} of the region")));
         }
-        let applied = records::load_applied(&*places.kv, self.id())?;
+        let applied = records::load_apply_state(&*engines.kv, self.id())?;
         let newer = applied.filter(|applied| applied.index.0 >= self.applied.index);
         Ok(newer.map(|applied| format!("already applied up to index {}", applied.index.0)))
     }
 
-    fn reset(&self, places: &Places) -> Result<(), StoreError> {
+    fn reset(&self, engines: &Engines) -> Result<(), StoreError> {
         let mut batch = WriteBatch::new();
         let position = (Index(self.applied.index), Term(self.applied.term));
-        places
+        engines
             .log
             .reset(self.id(), PeerId(self.peer.id), position, &mut batch)
-            .map_err(|error| damaged(self.id(), error))?;
+            .map_err(|error| inconsistent(self.id(), error))?;
         for source in &self.replaced {
-            places.log.wipe(*source, &mut batch);
+            engines.log.wipe(*source, &mut batch);
         }
-        Ok(places.log.engine().write(batch, Durability::Buffered)?)
+        Ok(engines.log.engine().write(batch, Durability::Buffered)?)
     }
 
-    fn finish(&self, places: &Places) -> Result<(), StoreError> {
+    fn finish(&self, engines: &Engines) -> Result<(), StoreError> {
         let mut batch = WriteBatch::new();
         let record = RegionRecord {
             format: FORMAT,
@@ -341,7 +346,7 @@ impl Installation {
         };
         let key = layout::applied_key(self.id());
         batch.put(META, key, applied.encode_to_vec());
-        Ok(places.kv.write(batch, Durability::Buffered)?)
+        Ok(engines.kv.write(batch, Durability::Buffered)?)
     }
 }
 
@@ -355,13 +360,13 @@ fn holds_data(kv: &dyn Engine, range: &KeyRange) -> bool {
             found = true;
             ControlFlow::Break(())
         };
-        let looked = snapshot.scan(family, &range.start, &range.end, Direction::Forward, visit);
-        found || looked.is_err()
+        let scanned = snapshot.scan(family, &range.start, &range.end, Direction::Forward, visit);
+        found || scanned.is_err()
     })
 }
 
-fn delete_data(batch: &mut WriteBatch, range: &KeyRange, lives: bool) {
-    if !lives {
+fn delete_data(batch: &mut WriteBatch, range: &KeyRange, is_live: bool) {
+    if !is_live {
         return;
     }
     for family in layout::DATA {
@@ -371,22 +376,22 @@ fn delete_data(batch: &mut WriteBatch, range: &KeyRange, lives: bool) {
 
 /// Destroys a replica using its stored descriptor. The worker's may predate a split, and cover data
 /// of another region.
-fn bury(places: &Places, region: RegionId) -> Result<(), StoreError> {
-    let record: Option<RegionRecord> = layout::load(&*places.kv, &layout::region_key(region))?;
+fn destroy_data(engines: &Engines, region: RegionId) -> Result<(), StoreError> {
+    let record: Option<RegionRecord> = layout::load(&*engines.kv, &layout::region_key(region))?;
     let Some(record) = record.filter(|record| record.state() != PeerState::Tombstone) else {
         return Ok(());
     };
     let mut batch = WriteBatch::new();
-    bury_in(
+    stage_tombstone(
         &mut batch,
         &record.region.unwrap_or_default(),
         record.peer.unwrap_or_default(),
     );
-    Ok(places.kv.write(batch, Durability::Buffered)?)
+    Ok(engines.kv.write(batch, Durability::Buffered)?)
 }
 
 /// Adds a replica's tombstone and the deletion of its data to `batch`.
-fn bury_in(batch: &mut WriteBatch, region: &Region, peer: Peer) {
+fn stage_tombstone(batch: &mut WriteBatch, region: &Region, peer: Peer) {
     let id = RegionId(region.id);
     delete_data(batch, &KeyRange::of(region), true);
     let record = layout::region_record(region, peer, PeerState::Tombstone);
@@ -395,23 +400,23 @@ fn bury_in(batch: &mut WriteBatch, region: &Region, peer: Peer) {
 }
 
 /// Deletes the Raft log of a region that has no local replica.
-pub(crate) fn wipe(
-    places: &Places,
+pub(crate) fn delete_log(
+    engines: &Engines,
     region: RegionId,
     durability: Durability,
 ) -> Result<(), StoreError> {
     let mut batch = WriteBatch::new();
-    places.log.wipe(region, &mut batch);
-    Ok(places.log.engine().write(batch, durability)?)
+    engines.log.wipe(region, &mut batch);
+    Ok(engines.log.engine().write(batch, durability)?)
 }
 
 /// Discards unreferenced staged files from earlier runs. Call this before any worker opens.
-pub fn clear(places: &Places) -> Result<(), StoreError> {
-    let records = records::load_regions(&*places.kv)?;
+pub fn discard_orphans(engines: &Engines) -> Result<(), StoreError> {
+    let records = records::load_regions(&*engines.kv)?;
     let wanted = |set: &String| records.iter().any(|record| record.staged == *set);
-    for set in places.intake.staged()? {
+    for set in engines.intake.staged()? {
         if !wanted(&set) {
-            places.intake.discard(&set)?;
+            engines.intake.discard(&set)?;
         }
     }
     Ok(())

@@ -5,7 +5,7 @@
 
 use super::FORMAT;
 use crate::layout;
-use crate::view::Directory;
+use crate::view::RegionRegistry;
 use yadkv_consensus::{ChunkError, Opener};
 use yadkv_engine::{Family, Intake, Stage};
 use yadkv_proto::id::{ClusterId, RegionId, StoreId};
@@ -22,7 +22,7 @@ pub enum ReceiveError {
     Malformed(String),
     /// The snapshot conflicts with a local region. A retry may succeed.
     #[error("{0}")]
-    Unfit(String),
+    Conflict(String),
     /// Staging failed.
     #[error(transparent)]
     Engine(#[from] yadkv_engine::Error),
@@ -40,7 +40,7 @@ fn malformed(reason: impl Into<String>) -> ReceiveError {
 
 /// A validated snapshot header.
 #[derive(Clone, Debug)]
-pub struct Head {
+pub struct Header {
     /// The receiver.
     pub to: Peer,
     /// The sender's term.
@@ -51,7 +51,7 @@ pub struct Head {
     pub merged: Vec<u64>,
 }
 
-impl Head {
+impl Header {
     /// Checks that a snapshot is for this store, and complete.
     pub fn check(
         head: SnapshotHead,
@@ -90,21 +90,21 @@ impl Head {
     }
 
     /// Returns a name for the staged file set that is unique among concurrent snapshots.
-    pub fn set(&self) -> String {
+    pub fn staging_name(&self) -> String {
         let (peer, term, index) = (self.to.id, self.applied.term, self.applied.index);
         format!("{}-{peer}-{term}-{index}", self.region.id)
     }
 
     /// Fails early if the range overlaps a local region that has not been merged into this one.
-    pub fn fits(&self, directory: &Directory) -> Result<(), ReceiveError> {
+    pub fn check_overlap(&self, registry: &RegionRegistry) -> Result<(), ReceiveError> {
         let range = KeyRange::of(&self.region);
-        let views = directory.all();
+        let views = registry.all();
         let other = views
             .iter()
             .filter(|view| view.region().id != self.region.id && view.range().overlaps(&range))
             .find(|view| !self.merged.contains(&view.region().id));
         match other {
-            Some(view) => Err(ReceiveError::Unfit(format!(
+            Some(view) => Err(ReceiveError::Conflict(format!(
                 "the range overlaps local region {}",
                 view.id().0
             ))),
@@ -114,24 +114,24 @@ impl Head {
 }
 
 /// A snapshot that is arriving.
-pub struct Receiving<'a> {
+pub struct SnapshotReceiver<'a> {
     range: KeyRange,
     stage: Box<dyn Stage + 'a>,
     opener: Opener,
 }
 
-impl<'a> Receiving<'a> {
+impl<'a> SnapshotReceiver<'a> {
     /// Begins to stage, after the first chunk.
-    pub fn begin(intake: &'a dyn Intake, head: &Head) -> Result<Self, ReceiveError> {
+    pub fn begin(intake: &'a dyn Intake, head: &Header) -> Result<Self, ReceiveError> {
         Ok(Self {
             range: KeyRange::of(&head.region),
-            stage: intake.stage(&head.set())?,
+            stage: intake.stage(&head.staging_name())?,
             opener: Opener::default(),
         })
     }
 
     /// Stages a chunk and returns whether it was the last.
-    pub fn take(&mut self, chunk: SnapshotChunk) -> Result<bool, ReceiveError> {
+    pub fn add_chunk(&mut self, chunk: SnapshotChunk) -> Result<bool, ReceiveError> {
         let Some(pairs) = self.opener.open(chunk)? else {
             return Ok(true);
         };
@@ -163,71 +163,71 @@ impl<'a> Receiving<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum SnapshotOutcome {
     /// Installed or not needed. The staged files may be discarded.
     Done,
     /// Rejected for this reason. The staged files may be discarded.
-    Refused(String),
+    Rejected(String),
     /// The store is shutting down. Recovery may need the staged files.
     Stopped,
 }
 
-impl End {
+impl SnapshotOutcome {
     /// Returns the error message for the sender, which is empty on success.
-    pub fn refusal(self) -> String {
+    pub fn into_message(self) -> String {
         match self {
             Self::Done => String::new(),
-            Self::Refused(reason) => reason,
+            Self::Rejected(reason) => reason,
             Self::Stopped => "the store is shutting down".into(),
         }
     }
 }
 
-pub type Notify = Box<dyn FnOnce(End) + Send>;
+pub type Notify = Box<dyn FnOnce(SnapshotOutcome) + Send>;
 
 /// A completely staged snapshot. Dropping it reports [`SnapshotOutcome::Stopped`].
-pub struct Received {
-    pub head: Head,
+pub struct StagedSnapshot {
+    pub header: Header,
     /// The released local merge sources, which the installation destroys.
     pub(crate) replaced: Vec<RegionId>,
     notify: Option<Notify>,
 }
 
-impl std::fmt::Debug for Received {
+impl std::fmt::Debug for StagedSnapshot {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.head.fmt(formatter)
+        self.header.fmt(formatter)
     }
 }
 
-impl Received {
-    pub fn new(head: Head, notify: Notify) -> Self {
+impl StagedSnapshot {
+    pub fn new(head: Header, notify: Notify) -> Self {
         Self {
-            head,
+            header: head,
             replaced: Vec::new(),
             notify: Some(notify),
         }
     }
 
-    pub fn refuse(self, reason: String) {
-        self.tell(End::Refused(reason));
+    pub fn reject(self, reason: String) {
+        self.complete(SnapshotOutcome::Rejected(reason));
     }
 
     /// Reports that the snapshot is installed or not needed.
     pub fn done(self) {
-        self.tell(End::Done);
+        self.complete(SnapshotOutcome::Done);
     }
 
-    fn tell(mut self, end: End) {
+    fn complete(mut self, outcome: SnapshotOutcome) {
         if let Some(notify) = self.notify.take() {
-            notify(end);
+            notify(outcome);
         }
     }
 }
 
-impl Drop for Received {
+impl Drop for StagedSnapshot {
     fn drop(&mut self) {
         if let Some(notify) = self.notify.take() {
-            notify(End::Stopped);
+            notify(SnapshotOutcome::Stopped);
         }
     }
 }

@@ -25,7 +25,7 @@ pub struct SendTask {
     /// The term in which the sender leads.
     pub term: Term,
     /// The minimum applied index: the commit index when the sender was elected.
-    pub least: Index,
+    pub min_index: Index,
 }
 
 /// Target chunk size; a chunk has at least one pair. Smaller chunks mean more messages, and larger
@@ -49,15 +49,15 @@ impl From<yadkv_engine::Error> for SendError {
 }
 
 /// A snapshot that is being sent.
-pub struct Sending<'a> {
+pub struct SnapshotSender<'a> {
     view: &'a dyn Snapshot,
     head: SnapshotHead,
     /// Set once the header chunk has been returned.
-    begun: bool,
-    cutter: Cutter,
+    header_sent: bool,
+    chunker: Cutter,
 }
 
-impl<'a> Sending<'a> {
+impl<'a> SnapshotSender<'a> {
     /// Begins to send what `view` holds of a region.
     pub fn begin(
         view: &'a dyn Snapshot,
@@ -92,7 +92,7 @@ impl<'a> Sending<'a> {
         if applied.term > task.term.0 {
             return Err(SendError::Outdated("leadership has changed"));
         }
-        if applied.index < task.least.0 {
+        if applied.index < task.min_index.0 {
             return Err(SendError::Outdated("the leader is behind in apply"));
         }
         if planted::is(Planted::SnapshotAheadOfData) {
@@ -112,8 +112,8 @@ impl<'a> Sending<'a> {
         Ok(Self {
             view,
             head,
-            begun: false,
-            cutter: Cutter::new(&layout::DATA, range, CHUNK_BYTES),
+            header_sent: false,
+            chunker: Cutter::new(&layout::DATA, range, CHUNK_BYTES),
         })
     }
 
@@ -123,9 +123,9 @@ impl<'a> Sending<'a> {
 
     /// The next chunk; `None` after the last.
     pub fn next_chunk(&mut self) -> Result<Option<SnapshotChunk>, SendError> {
-        if !std::mem::replace(&mut self.begun, true) {
+        if !std::mem::replace(&mut self.header_sent, true) {
             return Ok(Some(chunk::first(self.head.clone())));
         }
-        Ok(self.cutter.next(self.view)?)
+        Ok(self.chunker.next(self.view)?)
     }
 }

@@ -1,7 +1,7 @@
 //! Round-trip and rejection tests for snapshots.
 
-use super::receive::{Head, ReceiveError, Receiving};
-use super::send::{SendError, Sending};
+use super::receive::{Header, ReceiveError, SnapshotReceiver};
+use super::send::{SendError, SnapshotSender};
 use crate::layout::{self, FORMAT, META, RAW, RAW2};
 use crate::snapshot::send::SendTask;
 use prost::Message;
@@ -55,26 +55,26 @@ fn source(value_bytes: usize) -> (Memory, SendTask) {
         from: peer(21, 1),
         to: peer(22, 2),
         term: Term(6),
-        least: Index(9),
+        min_index: Index(9),
     };
     (kv, task)
 }
 
 fn chunks(kv: &Memory, task: &SendTask) -> Vec<SnapshotChunk> {
     let view = kv.snapshot();
-    let mut sending = Sending::begin(&*view, CLUSTER, task).expect("begins");
+    let mut sending = SnapshotSender::begin(&*view, CLUSTER, task).expect("begins");
     std::iter::from_fn(|| sending.next_chunk().expect("reads")).collect()
 }
 
 fn receive(kv: &Memory, mut chunks: Vec<SnapshotChunk>) -> Result<String, ReceiveError> {
     let first = chunks.remove(0).head.expect("a head");
-    let head = Head::check(first, CLUSTER, StoreId(2))?;
-    let mut receiving = Receiving::begin(kv, &head)?;
+    let head = Header::check(first, CLUSTER, StoreId(2))?;
+    let mut receiving = SnapshotReceiver::begin(kv, &head)?;
     for chunk in chunks {
-        receiving.take(chunk)?;
+        receiving.add_chunk(chunk)?;
     }
     receiving.finish()?;
-    Ok(head.set())
+    Ok(head.staging_name())
 }
 
 fn keys(kv: &Memory) -> Vec<(u8, String)> {
@@ -114,9 +114,9 @@ fn the_pairs_of_a_region_arrive_and_no_others() {
 }
 
 #[test]
-fn what_is_damaged_missing_or_foreign_is_refused() {
-    type Damage = fn(&mut Vec<SnapshotChunk>);
-    let cases: [(Damage, &str); 7] = [
+fn corrupt_incomplete_or_misaddressed_snapshot_is_rejected() {
+    type Fault = fn(&mut Vec<SnapshotChunk>);
+    let cases: [(Fault, &str); 7] = [
         (|chunks| drop(chunks.remove(1)), "chunk 2 instead of 1"),
         (|chunks| chunks[1].checksum ^= 1, "wrong checksum"),
         (|chunks| drop(chunks.pop()), "the last chunk is missing"),
@@ -129,9 +129,9 @@ fn what_is_damaged_missing_or_foreign_is_refused() {
         ),
     ];
     let (kv, task) = source(10);
-    for (damage, reason) in cases {
+    for (fault, reason) in cases {
         let mut sent = chunks(&kv, &task);
-        damage(&mut sent);
+        fault(&mut sent);
         let other = Memory::new(layout::FAMILIES.len());
         let error = receive(&other, sent).expect_err(reason);
         assert!(error.to_string().contains(reason), "{error}");
@@ -156,13 +156,13 @@ fn a_replica_that_has_changed_sends_nothing() {
         |task| task.from.id = 20,
         |task| task.to.id = 29,
         |task| task.term = Term(5),
-        |task| task.least = Index(10),
+        |task| task.min_index = Index(10),
     ];
     for change in changes {
         let mut task = task.clone();
         change(&mut task);
         let view = kv.snapshot();
-        let begun = Sending::begin(&*view, CLUSTER, &task);
+        let begun = SnapshotSender::begin(&*view, CLUSTER, &task);
         assert!(matches!(begun, Err(SendError::Outdated(_))));
     }
 }

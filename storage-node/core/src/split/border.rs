@@ -23,44 +23,44 @@ use yadkv_proto::key::KeyRange;
 pub use yadkv_proto::api::CUTS_MAX;
 
 /// Maximum length of a split key, which is also PD's limit. It amply fits an encoded 8 KiB key.
-pub const BORDER_BYTES_MAX: usize = 32 << 10;
+pub const SPLIT_KEY_BYTES_MAX: usize = 32 << 10;
 
 /// Most bytes of a key that an error shows.
 const SHOWN_BYTES_MAX: usize = 64;
 
 /// The reason for rejecting a set of split keys.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum InvalidSplitKey {
     /// No keys, or too many; the field counts them.
     #[error("{0} split keys: give 1 to {CUTS_MAX}")]
     Count(usize),
     /// This key is not above the one before it.
-    #[error("split key \"{}\" is not above the one before it: give them in ascending order, each once", shown(.0))]
-    NotRising(Bytes),
-    #[error("split key \"{}\" is too long: the limit is {BORDER_BYTES_MAX} bytes", shown(.0))]
+    #[error("split key \"{}\" is not above the one before it: give them in ascending order, each once", abbreviated(.0))]
+    NotAscending(Bytes),
+    #[error("split key \"{}\" is too long: the limit is {SPLIT_KEY_BYTES_MAX} bytes", abbreviated(.0))]
     TooLong(Bytes),
     /// This key is the region's start or end.
-    #[error("split key \"{}\" is already a region boundary: omit it", shown(.0))]
-    AtBorder(Bytes),
+    #[error("split key \"{}\" is already a region boundary: omit it", abbreviated(.0))]
+    AtBoundary(Bytes),
     /// This key belongs to another region.
-    #[error("split key \"{}\" is outside of the region: look up its region again", shown(.0))]
+    #[error("split key \"{}\" is outside of the region: look up its region again", abbreviated(.0))]
     Outside(Bytes),
     /// The key would separate the rows of one encoded key.
-    #[error("split key \"{}\" separates rows of one encoded key: split at its first {encoding_len} bytes", shown(.key))]
+    #[error("split key \"{}\" separates rows of one encoded key: split at its first {encoding_len} bytes", abbreviated(.key))]
     Illegal {
         key: Bytes,
         /// The length of its encoded prefix.
         encoding_len: usize,
     },
     /// This key lies in a keyspace of API V2, whose clients could not decode it.
-    #[error("split key \"{}\" lies in an API V2 keyspace and is not an encoded key: split at a key of that keyspace", shown(.0))]
+    #[error("split key \"{}\" lies in an API V2 keyspace and is not an encoded key: split at a key of that keyspace", abbreviated(.0))]
     InKeyspace(Bytes),
 }
 
-fn shown(key: &[u8]) -> String {
+fn abbreviated(key: &[u8]) -> String {
     match key.get(..SHOWN_BYTES_MAX) {
-        Some(front) if key.len() > SHOWN_BYTES_MAX => {
-            format!("{}… ({} bytes)", front.escape_ascii(), key.len())
+        Some(prefix) if key.len() > SHOWN_BYTES_MAX => {
+            format!("{}… ({} bytes)", prefix.escape_ascii(), key.len())
         }
         _ => key.escape_ascii().to_string(),
     }
@@ -78,40 +78,40 @@ fn legal_len(key: &[u8]) -> usize {
 
 /// Returns [`at_or_before`] if that is a legal boundary strictly inside `range`.
 pub fn legal_inside(range: &KeyRange, key: &[u8]) -> Option<Bytes> {
-    let border = &key[..legal_len(key)];
-    let is_inside = border > &range.start[..] && range.contains(border);
-    (is_inside && codec::is_legal_border(border)).then(|| Bytes::copy_from_slice(border))
+    let boundary = &key[..legal_len(key)];
+    let is_inside = boundary > &range.start[..] && range.contains(boundary);
+    (is_inside && codec::is_legal_border(boundary)).then(|| Bytes::copy_from_slice(boundary))
 }
 
 /// Validates split keys for `range`. The error names the first invalid key.
-pub fn check(range: &KeyRange, keys: &[Bytes]) -> Result<(), Unfit> {
+pub fn check(range: &KeyRange, keys: &[Bytes]) -> Result<(), InvalidSplitKey> {
     if keys.is_empty() || keys.len() > CUTS_MAX {
-        return Err(Unfit::Count(keys.len()));
+        return Err(InvalidSplitKey::Count(keys.len()));
     }
     let mut before: Option<&Bytes> = None;
     for key in keys {
         if before.is_some_and(|before| key <= before) {
-            return Err(Unfit::NotRising(key.clone()));
+            return Err(InvalidSplitKey::NotAscending(key.clone()));
         }
-        if key.len() > BORDER_BYTES_MAX {
-            return Err(Unfit::TooLong(key.clone()));
+        if key.len() > SPLIT_KEY_BYTES_MAX {
+            return Err(InvalidSplitKey::TooLong(key.clone()));
         }
         let is_end = !range.end.is_empty() && *key == range.end;
         if *key == range.start || is_end {
-            return Err(Unfit::AtBorder(key.clone()));
+            return Err(InvalidSplitKey::AtBoundary(key.clone()));
         }
         if !range.contains(key) {
-            return Err(Unfit::Outside(key.clone()));
+            return Err(InvalidSplitKey::Outside(key.clone()));
         }
         let encoding_len = legal_len(key);
         if encoding_len < key.len() {
-            return Err(Unfit::Illegal {
+            return Err(InvalidSplitKey::Illegal {
                 key: key.clone(),
                 encoding_len,
             });
         }
         if !codec::is_legal_border(key) {
-            return Err(Unfit::InKeyspace(key.clone()));
+            return Err(InvalidSplitKey::InKeyspace(key.clone()));
         }
         before = Some(key);
     }

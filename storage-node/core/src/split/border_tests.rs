@@ -38,7 +38,7 @@ fn row_of(key: &[u8], tail: &[u8]) -> Bytes {
 }
 
 #[test]
-fn plain_keys_stay_and_rows_go_down() {
+fn only_rows_are_rounded_down() {
     for key in [
         "",
         "a",
@@ -57,7 +57,7 @@ fn plain_keys_stay_and_rows_go_down() {
 }
 
 #[test]
-fn only_what_is_strictly_inside_is_given() {
+fn split_key_must_be_strictly_inside() {
     let range = KeyRange::new("c", "p");
     assert_eq!(legal_inside(&range, b"d"), Some(Bytes::from_static(b"d")));
     for key in ["", "b", "c", "p", "q"] {
@@ -73,88 +73,95 @@ fn only_what_is_strictly_inside_is_given() {
 
 /// API V2 clients decode the boundaries inside their keyspace.
 #[test]
-fn keyspaces_are_cut_at_encodings_only() {
+fn keyspaces_split_only_at_encodings() {
     let everything = KeyRange::default();
     let raw = Bytes::from_static(b"r\0\0\0plain");
     assert_eq!(legal_inside(&everything, &raw), None);
-    let refused = check(&everything, std::slice::from_ref(&raw));
-    assert_eq!(refused, Err(Unfit::InKeyspace(raw)));
+    let rejected = check(&everything, std::slice::from_ref(&raw));
+    assert_eq!(rejected, Err(InvalidSplitKey::InKeyspace(raw)));
     let encoding = codec::encode(b"r\0\0\0plain");
     assert_eq!(legal_inside(&everything, &encoding), Some(encoding.clone()));
     assert_eq!(check(&everything, &[encoding]), Ok(()));
 }
 
 #[test]
-fn cuts_by_hand_are_refused_by_key() {
+fn invalid_split_keys_are_rejected() {
     let range = KeyRange::new("c", "p");
     assert_eq!(check(&range, &keys(&["d", "e", "libfoo-dev"])), Ok(()));
-    assert_eq!(check(&range, &[]), Err(Unfit::Count(0)));
+    assert_eq!(check(&range, &[]), Err(InvalidSplitKey::Count(0)));
     let many = |count: usize| -> Vec<Bytes> {
         let keys = (0..count).map(|number| format!("d{number:05}").into());
         keys.collect()
     };
     assert_eq!(check(&range, &many(CUTS_MAX)), Ok(()));
-    let refused = check(&range, &many(CUTS_MAX + 1));
-    assert_eq!(refused, Err(Unfit::Count(CUTS_MAX + 1)));
-    for cuts in [["e", "e"], ["e", "d"]] {
-        let refused = check(&range, &keys(&cuts));
-        assert_eq!(refused, Err(Unfit::NotRising(cuts[1].into())));
+    let rejected = check(&range, &many(CUTS_MAX + 1));
+    assert_eq!(rejected, Err(InvalidSplitKey::Count(CUTS_MAX + 1)));
+    for split_keys in [["e", "e"], ["e", "d"]] {
+        let rejected = check(&range, &keys(&split_keys));
+        assert_eq!(
+            rejected,
+            Err(InvalidSplitKey::NotAscending(split_keys[1].into()))
+        );
     }
-    for border in ["c", "p"] {
-        let refused = check(&range, &keys(&[border]));
-        assert_eq!(refused, Err(Unfit::AtBorder(border.into())));
+    for boundary in ["c", "p"] {
+        let rejected = check(&range, &keys(&[boundary]));
+        assert_eq!(rejected, Err(InvalidSplitKey::AtBoundary(boundary.into())));
     }
     for outside in ["", "b", "q"] {
-        let refused = check(&range, &keys(&[outside]));
-        assert_eq!(refused, Err(Unfit::Outside(outside.into())));
+        let rejected = check(&range, &keys(&[outside]));
+        assert_eq!(rejected, Err(InvalidSplitKey::Outside(outside.into())));
     }
     let endless = KeyRange::new("c", "");
-    let refused = check(&endless, &[Bytes::new()]);
-    assert_eq!(refused, Err(Unfit::Outside(Bytes::new())), "no end is hit");
+    let rejected = check(&endless, &[Bytes::new()]);
+    assert_eq!(
+        rejected,
+        Err(InvalidSplitKey::Outside(Bytes::new())),
+        "no end is hit"
+    );
     assert_eq!(check(&endless, &keys(&["z"])), Ok(()));
 }
 
 #[test]
-fn refusals_say_which_key_and_what_to_do() {
-    let refused = check(&KeyRange::default(), &[row_of(b"dog", b"x")]).expect_err("a row");
+fn errors_name_the_key_and_the_remedy() {
+    let rejected = check(&KeyRange::default(), &[row_of(b"dog", b"x")]).expect_err("a row");
     assert_eq!(
-        refused.to_string(),
+        rejected.to_string(),
         r#"split key "dog\x00\x00\x00\x00\x00\xfax" separates rows of one encoded key: split at its first 9 bytes"#
     );
-    let long = Unfit::Outside(vec![b'k'; 9000].into()).to_string();
+    let long = InvalidSplitKey::Outside(vec![b'k'; 9000].into()).to_string();
     assert!(long.contains("kk… (9000 bytes)\""), "{long}");
     assert!(long.len() < 200, "{long}");
 }
 
 proptest! {
     #[test]
-    fn the_border_is_the_key_or_the_only_encoding_in_front(key in key()) {
+    fn boundary_is_the_key_or_its_only_encoded_prefix(key in key()) {
         let encodings: Vec<_> = (0..key.len())
             .filter(|length| codec::is_encoded(&key[..*length]))
             .collect();
         prop_assert!(encodings.len() <= 1, "prefix-free");
         let length = encodings.first().copied().unwrap_or(key.len());
-        let border = at_or_before(&key);
-        prop_assert_eq!(&border[..], &key[..length]);
-        prop_assert!(codec::is_legal_border(&border));
+        let boundary = at_or_before(&key);
+        prop_assert_eq!(&boundary[..], &key[..length]);
+        prop_assert!(codec::is_legal_border(&boundary));
     }
 
     #[test]
-    fn borders_keep_order(left in key(), right in key()) {
+    fn rounding_is_monotonic(left in key(), right in key()) {
         let (low, high) = if left <= right { (left, right) } else { (right, left) };
         prop_assert!(at_or_before(&low) <= at_or_before(&high));
     }
 
     /// All rows of an encoded key are on the same side of any boundary.
     #[test]
-    fn rows_are_never_parted(cut in key(), owner in bytes(0..20), one in bytes(0..12), two in bytes(0..12)) {
-        let border = at_or_before(&cut);
+    fn rows_are_never_separated(split_at in key(), owner in bytes(0..20), one in bytes(0..12), two in bytes(0..12)) {
+        let boundary = at_or_before(&split_at);
         let (one, two) = (row_of(&owner, &one), row_of(&owner, &two));
-        prop_assert_eq!(one < border, two < border);
+        prop_assert_eq!(one < boundary, two < boundary);
     }
 
     #[test]
-    fn what_is_inside_passes_the_check(start in key(), end in key(), key in key()) {
+    fn legal_inside_agrees_with_check(start in key(), end in key(), key in key()) {
         let range = KeyRange::new(start, end);
         let expected = check(&range, &[at_or_before(&key)]).ok().map(|()| at_or_before(&key));
         prop_assert_eq!(legal_inside(&range, &key), expected);

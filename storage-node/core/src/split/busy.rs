@@ -18,7 +18,7 @@ const SPANS_MIN: usize = 32;
 const CROSSING: usize = 4;
 
 /// Returns legal, ascending split keys for up to `parts` regions, each of which has requests.
-pub fn borders(range: &KeyRange, spans: &[Span], parts: usize) -> Vec<Bytes> {
+pub fn split_keys(range: &KeyRange, spans: &[Span], parts: usize) -> Vec<Bytes> {
     if spans.len() < SPANS_MIN {
         return Vec::new();
     }
@@ -33,13 +33,13 @@ pub fn borders(range: &KeyRange, spans: &[Span], parts: usize) -> Vec<Bytes> {
         let crosses = |span: &&Span| span.first < *key && span.last >= *key;
         spans.iter().filter(crosses).count()
     };
-    let judged = keys
+    let candidates = keys
         .into_iter()
         .map(|key| (before(&key), across(&key), key));
-    let judged: Vec<_> = judged
+    let candidates: Vec<_> = candidates
         .filter(|(_, across, _)| across * CROSSING <= spans.len())
         .collect();
-    let (mut borders, mut last) = (Vec::new(), 0);
+    let (mut split_keys, mut last) = (Vec::new(), 0);
     // Each region gets at least half of an even share.
     let least = spans.len().div_ceil(2 * parts.max(1));
     for part in 1..parts {
@@ -49,16 +49,16 @@ pub fn borders(range: &KeyRange, spans: &[Span], parts: usize) -> Vec<Bytes> {
                 && before + least <= spans.len()
                 && before.abs_diff(wanted) < least
         };
-        let best = judged
+        let best = candidates
             .iter()
             .filter(|(before, ..)| fits(*before))
             .min_by_key(|(before, across, _)| (*across, before.abs_diff(wanted)));
         if let Some((before, _, key)) = best {
             last = *before;
-            borders.push(key.clone());
+            split_keys.push(key.clone());
         }
     }
-    borders
+    split_keys
 }
 
 #[cfg(test)]
@@ -79,13 +79,13 @@ mod tests {
     }
 
     #[test]
-    fn parts_have_equally_much_to_do() {
+    fn load_is_split_evenly() {
         // The first tenth of the keys gets half of the requests.
         let spans = points((0..128).map(|at| if at % 2 == 0 { at / 2 } else { at * 10 }));
-        let borders = borders(&all(), &spans, 4);
-        assert_eq!(borders.len(), 3);
+        let split_keys = split_keys(&all(), &spans, 4);
+        assert_eq!(split_keys.len(), 3);
         let mut edges = vec![Bytes::new()];
-        edges.extend(borders);
+        edges.extend(split_keys);
         edges.push("l".into());
         for pair in edges.windows(2) {
             let inside = |span: &&Span| span.first >= pair[0] && span.first < pair[1];
@@ -95,35 +95,35 @@ mod tests {
     }
 
     #[test]
-    fn one_hot_key_is_not_parted_from_nothing() {
+    fn single_hot_key_is_not_split() {
         let hot = |at: u32| if at.is_multiple_of(32) { at } else { 64 };
         assert_eq!(
-            borders(&all(), &points((0..128).map(hot)), 8),
+            split_keys(&all(), &points((0..128).map(hot)), 8),
             Vec::<Bytes>::new()
         );
-        assert_eq!(borders(&all(), &points(0..31), 8), Vec::<Bytes>::new());
+        assert_eq!(split_keys(&all(), &points(0..31), 8), Vec::<Bytes>::new());
     }
 
     #[test]
-    fn borders_are_where_few_scans_cross() {
+    fn split_keys_avoid_scans() {
         // Each scan reads one of four disjoint ranges.
         let span = |at: u32| Span {
             first: key(at % 4 * 1000 + at % 7),
             last: key(at % 4 * 1000 + 900),
         };
-        let found = borders(&all(), &(0..128).map(span).collect::<Vec<_>>(), 4);
+        let found = split_keys(&all(), &(0..128).map(span).collect::<Vec<_>>(), 4);
         assert_eq!(found, [key(1000), key(2000), key(3000)]);
         let everything = |at: u32| Span {
             first: key(at),
             last: key(5000),
         };
-        let found = borders(&all(), &(0..128).map(everything).collect::<Vec<_>>(), 4);
+        let found = split_keys(&all(), &(0..128).map(everything).collect::<Vec<_>>(), 4);
         assert_eq!(found.len(), 1, "behind the first ones only: {found:?}");
     }
 
     proptest! {
         #[test]
-        fn borders_rise_inside_of_the_region_and_each_part_has_work(
+        fn split_keys_ascend_and_each_child_has_load(
             spans in proptest::collection::vec((0..60u32, 0..40u32), 0..128),
             range in (0..30u32, 30..60u32),
             parts in 0..9usize,
@@ -133,12 +133,12 @@ mod tests {
                 .into_iter()
                 .map(|(first, more)| Span { first: key(first), last: key(first + more) })
                 .collect();
-            let borders = borders(&range, &spans, parts);
-            prop_assert!(borders.len() < parts.max(1));
-            prop_assert!(borders.is_sorted() && borders.iter().all(|key| range.contains(key) && *key > range.start));
+            let split_keys = split_keys(&range, &spans, parts);
+            prop_assert!(split_keys.len() < parts.max(1));
+            prop_assert!(split_keys.is_sorted() && split_keys.iter().all(|key| range.contains(key) && *key > range.start));
             let mut before = 0;
-            for border in &borders {
-                let count = spans.iter().filter(|span| span.first < *border).count();
+            for boundary in &split_keys {
+                let count = spans.iter().filter(|span| span.first < *boundary).count();
                 prop_assert!(count > before && count < spans.len());
                 before = count;
             }

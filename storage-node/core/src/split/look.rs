@@ -7,7 +7,7 @@
 //!
 //! After a split, the statistics only apportion the parent's better estimate.
 
-use super::measure::{Amount, Contents, Limits, measure};
+use super::measure::{Amount, Limits, Measurement, measure};
 use crate::layout::DATA;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -15,55 +15,55 @@ use yadkv_engine::{Direction, Engine, Extent, Family};
 use yadkv_proto::key::KeyRange;
 
 /// The most that an approximate check reads per column family. Every replica runs one at startup.
-const FEW: Limits = Limits {
+const PROBE: Limits = Limits {
     bytes: 32 << 10,
     keys: 256,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Look {
+pub enum SizeCheck {
     /// Estimate the size, as a share of the parent's if one is given.
-    About(Option<Whole>),
+    Approximate(Option<SplitParent>),
     /// Scan the region, and choose split keys if it exceeds the limits.
-    Exactly(Limits),
+    Exact(Limits),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
-    About(Amount),
-    Exactly(Contents),
+pub enum SizeCheckResult {
+    Approximate(Amount),
+    Exact(Measurement),
 }
 
 /// A region as it was before a split.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Whole {
+pub struct SplitParent {
     pub range: KeyRange,
     pub size: Amount,
     /// The number of resulting regions.
     pub parts: u64,
 }
 
-impl Look {
+impl SizeCheck {
     /// Runs the check on `range`.
-    pub fn carry_out(
+    pub fn run(
         &self,
         engine: &Arc<dyn Engine>,
         range: &KeyRange,
-    ) -> yadkv_engine::Result<Found> {
+    ) -> yadkv_engine::Result<SizeCheckResult> {
         Ok(match self {
-            Self::Exactly(limits) => {
-                Found::Exactly(measure(&*engine.clone().hold(), range, limits)?)
+            Self::Exact(limits) => {
+                SizeCheckResult::Exact(measure(&*engine.clone().hold(), range, limits)?)
             }
-            Self::About(None) => Found::About(about(engine, range)?),
-            Self::About(Some(whole)) => {
-                let (part, all) = (extent(&**engine, range)?, extent(&**engine, &whole.range)?);
-                Found::About(whole.share(part, all))
+            Self::Approximate(None) => SizeCheckResult::Approximate(approximate(engine, range)?),
+            Self::Approximate(Some(parent)) => {
+                let (part, all) = (extent(&**engine, range)?, extent(&**engine, &parent.range)?);
+                SizeCheckResult::Approximate(parent.share(part, all))
             }
         })
     }
 }
 
-impl Whole {
+impl SplitParent {
     /// Returns the parent's size divided evenly among the resulting regions.
     pub fn even_share(&self) -> Amount {
         let parts = self.parts.max(1);
@@ -91,29 +91,25 @@ impl Whole {
 fn extent(engine: &dyn Engine, range: &KeyRange) -> yadkv_engine::Result<Amount> {
     let mut amount = Amount::default();
     for family in DATA {
-        amount += in_tables(engine, family, range)?;
+        amount += sst_size(engine, family, range)?;
     }
     Ok(amount)
 }
 
-fn in_tables(
-    engine: &dyn Engine,
-    family: Family,
-    range: &KeyRange,
-) -> yadkv_engine::Result<Amount> {
+fn sst_size(engine: &dyn Engine, family: Family, range: &KeyRange) -> yadkv_engine::Result<Amount> {
     let Extent { bytes, keys } = engine.extent(family, &range.start, &range.end)?;
     Ok(Amount { bytes, keys })
 }
 
 /// Estimates the size, correcting for an emptied range. A restarted replica has no deletion counts,
 /// so it would otherwise never be scanned or merged.
-fn about(engine: &Arc<dyn Engine>, range: &KeyRange) -> yadkv_engine::Result<Amount> {
+fn approximate(engine: &Arc<dyn Engine>, range: &KeyRange) -> yadkv_engine::Result<Amount> {
     let mut amount = Amount::default();
     for family in DATA {
-        let told = in_tables(&**engine, family, range)?;
-        amount += match FEW.are_reached(told) {
-            true => count_if_few(engine, family, range)?.unwrap_or(told),
-            false => told,
+        let estimate = sst_size(&**engine, family, range)?;
+        amount += match PROBE.are_reached(estimate) {
+            true => count_if_few(engine, family, range)?.unwrap_or(estimate),
+            false => estimate,
         };
     }
     Ok(amount)
@@ -128,7 +124,7 @@ fn count_if_few(
     let mut visit = |key: &[u8], value: &[u8]| {
         let bytes = (key.len() + value.len()) as u64;
         found += Amount { bytes, keys: 1 };
-        match FEW.are_reached(found) {
+        match PROBE.are_reached(found) {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
         }
@@ -137,7 +133,7 @@ fn count_if_few(
     // Reads through a held snapshot bypass the cache.
     let view = engine.clone().hold();
     view.scan(family, start, end, Direction::Forward, &mut visit)?;
-    Ok((!FEW.are_reached(found)).then_some(found))
+    Ok((!PROBE.are_reached(found)).then_some(found))
 }
 
 #[cfg(test)]
@@ -152,24 +148,24 @@ mod tests {
     }
 
     #[test]
-    fn a_part_gets_as_much_of_the_whole_as_the_engine_finds_in_it() {
-        let whole = Whole {
+    fn child_size_is_proportional_to_sst_statistics() {
+        let parent = SplitParent {
             range: KeyRange::default(),
             size: amount(4000, 40),
             parts: 4,
         };
         let found = amount(100, 10);
-        assert_eq!(whole.share(amount(10, 5), found), amount(400, 20));
-        assert_eq!(whole.share(found, found), whole.size);
-        assert_eq!(whole.share(amount(0, 0), found), amount(0, 0));
+        assert_eq!(parent.share(amount(10, 5), found), amount(400, 20));
+        assert_eq!(parent.share(found, found), parent.size);
+        assert_eq!(parent.share(amount(0, 0), found), amount(0, 0));
         // Writes between the two estimates cannot make a child larger than its parent.
-        assert_eq!(whole.share(amount(999, 99), found), whole.size);
+        assert_eq!(parent.share(amount(999, 99), found), parent.size);
         // Without statistics, all children get the same share.
-        assert_eq!(whole.share(amount(0, 0), amount(0, 0)), amount(1000, 10));
+        assert_eq!(parent.share(amount(0, 0), amount(0, 0)), amount(1000, 10));
     }
 
     #[test]
-    fn a_look_counts_all_families_of_the_range() {
+    fn check_counts_all_column_families() {
         let engine = Memory::new(crate::layout::FAMILIES.len());
         let mut batch = WriteBatch::new();
         for (family, key) in [(RAW, "a"), (RAW, "b"), (RAW2, "b"), (RAW, "c")] {
@@ -179,28 +175,28 @@ mod tests {
             .write(batch, Durability::Synced)
             .expect("no failure is injected");
         let engine: Arc<dyn Engine> = Arc::new(engine);
-        let look = |look: Look, range: KeyRange| {
-            let found = look.carry_out(&engine, &range);
+        let check = |check: SizeCheck, range: KeyRange| {
+            let found = check.run(&engine, &range);
             found.expect("no failure is injected")
         };
         let range = KeyRange::new("b", "c");
-        let about = look(Look::About(None), range.clone());
-        assert_eq!(about, Found::About(amount(20, 2)));
+        let approximate = check(SizeCheck::Approximate(None), range.clone());
+        assert_eq!(approximate, SizeCheckResult::Approximate(amount(20, 2)));
         let limits = Limits {
             bytes: 1000,
             keys: 1000,
         };
-        let Found::Exactly(exactly) = look(Look::Exactly(limits), range.clone()) else {
+        let SizeCheckResult::Exact(exactly) = check(SizeCheck::Exact(limits), range.clone()) else {
             panic!("expected an exact result");
         };
         assert_eq!(exactly.size, amount(20, 2));
-        let whole = Whole {
+        let parent = SplitParent {
             range: KeyRange::default(),
             size: amount(400, 40),
             parts: 2,
         };
-        let part = look(Look::About(Some(whole)), range);
-        assert_eq!(part, Found::About(amount(200, 20)));
+        let part = check(SizeCheck::Approximate(Some(parent)), range);
+        assert_eq!(part, SizeCheckResult::Approximate(amount(200, 20)));
     }
 
     #[test]

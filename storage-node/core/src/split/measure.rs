@@ -94,14 +94,14 @@ impl Limits {
 
 /// The result of an exact size check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Contents {
+pub struct Measurement {
     pub size: Amount,
     /// Up to [`CUTS_MAX`] ascending split keys. Empty if the region is within its limits or
     /// unsplittable, or if the last part would be too small, as with a huge value near the end.
-    pub borders: Vec<Bytes>,
+    pub split_keys: Vec<Bytes>,
     /// True if the region is over its limits but has no legal split key: all rows belong to its
     /// start key.
-    pub uncuttable: bool,
+    pub unsplittable: bool,
 }
 
 /// Scans every pair in `range` and chooses split keys.
@@ -109,7 +109,7 @@ pub fn measure(
     snapshot: &dyn Snapshot,
     range: &KeyRange,
     limits: &Limits,
-) -> yadkv_engine::Result<Contents> {
+) -> yadkv_engine::Result<Measurement> {
     let mut sampler = Sampler::new(limits);
     for family in DATA {
         let mut visit = |key: &[u8], value: &[u8]| {
@@ -119,20 +119,20 @@ pub fn measure(
         let (start, end) = (&range.start, &range.end);
         snapshot.scan(family, start, end, Direction::Forward, &mut visit)?;
     }
-    let mut checked = Contents {
+    let mut checked = Measurement {
         size: sampler.total,
-        ..Contents::default()
+        ..Measurement::default()
     };
     if limits.is_over(checked.size) {
-        checked.borders = choose(sampler, range, limits);
-        checked.uncuttable = checked.borders.is_empty() && !has_border(snapshot, range)?;
+        checked.split_keys = choose(sampler, range, limits);
+        checked.unsplittable = checked.split_keys.is_empty() && !has_split_key(snapshot, range)?;
     }
     Ok(checked)
 }
 
 /// Returns whether any key yields a legal split key. Rounding is monotonic, so the last key of each
 /// column family decides.
-fn has_border(snapshot: &dyn Snapshot, range: &KeyRange) -> yadkv_engine::Result<bool> {
+fn has_split_key(snapshot: &dyn Snapshot, range: &KeyRange) -> yadkv_engine::Result<bool> {
     let mut found = false;
     for family in DATA {
         let mut visit = |key: &[u8], _: &[u8]| {
@@ -248,7 +248,7 @@ fn choose(sampler: Sampler, range: &KeyRange, limits: &Limits) -> Vec<Bytes> {
         mut samples, total, ..
     } = sampler;
     samples.sort_by(|left, right| left.first.cmp(&right.first));
-    let mut borders: Vec<Bytes> = Vec::new();
+    let mut split_keys: Vec<Bytes> = Vec::new();
     // The range above the last split key, the size below that key, and the size below the current
     // sample.
     let mut open = range.clone();
@@ -257,18 +257,18 @@ fn choose(sampler: Sampler, range: &KeyRange, limits: &Limits) -> Vec<Bytes> {
         if limits.are_reached(below - below_open)
             && let Some(boundary) = border::legal_inside(&open, &sample.first)
         {
-            let below_border = below - moved_up(&samples[..number], &boundary);
-            let is_rest_small = !limits.halved().are_reached(total - below_border);
-            if is_rest_small || borders.len() == CUTS_MAX {
+            let below_boundary = below - moved_up(&samples[..number], &boundary);
+            let is_rest_small = !limits.halved().are_reached(total - below_boundary);
+            if is_rest_small || split_keys.len() == CUTS_MAX {
                 break;
             }
             open.start = boundary.clone();
-            below_open = below_border;
-            borders.push(boundary);
+            below_open = below_boundary;
+            split_keys.push(boundary);
         }
         below += sample.amount;
     }
-    borders
+    split_keys
 }
 
 /// Returns the size of the sorted samples that lie above a split key after it was rounded down.

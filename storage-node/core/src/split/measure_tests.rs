@@ -21,7 +21,7 @@ fn engine(pairs: impl IntoIterator<Item = (Family, Bytes, usize)>) -> Memory {
     engine
 }
 
-fn checked(engine: &Memory, range: &KeyRange, bytes: u64, keys: u64) -> Contents {
+fn checked(engine: &Memory, range: &KeyRange, bytes: u64, keys: u64) -> Measurement {
     let limits = Limits { bytes, keys };
     measure(&*engine.snapshot(), range, &limits).expect("no failure is injected")
 }
@@ -31,10 +31,10 @@ fn amount(bytes: u64, keys: u64) -> Amount {
 }
 
 /// Returns the size of each part.
-fn parts(engine: &Memory, range: &KeyRange, borders: &[Bytes]) -> Vec<Amount> {
+fn parts(engine: &Memory, range: &KeyRange, split_keys: &[Bytes]) -> Vec<Amount> {
     let mut parts = Vec::new();
     let mut start = range.start.clone();
-    for end in borders.iter().chain([&range.end]) {
+    for end in split_keys.iter().chain([&range.end]) {
         let part = KeyRange::new(start, end.clone());
         parts.push(checked(engine, &part, NO_LIMIT, NO_LIMIT).size);
         start = end.clone();
@@ -42,8 +42,8 @@ fn parts(engine: &Memory, range: &KeyRange, borders: &[Bytes]) -> Vec<Amount> {
     parts
 }
 
-fn keys_of_parts(engine: &Memory, range: &KeyRange, borders: &[Bytes]) -> Vec<u64> {
-    let parts = parts(engine, range, borders);
+fn keys_of_parts(engine: &Memory, range: &KeyRange, split_keys: &[Bytes]) -> Vec<u64> {
+    let parts = parts(engine, range, split_keys);
     parts.iter().map(|part| part.keys).collect()
 }
 
@@ -59,7 +59,7 @@ fn row(owner: &[u8], number: u64) -> Bytes {
 }
 
 #[test]
-fn only_above_one_and_a_half_limits_is_cut() {
+fn splits_only_above_one_and_a_half_limits() {
     let limits = Limits { bytes: 11, keys: 4 };
     assert!(!limits.is_over(amount(16, 6)));
     assert!(limits.is_over(amount(17, 0)));
@@ -73,29 +73,32 @@ fn only_above_one_and_a_half_limits_is_cut() {
     let everything = KeyRange::default();
     let users = |count| engine((0..count).map(|number| (RAW, user(number), 80)));
     let found = checked(&users(1500), &everything, NO_LIMIT, 1000);
-    let not_over = Contents {
+    let not_over = Measurement {
         size: amount(150_000, 1500),
-        ..Contents::default()
+        ..Measurement::default()
     };
     assert_eq!(found, not_over);
     // 67 samples of 15 keys fill a part. A remainder of 496 keys is too small; 500 are enough.
     let found = checked(&users(1501), &everything, NO_LIMIT, 1000);
-    assert!(found.borders.is_empty() && !found.uncuttable, "{found:?}");
+    assert!(
+        found.split_keys.is_empty() && !found.unsplittable,
+        "{found:?}"
+    );
     let found = checked(&users(1505), &everything, NO_LIMIT, 1000);
-    assert_eq!(found.borders, [user(1005)]);
+    assert_eq!(found.split_keys, [user(1005)]);
     let found = checked(&users(1600), &everything, 40_000, NO_LIMIT);
-    assert_eq!(found.borders, [user(406), user(812), user(1218)]);
+    assert_eq!(found.split_keys, [user(406), user(812), user(1218)]);
 }
 
 #[test]
-fn nothing_is_nothing() {
+fn empty_range_has_no_size() {
     let range = KeyRange::new("a", "b");
-    assert_eq!(checked(&engine([]), &range, 16, 16), Contents::default());
-    assert_eq!(checked(&engine([]), &range, 0, 0), Contents::default());
+    assert_eq!(checked(&engine([]), &range, 16, 16), Measurement::default());
+    assert_eq!(checked(&engine([]), &range, 0, 0), Measurement::default());
     let outside = ["a0", "b", "c", "Z"].map(|key| (RAW, Bytes::from(key), 99));
     let engine = engine(outside);
     let found = checked(&engine, &KeyRange::new("a1", "b"), 16, 16);
-    assert_eq!(found, Contents::default());
+    assert_eq!(found, Measurement::default());
 }
 
 #[test]
@@ -103,17 +106,17 @@ fn parts_of_one_key() {
     let engine = engine((0..5).map(|number| (RAW, user(number), 0)));
     for limit in [0, 1] {
         let found = checked(&engine, &KeyRange::default(), NO_LIMIT, limit);
-        assert_eq!(found.borders, [1, 2, 3, 4].map(user), "limit {limit}");
+        assert_eq!(found.split_keys, [1, 2, 3, 4].map(user), "limit {limit}");
     }
     let inner = KeyRange::new(user(1), user(4));
     let found = checked(&engine, &inner, NO_LIMIT, 1);
-    assert_eq!(found.borders, [2, 3].map(user));
+    assert_eq!(found.split_keys, [2, 3].map(user));
     let single = KeyRange::new(user(2), user(3));
-    assert!(checked(&engine, &single, NO_LIMIT, 1).borders.is_empty());
+    assert!(checked(&engine, &single, NO_LIMIT, 1).split_keys.is_empty());
 }
 
 #[test]
-fn package_names_are_cut() {
+fn package_names_split_evenly() {
     let roots = ["foo", "boost", "qt5core5", "python3.11-minimal", "c6"];
     let names = roots.iter().flat_map(|root| {
         ["", "-dev", "-doc", "-dbgsym", "-1", "-common", "t64:any"].map(|end| (root, end))
@@ -124,13 +127,13 @@ fn package_names_are_cut() {
     let engine = engine(names.iter().map(|name| (RAW, name.clone(), 40)));
     let everything = KeyRange::default();
     let found = checked(&engine, &everything, NO_LIMIT, 100);
-    assert!(found.borders.iter().all(|key| names.contains(key)));
-    let keys = keys_of_parts(&engine, &everything, &found.borders);
+    assert!(found.split_keys.iter().all(|key| names.contains(key)));
+    let keys = keys_of_parts(&engine, &everything, &found.split_keys);
     assert_eq!(keys, [100; 7]);
 }
 
 #[test]
-fn v1_and_v2_are_cut_at_the_same_borders() {
+fn v1_and_v2_share_split_keys() {
     let v2 = |number: u64| codec::encode(&[b"r\0\0\x01", &user(number)[..]].concat());
     let v1_low = (0..1000).map(|number| (RAW, user(number), 10));
     let v2_rows = (0..1000).map(|number| (RAW2, v2(number), 10));
@@ -141,7 +144,7 @@ fn v1_and_v2_are_cut_at_the_same_borders() {
     let found = checked(&engine, &everything, NO_LIMIT, 640);
     assert_eq!(found.size.keys, 2500);
     // "r\0\0\x01" is below "user": 1500 keys of V2 and V1 among each other, then V1 alone.
-    let keys = keys_of_parts(&engine, &everything, &found.borders);
+    let keys = keys_of_parts(&engine, &everything, &found.split_keys);
     assert_eq!(keys.iter().sum::<u64>(), 2500);
     assert_eq!(keys.len(), 4, "{keys:?}");
     assert!(
@@ -162,7 +165,7 @@ fn transactional_families_count() {
     );
     let found = checked(&engine, &KeyRange::default(), NO_LIMIT, 100);
     assert_eq!((found.size.bytes, found.size.keys), (300 * 29, 300));
-    assert_eq!(found.borders, [codec::encode(b"b"), codec::encode(b"c")]);
+    assert_eq!(found.split_keys, [codec::encode(b"b"), codec::encode(b"c")]);
 }
 
 #[test]
@@ -171,19 +174,19 @@ fn rows_of_one_encoded_key_stay_together() {
     let rows = engine((0..4000).map(|number| (RAW, row(b"abc", number), 40)));
     let within = KeyRange::new(encoding.clone(), Bytes::new());
     let found = checked(&rows, &within, NO_LIMIT, 500);
-    let uncuttable = Contents {
+    let unsplittable = Measurement {
         size: amount(4000 * 57, 4000),
-        borders: Vec::new(),
-        uncuttable: true,
+        split_keys: Vec::new(),
+        unsplittable: true,
     };
-    assert_eq!(found, uncuttable);
+    assert_eq!(found, unsplittable);
     let found = checked(&rows, &KeyRange::default(), NO_LIMIT, 500);
-    assert_eq!(found.borders, [encoding], "the only legal split key");
-    assert!(!found.uncuttable);
+    assert_eq!(found.split_keys, [encoding], "the only legal split key");
+    assert!(!found.unsplittable);
 }
 
 #[test]
-fn what_a_lowered_border_moves_up_counts_there() {
+fn rounded_split_key_moves_rows_to_the_next_part() {
     // 300 keys, 900 rows of one key, 700 keys: the limit is reached inside the rows.
     let pairs = (0..300).map(|number| (RAW, Bytes::from(format!("a{number:03}")), 1));
     let pairs = pairs.chain((0..900).map(|number| (RAW, row(b"m", number), 1)));
@@ -191,8 +194,8 @@ fn what_a_lowered_border_moves_up_counts_there() {
     let engine = engine(pairs);
     let everything = KeyRange::default();
     let found = checked(&engine, &everything, NO_LIMIT, 640);
-    assert_eq!(found.borders[0], codec::encode(b"m"));
-    let keys = keys_of_parts(&engine, &everything, &found.borders);
+    assert_eq!(found.split_keys[0], codec::encode(b"m"));
+    let keys = keys_of_parts(&engine, &everything, &found.split_keys);
     assert_eq!(keys, [300, 900, 700]);
 }
 
@@ -201,26 +204,32 @@ fn huge_values_are_parts_of_their_own() {
     let everything = KeyRange::default();
     let huge = engine((0..3).map(|number| (RAW, user(number), 1_000_000)));
     let found = checked(&huge, &everything, 20_000, NO_LIMIT);
-    assert_eq!(found.borders, [1, 2].map(user));
+    assert_eq!(found.split_keys, [1, 2].map(user));
 
     // Nothing precedes the huge value, and too little follows it.
     let one = engine([(RAW, user(5), 1_000_000), (RAW, user(6), 10)]);
     let found = checked(&one, &everything, 20_000, NO_LIMIT);
-    assert!(found.borders.is_empty() && !found.uncuttable, "{found:?}");
+    assert!(
+        found.split_keys.is_empty() && !found.unsplittable,
+        "{found:?}"
+    );
     let alone = KeyRange::new(user(5), user(6));
     let found = checked(&one, &alone, 20_000, NO_LIMIT);
-    assert!(found.borders.is_empty() && found.uncuttable, "{found:?}");
+    assert!(
+        found.split_keys.is_empty() && found.unsplittable,
+        "{found:?}"
+    );
 
     // A huge value of another family counts where it lies, not where small keys before it begin.
     let users = (0..100).map(|number| (RAW, user(number), 180));
     let others = [(RAW2, user(0), 1), (RAW2, user(90), 1_000_000)];
     let mixed = engine(users.chain(others));
     let found = checked(&mixed, &everything, 12_800, NO_LIMIT);
-    assert_eq!(found.borders, [user(64)]);
+    assert_eq!(found.split_keys, [user(64)]);
 }
 
 #[test]
-fn a_small_rest_is_not_cut_off() {
+fn small_remainder_is_not_split_off() {
     let everything = KeyRange::default();
     // A step of 10 keys divides the limit: parts are exact.
     let cases: [(u64, &[u64]); 4] = [
@@ -232,18 +241,18 @@ fn a_small_rest_is_not_cut_off() {
     for (count, expected) in cases {
         let engine = engine((0..count).map(|number| (RAW, user(number), 1)));
         let found = checked(&engine, &everything, NO_LIMIT, 640);
-        let keys = keys_of_parts(&engine, &everything, &found.borders);
+        let keys = keys_of_parts(&engine, &everything, &found.split_keys);
         assert_eq!(keys, expected);
     }
 }
 
 #[test]
-fn cuts_are_bounded() {
+fn split_key_count_is_bounded() {
     let count = CUTS_MAX as u64 + 500;
     let engine = engine((0..count).map(|number| (RAW, user(number), 1)));
     let found = checked(&engine, &KeyRange::default(), NO_LIMIT, 1);
-    assert_eq!(found.borders.len(), CUTS_MAX);
-    assert_eq!(found.borders.last(), Some(&user(CUTS_MAX as u64)));
+    assert_eq!(found.split_keys.len(), CUTS_MAX);
+    assert_eq!(found.split_keys.last(), Some(&user(CUTS_MAX as u64)));
 }
 
 #[test]
@@ -330,8 +339,8 @@ proptest! {
         let engine = engine(pairs.iter().cloned());
         let limits = Limits { bytes, keys };
         let found = checked(&engine, &everything, bytes, keys);
-        prop_assert!(found.borders.is_empty() || limits.is_over(amount(found.size.bytes, found.size.keys)));
-        let sizes = parts(&engine, &everything, &found.borders);
+        prop_assert!(found.split_keys.is_empty() || limits.is_over(amount(found.size.bytes, found.size.keys)));
+        let sizes = parts(&engine, &everything, &found.split_keys);
         let Some((last, full)) = sizes.split_last() else { unreachable!("there is a part") };
 
         let families = 2;
@@ -353,7 +362,7 @@ proptest! {
     }
 
     #[test]
-    fn borders_are_fit_to_cut_at(
+    fn split_keys_are_legal(
         rows in rows(),
         keys in 0..100_u64,
         bytes in 0..10_000_u64,
@@ -372,12 +381,12 @@ proptest! {
             .collect();
         prop_assert_eq!(found.size.keys, inside.len() as u64);
         prop_assert_eq!(found.size.bytes, inside.values().sum::<usize>() as u64);
-        if !found.borders.is_empty() {
-            prop_assert_eq!(border::check(&range, &found.borders), Ok(()));
+        if !found.split_keys.is_empty() {
+            prop_assert_eq!(border::check(&range, &found.split_keys), Ok(()));
         }
         let is_over = limits.is_over(amount(found.size.bytes, found.size.keys));
-        prop_assert!(is_over || found.borders.is_empty());
-        let has_border = inside.keys().any(|(_, key)| border::legal_inside(&range, key).is_some());
-        prop_assert_eq!(found.uncuttable, is_over && !has_border);
+        prop_assert!(is_over || found.split_keys.is_empty());
+        let has_split_key = inside.keys().any(|(_, key)| border::legal_inside(&range, key).is_some());
+        prop_assert_eq!(found.unsplittable, is_over && !has_split_key);
     }
 }

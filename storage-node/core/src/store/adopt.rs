@@ -5,8 +5,8 @@
 //! Raft state existed before a crash; it restarts normally and keeps its vote.
 
 use super::Worker;
-use crate::apply::Adopted;
-use crate::records::{StoreError, damaged, load_applied};
+use crate::apply::SplitPeer;
+use crate::records::{StoreError, inconsistent, load_apply_state};
 use std::collections::VecDeque;
 use std::time::Duration;
 use yadkv_consensus::{Start, is_vote_request};
@@ -16,24 +16,24 @@ use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::Envelope;
 
 /// Maximum buffered vote requests. The oldest is dropped first.
-const EARLY_MAX: usize = 1024;
+const PENDING_VOTES_MAX: usize = 1024;
 /// The lifetime of a buffered request. A candidate retries after that.
-const EARLY_TIME: Duration = Duration::from_secs(1);
+const PENDING_VOTE_TTL: Duration = Duration::from_secs(1);
 
 /// Vote requests for replicas that do not exist yet, oldest first.
 #[derive(Default)]
-pub(super) struct Early {
+pub(super) struct PendingVotes {
     waiting: VecDeque<(Moment, Envelope)>,
 }
 
-impl Early {
+impl PendingVotes {
     /// Buffers a vote request and returns any other message.
     pub(super) fn keep(&mut self, envelope: Envelope, now: Moment) -> Option<Envelope> {
         let vote = envelope.message.as_ref().is_some_and(is_vote_request);
         if !vote {
             return Some(envelope);
         }
-        if self.waiting.len() >= EARLY_MAX {
+        if self.waiting.len() >= PENDING_VOTES_MAX {
             self.waiting.pop_front();
         }
         self.waiting.push_back((now, envelope));
@@ -42,7 +42,7 @@ impl Early {
 
     fn take(&mut self, region: RegionId, now: Moment) -> Vec<Envelope> {
         self.waiting
-            .retain(|(since, _)| now.since(*since) < EARLY_TIME);
+            .retain(|(since, _)| now.since(*since) < PENDING_VOTE_TTL);
         let (wanted, rest): (VecDeque<_>, VecDeque<_>) = std::mem::take(&mut self.waiting)
             .into_iter()
             .partition(|(_, envelope)| envelope.region_id == region.0);
@@ -53,26 +53,30 @@ impl Early {
 
 impl Worker {
     /// Starts the new peers of this shard, skipping existing ones.
-    pub(super) fn adopt(&mut self, adopted: Vec<Adopted>, now: Now) -> Result<(), StoreError> {
+    pub(super) fn start_split_peers(
+        &mut self,
+        peers: Vec<SplitPeer>,
+        now: Now,
+    ) -> Result<(), StoreError> {
         let mut batch = WriteBatch::new();
         let mut starting = Vec::new();
-        for Adopted {
+        for SplitPeer {
             region,
             campaign,
             size,
-        } in adopted
+        } in peers
         {
             let id = RegionId(region.id);
             // A region with a lifecycle task is opened, if at all, when that task finishes.
-            let busy = self.peers.contains_key(&id) || self.moving.contains(&id);
-            let Some(record) = self.living(id)?.filter(|_| !busy) else {
+            let busy = self.peers.contains_key(&id) || self.in_transition.contains(&id);
+            let Some(record) = self.active_record(id)?.filter(|_| !busy) else {
                 continue;
             };
             let own = record.peer.unwrap_or_default();
             let log = &self.shared.log;
             let first = log
                 .bootstrap(id, PeerId(own.id), &mut batch)
-                .map_err(|error| damaged(id, error))?;
+                .map_err(|error| inconsistent(id, error))?;
             starting.push((id, record, (campaign, size), first));
         }
         if starting.is_empty() {
@@ -88,27 +92,31 @@ impl Worker {
             } else {
                 Start::Restart
             };
-            let applied = load_applied(&*self.shared.kv, id)?
-                .ok_or_else(|| damaged(id, "the new region has no apply state"))?;
+            let applied = load_apply_state(&*self.shared.kv, id)?
+                .ok_or_else(|| inconsistent(id, "the new region has no apply state"))?;
             self.start(&record, applied, start, now)?;
             if let Some(peer) = self.peers.get_mut(&id) {
                 // A restarted peer has applied entries since the split.
                 if first {
-                    peer.begins_with(size);
+                    peer.init_size(size);
                 }
                 if campaign {
                     peer.campaign(now.moment);
                 }
             }
             self.touched.push(id);
-            self.take_early(id, now)?;
+            self.deliver_pending_votes(id, now)?;
         }
         Ok(())
     }
 
     /// Delivers the vote requests that arrived before the peer existed.
-    pub(super) fn take_early(&mut self, region: RegionId, now: Now) -> Result<(), StoreError> {
-        for envelope in self.early.take(region, now.moment) {
+    pub(super) fn deliver_pending_votes(
+        &mut self,
+        region: RegionId,
+        now: Now,
+    ) -> Result<(), StoreError> {
+        for envelope in self.pending_votes.take(region, now.moment) {
             self.receive(envelope, now)?;
         }
         Ok(())

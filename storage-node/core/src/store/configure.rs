@@ -12,7 +12,7 @@ impl Worker {
     pub(super) fn configure(&mut self, wanted: &Config, now: Now) {
         let config = &mut self.shared.config;
         let (limits, interval) = (config.limits(), config.check_interval);
-        if !config.take_changeable(wanted) {
+        if !config.update_online(wanted) {
             return;
         }
         let sizes = limits != config.limits();
@@ -26,7 +26,7 @@ impl Worker {
             }
         }
         if sizes || checks {
-            self.rouse_all(Peer::is_leader, now);
+            self.wake_all(Peer::is_leader, now);
         }
     }
 }

@@ -9,11 +9,11 @@ impl Worker {
         let Inspection { from, limit, reply } = inspection;
         let limit = limit.min(INSPECTED_MAX);
         let first = self.peers.partition_point(|region, _| *region < from);
-        let living = self.peers[first..].iter().take(limit);
-        let living = living.map(|(_, peer)| Inspected::Lives(Box::new(peer.inspect(now))));
-        let moving = self.moving.range(from..).take(limit);
-        let moving = moving.map(|region| Inspected::Moves(*region));
-        let mut all: Vec<_> = living.chain(moving).collect();
+        let active = self.peers[first..].iter().take(limit);
+        let active = active.map(|(_, peer)| Inspected::Active(Box::new(peer.inspect(now))));
+        let in_transition = self.in_transition.range(from..).take(limit);
+        let in_transition = in_transition.map(|region| Inspected::InTransition(*region));
+        let mut all: Vec<_> = active.chain(in_transition).collect();
         all.sort_by_key(Inspected::region);
         all.truncate(limit);
         reply(all);

@@ -22,12 +22,12 @@
 
 use super::Worker;
 use crate::apply::{Change, Progress};
-use crate::message::{Lookup, MergeCall};
-use crate::peer::{ALONE_MAX, Peer};
+use crate::message::{CommitMergeRequest, RegionLookup};
+use crate::peer::{LEADER_MISSING_TIMEOUT, Peer};
 use crate::planted::{self, Planted};
 use crate::records::{StoreError, load_regions};
-use crate::size::Size;
-use crate::view::{RegionView, Remains};
+use crate::size::SizeTracker;
+use crate::view::{RegionView, ReleasedSource};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,7 +39,7 @@ use yadkv_proto::time::{Moment, Now};
 
 /// The state of the local target relative to the epoch in `PrepareMerge`.
 enum Target {
-    AsNamed,
+    AsExpected,
     /// It has absorbed the source.
     Merged,
     /// It has moved on without the source.
@@ -49,57 +49,57 @@ enum Target {
 
 impl Worker {
     /// Advances a region's prepared merge, if it has one.
-    pub(super) fn watch_merge(&mut self, region: RegionId, now: Now) {
+    pub(super) fn check_merge(&mut self, region: RegionId, now: Now) {
         let Some(peer) = self.peers.get(&region) else {
             return;
         };
-        let Some(waits) = peer.waits_for() else {
+        let Some(pending) = peer.prepared_merge() else {
             return;
         };
-        let target = waits.target.clone().unwrap_or_default();
+        let target = pending.target.clone().unwrap_or_default();
         match self.target_of(region, &target) {
-            Target::AsNamed => {
-                self.effects.merges.push(MergeCall {
+            Target::AsExpected => {
+                self.effects.merges.push(CommitMergeRequest {
                     target: RegionId(target.id),
                     expected: target.region_epoch.unwrap_or_default(),
                     source: peer.view().region().clone(),
-                    commit: Index(waits.commit),
+                    commit: Index(pending.commit),
                     size: peer.size().clone(),
                 });
                 if planted::is(Planted::RollbackWithoutProof) {
-                    self.give_up(region, now);
+                    self.roll_back_merge(region, now);
                 }
             }
             Target::Merged => self.destroy(region, now),
-            Target::Changed => self.give_up(region, now),
+            Target::Changed => self.roll_back_merge(region, now),
             Target::Unknown => {}
         }
     }
 
-    fn give_up(&mut self, region: RegionId, now: Now) {
+    fn roll_back_merge(&mut self, region: RegionId, now: Now) {
         if let Some(peer) = self.peers.get_mut(&region) {
-            peer.give_merge_up(now, &mut self.effects);
+            peer.request_merge_rollback(now, &mut self.effects);
             self.touched.push(region);
         }
     }
 
     fn target_of(&self, source: RegionId, target: &Region) -> Target {
         let id = RegionId(target.id);
-        let directory = &self.shared.directory;
-        let heir = || {
-            let views = directory.all();
+        let registry = &self.shared.registry;
+        let successor = || {
+            let views = registry.all();
             views.into_iter().find(|view| view.has_merged(id))
         };
-        let answers = |view: &Arc<RegionView>| view.remains().is_none();
-        let Some(view) = directory.get(id).filter(answers).or_else(heir) else {
+        let has_peer = |view: &Arc<RegionView>| view.released().is_none();
+        let Some(view) = registry.get(id).filter(has_peer).or_else(successor) else {
             return Target::Unknown;
         };
         let same = view.id() == id;
         let known = view.region().region_epoch.unwrap_or_default();
-        let named = target.region_epoch.unwrap_or_default();
-        if same && known == named {
-            Target::AsNamed
-        } else if same && !is_later(known, named) {
+        let expected = target.region_epoch.unwrap_or_default();
+        if same && known == expected {
+            Target::AsExpected
+        } else if same && !is_later(known, expected) {
             Target::Unknown
         } else if view.has_merged(source) {
             Target::Merged
@@ -113,7 +113,7 @@ impl Worker {
     /// If a neighbour that the snapshot does not replace may still have to absorb the source, this
     /// queries PD instead. A neighbour that PD reports gone does not block the release, or two such
     /// replicas would wait for each other. It can still absorb a released source.
-    pub(super) fn give_way(
+    pub(super) fn release_source(
         &mut self,
         region: RegionId,
         replaced: Arc<[RegionId]>,
@@ -122,14 +122,14 @@ impl Worker {
         let Some(peer) = self.peers.get(&region) else {
             return Ok(());
         };
-        let gone = Gone::new(peer);
-        if peer.has_unapplied() || self.comes_beside(&gone.region)? {
+        let source = MergedSource::new(peer);
+        if peer.has_unapplied() || self.has_unopened_neighbour(&source.region)? {
             // A replica that is about to open may need the source. The snapshot will be retried.
             return Ok(());
         }
-        let needed = self.may_need(&gone, &replaced);
-        if needed.iter().any(|view| view.vanished().is_none()) {
-            let lookup = Lookup::of(peer.view(), now.moment);
+        let needed = self.may_need(&source, &replaced);
+        if needed.iter().any(|view| view.gone_since().is_none()) {
+            let lookup = RegionLookup::of(peer.view(), now.moment);
             self.effects.lookups.push(lookup);
             return Ok(());
         }
@@ -142,39 +142,41 @@ impl Worker {
             "releasing the replica of a merged region"
         );
         let view = peer.view().clone();
-        peer.end();
-        view.leave(Remains {
-            target: gone.target,
+        peer.stop();
+        view.release(ReleasedSource {
+            target: source.target,
             replaced,
-            vanished: gone.since.0.into(),
+            gone_since: source.since.0.into(),
         });
         Ok(())
     }
 
     /// Returns the local sources that a snapshot of `region` replaces, once all are released and no
     /// other replica may need them. Otherwise starts the releases or PD lookups and returns `None`.
-    pub(super) fn make_room(
+    pub(super) fn prepare_replaced_sources(
         &mut self,
         region: RegionId,
         merged: &[u64],
         now: Now,
     ) -> Result<Option<Vec<RegionId>>, StoreError> {
         let ids = merged.iter().map(|id| RegionId(*id));
-        let all: Vec<_> = ids.filter_map(|id| self.shared.directory.get(id)).collect();
+        let all: Vec<_> = ids.filter_map(|id| self.shared.registry.get(id)).collect();
         let replaced = all.iter().map(|view| view.id()).chain([region]);
         let replaced: Arc<[RegionId]> = replaced.collect();
         let mut free = true;
         for view in &all {
-            let Some(remains) = view.remains() else {
-                self.effects.yields.push((view.id(), replaced.clone()));
+            let Some(released) = view.released() else {
+                self.effects.releases.push((view.id(), replaced.clone()));
                 free = false;
                 continue;
             };
-            let gone = Gone::left(view, remains);
-            if self.comes_beside(&gone.region)? {
+            let source = MergedSource::from_released(view, released);
+            if self.has_unopened_neighbour(&source.region)? {
                 free = false;
-            } else if !self.may_need(&gone, &replaced).is_empty() {
-                self.effects.lookups.push(Lookup::of(view, now.moment));
+            } else if !self.may_need(&source, &replaced).is_empty() {
+                self.effects
+                    .lookups
+                    .push(RegionLookup::of(view, now.moment));
                 free = false;
             }
         }
@@ -183,8 +185,8 @@ impl Worker {
 
     /// Unregisters released sources that a snapshot has replaced.
     pub(super) fn forget_replaced(&mut self) -> Result<(), StoreError> {
-        for view in self.shared.directory.all() {
-            if view.remains().is_some() && self.living(view.id())?.is_none() {
+        for view in self.shared.registry.all() {
+            if view.released().is_some() && self.active_record(view.id())?.is_none() {
                 self.effects.forget.push(view.id());
             }
         }
@@ -193,14 +195,14 @@ impl Worker {
 
     /// Handles apply results for a replica without a peer. Its split children must still start, and
     /// a released source may have been absorbed from its log.
-    pub(super) fn applied_unanswered(&mut self, progress: Progress) {
+    pub(super) fn on_applied_without_peer(&mut self, progress: Progress) {
         for change in progress.changes {
             match change {
                 Change::Split(done) => self
                     .effects
-                    .adopt
-                    .extend(done.created(false, Size::default())),
-                Change::TakenIn(region) => self.bury(RegionId(region.id)),
+                    .split_peers
+                    .extend(done.created(false, SizeTracker::default())),
+                Change::Absorbed(region) => self.schedule_destroy(RegionId(region.id)),
                 _ => {}
             }
         }
@@ -211,7 +213,7 @@ impl Worker {
     ///
     /// A lagging local replica of the target may still need its data. That replica would be
     /// adjacent and have an outdated version, so the neighbours are looked up first.
-    pub(super) fn vanished(
+    pub(super) fn on_region_gone(
         &mut self,
         region: RegionId,
         owner: &Region,
@@ -219,87 +221,90 @@ impl Worker {
     ) -> Result<(), StoreError> {
         let own = match self.peers.get_mut(&region) {
             Some(peer) => {
-                peer.vanished_since(now.moment);
+                peer.mark_gone(now.moment);
                 peer.view().clone()
             }
-            None => match self.shared.directory.get(region) {
+            None => match self.shared.registry.get(region) {
                 Some(view) => view,
                 None => return Ok(()),
             },
         };
         let later = owner.region_epoch.unwrap_or_default().version > own.version();
-        let has = KeyRange::of(owner).contains(&own.region().start_key) && owner.id != region.0;
-        if !later || !has {
+        let owns_start =
+            KeyRange::of(owner).contains(&own.region().start_key) && owner.id != region.0;
+        if !later || !owns_start {
             return Ok(());
         }
-        let gone = match (self.peers.get(&region), own.remains()) {
-            (Some(peer), _) => Gone::new(peer),
-            (None, Some(remains)) => {
-                remains.vanished.fetch_min(now.moment.0, Ordering::SeqCst);
-                Gone::left(&own, remains)
+        let source = match (self.peers.get(&region), own.released()) {
+            (Some(peer), _) => MergedSource::new(peer),
+            (None, Some(released)) => {
+                released
+                    .gone_since
+                    .fetch_min(now.moment.0, Ordering::SeqCst);
+                MergedSource::from_released(&own, released)
             }
             (None, None) => return Ok(()),
         };
-        let all = self.still_need(gone);
-        let lookups = all.iter().map(|view| Lookup::of(view, now.moment));
+        let all = self.still_need(source);
+        let lookups = all.iter().map(|view| RegionLookup::of(view, now.moment));
         self.effects.lookups.extend(lookups);
         let peer = self.peers.get(&region);
-        let waits = peer.is_some_and(|peer| peer.has_unapplied());
-        if !all.is_empty() || waits || self.comes_beside(own.region())? {
+        let pending = peer.is_some_and(|peer| peer.has_unapplied());
+        if !all.is_empty() || pending || self.has_unopened_neighbour(own.region())? {
             return Ok(());
         }
         match peer {
             Some(_) => self.destroy(region, now),
-            None => self.bury(region),
+            None => self.schedule_destroy(region),
         }
         Ok(())
     }
 
     /// Periodically looks up released sources, because their snapshot may never arrive.
-    pub(super) fn ask_for_remains(&mut self, now: Moment) {
-        if now.since(self.remains_asked) < ALONE_MAX {
+    pub(super) fn look_up_released(&mut self, now: Moment) {
+        if now.since(self.released_lookup_at) < LEADER_MISSING_TIMEOUT {
             return;
         }
-        self.remains_asked = now;
-        let mut views = self.shared.directory.all();
-        views.retain(|view| self.shard.owns(view.id()) && view.remains().is_some());
-        let lookups = views.iter().map(|view| Lookup::of(view, now));
+        self.released_lookup_at = now;
+        let mut views = self.shared.registry.all();
+        views.retain(|view| self.shard.owns(view.id()) && view.released().is_some());
+        let lookups = views.iter().map(|view| RegionLookup::of(view, now));
         self.effects.lookups.extend(lookups);
     }
 
     /// Returns the neighbours that may still have to absorb a source. It excludes those that
     /// already have, that are halted, that are replaced with it, or that PD has confirmed as
     /// current since it reported the source gone.
-    fn may_need(&self, gone: &Gone, replaced: &[RegionId]) -> Vec<Arc<RegionView>> {
-        let id = RegionId(gone.region.id);
+    fn may_need(&self, source: &MergedSource, replaced: &[RegionId]) -> Vec<Arc<RegionView>> {
+        let id = RegionId(source.region.id);
         // A halt persists across restarts. A released neighbour can only absorb regions that its
         // snapshot was to replace.
-        let may_follow = |view: &Arc<RegionView>| {
-            let pending = match view.remains() {
-                Some(remains) => remains.replaced.contains(&id),
-                None => view.confirmed_at() < gone.since,
+        let may_absorb = |view: &Arc<RegionView>| {
+            let pending = match view.released() {
+                Some(released) => released.replaced.contains(&id),
+                None => view.confirmed_at() < source.since,
             };
             pending && !view.is_halted() && !view.has_merged(id)
         };
-        let mut all = self.shared.directory.all();
+        let mut all = self.shared.registry.all();
         all.retain(|view| {
-            gone.borders(view.region()) && may_follow(view) && !replaced.contains(&view.id())
+            source.is_adjacent(view.region()) && may_absorb(view) && !replaced.contains(&view.id())
         });
         all
     }
 
     /// Applies [`Self::may_need`] transitively. Replicas that are gone do not block each other, but
     /// a live replica that needs one of them may also need the sources of that one.
-    fn still_need(&self, gone: Gone) -> Vec<Arc<RegionView>> {
-        let mut seen = BTreeSet::from([gone.region.id]);
-        let (mut over, mut needed) = (vec![gone], Vec::new());
-        while let Some(gone) = over.pop() {
-            for view in self.may_need(&gone, &[]) {
+    fn still_need(&self, source: MergedSource) -> Vec<Arc<RegionView>> {
+        let mut seen = BTreeSet::from([source.region.id]);
+        let (mut sources, mut needed) = (vec![source], Vec::new());
+        while let Some(source) = sources.pop() {
+            for view in self.may_need(&source, &[]) {
                 if !seen.insert(view.region().id) {
                     continue;
                 }
-                match view.vanished().filter(|_| view.remains().is_none()) {
-                    Some(since) => over.push(Gone {
+                match view.gone_since().filter(|_| view.released().is_none()) {
+                    Some(since) => sources.push(MergedSource {
                         region: view.region().clone(),
                         target: None,
                         since,
@@ -313,21 +318,21 @@ impl Worker {
 
     /// Returns whether an adjacent replica is on disk but not open, after a split or during a
     /// lifecycle task.
-    fn comes_beside(&self, region: &Region) -> Result<bool, StoreError> {
+    fn has_unopened_neighbour(&self, region: &Region) -> Result<bool, StoreError> {
         let all = load_regions(&*self.shared.kv)?;
         Ok(all.iter().any(|record| {
             let other = record.region.as_ref().filter(|other| other.id != region.id);
             other.is_some_and(|other| {
                 record.state() != PeerState::Tombstone
                     && are_neighbours(other, region)
-                    && self.shared.directory.get(RegionId(other.id)).is_none()
+                    && self.shared.registry.get(RegionId(other.id)).is_none()
             })
         }))
     }
 }
 
 /// A local replica of a region that has been merged away.
-struct Gone {
+struct MergedSource {
     region: Region,
     /// The merge target, if known.
     target: Option<Region>,
@@ -335,25 +340,27 @@ struct Gone {
     since: Moment,
 }
 
-impl Gone {
+impl MergedSource {
     fn new(peer: &Peer) -> Self {
         Self {
             region: peer.view().region().clone(),
-            target: peer.waits_for().and_then(|waits| waits.target.clone()),
-            since: peer.vanished().unwrap_or(Moment(u64::MAX)),
+            target: peer
+                .prepared_merge()
+                .and_then(|pending| pending.target.clone()),
+            since: peer.gone_since().unwrap_or(Moment(u64::MAX)),
         }
     }
 
-    fn left(view: &RegionView, remains: &Remains) -> Self {
+    fn from_released(view: &RegionView, released: &ReleasedSource) -> Self {
         Self {
             region: view.region().clone(),
-            target: remains.target.clone(),
-            since: Moment(remains.vanished.load(Ordering::SeqCst)),
+            target: released.target.clone(),
+            since: Moment(released.gone_since.load(Ordering::SeqCst)),
         }
     }
 
     /// Returns whether `other` is adjacent, and on the target's side if that is known.
-    fn borders(&self, other: &Region) -> bool {
+    fn is_adjacent(&self, other: &Region) -> bool {
         let target = self.target.as_ref();
         let on_the_left = target.is_none_or(|target| target.end_key == self.region.start_key);
         let on_the_right = target.is_none_or(|target| target.start_key == self.region.end_key);

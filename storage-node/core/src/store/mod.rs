@@ -25,22 +25,22 @@ mod uninitialized;
 mod unsynced;
 
 pub use prefetch::PREFETCHED;
-pub use unsynced::SYNC_PATIENCE;
+pub use unsynced::SYNC_STALL_TIMEOUT;
 
-use crate::apply::Adopted;
 use crate::apply::Progress;
+use crate::apply::SplitPeer;
 use crate::config::Config;
 use crate::disk_space::DiskSpace;
-use crate::inspect::Waiting;
+use crate::inspect::PendingRequests;
 use crate::message::{Effects, Input, Round};
 use crate::peer::Peer;
 use crate::records::StoreError;
 use crate::refusal;
-use crate::request::{SplitTask, describe};
-use crate::snapshot::install::Places;
-use crate::split::look::Found;
-use crate::thrift::Thrift;
-use crate::view::Directory;
+use crate::request::{AllocatedSplit, describe};
+use crate::snapshot::install::Engines;
+use crate::split::look::SizeCheckResult;
+use crate::thrift::ThriftyReplication;
+use crate::view::RegionRegistry;
 use bytes::Bytes;
 use indexmap::IndexMap;
 use rustc_hash::FxBuildHasher;
@@ -64,12 +64,12 @@ pub struct Shared {
     /// The data engine's SST ingestion interface.
     pub intake: Arc<dyn Intake>,
     pub log: LogStore,
-    pub directory: Arc<Directory>,
+    pub registry: Arc<RegionRegistry>,
 }
 
 impl Shared {
-    pub fn places(&self) -> Places {
-        Places {
+    pub fn engines(&self) -> Engines {
+        Engines {
             kv: self.kv.clone(),
             intake: self.intake.clone(),
             log: self.log.clone(),
@@ -88,16 +88,16 @@ pub struct Worker {
     touched: Vec<RegionId>,
     unsynced: unsynced::Unsynced,
     effects: Effects,
-    early: adopt::Early,
-    sleepers: sleep::Sleepers,
-    thrift: Thrift,
+    pending_votes: adopt::PendingVotes,
+    hibernation: sleep::HibernationTracker,
+    thrifty: ThriftyReplication,
     /// The time of the last PD lookup for released merge sources.
-    remains_asked: Moment,
+    released_lookup_at: Moment,
     /// Regions with a lifecycle task in progress. They have no peer.
-    moving: BTreeSet<RegionId>,
+    in_transition: BTreeSet<RegionId>,
     disk_space: DiskSpace,
-    hangs: bool,
-    leaves: bool,
+    disk_stalled: bool,
+    shutting_down: bool,
     dropped: BTreeMap<&'static str, u64>,
 }
 
@@ -132,14 +132,14 @@ impl Worker {
             touched: Vec::new(),
             unsynced: unsynced::Unsynced::default(),
             effects: Effects::default(),
-            early: adopt::Early::default(),
-            sleepers: sleep::Sleepers::default(),
-            thrift: Thrift::default(),
-            remains_asked: now.moment,
-            moving: BTreeSet::new(),
+            pending_votes: adopt::PendingVotes::default(),
+            hibernation: sleep::HibernationTracker::default(),
+            thrifty: ThriftyReplication::default(),
+            released_lookup_at: now.moment,
+            in_transition: BTreeSet::new(),
             disk_space: DiskSpace::default(),
-            hangs: false,
-            leaves: false,
+            disk_stalled: false,
+            shutting_down: false,
             dropped: BTreeMap::new(),
         };
         worker.recover(now)?;
@@ -157,9 +157,11 @@ impl Worker {
     }
 
     /// Returns the pending requests of all peers.
-    pub fn waiting(&self) -> Waiting {
+    pub fn pending_requests(&self) -> PendingRequests {
         let peers = self.awake();
-        peers.fold(Waiting::default(), |all, peer| all + peer.waiting())
+        peers.fold(PendingRequests::default(), |all, peer| {
+            all + peer.pending_requests()
+        })
     }
 
     /// Returns the counts of dropped messages by reason.
@@ -178,53 +180,59 @@ impl Worker {
         match input {
             Input::Tick => self.tick(now)?,
             Input::Raft(envelope) => self.receive(envelope, now)?,
-            Input::Write(_) | Input::Read(_) | Input::Cut(_) | Input::Check(_) => {
-                self.request(input, now);
+            Input::Write(_) | Input::Read(_) | Input::Split(_) | Input::CheckConsistency(_) => {
+                self.on_request(input, now);
             }
-            Input::Applied(results) => self.applied(results, now)?,
-            Input::Durable(positions) => self.durable(positions),
-            Input::Looked(region, version, found) => self.looked(region, version, found, now),
-            Input::Adopt(adopted) => self.adopt(adopted, now)?,
-            Input::Digested(task, answer) => {
-                if let Some(peer) = self.peers.get_mut(&RegionId(task.point.region.id)) {
+            Input::Applied(results) => self.on_applied(results, now)?,
+            Input::Durable(indexes) => self.on_durable(indexes),
+            Input::SizeChecked(region, version, found) => {
+                self.on_size_checked(region, version, found, now)
+            }
+            Input::StartSplitPeers(peers) => self.start_split_peers(peers, now)?,
+            Input::Digested(task, reply) => {
+                if let Some(peer) = self.peers.get_mut(&RegionId(task.snapshot.region.id)) {
                     self.touched.push(peer.id());
-                    peer.digested(&task, answer, now.moment, &mut self.effects);
+                    peer.on_digested(&task, reply, now.moment, &mut self.effects);
                 }
             }
-            Input::Split(task) => self.split(task, now),
+            Input::SplitIds(task) => self.on_split_ids(task, now),
             Input::SplitReported(region, version) => {
                 if let Some(peer) = self.peers.get_mut(&region) {
-                    peer.split_announced(version);
+                    peer.on_split_reported(version);
                 }
             }
-            Input::Create(regions) => self.create(regions, now)?,
+            Input::Bootstrap(regions) => self.bootstrap(regions, now)?,
             Input::ChangePeers(..)
-            | Input::Part(..)
+            | Input::LoadSplit(..)
             | Input::Merge(..)
             | Input::CommitMerge(_)
             | Input::SnapshotSent { .. }
             | Input::TransferLeader { .. } => {
-                self.order(input, now);
+                self.on_admin(input, now);
             }
-            Input::Yield { region, replaced } => self.give_way(region, replaced, now)?,
-            Input::Snapshot(received) => self.consider(received, now)?,
-            Input::Moved(moved) => self.moved(moved, now)?,
-            Input::Located(region, asked) => self.located(&region, asked, now),
-            Input::Vanished(region, owner) => self.vanished(region, &owner, now)?,
+            Input::ReleaseSource { region, replaced } => {
+                self.release_source(region, replaced, now)?
+            }
+            Input::Snapshot(received) => self.on_snapshot(received, now)?,
+            Input::LifecycleDone(done) => self.on_lifecycle_done(done, now)?,
+            Input::Located(region, asked) => self.on_located(&region, asked, now),
+            Input::RegionGone(region, owner) => self.on_region_gone(region, &owner, now)?,
             Input::ReportAll => self
                 .peers
                 .values_mut()
-                .for_each(|peer| peer.report(&mut self.effects)),
-            Input::Damaged(regions) => self.damaged(&regions, now),
-            Input::Rouse(region) => self.rouse(region, now),
-            Input::DiskSpace(room) => self.disk_space = room,
-            Input::Hangs(hangs) => self.hangs = hangs,
-            Input::Leave => self.leaves = true,
+                .for_each(|peer| peer.heartbeat_pd(&mut self.effects)),
+            Input::Corrupt(regions) => self.on_corruption(&regions, now),
+            Input::Wake(region) => self.wake(region, now),
+            Input::DiskSpace(space) => self.disk_space = space,
+            Input::DiskStalled(stalled) => self.disk_stalled = stalled,
+            Input::EvictLeaders => self.shutting_down = true,
             Input::Configure(wanted) => self.configure(&wanted, now),
             Input::Inspect(inspection) => self.inspect(inspection, now.moment),
-            Input::ShortenLogs => {
-                self.peers.values_mut().for_each(|peer| peer.shorten_log());
-                self.rouse_all(Peer::has_log_to_shorten, now);
+            Input::CompactLogs => {
+                self.peers
+                    .values_mut()
+                    .for_each(|peer| peer.force_log_compaction());
+                self.wake_all(Peer::has_log_to_compact, now);
             }
             Input::Unreachable(store) => self
                 .peers
@@ -235,78 +243,84 @@ impl Worker {
     }
 
     /// Passes a client request to its peer, or rejects it with `RegionNotFound`.
-    fn request(&mut self, input: Input, now: Now) {
+    fn on_request(&mut self, input: Input, now: Now) {
         let described = |request| describe(request).map(|(_, context)| context);
         let region = match &input {
             Input::Write(task) => task.context.region_id,
             Input::Read(task) => described(&task.request).map_or(0, |context| context.region_id),
-            Input::Cut(task) => task.context.region_id,
-            Input::Check(task) => task.context.region_id,
+            Input::Split(task) => task.context.region_id,
+            Input::CheckConsistency(task) => task.context.region_id,
             _ => return,
         };
         let Some(peer) = self.peers.get_mut(&RegionId(region)) else {
-            return input.refuse(refusal::region_not_found(region));
+            return input.reject(refusal::region_not_found(region));
         };
-        if peer.is_wanted(&input, now.moment) && peer.wake(now.moment) {
-            self.sleepers.wake(peer.id());
+        if peer.must_wake_for(&input, now.moment) && peer.wake(now.moment) {
+            self.hibernation.wake(peer.id());
         }
         self.touched.push(peer.id());
         match input {
             Input::Write(task) => {
-                self.thrift.write();
+                self.thrifty.record_write();
                 peer.write(task, self.shared.store, &self.shared.config);
             }
             Input::Read(task) => peer.read(task, self.shared.store, &self.shared.config),
-            Input::Cut(task) => peer.cut(task, self.shared.store, &mut self.effects),
-            Input::Check(task) => peer.check_replicas(task, self.shared.store, now),
+            Input::Split(task) => peer.request_split(task, self.shared.store, &mut self.effects),
+            Input::CheckConsistency(task) => peer.check_replicas(task, self.shared.store, now),
             _ => {}
         }
     }
 
-    fn damaged(&mut self, regions: &BTreeSet<RegionId>, now: Now) {
+    fn on_corruption(&mut self, regions: &BTreeSet<RegionId>, now: Now) {
         // This includes intact replicas that a merge has halted.
-        let halted = self.shared.directory.halted();
+        let halted = self.shared.registry.halted();
         for (region, peer) in &mut self.peers {
             let own = peer.view().range();
-            let borders = |one: &Bytes, next: &Bytes| one == next && !one.is_empty();
-            let beside = halted.iter().any(|view| {
+            let adjoins = |one: &Bytes, next: &Bytes| one == next && !one.is_empty();
+            let neighbour_halted = halted.iter().any(|view| {
                 let other = view.range();
-                borders(&own.end, &other.start) || borders(&other.end, &own.start)
+                adjoins(&own.end, &other.start) || adjoins(&other.end, &own.start)
             });
-            peer.set_damaged(regions.contains(region));
-            peer.set_beside_halted(beside);
+            peer.set_corrupt(regions.contains(region));
+            peer.set_neighbour_halted(neighbour_halted);
         }
-        self.rouse_all(Peer::should_hand_over, now);
+        self.wake_all(Peer::should_evict_leader, now);
     }
 
-    fn looked(&mut self, region: RegionId, version: u64, found: Found, now: Now) {
+    fn on_size_checked(
+        &mut self,
+        region: RegionId,
+        version: u64,
+        found: SizeCheckResult,
+        now: Now,
+    ) {
         if let Some(peer) = self.peers.get_mut(&region) {
-            peer.looked(version, found, now.moment, &mut self.effects);
+            peer.on_size_checked(version, found, now.moment, &mut self.effects);
         }
     }
 
     /// Wakes a peer and passes an admin input to it.
-    fn order(&mut self, input: Input, now: Now) {
+    fn on_admin(&mut self, input: Input, now: Now) {
         let region = match &input {
-            Input::CommitMerge(call) => call.target,
+            Input::CommitMerge(request) => request.target,
             Input::ChangePeers(region, _)
-            | Input::Part(region, _)
+            | Input::LoadSplit(region, _)
             | Input::Merge(region, _)
             | Input::SnapshotSent { region, .. }
             | Input::TransferLeader { region, .. } => *region,
             _ => return,
         };
-        self.rouse(region, now);
+        self.wake(region, now);
         let Some(peer) = self.peers.get_mut(&region) else {
             return;
         };
         self.touched.push(region);
         match input {
             Input::ChangePeers(_, task) => peer.change_peers(&task, now),
-            Input::Part(_, task) => peer.find_busy_parts(task, now.moment),
+            Input::LoadSplit(_, task) => peer.start_load_split(task, now.moment),
             Input::Merge(_, task) => peer.merge(task, now),
-            Input::CommitMerge(call) => {
-                peer.commit_merge(*call, &self.shared.log, now, &self.shared.config);
+            Input::CommitMerge(request) => {
+                peer.commit_merge(*request, &self.shared.log, now, &self.shared.config);
             }
             Input::SnapshotSent { to, arrived, .. } => peer.snapshot_sent(to, arrived),
             Input::TransferLeader { to, .. } => peer.transfer_leader(&to, now.moment),
@@ -314,48 +328,48 @@ impl Worker {
         }
     }
 
-    fn applied(&mut self, results: Vec<Progress>, now: Now) -> Result<(), StoreError> {
+    fn on_applied(&mut self, results: Vec<Progress>, now: Now) -> Result<(), StoreError> {
         for progress in results {
             self.applied_in_region(progress, now);
         }
-        let owned = |new: &mut Adopted| self.shard.owns(RegionId(new.region.id));
-        let owned: Vec<_> = self.effects.adopt.extract_if(.., owned).collect();
-        self.adopt(owned, now)
+        let owned = |new: &mut SplitPeer| self.shard.owns(RegionId(new.region.id));
+        let owned: Vec<_> = self.effects.split_peers.extract_if(.., owned).collect();
+        self.start_split_peers(owned, now)
     }
 
     fn applied_in_region(&mut self, progress: Progress, now: Now) {
         let region = progress.applied.region;
         let Some(peer) = self.peers.get_mut(&region) else {
-            return self.applied_unanswered(progress);
+            return self.on_applied_without_peer(progress);
         };
         let changed = !progress.changes.is_empty();
         peer.entries_applied(progress, now.moment, &mut self.effects);
         if changed || peer.wants_round(&self.shared.config) {
             self.touched.push(region);
         }
-        if peer.is_over() {
+        if peer.is_removed() {
             self.destroy(region, now);
         } else if changed {
-            self.shared.directory.publish(peer.view().clone());
-            self.watch_merge(region, now);
+            self.shared.registry.publish(peer.view().clone());
+            self.check_merge(region, now);
         }
     }
 
-    fn durable(&mut self, positions: Vec<(RegionId, Index)>) {
-        for (region, index) in positions {
+    fn on_durable(&mut self, indexes: Vec<(RegionId, Index)>) {
+        for (region, index) in indexes {
             if let Some(peer) = self.peers.get_mut(&region) {
                 self.touched.push(region);
-                peer.durable(index);
+                peer.on_durable(index);
             }
         }
     }
 
-    fn split(&mut self, task: SplitTask, now: Now) {
+    fn on_split_ids(&mut self, task: AllocatedSplit, now: Now) {
         let region = RegionId(task.region.id);
-        self.rouse(region, now);
+        self.wake(region, now);
         if let Some(peer) = self.peers.get_mut(&region) {
             self.touched.push(region);
-            peer.split(task, now, &self.shared.config);
+            peer.on_split_ids(task, now, &self.shared.config);
         }
     }
 
@@ -372,10 +386,10 @@ impl Worker {
             ..Default::default()
         };
         let Shared { store, config, .. } = &self.shared;
-        self.thrift.round(self.touched.len(), config);
+        self.thrifty.record_round(self.touched.len(), config);
         self.touched.retain(|region| {
             let peer = self.peers.get_mut(region);
-            peer.is_some_and(|peer| peer.round(now, *store, config, &self.thrift, &mut round))
+            peer.is_some_and(|peer| peer.round(now, *store, config, &self.thrifty, &mut round))
         });
         round
     }

@@ -9,77 +9,87 @@
 use super::Worker;
 use crate::disk_space::DiskSpace;
 use crate::records::StoreError;
-use crate::snapshot::install::{Move, Moved};
-use crate::snapshot::receive::Received;
+use crate::snapshot::install::{LifecycleDone, LifecycleTask};
+use crate::snapshot::receive::StagedSnapshot;
 use yadkv_consensus::Role;
 use yadkv_proto::id::{Index, RegionId, Term};
 use yadkv_proto::metapb::Region;
 use yadkv_proto::time::{Moment, Now};
 
-enum Verdict {
+enum SnapshotDecision {
     /// Install it, replacing these released merge sources.
     Install(Vec<RegionId>),
     /// The local log already covers it.
-    Needless,
-    Refuse(String),
+    Skip,
+    Reject(String),
 }
 
 impl Worker {
     /// Installs, skips or rejects a staged snapshot.
-    pub(super) fn consider(
+    pub(super) fn on_snapshot(
         &mut self,
-        mut received: Box<Received>,
+        mut received: Box<StagedSnapshot>,
         now: Now,
     ) -> Result<(), StoreError> {
-        let region = RegionId(received.head.region.id);
-        match self.judge(&received, now)? {
-            Verdict::Install(replaced) => {
+        let region = RegionId(received.header.region.id);
+        match self.check_snapshot(&received, now)? {
+            SnapshotDecision::Install(replaced) => {
                 received.replaced = replaced;
                 if let Some(peer) = self.peers.shift_remove(&region) {
-                    peer.end();
+                    peer.stop();
                 }
-                self.moving.insert(region);
-                self.effects.moves.push(Move::Install(received));
+                self.in_transition.insert(region);
+                self.effects
+                    .lifecycle_tasks
+                    .push(LifecycleTask::Install(received));
             }
-            Verdict::Needless => received.done(),
-            Verdict::Refuse(reason) => {
+            SnapshotDecision::Skip => received.done(),
+            SnapshotDecision::Reject(reason) => {
                 tracing::info!(region = region.0, reason, "snapshot rejected");
-                received.refuse(reason);
+                received.reject(reason);
             }
         }
         Ok(())
     }
 
-    fn judge(&mut self, received: &Received, now: Now) -> Result<Verdict, StoreError> {
-        let head = &received.head;
-        let region = RegionId(head.region.id);
-        let refuse = |reason: &str| Ok(Verdict::Refuse(reason.into()));
-        if self.disk_space != DiskSpace::Plenty {
-            return refuse("the disk is almost full");
+    fn check_snapshot(
+        &mut self,
+        received: &StagedSnapshot,
+        now: Now,
+    ) -> Result<SnapshotDecision, StoreError> {
+        let header = &received.header;
+        let region = RegionId(header.region.id);
+        let reject = |reason: &str| Ok(SnapshotDecision::Reject(reason.into()));
+        if self.disk_space != DiskSpace::Normal {
+            return reject("the disk is almost full");
         }
-        if self.moving.contains(&region) {
-            return refuse("the replica is being installed or destroyed");
+        if self.in_transition.contains(&region) {
+            return reject("the replica is being installed or destroyed");
         }
         if let Some(peer) = self.peers.get(&region) {
-            if peer.view().peer().id != head.to.id {
-                return refuse("this store has another peer of the region");
+            if peer.view().peer().id != header.to.id {
+                return reject("this store has another peer of the region");
             }
             let node = peer.node();
-            let (index, term) = (Index(head.applied.index), Term(head.applied.term));
-            if node.role() == Role::Leader || head.term < node.term().0 {
-                return refuse("the sender is no longer the leader");
+            let (index, term) = (Index(header.applied.index), Term(header.applied.term));
+            if node.role() == Role::Leader || header.term < node.term().0 {
+                return reject("the sender is no longer the leader");
             }
             if index <= node.commit() || node.term_at(index) == Some(term) {
-                return Ok(Verdict::Needless);
+                return Ok(SnapshotDecision::Skip);
             }
-        } else if self.living(region)?.is_some() || self.owner(region)?.is_some() {
+        } else if self.active_record(region)?.is_some() || self.log_owner(region)?.is_some() {
             // A replica that exists on disk may have voted or acknowledged entries.
-            return refuse("the replica is not open yet");
+            return reject("the replica is not open yet");
         }
-        Ok(match self.make_room(region, &head.merged, now)? {
-            Some(replaced) => Verdict::Install(replaced),
-            None => Verdict::Refuse("local merge sources must be released first".into()),
-        })
+        Ok(
+            match self.prepare_replaced_sources(region, &header.merged, now)? {
+                Some(replaced) => SnapshotDecision::Install(replaced),
+                None => {
+                    SnapshotDecision::Reject("local merge sources must be released first".into())
+                }
+            },
+        )
     }
 
     /// Stops and destroys a removed peer.
@@ -93,32 +103,38 @@ impl Worker {
             moment = now.moment.0,
             "destroying removed replica"
         );
-        peer.end();
-        self.bury(region);
+        peer.stop();
+        self.schedule_destroy(region);
     }
 
     /// Schedules the destruction of a replica without a peer, after its pending apply tasks.
-    pub(super) fn bury(&mut self, region: RegionId) {
-        if self.moving.insert(region) {
-            self.effects.moves.push(Move::Destroy(region));
+    pub(super) fn schedule_destroy(&mut self, region: RegionId) {
+        if self.in_transition.insert(region) {
+            self.effects
+                .lifecycle_tasks
+                .push(LifecycleTask::Destroy(region));
         }
     }
 
     /// Reopens the regions whose lifecycle tasks have finished.
-    pub(super) fn moved(&mut self, moved: Vec<Moved>, now: Now) -> Result<(), StoreError> {
+    pub(super) fn on_lifecycle_done(
+        &mut self,
+        done: Vec<LifecycleDone>,
+        now: Now,
+    ) -> Result<(), StoreError> {
         self.forget_replaced()?;
-        for Moved { region } in moved {
-            self.moving.remove(&region);
-            self.effects.settled.push(region);
+        for LifecycleDone { region } in done {
+            self.in_transition.remove(&region);
+            self.effects.lifecycle_acks.push(region);
             self.reopen(region, now)?;
             self.touched.push(region);
-            self.take_early(region, now)?;
+            self.deliver_pending_votes(region, now)?;
         }
         Ok(())
     }
 
     /// Handles PD's descriptor from a lookup that started at `asked`.
-    pub(super) fn located(&mut self, region: &Region, asked: Moment, now: Now) {
+    pub(super) fn on_located(&mut self, region: &Region, asked: Moment, now: Now) {
         let id = RegionId(region.id);
         let Some(peer) = self.peers.get(&id) else {
             return;

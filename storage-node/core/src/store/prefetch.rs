@@ -12,7 +12,7 @@ use yadkv_proto::id::RegionId;
 /// Peers per group: enough for their misses to overlap.
 pub const PREFETCHED: usize = 16;
 /// An estimate of how many awake peers stay cached without prefetching.
-const FEW: usize = 32;
+const CACHED_PEERS: usize = 32;
 
 impl Worker {
     /// Prefetches the first [`PREFETCHED`] of these regions.
@@ -33,7 +33,7 @@ impl Worker {
         &self,
         regions: impl Iterator<Item = RegionId>,
     ) -> SmallVec<[&Peer; PREFETCHED]> {
-        if self.sleepers.count_awake() <= FEW {
+        if self.hibernation.count_awake() <= CACHED_PEERS {
             return SmallVec::new();
         }
         let regions = regions.take(PREFETCHED);

@@ -23,25 +23,25 @@ use yadkv_proto::time::Now;
 use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
 
 /// The reason for dropping a message. The texts are metric label values and must not change.
-pub(super) type Reason = &'static str;
+pub(super) type DropReason = &'static str;
 
 impl Worker {
     pub(super) fn receive(&mut self, envelope: Envelope, now: Now) -> Result<(), StoreError> {
         if let (Some(beat), Some(from)) = (envelope.beat, envelope.from) {
             let store = StoreId(from.store_id);
-            let beats = self.shared.directory.beats();
-            beats.heard(store, beat.boot_id, now.moment);
+            let liveness = self.shared.registry.liveness();
+            liveness.record_heartbeat(store, beat.boot_id, now.moment);
             return Ok(());
         }
         let region = RegionId(envelope.region_id);
-        let dropped = if self.moving.contains(&region) {
+        let dropped = if self.in_transition.contains(&region) {
             Err("the replica moves")
         } else if self.peers.contains_key(&region) {
-            self.give(envelope, now)
+            self.deliver(envelope, now)
         } else {
-            match self.answer_uninitialized(&envelope)? {
+            match self.respond_uninitialized(&envelope)? {
                 Ok(()) => Ok(()),
-                Err(reason) => match self.early.keep(envelope, now.moment) {
+                Err(reason) => match self.pending_votes.keep(envelope, now.moment) {
                     Some(_) => Err(reason),
                     None => Ok(()),
                 },
@@ -54,7 +54,7 @@ impl Worker {
     }
 
     /// Delivers a message to an existing peer.
-    fn give(&mut self, envelope: Envelope, now: Now) -> Result<(), Reason> {
+    fn deliver(&mut self, envelope: Envelope, now: Now) -> Result<(), DropReason> {
         let region = RegionId(envelope.region_id);
         let (Some(from), Some(to), Some(peer)) =
             (envelope.from, envelope.to, self.peers.get_mut(&region))
@@ -62,20 +62,20 @@ impl Worker {
             return Err("incomplete envelope");
         };
         let own = *peer.view().peer();
-        let known = conf_ver(peer.view().region().region_epoch);
-        let told = conf_ver(envelope.epoch);
+        let local_conf_ver = conf_ver(peer.view().region().region_epoch);
+        let sender_conf_ver = conf_ver(envelope.epoch);
         if to.store_id != self.shared.store.0 {
             return Err("not addressed to this store");
         }
         if to.id != own.id {
-            let leads = envelope.message.as_ref().is_some_and(acts_as_leader);
-            if to.id > own.id && told > known && leads {
+            let from_leader = envelope.message.as_ref().is_some_and(acts_as_leader);
+            if to.id > own.id && sender_conf_ver > local_conf_ver && from_leader {
                 self.destroy(region, now);
             }
             return Err("not addressed to this peer");
         }
         if envelope.gone {
-            if told > known {
+            if sender_conf_ver > local_conf_ver {
                 self.destroy(region, now);
             }
             return Ok(());
@@ -87,21 +87,21 @@ impl Worker {
         }
         if let Some(message) = envelope.check {
             self.touched.push(region);
-            peer.check_message(PeerId(from.id), *message, now.moment, &mut self.effects);
+            peer.on_check_message(PeerId(from.id), *message, now.moment, &mut self.effects);
             return Ok(());
         }
         let members = &peer.view().region().peers;
         let member = |peer: &Peer| (peer.id, peer.store_id) == (from.id, from.store_id);
         let is_member = members.iter().any(member);
-        if !is_member && told < known {
+        if !is_member && sender_conf_ver < local_conf_ver {
             let notice = removal_notice(region, own, from, peer.view().region().region_epoch);
             self.effects.send.push(notice);
             return Err("sender is no member any more");
         }
         if let Some(rest) = envelope.rest {
             self.touched.push(region);
-            if peer.hear_of_rest(from, rest, now.moment, &mut self.effects) {
-                self.rouse(region, now);
+            if peer.on_hibernate_message(from, rest, now.moment, &mut self.effects) {
+                self.wake(region, now);
             }
             return Ok(());
         }
@@ -112,10 +112,12 @@ impl Worker {
             return Err("the envelope is another one's");
         }
         if !is_member {
-            if told == known || !(acts_as_leader(&message) || is_vote_request(&message)) {
+            if sender_conf_ver == local_conf_ver
+                || !(acts_as_leader(&message) || is_vote_request(&message))
+            {
                 return Err("sender is no member");
             }
-            peer.meet(from);
+            peer.remember_newer_peer(from);
         }
         self.step(region, from, (message, envelope.reads_at), now)
     }
@@ -127,24 +129,24 @@ impl Worker {
         from: Peer,
         (message, reads_at): (RaftMessage, u64),
         now: Now,
-    ) -> Result<(), Reason> {
-        if self.disk_space == DiskSpace::None && !message.entries.is_empty() {
+    ) -> Result<(), DropReason> {
+        if self.disk_space == DiskSpace::Full && !message.entries.is_empty() {
             return Err("there is no room on the disk");
         }
         let peer = self.peers.get_mut(&region).ok_or("unknown region")?;
         // Late heartbeat responses must not wake a hibernating leader.
         if !(peer.is_leader() && is_heartbeat(&message)) && peer.wake(now.moment) {
-            self.sleepers.wake(region);
+            self.hibernation.wake(region);
         }
         self.touched.push(region);
-        let counts = self.thrift.counts() && acknowledges(&message);
+        let counts = self.thrifty.counts_acks() && acknowledges(&message);
         peer.step(message, reads_at, now.moment).map_err(|error| {
             tracing::debug!(region = region.0, %error, "message dropped");
             error.reason()
         })?;
         if counts {
             let is_ahead = peer.node().is_ahead(PeerId(from.id));
-            self.thrift.count(StoreId(from.store_id), is_ahead);
+            self.thrifty.record_ack(StoreId(from.store_id), is_ahead);
         }
         Ok(())
     }

@@ -11,8 +11,8 @@ use super::{Shared, Worker};
 use crate::layout::{self, FORMAT, META};
 use crate::members;
 use crate::peer;
-use crate::records::{Applied, StoreError, damaged, load_applied, load_regions};
-use crate::snapshot::install::{self, Moving, advance};
+use crate::records::{ApplyState, StoreError, inconsistent, load_apply_state, load_regions};
+use crate::snapshot::install::{self, LifecycleJob, advance};
 use crate::view::RegionView;
 use prost::Message;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use yadkv_proto::time::Now;
 
 /// The follower's apply batch ([`NodeConfig::gathered_bytes_max`]): about 1 ms of work with 1 KiB
 /// values.
-const GATHERED_BYTES_MAX: u64 = 512 << 10;
+const FOLLOWER_BATCH_BYTES_MAX: u64 = 512 << 10;
 
 impl Worker {
     pub(super) fn recover(&mut self, now: Now) -> Result<(), StoreError> {
@@ -37,10 +37,10 @@ impl Worker {
             if !self.shard.owns(id) {
                 continue;
             }
-            if let Some(installation) = Moving::resume(&record) {
-                let (places, mut moving) = (self.shared.places(), vec![installation]);
-                while !moving.is_empty() {
-                    advance(&mut moving, &places)?;
+            if let Some(installation) = LifecycleJob::resume(&record) {
+                let (engines, mut jobs) = (self.shared.engines(), vec![installation]);
+                while !jobs.is_empty() {
+                    advance(&mut jobs, &engines)?;
                 }
             } else if record.state() == PeerState::Tombstone {
                 self.clear_log(&record)?;
@@ -55,23 +55,24 @@ impl Worker {
     fn clear_log(&self, record: &RegionRecord) -> Result<(), StoreError> {
         let id = RegionId(record.region.as_ref().map_or(0, |region| region.id));
         let own = PeerId(record.peer.unwrap_or_default().id);
-        let owner = self.owner(id)?;
+        let owner = self.log_owner(id)?;
         if owner.is_some_and(|owner| owner <= own) {
-            install::wipe(&self.shared.places(), id, Durability::Synced)?;
+            install::delete_log(&self.shared.engines(), id, Durability::Synced)?;
         }
         Ok(())
     }
 
     /// Opens a region's peer if its record is active.
     pub(super) fn reopen(&mut self, id: RegionId, now: Now) -> Result<(), StoreError> {
-        let Some(record) = self.living(id)? else {
+        let Some(record) = self.active_record(id)? else {
             return Ok(());
         };
-        let applied = load_applied(&*self.shared.kv, id)?
-            .ok_or_else(|| damaged(id, "the descriptor exists, but the apply state is missing"))?;
-        if self.owner(id)?.is_none() {
+        let applied = load_apply_state(&*self.shared.kv, id)?.ok_or_else(|| {
+            inconsistent(id, "the descriptor exists, but the apply state is missing")
+        })?;
+        if self.log_owner(id)?.is_none() {
             if applied.index != FIRST_INDEX {
-                return Err(damaged(
+                return Err(inconsistent(
                     id,
                     "data was applied, but the Raft log is gone: this store must not vote again",
                 ));
@@ -83,19 +84,19 @@ impl Worker {
     }
 
     /// Loads a region's record if it is active.
-    pub(super) fn living(&self, id: RegionId) -> Result<Option<RegionRecord>, StoreError> {
+    pub(super) fn active_record(&self, id: RegionId) -> Result<Option<RegionRecord>, StoreError> {
         let record: Option<RegionRecord> = layout::load(&*self.shared.kv, &layout::region_key(id))?;
-        Ok(record.filter(layout::lives))
+        Ok(record.filter(layout::is_active))
     }
 
     /// Returns the peer that owns the region's Raft state.
-    pub(super) fn owner(&self, id: RegionId) -> Result<Option<PeerId>, StoreError> {
+    pub(super) fn log_owner(&self, id: RegionId) -> Result<Option<PeerId>, StoreError> {
         let owner = self.shared.log.owner(id);
-        owner.map_err(|error| damaged(id, error))
+        owner.map_err(|error| inconsistent(id, error))
     }
 
     /// Creates this shard's bootstrap regions that have a peer on this store.
-    pub(super) fn create(&mut self, regions: Vec<Region>, now: Now) -> Result<(), StoreError> {
+    pub(super) fn bootstrap(&mut self, regions: Vec<Region>, now: Now) -> Result<(), StoreError> {
         let mut batch = WriteBatch::new();
         let mut created = Vec::new();
         let known = load_regions(&*self.shared.kv)?;
@@ -106,11 +107,11 @@ impl Worker {
             };
             let first = region.region_epoch == Some(epoch::FIRST);
             // A snapshot of a later state of the range may already have arrived.
-            let taken = known.iter().any(|record| is_in_the_way(record, &region));
-            if !self.shard.owns(id) || !first || taken || self.moving.contains(&id) {
+            let taken = known.iter().any(|record| conflicts_with(record, &region));
+            if !self.shard.owns(id) || !first || taken || self.in_transition.contains(&id) {
                 continue;
             }
-            let applied = Applied {
+            let applied = ApplyState {
                 region: id,
                 index: FIRST_INDEX,
                 term: FIRST_TERM,
@@ -145,7 +146,7 @@ impl Worker {
             let chosen = peers.cycle().nth(id.0 as usize % count).copied();
             self.start(&record, applied, Start::Bootstrap, now)?;
             if let Some(peer) = self.peers.get_mut(&id) {
-                peer.begins_empty();
+                peer.init_empty_size();
                 if chosen == Some(own) {
                     peer.campaign(now.moment);
                 }
@@ -161,7 +162,7 @@ impl Worker {
             self.shared
                 .log
                 .bootstrap(*region, *peer, &mut batch)
-                .map_err(|error| damaged(*region, error))?;
+                .map_err(|error| inconsistent(*region, error))?;
         }
         Ok(self.shared.log.engine().write(batch, Durability::Synced)?)
     }
@@ -169,29 +170,29 @@ impl Worker {
     pub(super) fn start(
         &mut self,
         record: &RegionRecord,
-        applied: Applied,
+        applied: ApplyState,
         start: Start,
         now: Now,
     ) -> Result<(), StoreError> {
         let id = applied.region;
         let region = record.region.clone().unwrap_or_default();
         let own = own_peer(&region, self.shared.store)
-            .ok_or_else(|| damaged(id, "the descriptor has no peer on this store"))?;
+            .ok_or_else(|| inconsistent(id, "the descriptor has no peer on this store"))?;
         let node = open_node(&self.shared, &region, own.id, applied, start, now)?;
-        let contended = self.shared.directory.attention().clone();
+        let contended = self.shared.registry.contended_set().clone();
         let view =
-            RegionView::new(region, own, applied.clock_ms, contended).having_merged(&record.merged);
-        view.note_garbage(applied.safe_point, applied.garbage);
+            RegionView::new(region, own, applied.clock_ms, contended).with_merged(&record.merged);
+        view.set_gc_state(applied.safe_point, applied.garbage);
         if record.halted {
             view.halt();
         }
         let view = Arc::new(view);
-        self.shared.directory.publish(view.clone());
-        let beats = self.shared.directory.beats().clone();
+        self.shared.registry.publish(view.clone());
+        let liveness = self.shared.registry.liveness().clone();
         let merging = record.merging.clone();
-        let peer = peer::Peer::new(view, node, applied, merging, (beats, now.moment));
+        let peer = peer::Peer::new(view, node, applied, merging, (liveness, now.moment));
         self.peers.insert_sorted(id, Box::new(peer));
-        self.sleepers.wake(id);
+        self.hibernation.wake(id);
         Ok(())
     }
 }
@@ -200,7 +201,7 @@ fn open_node(
     shared: &Shared,
     region: &Region,
     own: u64,
-    applied: Applied,
+    applied: ApplyState,
     start: Start,
     now: Now,
 ) -> Result<Node, StoreError> {
@@ -209,9 +210,9 @@ fn open_node(
     config.tick = shared.config.tick;
     config.entry_bytes_max =
         (shared.config.entry_bytes_max + crate::config::ENTRY_OVERHEAD_BYTES) as u64;
-    let members = members::of(region);
+    let members = members::members(region);
     config.sends_snapshots = true;
-    config.gathered_bytes_max = GATHERED_BYTES_MAX;
+    config.gathered_bytes_max = FOLLOWER_BATCH_BYTES_MAX;
     Node::open(
         config,
         shared.log.clone(),
@@ -220,14 +221,14 @@ fn open_node(
         start,
         now.moment,
     )
-    .map_err(|error| damaged(id, error))
+    .map_err(|error| inconsistent(id, error))
 }
 
 /// Returns whether an existing record prevents creating `new`.
-fn is_in_the_way(record: &RegionRecord, new: &Region) -> bool {
+fn conflicts_with(record: &RegionRecord, new: &Region) -> bool {
     let region = record.region.clone().unwrap_or_default();
-    let lives = record.state() != PeerState::Tombstone;
-    region.id == new.id || (lives && KeyRange::of(&region).overlaps(&KeyRange::of(new)))
+    let is_live = record.state() != PeerState::Tombstone;
+    region.id == new.id || (is_live && KeyRange::of(&region).overlaps(&KeyRange::of(new)))
 }
 
 pub(super) fn own_peer(region: &Region, store: StoreId) -> Option<Peer> {

@@ -6,7 +6,7 @@
 //! simultaneous elections could cause the next outage. A region with a request wakes immediately.
 
 use super::{PREFETCHED, Worker};
-use crate::beats::{Beat, SILENT_MAX, TICKS};
+use crate::beats::{HEARTBEAT_TICKS, LastHeartbeat, TIMEOUT};
 use crate::disk_space::DiskSpace;
 use crate::peer::Peer;
 use crate::planted::{self, Planted};
@@ -23,13 +23,13 @@ const WAKE_MIN: usize = 100;
 const WAKE_TICKS: usize = 50;
 /// A saturated worker fully ticks followers that hear their leader only this often. That delays
 /// their periodic work, but not elections.
-const CROWDED_TICKS: u64 = 4;
+const SATURATED_TICKS: u64 = 4;
 /// Ticks between refreshes of the stores that share a region with this one.
 const NEIGHBOUR_TICKS: u64 = 50;
 
 /// A worker's bookkeeping for hibernation.
 #[derive(Debug, Default)]
-pub(super) struct Sleepers {
+pub(super) struct HibernationTracker {
     /// The regions that get ticks.
     awake: BTreeSet<RegionId>,
     /// The next periodic task of each hibernating region.
@@ -45,7 +45,7 @@ pub(super) struct Sleepers {
     ticks: u64,
 }
 
-impl Sleepers {
+impl HibernationTracker {
     pub(super) fn wake(&mut self, region: RegionId) {
         self.awake.insert(region);
     }
@@ -59,52 +59,52 @@ impl Sleepers {
 impl Worker {
     /// Returns the awake peers. Only they can have pending requests.
     pub(super) fn awake(&self) -> impl Iterator<Item = &Peer> {
-        let awake = self.sleepers.awake.iter();
+        let awake = self.hibernation.awake.iter();
         awake.filter_map(|region| self.peer(*region))
     }
 
     /// Returns the number of hibernating peers.
-    pub fn resting(&self) -> usize {
+    pub fn hibernating(&self) -> usize {
         self.peers.len() - self.awake().count()
     }
 
     /// Returns the number of peers woken because another store timed out or restarted.
-    pub fn woken_for_others(&self) -> usize {
-        self.sleepers.woken
+    pub fn liveness_wake_ups(&self) -> usize {
+        self.hibernation.woken
     }
 
-    pub(super) fn rouse(&mut self, region: RegionId, now: Now) {
+    pub(super) fn wake(&mut self, region: RegionId, now: Now) {
         if let Some(peer) = self.peers.get_mut(&region)
             && peer.wake(now.moment)
         {
-            self.sleepers.wake(region);
+            self.hibernation.wake(region);
             self.touched.push(region);
         }
     }
 
     /// Wakes the hibernating peers that satisfy `wanted`.
-    pub(super) fn rouse_all(&mut self, wanted: impl Fn(&Peer) -> bool, now: Now) {
+    pub(super) fn wake_all(&mut self, wanted: impl Fn(&Peer) -> bool, now: Now) {
         let peers = self.peers();
-        let resting = peers.filter(|peer| peer.rests() && wanted(peer));
-        let resting: Vec<RegionId> = resting.map(Peer::id).collect();
-        resting
+        let hibernating = peers.filter(|peer| peer.is_hibernating() && wanted(peer));
+        let hibernating: Vec<RegionId> = hibernating.map(Peer::id).collect();
+        hibernating
             .into_iter()
-            .for_each(|region| self.rouse(region, now));
+            .for_each(|region| self.wake(region, now));
     }
 
     /// One tick of Raft time.
     pub(super) fn tick(&mut self, now: Now) -> Result<(), StoreError> {
-        self.sleepers.ticks += 1;
-        self.thrift.tick();
-        self.beat(now.moment);
-        let cramped = self.hangs || self.disk_space != DiskSpace::Plenty;
-        if cramped || self.leaves {
-            self.rouse_all(Peer::is_leader, now);
+        self.hibernation.ticks += 1;
+        self.thrifty.tick();
+        self.send_liveness(now.moment);
+        let disk_unhealthy = self.disk_stalled || self.disk_space != DiskSpace::Normal;
+        if disk_unhealthy || self.shutting_down {
+            self.wake_all(Peer::is_leader, now);
         }
         self.watch_stores(now);
-        self.ask_for_remains(now.moment);
-        let mut awake: Vec<RegionId> = self.sleepers.awake.iter().copied().collect();
-        if self.thrift.is_crowded() && !self.sleepers.ticks.is_multiple_of(CROWDED_TICKS) {
+        self.look_up_released(now.moment);
+        let mut awake: Vec<RegionId> = self.hibernation.awake.iter().copied().collect();
+        if self.thrifty.is_saturated() && !self.hibernation.ticks.is_multiple_of(SATURATED_TICKS) {
             awake.retain(|region| {
                 let peer = self.peers.get_mut(region);
                 !peer.is_some_and(|peer| peer.count_tick())
@@ -115,28 +115,28 @@ impl Worker {
                 self.prefetch(awake[at..].iter().copied());
             }
             let Some(peer) = self.peers.get_mut(&region) else {
-                self.sleepers.awake.remove(&region);
+                self.hibernation.awake.remove(&region);
                 continue;
             };
             if let Some(reason) = peer.node().damage() {
                 return Err(StoreError::Region { region, reason });
             }
-            peer.set_cramped(cramped);
-            peer.set_leaving(self.leaves);
+            peer.set_disk_unhealthy(disk_unhealthy);
+            peer.set_shutting_down(self.shutting_down);
             peer.tick(now, &self.shared.config, &mut self.effects);
             if peer.wants_round(&self.shared.config) {
                 self.touched.push(region);
             }
-            if peer.waits_for().is_some() {
-                self.watch_merge(region, now);
+            if peer.prepared_merge().is_some() {
+                self.check_merge(region, now);
             }
-            self.note_rest(region);
+            self.track_hibernation(region);
         }
-        self.look_after_sleepers(now);
+        self.tick_hibernating(now);
         self.expire_lock_waits(now.moment);
         if planted::is(Planted::BeatsRenewLeases) {
-            let resting = self.peers.values().filter(|peer| peer.rests());
-            resting.for_each(|peer| peer.renew_by_beats(now.moment));
+            let hibernating = self.peers.values().filter(|peer| peer.is_hibernating());
+            hibernating.for_each(|peer| peer.renew_lease_by_liveness(now.moment));
         }
         Ok(())
     }
@@ -144,9 +144,10 @@ impl Worker {
     /// A command joins a lock's wait queue without passing through the worker, so its region may be hibernating.
     fn expire_lock_waits(&self, now: Moment) {
         let is_skipped = |region| {
-            planted::is(Planted::WaitOutlivesHibernation) && !self.sleepers.awake.contains(&region)
+            planted::is(Planted::WaitOutlivesHibernation)
+                && !self.hibernation.awake.contains(&region)
         };
-        for view in self.shared.directory.contended() {
+        for view in self.shared.registry.contended() {
             if self.shard.owns(view.id()) && !is_skipped(view.id()) {
                 view.latches().expire(now);
             }
@@ -154,55 +155,59 @@ impl Worker {
     }
 
     /// Stops ticking a peer that has begun to hibernate.
-    pub(super) fn note_rest(&mut self, region: RegionId) {
-        let resting = self.peers.get(&region).filter(|peer| peer.rests());
-        if let Some(peer) = resting
-            && self.sleepers.awake.remove(&region)
+    pub(super) fn track_hibernation(&mut self, region: RegionId) {
+        let hibernating = self.peers.get(&region).filter(|peer| peer.is_hibernating());
+        if let Some(peer) = hibernating
+            && self.hibernation.awake.remove(&region)
         {
-            let due = peer.looked_after_at(&self.shared.config);
-            self.sleepers.due.insert((due, region));
+            let due = peer.next_hibernated_tick(&self.shared.config);
+            self.hibernation.due.insert((due, region));
         }
     }
 
     /// Runs the due tasks of hibernating peers, which send PD heartbeats as often as awake ones.
-    fn look_after_sleepers(&mut self, now: Now) {
-        while let Some((due, region)) = self.sleepers.due.first().copied()
+    fn tick_hibernating(&mut self, now: Now) {
+        while let Some((due, region)) = self.hibernation.due.first().copied()
             && due <= now.moment
         {
-            self.sleepers.due.pop_first();
-            let Some(peer) = self.peers.get_mut(&region).filter(|peer| peer.rests()) else {
+            self.hibernation.due.pop_first();
+            let Some(peer) = self
+                .peers
+                .get_mut(&region)
+                .filter(|peer| peer.is_hibernating())
+            else {
                 continue;
             };
-            if peer.look_after(now, &self.shared.config, &mut self.effects) {
-                self.rouse(region, now);
+            if peer.hibernated_tick(now, &self.shared.config, &mut self.effects) {
+                self.wake(region, now);
             } else {
-                let next = peer.looked_after_at(&self.shared.config);
-                self.sleepers.due.insert((next, region));
+                let next = peer.next_hibernated_tick(&self.shared.config);
+                self.hibernation.due.insert((next, region));
             }
         }
     }
 
     /// Sends liveness heartbeats, except during a disk stall, when other stores should take over.
-    fn beat(&mut self, now: Moment) {
-        let ticks = self.sleepers.ticks;
-        if self.shard.number != 0 || self.hangs {
+    fn send_liveness(&mut self, now: Moment) {
+        let ticks = self.hibernation.ticks;
+        if self.shard.number != 0 || self.disk_stalled {
             return;
         }
         if ticks % NEIGHBOUR_TICKS == 1 {
-            let views = self.shared.directory.all();
+            let views = self.shared.registry.all();
             let peers = views.iter().flat_map(|view| &view.region().peers);
             let stores = peers.map(|peer| StoreId(peer.store_id));
             let own = self.shared.store;
-            self.sleepers.neighbours = stores.filter(|store| *store != own).collect();
+            self.hibernation.neighbours = stores.filter(|store| *store != own).collect();
         }
-        if ticks % TICKS != 1 {
+        if ticks % HEARTBEAT_TICKS != 1 {
             return;
         }
         let at = |store: StoreId| metapb::Peer {
             store_id: store.0,
             ..metapb::Peer::default()
         };
-        for store in &self.sleepers.neighbours {
+        for store in &self.hibernation.neighbours {
             self.effects.send.push(Envelope {
                 from: Some(at(self.shared.store)),
                 to: Some(at(*store)),
@@ -214,31 +219,38 @@ impl Worker {
         }
         // This store counts towards its own regions' quorums.
         let (store, boot_id) = (self.shared.store, self.shared.boot_id);
-        self.shared.directory.beats().heard(store, boot_id, now);
+        self.shared
+            .registry
+            .liveness()
+            .record_heartbeat(store, boot_id, now);
     }
 
     /// Wakes the peers that relied on a store that has timed out or restarted.
     fn watch_stores(&mut self, now: Now) {
         let mut lost = false;
-        for (store, Beat { boot_id, silence }) in self.shared.directory.beats().all(now.moment) {
-            let lives = silence < SILENT_MAX;
-            let before = self.sleepers.stores.insert(store, (boot_id, lives));
-            lost |= before.is_some_and(|(life, lived)| (lived && !lives) || life != boot_id);
+        for (store, LastHeartbeat { boot_id, age }) in
+            self.shared.registry.liveness().all(now.moment)
+        {
+            let is_alive = age < TIMEOUT;
+            let before = self.hibernation.stores.insert(store, (boot_id, is_alive));
+            lost |= before.is_some_and(|(old_boot_id, was_alive)| {
+                (was_alive && !is_alive) || old_boot_id != boot_id
+            });
         }
         if lost {
-            let resting = self.peers();
-            let resting = resting.filter(|peer| peer.has_to_wake(now.moment));
-            self.sleepers.waking = resting.map(Peer::id).collect();
+            let hibernating = self.peers();
+            let hibernating = hibernating.filter(|peer| peer.must_wake(now.moment));
+            self.hibernation.waking = hibernating.map(Peer::id).collect();
         }
-        let most = WAKE_MIN.max(self.peers.len() / WAKE_TICKS);
-        for _ in 0..most {
-            let Some(region) = self.sleepers.waking.pop_front() else {
+        let budget = WAKE_MIN.max(self.peers.len() / WAKE_TICKS);
+        for _ in 0..budget {
+            let Some(region) = self.hibernation.waking.pop_front() else {
                 break;
             };
             let peer = self.peers.get(&region);
-            if peer.is_some_and(|peer| peer.has_to_wake(now.moment)) {
-                self.sleepers.woken += 1;
-                self.rouse(region, now);
+            if peer.is_some_and(|peer| peer.must_wake(now.moment)) {
+                self.hibernation.woken += 1;
+                self.wake(region, now);
             }
         }
     }

@@ -9,9 +9,9 @@
 //! election.
 
 use super::Worker;
-use super::receive::Reason;
+use super::receive::DropReason;
 use crate::layout;
-use crate::records::{StoreError, damaged};
+use crate::records::{StoreError, inconsistent};
 use crate::view::RegionView;
 use std::sync::Arc;
 use yadkv_consensus::{is_vote_request, says_nothing_is_here};
@@ -26,10 +26,10 @@ use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
 impl Worker {
     /// Responds on behalf of a peer that may still be created, or returns the reason for dropping
     /// the message.
-    pub(super) fn answer_uninitialized(
+    pub(super) fn respond_uninitialized(
         &mut self,
         envelope: &Envelope,
-    ) -> Result<Result<(), Reason>, StoreError> {
+    ) -> Result<Result<(), DropReason>, StoreError> {
         let (Some(from), Some(to), Some(region), Some(message)) = (
             envelope.from,
             envelope.to,
@@ -38,17 +38,17 @@ impl Worker {
         ) else {
             return Ok(Err("unknown region"));
         };
-        let misled = to.store_id != self.shared.store.0 || message.to != to.id;
-        if misled || region.id != envelope.region_id || message.from != from.id {
+        let is_misaddressed = to.store_id != self.shared.store.0 || message.to != to.id;
+        if is_misaddressed || region.id != envelope.region_id || message.from != from.id {
             return Ok(Err("unknown region"));
         }
-        let answer = match self.may_come(region, to, &envelope.merged)? {
+        let response = match self.can_create(region, to, &envelope.merged)? {
             Err(reason) => return Ok(Err(reason)),
             Ok(()) if is_vote_request(message) => self.vote(region, message)?,
             Ok(()) if self.shared.kv.damaged()?.is_empty() => says_nothing_is_here(message),
             Ok(()) => return Ok(Err("data files are damaged here")),
         };
-        let Some(answer) = answer else {
+        let Some(response) = response else {
             return Ok(Err("unknown region"));
         };
         self.effects.send.push(Envelope {
@@ -56,19 +56,19 @@ impl Worker {
             from: Some(to),
             to: Some(from),
             epoch: envelope.epoch,
-            message: Some(answer),
+            message: Some(response),
             ..Envelope::default()
         });
         Ok(Ok(()))
     }
 
     /// Checks that the peer could be created here, replacing the regions in `merged`.
-    fn may_come(
+    fn can_create(
         &self,
         region: &Region,
         own: Peer,
         merged: &[u64],
-    ) -> Result<Result<(), Reason>, StoreError> {
+    ) -> Result<Result<(), DropReason>, StoreError> {
         let id = RegionId(region.id);
         if region.region_epoch == Some(epoch::FIRST) {
             return Ok(Err(
@@ -80,18 +80,18 @@ impl Worker {
         }
         let record: Option<RegionRecord> = layout::load(&*self.shared.kv, &layout::region_key(id))?;
         let was_here = record.is_some_and(|record| {
-            let lived = record.peer.unwrap_or_default().id;
-            record.state() != PeerState::Tombstone || lived >= own.id
+            let previous = record.peer.unwrap_or_default().id;
+            record.state() != PeerState::Tombstone || previous >= own.id
         });
-        let owner = self.owner(id)?;
+        let owner = self.log_owner(id)?;
         if was_here || owner.is_some_and(|owner| owner >= PeerId(own.id)) {
             return Ok(Err("the replica was destroyed"));
         }
         let range = KeyRange::of(region);
-        let in_the_way = |view: &Arc<RegionView>| {
+        let overlaps = |view: &Arc<RegionView>| {
             !merged.contains(&view.region().id) && view.range().overlaps(&range)
         };
-        match self.shared.directory.all().iter().any(in_the_way) {
+        match self.shared.registry.all().iter().any(overlaps) {
             true => Ok(Err("another region has part of the range")),
             false => Ok(Ok(())),
         }
@@ -106,9 +106,9 @@ impl Worker {
         let id = RegionId(region.id);
         let mut batch = WriteBatch::new();
         let log = &self.shared.log;
-        let answer = log
+        let response = log
             .vote_uninitialized(id, request, &mut batch)
-            .map_err(|error| damaged(id, error))?;
+            .map_err(|error| inconsistent(id, error))?;
         if !batch.is_empty() {
             log.engine().write(batch, Durability::Synced)?;
             tracing::info!(
@@ -118,6 +118,6 @@ impl Worker {
                 "uninitialised peer voted"
             );
         }
-        Ok(answer)
+        Ok(response)
     }
 }

@@ -16,7 +16,7 @@ use yadkv_proto::yadkvpb::Envelope;
 
 /// The sync duration after which the driver stops running rounds. A store with a stalled disk must
 /// stop sending heartbeats, so that others take over.
-pub const SYNC_PATIENCE: Duration = Duration::from_millis(50);
+pub const SYNC_STALL_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The unsynced rounds of all regions, oldest first.
 #[derive(Default)]
@@ -65,12 +65,12 @@ impl Worker {
     }
 
     /// Records a sync. Call this before starting it.
-    pub fn sync_begins(&mut self) {
+    pub fn sync_started(&mut self) {
         self.unsynced.syncing.push_back(self.unsynced.rounds.len());
     }
 
     /// Records that a sync has finished, and returns the messages to send.
-    pub fn sync_ended(&mut self, now: Now) -> Vec<Envelope> {
+    pub fn sync_finished(&mut self, now: Now) -> Vec<Envelope> {
         self.unsynced.assert_written();
         let Unsynced {
             rounds, syncing, ..

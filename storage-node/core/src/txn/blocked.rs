@@ -1,8 +1,8 @@
 //! Decides whether a command that changes nothing waits for a lock, for how long, and what it responds if the lock stays.
 
-use super::judge::{Verdict, pessimistic};
+use super::judge::{WriteResult, pessimistic};
 use super::keys;
-use super::wait::Wait;
+use super::wait::WaitFor;
 use crate::refusal;
 use crate::respond::Kind;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 
 /// A command that is evaluated again when a lock is released.
 pub(super) struct Blocked {
-    pub(super) wait: Wait,
+    pub(super) wait: WaitFor,
     /// The limit, counted from the command's arrival.
     pub(super) timeout: Duration,
     /// The response when the limit is reached.
@@ -18,31 +18,31 @@ pub(super) struct Blocked {
 }
 
 /// Returns `None` if the command is answered without waiting.
-pub(super) fn blocked(request: &StoreRequest, kind: Kind, verdict: &Verdict) -> Option<Blocked> {
-    if let Some(deferred) = verdict.deferred.first() {
+pub(super) fn blocked(request: &StoreRequest, kind: Kind, result: &WriteResult) -> Option<Blocked> {
+    if let Some(deferred) = result.deferred.first() {
         return Some(Blocked {
-            wait: Wait {
+            wait: WaitFor {
                 waiter: 0,
                 holder: deferred.start_ts,
                 key: deferred.key.clone(),
             },
             timeout: pessimistic::WAIT_MAX,
-            response: kind.refused(refusal::lock_being_resolved(deferred.start_ts)),
+            response: kind.rejected(refusal::lock_being_resolved(deferred.start_ts)),
         });
     }
     let (StoreRequest::KvPessimisticLock(request), StoreResponse::KvPessimisticLock(response)) =
-        (request, &verdict.answer)
+        (request, &result.response)
     else {
         return None;
     };
     let lock = response.errors.first()?.locked.as_ref()?;
     Some(Blocked {
-        wait: Wait {
+        wait: WaitFor {
             waiter: request.start_version,
             holder: lock.lock_version,
             key: keys::stored(request.context.as_deref(), &lock.key).ok()?,
         },
-        timeout: pessimistic::waits(request)?,
-        response: verdict.answer.clone(),
+        timeout: pessimistic::wait_timeout(request)?,
+        response: result.response.clone(),
     })
 }

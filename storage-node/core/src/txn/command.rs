@@ -15,19 +15,19 @@
 
 use super::blocked::{Blocked, blocked};
 use super::errors;
-use super::horizon::Entered;
-use super::judge::{self, Verdict, prewrite, region, sweep};
-use super::known::Known;
-use super::latch::{Guard, Turn, Waiter};
-use super::wait::{self, Waiting};
+use super::horizon::MemoryLockGuard;
+use super::judge::{self, WriteResult, prewrite, region, sweep};
+use super::known::CacheReader;
+use super::latch::{Acquisition, LatchGuard, LatchWaiter};
+use super::wait::{self, LockWaitEntry};
 use crate::message::Input;
 use crate::planted::{self, Planted};
 use crate::raw::write;
-use crate::read::{LeaseRead, failed};
+use crate::read::{LeaseRead, error_response};
 use crate::refusal;
 use crate::request::{ReadTask, WriteTask, describe, take_context};
-use crate::respond::{Caller, Prepared, Responder};
-use crate::view::{JudgedIn, RegionView};
+use crate::respond::{Caller, PreparedResponse, Responder};
+use crate::view::{EvalToken, RegionView};
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -41,27 +41,30 @@ use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{SweepEnd, Transact, TransactRow};
 
 /// Maximum number of keys in a command that is evaluated inline on a service thread.
-const SMALL: usize = 16;
+const INLINE_KEYS_MAX: usize = 16;
 
 /// Runs commands on threads that may block on disk I/O. The methods themselves must not block; a
 /// full scheduler rejects the command.
-pub trait Judges: fmt::Debug + Send + Sync {
+pub trait Scheduler: fmt::Debug + Send + Sync {
     /// Evaluates a new command inline and returns the input for the Raft worker, if any. Returns
     /// the command as the error if it needs the disk.
-    fn judge_now(&self, command: Box<Judging>) -> Result<Option<(RegionId, Input)>, Box<Judging>> {
+    fn try_evaluate(
+        &self,
+        command: Box<TxnCommand>,
+    ) -> Result<Option<(RegionId, Input)>, Box<TxnCommand>> {
         Err(command)
     }
 
     /// Queues a command for evaluation.
-    fn take(&self, command: Box<Judging>);
+    fn schedule(&self, command: Box<TxnCommand>);
 }
 
 /// A FIFO scheduler for single-threaded drivers.
 #[derive(Debug, Default)]
-pub struct Desk(Mutex<VecDeque<Box<Judging>>>);
+pub struct CommandQueue(Mutex<VecDeque<Box<TxnCommand>>>);
 
-impl Desk {
-    pub fn next(&self) -> Option<Box<Judging>> {
+impl CommandQueue {
+    pub fn next(&self) -> Option<Box<TxnCommand>> {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -74,8 +77,8 @@ impl Desk {
     }
 }
 
-impl Judges for Desk {
-    fn take(&self, command: Box<Judging>) {
+impl Scheduler for CommandQueue {
+    fn schedule(&self, command: Box<TxnCommand>) {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -84,79 +87,79 @@ impl Judges for Desk {
 }
 
 /// A transactional write command that awaits evaluation.
-pub struct Judging {
+pub struct TxnCommand {
     request: StoreRequest,
     responder: Responder,
     arrived: Moment,
     view: Arc<RegionView>,
-    judges: Arc<dyn Judges>,
-    latches: Option<Guard>,
+    scheduler: Arc<dyn Scheduler>,
+    latches: Option<LatchGuard>,
     /// Set once the Raft worker has confirmed that this peer is the leader.
-    was_asked: bool,
+    leader_confirmed: bool,
     /// The response to send if the lock wait times out.
     locked: Option<StoreResponse>,
     /// Set if the command was woken from a lock wait.
-    was_next: bool,
+    was_woken: bool,
 }
 
 /// The next step after an attempt to evaluate a command.
-pub enum Judged {
+pub enum Evaluated {
     /// The command is queued or has been answered.
-    Over,
+    Done,
     /// The command goes to the region's Raft worker.
     Send(RegionId, Input),
     /// The command writes nothing. Its response is valid if this peer is still the leader.
-    Unchanged(Box<Unchanged>),
+    ReadOnly(Box<ReadOnly>),
 }
 
 /// A command that turned out to be a read.
-pub struct Unchanged {
+pub struct ReadOnly {
     lease: Option<LeaseRead>,
-    answer: StoreResponse,
+    response: StoreResponse,
     write: WriteTask,
 }
 
-impl Judging {
+impl TxnCommand {
     pub fn new(
         request: StoreRequest,
         responder: Responder,
         arrived: Moment,
         view: Arc<RegionView>,
-        judges: Arc<dyn Judges>,
+        scheduler: Arc<dyn Scheduler>,
     ) -> Self {
         Self {
             request,
             responder,
             arrived,
             view,
-            judges,
+            scheduler,
             latches: None,
-            was_asked: false,
+            leader_confirmed: false,
             locked: None,
-            was_next: false,
+            was_woken: false,
         }
     }
 
     /// Records that the Raft worker has confirmed leadership.
     #[must_use]
     pub fn confirmed(mut self) -> Self {
-        self.was_asked = true;
+        self.leader_confirmed = true;
         self
     }
 
     /// Rejects the command with `ServerIsBusy`.
-    pub fn refuse_busy(self) {
-        if self.was_next && self.latches.is_none() {
-            let keys = judge::keys_of(&self.request).unwrap_or_default();
-            self.view.latches().leave(keys);
+    pub fn reject_busy(self) {
+        if self.was_woken && self.latches.is_none() {
+            let keys = judge::latch_keys(&self.request).unwrap_or_default();
+            self.view.latches().defer_wake_up(keys);
         }
         self.responder
-            .refuse(refusal::busy("the transaction scheduler is full"));
+            .reject(refusal::busy("the transaction scheduler is full"));
     }
 
     /// Evaluates the command, or queues it for its latches. May block on disk I/O.
-    pub fn judge(mut self: Box<Self>, engine: &dyn Engine) -> Judged {
-        let Some(right) = self.view.may_judge() else {
+    pub fn evaluate(mut self: Box<Self>, engine: &dyn Engine) -> Evaluated {
+        let Some(token) = self.view.eval_token() else {
             return self.ask_worker();
         };
         if self.latches.is_none() {
@@ -164,43 +167,43 @@ impl Judging {
                 match sweep::find(sweep.clone(), self.view.range(), &*engine.snapshot()) {
                     Ok(found) => *sweep = found,
                     Err(error) => {
-                        let answer = failed(self.responder.kind(), error.into());
-                        self.responder.answer(answer);
-                        return Judged::Over;
+                        let response = error_response(self.responder.kind(), error.into());
+                        self.responder.respond(response);
+                        return Evaluated::Done;
                     }
                 }
             }
-            let keys = match judge::keys_of(&self.request) {
+            let keys = match judge::latch_keys(&self.request) {
                 Ok(keys) => keys,
                 Err(invalid) => {
                     self.responder.invalid(invalid.to_string());
-                    return Judged::Over;
+                    return Evaluated::Done;
                 }
             };
-            if let Some(clean) = region::of_all(&self.request) {
-                return self.next_page(right, clean, engine);
+            if let Some(clean) = region::final_response(&self.request) {
+                return self.next_page(token, clean, engine);
             }
             let latches = self.view.latches().clone();
-            match latches.take(keys, self) {
-                Turn::Now(command, guard) => {
+            match latches.acquire(keys, self) {
+                Acquisition::Granted(command, guard) => {
                     self = command;
                     self.hold(guard);
                 }
-                Turn::Later => return Judged::Over,
-                Turn::Never(command) => {
-                    command.refuse_busy();
-                    return Judged::Over;
+                Acquisition::Queued => return Evaluated::Done,
+                Acquisition::Rejected(command) => {
+                    command.reject_busy();
+                    return Evaluated::Done;
                 }
             }
             // Leadership or the key range may have changed before the latches were acquired.
-            if self.view.may_judge() != Some(right) {
-                return self.refuse_lost();
+            if self.view.eval_token() != Some(token) {
+                return self.reject_stale();
             }
         }
-        match self.decide(right, engine, None) {
-            Ok(judged) => judged,
+        match self.evaluate_latched(token, engine, None) {
+            Ok(evaluated) => evaluated,
             // Only a cache miss returns the command, and this evaluation may read the disk.
-            Err(command) => command.refuse_lost(),
+            Err(command) => command.reject_stale(),
         }
     }
 
@@ -209,142 +212,153 @@ impl Judging {
     ///
     /// The lookups need no snapshot, because the latches keep other commands from changing the
     /// keys.
-    pub fn judge_cached(mut self: Box<Self>, engine: &dyn Engine) -> Result<Judged, Box<Self>> {
+    pub fn evaluate_cached(
+        mut self: Box<Self>,
+        engine: &dyn Engine,
+    ) -> Result<Evaluated, Box<Self>> {
         let is_small = match &self.request {
-            StoreRequest::KvPrewrite(request) => request.mutations.len() <= SMALL,
-            StoreRequest::KvCommit(request) => request.keys.len() <= SMALL,
+            StoreRequest::KvPrewrite(request) => request.mutations.len() <= INLINE_KEYS_MAX,
+            StoreRequest::KvCommit(request) => request.keys.len() <= INLINE_KEYS_MAX,
             _ => false,
         };
-        let is_new = self.latches.is_none() && !self.was_next;
-        let (Some(right), true) = (self.view.may_judge(), is_small && is_new) else {
+        let is_new = self.latches.is_none() && !self.was_woken;
+        let (Some(token), true) = (self.view.eval_token(), is_small && is_new) else {
             return Err(self);
         };
-        let Ok(keys) = judge::keys_of(&self.request) else {
+        let Ok(keys) = judge::latch_keys(&self.request) else {
             return Err(self);
         };
         let latches = self.view.latches().clone();
-        match latches.take(keys, self) {
-            Turn::Now(command, guard) => {
+        match latches.acquire(keys, self) {
+            Acquisition::Granted(command, guard) => {
                 self = command;
                 self.latches = Some(guard);
             }
-            Turn::Later => return Ok(Judged::Over),
-            Turn::Never(command) => {
-                command.refuse_busy();
-                return Ok(Judged::Over);
+            Acquisition::Queued => return Ok(Evaluated::Done),
+            Acquisition::Rejected(command) => {
+                command.reject_busy();
+                return Ok(Evaluated::Done);
             }
         }
-        if self.view.may_judge() != Some(right) {
-            return Ok(self.refuse_lost());
+        if self.view.eval_token() != Some(token) {
+            return Ok(self.reject_stale());
         }
-        self.decide(right, engine, Some(Known::new(engine)))
+        self.evaluate_latched(token, engine, Some(CacheReader::new(engine)))
     }
 
     /// Stores the latches. A command that was woken from a lock wait passes the wake-up on if it
     /// fails.
-    fn hold(&mut self, mut guard: Guard) {
-        guard.frees = self.was_next;
+    fn hold(&mut self, mut guard: LatchGuard) {
+        guard.wakes_waiters = self.was_woken;
         self.latches = Some(guard);
     }
 
     /// Rejects a command whose token is no longer valid.
-    fn refuse_lost(self) -> Judged {
-        self.responder.refuse(refusal::stale_command());
-        Judged::Over
+    fn reject_stale(self) -> Evaluated {
+        self.responder.reject(refusal::stale_command());
+        Evaluated::Done
     }
 
     /// Evaluates the command under its latches. If a cache reader is given, uses only that and
     /// returns the command on a miss.
-    fn decide(
+    fn evaluate_latched(
         self: Box<Self>,
-        right: JudgedIn,
+        token: EvalToken,
         engine: &dyn Engine,
-        known: Option<Known<'_>>,
-    ) -> Result<Judged, Box<Self>> {
+        cache: Option<CacheReader<'_>>,
+    ) -> Result<Evaluated, Box<Self>> {
         let lease = LeaseRead::begin(self.view.clone());
-        let entered = match self.enter(right) {
-            Ok(entered) => entered,
+        let memory_guard = match self.lock_in_memory(token) {
+            Ok(memory_guard) => memory_guard,
             Err(error) => {
-                self.responder.refuse(error);
-                return Ok(Judged::Over);
+                self.responder.reject(error);
+                return Ok(Evaluated::Done);
             }
         };
-        let time = entered.as_ref().map(|entered| entered.commit_ts);
+        let time = memory_guard
+            .as_ref()
+            .map(|memory_guard| memory_guard.commit_ts);
         let range = self.view.range();
-        let verdict = match &known {
-            Some(known) => judge::judge(&self.request, known, range, time),
-            None => judge::judge(&self.request, &*engine.snapshot(), range, time),
+        let result = match &cache {
+            Some(cache) => judge::evaluate(&self.request, cache, range, time),
+            None => judge::evaluate(&self.request, &*engine.snapshot(), range, time),
         };
-        if known.is_some_and(|known| known.misses()) {
+        if cache.is_some_and(|cache| cache.has_missed()) {
             return Err(self);
         }
         // Load the safe point after reading the engine: GC raises it before it deletes anything.
         let safe_point = self.view.safe_point();
-        Ok(match verdict {
-            Ok(verdict) if let Some(start_ts) = begins(&self.request, &verdict, safe_point) => {
-                let reason = errors::too_old(start_ts, safe_point);
+        Ok(match result {
+            Ok(result)
+                if let Some(start_ts) =
+                    starts_below_safe_point(&self.request, &result, safe_point) =>
+            {
+                let reason = errors::below_safe_point(start_ts, safe_point);
                 self.responder.invalid(reason);
-                Judged::Over
+                Evaluated::Done
             }
-            Ok(verdict) if let Some(start_ts) = ended(&self.request, &verdict, safe_point) => {
-                let unknown = refusal::forgotten(start_ts, safe_point);
-                self.responder.refuse(unknown);
-                Judged::Over
+            Ok(result)
+                if let Some(start_ts) =
+                    commits_below_safe_point(&self.request, &result, safe_point) =>
+            {
+                let unknown = refusal::txn_status_collected(start_ts, safe_point);
+                self.responder.reject(unknown);
+                Evaluated::Done
             }
-            Ok(verdict) => self.conclude(right, lease, (verdict, entered)),
+            Ok(result) => self.finish(token, lease, (result, memory_guard)),
             Err(error) => {
-                let answer = failed(self.responder.kind(), error);
-                self.responder.answer(answer);
-                Judged::Over
+                let response = error_response(self.responder.kind(), error);
+                self.responder.respond(response);
+                Evaluated::Done
             }
         })
     }
 
     /// Updates `max_ts`. For a 1PC or async-commit prewrite, also takes the in-memory locks, which
     /// determine its `min_commit_ts`.
-    fn enter(&self, right: JudgedIn) -> Result<Option<Entered>, errorpb::Error> {
-        let horizon = self.view.horizon();
-        if let Some(ts) = judge::looks_at(&self.request) {
+    fn lock_in_memory(&self, token: EvalToken) -> Result<Option<MemoryLockGuard>, errorpb::Error> {
+        let manager = self.view.concurrency_manager();
+        if let Some(ts) = judge::read_ts(&self.request) {
             // The response reveals the keys as of this timestamp, so the command counts as a read.
-            horizon.raise(ts);
+            manager.update_max_ts(ts);
         }
         let StoreRequest::KvPrewrite(prewrite) = &self.request else {
             return Ok(None);
         };
-        if !prewrite::needs_time(prewrite) {
+        if !prewrite::needs_min_commit_ts(prewrite) {
             return Ok(None);
         }
-        if !horizon.is_synced(right.term) {
-            return match prewrite::is_bound(prewrite) {
-                true => Err(refusal::not_synced(self.view.id())),
+        if !manager.is_synced(token.term) {
+            return match prewrite::cannot_fall_back(prewrite) {
+                true => Err(refusal::max_ts_not_synced(self.view.id())),
                 false => Ok(None),
             };
         }
-        let keys = prewrite::changed(prewrite);
-        Ok(Some(horizon.enter(keys, prewrite::lock(prewrite))))
+        let keys = prewrite::written_keys(prewrite);
+        Ok(Some(manager.lock_keys(keys, prewrite::base_lock(prewrite))))
     }
 
     /// Turns the result into a proposal, a lock wait or a read-only response.
-    fn conclude(
+    fn finish(
         mut self: Box<Self>,
-        right: JudgedIn,
+        token: EvalToken,
         lease: Option<LeaseRead>,
-        (verdict, mut entered): (Verdict, Option<Entered>),
-    ) -> Judged {
-        let (frees, locks) = (verdict.frees(), verdict.locks());
+        (result, mut memory_guard): (WriteResult, Option<MemoryLockGuard>),
+    ) -> Evaluated {
+        let (frees, locks) = (result.releases_lock(), result.writes_lock());
         let context = describe(&self.request).map(|(_, context)| context);
-        self.view.meet_all(context, &verdict.answer);
-        self.view.defer(&verdict.deferred);
-        if verdict.rows.is_empty()
-            && let Some(blocked) = blocked(&self.request, self.responder.kind(), &verdict)
+        self.view.meet_all(context, &result.response);
+        self.view.defer_locks(&result.deferred);
+        if result.rows.is_empty()
+            && let Some(blocked) = blocked(&self.request, self.responder.kind(), &result)
         {
-            return self.wait(right, blocked);
+            return self.wait(token, blocked);
         }
-        let Verdict { rows, answer, .. } = verdict;
-        let transact = transact(&self.request, rows, &answer);
+        let WriteResult { rows, response, .. } = result;
+        let transact = transact(&self.request, rows, &response);
         let unchanged = transact.rows.is_empty() && transact.end.is_none();
         if planted::is(Planted::ComingDroppedEarly) {
-            entered = None;
+            memory_guard = None;
         }
         if let Some(latches) = &mut self.latches {
             let holder = match &self.request {
@@ -353,7 +367,7 @@ impl Judging {
                 _ => None,
             };
             // A woken command that does not lock the key wakes the next waiter.
-            latches.then = (frees || (self.was_next && !locks), holder);
+            latches.on_applied = (frees || (self.was_woken && !locks), holder);
         }
         if planted::is(Planted::LatchFreedEarly) {
             self.latches = None;
@@ -365,97 +379,97 @@ impl Judging {
             operation,
             responder: self
                 .responder
-                .prepare(Prepared::new(answer.clone(), self.latches).seen(entered)),
+                .prepare(PreparedResponse::new(response.clone(), self.latches).seen(memory_guard)),
             arrived: self.arrived,
-            judged: Some(right),
+            token: Some(token),
         };
         if !unchanged {
-            return Judged::Send(self.view.id(), Input::Write(write));
+            return Evaluated::Send(self.view.id(), Input::Write(write));
         }
-        Judged::Unchanged(Box::new(Unchanged {
+        Evaluated::ReadOnly(Box::new(ReadOnly {
             lease,
-            answer,
+            response,
             write,
         }))
     }
 
     /// Releases the latches and enters the lock wait queue.
-    fn wait(mut self: Box<Self>, right: JudgedIn, blocked: Blocked) -> Judged {
+    fn wait(mut self: Box<Self>, token: EvalToken, blocked: Blocked) -> Evaluated {
         let Some(latches) = self.latches.take() else {
-            self.responder.answer(blocked.response);
-            return Judged::Over;
+            self.responder.respond(blocked.response);
+            return Evaluated::Done;
         };
         self.locked = Some(blocked.response);
         let view = self.view.clone();
-        let waiting = Waiting {
+        let waiting = LockWaitEntry {
             wait: blocked.wait,
             since: self.arrived,
             until: self.arrived.after(blocked.timeout),
             waiter: self,
         };
-        if let Some(one_too_many) = latches.wait(waiting) {
-            one_too_many.waiter.give_up();
+        if let Some(rejected) = latches.wait(waiting) {
+            rejected.waiter.time_out();
         }
-        view.contend();
-        if view.may_judge() != Some(right) {
+        view.mark_contended();
+        if view.eval_token() != Some(token) {
             // The queue may have been drained just before this command entered it.
-            view.latches().dismiss();
+            view.latches().wake_all();
         }
-        Judged::Over
+        Evaluated::Done
     }
 
     /// Asks the Raft worker to confirm leadership, or to wait for a leader.
-    fn ask_worker(self: Box<Self>) -> Judged {
-        if self.was_asked {
+    fn ask_worker(self: Box<Self>) -> Evaluated {
+        if self.leader_confirmed {
             // Leadership was lost again, or a range deletion is in progress.
-            self.responder.refuse(refusal::stale_command());
-            return Judged::Over;
+            self.responder.reject(refusal::stale_command());
+            return Evaluated::Done;
         }
         let task = ReadTask {
             request: self.request,
             responder: self.responder,
             arrived: self.arrived,
         };
-        Judged::Send(self.view.id(), Input::Read(task))
+        Evaluated::Send(self.view.id(), Input::Read(task))
     }
 
     /// Runs a region-wide command on the next page of locks, then reschedules it for the remainder.
     fn next_page(
         mut self: Box<Self>,
-        right: JudgedIn,
+        token: EvalToken,
         clean: StoreResponse,
         engine: &dyn Engine,
-    ) -> Judged {
+    ) -> Evaluated {
         let lease = LeaseRead::begin(self.view.clone());
-        let page = match region::next(&self.request, self.view.range(), &*engine.snapshot()) {
+        let page = match region::next_page(&self.request, self.view.range(), &*engine.snapshot()) {
             Ok(Some(page)) => page,
-            Ok(None) => return self.conclude(right, lease, (Verdict::unchanged(clean), None)),
+            Ok(None) => return self.finish(token, lease, (WriteResult::unchanged(clean), None)),
             Err(error) => {
-                let answer = failed(self.responder.kind(), error);
-                self.responder.answer(answer);
-                return Judged::Over;
+                let response = error_response(self.responder.kind(), error);
+                self.responder.respond(response);
+                return Evaluated::Done;
             }
         };
-        let (view, judges, arrived) = (self.view.clone(), self.judges.clone(), self.arrived);
+        let (view, scheduler, arrived) = (self.view.clone(), self.scheduler.clone(), self.arrived);
         let kind = self.responder.kind();
-        let nobody = Responder::new(kind, Box::new(|_| {}));
-        let whole = std::mem::replace(&mut self.responder, nobody);
+        let placeholder = Responder::new(kind, Box::new(|_| {}));
+        let whole = std::mem::replace(&mut self.responder, placeholder);
         let all = std::mem::replace(&mut self.request, page);
         let then = move |response: StoreResponse| {
             if response != clean || planted::is(Planted::ResolvedOnePage) {
-                return whole.answer(response);
+                return whole.respond(response);
             }
-            let next = Self::new(all, whole, arrived, view, judges.clone());
-            judges.take(Box::new(next));
+            let next = Self::new(all, whole, arrived, view, scheduler.clone());
+            scheduler.schedule(Box::new(next));
         };
         self.responder = Responder::new(kind, Box::new(then));
-        self.judge(engine)
+        self.evaluate(engine)
     }
 }
 
 /// Builds the Raft log operation for a command's rows.
-fn transact(request: &StoreRequest, rows: Vec<TransactRow>, answer: &StoreResponse) -> Transact {
-    let (StoreRequest::Sweep(sweep), StoreResponse::Sweep(swept)) = (request, answer) else {
+fn transact(request: &StoreRequest, rows: Vec<TransactRow>, response: &StoreResponse) -> Transact {
+    let (StoreRequest::Sweep(sweep), StoreResponse::Sweep(swept)) = (request, response) else {
         return Transact {
             rows,
             ..Transact::default()
@@ -476,93 +490,101 @@ fn transact(request: &StoreRequest, rows: Vec<TransactRow>, answer: &StoreRespon
 /// Returns the `start_ts` of a prewrite or lock request that is at or below the safe point and
 /// would take new locks or fail. GC may have removed its conflicts or its commit record. A retry
 /// that finds its own locks is allowed.
-fn begins(request: &StoreRequest, verdict: &Verdict, safe_point: u64) -> Option<u64> {
+fn starts_below_safe_point(
+    request: &StoreRequest,
+    result: &WriteResult,
+    safe_point: u64,
+) -> Option<u64> {
     let start_ts = match request {
         StoreRequest::KvPrewrite(request) => request.start_version,
         StoreRequest::KvPessimisticLock(request) => request.start_version,
         _ => return None,
     };
-    let errors = match &verdict.answer {
-        StoreResponse::KvPrewrite(answer) => &answer.errors[..],
-        StoreResponse::KvPessimisticLock(answer) => &answer.errors[..],
+    let errors = match &result.response {
+        StoreResponse::KvPrewrite(response) => &response.errors[..],
+        StoreResponse::KvPessimisticLock(response) => &response.errors[..],
         _ => &[],
     };
-    let refuses = errors.iter().any(|error| error.locked.is_none());
+    let fails = errors.iter().any(|error| error.locked.is_none());
     let is_old = start_ts <= safe_point && !planted::is(Planted::OldStartAccepted);
-    (is_old && (refuses || !verdict.rows.is_empty())).then_some(start_ts)
+    (is_old && (fails || !result.rows.is_empty())).then_some(start_ts)
 }
 
 /// Returns the `start_ts` of a commit that finds no lock and is at or below the safe point. It may
 /// be a retry of a successful commit whose record GC has removed.
-fn ended(request: &StoreRequest, verdict: &Verdict, safe_point: u64) -> Option<u64> {
-    let (StoreRequest::KvCommit(request), StoreResponse::KvCommit(answer)) =
-        (request, &verdict.answer)
+fn commits_below_safe_point(
+    request: &StoreRequest,
+    result: &WriteResult,
+    safe_point: u64,
+) -> Option<u64> {
+    let (StoreRequest::KvCommit(request), StoreResponse::KvCommit(response)) =
+        (request, &result.response)
     else {
         return None;
     };
-    let error = answer.error.as_ref()?;
+    let error = response.error.as_ref()?;
     let is_gone = error.txn_lock_not_found.is_some() && request.start_version <= safe_point;
     is_gone.then_some(request.start_version)
 }
 
-impl wait::Waiter for Judging {
-    fn again(mut self: Box<Self>) {
-        self.was_next = true;
-        let judges = self.judges.clone();
-        judges.take(self);
+impl wait::LockWaiter for TxnCommand {
+    fn wake(mut self: Box<Self>) {
+        self.was_woken = true;
+        let scheduler = self.scheduler.clone();
+        scheduler.schedule(self);
     }
 
-    fn give_up(mut self: Box<Self>) {
+    fn time_out(mut self: Box<Self>) {
         match self.locked.take() {
-            Some(locked) => self.responder.answer(locked),
-            None => self.responder.refuse(refusal::stale_command()),
+            Some(locked) => self.responder.respond(locked),
+            None => self.responder.reject(refusal::stale_command()),
         }
     }
 
     fn fail(self: Box<Self>, error: KeyError) {
-        let answer = errors::of_lock(error);
-        self.responder.answer(answer);
+        let response = errors::pessimistic_lock_response(error);
+        self.responder.respond(response);
     }
 
     fn is_wanted(&self) -> bool {
-        self.responder.caller().is_some_and(Caller::waits)
+        self.responder.caller().is_some_and(Caller::is_waiting)
     }
 }
 
-impl Waiter for Box<Judging> {
-    fn wake(self: Box<Self>, guard: Guard) {
+impl LatchWaiter for Box<TxnCommand> {
+    fn wake(self: Box<Self>, guard: LatchGuard) {
         let mut command = *self;
         command.hold(guard);
-        let judges = command.judges.clone();
-        judges.take(command);
+        let scheduler = command.scheduler.clone();
+        scheduler.schedule(command);
     }
 }
 
-impl Judged {
+impl Evaluated {
     /// Returns the input for the Raft worker, if any. `now` must be read after the evaluation.
     ///
     /// A read-only result is answered here if the lease is still valid; otherwise it is confirmed
     /// through the log.
     pub fn next(self, now: Moment) -> Option<(RegionId, Input)> {
-        let Unchanged {
+        let ReadOnly {
             lease,
-            answer,
+            response,
             write,
         } = match self {
-            Self::Over => return None,
+            Self::Done => return None,
             Self::Send(region, input) => return Some((region, input)),
-            Self::Unchanged(unchanged) => *unchanged,
+            Self::ReadOnly(unchanged) => *unchanged,
         };
         let confirmed = lease.is_some_and(|lease| lease.confirm(now));
         if confirmed || planted::is(Planted::VerdictUnconfirmed) {
-            write.responder.answer(answer);
+            write.responder.respond(response);
             return None;
         }
         Some((RegionId(write.context.region_id), Input::Write(write)))
     }
 }
 
-impl fmt::Debug for Judging {
+impl fmt::Debug for TxnCommand {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "TxnCommand({})", self.request.name())
     }

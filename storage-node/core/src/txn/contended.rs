@@ -10,22 +10,22 @@ use yadkv_proto::id::RegionId;
 /// The contended regions of a store. A region must record its pending work before it inserts
 /// itself.
 #[derive(Debug, Default)]
-pub struct Contended(Mutex<BTreeSet<RegionId>>);
+pub struct ContendedRegions(Mutex<BTreeSet<RegionId>>);
 
-impl Contended {
+impl ContendedRegions {
     fn regions(&self) -> MutexGuard<'_, BTreeSet<RegionId>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn note(&self, region: RegionId) {
+    pub fn insert(&self, region: RegionId) {
         self.regions().insert(region);
     }
 
     /// Maps each region and removes those for which the function returns `None`.
-    pub fn look<T>(&self, mut look: impl FnMut(RegionId) -> Option<T>) -> Vec<T> {
+    pub fn retain_map<T>(&self, mut visit: impl FnMut(RegionId) -> Option<T>) -> Vec<T> {
         let mut seen = Vec::new();
         self.regions().retain(|region| {
-            let found = look(*region);
+            let found = visit(*region);
             let stays = found.is_some();
             seen.extend(found);
             stays
@@ -39,13 +39,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_needs_nothing_is_forgotten() {
-        let contended = Contended::default();
+    fn idle_regions_are_removed() {
+        let contended = ContendedRegions::default();
         for region in [4, 2, 4, 6] {
-            contended.note(RegionId(region));
+            contended.insert(RegionId(region));
         }
         let by_four = |region: RegionId| region.0.is_multiple_of(4).then_some(region.0);
-        assert_eq!(contended.look(by_four), [4]);
-        assert_eq!(contended.look(|region| Some(region.0)), [4]);
+        assert_eq!(contended.retain_map(by_four), [4]);
+        assert_eq!(contended.retain_map(|region| Some(region.0)), [4]);
     }
 }

@@ -4,18 +4,18 @@
 //! store fails the victim's request with a deadlock error, and its client releases its locks.
 
 use super::errors;
-use super::wait::Wait;
-use crate::view::Directory;
+use super::wait::WaitFor;
+use crate::view::RegionRegistry;
 use farmhash::fingerprint64;
 use yadkv_proto::codec;
 use yadkv_proto::deadlock::WaitForEntry;
 use yadkv_proto::time::Moment;
 
 /// Returns the wait-for edges that are old enough to report.
-pub fn waits(directory: &Directory, now: Moment) -> Vec<WaitForEntry> {
-    let views = directory.contended();
+pub fn wait_for_entries(registry: &RegionRegistry, now: Moment) -> Vec<WaitForEntry> {
+    let views = registry.contended();
     let waits = views.iter().flat_map(|view| view.latches().waits(now));
-    let told = waits.filter_map(|(wait, time)| {
+    let entries = waits.filter_map(|(wait, time)| {
         let key = codec::decode(&wait.key).ok()?;
         Some(WaitForEntry {
             txn: wait.waiter,
@@ -27,19 +27,19 @@ pub fn waits(directory: &Directory, now: Moment) -> Vec<WaitForEntry> {
             ..WaitForEntry::default()
         })
     });
-    told.collect()
+    entries.collect()
 }
 
 /// Fails the first wait of a cycle, if it still exists.
-pub fn end(directory: &Directory, cycle: &[WaitForEntry]) {
+pub fn abort_victim(registry: &RegionRegistry, cycle: &[WaitForEntry]) {
     let Some(first) = cycle.first() else { return };
-    let wait = Wait {
+    let wait = WaitFor {
         waiter: first.txn,
         holder: first.wait_for_txn,
         key: codec::encode(&first.key),
     };
     let error = errors::deadlock(cycle);
-    for view in directory.contended() {
+    for view in registry.contended() {
         view.latches().fail(&wait, &error);
     }
 }

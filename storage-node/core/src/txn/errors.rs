@@ -42,7 +42,7 @@ pub fn lock_info(key: &Bytes, lock: &LockRecord) -> LockInfo {
 }
 
 /// The error for a timestamp below the GC safe point. Clients match on the text before the colon.
-pub fn too_old(start_ts: u64, safe_point: u64) -> String {
+pub fn below_safe_point(start_ts: u64, safe_point: u64) -> String {
     format!(
         "GC life time is shorter than transaction duration: start_ts {start_ts}, GC safe point \
          {safe_point}; retry the transaction, or raise gc.life or set a GC barrier"
@@ -111,7 +111,7 @@ pub fn assertion_failed(mutation: &Mutation, start_ts: u64, found: Option<Commit
 }
 
 /// The commit timestamp is below the lock's `min_commit_ts`.
-pub fn commit_too_early(key: &Bytes, lock: &LockRecord, commit_ts: u64) -> KeyError {
+pub fn commit_ts_expired(key: &Bytes, lock: &LockRecord, commit_ts: u64) -> KeyError {
     KeyError {
         commit_ts_expired: Some(CommitTsExpired {
             start_ts: lock.start_ts,
@@ -146,7 +146,7 @@ pub fn transaction_not_found(primary: &Bytes, start_ts: u64) -> KeyError {
 }
 
 /// The lock on the supposed primary key names another primary.
-pub fn not_primary(key: &Bytes, lock: &LockRecord) -> KeyError {
+pub fn primary_mismatch(key: &Bytes, lock: &LockRecord) -> KeyError {
     KeyError {
         primary_mismatch: Some(PrimaryMismatch {
             lock_info: Some(Box::new(lock_info(key, lock))),
@@ -174,7 +174,7 @@ pub fn deadlock(chain: &[WaitForEntry]) -> KeyError {
 }
 
 /// Wraps an error in a `PessimisticLock` response.
-pub fn of_lock(error: KeyError) -> StoreResponse {
+pub fn pessimistic_lock_response(error: KeyError) -> StoreResponse {
     StoreResponse::KvPessimisticLock(PessimisticLockResponse {
         errors: vec![error],
         ..Default::default()

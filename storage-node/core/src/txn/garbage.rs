@@ -19,12 +19,12 @@
 //! A scan passes at most [`LOCKS_MAX`] locks per region to the resolver. A region with
 //! [`SCANNED_LOCKS_MAX`] or more locks counts as unresolved.
 
-use super::history::damaged;
-use super::met::Unsettled;
+use super::history::corrupt;
+use super::met::UnresolvedLock;
 use super::record;
 use crate::layout::{DEFAULT, LOCK, WRITE};
 use crate::read::LeaseRead;
-use crate::view::{Directory, RegionView};
+use crate::view::{RegionRegistry, RegionView};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -37,30 +37,34 @@ use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{ResolvedRange, SweepRequest, SweepResponse};
 
 const LOCKS_MAX: usize = 64;
-const LOOKS_MAX: usize = 100_000;
+const SCANNED_LOCKS_MAX: usize = 100_000;
 /// Bytes that GC may scan per garbage row: a thousand rows justify scanning a 96 MiB region. A
 /// larger value wastes I/O; a smaller one leaves more garbage for reads to skip.
 const BYTES_PER_ROW: u128 = 100 << 10;
 const LOGICAL_BITS: u32 = 18;
 
 /// Lock scans of a hibernating region per GC life time.
-const LOOKS: u32 = 3;
+const SCANS_PER_LIFE_TIME: u32 = 3;
 /// Lower bound on the number of regions that one scan may wake.
 const WOKEN_MIN: usize = 16;
 
 /// Returns the hibernating regions that need a lease for the next scan, due after `interval`. Only
 /// a share is returned, so that they do not all wake at once.
-pub fn unseen(
-    directory: &Directory,
+pub fn regions_to_wake(
+    registry: &RegionRegistry,
     now: Moment,
-    (life, again): (Duration, Duration),
+    (life_time, interval): (Duration, Duration),
 ) -> Vec<RegionId> {
-    let patience = life / LOOKS;
-    let mut views = directory.all();
-    let share = again.as_secs_f64() / patience.as_secs_f64().max(0.001);
-    let most = WOKEN_MIN + (views.len() as f64 * share * 2.0) as usize;
-    views.retain(|view| view.is_unseen(now, patience));
-    views.into_iter().take(most).map(|view| view.id()).collect()
+    let max_age = life_time / SCANS_PER_LIFE_TIME;
+    let mut views = registry.all();
+    let share = interval.as_secs_f64() / max_age.as_secs_f64().max(0.001);
+    let limit = WOKEN_MIN + (views.len() as f64 * share * 2.0) as usize;
+    views.retain(|view| view.needs_wake_for_gc(now, max_age));
+    views
+        .into_iter()
+        .take(limit)
+        .map(|view| view.id())
+        .collect()
 }
 
 /// The result of a region's lock scan.
@@ -69,14 +73,14 @@ pub struct Resolved {
     /// The region's key range and resolved timestamp.
     pub range: ResolvedRange,
     /// One lock each of some unresolved transactions.
-    pub left: Vec<Unsettled>,
+    pub unresolved: Vec<UnresolvedLock>,
 }
 
 /// Computes a region's resolved timestamp, capped at `target`. Returns `None` without a lease, or
 /// while an in-memory lock is in the way.
 ///
 /// The lease is checked after the scan, and also before it to avoid wasted work.
-pub fn resolved(
+pub fn resolved_ts(
     view: &Arc<RegionView>,
     engine: &dyn Engine,
     target: u64,
@@ -89,29 +93,29 @@ pub fn resolved(
         return Ok(None);
     }
     // Raise `max_ts` before reading the engine, so that later commits are above `target`.
-    if !view.horizon().is_clear(target) {
+    if !view.concurrency_manager().is_clear(target) {
         return Ok(None);
     }
-    let (mut ts, mut left, mut seen, mut looks) = (target, Vec::new(), BTreeSet::new(), 0);
+    let (mut ts, mut unresolved, mut seen, mut scanned) = (target, Vec::new(), BTreeSet::new(), 0);
     let mut failure = None;
     let range = view.range();
     let visit = &mut |key: &[u8], stored: &[u8]| {
-        looks += 1;
-        let lock = record::lock(Bytes::copy_from_slice(stored));
+        scanned += 1;
+        let lock = record::decode_lock(Bytes::copy_from_slice(stored));
         match lock {
             Ok(lock) if lock.start_ts <= target => {
                 ts = ts.min(lock.start_ts.saturating_sub(1));
-                if left.len() < LOCKS_MAX && seen.insert(lock.start_ts) {
-                    match Unsettled::new(key, &lock) {
-                        Ok(lock) => left.push(lock),
+                if unresolved.len() < LOCKS_MAX && seen.insert(lock.start_ts) {
+                    match UnresolvedLock::new(key, &lock) {
+                        Ok(lock) => unresolved.push(lock),
                         Err(error) => failure = Some(error),
                     }
                 }
             }
             Ok(_) => {}
-            Err(error) => failure = Some(damaged(key, &error)),
+            Err(error) => failure = Some(corrupt(key, &error)),
         }
-        match failure.is_some() || looks >= LOOKS_MAX {
+        match failure.is_some() || scanned >= SCANNED_LOCKS_MAX {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
         }
@@ -125,18 +129,18 @@ pub fn resolved(
     if !lease.confirm(now) {
         return Ok(None);
     }
-    view.note_resolved(now);
-    let ts = match looks >= LOOKS_MAX {
+    view.record_lock_scan(now);
+    let ts = match scanned >= SCANNED_LOCKS_MAX {
         true => 0,
         false => ts,
     };
     let (start, end) = (range.start.clone(), range.end.clone());
     let range = ResolvedRange { start, end, ts };
-    Ok(Some(Resolved { range, left }))
+    Ok(Some(Resolved { range, unresolved }))
 }
 
 /// Coalesces adjacent ranges with the same resolved timestamp.
-pub fn joined(mut ranges: Vec<ResolvedRange>) -> Vec<ResolvedRange> {
+pub fn coalesce(mut ranges: Vec<ResolvedRange>) -> Vec<ResolvedRange> {
     ranges.sort_by(|one, other| one.start.cmp(&other.start));
     let mut joined: Vec<ResolvedRange> = Vec::new();
     for next in ranges {
@@ -152,8 +156,8 @@ pub fn joined(mut ranges: Vec<ResolvedRange>) -> Vec<ResolvedRange> {
 
 /// Returns the garbage rows in the regions that this store leads, including those above the safe
 /// point.
-pub fn total(directory: &Directory) -> u64 {
-    let led = directory.all().into_iter();
+pub fn garbage_rows(registry: &RegionRegistry) -> u64 {
+    let led = registry.all().into_iter();
     led.filter(|view| view.delegate().is_some())
         .map(|view| view.garbage())
         .sum()
@@ -161,8 +165,8 @@ pub fn total(directory: &Directory) -> u64 {
 
 /// Returns the led regions that are worth collecting, most garbage first. A row that has waited for
 /// one GC life time justifies scanning [`BYTES_PER_ROW`].
-pub fn due(
-    directory: &Directory,
+pub fn due_regions(
+    registry: &RegionRegistry,
     engine: &dyn Engine,
     (safe_point, life_ms): (u64, u64),
 ) -> Vec<Arc<RegionView>> {
@@ -180,14 +184,14 @@ pub fn due(
         let worth = u128::from(garbage) * u128::from(waited_ms) * BYTES_PER_ROW;
         worth >= u128::from(bytes.iter().sum::<u64>()) * u128::from(life_ms)
     };
-    let mut due = directory.all();
+    let mut due = registry.all();
     due.retain(is_due);
     due.sort_by_key(|view| std::cmp::Reverse(view.garbage()));
     due
 }
 
 /// Builds the request for a region's first GC batch.
-pub fn first(view: &RegionView, safe_point: u64) -> SweepRequest {
+pub fn first_batch(view: &RegionView, safe_point: u64) -> SweepRequest {
     let mut context = Context {
         region_id: view.id().0,
         region_epoch: view.region().region_epoch,
@@ -204,9 +208,9 @@ pub fn first(view: &RegionView, safe_point: u64) -> SweepRequest {
 }
 
 /// Builds the request for the next batch. Returns `None` after the last batch or an error.
-pub fn next(request: &SweepRequest, done: &SweepResponse) -> Option<SweepRequest> {
-    let goes_on = done.region_error.is_none() && done.error.is_empty() && !done.next.is_empty();
-    goes_on.then(|| SweepRequest {
+pub fn next_batch(request: &SweepRequest, done: &SweepResponse) -> Option<SweepRequest> {
+    let has_more = done.region_error.is_none() && done.error.is_empty() && !done.next.is_empty();
+    has_more.then(|| SweepRequest {
         from: done.next.clone(),
         before: request.before.saturating_sub(done.deleted),
         kept: done.kept,

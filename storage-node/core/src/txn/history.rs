@@ -3,7 +3,7 @@
 //! The lock, the latest version and a transaction record are point lookups. An older version needs
 //! a seek.
 
-use super::record::{self, Content, State, Trace, versioned};
+use super::record::{self, Content, TxnRecord, Version, versioned};
 use crate::layout::{DEFAULT, LOCK, RecordError, WRITE};
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -13,7 +13,7 @@ use yadkv_proto::storagepb::LockRecord;
 
 /// The outcome of a transaction at one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum TxnStatus {
     /// Committed at this timestamp.
     Committed(u64),
     RolledBack,
@@ -22,13 +22,13 @@ pub enum Fate {
 }
 
 /// A reader for one key in an engine snapshot.
-pub struct History<'a> {
+pub struct KeyReader<'a> {
     snapshot: &'a dyn Snapshot,
     key: &'a [u8],
 }
 
 /// Reports an undecodable record as corruption.
-pub(super) fn damaged(key: &[u8], error: &RecordError) -> Error {
+pub(super) fn corrupt(key: &[u8], error: &RecordError) -> Error {
     Error::Corrupt {
         place: format!("transactional key {key:02x?}"),
         reason: error.to_string(),
@@ -36,105 +36,105 @@ pub(super) fn damaged(key: &[u8], error: &RecordError) -> Error {
 }
 
 /// Decodes a stored key into the form in which clients send it.
-pub(super) fn shown(key: &[u8]) -> Result<Bytes, Error> {
-    codec::decode(key).map_err(|_| damaged(key, &record::malformed("key", "not memcomparable")))
+pub(super) fn client_key(key: &[u8]) -> Result<Bytes, Error> {
+    codec::decode(key).map_err(|_| corrupt(key, &record::malformed("key", "not memcomparable")))
 }
 
-impl<'a> History<'a> {
+impl<'a> KeyReader<'a> {
     /// Creates a reader for a key in stored form.
     pub fn new(snapshot: &'a dyn Snapshot, key: &'a [u8]) -> Self {
         Self { snapshot, key }
     }
 
     fn parsed<T>(&self, parsed: Result<T, RecordError>) -> Result<T, Error> {
-        parsed.map_err(|error| damaged(self.key, &error))
+        parsed.map_err(|error| corrupt(self.key, &error))
     }
 
     /// Returns the key's lock, which may belong to any transaction.
     pub fn lock(&self) -> Result<Option<LockRecord>, Error> {
         let stored = self.snapshot.get(LOCK, self.key)?;
         stored
-            .map(|stored| self.parsed(record::lock(stored)))
+            .map(|stored| self.parsed(record::decode_lock(stored)))
             .transpose()
     }
 
     /// Returns the latest version.
-    pub fn newest(&self) -> Result<Option<State>, Error> {
+    pub fn latest(&self) -> Result<Option<Version>, Error> {
         let stored = self.snapshot.get(WRITE, self.key)?;
         stored
-            .map(|stored| self.parsed(State::decode(stored)))
+            .map(|stored| self.parsed(Version::decode(stored)))
             .transpose()
     }
 
     /// Returns the version that is visible at `ts`.
-    pub fn state_at(&self, ts: u64) -> Result<Option<State>, Error> {
-        match self.newest()? {
-            Some(newest) if newest.commit.commit_ts > ts => self.older(ts, |_| true),
-            newest => Ok(newest),
+    pub fn version_at(&self, ts: u64) -> Result<Option<Version>, Error> {
+        match self.latest()? {
+            Some(latest) if latest.commit.commit_ts > ts => self.older(ts, |_| true),
+            latest => Ok(latest),
         }
     }
 
     /// Returns the newest superseded version with `commit_ts <= ts` that satisfies `wanted`.
-    fn older(&self, ts: u64, wanted: impl Fn(&State) -> bool) -> Result<Option<State>, Error> {
+    fn older(&self, ts: u64, wanted: impl Fn(&Version) -> bool) -> Result<Option<Version>, Error> {
         let mut found = Ok(None);
         let (start, end) = (versioned(self.key, ts), versioned(self.key, 0));
         self.snapshot
             .scan(WRITE, &start, &end, Direction::Forward, &mut |_, stored| {
-                match self.parsed(State::decode(Bytes::copy_from_slice(stored))) {
-                    Ok(state) if !wanted(&state) => return ControlFlow::Continue(()),
-                    state => found = state.map(Some),
+                match self.parsed(Version::decode(Bytes::copy_from_slice(stored))) {
+                    Ok(version) if !wanted(&version) => return ControlFlow::Continue(()),
+                    version => found = version.map(Some),
                 }
                 ControlFlow::Break(())
             })?;
         found
     }
 
-    pub fn trace(&self, start_ts: u64) -> Result<Option<Trace>, Error> {
+    pub fn txn_record(&self, start_ts: u64) -> Result<Option<TxnRecord>, Error> {
         let stored = self.snapshot.get(DEFAULT, &versioned(self.key, start_ts))?;
         stored
-            .map(|stored| self.parsed(Trace::decode(stored)))
+            .map(|stored| self.parsed(TxnRecord::decode(stored)))
             .transpose()
     }
 
     /// Returns the outcome of a transaction that holds no lock on this key.
-    pub fn fate(&self, start_ts: u64) -> Result<Fate, Error> {
-        match self.trace(start_ts)? {
-            Some(Trace::RolledBack) => return Ok(Fate::RolledBack),
-            Some(Trace::OnlyLocked(commit_ts)) => return Ok(Fate::Committed(commit_ts)),
-            Some(Trace::Value(_)) | None => {}
+    pub fn txn_status(&self, start_ts: u64) -> Result<TxnStatus, Error> {
+        match self.txn_record(start_ts)? {
+            Some(TxnRecord::RolledBack) => return Ok(TxnStatus::RolledBack),
+            Some(TxnRecord::LockOnly(commit_ts)) => return Ok(TxnStatus::Committed(commit_ts)),
+            Some(TxnRecord::Value(_)) | None => {}
         }
-        let Some(newest) = self.newest()? else {
-            return Ok(Fate::Unknown);
+        let Some(latest) = self.latest()? else {
+            return Ok(TxnStatus::Unknown);
         };
         // A transaction commits after it starts, so earlier versions cannot belong to it.
-        if newest.commit.commit_ts < start_ts {
-            return Ok(Fate::Unknown);
+        if latest.commit.commit_ts < start_ts {
+            return Ok(TxnStatus::Unknown);
         }
-        if newest.commit.start_ts == start_ts {
-            return Ok(Fate::Committed(newest.commit.commit_ts));
+        if latest.commit.start_ts == start_ts {
+            return Ok(TxnStatus::Committed(latest.commit.commit_ts));
         }
-        let own = self.older(newest.commit.commit_ts, |state| {
-            state.commit.start_ts == start_ts || state.commit.commit_ts < start_ts
+        let own = self.older(latest.commit.commit_ts, |version| {
+            version.commit.start_ts == start_ts || version.commit.commit_ts < start_ts
         })?;
-        let own = own.filter(|state| state.commit.start_ts == start_ts);
-        Ok(own.map_or(Fate::Unknown, |state| {
-            Fate::Committed(state.commit.commit_ts)
+        let own = own.filter(|version| version.commit.start_ts == start_ts);
+        Ok(own.map_or(TxnStatus::Unknown, |version| {
+            TxnStatus::Committed(version.commit.commit_ts)
         }))
     }
 
     /// Returns the value of a version, or `None` for a deletion.
-    pub fn value(&self, state: State) -> Result<Option<Bytes>, Error> {
-        match state.content {
+    pub fn value(&self, version: Version) -> Result<Option<Bytes>, Error> {
+        match version.content {
             Content::Short(value) => Ok(Some(value)),
             Content::Deleted => Ok(None),
-            Content::Long => self.long_value(state.commit.start_ts).map(Some),
+            Content::Long => self.long_value(version.commit.start_ts).map(Some),
         }
     }
 
     /// Loads a value that is too long to be inlined in its lock or version.
     pub fn long_value(&self, start_ts: u64) -> Result<Bytes, Error> {
-        match self.trace(start_ts)? {
-            Some(Trace::Value(value)) => Ok(value),
+        match self.txn_record(start_ts)? {
+            Some(TxnRecord::Value(value)) => Ok(value),
             other => Err(Error::Corrupt {
                 place: format!("transactional key {:02x?}", self.key),
                 reason: format!("the value of transaction {start_ts} is {other:?}"),

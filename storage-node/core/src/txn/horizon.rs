@@ -27,75 +27,75 @@ use yadkv_proto::id::Term;
 use yadkv_proto::storagepb::LockRecord;
 
 /// In-memory locks by stored key. Each commits no earlier than its `min_commit_ts`.
-pub type Coming = BTreeMap<Bytes, LockRecord>;
+pub type MemoryLocks = BTreeMap<Bytes, LockRecord>;
 
 /// Orders the reads of a region against its 1PC and async-commit prewrites.
 #[derive(Default)]
-pub struct Horizon {
+pub struct ConcurrencyManager {
     /// The highest timestamp of any read.
-    mark: AtomicU64,
+    max_ts: AtomicU64,
     /// The term in which `max_ts` was synced with PD.
-    synced: AtomicU64,
+    synced_term: AtomicU64,
     /// The number of in-memory locks. Readers skip the mutex while it is 0.
     count: AtomicUsize,
-    coming: Mutex<Coming>,
+    locks: Mutex<MemoryLocks>,
 }
 
 /// Holds the in-memory locks of a prewrite until it is dropped.
-pub struct Entered {
-    horizon: Arc<Horizon>,
+pub struct MemoryLockGuard {
+    manager: Arc<ConcurrencyManager>,
     keys: Vec<Bytes>,
     /// The lowest timestamp at which the transaction may commit.
     pub commit_ts: u64,
 }
 
-impl Horizon {
-    fn table(&self) -> MutexGuard<'_, Coming> {
-        self.coming.lock().unwrap_or_else(PoisonError::into_inner)
+impl ConcurrencyManager {
+    fn table(&self) -> MutexGuard<'_, MemoryLocks> {
+        self.locks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether commit timestamps may be derived from `max_ts` in `term`.
     pub fn is_synced(&self, term: Term) -> bool {
-        planted::is(Planted::MarkNotSynced) || self.synced.load(Ordering::SeqCst) == term.0
+        planted::is(Planted::MarkNotSynced) || self.synced_term.load(Ordering::SeqCst) == term.0
     }
 
     /// Syncs `max_ts` with a TSO timestamp that was requested in `term`, under the current key
     /// range.
     pub fn sync(&self, term: Term, ts: u64) {
-        self.mark.fetch_max(ts, Ordering::SeqCst);
-        self.synced.fetch_max(term.0, Ordering::SeqCst);
+        self.max_ts.fetch_max(ts, Ordering::SeqCst);
+        self.synced_term.fetch_max(term.0, Ordering::SeqCst);
     }
 
     /// Copies the state of a previous key range. Only an injected bug does this.
-    pub(crate) fn keep(&self, before: &Self) {
-        let term = before.synced.load(Ordering::SeqCst);
-        self.sync(Term(term), before.mark.load(Ordering::SeqCst));
+    pub(crate) fn inherit(&self, before: &Self) {
+        let term = before.synced_term.load(Ordering::SeqCst);
+        self.sync(Term(term), before.max_ts.load(Ordering::SeqCst));
     }
 
     /// Raises `max_ts` and returns whether there are in-memory locks.
-    pub fn raise(&self, ts: u64) -> bool {
+    pub fn update_max_ts(&self, ts: u64) -> bool {
         // Most reads need no update. Skipping the write keeps the cache line shared between CPUs.
-        if self.mark.load(Ordering::SeqCst) < ts {
-            self.mark.fetch_max(ts, Ordering::SeqCst);
+        if self.max_ts.load(Ordering::SeqCst) < ts {
+            self.max_ts.fetch_max(ts, Ordering::SeqCst);
         }
         self.count.load(Ordering::SeqCst) > 0 && !planted::is(Planted::ComingUnseen)
     }
 
     /// Raises `max_ts` and returns the in-memory locks that block a read at `ts`.
-    pub fn show(&self, ts: u64) -> Coming {
-        if !self.raise(ts) {
-            return Coming::new();
+    pub fn check_read(&self, ts: u64) -> MemoryLocks {
+        if !self.update_max_ts(ts) {
+            return MemoryLocks::new();
         }
         let table = self.table();
-        let by_then = table.iter().filter(|(_, lock)| lock.min_commit_ts <= ts);
-        by_then
+        let blocking = table.iter().filter(|(_, lock)| lock.min_commit_ts <= ts);
+        blocking
             .map(|(key, lock)| (key.clone(), lock.clone()))
             .collect()
     }
 
     /// Raises `max_ts` and returns whether an in-memory lock blocks a read of `key` at `ts`.
-    pub fn hides(&self, key: &[u8], ts: u64) -> bool {
-        self.raise(ts)
+    pub fn blocks_key(&self, key: &[u8], ts: u64) -> bool {
+        self.update_max_ts(ts)
             && self
                 .table()
                 .get(key)
@@ -104,15 +104,15 @@ impl Horizon {
 
     /// Raises `max_ts` and returns whether no in-memory lock can commit at or below `ts`.
     pub fn is_clear(&self, ts: u64) -> bool {
-        !self.raise(ts) || self.table().values().all(|lock| lock.min_commit_ts > ts)
+        !self.update_max_ts(ts) || self.table().values().all(|lock| lock.min_commit_ts > ts)
     }
 
     // ANCHOR: enter
     /// Locks `keys` in memory and raises the lock's `min_commit_ts` above `max_ts` and `start_ts`.
-    pub fn enter(self: &Arc<Self>, keys: Vec<Bytes>, mut lock: LockRecord) -> Entered {
+    pub fn lock_keys(self: &Arc<Self>, keys: Vec<Bytes>, mut lock: LockRecord) -> MemoryLockGuard {
         let mut table = self.table();
         self.count.fetch_add(keys.len(), Ordering::SeqCst);
-        let seen = self.mark.load(Ordering::SeqCst).max(lock.start_ts);
+        let seen = self.max_ts.load(Ordering::SeqCst).max(lock.start_ts);
         lock.min_commit_ts = seen.saturating_add(1).max(lock.min_commit_ts);
         let commit_ts = lock.min_commit_ts;
         for key in &keys {
@@ -120,8 +120,8 @@ impl Horizon {
             debug_assert!(other.is_none(), "latches are held");
         }
         drop(table);
-        Entered {
-            horizon: self.clone(),
+        MemoryLockGuard {
+            manager: self.clone(),
             keys,
             commit_ts,
         }
@@ -129,24 +129,24 @@ impl Horizon {
     // ANCHOR_END: enter
 }
 
-impl Drop for Entered {
+impl Drop for MemoryLockGuard {
     fn drop(&mut self) {
-        let mut table = self.horizon.table();
+        let mut table = self.manager.table();
         for key in &self.keys {
             table.remove(key);
         }
-        self.horizon
+        self.manager
             .count
             .fetch_sub(self.keys.len(), Ordering::SeqCst);
     }
 }
 
-impl fmt::Debug for Horizon {
+impl fmt::Debug for ConcurrencyManager {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mark, keys) = (&self.mark, self.count.load(Ordering::SeqCst));
+        let (max_ts, keys) = (&self.max_ts, self.count.load(Ordering::SeqCst));
         write!(
             formatter,
-            "ConcurrencyManager(max_ts {mark:?}, {keys} locks)"
+            "ConcurrencyManager(max_ts {max_ts:?}, {keys} locks)"
         )
     }
 }
@@ -164,28 +164,35 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_is_later_than_what_was_read_and_seen_by_what_comes_after() {
-        let horizon = Arc::new(Horizon::default());
+    fn commit_is_above_earlier_reads_and_blocks_later_ones() {
+        let manager = Arc::new(ConcurrencyManager::default());
         let key = Bytes::from("k");
-        assert!(!horizon.hides(&key, 20));
-        let entered = horizon.enter(vec![key.clone()], lock(10, 0));
-        assert_eq!(entered.commit_ts, 21);
-        assert!(!horizon.hides(&key, 20) && horizon.hides(&key, 21) && !horizon.hides(b"j", 21));
-        assert!(horizon.show(20).is_empty() && horizon.is_clear(20));
-        assert_eq!(horizon.show(30).get(&key), Some(&lock(10, 21)));
-        assert!(!horizon.is_clear(21));
-        drop(entered);
-        assert!(horizon.show(30).is_empty() && horizon.is_clear(30));
-        assert_eq!(horizon.enter(vec![key.clone()], lock(10, 40)).commit_ts, 40);
-        assert_eq!(horizon.enter(vec![key], lock(50, 40)).commit_ts, 51);
+        assert!(!manager.blocks_key(&key, 20));
+        let guard = manager.lock_keys(vec![key.clone()], lock(10, 0));
+        assert_eq!(guard.commit_ts, 21);
+        assert!(
+            !manager.blocks_key(&key, 20)
+                && manager.blocks_key(&key, 21)
+                && !manager.blocks_key(b"j", 21)
+        );
+        assert!(manager.check_read(20).is_empty() && manager.is_clear(20));
+        assert_eq!(manager.check_read(30).get(&key), Some(&lock(10, 21)));
+        assert!(!manager.is_clear(21));
+        drop(guard);
+        assert!(manager.check_read(30).is_empty() && manager.is_clear(30));
+        assert_eq!(
+            manager.lock_keys(vec![key.clone()], lock(10, 40)).commit_ts,
+            40
+        );
+        assert_eq!(manager.lock_keys(vec![key], lock(50, 40)).commit_ts, 51);
     }
 
     #[test]
-    fn the_mark_counts_for_the_term_in_which_the_time_was_asked_for() {
-        let horizon = Arc::new(Horizon::default());
-        assert!(!horizon.is_synced(Term(6)));
-        horizon.sync(Term(6), 100);
-        assert!(horizon.is_synced(Term(6)) && !horizon.is_synced(Term(7)));
-        assert_eq!(horizon.enter(Vec::new(), lock(10, 0)).commit_ts, 101);
+    fn max_ts_is_synced_per_term() {
+        let manager = Arc::new(ConcurrencyManager::default());
+        assert!(!manager.is_synced(Term(6)));
+        manager.sync(Term(6), 100);
+        assert!(manager.is_synced(Term(6)) && !manager.is_synced(Term(7)));
+        assert_eq!(manager.lock_keys(Vec::new(), lock(10, 0)).commit_ts, 101);
     }
 }

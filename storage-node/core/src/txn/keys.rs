@@ -12,7 +12,7 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{ApiVersion, Context};
 
 /// First byte of every transactional V2 key.
-const V2_MARK: u8 = b'x';
+const V2_MODE: u8 = b'x';
 /// Length of the V2 prefix: the mode byte and the keyspace id.
 const V2_PREFIX_LEN: usize = 4;
 
@@ -31,14 +31,14 @@ pub fn is_v1(context: Option<&Context>) -> bool {
 
 /// Returns whether a stored key lies in a transactional API V2 keyspace.
 pub fn is_in_keyspace(stored: &[u8]) -> bool {
-    codec::keyspaces(V2_MARK).contains(stored)
+    codec::keyspaces(V2_MODE).contains(stored)
 }
 
 /// The stored form of a key.
 pub fn stored(context: Option<&Context>, key: &Bytes) -> Result<Bytes, Invalid> {
     let prefix_len = match is_v1(context) {
         true => 0,
-        false if key.len() >= V2_PREFIX_LEN && key[0] == V2_MARK => V2_PREFIX_LEN,
+        false if key.len() >= V2_PREFIX_LEN && key[0] == V2_MODE => V2_PREFIX_LEN,
         false => {
             let reason = "an API V2 transactional key begins with 'x' and a keyspace id of 3 bytes";
             return Err(Invalid(reason.into()));
@@ -65,14 +65,14 @@ pub fn stored_range(start: &Bytes, end: &Bytes) -> KeyRange {
 }
 
 /// Returns whether a stored range lies entirely within the transactional API V2 keyspaces.
-pub fn is_of_keyspace(range: &KeyRange) -> bool {
-    codec::keyspaces(V2_MARK).covers(range)
+pub fn is_range_in_keyspaces(range: &KeyRange) -> bool {
+    codec::keyspaces(V2_MODE).covers(range)
 }
 
 /// Returns, in key order, the parts of a stored range that an API can access: the keyspaces for V2,
 /// everything else for V1. After a manual merge, a region may contain both.
-pub fn reached(v2: bool, range: &KeyRange) -> Vec<KeyRange> {
-    let keyspaces = codec::keyspaces(V2_MARK);
+pub fn accessible_ranges(v2: bool, range: &KeyRange) -> Vec<KeyRange> {
+    let keyspaces = codec::keyspaces(V2_MODE);
     let parts = match v2 {
         true => vec![keyspaces],
         false => vec![
@@ -107,20 +107,29 @@ mod tests {
     }
 
     #[test]
-    fn ranges_of_one_api_spare_the_other() {
+    fn ranges_of_one_api_exclude_the_other() {
         let range = |start: &'static str, end: &'static str| {
             stored_range(&Bytes::from(start), &Bytes::from(end))
         };
         let (keyspaces, everything) = (range("x\0", "x\u{1}"), range("", ""));
-        assert_eq!(reached(true, &everything), std::slice::from_ref(&keyspaces));
         assert_eq!(
-            reached(false, &everything),
+            accessible_ranges(true, &everything),
+            std::slice::from_ref(&keyspaces)
+        );
+        assert_eq!(
+            accessible_ranges(false, &everything),
             [range("", "x\0"), range("x\u{1}", "")]
         );
         let inside = range("x\0\0\0a", "x\0\0\0b");
-        assert_eq!(reached(true, &inside), std::slice::from_ref(&inside));
-        assert_eq!(reached(false, &inside), []);
-        assert_eq!(reached(true, &range("a", "b")), []);
-        assert_eq!(reached(false, &range("a", "b")), [range("a", "b")]);
+        assert_eq!(
+            accessible_ranges(true, &inside),
+            std::slice::from_ref(&inside)
+        );
+        assert_eq!(accessible_ranges(false, &inside), []);
+        assert_eq!(accessible_ranges(true, &range("a", "b")), []);
+        assert_eq!(
+            accessible_ranges(false, &range("a", "b")),
+            [range("a", "b")]
+        );
     }
 }

@@ -8,24 +8,24 @@ use std::cell::Cell;
 use yadkv_engine::{Cached, Direction, Engine, Family, Result, Snapshot, Visitor};
 
 /// Serves point lookups from the cache. After a miss, all results must be discarded.
-pub(crate) struct Known<'a> {
+pub(crate) struct CacheReader<'a> {
     engine: &'a dyn Engine,
     misses: Cell<bool>,
 }
 
-impl<'a> Known<'a> {
+impl<'a> CacheReader<'a> {
     pub(crate) fn new(engine: &'a dyn Engine) -> Self {
         let misses = Cell::new(false);
         Self { engine, misses }
     }
 
     /// Returns whether any lookup needed the disk.
-    pub(crate) fn misses(&self) -> bool {
+    pub(crate) fn has_missed(&self) -> bool {
         self.misses.get()
     }
 }
 
-impl Snapshot for Known<'_> {
+impl Snapshot for CacheReader<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
         Ok(match self.engine.get_cached(family, key)? {
             Cached::Found(value) => Some(value),

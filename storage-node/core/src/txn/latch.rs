@@ -9,9 +9,9 @@
 //! a woken command does not take it. All waiters are woken when the peer loses leadership or its
 //! key range changes, so that they can be redirected.
 
-use super::wait::{Queue, Wait, Waiting as Blocked};
+use super::wait::{LockWaitEntry, LockWaitQueue, WaitFor};
 use crate::planted::{self, Planted};
-use crate::respond::Held;
+use crate::respond::WriteGuard;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -24,9 +24,9 @@ use yadkv_proto::time::Moment;
 pub const WAITING_MAX: usize = 4096;
 
 /// A command that waits for latches.
-pub trait Waiter: Send {
+pub trait LatchWaiter: Send {
     /// Hands the latches to the command. Runs on the releasing thread and must not block.
-    fn wake(self: Box<Self>, guard: Guard);
+    fn wake(self: Box<Self>, guard: LatchGuard);
 }
 
 /// The latch table of a region.
@@ -42,38 +42,38 @@ struct Table {
     queues: BTreeMap<Bytes, VecDeque<u64>>,
     waiting: BTreeMap<u64, Waiting>,
     /// Commands that wait for transaction locks.
-    blocked: Queue,
+    blocked: LockWaitQueue,
     /// Unlocked keys whose woken waiter was rejected, and which need another wake-up.
-    left: Vec<Bytes>,
+    deferred_wake_ups: Vec<Bytes>,
 }
 
 struct Waiting {
     /// The number of queues in which another command is ahead.
     behind: usize,
     keys: Vec<Bytes>,
-    waiter: Box<dyn Waiter>,
+    waiter: Box<dyn LatchWaiter>,
 }
 
 /// The latches of a command, released on drop.
-pub struct Guard {
+pub struct LatchGuard {
     latches: Arc<Latches>,
     command: u64,
     keys: Vec<Bytes>,
     /// If set, dropping the guard wakes the next lock waiter of each key.
-    pub frees: bool,
+    pub wakes_waiters: bool,
     /// The `start_ts` of the transaction that has locked the keys.
     holder: Option<u64>,
     /// The values that `wakes_waiters` and `holder` take if the command is applied.
-    pub then: (bool, Option<u64>),
+    pub on_applied: (bool, Option<u64>),
 }
 
 /// The result of [`Latches::acquire`].
-pub enum Turn<T> {
-    Now(T, Guard),
+pub enum Acquisition<T> {
+    Granted(T, LatchGuard),
     /// The command will be woken when it holds the latches.
-    Later,
+    Queued,
     /// Too many commands are waiting.
-    Never(T),
+    Rejected(T),
 }
 
 impl Latches {
@@ -82,18 +82,18 @@ impl Latches {
     }
 
     /// Acquires the latches of `keys`, or queues the command.
-    pub fn take<T: Waiter + 'static>(
+    pub fn acquire<T: LatchWaiter + 'static>(
         self: &Arc<Self>,
         mut keys: Vec<Bytes>,
         command: T,
-    ) -> Turn<T> {
+    ) -> Acquisition<T> {
         keys.sort_unstable();
         keys.dedup();
         let mut table = self.table();
         let taken = |key: &&Bytes| table.queues.contains_key(*key);
         let behind = keys.iter().filter(taken).count();
         if behind > 0 && table.waiting.len() >= WAITING_MAX {
-            return Turn::Never(command);
+            return Acquisition::Rejected(command);
         }
         let number = table.next;
         table.next += 1;
@@ -105,15 +105,15 @@ impl Latches {
                 .push_back(number);
         }
         if behind == 0 {
-            let guard = Guard {
+            let guard = LatchGuard {
                 latches: self.clone(),
                 command: number,
                 keys,
-                frees: false,
+                wakes_waiters: false,
                 holder: None,
-                then: (false, None),
+                on_applied: (false, None),
             };
-            return Turn::Now(command, guard);
+            return Acquisition::Granted(command, guard);
         }
         let waiter = Box::new(command);
         table.waiting.insert(
@@ -124,7 +124,7 @@ impl Latches {
                 waiter,
             },
         );
-        Turn::Later
+        Acquisition::Queued
     }
 
     /// Returns the number of latch waiters.
@@ -138,93 +138,99 @@ impl Latches {
         table.queues.is_empty() && table.blocked.is_empty()
     }
 
-    pub fn blocks(&self) -> bool {
+    pub fn has_lock_waiters(&self) -> bool {
         !self.table().blocked.is_empty()
     }
 
-    pub fn is_taken(&self, key: &[u8]) -> bool {
+    pub fn is_latched(&self, key: &[u8]) -> bool {
         self.table().queues.contains_key(key)
     }
 
     /// Times out expired or abandoned lock waits, and performs deferred wake-ups.
     pub fn expire(&self, now: Moment) {
         let mut table = self.table();
-        let left = std::mem::take(&mut table.left);
+        let deferred_wake_ups = std::mem::take(&mut table.deferred_wake_ups);
         if table.blocked.is_empty() {
             return;
         }
-        let over = table.blocked.over(now);
-        let next = left.iter().filter_map(|key| table.blocked.next(key));
+        let expired = table.blocked.take_expired(now);
+        let next = deferred_wake_ups
+            .iter()
+            .filter_map(|key| table.blocked.pop_oldest(key));
         let next: Vec<_> = next.collect();
         drop(table);
-        over.into_iter().for_each(|one| one.waiter.give_up());
-        next.into_iter().for_each(|one| one.waiter.again());
+        expired.into_iter().for_each(|one| one.waiter.time_out());
+        next.into_iter().for_each(|one| one.waiter.wake());
     }
 
     /// Schedules a wake-up for `keys` after their woken waiter was rejected under overload. An
     /// immediate one would be rejected too.
-    pub fn leave(&self, keys: Vec<Bytes>) {
+    pub fn defer_wake_up(&self, keys: Vec<Bytes>) {
         let mut table = self.table();
         if !table.blocked.is_empty() {
-            table.left.extend(keys);
+            table.deferred_wake_ups.extend(keys);
         }
     }
 
     /// Wakes all lock waiters, because this peer can no longer evaluate their commands.
-    pub fn dismiss(&self) {
-        let blocked = self.table().blocked.all();
-        blocked.into_iter().for_each(|one| one.waiter.again());
+    pub fn wake_all(&self) {
+        let blocked = self.table().blocked.take_all();
+        blocked.into_iter().for_each(|one| one.waiter.wake());
     }
 
     /// Returns the lock waits to report for deadlock detection, with their durations.
-    pub fn waits(&self, now: Moment) -> Vec<(Wait, Duration)> {
+    pub fn waits(&self, now: Moment) -> Vec<(WaitFor, Duration)> {
         let table = self.table();
         match table.blocked.is_empty() {
             true => Vec::new(),
-            false => table.blocked.long(now),
+            false => table.blocked.long_waits(now),
         }
     }
 
     /// Fails a lock wait, if it still exists.
-    pub fn fail(&self, wait: &Wait, error: &KeyError) {
-        let failed = self.table().blocked.of(wait);
+    pub fn fail(&self, wait: &WaitFor, error: &KeyError) {
+        let failed = self.table().blocked.take_matching(wait);
         failed
             .into_iter()
             .for_each(|one| one.waiter.fail(error.clone()));
     }
 }
 
-impl Guard {
+impl LatchGuard {
     /// Enters the lock wait queue and then releases the latches, so that no wake-up is missed.
     /// Returns the entry if the queue is full.
-    pub fn wait(mut self, blocked: Blocked) -> Option<Blocked> {
-        self.frees = false;
+    pub fn wait(mut self, blocked: LockWaitEntry) -> Option<LockWaitEntry> {
+        self.wakes_waiters = false;
         let mut table = self.latches.table();
-        let refused = table.blocked.push(blocked);
+        let rejected = table.blocked.push(blocked);
         drop(table);
-        refused
+        rejected
     }
 }
 
-impl Held for Option<Guard> {
-    fn took_effect(&mut self) {
+impl WriteGuard for Option<LatchGuard> {
+    fn on_applied(&mut self) {
         if let Some(guard) = self {
-            (guard.frees, guard.holder) = guard.then;
+            (guard.wakes_waiters, guard.holder) = guard.on_applied;
         }
     }
 }
 
-impl Drop for Guard {
+impl Drop for LatchGuard {
     fn drop(&mut self) {
         let mut first = Vec::new();
         let mut table = self.latches.table();
         let mut next = Vec::new();
-        let wakes = self.frees && !planted::is(Planted::WaiterNotWoken);
+        let wakes = self.wakes_waiters && !planted::is(Planted::WaiterNotWoken);
         if wakes && !table.blocked.is_empty() {
-            next.extend(self.keys.iter().filter_map(|key| table.blocked.next(key)));
+            next.extend(
+                self.keys
+                    .iter()
+                    .filter_map(|key| table.blocked.pop_oldest(key)),
+            );
         }
         if let Some(holder) = self.holder {
-            next.extend(table.blocked.note_holder(&self.keys, holder));
+            next.extend(table.blocked.set_holder(&self.keys, holder));
         }
         for key in &self.keys {
             let Some(queue) = table.queues.get_mut(key) else {
@@ -253,17 +259,17 @@ impl Drop for Guard {
         }
         drop(table);
         for (command, Waiting { keys, waiter, .. }) in first {
-            let guard = Guard {
+            let guard = LatchGuard {
                 latches: self.latches.clone(),
                 command,
                 keys,
-                frees: false,
+                wakes_waiters: false,
                 holder: None,
-                then: (false, None),
+                on_applied: (false, None),
             };
             waiter.wake(guard);
         }
-        next.into_iter().for_each(|one| one.waiter.again());
+        next.into_iter().for_each(|one| one.waiter.wake());
     }
 }
 
@@ -275,7 +281,7 @@ impl fmt::Debug for Latches {
     }
 }
 
-impl fmt::Debug for Guard {
+impl fmt::Debug for LatchGuard {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "LatchGuard({} keys)", self.keys.len())
     }
@@ -287,12 +293,12 @@ mod tests {
     use proptest::prelude::*;
 
     /// The woken commands with their latches.
-    type Woken = Arc<Mutex<Vec<(u32, Guard)>>>;
+    type Woken = Arc<Mutex<Vec<(u32, LatchGuard)>>>;
 
     struct Command(u32, Woken);
 
-    impl Waiter for Command {
-        fn wake(self: Box<Self>, guard: Guard) {
+    impl LatchWaiter for Command {
+        fn wake(self: Box<Self>, guard: LatchGuard) {
             self.1.lock().expect("no test panics").push((self.0, guard));
         }
     }
@@ -308,7 +314,7 @@ mod tests {
         /// For any keys and release order, latches are exclusive, are granted per key in FIFO
         /// order, and starve no command.
         #[test]
-        fn one_after_the_other_and_everybody(
+        fn latches_are_exclusive_and_fair(
             wanted in prop::collection::vec(prop::collection::vec(0..6_u8, 1..4), 1..40),
             ends in prop::collection::vec(any::<prop::sample::Index>(), 80),
         ) {
@@ -332,7 +338,7 @@ mod tests {
             };
             for (number, names) in wanted.iter().enumerate() {
                 let command = Command(number as u32, woken.clone());
-                if let Turn::Now(Command(number, _), guard) = latches.take(keys(names), command) {
+                if let Acquisition::Granted(Command(number, _), guard) = latches.acquire(keys(names), command) {
                     woken.lock().expect("no test panics").push((number, guard));
                     began.push(number);
                 }
@@ -364,11 +370,11 @@ mod tests {
     /// Counts its wake-ups.
     struct Client(Arc<Mutex<u32>>);
 
-    impl super::super::wait::Waiter for Client {
-        fn again(self: Box<Self>) {
+    impl super::super::wait::LockWaiter for Client {
+        fn wake(self: Box<Self>) {
             *self.0.lock().expect("no test panics") += 1;
         }
-        fn give_up(self: Box<Self>) {}
+        fn time_out(self: Box<Self>) {}
         fn fail(self: Box<Self>, _: KeyError) {}
         fn is_wanted(&self) -> bool {
             true
@@ -376,9 +382,9 @@ mod tests {
     }
 
     /// A wait for the lock on key `k`.
-    fn blocked(waiter: u64, woken: &Arc<Mutex<u32>>) -> Blocked {
-        Blocked {
-            wait: Wait {
+    fn blocked(waiter: u64, woken: &Arc<Mutex<u32>>) -> LockWaitEntry {
+        LockWaitEntry {
+            wait: WaitFor {
                 waiter,
                 holder: 1,
                 key: Bytes::from_static(b"k"),
@@ -390,13 +396,13 @@ mod tests {
     }
 
     #[test]
-    fn who_was_next_and_is_refused_leaves_the_key_to_one_behind() {
+    fn rejected_waiter_wakes_the_next_one_later() {
         let (latches, woken) = (Latches::default(), Arc::default());
         for waiter in [7, 8] {
-            let refused = latches.table().blocked.push(blocked(waiter, &woken));
-            assert!(refused.is_none());
+            let rejected = latches.table().blocked.push(blocked(waiter, &woken));
+            assert!(rejected.is_none());
         }
-        latches.leave(keys(b"k"));
+        latches.defer_wake_up(keys(b"k"));
         assert_eq!(*woken.lock().expect("no test panics"), 0, "deferred");
         for _ in 0..2 {
             latches.expire(Moment(1));
@@ -405,20 +411,20 @@ mod tests {
     }
 
     #[test]
-    fn who_was_next_and_fails_leaves_the_key_to_the_one_behind() {
+    fn failed_waiter_wakes_the_next_one() {
         for (takes_effect, expected) in [(false, 1), (true, 0)] {
             let (latches, woken) = (Arc::new(Latches::default()), Arc::default());
             let key = Bytes::from_static(b"k");
             assert!(latches.table().blocked.push(blocked(7, &woken)).is_none());
             let command = Command(0, Woken::default());
-            let Turn::Now(_, mut guard) = latches.take(vec![key], command) else {
+            let Acquisition::Granted(_, mut guard) = latches.acquire(vec![key], command) else {
                 panic!("the latch is free");
             };
             // The command locks the key if it is applied.
-            (guard.frees, guard.then) = (true, (false, Some(5)));
+            (guard.wakes_waiters, guard.on_applied) = (true, (false, Some(5)));
             let mut held = Some(guard);
             if takes_effect {
-                held.took_effect();
+                held.on_applied();
             }
             drop(held);
             assert_eq!(*woken.lock().expect("no test panics"), expected);

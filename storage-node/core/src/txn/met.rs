@@ -8,7 +8,7 @@
 //! At most [`QUEUED_MAX`] transactions are queued; further ones are ignored.
 
 use super::errors::lock_info;
-use super::history::{History, shown};
+use super::history::{KeyReader, client_key};
 use super::keys;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -23,13 +23,13 @@ use yadkv_proto::kvrpcpb::{Context, LockInfo};
 use yadkv_proto::storagepb::LockRecord;
 use yadkv_proto::time::Moment;
 
-const MET_MAX: usize = 256;
+const QUEUED_MAX: usize = 256;
 /// The delay before a reported lock is due. Its own client usually commits it meanwhile.
-const PATIENCE: Duration = Duration::from_millis(300);
+const GRACE_PERIOD: Duration = Duration::from_millis(300);
 
 /// A lock that a client wants resolved, and that cannot safely be resolved as the client says.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Deferred {
+pub struct DeferredLock {
     /// The stored key.
     pub key: Bytes,
     /// The lock's transaction.
@@ -38,24 +38,24 @@ pub struct Deferred {
 
 /// A lock for the store's lock resolver.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Unsettled {
+pub struct UnresolvedLock {
     /// The lock without its secondaries. Its TTL is 0 if a client has declared it expired.
     pub lock: LockInfo,
     /// True if the key lies in an API V2 keyspace.
     pub v2: bool,
 }
 
-impl Unsettled {
+impl UnresolvedLock {
     /// Describes the lock on a stored key.
     pub(super) fn new(key: &[u8], lock: &LockRecord) -> Result<Self, Error> {
-        let mut lock = lock_info(&shown(key)?, lock);
+        let mut lock = lock_info(&client_key(key)?, lock);
         lock.secondaries.clear();
         let v2 = keys::is_in_keyspace(key);
         Ok(Self { lock, v2 })
     }
 }
 
-struct Seen {
+struct QueuedLock {
     /// The stored key.
     key: Bytes,
     /// True if a command waits for the lock to be resolved.
@@ -66,86 +66,86 @@ struct Seen {
 
 /// The queued locks of a region, one per transaction.
 #[derive(Default)]
-pub struct Met {
+pub struct ResolverQueue {
     /// Lets pollers skip the mutex while the queue is empty.
-    any: AtomicBool,
-    seen: Mutex<BTreeMap<u64, Seen>>,
+    has_locks: AtomicBool,
+    locks: Mutex<BTreeMap<u64, QueuedLock>>,
 }
 
-impl Met {
-    fn seen(&self) -> MutexGuard<'_, BTreeMap<u64, Seen>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+impl ResolverQueue {
+    fn locks(&self) -> MutexGuard<'_, BTreeMap<u64, QueuedLock>> {
+        self.locks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether the queue may be non-empty.
-    pub fn any(&self) -> bool {
-        self.any.load(Ordering::Relaxed)
+    pub fn has_locks(&self) -> bool {
+        self.has_locks.load(Ordering::Relaxed)
     }
 
     /// Notes the locks that an answer tells of, if they may have committed their transaction.
-    pub fn note_all(&self, context: Option<&Context>, answer: &StoreResponse) {
-        let note = |lock: &LockInfo| {
+    pub fn note_all(&self, context: Option<&Context>, response: &StoreResponse) {
+        let push = |lock: &LockInfo| {
             if lock.use_async_commit
                 && let Ok(key) = keys::stored(context, &lock.key)
             {
-                self.note(key, lock.lock_version, false);
+                self.push(key, lock.lock_version, false);
             }
         };
-        if let StoreResponse::KvCheckTxnStatus(answer) = answer {
-            answer.lock_info.iter().for_each(|lock| note(lock));
+        if let StoreResponse::KvCheckTxnStatus(response) = response {
+            response.lock_info.iter().for_each(|lock| push(lock));
         }
-        key_error::visit(answer, &mut |error| {
-            error.locked.iter().for_each(|lock| note(lock));
+        key_error::visit(response, &mut |error| {
+            error.locked.iter().for_each(|lock| push(lock));
         });
     }
 
     /// Queues locks that are due at the next poll, whatever their TTL.
-    pub fn note_deferred(&self, locks: &[Deferred]) {
+    pub fn push_deferred(&self, locks: &[DeferredLock]) {
         for lock in locks {
-            self.note(lock.key.clone(), lock.start_ts, true);
+            self.push(lock.key.clone(), lock.start_ts, true);
         }
     }
 
-    fn note(&self, key: Bytes, start_ts: u64, is_deferred: bool) {
-        let mut seen = self.seen();
-        let is_wanted = match seen.get(&start_ts) {
+    fn push(&self, key: Bytes, start_ts: u64, is_deferred: bool) {
+        let mut locks = self.locks();
+        let is_wanted = match locks.get(&start_ts) {
             Some(queued) => is_deferred && !queued.is_deferred,
-            None => seen.len() < MET_MAX,
+            None => locks.len() < QUEUED_MAX,
         };
         if is_wanted {
-            let queued = Seen {
+            let queued = QueuedLock {
                 key,
                 is_deferred,
                 since: None,
             };
-            seen.insert(start_ts, queued);
-            self.any.store(true, Ordering::Relaxed);
+            locks.insert(start_ts, queued);
+            self.has_locks.store(true, Ordering::Relaxed);
         }
     }
 
     /// Takes the due locks out of the queue, and returns those that still exist.
-    pub fn left(&self, now: Moment, engine: &dyn Engine) -> Result<Vec<Unsettled>, Error> {
-        if !self.any() {
+    pub fn left(&self, now: Moment, engine: &dyn Engine) -> Result<Vec<UnresolvedLock>, Error> {
+        if !self.has_locks() {
             return Ok(Vec::new());
         }
-        let mut seen = self.seen();
-        let is_due = |_: &u64, one: &mut Seen| {
+        let mut locks = self.locks();
+        let is_due = |_: &u64, one: &mut QueuedLock| {
             let since = *one.since.get_or_insert(now);
-            one.is_deferred || since.after(PATIENCE) <= now
+            one.is_deferred || since.after(GRACE_PERIOD) <= now
         };
-        let due: Vec<_> = seen.extract_if(.., is_due).collect();
-        self.any.store(!seen.is_empty(), Ordering::Relaxed);
-        drop(seen);
+        let due: Vec<_> = locks.extract_if(.., is_due).collect();
+        self.has_locks.store(!locks.is_empty(), Ordering::Relaxed);
+        drop(locks);
         let mut left = Vec::new();
         if !due.is_empty() {
             let snapshot = engine.snapshot();
             for (start_ts, one) in due {
-                let stored = History::new(&*snapshot, &one.key).lock()?;
+                let stored = KeyReader::new(&*snapshot, &one.key).lock()?;
                 if let Some(mut lock) = stored.filter(|lock| lock.start_ts == start_ts) {
                     if one.is_deferred {
                         lock.ttl_ms = 0;
                     }
-                    left.push(Unsettled::new(&one.key, &lock)?);
+                    left.push(UnresolvedLock::new(&one.key, &lock)?);
                 }
             }
         }
@@ -153,8 +153,8 @@ impl Met {
     }
 }
 
-impl fmt::Debug for Met {
+impl fmt::Debug for ResolverQueue {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "ResolverQueue({})", self.seen().len())
+        write!(formatter, "ResolverQueue({})", self.locks().len())
     }
 }

@@ -8,11 +8,11 @@
 //! to resolve.
 
 use super::errors::{self, locked, newer_than_read};
-use super::history::{History, damaged};
-use super::horizon::Coming;
+use super::history::{KeyReader, corrupt};
+use super::horizon::MemoryLocks;
 use super::keys::{self, check_api};
-use super::record::{self, Commit, Content, State};
-use crate::answer::{Answer, Invalid, ReadError};
+use super::record::{self, Commit, Content, Version};
+use crate::answer::{Invalid, ReadError, ReadResult};
 use crate::layout::{DEFAULT, LOCK, WRITE};
 use crate::planted::{self, Planted};
 use crate::refusal;
@@ -31,7 +31,7 @@ use yadkv_proto::storagepb::{LockKind, LockRecord};
 
 /// Returns the timestamp of an MVCC read. Returns `None` for a read of the latest version and for
 /// other requests.
-pub fn reads_at(request: &StoreRequest) -> Option<u64> {
+pub fn read_ts(request: &StoreRequest) -> Option<u64> {
     let version = match request {
         StoreRequest::KvGet(get) => get.version,
         StoreRequest::KvBatchGet(get) => get.version,
@@ -45,7 +45,7 @@ pub fn reads_at(request: &StoreRequest) -> Option<u64> {
 
 /// Returns an error message if the read is below the GC safe point. Call this after reading the
 /// engine.
-pub fn is_past(region: &RegionView, request: &StoreRequest) -> Option<String> {
+pub fn safe_point_error(region: &RegionView, request: &StoreRequest) -> Option<String> {
     if planted::is(Planted::ReadBelowSafePoint) {
         return None;
     }
@@ -56,13 +56,13 @@ pub fn is_past(region: &RegionView, request: &StoreRequest) -> Option<String> {
         _ => return None,
     };
     let safe_point = region.safe_point();
-    (ts < safe_point).then(|| errors::too_old(ts, safe_point))
+    (ts < safe_point).then(|| errors::below_safe_point(ts, safe_point))
 }
 
 /// Evaluates MVCC reads on one region.
-pub struct View<'a> {
+pub struct MvccReader<'a> {
     /// The in-memory locks that block the read, collected before the snapshot was taken.
-    pub coming: &'a Coming,
+    pub memory_locks: &'a MemoryLocks,
     pub snapshot: &'a dyn Snapshot,
     pub region: &'a RegionView,
     pub caller: &'a dyn Caller,
@@ -111,16 +111,16 @@ impl<'a> ReadOptions<'a> {
 
 // ANCHOR: sees
 /// The effect of a lock on a read.
-pub(super) enum Sees {
+pub(super) enum LockCheck {
     /// The read ignores the lock.
-    Past,
+    Ignore,
     /// The transaction is known to be committed, so the read uses the lock's value.
-    Through,
+    ReadThrough,
     /// The lock must be resolved first.
-    Locked,
+    Blocked,
 }
 
-pub(super) fn sees(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) -> Sees {
+pub(super) fn check_lock(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) -> LockCheck {
     let (version, context) = (read.version, read.context);
     let changes = matches!(lock.kind(), LockKind::Put | LockKind::Delete);
     let latest = version == u64::MAX && lock.primary == key && !lock.async_commit;
@@ -130,59 +130,59 @@ pub(super) fn sees(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) -> See
         IsolationLevel::RcCheckTs => false,
     };
     if !changes || is_invisible || context.resolved_locks.contains(&lock.start_ts) {
-        return Sees::Past;
+        return LockCheck::Ignore;
     }
     // A lock has no commit timestamp to return.
     match context.committed_locks.contains(&lock.start_ts) && !read.need_commit_ts {
-        true => Sees::Through,
-        false => Sees::Locked,
+        true => LockCheck::ReadThrough,
+        false => LockCheck::Blocked,
     }
 }
 // ANCHOR_END: sees
 
 /// A key's value and commit timestamp, or the error that blocks the read.
-pub(super) type Found = Result<Option<(Bytes, u64)>, KeyError>;
+pub(super) type KeyResult = Result<Option<(Bytes, u64)>, KeyError>;
 
 /// Serves a point read from the cache. Returns `None` on a cache miss or a lock.
 ///
 /// `lookup` returns the current row, so commits may happen between two calls.
 pub fn get_cached(
-    look: impl Fn(Family, &[u8]) -> Result<Cached, Error>,
+    lookup: impl Fn(Family, &[u8]) -> Result<Cached, Error>,
     region: &RegionView,
     request: &GetRequest,
 ) -> Result<Option<GetResponse>, ReadError> {
     let context = request.context.as_deref().unwrap_or(&NO_CONTEXT);
     check_api(context)?;
     let key = keys::stored(Some(context), &request.key)?;
-    inside(region, &key)?;
-    let is_hidden = |ts| region.horizon().hides(&key, ts);
+    check_in_region(region, &key)?;
+    let is_blocked = |ts| region.concurrency_manager().blocks_key(&key, ts);
     if planted::is(Planted::MarkRaisedLate)
-        || (request.version != u64::MAX && is_hidden(request.version))
+        || (request.version != u64::MAX && is_blocked(request.version))
     {
         return Ok(None);
     }
     let early = match planted::is(Planted::StateBeforeLock) {
-        true => Some(look(WRITE, &key)?),
+        true => Some(lookup(WRITE, &key)?),
         false => None,
     };
-    if look(LOCK, &key)? != Cached::Missing {
+    if lookup(LOCK, &key)? != Cached::Missing {
         return Ok(None);
     }
-    let state = match early.map_or_else(|| look(WRITE, &key), Ok)? {
+    let version = match early.map_or_else(|| lookup(WRITE, &key), Ok)? {
         Cached::Unknown => return Ok(None),
         Cached::Missing => return Ok(Some(response(None))),
-        Cached::Found(stored) => State::decode(stored).map_err(|error| damaged(&key, &error))?,
+        Cached::Found(stored) => Version::decode(stored).map_err(|error| corrupt(&key, &error))?,
     };
-    if state.commit.commit_ts > request.version {
+    if version.commit.commit_ts > request.version {
         return Ok(None);
     }
-    let value = match state.content {
+    let value = match version.content {
         Content::Short(value) => value,
         Content::Deleted => return Ok(Some(response(None))),
         Content::Long => {
-            match look(DEFAULT, &record::versioned(&key, state.commit.start_ts))? {
-                Cached::Found(stored) => match record::Trace::decode(stored) {
-                    Ok(record::Trace::Value(value)) => value,
+            match lookup(DEFAULT, &record::versioned(&key, version.commit.start_ts))? {
+                Cached::Found(stored) => match record::TxnRecord::decode(stored) {
+                    Ok(record::TxnRecord::Value(value)) => value,
                     // The disk path reports the corruption.
                     _ => return Ok(None),
                 },
@@ -190,7 +190,7 @@ pub fn get_cached(
             }
         }
     };
-    Ok(Some(response(Some((value, state.commit.commit_ts)))))
+    Ok(Some(response(Some((value, version.commit.commit_ts)))))
 }
 
 fn response(found: Option<(Bytes, u64)>) -> GetResponse {
@@ -207,7 +207,7 @@ fn response(found: Option<(Bytes, u64)>) -> GetResponse {
     }
 }
 
-pub(super) fn inside(region: &RegionView, key: &[u8]) -> Result<(), ReadError> {
+pub(super) fn check_in_region(region: &RegionView, key: &[u8]) -> Result<(), ReadError> {
     match region.range().contains(key) {
         true => Ok(()),
         false => Err(ReadError::Region(refusal::key_not_in_region(
@@ -217,50 +217,50 @@ pub(super) fn inside(region: &RegionView, key: &[u8]) -> Result<(), ReadError> {
     }
 }
 
-impl View<'_> {
+impl MvccReader<'_> {
     /// Returns the in-memory lock that blocks a read of `key`.
-    pub(super) fn comes(&self, key: &Bytes, context: &Context) -> Option<&LockRecord> {
-        let lock = self.coming.get(key)?;
+    pub(super) fn memory_lock(&self, key: &Bytes, context: &Context) -> Option<&LockRecord> {
+        let lock = self.memory_locks.get(key)?;
         (context.isolation_level() != IsolationLevel::Rc).then_some(lock)
     }
 
-    fn point(&self, shown: &Bytes, read: ReadOptions<'_>) -> Result<Found, ReadError> {
-        let key = keys::stored(Some(read.context), shown)?;
-        inside(self.region, &key)?;
-        if let Some(lock) = self.comes(&key, read.context) {
-            return Ok(Err(read.blocked_by(shown, lock)));
+    fn point(&self, user_key: &Bytes, read: ReadOptions<'_>) -> Result<KeyResult, ReadError> {
+        let key = keys::stored(Some(read.context), user_key)?;
+        check_in_region(self.region, &key)?;
+        if let Some(lock) = self.memory_lock(&key, read.context) {
+            return Ok(Err(read.blocked_by(user_key, lock)));
         }
-        let history = History::new(self.snapshot, &key);
-        if let Some(lock) = history.lock()? {
-            match sees(&lock, shown, read) {
-                Sees::Past => {}
-                Sees::Through => return Ok(Ok(self.through(&history, lock)?)),
-                Sees::Locked => return Ok(Err(read.blocked_by(shown, &lock))),
+        let reader = KeyReader::new(self.snapshot, &key);
+        if let Some(lock) = reader.lock()? {
+            match check_lock(&lock, user_key, read) {
+                LockCheck::Ignore => {}
+                LockCheck::ReadThrough => return Ok(Ok(self.lock_value(&reader, lock)?)),
+                LockCheck::Blocked => return Ok(Err(read.blocked_by(user_key, &lock))),
             }
         }
-        let state = match read.checks_ts() {
-            true => history.newest()?,
-            false => history.state_at(read.version)?,
+        let version = match read.checks_ts() {
+            true => reader.latest()?,
+            false => reader.version_at(read.version)?,
         };
-        let Some(state) = state else {
+        let Some(version) = version else {
             return Ok(Ok(None));
         };
-        let commit_ts = state.commit.commit_ts;
+        let commit_ts = version.commit.commit_ts;
         if commit_ts > read.version {
-            return Ok(Err(newer_than_read(shown, read.version, state.commit)));
+            return Ok(Err(newer_than_read(user_key, read.version, version.commit)));
         }
-        Ok(Ok(history.value(state)?.map(|value| (value, commit_ts))))
+        Ok(Ok(reader.value(version)?.map(|value| (value, commit_ts))))
     }
 
     /// Returns the value that a lock puts.
-    pub(super) fn through(
+    pub(super) fn lock_value(
         &self,
-        history: &History<'_>,
+        reader: &KeyReader<'_>,
         lock: LockRecord,
     ) -> Result<Option<(Bytes, u64)>, ReadError> {
         let value = match (lock.kind(), lock.value) {
             (LockKind::Put, Some(value)) => value,
-            (LockKind::Put, None) => history.long_value(lock.start_ts)?,
+            (LockKind::Put, None) => reader.long_value(lock.start_ts)?,
             _ => return Ok(None),
         };
         // The client already knows the commit timestamp.
@@ -284,21 +284,21 @@ impl View<'_> {
     pub fn batch_get(&self, request: &BatchGetRequest) -> Result<BatchGetResponse, ReadError> {
         let context = request.context.as_deref();
         let read = ReadOptions::new(context, request.version, request.need_commit_ts)?;
-        let mut answer = Answer::new(self.caller);
+        let mut result = ReadResult::new(self.caller);
         for key in &request.keys {
             let found = self.point(key, read)?;
             if let Some(pair) = pair(key.clone(), found) {
-                answer.push_pair(pair)?;
+                result.push_pair(pair)?;
             }
         }
         Ok(BatchGetResponse {
-            pairs: answer.pairs,
+            pairs: result.pairs,
             ..Default::default()
         })
     }
 }
 
-pub(super) fn pair(key: Bytes, found: Found) -> Option<KvPair> {
+pub(super) fn pair(key: Bytes, found: KeyResult) -> Option<KvPair> {
     match found {
         Ok(None) => None,
         Ok(Some((value, commit_ts))) => Some(KvPair {

@@ -59,14 +59,14 @@ pub struct Commit {
 
 /// A committed version of a key (a write record in TiKV).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct State {
+pub struct Version {
     pub commit: Commit,
     pub content: Content,
     /// The latest lock-only commit since this version.
     pub locked: Option<Commit>,
 }
 
-impl State {
+impl Version {
     pub fn encode(&self) -> Bytes {
         let (kind, value) = match &self.content {
             Content::Short(value) => (SHORT, &value[..]),
@@ -118,7 +118,7 @@ impl State {
 
     /// Returns the latest commit, including lock-only ones. It conflicts with transactions that
     /// started before it.
-    pub fn last(&self) -> Commit {
+    pub fn last_commit(&self) -> Commit {
         match self.locked {
             Some(locked) if locked.commit_ts > self.commit.commit_ts => locked,
             _ => self.commit,
@@ -128,16 +128,16 @@ impl State {
 
 /// A record of one transaction at one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trace {
+pub enum TxnRecord {
     /// A value that is too long to inline.
     Value(Bytes),
     /// A rollback record, which rejects delayed requests of the transaction.
     RolledBack,
     /// A lock-only commit at this timestamp.
-    OnlyLocked(u64),
+    LockOnly(u64),
 }
 
-impl Trace {
+impl TxnRecord {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
@@ -147,7 +147,7 @@ impl Trace {
                 out.put_slice(value);
             }
             Self::RolledBack => out.put_u8(2),
-            Self::OnlyLocked(commit_ts) => {
+            Self::LockOnly(commit_ts) => {
                 out.put_u8(3);
                 out.put_u64(*commit_ts);
             }
@@ -162,13 +162,13 @@ impl Trace {
         match (kind, stored.len()) {
             (VALUE, _) => Ok(Self::Value(stored)),
             (2, 0) => Ok(Self::RolledBack),
-            (3, 8) => Ok(Self::OnlyLocked(stored.get_u64())),
+            (3, 8) => Ok(Self::LockOnly(stored.get_u64())),
             _ => Err(malformed("transaction record", "unknown kind")),
         }
     }
 }
 
-pub fn lock(stored: Bytes) -> Result<LockRecord, RecordError> {
+pub fn decode_lock(stored: Bytes) -> Result<LockRecord, RecordError> {
     let lock = LockRecord::decode(stored).map_err(|error| malformed("lock", &error.to_string()))?;
     match lock.format {
         FORMAT => Ok(lock),
@@ -181,15 +181,15 @@ pub fn lock(stored: Bytes) -> Result<LockRecord, RecordError> {
 }
 
 /// Returns whether an encoded version is a deletion.
-pub fn is_deletion(state: &[u8]) -> bool {
-    state
+pub fn is_deletion(version: &[u8]) -> bool {
+    version
         .first()
         .is_some_and(|kind| kind & !WAS_LOCKED == DELETED)
 }
 
 /// Returns whether an encoded transaction record is a long value.
-pub fn is_value(trace: &[u8]) -> bool {
-    trace.first() == Some(&VALUE)
+pub fn is_value(txn_record: &[u8]) -> bool {
+    txn_record.first() == Some(&VALUE)
 }
 
 /// Appends a timestamp to a stored key, so that later timestamps sort first.
@@ -201,7 +201,7 @@ pub fn versioned(key: &[u8], ts: u64) -> Bytes {
 }
 
 /// Splits a row key into the stored key and its timestamp suffix, if it has one.
-pub fn part(stored: &[u8]) -> (&[u8], Option<u64>) {
+pub fn split_ts(stored: &[u8]) -> (&[u8], Option<u64>) {
     // A memcomparable key consists of 9-byte groups.
     match stored.len() % 9 {
         8 => {
@@ -226,8 +226,8 @@ mod tests {
     use yadkv_proto::codec;
     use yadkv_proto::storagepb::LockKind;
 
-    fn state(content: Content, locked: Option<Commit>) -> State {
-        State {
+    fn version(content: Content, locked: Option<Commit>) -> Version {
+        Version {
             commit: Commit {
                 start_ts: 10,
                 commit_ts: 258,
@@ -238,8 +238,8 @@ mod tests {
     }
 
     #[test]
-    fn states_are_pinned() {
-        let short = state(Content::Short(Bytes::from_static(b"b")), None);
+    fn version_format_is_pinned() {
+        let short = version(Content::Short(Bytes::from_static(b"b")), None);
         assert_eq!(
             short.encode(),
             &b"\x01\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x0ab"[..]
@@ -248,22 +248,22 @@ mod tests {
             start_ts: 3,
             commit_ts: 300,
         });
-        let deleted = state(Content::Deleted, locked);
+        let deleted = version(Content::Deleted, locked);
         let expected =
             b"\x13\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x0a\0\0\0\0\0\0\x01\x2c\0\0\0\0\0\0\0\x03";
         assert_eq!(deleted.encode(), &expected[..]);
-        assert_eq!(deleted.last().commit_ts, 300);
+        assert_eq!(deleted.last_commit().commit_ts, 300);
     }
 
     #[test]
-    fn traces_and_locks_are_pinned() {
+    fn txn_record_and_lock_formats_are_pinned() {
         assert_eq!(
-            Trace::Value(Bytes::from_static(b"v")).encode(),
+            TxnRecord::Value(Bytes::from_static(b"v")).encode(),
             &b"\x01v"[..]
         );
-        assert_eq!(Trace::RolledBack.encode(), &b"\x02"[..]);
+        assert_eq!(TxnRecord::RolledBack.encode(), &b"\x02"[..]);
         assert_eq!(
-            Trace::OnlyLocked(258).encode(),
+            TxnRecord::LockOnly(258).encode(),
             &b"\x03\0\0\0\0\0\0\x01\x02"[..]
         );
         let lock = LockRecord {
@@ -279,28 +279,28 @@ mod tests {
             lock.encode_to_vec(),
             b"\x08\x01\x10\x01\x1a\x01p\x20\x0a\x28\x03\x5a\0"
         );
-        assert_eq!(super::lock(lock.encode_to_vec().into()), Ok(lock));
+        assert_eq!(super::decode_lock(lock.encode_to_vec().into()), Ok(lock));
     }
 
     #[test]
-    fn what_is_cut_short_or_unknown_is_refused() {
-        let whole = state(Content::Long, None).encode();
-        for cut in 0..whole.len() {
-            assert!(State::decode(whole.slice(..cut)).is_err(), "{cut}");
+    fn truncated_or_unknown_records_are_rejected() {
+        let whole = version(Content::Long, None).encode();
+        for length in 0..whole.len() {
+            assert!(Version::decode(whole.slice(..length)).is_err(), "{length}");
         }
-        assert!(State::decode(Bytes::from_static(&[9; 17])).is_err());
-        assert!(Trace::decode(Bytes::from_static(&[3, 0])).is_err());
-        assert!(Trace::decode(Bytes::new()).is_err());
-        assert!(super::lock(Bytes::new()).is_err(), "no format");
+        assert!(Version::decode(Bytes::from_static(&[9; 17])).is_err());
+        assert!(TxnRecord::decode(Bytes::from_static(&[3, 0])).is_err());
+        assert!(TxnRecord::decode(Bytes::new()).is_err());
+        assert!(super::decode_lock(Bytes::new()).is_err(), "no format");
         assert!(
-            super::lock(Bytes::from_static(b"\x08\x02")).is_err(),
+            super::decode_lock(Bytes::from_static(b"\x08\x02")).is_err(),
             "newer"
         );
     }
 
     proptest! {
         #[test]
-        fn later_states_lie_in_front_and_belong_to_their_key(
+        fn versions_sort_newest_first_within_their_key(
             key in prop::collection::vec(any::<u8>(), 0..30),
             other in prop::collection::vec(any::<u8>(), 0..30),
             (earlier, later) in (0..u64::MAX - 1).prop_flat_map(|ts| (Just(ts), ts + 1..u64::MAX)),
@@ -308,25 +308,25 @@ mod tests {
             let (key, other) = (codec::encode(&key), codec::encode(&other));
             let (new, old) = (versioned(&key, later), versioned(&key, earlier));
             prop_assert!(key < new && new < old);
-            prop_assert_eq!(part(&new), (&key[..], Some(later)));
-            prop_assert_eq!(part(&key), (&key[..], None));
+            prop_assert_eq!(split_ts(&new), (&key[..], Some(later)));
+            prop_assert_eq!(split_ts(&key), (&key[..], None));
             if key < other {
                 prop_assert!(old < other, "keys do not interleave");
             }
         }
 
         #[test]
-        fn states_read_as_written(
+        fn versions_round_trip(
             (start_ts, commit_ts) in any::<(u64, u64)>(),
             value in prop::option::of(prop::collection::vec(any::<u8>(), 0..300)),
             locked in prop::option::of(any::<(u64, u64)>()),
         ) {
-            let state = State {
+            let version = Version {
                 commit: Commit { start_ts, commit_ts },
                 content: value.map_or(Content::Long, |value| Content::Short(value.into())),
                 locked: locked.map(|(start_ts, commit_ts)| Commit { start_ts, commit_ts }),
             };
-            prop_assert_eq!(State::decode(state.encode()), Ok(state));
+            prop_assert_eq!(Version::decode(version.encode()), Ok(version));
         }
     }
 }

@@ -4,11 +4,11 @@
 //! keys until the page is full: sampling and committed deletions leave keys out.
 
 use super::errors::{lock_info, newer_than_read};
-use super::history::{History, damaged, shown};
+use super::history::{KeyReader, client_key, corrupt};
 use super::keys;
-use super::read::{Found, ReadOptions, Sees, View, pair, sees};
-use super::record::{self, Content, State, part};
-use crate::answer::{Answer, ReadError};
+use super::read::{KeyResult, LockCheck, MvccReader, ReadOptions, check_lock, pair};
+use super::record::{self, Content, Version, split_ts};
+use crate::answer::{ReadError, ReadResult};
 use crate::layout::{LOCK, WRITE};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
@@ -21,15 +21,15 @@ use yadkv_proto::kvrpcpb::{
 use yadkv_proto::storagepb::LockRecord;
 
 /// Rows after which a scan checks whether its client still waits.
-const WATCH_ROWS: usize = 4096;
+const CANCEL_CHECK_ROWS: usize = 4096;
 /// Keys that a scan holds in memory beside its page.
 const BATCH_MAX: usize = 4096;
 
 /// The scan's result for one key.
 enum Row {
-    Version(State),
+    Version(Version),
     /// A lock that hides the key's versions, and whether its transaction is known to be committed.
-    Lock(LockRecord, Sees),
+    Lock(LockRecord, LockCheck),
 }
 
 /// The progress of one `KvScan`.
@@ -37,21 +37,21 @@ struct Page<'a> {
     request: &'a ScanRequest,
     read: ReadOptions<'a>,
     direction: Direction,
-    answer: Answer<'a>,
+    result: ReadResult<'a>,
     /// Values found so far, including those that sampling has left out.
     values: u64,
 }
 
 impl Page<'_> {
-    fn room(&self) -> usize {
-        self.request.limit as usize - self.answer.pairs.len()
+    fn remaining(&self) -> usize {
+        self.request.limit as usize - self.result.pairs.len()
     }
 
     fn step(&self) -> u32 {
         self.request.sample_step.max(1)
     }
 
-    fn add(&mut self, key: Bytes, found: Found) -> Result<(), ReadError> {
+    fn add(&mut self, key: Bytes, found: KeyResult) -> Result<(), ReadError> {
         let Some(mut pair) = pair(key, found) else {
             return Ok(());
         };
@@ -65,11 +65,11 @@ impl Page<'_> {
         if self.request.key_only {
             pair.value = Bytes::new();
         }
-        self.answer.push_pair(pair)
+        self.result.push_pair(pair)
     }
 }
 
-impl View<'_> {
+impl MvccReader<'_> {
     /// `KvScan`: `start <= key < end` ascending. In reverse, `start` is the exclusive upper bound.
     pub fn scan(&self, request: &ScanRequest) -> Result<ScanResponse, ReadError> {
         let read = ReadOptions::new(request.context.as_deref(), request.version, false)?;
@@ -78,7 +78,7 @@ impl View<'_> {
             false => (Direction::Forward, &request.start_key, &request.end_key),
         };
         let range = keys::stored_range(start, end).intersect(self.region.range());
-        let mut parts = keys::reached(!keys::is_v1(Some(read.context)), &range);
+        let mut parts = keys::accessible_ranges(!keys::is_v1(Some(read.context)), &range);
         if request.reverse {
             parts.reverse();
         }
@@ -86,7 +86,7 @@ impl View<'_> {
             request,
             read,
             direction,
-            answer: Answer::new(self.caller),
+            result: ReadResult::new(self.caller),
             values: 0,
         };
         for part in parts {
@@ -98,7 +98,7 @@ impl View<'_> {
             }
         }
         Ok(ScanResponse {
-            pairs: page.answer.pairs,
+            pairs: page.result.pairs,
             ..Default::default()
         })
     }
@@ -109,19 +109,19 @@ impl View<'_> {
         page: &mut Page<'_>,
         mut range: KeyRange,
     ) -> Result<Option<KeyError>, ReadError> {
-        let mut wanted = page.room().saturating_mul(page.step() as usize);
-        while page.room() > 0 && !range.is_empty() {
+        let mut wanted = page.remaining().saturating_mul(page.step() as usize);
+        while page.remaining() > 0 && !range.is_empty() {
             wanted = wanted.min(BATCH_MAX);
             let batch = self.batch(&range, page.direction, page.read, wanted)?;
             let last = batch.get(wanted - 1).map(|(key, _)| key.clone());
             for (key, row) in batch {
-                if page.room() == 0 {
+                if page.remaining() == 0 {
                     break;
                 }
-                let shown = shown(&key)?;
-                match self.found(&key, &shown, row, page)? {
+                let user_key = client_key(&key)?;
+                match self.found(&key, &user_key, row, page)? {
                     Err(error) if error.conflict.is_some() => return Ok(Some(error)),
-                    found => page.add(shown, found)?,
+                    found => page.add(user_key, found)?,
                 }
             }
             match (last, page.direction) {
@@ -137,22 +137,22 @@ impl View<'_> {
     fn found(
         &self,
         key: &Bytes,
-        shown: &Bytes,
+        user_key: &Bytes,
         row: Row,
         page: &Page<'_>,
-    ) -> Result<Found, ReadError> {
-        let (history, read) = (History::new(self.snapshot, key), page.read);
+    ) -> Result<KeyResult, ReadError> {
+        let (reader, read) = (KeyReader::new(self.snapshot, key), page.read);
         Ok(match row {
-            Row::Lock(lock, Sees::Through) => Ok(self.through(&history, lock)?),
-            Row::Lock(lock, _) => Err(read.blocked_by(shown, &lock)),
-            Row::Version(state) if state.commit.commit_ts > read.version => {
-                Err(newer_than_read(shown, read.version, state.commit))
+            Row::Lock(lock, LockCheck::ReadThrough) => Ok(self.lock_value(&reader, lock)?),
+            Row::Lock(lock, _) => Err(read.blocked_by(user_key, &lock)),
+            Row::Version(version) if version.commit.commit_ts > read.version => {
+                Err(newer_than_read(user_key, read.version, version.commit))
             }
-            Row::Version(state) => {
-                let commit_ts = state.commit.commit_ts;
+            Row::Version(version) => {
+                let commit_ts = version.commit.commit_ts;
                 let value = match page.request.key_only {
                     true => Some(Bytes::new()),
-                    false => history.value(state)?,
+                    false => reader.value(version)?,
                 };
                 Ok(value.map(|value| (value, commit_ts)))
             }
@@ -174,20 +174,20 @@ impl View<'_> {
             (Some((last, _)), Direction::Backward) => range.start = last.clone(),
             (None, _) => {}
         }
-        let row = |(key, state)| (key, Row::Version(state));
+        let row = |(key, version)| (key, Row::Version(version));
         let mut rows: BTreeMap<Bytes, Row> = versions.into_iter().map(row).collect();
         let mut locks = 0;
-        self.each_lock(&range, direction, |key, shown, lock| {
-            let seen = sees(&lock, &shown, read);
-            if !matches!(seen, Sees::Past) {
+        self.each_lock(&range, direction, |key, user_key, lock| {
+            let seen = check_lock(&lock, &user_key, read);
+            if !matches!(seen, LockCheck::Ignore) {
                 rows.insert(Bytes::copy_from_slice(key), Row::Lock(lock, seen));
                 locks += 1;
             }
             locks < wanted
         })?;
-        for key in self.coming.keys().filter(|key| range.contains(key)) {
-            if let Some(lock) = self.comes(key, read.context) {
-                rows.insert(key.clone(), Row::Lock(lock.clone(), Sees::Locked));
+        for key in self.memory_locks.keys().filter(|key| range.contains(key)) {
+            if let Some(lock) = self.memory_lock(key, read.context) {
+                rows.insert(key.clone(), Row::Lock(lock.clone(), LockCheck::Blocked));
             }
         }
         Ok(match direction {
@@ -203,19 +203,19 @@ impl View<'_> {
         direction: Direction,
         read: ReadOptions<'_>,
         wanted: usize,
-    ) -> Result<Vec<(Bytes, State)>, ReadError> {
+    ) -> Result<Vec<(Bytes, Version)>, ReadError> {
         let mut found = Vec::new();
-        let mut walk = Walk {
+        let mut picker = VersionPicker {
             read,
             key: BytesMut::new(),
             candidate: None,
         };
         self.each_row(WRITE, range, direction, |stored_key, stored| {
-            let state = State::decode(stored).map_err(|error| damaged(stored_key, &error))?;
-            found.extend(walk.take(part(stored_key).0, state, direction));
+            let version = Version::decode(stored).map_err(|error| corrupt(stored_key, &error))?;
+            found.extend(picker.take(split_ts(stored_key).0, version, direction));
             Ok(found.len() < wanted)
         })?;
-        found.extend(walk.end());
+        found.extend(picker.end());
         found.truncate(wanted);
         Ok(found)
     }
@@ -226,9 +226,9 @@ impl View<'_> {
         let range = range.intersect(self.region.range());
         let mut locks = Vec::new();
         if !range.is_empty() {
-            self.each_lock(&range, Direction::Forward, |_, shown, lock| {
+            self.each_lock(&range, Direction::Forward, |_, user_key, lock| {
                 if lock.start_ts <= request.max_version {
-                    locks.push(lock_info(&shown, &lock));
+                    locks.push(lock_info(&user_key, &lock));
                 }
                 request.limit == 0 || locks.len() < request.limit as usize
             })?;
@@ -247,8 +247,8 @@ impl View<'_> {
         mut wants_more: impl FnMut(&[u8], Bytes, LockRecord) -> bool,
     ) -> Result<(), ReadError> {
         self.each_row(LOCK, range, direction, |key, stored| {
-            let lock = record::lock(stored).map_err(|error| damaged(key, &error))?;
-            Ok(wants_more(key, shown(key)?, lock))
+            let lock = record::decode_lock(stored).map_err(|error| corrupt(key, &error))?;
+            Ok(wants_more(key, client_key(key)?, lock))
         })
     }
 
@@ -263,7 +263,7 @@ impl View<'_> {
         let (mut outcome, mut seen) = (Ok(true), 0);
         let visit = &mut |key: &[u8], stored: &[u8]| {
             seen += 1;
-            outcome = match seen % WATCH_ROWS == 0 && !self.caller.waits() {
+            outcome = match seen % CANCEL_CHECK_ROWS == 0 && !self.caller.is_waiting() {
                 true => Err(ReadError::Abandoned),
                 false => wants_more(key, Bytes::copy_from_slice(stored)),
             };
@@ -284,16 +284,21 @@ fn after_versions(key: &[u8]) -> Bytes {
 }
 
 /// Picks each key's version for a read. The `write` column family yields a key's versions newest first, or oldest first in reverse.
-struct Walk<'a> {
+struct VersionPicker<'a> {
     read: ReadOptions<'a>,
     key: BytesMut,
     /// The best version of the current key so far.
-    candidate: Option<State>,
+    candidate: Option<Version>,
 }
 
-impl Walk<'_> {
+impl VersionPicker<'_> {
     /// Takes the next version. When the key changes, returns the result for the previous key.
-    fn take(&mut self, key: &[u8], state: State, direction: Direction) -> Option<(Bytes, State)> {
+    fn take(
+        &mut self,
+        key: &[u8],
+        version: Version,
+        direction: Direction,
+    ) -> Option<(Bytes, Version)> {
         let before = match self.key[..] == *key {
             true => None,
             false => {
@@ -304,18 +309,18 @@ impl Walk<'_> {
             }
         };
         // `RCCheckTS` must find versions that are too new.
-        let counts = state.commit.commit_ts <= self.read.version || self.read.checks_ts();
+        let counts = version.commit.commit_ts <= self.read.version || self.read.checks_ts();
         if counts && (direction == Direction::Backward || self.candidate.is_none()) {
-            self.candidate = Some(state);
+            self.candidate = Some(version);
         }
         before
     }
 
     /// The result for the current key, unless the read sees it as absent.
-    fn end(&mut self) -> Option<(Bytes, State)> {
-        let state = self.candidate.take()?;
+    fn end(&mut self) -> Option<(Bytes, Version)> {
+        let version = self.candidate.take()?;
         let matters =
-            state.content != Content::Deleted || state.commit.commit_ts > self.read.version;
-        matters.then(|| (Bytes::copy_from_slice(&self.key), state))
+            version.content != Content::Deleted || version.commit.commit_ts > self.read.version;
+        matters.then(|| (Bytes::copy_from_slice(&self.key), version))
     }
 }

@@ -3,9 +3,9 @@
 //! A response has the newest [`RECORDS_MAX`] records of each column family, and the newest long
 //! values up to [`VALUES_BYTES_MAX`] in total.
 
-use super::history::damaged;
-use super::read::{View, inside};
-use super::record::{self, Content, State, Trace, versioned};
+use super::history::corrupt;
+use super::read::{MvccReader, check_in_region};
+use super::record::{self, Content, TxnRecord, Version, versioned};
 use crate::answer::ReadError;
 use crate::layout::{DEFAULT, LOCK, WRITE};
 use bytes::Bytes;
@@ -19,11 +19,11 @@ use yadkv_proto::kvrpcpb::{
 use yadkv_proto::storagepb::LockRecord;
 
 /// Rows after which a search checks whether its client still waits.
-const WATCH_ROWS: usize = 4096;
+const CANCEL_CHECK_ROWS: usize = 4096;
 const RECORDS_MAX: usize = 1000;
 const VALUES_BYTES_MAX: usize = 4 << 20;
 
-fn lock(lock: LockRecord) -> MvccLock {
+fn mvcc_lock(lock: LockRecord) -> MvccLock {
     MvccLock {
         r#type: super::errors::op(&lock) as i32,
         start_ts: lock.start_ts,
@@ -38,51 +38,51 @@ fn lock(lock: LockRecord) -> MvccLock {
     }
 }
 
-fn state(state: State) -> MvccWrite {
-    let (kind, short_value) = match state.content {
+fn mvcc_write(version: Version) -> MvccWrite {
+    let (kind, short_value) = match version.content {
         Content::Short(value) => (Op::Put, value),
         Content::Long => (Op::Put, Bytes::new()),
         Content::Deleted => (Op::Del, Bytes::new()),
     };
     MvccWrite {
         r#type: kind as i32,
-        start_ts: state.commit.start_ts,
-        commit_ts: state.commit.commit_ts,
+        start_ts: version.commit.start_ts,
+        commit_ts: version.commit.commit_ts,
         short_value,
         ..MvccWrite::default()
     }
 }
 
-impl View<'_> {
+impl MvccReader<'_> {
     /// Returns a key's lock, versions, rollbacks and lock-only commits, newest first.
-    pub fn everything(
+    pub fn mvcc_by_key(
         &self,
         request: &MvccGetByKeyRequest,
     ) -> Result<MvccGetByKeyResponse, ReadError> {
         let key = codec::encode(&request.key);
-        inside(self.region, &key)?;
+        check_in_region(self.region, &key)?;
         let mut info = MvccInfo::default();
         if let Some(stored) = self.snapshot.get(LOCK, &key)? {
-            let stored = record::lock(stored).map_err(|error| damaged(&key, &error))?;
-            info.lock = Some(lock(stored));
+            let stored = record::decode_lock(stored).map_err(|error| corrupt(&key, &error))?;
+            info.lock = Some(mvcc_lock(stored));
         }
         self.records(WRITE, &key, &key, &mut |_, stored| {
-            info.writes.push(state(State::decode(stored)?));
+            info.writes.push(mvcc_write(Version::decode(stored)?));
             Ok(())
         })?;
         let mut bytes = 0;
         let latest = versioned(&key, u64::MAX);
         self.records(DEFAULT, &key, &latest, &mut |start_ts, stored| {
-            let (kind, commit_ts) = match Trace::decode(stored)? {
-                Trace::Value(value) => {
+            let (kind, commit_ts) = match TxnRecord::decode(stored)? {
+                TxnRecord::Value(value) => {
                     bytes += value.len();
                     if bytes <= VALUES_BYTES_MAX {
                         info.values.push(MvccValue { start_ts, value });
                     }
                     return Ok(());
                 }
-                Trace::RolledBack => (Op::Rollback, start_ts),
-                Trace::OnlyLocked(commit_ts) => (Op::Lock, commit_ts),
+                TxnRecord::RolledBack => (Op::Rollback, start_ts),
+                TxnRecord::LockOnly(commit_ts) => (Op::Lock, commit_ts),
             };
             info.writes.push(MvccWrite {
                 r#type: kind as i32,
@@ -102,7 +102,7 @@ impl View<'_> {
 
     /// Returns the records of the first key found in the region that the transaction locked, wrote
     /// or rolled back.
-    pub fn written_by(
+    pub fn mvcc_by_start_ts(
         &self,
         request: &MvccGetByStartTsRequest,
     ) -> Result<MvccGetByStartTsResponse, ReadError> {
@@ -113,23 +113,24 @@ impl View<'_> {
             let (mut seen, mut failure) = (0, None);
             let step = &mut |stored_key: &[u8], stored: &[u8]| {
                 seen += 1;
-                if seen % WATCH_ROWS == 0 && !self.caller.waits() {
+                if seen % CANCEL_CHECK_ROWS == 0 && !self.caller.is_waiting() {
                     failure = Some(ReadError::Abandoned);
                     return ControlFlow::Break(());
                 }
-                let (key, ts) = record::part(stored_key);
+                let (key, ts) = record::split_ts(stored_key);
                 let by = match family {
-                    LOCK => record::lock(Bytes::copy_from_slice(stored)).map(|lock| lock.start_ts),
-                    WRITE => State::decode(Bytes::copy_from_slice(stored)).map(|state| {
-                        let locked = state.locked.filter(|commit| commit.start_ts == start_ts);
-                        locked.unwrap_or(state.commit).start_ts
+                    LOCK => record::decode_lock(Bytes::copy_from_slice(stored))
+                        .map(|lock| lock.start_ts),
+                    WRITE => Version::decode(Bytes::copy_from_slice(stored)).map(|version| {
+                        let locked = version.locked.filter(|commit| commit.start_ts == start_ts);
+                        locked.unwrap_or(version.commit).start_ts
                     }),
                     _ => Ok(ts.unwrap_or(0)),
                 };
                 match by {
                     Ok(by) if by == start_ts => found = Some(Bytes::copy_from_slice(key)),
                     Ok(_) => return ControlFlow::Continue(()),
-                    Err(error) => failure = Some(damaged(key, &error).into()),
+                    Err(error) => failure = Some(corrupt(key, &error).into()),
                 }
                 ControlFlow::Break(())
             };
@@ -146,14 +147,14 @@ impl View<'_> {
             return Ok(MvccGetByStartTsResponse::default());
         };
         let key = codec::decode(&stored)
-            .map_err(|_| damaged(&stored, &record::malformed("key", "not memcomparable")))?;
-        let everything = self.everything(&MvccGetByKeyRequest {
+            .map_err(|_| corrupt(&stored, &record::malformed("key", "not memcomparable")))?;
+        let by_key = self.mvcc_by_key(&MvccGetByKeyRequest {
             key: key.clone(),
             ..Default::default()
         })?;
         Ok(MvccGetByStartTsResponse {
             key,
-            info: everything.info,
+            info: by_key.info,
             ..Default::default()
         })
     }
@@ -170,9 +171,9 @@ impl View<'_> {
         let end = versioned(key, 0);
         let step = &mut |stored_key: &[u8], stored: &[u8]| {
             seen += 1;
-            let (_, ts) = record::part(stored_key);
+            let (_, ts) = record::split_ts(stored_key);
             let visited = visit(ts.unwrap_or(0), Bytes::copy_from_slice(stored));
-            failure = visited.err().map(|error| damaged(stored_key, &error));
+            failure = visited.err().map(|error| corrupt(stored_key, &error));
             match seen >= RECORDS_MAX || failure.is_some() {
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),

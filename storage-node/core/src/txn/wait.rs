@@ -12,15 +12,15 @@ use yadkv_proto::time::Moment;
 /// Maximum lock waiters per region. Further commands time out immediately.
 pub const WAITING_MAX: usize = 10_000;
 /// Shorter waits are not reported for deadlock detection.
-const LONG: Duration = Duration::from_millis(20);
+const REPORT_AFTER: Duration = Duration::from_millis(20);
 
 /// A command that waits for a lock.
-pub trait Waiter: Send {
+pub trait LockWaiter: Send {
     /// Reschedules the command, because the lock is gone or this peer can no longer evaluate it.
     /// Must not block.
-    fn again(self: Box<Self>);
+    fn wake(self: Box<Self>);
 
-    fn give_up(self: Box<Self>);
+    fn time_out(self: Box<Self>);
 
     fn fail(self: Box<Self>, error: KeyError);
 
@@ -30,7 +30,7 @@ pub trait Waiter: Send {
 
 /// An edge of the wait-for graph. Transactions are identified by `start_ts`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Wait {
+pub struct WaitFor {
     /// The waiting transaction, or 0 for a command that cannot be part of a deadlock.
     pub waiter: u64,
     pub holder: u64,
@@ -39,19 +39,19 @@ pub struct Wait {
 }
 
 /// A queued command with its deadline.
-pub struct Waiting {
-    pub wait: Wait,
+pub struct LockWaitEntry {
+    pub wait: WaitFor,
     pub since: Moment,
     pub until: Moment,
-    pub waiter: Box<dyn Waiter>,
+    pub waiter: Box<dyn LockWaiter>,
 }
 
 #[derive(Default)]
-pub struct Queue(Vec<Waiting>);
+pub struct LockWaitQueue(Vec<LockWaitEntry>);
 
-impl Queue {
+impl LockWaitQueue {
     /// Adds an entry, or returns it if the queue is full.
-    pub fn push(&mut self, waiting: Waiting) -> Option<Waiting> {
+    pub fn push(&mut self, waiting: LockWaitEntry) -> Option<LockWaitEntry> {
         if self.0.len() >= WAITING_MAX {
             return Some(waiting);
         }
@@ -64,41 +64,43 @@ impl Queue {
     }
 
     /// Removes the oldest transaction that waits for `key`.
-    pub fn next(&mut self, key: &[u8]) -> Option<Waiting> {
+    pub fn pop_oldest(&mut self, key: &[u8]) -> Option<LockWaitEntry> {
         let waits = self.0.iter().enumerate();
         let here = waits.filter(|(_, one)| one.wait.key == key && one.waiter.is_wanted());
-        let (place, _) = here.min_by_key(|(_, one)| one.wait.waiter)?;
-        Some(self.0.remove(place))
+        let (index, _) = here.min_by_key(|(_, one)| one.wait.waiter)?;
+        Some(self.0.remove(index))
     }
 
     /// Makes the waiters of `keys` wait for a new holder. Removes and returns the holder's own
     /// commands, which are retries.
-    pub fn note_holder(&mut self, keys: &[Bytes], holder: u64) -> Vec<Waiting> {
+    pub fn set_holder(&mut self, keys: &[Bytes], holder: u64) -> Vec<LockWaitEntry> {
         let waits = self.0.iter_mut().map(|one| &mut one.wait);
         let here = waits.filter(|wait| keys.contains(&wait.key));
         here.for_each(|wait| wait.holder = holder);
-        let is_own = |one: &mut Waiting| one.wait.waiter == holder && one.wait.holder == holder;
+        let is_own =
+            |one: &mut LockWaitEntry| one.wait.waiter == holder && one.wait.holder == holder;
         self.0.extract_if(.., is_own).collect()
     }
 
-    pub fn all(&mut self) -> Vec<Waiting> {
+    pub fn take_all(&mut self) -> Vec<LockWaitEntry> {
         std::mem::take(&mut self.0)
     }
 
     /// Removes the entries that have timed out or whose client has gone.
-    pub fn over(&mut self, now: Moment) -> Vec<Waiting> {
-        let is_over = |one: &mut Waiting| one.until <= now || !one.waiter.is_wanted();
-        self.0.extract_if(.., is_over).collect()
+    pub fn take_expired(&mut self, now: Moment) -> Vec<LockWaitEntry> {
+        let is_expired = |one: &mut LockWaitEntry| one.until <= now || !one.waiter.is_wanted();
+        self.0.extract_if(.., is_expired).collect()
     }
 
     /// Removes the entries with this edge.
-    pub fn of(&mut self, wait: &Wait) -> Vec<Waiting> {
+    pub fn take_matching(&mut self, wait: &WaitFor) -> Vec<LockWaitEntry> {
         self.0.extract_if(.., |one| one.wait == *wait).collect()
     }
 
     /// Returns the edges that are old enough to report, with their durations.
-    pub fn long(&self, now: Moment) -> Vec<(Wait, Duration)> {
-        let long = |one: &&Waiting| one.wait.waiter != 0 && one.since.after(LONG) <= now;
+    pub fn long_waits(&self, now: Moment) -> Vec<(WaitFor, Duration)> {
+        let long =
+            |one: &&LockWaitEntry| one.wait.waiter != 0 && one.since.after(REPORT_AFTER) <= now;
         self.0
             .iter()
             .filter(long)
@@ -113,18 +115,18 @@ mod tests {
 
     struct Client(bool);
 
-    impl Waiter for Client {
-        fn again(self: Box<Self>) {}
-        fn give_up(self: Box<Self>) {}
+    impl LockWaiter for Client {
+        fn wake(self: Box<Self>) {}
+        fn time_out(self: Box<Self>) {}
         fn fail(self: Box<Self>, _: KeyError) {}
         fn is_wanted(&self) -> bool {
             self.0
         }
     }
 
-    fn waiting(waiter: u64, key: &'static str, is_wanted: bool) -> Waiting {
-        Waiting {
-            wait: Wait {
+    fn waiting(waiter: u64, key: &'static str, is_wanted: bool) -> LockWaitEntry {
+        LockWaitEntry {
+            wait: WaitFor {
                 waiter,
                 holder: 1,
                 key: key.into(),
@@ -136,8 +138,8 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_transaction_comes_first_and_callers_that_left_do_not() {
-        let mut queue = Queue::default();
+    fn wakes_oldest_transaction_first_and_skips_abandoned_waits() {
+        let mut queue = LockWaitQueue::default();
         for one in [
             waiting(7, "k", true),
             waiting(3, "k", false),
@@ -146,15 +148,19 @@ mod tests {
         ] {
             assert!(queue.push(one).is_none());
         }
-        let next = |queue: &mut Queue| queue.next(b"k").map(|one| one.wait.waiter);
-        assert_eq!(queue.long(Moment(1_000_000)), []);
-        assert_eq!(queue.long(Moment(20_000_000)).len(), 4);
+        let next = |queue: &mut LockWaitQueue| queue.pop_oldest(b"k").map(|one| one.wait.waiter);
+        assert_eq!(queue.long_waits(Moment(1_000_000)), []);
+        assert_eq!(queue.long_waits(Moment(20_000_000)).len(), 4);
         assert_eq!(
             (next(&mut queue), next(&mut queue), next(&mut queue)),
             (Some(5), Some(7), None)
         );
-        assert_eq!(queue.over(Moment(2)).len(), 1, "its client has gone");
-        assert_eq!(queue.over(Moment(1_000_000_000)).len(), 1);
+        assert_eq!(
+            queue.take_expired(Moment(2)).len(),
+            1,
+            "its client has gone"
+        );
+        assert_eq!(queue.take_expired(Moment(1_000_000_000)).len(), 1);
         assert!(queue.is_empty());
     }
 }

@@ -29,7 +29,7 @@ impl Script {
             wanted.region_heartbeat = interval;
         }
         if let Some(time) = take(args, "rest_after")? {
-            wanted.rest_after = Duration::from_secs_f64(time);
+            wanted.hibernate_after = Duration::from_secs_f64(time);
         }
         if let Some(interval) = seconds(take(args, "check_interval")?) {
             wanted.check_interval = interval;

@@ -10,7 +10,7 @@ use yadkv_storage_core::message::Input;
 use yadkv_storage_core::{damage, layout};
 
 impl Script {
-    pub(crate) fn damage(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
+    pub(crate) fn corrupt(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let (family, first, last) = (layout::RAW, operand(args)?, operand(args)?);
         let name = "000007.sst".to_owned();
@@ -24,7 +24,7 @@ impl Script {
     }
 
     /// Deletes a region's metadata on a stopped store.
-    pub(crate) fn lose(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
+    pub(crate) fn lose_region(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let region = RegionId(args.next_pos().ok_or("which region?")?.parse()?);
         let mut batch = WriteBatch::new();
@@ -34,43 +34,46 @@ impl Script {
         Ok(store.kv.write(batch, Durability::Synced)?)
     }
 
-    pub(crate) fn room(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
+    pub(crate) fn disk_space(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
-        let room = match args.next_pos() {
-            Some("plenty") => DiskSpace::Plenty,
-            Some("scarce") => DiskSpace::Scarce,
-            Some("none") => DiskSpace::None,
+        let level = match args.next_pos() {
+            Some("plenty") => DiskSpace::Normal,
+            Some("scarce") => DiskSpace::AlmostFull,
+            Some("none") => DiskSpace::Full,
             other => return Err(format!("unknown level {other:?}").into()),
         };
         let running = self.cluster.stores[&store].running.as_ref();
-        let full = &running.ok_or("it is down")?.front.log_full;
-        full.store(room != DiskSpace::Plenty, Ordering::Relaxed);
-        self.cluster.input(store, Input::DiskSpace(room));
+        let full = &running.ok_or("it is down")?.dispatcher.log_full;
+        full.store(level != DiskSpace::Normal, Ordering::Relaxed);
+        self.cluster.input(store, Input::DiskSpace(level));
         self.cluster.settle();
         Ok(())
     }
 
-    pub(crate) fn hangs(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
+    pub(crate) fn disk_stall(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
-        let hangs = args.next_pos().ok_or("true or false?")?.parse()?;
-        self.cluster.input(store, Input::Hangs(hangs));
+        let stalled = args.next_pos().ok_or("true or false?")?.parse()?;
+        self.cluster.input(store, Input::DiskStalled(stalled));
         self.cluster.settle();
         Ok(())
     }
 
-    pub(crate) fn leave(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
+    pub(crate) fn evict_leaders(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
-        self.cluster.input(store, Input::Leave);
+        self.cluster.input(store, Input::EvictLeaders);
         self.cluster.settle();
         Ok(())
     }
 
-    pub(crate) fn damaged(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String, Failure> {
+    pub(crate) fn corruption(
+        &mut self,
+        args: &mut ArgumentConsumer<'_>,
+    ) -> Result<String, Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let store = &self.cluster.stores[&store];
         let found = match &store.running {
-            Some(running) => damage::named(&store.kv, &running.front.directory)?,
-            None => damage::look(&store.kv)?,
+            Some(running) => damage::report(&store.kv, &running.dispatcher.registry)?,
+            None => damage::find(&store.kv)?,
         };
         let regions: Vec<_> = found.regions.iter().map(|region| region.0).collect();
         Ok(format!(
@@ -80,7 +83,7 @@ impl Script {
     }
 
     /// Writes a pair to one store, bypassing Raft.
-    pub(crate) fn spoil(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
+    pub(crate) fn diverge(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let (key, value) = (operand(args)?, operand(args)?);
         let mut batch = WriteBatch::new();

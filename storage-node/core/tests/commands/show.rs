@@ -98,9 +98,9 @@ fn checked(response: CheckRegionResponse) -> String {
     let stores =
         |peers: &[metapb::Peer]| -> Vec<u64> { peers.iter().map(|peer| peer.store_id).collect() };
     let mut shown = format!("{} pairs", response.pairs);
-    for silence in &response.silent {
-        let store = silence.peer.as_ref().map_or(0, |peer| peer.store_id);
-        write!(shown, "; {store} not compared: {}", silence.reason).unwrap();
+    for missing in &response.silent {
+        let store = missing.peer.as_ref().map_or(0, |peer| peer.store_id);
+        write!(shown, "; {store} not compared: {}", missing.reason).unwrap();
     }
     match response.difference {
         None => write!(shown, "; the same on {:?}", stores(&response.compared)).unwrap(),

@@ -19,27 +19,29 @@ use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::Envelope;
 use yadkv_storage_core::apply::Applier;
-use yadkv_storage_core::apply::queue::{self, ApplyTask, Queue};
+use yadkv_storage_core::apply::queue::{self, ApplyQueue, ApplyTask};
 use yadkv_storage_core::config::Config;
 use yadkv_storage_core::damage;
-use yadkv_storage_core::front::{About, Front, Next};
+use yadkv_storage_core::front::{Dispatcher, Next, PdLookup};
 use yadkv_storage_core::layout;
-use yadkv_storage_core::message::{Effects, Input, Lookup};
-use yadkv_storage_core::present::Present;
-use yadkv_storage_core::request::IdRequest;
+use yadkv_storage_core::message::{Effects, Input, RegionLookup};
+use yadkv_storage_core::present::TsoEstimate;
+use yadkv_storage_core::request::SplitIdRequest;
 use yadkv_storage_core::respond::Reply;
-use yadkv_storage_core::slow_disk::Writes;
-use yadkv_storage_core::snapshot::install::{self, Move, Places, advance};
-use yadkv_storage_core::snapshot::receive::{End, Head, Received, Receiving};
-use yadkv_storage_core::snapshot::send::{SendTask, Sending};
+use yadkv_storage_core::slow_disk::StallDetector;
+use yadkv_storage_core::snapshot::install::{self, Engines, LifecycleTask, advance};
+use yadkv_storage_core::snapshot::receive::{
+    Header, SnapshotOutcome, SnapshotReceiver, StagedSnapshot,
+};
+use yadkv_storage_core::snapshot::send::{SendTask, SnapshotSender};
 use yadkv_storage_core::store::{Shard, Shared, Worker};
-use yadkv_storage_core::txn::command::{Desk, Judges};
-use yadkv_storage_core::v1::V1;
-use yadkv_storage_core::view::Directory;
+use yadkv_storage_core::txn::command::{CommandQueue, Scheduler};
+use yadkv_storage_core::v1::V1Ownership;
+use yadkv_storage_core::view::RegionRegistry;
 
 const TICK: Duration = Duration::from_millis(100);
 /// The number of stores with bootstrap regions.
-const FOUNDERS: u64 = 3;
+const BOOTSTRAP_STORES: u64 = 3;
 /// The total number of stores. The additional ones start empty.
 const STORES: u64 = 5;
 
@@ -52,10 +54,10 @@ pub struct Store {
 pub struct Running {
     pub worker: Worker,
     pub applier: Applier,
-    pub front: Front,
-    pub desk: Arc<Desk>,
-    places: Places,
-    moves: VecDeque<Move>,
+    pub dispatcher: Dispatcher,
+    pub commands: Arc<CommandQueue>,
+    engines: Engines,
+    lifecycle_tasks: VecDeque<LifecycleTask>,
     forget: Vec<RegionId>,
 }
 
@@ -67,7 +69,7 @@ pub struct Cluster {
     pub stores: BTreeMap<u64, Store>,
     /// The region map of PD and the clients.
     pub regions: Vec<Region>,
-    pub cut: BTreeSet<u64>,
+    pub partitioned: BTreeSet<u64>,
     /// Stores whose apply is held back.
     pub stalled: BTreeSet<u64>,
     /// Milliseconds by which the wall clocks of stores are behind.
@@ -81,7 +83,7 @@ pub struct Cluster {
     /// If false, flush requests are dropped.
     pub flushes: bool,
     /// If false, PD does not acknowledge split reports.
-    pub driver: bool,
+    pub acks_splits: bool,
     /// If false, PD allocates no split ids.
     pub ids: bool,
     /// If false, merge sources cannot reach their local targets.
@@ -96,7 +98,7 @@ pub struct Cluster {
     next_id: u64,
     config: Config,
     /// The apply queue of each store.
-    held: BTreeMap<u64, Queue>,
+    apply_queues: BTreeMap<u64, ApplyQueue>,
     network: VecDeque<Envelope>,
 }
 
@@ -111,24 +113,24 @@ pub fn region(id: u64, start: &str, end: &str) -> Region {
         start_key: start.as_bytes().to_vec().into(),
         end_key: end.as_bytes().to_vec().into(),
         region_epoch: Some(epoch::FIRST),
-        peers: (1..=FOUNDERS).map(peer).collect(),
+        peers: (1..=BOOTSTRAP_STORES).map(peer).collect(),
         ..Default::default()
     }
 }
 
 impl Cluster {
-    pub fn new(borders: &[&str]) -> Self {
-        Self::with_config(borders, Config::default())
+    pub fn new(boundaries: &[&str]) -> Self {
+        Self::with_config(boundaries, Config::default())
     }
 
-    pub fn with_config(borders: &[&str], config: Config) -> Self {
+    pub fn with_config(boundaries: &[&str], config: Config) -> Self {
         let now = Now {
             moment: Moment(10_000_000_000),
             wall_ms: 1_000_000,
         };
         let mut regions = Vec::new();
-        for (number, start) in borders.iter().enumerate() {
-            let end = borders.get(number + 1).copied().unwrap_or("");
+        for (number, start) in boundaries.iter().enumerate() {
+            let end = boundaries.get(number + 1).copied().unwrap_or("");
             regions.push(region(number as u64 + 1, start, end));
         }
         let stores = (1..=STORES).map(|id| {
@@ -149,14 +151,14 @@ impl Cluster {
             now,
             stores: stores.collect(),
             regions,
-            cut: BTreeSet::new(),
+            partitioned: BTreeSet::new(),
             stalled: BTreeSet::new(),
             reported: BTreeMap::new(),
             compared: 0,
             config,
             flushes: true,
             splits: 0,
-            driver: true,
+            acks_splits: true,
             ids: true,
             merges: true,
             snapshots: true,
@@ -165,16 +167,16 @@ impl Cluster {
             steps_max: None,
             arrivals: Arrivals::default(),
             next_id: 100,
-            held: BTreeMap::new(),
+            apply_queues: BTreeMap::new(),
             network: VecDeque::new(),
         };
-        for id in FOUNDERS + 1..=STORES {
+        for id in BOOTSTRAP_STORES + 1..=STORES {
             cluster.start(id);
         }
-        for id in 1..=FOUNDERS {
+        for id in 1..=BOOTSTRAP_STORES {
             cluster.start(id);
             let regions = cluster.regions.clone();
-            cluster.input(id, Input::Create(regions));
+            cluster.input(id, Input::Bootstrap(regions));
         }
         cluster
     }
@@ -183,7 +185,7 @@ impl Cluster {
         let store = self.stores.get_mut(&id).unwrap();
         store.kv.restart();
         store.raft.restart();
-        let directory = Arc::new(Directory::default());
+        let registry = Arc::new(RegionRegistry::default());
         let kv: Arc<dyn Engine> = Arc::new(store.kv.clone());
         let log = LogStore::open(Arc::new(store.raft.clone()), 1 << 20).unwrap();
         let shared = Shared {
@@ -194,49 +196,49 @@ impl Cluster {
             kv: kv.clone(),
             intake: Arc::new(store.kv.clone()),
             log,
-            directory: directory.clone(),
+            registry: registry.clone(),
         };
-        install::clear(&shared.places()).unwrap();
-        let places = shared.places();
+        install::discard_orphans(&shared.engines()).unwrap();
+        let engines = shared.engines();
         let worker = Worker::open(shared, Shard { number: 0, of: 1 }, self.now).unwrap();
         let applier = Applier::new(
             kv,
-            places.log.clone(),
-            directory.clone(),
+            engines.log.clone(),
+            registry.clone(),
             self.config.apply_bytes,
         );
-        let desk = Arc::new(Desk::default());
+        let commands = Arc::new(CommandQueue::default());
         // Accept every timestamp.
-        let present = Present::default();
-        present.learn(u64::MAX, Moment(0));
-        let front = Front {
+        let tso = TsoEstimate::default();
+        tso.update(u64::MAX, Moment(0));
+        let dispatcher = Dispatcher {
             cluster: ClusterId(1),
             store: StoreId(id),
-            directory,
+            registry,
             config: self.config.clone(),
             log_full: false.into(),
-            writes: Writes::new(1),
-            judges: desk.clone(),
-            entries: release::ENTRIES.into(),
-            v1: V1::new(V1Owner::Raw),
-            present,
+            disk_stalls: StallDetector::new(1),
+            scheduler: commands.clone(),
+            entry_level: release::ENTRIES.into(),
+            v1_owner: V1Ownership::new(V1Owner::Raw),
+            tso,
         };
-        self.held
-            .insert(id, Queue::new(self.config.apply_queue_bytes));
+        self.apply_queues
+            .insert(id, ApplyQueue::new(self.config.apply_queue_bytes));
         store.running = Some(Running {
             worker,
             applier,
-            front,
-            desk,
-            places,
-            moves: VecDeque::new(),
+            dispatcher,
+            commands,
+            engines,
+            lifecycle_tasks: VecDeque::new(),
             forget: Vec::new(),
         });
     }
 
     pub fn crash(&mut self, id: u64) {
         self.stores.get_mut(&id).unwrap().running = None;
-        self.held.remove(&id);
+        self.apply_queues.remove(&id);
     }
 
     fn now_at(&self, id: u64) -> Now {
@@ -258,20 +260,20 @@ impl Cluster {
         self.now.moment = self.now.moment.after(TICK);
         self.now.wall_ms += TICK.as_millis() as u64;
         for id in 1..=STORES {
-            self.watch_damage(id);
+            self.check_corruption(id);
             self.input(id, Input::Tick);
         }
         self.settle();
     }
 
-    fn watch_damage(&mut self, id: u64) {
+    fn check_corruption(&mut self, id: u64) {
         let store = &self.stores[&id];
         if store.running.is_none() || store.kv.damaged().unwrap().is_empty() {
             return;
         }
-        damage::sweep(&store.kv, &[]).unwrap();
-        let regions = damage::look(&store.kv).unwrap().regions;
-        self.input(id, Input::Damaged(regions));
+        damage::discard_files(&store.kv, &[]).unwrap();
+        let regions = damage::find(&store.kv).unwrap().regions;
+        self.input(id, Input::Corrupt(regions));
     }
 
     /// Runs all stores until they are idle.
@@ -286,7 +288,7 @@ impl Cluster {
         for id in ids {
             self.step(id);
         }
-        self.tell_senders();
+        self.report_snapshots();
         let envelopes = std::mem::take(&mut self.network);
         let moves = !envelopes.is_empty() || self.stores.values().any(Store::wants_round);
         for envelope in envelopes {
@@ -296,7 +298,7 @@ impl Cluster {
             );
             if self.stores[&to].running.is_none() {
                 self.input(from, Input::Unreachable(to));
-            } else if self.cut.contains(&from) == self.cut.contains(&to) {
+            } else if self.partitioned.contains(&from) == self.partitioned.contains(&to) {
                 self.input(to, Input::Raft(envelope));
             }
         }
@@ -310,9 +312,9 @@ impl Cluster {
         let Some(running) = &mut store.running else {
             return;
         };
-        while let Some(command) = running.desk.next() {
-            let judged = command.judge(&store.kv);
-            if let Some((_, input)) = judged.next(now.moment) {
+        while let Some(command) = running.commands.next() {
+            let evaluated = command.evaluate(&store.kv);
+            if let Some((_, input)) = evaluated.next(now.moment) {
                 running.worker.handle(input, now).unwrap();
             }
         }
@@ -329,11 +331,11 @@ impl Cluster {
             raft.write(batch, durability).unwrap();
         }
         let later = running.worker.persisted(round, now);
-        self.carry_out(id, effects);
+        self.execute(id, effects);
         self.network.extend(later);
     }
 
-    fn carry_out(&mut self, id: u64, effects: Effects) {
+    fn execute(&mut self, id: u64, effects: Effects) {
         let Effects {
             send,
             apply,
@@ -341,21 +343,21 @@ impl Cluster {
             ids,
             split_reports,
             flush,
-            looks,
+            size_checks,
             digests,
             checks,
-            adopt,
+            split_peers,
             snapshots,
-            moves,
+            lifecycle_tasks: moves,
             merges,
-            yields,
+            releases,
             forget,
-            settled,
+            lifecycle_acks: settled,
             lookups,
-            reports,
-            tally,
+            heartbeats: reports,
+            stats,
         } = effects;
-        self.splits += tally.splits;
+        self.splits += stats.splits;
         self.network.extend(send);
         for report in reports {
             let region = report.region.clone().unwrap();
@@ -363,17 +365,17 @@ impl Cluster {
             self.reported.insert(region.id, report);
         }
         self.compared += checks.len();
-        assert!(adopt.is_empty(), "one worker owns all regions");
+        assert!(split_peers.is_empty(), "one worker owns all regions");
         if self.ids {
             for request in ids {
-                self.give_ids(id, request);
+                self.allocate_ids(id, request);
             }
         }
         for split in split_reports {
             if !self.is_stale(&split.regions) {
                 self.routes(&split.regions);
             }
-            if self.driver {
+            if self.acks_splits {
                 self.input(id, Input::SplitReported(split.region, split.version));
             }
         }
@@ -381,13 +383,16 @@ impl Cluster {
             self.stores[&id].kv.sync().unwrap();
             self.input(id, Input::Durable(flush));
         }
-        for look in looks {
+        for check in size_checks {
             let kv: Arc<dyn Engine> = Arc::new(self.stores[&id].kv.clone());
-            self.input(id, look.carry_out(&kv).unwrap());
+            self.input(id, check.run(&kv).unwrap());
         }
         for task in digests {
-            let answer = task.point.digest(&task).map_err(|error| error.to_string());
-            self.input(id, Input::Digested(task, answer));
+            let pending = task
+                .snapshot
+                .digest(&task)
+                .map_err(|error| error.to_string());
+            self.input(id, Input::Digested(task, pending));
         }
         for task in snapshots {
             self.send_snapshot(id, &task);
@@ -399,29 +404,29 @@ impl Cluster {
         for call in calls.collect::<Vec<_>>() {
             self.input(id, Input::CommitMerge(Box::new(call)));
         }
-        for (region, replaced) in yields {
-            self.input(id, Input::Yield { region, replaced });
+        for (region, replaced) in releases {
+            self.input(id, Input::ReleaseSource { region, replaced });
         }
         if let Some(running) = &mut self.stores.get_mut(&id).unwrap().running {
-            running.moves.extend(moves);
+            running.lifecycle_tasks.extend(moves);
             running.forget.extend(forget);
-            let resumes = |region| running.applier.settled(region);
+            let resumes = |region| running.applier.resume(region);
             let resumes = settled.into_iter().any(resumes);
             if resumes {
                 self.apply(id, Vec::new());
             }
         }
-        self.held.get_mut(&id).unwrap().add(apply);
+        self.apply_queues.get_mut(&id).unwrap().add(apply);
         self.apply_queued(id);
         if !self.stalled.contains(&id) {
-            self.carry_out_moves(id);
+            self.run_lifecycle_tasks(id);
         }
         let store = &self.stores[&id];
         for read in reads {
             match &store.running {
-                Some(running) if read.is_judged() => {
-                    let command = running.front.judging(read, self.now.moment);
-                    running.desk.take(command);
+                Some(running) if read.is_txn_command() => {
+                    let command = running.dispatcher.confirmed_command(read, self.now.moment);
+                    running.commands.schedule(command);
                 }
                 _ => read.serve(&store.kv),
             }
@@ -430,10 +435,10 @@ impl Cluster {
 
     fn apply_queued(&mut self, id: u64) {
         while !self.stalled.contains(&id) {
-            let queue = self.held.get_mut(&id);
+            let queue = self.apply_queues.get_mut(&id);
             match queue.and_then(|queue| queue.next(self.config.apply_bytes)) {
                 Some(queue::Next::Apply(tasks)) => self.apply(id, tasks),
-                Some(queue::Next::Carry(order)) => panic!("unexpected barrier: {order:?}"),
+                Some(queue::Next::Barrier(barrier)) => panic!("unexpected barrier: {barrier:?}"),
                 None => break,
             }
         }
@@ -443,7 +448,7 @@ impl Cluster {
         self.apply_once(id, tasks);
         let waits = |cluster: &mut Self| {
             let running = cluster.stores.get_mut(&id).unwrap().running.as_mut();
-            running.unwrap().applier.continues()
+            running.unwrap().applier.on_batch_written()
         };
         while waits(self) {
             self.apply_once(id, Vec::new());
@@ -454,8 +459,8 @@ impl Cluster {
         let store = self.stores.get_mut(&id).unwrap();
         let running = store.running.as_mut().unwrap();
         let mut prepared = running.applier.prepare(tasks).unwrap();
-        let rest = std::mem::take(&mut prepared.rest);
-        self.held.get_mut(&id).unwrap().give_back(rest);
+        let rest = std::mem::take(&mut prepared.remaining);
+        self.apply_queues.get_mut(&id).unwrap().requeue(rest);
         store
             .kv
             .write(std::mem::take(&mut prepared.batch), prepared.durability)
@@ -468,68 +473,68 @@ impl Cluster {
     }
 
     /// Runs the pending lifecycle tasks, for at most `steps_max` steps.
-    fn carry_out_moves(&mut self, id: u64) {
+    fn run_lifecycle_tasks(&mut self, id: u64) {
         let Some(running) = &mut self.stores.get_mut(&id).unwrap().running else {
             return;
         };
         for region in std::mem::take(&mut running.forget) {
             running.applier.forget(region);
         }
-        let mut moved = Vec::new();
-        while let Some(next) = running.moves.pop_front() {
-            running.applier.moves(next.region());
-            let mut moving = vec![next.begin()];
-            while !moving.is_empty() {
+        let mut done = Vec::new();
+        while let Some(next) = running.lifecycle_tasks.pop_front() {
+            running.applier.suspend(next.region());
+            let mut jobs = vec![next.begin()];
+            while !jobs.is_empty() {
                 if self.steps_max == Some(0) {
                     return;
                 }
                 self.steps_max = self.steps_max.map(|steps| steps - 1);
-                moved.extend(advance(&mut moving, &running.places).unwrap());
+                done.extend(advance(&mut jobs, &running.engines).unwrap());
             }
         }
-        if !moved.is_empty() {
-            self.input(id, Input::Moved(moved));
+        if !done.is_empty() {
+            self.input(id, Input::LifecycleDone(done));
         }
     }
 
     /// Transfers a snapshot immediately if the receiver is reachable.
     fn send_snapshot(&mut self, id: u64, task: &SendTask) {
         let to = task.to.store_id;
-        let refused = Input::SnapshotSent {
+        let rejected = Input::SnapshotSent {
             region: task.region,
             to: PeerId(task.to.id),
             arrived: false,
         };
-        let open = self.cut.contains(&id) == self.cut.contains(&to);
+        let open = self.partitioned.contains(&id) == self.partitioned.contains(&to);
         if !open || self.stores[&to].running.is_none() || !self.snapshots {
-            return self.input(id, refused);
+            return self.input(id, rejected);
         }
         let kv = self.stores[&id].kv.clone();
         let view = kv.snapshot();
-        let mut sending = Sending::begin(&*view, ClusterId(1), task).unwrap();
+        let mut sending = SnapshotSender::begin(&*view, ClusterId(1), task).unwrap();
         let first = sending.next_chunk().unwrap().unwrap();
-        let head = Head::check(first.head.unwrap(), ClusterId(1), StoreId(to)).unwrap();
+        let head = Header::check(first.head.unwrap(), ClusterId(1), StoreId(to)).unwrap();
         let intake = self.stores[&to].kv.clone();
-        let mut receiving = Receiving::begin(&intake, &head).unwrap();
+        let mut receiving = SnapshotReceiver::begin(&intake, &head).unwrap();
         while let Some(chunk) = sending.next_chunk().unwrap() {
-            receiving.take(chunk).unwrap();
+            receiving.add_chunk(chunk).unwrap();
         }
         receiving.finish().unwrap();
         self.snapshots_sent += 1;
-        let answers = self.arrivals.clone();
-        let (region, peer, set) = (task.region, PeerId(task.to.id), head.set());
-        let notify = Box::new(move |end: End| {
-            if end != End::Stopped {
+        let responses = self.arrivals.clone();
+        let (region, peer, set) = (task.region, PeerId(task.to.id), head.staging_name());
+        let notify = Box::new(move |end: SnapshotOutcome| {
+            if end != SnapshotOutcome::Stopped {
                 intake.discard(&set).unwrap();
             }
-            let arrived = end == End::Done;
-            answers.lock().unwrap().push((id, region, peer, arrived));
+            let arrived = end == SnapshotOutcome::Done;
+            responses.lock().unwrap().push((id, region, peer, arrived));
         });
-        let received = Received::new(head, notify);
+        let received = StagedSnapshot::new(head, notify);
         self.input(to, Input::Snapshot(Box::new(received)));
     }
 
-    fn tell_senders(&mut self) {
+    fn report_snapshots(&mut self) {
         let arrivals = std::mem::take(&mut *self.arrivals.lock().unwrap());
         for (id, region, to, arrived) in arrivals {
             let sent = Input::SnapshotSent {
@@ -563,17 +568,17 @@ impl Cluster {
     }
 
     /// Returns whether PD knows a newer version of any of the regions.
-    fn is_stale(&self, told: &[Region]) -> bool {
+    fn is_stale(&self, reported: &[Region]) -> bool {
         let version = |region: &Region| region.region_epoch.unwrap().version;
-        let later = |told: &Region| {
+        let later = |reported: &Region| {
             let mut known = self.regions.iter();
-            known.any(|known| known.id == told.id && version(known) > version(told))
+            known.any(|known| known.id == reported.id && version(known) > version(reported))
         };
-        told.iter().any(later)
+        reported.iter().any(later)
     }
 
     /// Answers a region lookup with the leader's descriptor, or else the last reported one.
-    fn locate(&mut self, id: u64, lookup: &Lookup) {
+    fn locate(&mut self, id: u64, lookup: &RegionLookup) {
         let (region, start) = (lookup.region, &lookup.start);
         let reported = self.regions.iter().find(|known| known.id == region.0);
         let applied = self.leader(region.0).and_then(|leader| {
@@ -585,13 +590,13 @@ impl Cluster {
         let owner = self.regions.iter().find(has).cloned();
         match (known, owner) {
             (Some(known), _) => self.input(id, Input::Located(known, lookup.asked)),
-            (None, Some(owner)) => self.input(id, Input::Vanished(region, owner)),
+            (None, Some(owner)) => self.input(id, Input::RegionGone(region, owner)),
             (None, None) => {}
         }
     }
 
     /// Allocates split ids as PD would.
-    fn give_ids(&mut self, id: u64, request: IdRequest) {
+    fn allocate_ids(&mut self, id: u64, request: SplitIdRequest) {
         let mut next = || {
             self.next_id += 1;
             self.next_id
@@ -601,7 +606,7 @@ impl Cluster {
             new_peer_ids: request.region.peers.iter().map(|_| next()).collect(),
         });
         let ids = ids.collect();
-        self.input(id, Input::Split(request.with_ids(ids).unwrap()));
+        self.input(id, Input::SplitIds(request.with_ids(ids).unwrap()));
     }
 
     /// Adds or replaces regions in the map.
@@ -645,17 +650,17 @@ impl Cluster {
     }
 
     /// Submits a request and runs the cluster until it is idle.
-    pub fn call(&mut self, id: u64, request: StoreRequest) -> Answer {
-        let answer = self.submit(id, request);
+    pub fn call(&mut self, id: u64, request: StoreRequest) -> ResponseSlot {
+        let pending = self.submit(id, request);
         self.settle();
-        answer
+        pending
     }
 
-    pub fn submit(&mut self, id: u64, request: StoreRequest) -> Answer {
-        let answer = Answer::default();
-        let slot = answer.0.clone();
+    pub fn submit(&mut self, id: u64, request: StoreRequest) -> ResponseSlot {
+        let pending = ResponseSlot::default();
+        let slot = pending.0.clone();
         let reply = Box::new(move |response| *slot.lock().unwrap() = Some(response));
-        self.submit_to(id, request, reply, answer)
+        self.submit_to(id, request, reply, pending)
     }
 
     fn submit_to(
@@ -663,34 +668,34 @@ impl Cluster {
         id: u64,
         request: StoreRequest,
         reply: Reply,
-        answer: Answer,
-    ) -> Answer {
+        pending: ResponseSlot,
+    ) -> ResponseSlot {
         let now = self.now_at(id);
         let store = self.stores.get_mut(&id).unwrap();
         let kv = store.kv.clone();
         let Some(running) = &mut store.running else {
-            return answer;
+            return pending;
         };
-        match running.front.submit(request, reply, now) {
-            Next::Answered => {}
-            Next::Ask(question) => {
-                let About::Reads(office) = question.about else {
+        match running.dispatcher.submit(request, reply, now) {
+            Next::Done => {}
+            Next::AskPd(lookup) => {
+                let PdLookup::MaxTs(leadership) = lookup.lookup else {
                     unreachable!("only max_ts needs a PD lookup here");
                 };
-                running.front.sync(&office, now.wall_ms << 18);
-                return self.submit_to(id, question.request, question.reply, answer);
+                running.dispatcher.sync(&leadership, now.wall_ms << 18);
+                return self.submit_to(id, lookup.request, lookup.reply, pending);
             }
             Next::Send(_, input) => running.worker.handle(input, now).unwrap(),
             Next::Read(read, task) => {
                 let response = read.evaluate(&kv, &task.responder, &task.request);
                 if read.confirm(now.moment) {
-                    task.responder.answer(response);
+                    task.responder.respond(response);
                 } else {
                     running.worker.handle(Input::Read(task), now).unwrap();
                 }
             }
         }
-        answer
+        pending
     }
 
     /// A region as clients know it.
@@ -720,15 +725,15 @@ impl Store {
     fn wants_round(&self) -> bool {
         self.running
             .as_ref()
-            .is_some_and(|running| running.worker.wants_round() || !running.desk.is_empty())
+            .is_some_and(|running| running.worker.wants_round() || !running.commands.is_empty())
     }
 }
 
 /// Holds a request's response once it arrives.
 #[derive(Clone, Default)]
-pub struct Answer(pub Arc<Mutex<Option<StoreResponse>>>);
+pub struct ResponseSlot(pub Arc<Mutex<Option<StoreResponse>>>);
 
-impl Answer {
+impl ResponseSlot {
     pub fn take(&self) -> Option<StoreResponse> {
         self.0.lock().unwrap().take()
     }

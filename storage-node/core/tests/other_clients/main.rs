@@ -9,11 +9,11 @@ mod resolvers;
 mod waits;
 
 use bytes::Bytes;
-use harness::{Answer, Cluster};
+use harness::{Cluster, ResponseSlot};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::codec;
 use yadkv_proto::kvrpcpb::*;
-use yadkv_storage_core::txn::met::Unsettled;
+use yadkv_storage_core::txn::met::UnresolvedLock;
 
 const TTL_MS: u64 = 3000;
 
@@ -36,8 +36,8 @@ fn mutation(op: Op, name: &str) -> Mutation {
     }
 }
 
-fn response<T: TryFrom<StoreResponse, Error = StoreResponse>>(answer: &Answer) -> T {
-    T::try_from(answer.take().expect("a response")).unwrap()
+fn response<T: TryFrom<StoreResponse, Error = StoreResponse>>(pending: &ResponseSlot) -> T {
+    T::try_from(pending.take().expect("a response")).unwrap()
 }
 
 impl Cluster {
@@ -57,7 +57,7 @@ impl Cluster {
         Some(Box::new(at(self.leader(at(1).region_id).unwrap())))
     }
 
-    fn send(&mut self, request: impl Into<StoreRequest>) -> Answer {
+    fn send(&mut self, request: impl Into<StoreRequest>) -> ResponseSlot {
         let request = request.into();
         let (_, context) = yadkv_storage_core::request::describe(&request).unwrap();
         self.call(context.peer.unwrap().store_id, request)
@@ -137,13 +137,19 @@ impl Cluster {
     }
 
     /// Takes the locks that are due for the lock resolver on the leader of a key's region.
-    fn handed_to_resolver(&self, name: &str) -> Vec<Unsettled> {
+    fn handed_to_resolver(&self, name: &str) -> Vec<UnresolvedLock> {
         let context = self.route(name).unwrap();
         let store = &self.stores[&context.peer.unwrap().store_id];
-        let views = store.running.as_ref().unwrap().front.directory.contended();
+        let views = store
+            .running
+            .as_ref()
+            .unwrap()
+            .dispatcher
+            .registry
+            .contended();
         let left = views
             .iter()
-            .map(|view| view.met().left(self.now.moment, &store.kv));
+            .map(|view| view.resolver_queue().left(self.now.moment, &store.kv));
         left.flat_map(Result::unwrap).collect()
     }
 }

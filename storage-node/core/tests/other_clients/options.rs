@@ -12,13 +12,13 @@ fn a_failed_force_lock_has_no_result_for_the_sdk_of_the_first_release() {
     cluster.lock(ts(0), "a", "a");
     let failed = PessimisticLockKeyResultType::LockResultFailed;
     for (wait_timeout, expected) in [(100, vec![failed]), (0, Vec::new())] {
-        let answer = cluster.send(PessimisticLockRequest {
+        let pending = cluster.send(PessimisticLockRequest {
             wait_timeout,
             wake_up_mode: PessimisticLockWakeUpMode::WakeUpModeForceLock as i32,
             ..cluster.lock_request(ts(1), "a", "a")
         });
         cluster.ticks(10);
-        let done: PessimisticLockResponse = crate::response(&answer);
+        let done: PessimisticLockResponse = crate::response(&pending);
         assert!(done.errors[0].locked.is_some());
         let results: Vec<_> = done.results.iter().map(|result| result.r#type()).collect();
         assert_eq!(results, expected);
@@ -72,7 +72,7 @@ fn every_timestamp_that_a_lock_would_keep_is_checked_against_pd() {
         }),
     ];
     for request in requests {
-        assert_eq!(present::named(&request), future, "{request:?}");
+        assert_eq!(present::highest_ts(&request), future, "{request:?}");
     }
 }
 

@@ -1,16 +1,16 @@
 //! Requests that wait for a thread while their region changes its membership and then splits.
 
-use crate::harness::{Answer, Cluster, Running};
+use crate::harness::{Cluster, ResponseSlot, Running};
 use crate::{key, response, ts};
 use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::*;
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::pdpb::ChangePeer;
-use yadkv_storage_core::message::{ChangeTask, Input};
+use yadkv_storage_core::message::{ConfChangeTask, Input};
 use yadkv_storage_core::read::ConfirmedRead;
 use yadkv_storage_core::respond::{Kind, Responder};
-use yadkv_storage_core::txn::command::Judges;
+use yadkv_storage_core::txn::command::Scheduler;
 
 fn leader(cluster: &Cluster) -> &Running {
     let store = &cluster.stores[&cluster.leader(1).unwrap()];
@@ -23,7 +23,7 @@ fn add_learner(cluster: &mut Cluster) {
         store_id: 4,
         ..Default::default()
     };
-    let task = ChangeTask {
+    let task = ConfChangeTask {
         epoch: cluster.region(1).unwrap().region_epoch.unwrap(),
         changes: vec![ChangePeer {
             peer: Some(learner),
@@ -53,13 +53,13 @@ fn a_delayed_lock_request_does_not_wait_in_the_queue_of_the_old_range() {
         wait_timeout: 500,
         ..cluster.lock_request(ts(1), "a", "a")
     };
-    let answer = cluster.submit(cluster.leader(1).unwrap(), request.into());
-    let delayed = leader(&cluster).desk.next().unwrap();
+    let pending = cluster.submit(cluster.leader(1).unwrap(), request.into());
+    let delayed = leader(&cluster).commands.next().unwrap();
     add_learner(&mut cluster);
     split(&mut cluster);
-    leader(&cluster).desk.take(delayed);
+    leader(&cluster).commands.schedule(delayed);
     cluster.ticks(10);
-    let error = response::<PessimisticLockResponse>(&answer).region_error;
+    let error = response::<PessimisticLockResponse>(&pending).region_error;
     assert!(error.unwrap().epoch_not_match.is_some());
 }
 
@@ -67,8 +67,8 @@ fn a_delayed_lock_request_does_not_wait_in_the_queue_of_the_old_range() {
 #[test]
 fn a_delayed_read_is_not_served_for_the_old_range() {
     let mut cluster = Cluster::of_two_regions();
-    let answer = Answer::default();
-    let slot = answer.0.clone();
+    let pending = ResponseSlot::default();
+    let slot = pending.0.clone();
     let reply = Box::new(move |response| *slot.lock().unwrap() = Some(response));
     let request = GetRequest {
         context: cluster.route("a"),
@@ -79,14 +79,14 @@ fn a_delayed_read_is_not_served_for_the_old_range() {
     let peer = leader(&cluster).worker.peer(RegionId(1)).unwrap();
     let delayed = ConfirmedRead {
         view: peer.view().clone(),
-        office: Some(peer.node().term()),
+        leader_term: Some(peer.node().term()),
         request: request.into(),
         responder: Responder::new(Kind::KvGet, reply),
     };
     add_learner(&mut cluster);
     split(&mut cluster);
     delayed.serve(&cluster.stores[&cluster.leader(1).unwrap()].kv);
-    let error = response::<GetResponse>(&answer).region_error;
+    let error = response::<GetResponse>(&pending).region_error;
     assert!(error.unwrap().epoch_not_match.is_some());
 }
 

@@ -67,10 +67,10 @@ fn finish_a(cluster: &mut Cluster) {
 #[test]
 fn a_status_check_does_not_roll_back_a_secondary_that_a_stale_lock_names() {
     let mut cluster = with_changed_primary();
-    let answer = cluster.send(status_request(&cluster, "a"));
+    let pending = cluster.send(status_request(&cluster, "a"));
     finish_a(&mut cluster);
     assert_eq!(
-        response::<CheckTxnStatusResponse>(&answer).commit_version,
+        response::<CheckTxnStatusResponse>(&pending).commit_version,
         ts(1)
     );
 }
@@ -78,31 +78,34 @@ fn a_status_check_does_not_roll_back_a_secondary_that_a_stale_lock_names() {
 #[test]
 fn a_cleanup_does_not_roll_back_a_secondary_that_a_stale_lock_names() {
     let mut cluster = with_changed_primary();
-    let answer = cluster.send(CleanupRequest {
+    let pending = cluster.send(CleanupRequest {
         context: cluster.route("a"),
         key: key("a"),
         start_version: ts(0),
         current_ts: 0,
     });
     finish_a(&mut cluster);
-    assert_eq!(response::<CleanupResponse>(&answer).commit_version, ts(1));
+    assert_eq!(response::<CleanupResponse>(&pending).commit_version, ts(1));
 }
 
 #[test]
 fn a_rollback_that_rests_on_a_stale_lock_removes_only_that_lock() {
     let mut cluster = with_changed_primary();
-    let answer = cluster.send(resolve_region(&cluster, "b", 0));
+    let pending = cluster.send(resolve_region(&cluster, "b", 0));
     cluster.lock(ts(5), "b", "b");
     finish_a(&mut cluster);
-    assert_eq!(response::<ResolveLockResponse>(&answer), Default::default());
+    assert_eq!(
+        response::<ResolveLockResponse>(&pending),
+        Default::default()
+    );
 }
 
 #[test]
 fn a_deferred_request_that_times_out_gets_an_error_that_clients_retry() {
     let mut cluster = with_changed_primary();
-    let answer = cluster.send(resolve_region(&cluster, "a", 0));
+    let pending = cluster.send(resolve_region(&cluster, "a", 0));
     cluster.ticks(10);
-    let error = response::<ResolveLockResponse>(&answer).region_error;
+    let error = response::<ResolveLockResponse>(&pending).region_error;
     assert!(error.unwrap().stale_command.is_some());
 }
 
@@ -141,8 +144,8 @@ fn the_rust_clients_cleanup_cannot_commit_a_partial_prewrite() {
         cluster.prewrite_request(ts(0), "a", "a"),
         &["z"],
     ));
-    let answer = cluster.send(resolve_region(&cluster, "a", ts(0) + 1));
-    assert_eq!(answer.take(), None, "only the other region knows about z");
+    let pending = cluster.send(resolve_region(&cluster, "a", ts(0) + 1));
+    assert_eq!(pending.take(), None, "only the other region knows about z");
     assert_eq!(cluster.handed_to_resolver("a").len(), 1);
     assert!(cluster.get("a", ts(2)).error.unwrap().locked.is_some());
 }

@@ -35,9 +35,9 @@ fn scripts() -> Vec<Value> {
 }
 
 fn call(cluster: &mut Cluster, leader: u64, request: StoreRequest) -> StoreResponse {
-    let answer = cluster.call(leader, request);
+    let pending = cluster.call(leader, request);
     for _ in 0..TICKS_MAX {
-        if let Some(response) = answer.take() {
+        if let Some(response) = pending.take() {
             return response;
         }
         cluster.tick();

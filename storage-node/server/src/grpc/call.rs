@@ -3,7 +3,7 @@
 //! The handler is dropped when the client resets the stream. A compressed call fails with
 //! `UNIMPLEMENTED`, and a unary call that exceeds its `grpc-timeout` with `CANCELLED`.
 
-use super::messages::{Messages, Pieces, Room};
+use super::messages::{Chunks, LargeMessageGate, Messages};
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
@@ -31,22 +31,28 @@ impl Call {
     }
 
     /// Serves a unary call. `handler` returns a message encoded by [`super::messages::framed`].
-    pub fn unary<F>(self, room: &Room, answer: impl FnOnce(Bytes) -> F) -> impl Future<Output = ()>
+    pub fn unary<F>(
+        self,
+        gate: &LargeMessageGate,
+        handler: impl FnOnce(Bytes) -> F,
+    ) -> impl Future<Output = ()>
     where
         F: Future<Output = Result<Bytes, Status>>,
     {
-        let time = time_of(self.request.headers());
+        let timeout = parse_timeout(self.request.headers());
         // Open the call outside the future, so that the future does not hold the headers.
-        let opened = self.open(room);
+        let opened = self.open(gate);
         async move {
             let Some((mut messages, mut respond)) = opened else {
                 return;
             };
-            let answered = async {
+            let handled = async {
                 let message = messages.only().await?;
-                answer(message).await
+                handler(message).await
             };
-            if let Some(message) = in_time(&mut respond, time, std::pin::pin!(answered)).await {
+            if let Some(message) =
+                with_deadline(&mut respond, timeout, std::pin::pin!(handled)).await
+            {
                 // An error means that the client has gone.
                 let _ = respond.send_response(head(), false).and_then(|mut stream| {
                     stream.send_data(message, false)?;
@@ -57,13 +63,13 @@ impl Call {
     }
 
     /// Starts a bidirectional stream. Returns `None` if the call has already ended.
-    pub fn stream(self, room: &Room) -> Option<(Messages, Sending)> {
-        let (messages, mut respond) = self.open(room)?;
+    pub fn stream(self, gate: &LargeMessageGate) -> Option<(Messages, ResponseStream)> {
+        let (messages, mut respond) = self.open(gate)?;
         let stream = respond.send_response(head(), false).ok()?;
-        Some((messages, Sending(stream)))
+        Some((messages, ResponseStream(stream)))
     }
 
-    fn open(self, room: &Room) -> Option<(Messages, SendResponse<Bytes>)> {
+    fn open(self, gate: &LargeMessageGate) -> Option<(Messages, SendResponse<Bytes>)> {
         let Self {
             request,
             mut respond,
@@ -75,18 +81,18 @@ impl Call {
             let identity = tonic::metadata::MetadataValue::from_static("identity");
             let metadata = status.metadata_mut();
             metadata.insert("grpc-accept-encoding", identity);
-            refuse(&mut respond, status);
+            reject(&mut respond, status);
             return None;
         }
-        let pieces = Pieces(request.into_body());
-        Some((Messages::new(pieces, room.clone()), respond))
+        let pieces = Chunks(request.into_body());
+        Some((Messages::new(pieces, gate.clone()), respond))
     }
 }
 
 /// The response half of a streaming call.
-pub struct Sending(pub(super) SendStream<Bytes>);
+pub struct ResponseStream(pub(super) SendStream<Bytes>);
 
-impl Sending {
+impl ResponseStream {
     /// Awaits `next`, or returns `None` if the client resets the stream first.
     pub async fn unless_gone<T>(&mut self, next: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
@@ -124,14 +130,14 @@ impl Sending {
 
 /// Runs `work` under the call's deadline. Returns `None` if the call has failed, timed out or been
 /// reset.
-pub(super) async fn in_time<T>(
+pub(super) async fn with_deadline<T>(
     respond: &mut SendResponse<Bytes>,
-    time: Option<Duration>,
+    timeout: Option<Duration>,
     work: impl Future<Output = Result<T, Status>>,
 ) -> Option<T> {
     let late = async {
-        match time {
-            Some(time) => tokio::time::sleep(time).await,
+        match timeout {
+            Some(timeout) => tokio::time::sleep(timeout).await,
             None => std::future::pending().await,
         }
     };
@@ -145,11 +151,11 @@ pub(super) async fn in_time<T>(
         // This is the status that TiKV clients get from their own gRPC timeout.
         () = late => Status::cancelled(tonic::TimeoutExpired(()).to_string()),
     };
-    refuse(respond, status);
+    reject(respond, status);
     None
 }
 
-fn refuse(respond: &mut SendResponse<Bytes>, status: Status) {
+fn reject(respond: &mut SendResponse<Bytes>, status: Status) {
     // An error means that the client has gone.
     let _ = respond.send_response(status.into_http(), true);
 }
@@ -168,7 +174,7 @@ fn success() -> HeaderMap {
 }
 
 /// Returns the `grpc-timeout`, if it is present and valid.
-pub(super) fn time_of(headers: &HeaderMap) -> Option<Duration> {
+pub(super) fn parse_timeout(headers: &HeaderMap) -> Option<Duration> {
     let (unit, digits) = headers.get(&TIMEOUT)?.as_bytes().split_last()?;
     if !(1..=DIGITS_MAX).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
         return None;

@@ -13,38 +13,38 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-const KEPT_MAX: usize = 32 << 10;
-const PIECE_MAX: usize = 8 << 10;
+const BUFFER_MAX: usize = 32 << 10;
+const COPY_MAX: usize = 8 << 10;
 
-pub struct Gathered<C> {
+pub struct Coalescing<C> {
     connection: C,
-    kept: BytesMut,
+    pending: BytesMut,
     /// True if data was buffered since the last flush, so more may follow.
     is_growing: bool,
 }
 
-impl<C: AsyncWrite + Unpin> Gathered<C> {
+impl<C: AsyncWrite + Unpin> Coalescing<C> {
     pub fn new(connection: C) -> Self {
         Self {
             connection,
-            kept: BytesMut::new(),
+            pending: BytesMut::new(),
             is_growing: false,
         }
     }
 
-    fn write_kept(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+    fn write_pending(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
         self.is_growing = false;
-        while !self.kept.is_empty() {
-            match ready!(Pin::new(&mut self.connection).poll_write(context, &self.kept))? {
+        while !self.pending.is_empty() {
+            match ready!(Pin::new(&mut self.connection).poll_write(context, &self.pending))? {
                 0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
-                written => self.kept.advance(written),
+                written => self.pending.advance(written),
             }
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl<C: AsyncWrite + Unpin> AsyncWrite for Gathered<C> {
+impl<C: AsyncWrite + Unpin> AsyncWrite for Coalescing<C> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -59,15 +59,15 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for Gathered<C> {
         slices: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
-        if bytes > PIECE_MAX || self.kept.len() + bytes > KEPT_MAX {
-            ready!(self.write_kept(context))?;
+        if bytes > COPY_MAX || self.pending.len() + bytes > BUFFER_MAX {
+            ready!(self.write_pending(context))?;
         }
-        if bytes > PIECE_MAX {
+        if bytes > COPY_MAX {
             return Pin::new(&mut self.connection).poll_write_vectored(context, slices);
         }
         self.is_growing = true;
         for slice in slices {
-            self.kept.extend_from_slice(slice);
+            self.pending.extend_from_slice(slice);
         }
         Poll::Ready(Ok(bytes))
     }
@@ -81,17 +81,17 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for Gathered<C> {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        ready!(self.write_kept(context))?;
+        ready!(self.write_pending(context))?;
         Pin::new(&mut self.connection).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
-        ready!(self.write_kept(context))?;
+        ready!(self.write_pending(context))?;
         Pin::new(&mut self.connection).poll_shutdown(context)
     }
 }
 
-impl<C: AsyncRead + Unpin> AsyncRead for Gathered<C> {
+impl<C: AsyncRead + Unpin> AsyncRead for Coalescing<C> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -108,34 +108,34 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[tokio::test]
-    async fn answers_leave_together_when_no_more_come() -> Result<()> {
-        let mut gathered = Gathered::new(Vec::new());
+    async fn writes_are_coalesced_until_an_idle_flush() -> Result<()> {
+        let mut writer = Coalescing::new(Vec::new());
         for body in ["", "1", "2"] {
-            let mut answer = Buf::chain(&b"head"[..], body.as_bytes());
-            gathered.write_all_buf(&mut answer).await?;
-            assert!(gathered.flush().now_or_never().is_none());
+            let mut response = Buf::chain(&b"head"[..], body.as_bytes());
+            writer.write_all_buf(&mut response).await?;
+            assert!(writer.flush().now_or_never().is_none());
         }
-        assert_eq!(gathered.connection, b"");
-        assert!(gathered.flush().now_or_never().is_some());
-        assert_eq!(gathered.connection, b"headhead1head2");
+        assert_eq!(writer.connection, b"");
+        assert!(writer.flush().now_or_never().is_some());
+        assert_eq!(writer.connection, b"headhead1head2");
         Ok(())
     }
 
     #[tokio::test]
-    async fn a_slow_reader_gets_all_in_its_order() -> Result<()> {
+    async fn slow_reader_gets_everything_in_order() -> Result<()> {
         let (near, mut far) = tokio::io::duplex(100);
-        let (mut gathered, mut sent, mut read) = (Gathered::new(near), Vec::new(), Vec::new());
-        let sizes = [0, 300, PIECE_MAX, 5000, 0, 7000, 7000, 7000, 7000, 7000];
+        let (mut writer, mut sent, mut read) = (Coalescing::new(near), Vec::new(), Vec::new());
+        let sizes = [0, 300, COPY_MAX, 5000, 0, 7000, 7000, 7000, 7000, 7000];
         let write = async {
             for (number, size) in (0..100).zip(sizes.into_iter().cycle()) {
-                let answer = vec![number; 1 + size];
-                gathered
-                    .write_all_buf(&mut Buf::chain(&answer[..1], &answer[1..]))
+                let response = vec![number; 1 + size];
+                writer
+                    .write_all_buf(&mut Buf::chain(&response[..1], &response[1..]))
                     .await?;
-                assert!(gathered.kept.len() <= KEPT_MAX);
-                sent.extend(answer);
+                assert!(writer.pending.len() <= BUFFER_MAX);
+                sent.extend(response);
             }
-            gathered.shutdown().await
+            writer.shutdown().await
         };
         tokio::try_join!(write, far.read_to_end(&mut read))?;
         assert!(read == sent);

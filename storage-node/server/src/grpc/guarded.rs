@@ -20,9 +20,9 @@ impl<S> Guarded<S> {
 }
 
 impl<S: Service> Service for Guarded<S> {
-    fn take(&self, mut call: Call) -> Option<impl Future<Output = ()> + Send> {
+    fn accept(&self, mut call: Call) -> Option<impl Future<Output = ()> + Send> {
         let Err(rejection) = self.guard.check_grpc(&call.request) else {
-            return self.service.take(call);
+            return self.service.accept(call);
         };
         let mut response = Status::permission_denied(rejection.to_string()).into_http::<()>();
         // The caller is probably not a gRPC client, and would take status 200 for success.

@@ -27,11 +27,11 @@ const BYTES_MAX: usize = 1 << 30;
 /// The time without progress after which a large message fails, because others wait for its permit.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
-const HEAD_BYTES: usize = 5;
+const HEADER_BYTES: usize = 5;
 
 /// Prepends the gRPC header to the `length` bytes that `encode` appends.
 pub fn framed(length: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + length);
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + length);
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(length).expect("responses are bounded far below 4 GiB"));
     encode(&mut bytes);
@@ -39,16 +39,16 @@ pub fn framed(length: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 }
 
 /// The data chunks of a request body. Taking one releases its flow control capacity.
-pub struct Pieces(pub(super) RecvStream);
+pub struct Chunks(pub(super) RecvStream);
 
-impl Stream for Pieces {
+impl Stream for Chunks {
     type Item = Result<Bytes, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let taken = self.0.poll_data(context).map_ok(|piece| {
+        let taken = self.0.poll_data(context).map_ok(|chunk| {
             // An error means that the call has ended.
-            let _ = self.0.flow_control().release_capacity(piece.len());
-            piece
+            let _ = self.0.flow_control().release_capacity(chunk.len());
+            chunk
         });
         taken.map_err(Status::from)
     }
@@ -56,19 +56,19 @@ impl Stream for Pieces {
 
 /// Admits one large message at a time. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Room {
+pub struct LargeMessageGate {
     free: Arc<Semaphore>,
     small_bytes: usize,
     stall_max: Duration,
 }
 
-impl Default for Room {
+impl Default for LargeMessageGate {
     fn default() -> Self {
         Self::above(SMALL_BYTES)
     }
 }
 
-impl Room {
+impl LargeMessageGate {
     fn above(small_bytes: usize) -> Self {
         Self {
             free: Arc::new(Semaphore::new(1)),
@@ -79,20 +79,20 @@ impl Room {
 }
 
 /// The incoming messages of a call.
-pub struct Messages<P = Pieces> {
-    pieces: P,
+pub struct Messages<P = Chunks> {
+    chunks: P,
     /// The unread part of the last chunk.
-    piece: Bytes,
-    room: Room,
+    chunk: Bytes,
+    gate: LargeMessageGate,
     taken: Option<OwnedSemaphorePermit>,
 }
 
 impl<P: Stream<Item = Result<Bytes, Status>> + Unpin> Messages<P> {
-    pub(super) fn new(pieces: P, room: Room) -> Self {
+    pub(super) fn new(chunks: P, gate: LargeMessageGate) -> Self {
         Self {
-            pieces,
-            piece: Bytes::new(),
-            room,
+            chunks,
+            chunk: Bytes::new(),
+            gate,
             taken: None,
         }
     }
@@ -101,25 +101,25 @@ impl<P: Stream<Item = Result<Bytes, Status>> + Unpin> Messages<P> {
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         // The caller has finished with the previous message.
         self.taken = None;
-        while self.piece.is_empty() {
-            let Some(piece) = self.pieces.try_next().await? else {
+        while self.chunk.is_empty() {
+            let Some(chunk) = self.chunks.try_next().await? else {
                 return Ok(None);
             };
-            self.piece = piece;
+            self.chunk = chunk;
         }
-        let mut head = self.take(HEAD_BYTES).await?;
-        if head.get_u8() != 0 {
+        let mut header = self.take(HEADER_BYTES).await?;
+        if header.get_u8() != 0 {
             let reason = "a message is marked as compressed, and its call is not";
             return Err(Status::internal(reason));
         }
-        let length = head.get_u32() as usize;
+        let length = header.get_u32() as usize;
         if length > BYTES_MAX {
             return Err(Status::out_of_range(format!(
                 "a message of {length} bytes is above the limit of {BYTES_MAX}: send less at once"
             )));
         }
-        if length > self.room.small_bytes {
-            self.taken = Box::pin(self.room.free.clone().acquire_owned()).await.ok();
+        if length > self.gate.small_bytes {
+            self.taken = Box::pin(self.gate.free.clone().acquire_owned()).await.ok();
         }
         self.take(length).await.map(Some)
     }
@@ -133,8 +133,8 @@ impl<P: Stream<Item = Result<Bytes, Status>> + Unpin> Messages<P> {
     }
 
     async fn take(&mut self, length: usize) -> Result<Bytes, Status> {
-        match self.piece.len() >= length {
-            true => Ok(self.piece.split_to(length)),
+        match self.chunk.len() >= length {
+            true => Ok(self.chunk.split_to(length)),
             // Boxed, so that the timer does not enlarge every call's future.
             false => Box::pin(self.join(length)).await,
         }
@@ -143,23 +143,23 @@ impl<P: Stream<Item = Result<Bytes, Status>> + Unpin> Messages<P> {
     async fn join(&mut self, length: usize) -> Result<Bytes, Status> {
         let mut joined = BytesMut::with_capacity(length);
         loop {
-            let here = self.piece.len().min(length - joined.len());
-            joined.put(self.piece.split_to(here));
+            let here = self.chunk.len().min(length - joined.len());
+            joined.put(self.chunk.split_to(here));
             if joined.len() == length {
                 return Ok(joined.freeze());
             }
-            let stall_max = self.room.stall_max;
-            let piece = match self.taken {
-                None => self.pieces.next().await,
-                Some(_) => timeout(stall_max, self.pieces.next()).await.map_err(|_| {
+            let stall_max = self.gate.stall_max;
+            let chunk = match self.taken {
+                None => self.chunks.next().await,
+                Some(_) => timeout(stall_max, self.chunks.next()).await.map_err(|_| {
                     self.taken = None;
                     Status::deadline_exceeded(format!(
                         "a large message stalled for {stall_max:?} and blocks others: send it again"
                     ))
                 })?,
             };
-            self.piece =
-                piece.ok_or_else(|| Status::internal("the call ends inside a message"))??;
+            self.chunk =
+                chunk.ok_or_else(|| Status::internal("the call ends inside a message"))??;
         }
     }
 }
@@ -174,23 +174,23 @@ mod tests {
     use std::pin::pin;
     use tonic::Code;
 
-    type Made = Messages<BoxStream<'static, Result<Bytes, Status>>>;
+    type TestMessages = Messages<BoxStream<'static, Result<Bytes, Status>>>;
 
     fn frame(message: &[u8]) -> Vec<u8> {
         framed(message.len(), |bytes| bytes.extend(message))
     }
 
     /// Delivers `bytes` in chunks of these lengths, followed by the remainder.
-    fn cut(room: &Room, bytes: Vec<u8>, lengths: &[usize]) -> Made {
+    fn chunked(gate: &LargeMessageGate, bytes: Vec<u8>, lengths: &[usize]) -> TestMessages {
         let mut rest = Bytes::from(bytes);
-        let piece = |length: &usize| rest.split_to(rest.len().min(*length));
-        let mut pieces: Vec<_> = lengths.iter().map(piece).collect();
-        pieces.push(rest);
-        Messages::new(stream::iter(pieces).map(Ok).boxed(), room.clone())
+        let chunk = |length: &usize| rest.split_to(rest.len().min(*length));
+        let mut chunks: Vec<_> = lengths.iter().map(chunk).collect();
+        chunks.push(rest);
+        Messages::new(stream::iter(chunks).map(Ok).boxed(), gate.clone())
     }
 
     /// Returns the complete messages and the final status.
-    fn read(mut messages: Made) -> (Vec<Bytes>, Code) {
+    fn read(mut messages: TestMessages) -> (Vec<Bytes>, Code) {
         let mut read = Vec::new();
         loop {
             match messages.next().now_or_never().expect("all is there") {
@@ -203,14 +203,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_are_found_wherever_the_pieces_end(
+        fn decoding_is_independent_of_chunking(
             sent in vec(vec(any::<u8>(), 0..40), 0..6),
             lengths in vec(0..30_usize, 0..20),
-            lacking in 0..HEAD_BYTES,
+            lacking in 0..HEADER_BYTES,
         ) {
             let mut bytes: Vec<_> = sent.iter().flat_map(|message| frame(message)).collect();
             bytes.truncate(bytes.len().saturating_sub(lacking));
-            let (read, code) = read(cut(&Room::default(), bytes, &lengths));
+            let (read, code) = read(chunked(&LargeMessageGate::default(), bytes, &lengths));
             let (whole, expected) = match sent.split_last() {
                 Some((_, whole)) if lacking > 0 => (whole, Code::Internal),
                 _ => (&sent[..], Code::Ok),
@@ -221,10 +221,10 @@ mod tests {
     }
 
     #[test]
-    fn a_head_that_is_wrong_is_refused_before_anything_is_read() {
-        let ends = |head: [u8; HEAD_BYTES]| {
-            let pieces = stream::iter([Ok(Bytes::from(head.to_vec()))]).chain(stream::pending());
-            read(Messages::new(pieces.boxed(), Room::default())).1
+    fn invalid_header_is_rejected_before_the_payload() {
+        let ends = |header: [u8; HEADER_BYTES]| {
+            let chunks = stream::iter([Ok(Bytes::from(header.to_vec()))]).chain(stream::pending());
+            read(Messages::new(chunks.boxed(), LargeMessageGate::default())).1
         };
         assert_eq!(ends([1, 0, 0, 0, 9]), Code::Internal);
         assert_eq!(ends([0, 0x40, 0, 0, 1]), Code::OutOfRange);
@@ -232,8 +232,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_second_large_message_waits_until_the_first_is_done_with() -> Result<(), Status> {
-        let room = Room::above(100);
-        let call = |length| cut(&room, frame(&vec![7; length]), &[50]);
+        let gate = LargeMessageGate::above(100);
+        let call = |length| chunked(&gate, frame(&vec![7; length]), &[50]);
         let (mut first, mut second) = (call(300), call(300));
         assert!(first.next().await?.is_some());
         let mut waiting = pin!(second.next());
@@ -245,17 +245,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_large_message_that_stalls_gives_way() {
-        let room = Room {
+    async fn stalled_large_message_releases_its_permit() {
+        let gate = LargeMessageGate {
             stall_max: Duration::from_millis(20),
-            ..Room::above(100)
+            ..LargeMessageGate::above(100)
         };
         let begun = Bytes::from(frame(&[7; 300])).slice(..50);
-        let pieces = stream::iter([Ok(begun)]).chain(stream::pending());
-        let mut stalled = Messages::new(pieces, room.clone());
+        let chunks = stream::iter([Ok(begun)]).chain(stream::pending());
+        let mut stalled = Messages::new(chunks, gate.clone());
         let reason = stalled.next().await.expect_err("the rest does not come");
         assert!(reason.message().contains("send it again"), "{reason}");
-        let (read, _) = read(cut(&room, frame(&[7; 300]), &[50]));
+        let (read, _) = read(chunked(&gate, frame(&[7; 300]), &[50]));
         assert_eq!(read.len(), 1, "the permit was released");
     }
 }

@@ -21,7 +21,7 @@ pub use messages::Messages;
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
-use gather::Gathered;
+use gather::Coalescing;
 use h2::server::{Builder, Connection};
 use h2::{Ping, PingPong};
 use parking_lot::Mutex;
@@ -50,7 +50,7 @@ const UNSENT_BYTES_MAX: usize = 400 << 10;
 pub trait Service: Clone + Send + Sync + 'static {
     /// Accepts a call without blocking. The returned future runs on the connection's task, so its
     /// CPU time delays the other calls.
-    fn take(&self, call: Call) -> Option<impl Future<Output = ()> + Send>;
+    fn accept(&self, call: Call) -> Option<impl Future<Output = ()> + Send>;
 }
 
 /// Serves connections until `stop`, and then until they have ended.
@@ -84,8 +84,10 @@ async fn serve_one(
     stop: &CancellationToken,
     keep_alive: Duration,
 ) -> Result<(), h2::Error> {
-    let heard = Mutex::new(Instant::now());
-    let socket = InspectReader::new(Gathered::new(socket), |_| *heard.lock() = Instant::now());
+    let last_read = Mutex::new(Instant::now());
+    let socket = InspectReader::new(Coalescing::new(socket), |_| {
+        *last_read.lock() = Instant::now()
+    });
     let handshake = Builder::new()
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -109,7 +111,7 @@ async fn serve_one(
             connection.graceful_shutdown();
         }
         let ended = accept_all(&mut connection, context, |call| {
-            calls.extend(service.take(call));
+            calls.extend(service.accept(call));
         });
         // The number of calls is bounded. Under tokio's cooperative budget, most would be woken
         // repeatedly without progress.
@@ -123,7 +125,7 @@ async fn serve_one(
     tokio::select! {
         biased;
         ended = served => ended,
-        () = silence(&heard, pings, keep_alive) => Ok(()),
+        () = keep_alive_timeout(&last_read, pings, keep_alive) => Ok(()),
     }
 }
 
@@ -141,12 +143,12 @@ fn accept_all(
 }
 
 /// Completes when an idle client fails to answer a ping.
-async fn silence(heard: &Mutex<Instant>, mut pings: PingPong, keep_alive: Duration) {
+async fn keep_alive_timeout(last_read: &Mutex<Instant>, mut pings: PingPong, keep_alive: Duration) {
     loop {
-        let last = *heard.lock();
+        let last = *last_read.lock();
         sleep_until(last + keep_alive).await;
-        let is_silent = *heard.lock() == last;
-        if is_silent {
+        let is_idle = *last_read.lock() == last;
+        if is_idle {
             let Ok(Ok(_)) = timeout(keep_alive, pings.ping(Ping::opaque())).await else {
                 return;
             };

@@ -1,7 +1,7 @@
 //! Tests of the gRPC server through an HTTP/2 client.
 
-use super::call::time_of;
-use super::messages::{Pieces, Room, framed};
+use super::call::parse_timeout;
+use super::messages::{Chunks, LargeMessageGate, framed};
 use super::*;
 use futures::future::join_all;
 use h2::SendStream;
@@ -17,7 +17,7 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 
 const NEVER: Duration = Duration::from_secs(3600);
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 const SOCKET_BYTES: usize = 4096;
 
 /// Echoes `/one`, each message of `/many` except "wait", and `/late` once it gets a permit. Other
@@ -28,7 +28,7 @@ struct Echo {
     /// Calls of `/late` and `/many` have a clone while they last.
     calls: Arc<()>,
     echoed: Arc<AtomicUsize>,
-    room: Room,
+    gate: LargeMessageGate,
     routes: Routes,
 }
 
@@ -37,10 +37,10 @@ fn frame(message: &[u8]) -> Bytes {
 }
 
 impl Service for Echo {
-    fn take(&self, call: Call) -> Option<impl Future<Output = ()> + Send> {
+    fn accept(&self, call: Call) -> Option<impl Future<Output = ()> + Send> {
         let is_late = call.path() == "/late";
         if is_late || call.path() == "/one" {
-            return Some(call.unary(&self.room, move |message| async move {
+            return Some(call.unary(&self.gate, move |message| async move {
                 if is_late {
                     let _lasts = self.calls.clone();
                     self.late.acquire().await.expect("never closed").forget();
@@ -52,7 +52,7 @@ impl Service for Echo {
             call.route(self.routes.clone());
             return None;
         }
-        let (mut messages, mut sending) = call.stream(&self.room)?;
+        let (mut messages, mut sending) = call.stream(&self.gate)?;
         let (lasts, echoed) = (self.calls.clone(), self.echoed.clone());
         tokio::spawn(async move {
             let _lasts = lasts;
@@ -84,7 +84,7 @@ impl Served {
             late: Arc::new(Semaphore::new(0)),
             calls: Arc::default(),
             echoed: Arc::default(),
-            room: Room::default(),
+            gate: LargeMessageGate::default(),
             routes: Routes::new(tonic_health::server::health_reporter().1),
         };
         let (near, far) = duplex(SOCKET_BYTES);
@@ -111,15 +111,15 @@ impl Served {
     }
 
     async fn ends(self) {
-        let ended = timeout(PATIENCE, self.task).await.expect("it ends");
+        let ended = timeout(TEST_TIMEOUT, self.task).await.expect("it ends");
         ended.expect("no panic").expect("no error");
     }
 }
 
-async fn until(is_so: impl Fn() -> bool) {
+async fn until(condition: impl Fn() -> bool) {
     let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "timed out");
+    while !condition() {
+        assert!(began.elapsed() < TEST_TIMEOUT, "timed out");
         yield_now().await;
     }
 }
@@ -146,20 +146,20 @@ impl Client {
 }
 
 /// Returns the messages and status of a response.
-async fn answer(response: ResponseFuture) -> (Vec<Bytes>, Code) {
+async fn receive(response: ResponseFuture) -> (Vec<Bytes>, Code) {
     let read = async {
         let (head, body) = response.await.expect("a response").into_parts();
         assert_eq!(head.headers["content-type"], "application/grpc");
-        let (mut pieces, mut read) = (Pieces(body), Vec::new());
-        let mut messages = Messages::new(&mut pieces, Room::default());
+        let (mut chunks, mut read) = (Chunks(body), Vec::new());
+        let mut messages = Messages::new(&mut chunks, LargeMessageGate::default());
         while let Some(message) = messages.next().await.expect("whole ones") {
             read.push(message);
         }
-        let trailers = pieces.0.trailers().await.expect("an end");
+        let trailers = chunks.0.trailers().await.expect("an end");
         let status = Status::from_header_map(&trailers.unwrap_or(head.headers));
         (read, status.expect("a status").code())
     };
-    timeout(PATIENCE, read).await.expect("an answer")
+    timeout(TEST_TIMEOUT, read).await.expect("an answer")
 }
 
 fn ok(message: &[u8]) -> (Vec<Bytes>, Code) {
@@ -167,7 +167,7 @@ fn ok(message: &[u8]) -> (Vec<Bytes>, Code) {
 }
 
 #[tokio::test]
-async fn calls_of_any_size_pass_each_other_and_one_that_waits() {
+async fn calls_of_any_size_run_concurrently() {
     let (served, client) = Served::with_client(NEVER).await;
     let late = client.send("/late", &[], &[b"last"]);
     let sizes = [0, 1, 300, 20_000, 2 * STREAM_WINDOW as usize];
@@ -175,12 +175,12 @@ async fn calls_of_any_size_pass_each_other_and_one_that_waits() {
     let sent: Vec<_> = sent.map(|size| vec![size as u8; size]).collect();
     let calls = sent
         .iter()
-        .map(|one| answer(client.send("/one", &[], &[one])));
-    for (answer, sent) in join_all(calls).await.into_iter().zip(&sent) {
-        assert!(answer == ok(sent), "of {} bytes", sent.len());
+        .map(|one| receive(client.send("/one", &[], &[one])));
+    for (receive, sent) in join_all(calls).await.into_iter().zip(&sent) {
+        assert!(receive == ok(sent), "of {} bytes", sent.len());
     }
     served.echo.late.add_permits(1);
-    assert_eq!(answer(late).await, ok(b"last"));
+    assert_eq!(receive(late).await, ok(b"last"));
 }
 
 #[tokio::test]
@@ -195,15 +195,15 @@ async fn a_call_that_is_refused_leaves_its_connection_as_it_was() {
         (client.send("/none", &[], &[b"a"]), Code::Unimplemented),
         (client.send("/late", &soon, &[b"a"]), Code::Cancelled),
     ] {
-        assert_eq!(answer(response).await, (Vec::new(), code));
+        assert_eq!(receive(response).await, (Vec::new(), code));
     }
     served.until_calls_are(0).await;
     let plain = client.send("/one", &[("grpc-encoding", "identity")], &[b"a"]);
-    assert_eq!(answer(plain).await, ok(b"a"));
+    assert_eq!(receive(plain).await, ok(b"a"));
 }
 
 #[tokio::test]
-async fn nothing_waits_for_a_client_that_has_hung_up() {
+async fn client_reset_cancels_handlers() {
     let (served, client) = Served::with_client(NEVER).await;
     let calls = (
         client.send("/late", &[], &[b""]),
@@ -224,45 +224,45 @@ async fn a_stream_goes_no_faster_than_its_client_reads() {
     let echoed = || served.echo.echoed.load(Ordering::Relaxed);
     // Send twice as much on a second stream, so that the first has arrived completely when it ends.
     let other = vec![0; 4_000_000];
-    let (_, mut beside) = client.begin("/one", &[]);
-    beside.reserve_capacity(other.len());
-    beside.send_data(frame(&other), false).expect("it is open");
-    beside.reserve_capacity(1);
-    poll_fn(|context| beside.poll_capacity(context)).await;
-    until(|| beside.capacity() > 0).await;
+    let (_, mut second) = client.begin("/one", &[]);
+    second.reserve_capacity(other.len());
+    second.send_data(frame(&other), false).expect("it is open");
+    second.reserve_capacity(1);
+    poll_fn(|context| second.poll_capacity(context)).await;
+    until(|| second.capacity() > 0).await;
     assert!((1..100_000).contains(&echoed()), "{}", echoed());
-    let (read, code) = answer(response).await;
+    let (read, code) = receive(response).await;
     assert!(read == sent && code == Code::Aborted);
 }
 
 #[tokio::test]
-async fn services_of_tonic_answer() {
+async fn tonic_services_respond() {
     let (_served, client) = Served::with_client(NEVER).await;
     let check = |message| client.send("/grpc.health.v1.Health/Check", &[], &[message]);
     // Field 1 is the service name in the request, and the status in the response (1 is SERVING).
-    assert_eq!(answer(check(b"")).await, ok(&[8, 1]));
-    assert_eq!(answer(check(b"\n\x01x")).await.1, Code::NotFound);
+    assert_eq!(receive(check(b"")).await, ok(&[8, 1]));
+    assert_eq!(receive(check(b"\n\x01x")).await.1, Code::NotFound);
 }
 
 #[tokio::test]
-async fn a_store_that_stops_answers_what_is_under_way() {
+async fn shutdown_completes_calls_in_flight() {
     let (served, client) = Served::with_client(NEVER).await;
     let late = client.send("/late", &[], &[b"a"]);
     served.until_calls_are(1).await;
     served.stop.cancel();
-    let is_told = || futures::FutureExt::now_or_never(client.0.clone().ready());
-    until(|| is_told().is_some_and(|ready| ready.is_err())).await;
+    let readiness = || futures::FutureExt::now_or_never(client.0.clone().ready());
+    until(|| readiness().is_some_and(|ready| ready.is_err())).await;
     served.echo.late.add_permits(1);
-    assert_eq!(answer(late).await, ok(b"a"));
+    assert_eq!(receive(late).await, ok(b"a"));
     served.ends().await;
 }
 
 #[tokio::test]
-async fn a_client_that_is_silent_is_given_up() {
+async fn unresponsive_client_is_disconnected() {
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-    for said in [&preface[..3], preface] {
+    for sent in [&preface[..3], preface] {
         let (served, mut socket) = Served::start(Duration::from_millis(10));
-        socket.write_all(said).await.expect("it is open");
+        socket.write_all(sent).await.expect("it is open");
         served.ends().await;
     }
 }
@@ -274,13 +274,13 @@ async fn a_client_that_answers_pings_stays() {
     let keep_alive = Duration::from_millis(500);
     let (_served, client) = Served::with_client(keep_alive).await;
     tokio::time::sleep(3 * keep_alive).await;
-    assert_eq!(answer(client.send("/one", &[], &[b"a"])).await, ok(b"a"));
+    assert_eq!(receive(client.send("/one", &[], &[b"a"])).await, ok(b"a"));
 }
 
 fn time(text: &str) -> Option<Duration> {
     let mut headers = HeaderMap::new();
     headers.insert("grpc-timeout", HeaderValue::from_str(text).ok()?);
-    time_of(&headers)
+    parse_timeout(&headers)
 }
 
 proptest! {

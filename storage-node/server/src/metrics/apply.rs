@@ -3,18 +3,18 @@
 use yadkv_metrics::{Error, Histogram, IntCounter, IntGauge, Meters, about};
 
 #[derive(Clone, Debug)]
-pub struct Apply {
+pub struct ApplyMetrics {
     pub seconds: Histogram,
     pub entries: IntCounter,
     pub bytes: IntCounter,
     pub keys: IntCounter,
     pub queue: IntGauge,
     /// Regions whose queued entries have been evicted from memory.
-    pub queue_left: IntGauge,
+    pub queue_evicted: IntGauge,
     pub queue_bytes: IntGauge,
 }
 
-impl Apply {
+impl ApplyMetrics {
     pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
         let seconds = about(
             "apply_seconds",
@@ -41,7 +41,7 @@ impl Apply {
             "Regions with entries that wait to be applied.",
             "Does apply keep up?",
         );
-        let left = about(
+        let evicted = about(
             "apply_queue_left_regions",
             "Regions whose queued entries exceeded the memory budget and must be read back from the Raft log.",
             "Is apply so far behind that it reads the log from disk?",
@@ -57,7 +57,7 @@ impl Apply {
             bytes: meters.counter(bytes)?,
             keys: meters.counter(keys)?,
             queue: meters.gauge(queue)?,
-            queue_left: meters.gauge(left)?,
+            queue_evicted: meters.gauge(evicted)?,
             queue_bytes: meters.gauge(waiting)?,
         })
     }

@@ -1,22 +1,22 @@
 //! Latency and error metrics of client requests.
 
-use super::transactions::Transactions;
+use super::transactions::TxnMetrics;
 use std::time::Duration;
 use yadkv_metrics::{Error, Histogram, IntCounter, IntCounterVec, Meters, about};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::region_error::{self, KINDS};
 
 #[derive(Debug)]
-pub struct Calls {
+pub struct RequestMetrics {
     /// Indexed by [`StoreRequest::number`].
     seconds: Vec<Histogram>,
     errors: IntCounterVec,
-    pub transactions: Transactions,
+    pub transactions: TxnMetrics,
     pub lease_reads: IntCounter,
     pub index_reads: IntCounter,
 }
 
-impl Calls {
+impl RequestMetrics {
     pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
         let seconds = about(
             "request_seconds",
@@ -48,14 +48,14 @@ impl Calls {
         Ok(Self {
             seconds: seconds.collect(),
             errors,
-            transactions: Transactions::new(meters)?,
+            transactions: TxnMetrics::new(meters)?,
             lease_reads: meters.counter(lease_reads)?,
             index_reads: meters.counter(index_reads)?,
         })
     }
 
     /// Records a response. `call` is the request's [`StoreRequest::number`].
-    pub fn answered(&self, call: usize, took: Duration, response: &StoreResponse) {
+    pub fn record(&self, call: usize, took: Duration, response: &StoreResponse) {
         if let Some(seconds) = self.seconds.get(call) {
             seconds.observe(took.as_secs_f64());
         }
@@ -63,7 +63,7 @@ impl Calls {
             let kind = region_error::kind(error);
             self.errors.with_label_values(&[kind]).inc();
         }
-        self.transactions.answered(response);
+        self.transactions.record(response);
     }
 }
 
@@ -77,9 +77,9 @@ mod tests {
     use yadkv_storage_core::refusal;
 
     #[test]
-    fn answers_are_counted_by_call_and_errors_by_kind() {
+    fn responses_are_counted_by_rpc_and_error_kind() {
         let meters = Meters::new("yadkv_test");
-        let calls = Calls::new(&meters).expect("new names");
+        let calls = RequestMetrics::new(&meters).expect("new names");
         let took = Duration::from_millis(3);
         let number = |name: &str| StoreRequest::NAMES.iter().position(|one| *one == name);
         let (put, scan) = (number("RawPut"), number("RawScan"));
@@ -88,13 +88,13 @@ mod tests {
             region_error: Some(Box::new(refusal::busy("full"))),
             ..Default::default()
         };
-        calls.answered(put, took, &StoreResponse::RawPut(busy));
+        calls.record(put, took, &StoreResponse::RawPut(busy));
         let elsewhere = RawScanResponse {
             region_error: Some(Box::new(refusal::not_leader(RegionId(1), None))),
             ..Default::default()
         };
-        calls.answered(scan, took, &StoreResponse::RawScan(elsewhere));
-        calls.answered(put, took, &StoreResponse::RawPut(Default::default()));
+        calls.record(scan, took, &StoreResponse::RawScan(elsewhere));
+        calls.record(put, took, &StoreResponse::RawPut(Default::default()));
         let locked = KeyError {
             locked: Some(Box::new(LockInfo::default())),
             ..Default::default()
@@ -107,7 +107,7 @@ mod tests {
             pairs: vec![KvPair::default(), pair.clone(), pair],
             ..Default::default()
         };
-        calls.answered(scan, took, &StoreResponse::KvScan(locked));
+        calls.record(scan, took, &StoreResponse::KvScan(locked));
         let text = meters.text().expect("text");
         for line in [
             "yadkv_test_request_seconds_count{call=\"RawPut\"} 2",

@@ -17,19 +17,19 @@ pub const PREFIX: &str = "yadkv_store";
 /// The metrics that are updated as events happen. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Metrics {
-    pub calls: Arc<calls::Calls>,
-    pub raft: raft::Raft,
-    pub apply: apply::Apply,
-    pub moves: moves::Moves,
+    pub requests: Arc<calls::RequestMetrics>,
+    pub raft: raft::RaftMetrics,
+    pub apply: apply::ApplyMetrics,
+    pub regions: moves::RegionMetrics,
 }
 
 impl Metrics {
     pub fn new(meters: &Meters) -> Result<Self, Error> {
         Ok(Self {
-            calls: Arc::new(calls::Calls::new(meters)?),
-            raft: raft::Raft::new(meters)?,
-            apply: apply::Apply::new(meters)?,
-            moves: moves::Moves::new(meters)?,
+            requests: Arc::new(calls::RequestMetrics::new(meters)?),
+            raft: raft::RaftMetrics::new(meters)?,
+            apply: apply::ApplyMetrics::new(meters)?,
+            regions: moves::RegionMetrics::new(meters)?,
         })
     }
 }

@@ -4,31 +4,31 @@ use yadkv_metrics::{Error, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Met
 use yadkv_storage_core::check::report::Report;
 
 #[derive(Clone, Debug)]
-pub struct Moves {
+pub struct RegionMetrics {
     pub snapshots: IntCounterVec,
     pub snapshot_bytes: IntCounter,
     pub snapshot_rate: IntGauge,
-    pub snapshots_now: IntGaugeVec,
+    pub active_snapshots: IntGaugeVec,
     pub replicas: IntCounterVec,
     pub splits: IntCounter,
-    pub uncuttable: IntCounter,
-    pub damaged_files: IntGauge,
+    pub unsplittable: IntCounter,
+    pub corrupt_files: IntGauge,
     checks: IntCounterVec,
 }
 
 /// Decrements a gauge when it is dropped.
 #[derive(Debug)]
-pub struct Underway(IntGauge);
+pub struct GaugeGuard(IntGauge);
 
-impl Drop for Underway {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
-impl Moves {
+impl RegionMetrics {
     pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
-        let moves = Self {
+        let metrics = Self {
             snapshots: meters.counters(
                 about(
                     "snapshots_sent_total",
@@ -48,7 +48,7 @@ impl Moves {
                  while Raft log writes are slow.",
                 "Are snapshots being throttled?",
             ))?,
-            snapshots_now: meters.gauges(
+            active_snapshots: meters.gauges(
                 about(
                     "snapshots",
                     "Snapshots currently being sent, received or installed.",
@@ -69,12 +69,12 @@ impl Moves {
                 "Splits of regions that this store led.",
                 "Does data grow?",
             ))?,
-            uncuttable: meters.counter(about(
+            unsplittable: meters.counter(about(
                 "region_uncuttable_total",
                 "Size checks that found an oversized region whose rows all belong to one encoded key.",
                 "Does one key have too many rows?",
             ))?,
-            damaged_files: meters.gauge(about(
+            corrupt_files: meters.gauge(about(
                 "damaged_files",
                 "SST files in which a read found corruption.",
                 "Does this disk have to be replaced?",
@@ -88,16 +88,16 @@ impl Moves {
                 "found",
             )?,
         };
-        moves.begin_at_zero();
-        Ok(moves)
+        metrics.init_labels();
+        Ok(metrics)
     }
 
-    fn begin_at_zero(&self) {
+    fn init_labels(&self) {
         for end in ["installed", "failed"] {
             self.snapshots.with_label_values(&[end]);
         }
         for kind in ["send", "receive", "install"] {
-            self.snapshots_now.with_label_values(&[kind]);
+            self.active_snapshots.with_label_values(&[kind]);
         }
         for kind in ["install", "destroy"] {
             self.replicas.with_label_values(&[kind]);
@@ -107,8 +107,8 @@ impl Moves {
         }
     }
 
-    pub fn checked(&self, report: &Report) {
-        let found = match (&report.difference, report.silent.is_empty()) {
+    pub fn record_check(&self, report: &Report) {
+        let found = match (&report.difference, report.unresponsive.is_empty()) {
             (Some(_), _) => "different",
             (None, true) => "same",
             (None, false) => "partial",
@@ -117,9 +117,9 @@ impl Moves {
     }
 
     /// Counts a snapshot of this kind until the guard is dropped.
-    pub fn snapshot(&self, kind: &str) -> Underway {
-        let gauge = self.snapshots_now.with_label_values(&[kind]);
+    pub fn snapshot(&self, kind: &str) -> GaugeGuard {
+        let gauge = self.active_snapshots.with_label_values(&[kind]);
         gauge.inc();
-        Underway(gauge)
+        GaugeGuard(gauge)
     }
 }

@@ -5,8 +5,8 @@ use yadkv_metrics::{
     About, Counter, CounterVec, Error, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
     Meters, about, level,
 };
-use yadkv_storage_core::inspect::Waiting;
-use yadkv_storage_core::tally::Tally;
+use yadkv_storage_core::inspect::PendingRequests;
+use yadkv_storage_core::tally::RaftStats;
 
 /// A drop reason: the receiving worker's inbox is full.
 pub const WORKER_IS_BEHIND: &str = "no room before the worker";
@@ -16,25 +16,25 @@ pub const TOO_MANY_BYTES: &str = "too many bytes wait for the store";
 pub const TOO_MANY_MESSAGES: &str = "too many messages wait for the store";
 
 #[derive(Clone, Debug)]
-pub struct Raft {
+pub struct RaftMetrics {
     pub write_seconds: Histogram,
     pub sync_seconds: Histogram,
     pub written_bytes: IntCounter,
     pub batch_regions: Histogram,
     pub dropped_messages: IntCounterVec,
     proposals: IntCounter,
-    put_off: IntCounter,
+    deferred: IntCounter,
     commands: IntCounter,
     committed: IntCounter,
     commit_seconds: Histogram,
     elections: IntCounter,
     leaders: IntCounter,
     waiting: IntGaugeVec,
-    resting: IntGauge,
+    hibernating: IntGauge,
     busy: CounterVec,
 }
 
-impl Raft {
+impl RaftMetrics {
     pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
         let (write_seconds, sync_seconds) = writes(meters)?;
         let (proposals, commands, committed, commit_seconds) = proposals(meters)?;
@@ -74,7 +74,7 @@ impl Raft {
             "Elections won by replicas on this store.",
             "Is leadership unstable?",
         );
-        let resting = about(
+        let hibernating = about(
             "resting_replicas",
             "Hibernating replicas on this store.",
             "Do idle regions hibernate?",
@@ -91,27 +91,27 @@ impl Raft {
             batch_regions: meters.amounts(batch)?,
             dropped_messages,
             proposals,
-            put_off: meters.counter(put_off())?,
+            deferred: meters.counter(deferred())?,
             commands,
             committed,
             commit_seconds,
             elections: meters.counter(elections)?,
             leaders: meters.counter(leaders)?,
             waiting: meters.gauges(waiting, "where")?,
-            resting: meters.gauge(resting)?,
+            hibernating: meters.gauge(hibernating)?,
             busy: meters.seconds_by(busy, "worker")?,
         })
     }
 
     /// Adds the counts of a round.
-    pub fn count(&self, tally: &Tally) {
-        self.proposals.inc_by(tally.proposals);
-        self.put_off.inc_by(tally.put_off);
-        self.commands.inc_by(tally.commands);
-        self.committed.inc_by(tally.committed);
-        self.elections.inc_by(tally.elections);
-        self.leaders.inc_by(tally.leaders);
-        let times = tally.commit_times.iter().map(Duration::as_secs_f64);
+    pub fn record(&self, stats: &RaftStats) {
+        self.proposals.inc_by(stats.proposals);
+        self.deferred.inc_by(stats.deferred);
+        self.commands.inc_by(stats.commands);
+        self.committed.inc_by(stats.committed);
+        self.elections.inc_by(stats.elections);
+        self.leaders.inc_by(stats.leaders);
+        let times = stats.commit_times.iter().map(Duration::as_secs_f64);
         times.for_each(|time| self.commit_seconds.observe(time));
     }
 
@@ -121,14 +121,14 @@ impl Raft {
     }
 
     /// Updates one worker's share of the gauge from `before` to `now`.
-    pub fn show_resting(&self, now: usize, before: usize) {
-        self.resting.add(level(now) - level(before));
+    pub fn update_hibernating(&self, now: usize, before: usize) {
+        self.hibernating.add(level(now) - level(before));
     }
 
     /// Updates one worker's share of the gauges from `before` to `now`.
-    pub fn show_waiting(&self, now: Waiting, before: Waiting) {
-        let change = |place, now: usize, before: usize| {
-            let gauge = self.waiting.with_label_values(&[place]);
+    pub fn update_pending(&self, now: PendingRequests, before: PendingRequests) {
+        let change = |stage, now: usize, before: usize| {
+            let gauge = self.waiting.with_label_values(&[stage]);
             gauge.add(level(now) - level(before));
         };
         change("queued", now.queued, before.queued);
@@ -152,7 +152,7 @@ fn writes(meters: &Meters) -> Result<(Histogram, Histogram), Error> {
     Ok((meters.times(write)?, meters.times(sync)?))
 }
 
-fn put_off() -> About {
+fn deferred() -> About {
     about(
         "raft_put_off_proposals_total",
         "Proposals whose append to the slowest follower was deferred (region.thrifty_from).",

@@ -5,35 +5,38 @@ use yadkv_proto::api::StoreResponse;
 use yadkv_proto::key_error::{self, KINDS};
 
 #[derive(Debug)]
-pub struct Transactions {
-    refusals: IntCounterVec,
-    pub swept: IntCounter,
+pub struct TxnMetrics {
+    key_errors: IntCounterVec,
+    pub gc_rows: IntCounter,
 }
 
-impl Transactions {
+impl TxnMetrics {
     pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
-        let refusals = about(
+        let key_errors = about(
             "transaction_refusals_total",
             "Key errors returned to transactions, such as locks and write conflicts, by kind.",
             "Do transactions contend for keys, or expire?",
         );
-        let refusals = meters.counters(refusals, "kind")?;
+        let key_errors = meters.counters(key_errors, "kind")?;
         for kind in KINDS {
-            refusals.with_label_values(&[kind]);
+            key_errors.with_label_values(&[kind]);
         }
-        let swept = meters.counter(about(
+        let gc_rows = meters.counter(about(
             "swept_rows_total",
             "MVCC versions and transaction records deleted by GC in regions that this store leads.",
             "Is GC making progress?",
         ))?;
-        Ok(Self { refusals, swept })
+        Ok(Self {
+            key_errors,
+            gc_rows,
+        })
     }
 
     /// Counts the key errors of a response.
-    pub(super) fn answered(&self, response: &StoreResponse) {
+    pub(super) fn record(&self, response: &StoreResponse) {
         key_error::visit(response, &mut |error| {
             let kind = key_error::kind(error);
-            self.refusals.with_label_values(&[kind]).inc();
+            self.key_errors.with_label_values(&[kind]).inc();
         });
     }
 }

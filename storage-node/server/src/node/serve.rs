@@ -1,23 +1,23 @@
 //! A node's async tasks: the servers, PD communication, and disk, corruption and lock monitoring.
 
-use super::{Conversations, Node, NodeError};
+use super::{Node, NodeError, PdChannels};
 use crate::addresses::Addresses;
 use crate::config::Config;
-use crate::damage::DamageWatch;
+use crate::damage::CorruptionWatch;
 use crate::disk::DiskWatch;
 use crate::grpc::guarded::Guarded;
-use crate::grpc::messages::{Room, SMALL_BYTES};
+use crate::grpc::messages::{LargeMessageGate, SMALL_BYTES};
 use crate::pd::heartbeat::Heartbeat;
-use crate::pd::questions::Questions;
+use crate::pd::questions::Lookups;
 use crate::pd::regions::RegionHeartbeats;
 use crate::pd::register::RegisterError;
 use crate::pd::splits::Splits;
 use crate::pd::{garbage, register, waits};
 use crate::service::destroy::Destroyer;
 use crate::service::tikv::Service;
-use crate::transport::arriving::Arriving;
-use crate::transport::incoming::Incoming;
-use crate::transport::peers::Peers;
+use crate::transport::arriving::IncomingSnapshots;
+use crate::transport::incoming::SnapshotService;
+use crate::transport::peers::RaftReceiver;
 use crate::transport::slots::Slots;
 use crate::{clock, grpc, labels, lock_resolver, online, status};
 use futures::StreamExt;
@@ -32,15 +32,15 @@ use yadkv_proto::metapb::{NodeState, Store, StoreState};
 use yadkv_proto::release;
 use yadkv_proto::tikvpb::tikv_server::SERVICE_NAME;
 use yadkv_proto::yadkvpb::transport_server::TransportServer;
-use yadkv_storage_core::txn::met::Unsettled;
+use yadkv_storage_core::txn::met::UnresolvedLock;
 use yadkv_tls::Speaks;
 
 /// The time for calls in flight to finish on shutdown.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
 impl Node {
-    fn peers(&self) -> Peers {
-        Peers {
+    fn raft_receiver(&self) -> RaftReceiver {
+        RaftReceiver {
             cluster: ClusterId(self.record.cluster_id),
             router: self.router.clone(),
             worker: self.only_worker.clone(),
@@ -48,17 +48,17 @@ impl Node {
         }
     }
 
-    fn incoming(&self) -> Incoming {
+    fn snapshot_service(&self) -> SnapshotService {
         let cluster = ClusterId(self.record.cluster_id);
-        Incoming {
-            arriving: Arriving {
+        SnapshotService {
+            incoming: IncomingSnapshots {
                 cluster,
-                front: self.door.front.clone(),
+                dispatcher: self.handler.dispatcher.clone(),
                 intake: self.data.intake.clone(),
                 router: self.router.clone(),
-                room: Slots::new(self.settings.watch()),
+                slots: Slots::new(self.settings.watch()),
                 regions: Arc::default(),
-                metrics: self.door.metrics.clone(),
+                metrics: self.handler.metrics.clone(),
             },
             stop: self.failure.stop.clone(),
         }
@@ -68,12 +68,12 @@ impl Node {
         let (health, health_service) = tonic_health::server::health_reporter();
         let serving = ServingStatus::Serving;
         health.set_service_status(SERVICE_NAME, serving).await;
-        let snapshots = TransportServer::new(self.incoming());
+        let snapshots = TransportServer::new(self.snapshot_service());
         let snapshots = snapshots.max_decoding_message_size(SMALL_BYTES);
         Service {
-            door: self.door.clone(),
-            destroyer: Destroyer::new(self.door.clone(), self.stores.clone(), self.tls.clone()),
-            room: Room::default(),
+            handler: self.handler.clone(),
+            destroyer: Destroyer::new(self.handler.clone(), self.stores.clone(), self.tls.clone()),
+            gate: LargeMessageGate::default(),
             others: Routes::new(health_service).add_service(snapshots).prepare(),
         }
     }
@@ -82,12 +82,12 @@ impl Node {
         &self,
         config: &Config,
         listener: TcpListener,
-        status_page: Option<(TcpListener, axum::Router)>,
+        status_server: Option<(TcpListener, axum::Router)>,
     ) -> Result<(), NodeError> {
         let bound = listener
             .local_addr()
             .map_err(|error| NodeError::Serve(error.to_string()))?;
-        let status = status_page.as_ref();
+        let status = status_server.as_ref();
         let status = status
             .map(|(listener, _)| listener.local_addr())
             .transpose();
@@ -96,44 +96,44 @@ impl Node {
         let service = self.service().await;
         let stop = self.failure.stop.clone();
         let connections = self.tls.incoming(listener, Speaks::Grpc).into_stream();
-        let of_clients = self.peers().take_out(connections);
-        let of_clients = of_clients.filter_map(|connection| std::future::ready(connection.ok()));
+        let clients = self.raft_receiver().intercept(connections);
+        let clients = clients.filter_map(|connection| std::future::ready(connection.ok()));
         let service = Guarded::new(service, config.cross_site_guard());
-        let served = grpc::serve(of_clients, service, stop.clone());
-        if let Some((listener, more)) = status_page {
-            let pages = self.pages(config);
+        let served = grpc::serve(clients, service, stop.clone());
+        if let Some((listener, more)) = status_server {
+            let state = self.status_state(config);
             let stopped = stop.clone().cancelled_owned();
             let incoming = self.tls.incoming(listener, Speaks::Pages);
-            tokio::spawn(status::serve(incoming, pages, more, stopped));
+            tokio::spawn(status::serve(incoming, state, more, stopped));
         }
         let (address, status) = (&addresses.clients, &addresses.status);
         tracing::info!(store = self.record.store_id, address, status, "serving");
-        let front = self.door.front.clone();
+        let dispatcher = self.handler.dispatcher.clone();
         let log = self.data.log.clone();
-        let changed = self.life.changed();
+        let changed = self.lifecycle.changed();
         let settings = self.settings.watch();
-        let mut disk = DiskWatch::new(front, self.router.clone(), log, settings, changed);
+        let mut disk = DiskWatch::new(dispatcher, self.router.clone(), log, settings, changed);
         // Check the disk before serving the first request.
-        disk.look();
-        let damage = self.damage_watch();
-        let companions = self.accompany(config, addresses);
+        disk.check();
+        let corruption = self.corruption_watch();
+        let pd_tasks = self.run_pd_tasks(config, addresses);
         tokio::select! {
-            () = self.ask() => Ok(()),
+            () = self.run_lookups() => Ok(()),
             () = disk.run() => Ok(()),
-            () = damage.run() => Ok(()),
+            () = corruption.run() => Ok(()),
             () = served => Ok(()),
-            ended = companions => ended.map_err(NodeError::from),
+            ended = pd_tasks => ended.map_err(NodeError::from),
             () = self.drained() => Ok(()),
         }
     }
 
-    fn pages(&self, config: &Config) -> status::Pages {
-        status::Pages {
+    fn status_state(&self, config: &Config) -> status::StatusState {
+        status::StatusState {
             store: StoreId(self.record.store_id),
             meters: self.meters.clone(),
             router: self.router.clone(),
-            under_way: self.under_way.clone(),
-            life: self.life.clone(),
+            snapshot_progress: self.snapshot_progress.clone(),
+            lifecycle: self.lifecycle.clone(),
             settings: self.settings.clone(),
             local_only: online::local_only(config),
             guard: config.cross_site_guard(),
@@ -141,27 +141,32 @@ impl Node {
     }
 
     /// Serves the requests that wait for a PD lookup.
-    async fn ask(&self) {
-        let waiting = self.questioned.lock().take();
-        let questions = waiting.map(|waiting| Questions {
+    async fn run_lookups(&self) {
+        let waiting = self.lookups.lock().take();
+        let lookups = waiting.map(|waiting| Lookups {
             pd: &self.pd,
             cluster: ClusterId(self.record.cluster_id),
-            door: self.door.clone(),
+            handler: self.handler.clone(),
             waiting,
         });
-        if let Some(questions) = questions {
-            questions.run().await;
+        if let Some(lookups) = lookups {
+            lookups.run().await;
         }
     }
 
     /// Runs deadlock reporting, GC and the lock resolver's polling.
-    pub(super) async fn look_after_locks(&self, settler: mpsc::Sender<Unsettled>) {
-        let (front, cluster) = (&self.door.front, ClusterId(self.record.cluster_id));
+    pub(super) async fn run_txn_tasks(&self, lock_resolver: mpsc::Sender<UnresolvedLock>) {
+        let (dispatcher, cluster) = (&self.handler.dispatcher, ClusterId(self.record.cluster_id));
         let settings = self.settings.watch();
         futures::future::join3(
-            waits::run(&self.pd, cluster, front.clone()),
-            garbage::run(&self.pd, cluster, (&self.door, settings), settler.clone()),
-            lock_resolver::run(front.clone(), self.door.kv.clone(), settler),
+            waits::run(&self.pd, cluster, dispatcher.clone()),
+            garbage::run(
+                &self.pd,
+                cluster,
+                (&self.handler, settings),
+                lock_resolver.clone(),
+            ),
+            lock_resolver::poll_queues(dispatcher.clone(), self.handler.kv.clone(), lock_resolver),
         )
         .await;
     }
@@ -170,22 +175,26 @@ impl Node {
     /// released immediately.
     async fn drained(&self) {
         self.failure.stop.cancelled().await;
-        if !self.failure.is_known() {
+        if !self.failure.has_failed() {
             tokio::time::sleep(DRAIN_MAX).await;
         }
     }
 
-    fn damage_watch(&self) -> DamageWatch {
-        DamageWatch {
+    fn corruption_watch(&self) -> CorruptionWatch {
+        CorruptionWatch {
             kv: self.data.kv.clone(),
             router: self.router.clone(),
-            metrics: self.door.metrics.clone(),
+            metrics: self.handler.metrics.clone(),
             failure: self.failure.clone(),
         }
     }
 
     /// Registers, bootstraps and sends heartbeats. Runs until an error occurs.
-    async fn accompany(&self, config: &Config, addresses: Addresses) -> Result<(), RegisterError> {
+    async fn run_pd_tasks(
+        &self,
+        config: &Config,
+        addresses: Addresses,
+    ) -> Result<(), RegisterError> {
         let (cluster, store) = (
             ClusterId(self.record.cluster_id),
             StoreId(self.record.store_id),
@@ -207,24 +216,24 @@ impl Node {
             },
         );
         register::put_store(&self.pd, &self.record, description).await?;
-        register::create_first_regions(&self.pd, &*self.data.kv, &self.record, &self.router)
+        register::create_bootstrap_regions(&self.pd, &*self.data.kv, &self.record, &self.router)
             .await?;
-        self.life.registered();
+        self.lifecycle.set_registered();
         let heartbeat = Heartbeat {
             pd: self.pd.clone(),
             cluster,
             store,
-            front: self.door.front.clone(),
+            dispatcher: self.handler.dispatcher.clone(),
             router: self.router.clone(),
             kv: self.data.kv.clone(),
             raft: self.data.log.engine().clone(),
             data_dir: config.store.data_dir.clone(),
-            metrics: self.door.metrics.clone(),
+            metrics: self.handler.metrics.clone(),
             start_time,
             settings: self.settings.watch(),
-            life: self.life.clone(),
+            lifecycle: self.lifecycle.clone(),
         };
-        let Some(Conversations { reports, splits }) = self.conversations.lock().take() else {
+        let Some(PdChannels { reports, splits }) = self.pd_channels.lock().take() else {
             return Ok(());
         };
         let regions = RegionHeartbeats {

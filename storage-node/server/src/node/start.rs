@@ -1,27 +1,27 @@
 //! Creates a node's threads and the channels between them.
 
-use super::{Conversations, Node, NodeError, spawn, unmeasured};
+use super::{Node, NodeError, PdChannels, metrics_error, spawn};
 use crate::config::Config;
-use crate::data::Data;
-use crate::life::Life;
+use crate::data::DataDir;
+use crate::life::Lifecycle;
 use crate::metrics::Metrics;
 use crate::pd::{Pd, StoreAddresses, questions, regions, splits};
-use crate::router::{Line, Mailbox, Message, Router};
-use crate::service::Door;
+use crate::router::{Mailbox, Message, Router, WorkerHandle};
+use crate::service::RequestHandler;
 use crate::service::admission::Admission;
-use crate::service::answers::Answers;
-use crate::threads::apply::{ApplyThread, Handovers};
+use crate::service::answers::ResponseBudget;
+use crate::threads::apply::{ApplySender, ApplyThread};
 use crate::threads::digests::DigestThread;
 use crate::threads::flush::FlushThread;
 use crate::threads::inbox::{Inbox, Wakeup};
-use crate::threads::moves::MoveThread;
-use crate::threads::reads::{JudgeQueue, ReadThread};
-use crate::threads::reports::Reports;
-use crate::threads::sizes::SizeThread;
+use crate::threads::moves::LifecycleThread;
+use crate::threads::reads::{PoolScheduler, ReadThread};
+use crate::threads::reports::HeartbeatBuffer;
+use crate::threads::sizes::SizeCheckThread;
 use crate::threads::worker::WorkerThread;
 use crate::threads::{Failure, digests, flush, moves, reads, sizes};
-use crate::transport::snapshots::{Parts, Snapshots, UnderWay};
-use crate::transport::{Outgoing, Resolver};
+use crate::transport::snapshots::{OutgoingSnapshots, SendContext, SnapshotProgress};
+use crate::transport::{AddressResolver, RaftClient};
 use crate::{clock, metrics, online, resources};
 use crossbeam::channel::{self, Receiver, Sender};
 use parking_lot::Mutex;
@@ -34,17 +34,17 @@ use yadkv_proto::id::{ClusterId, Index, RegionId, StoreId};
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::apply::Applier;
-use yadkv_storage_core::apply::queue::Queue;
+use yadkv_storage_core::apply::queue::ApplyQueue;
 use yadkv_storage_core::check::DigestTask;
-use yadkv_storage_core::front::Front;
-use yadkv_storage_core::message::{Input, SizeTask};
-use yadkv_storage_core::present::Present;
+use yadkv_storage_core::front::Dispatcher;
+use yadkv_storage_core::message::{Input, SizeCheckTask};
+use yadkv_storage_core::present::TsoEstimate;
 use yadkv_storage_core::records::StoreError;
-use yadkv_storage_core::slow_disk::Writes;
-use yadkv_storage_core::snapshot::install::{self, Places};
+use yadkv_storage_core::slow_disk::StallDetector;
+use yadkv_storage_core::snapshot::install::{self, Engines};
 use yadkv_storage_core::store::{Shard, Shared, Worker};
-use yadkv_storage_core::v1::V1;
-use yadkv_storage_core::view::Directory;
+use yadkv_storage_core::v1::V1Ownership;
+use yadkv_storage_core::view::RegionRegistry;
 use yadkv_tls::Tls;
 
 /// The receiving ends of one worker.
@@ -54,11 +54,11 @@ fn inboxes(config: &Config) -> Result<(Router, Vec<Receivers>), NodeError> {
     let (mut senders, mut receivers) = (Vec::new(), Vec::new());
     for _ in 0..config.store.workers {
         let (sender, receiver) = channel::bounded(config.store.inbox);
-        let mailbox = Arc::new(Mailbox::new(config.arriving_bytes() / config.store.workers));
+        let mailbox = Arc::new(Mailbox::new(config.incoming_bytes() / config.store.workers));
         let wakeup = Wakeup::default();
         let inbox = Inbox::new(receiver, wakeup.clone());
         let inbox = inbox.map_err(|error| NodeError::Serve(format!("store worker: {error}")))?;
-        senders.push(Line {
+        senders.push(WorkerHandle {
             sender,
             mailbox: mailbox.clone(),
             wakeup,
@@ -69,9 +69,9 @@ fn inboxes(config: &Config) -> Result<(Router, Vec<Receivers>), NodeError> {
 }
 
 /// The channels from the workers to other threads.
-struct Ends {
-    apply: Handovers,
-    sizes: Sender<SizeTask>,
+struct WorkerOutputs {
+    apply: ApplySender,
+    sizes: Sender<SizeCheckTask>,
     digests: Sender<DigestTask>,
     flush: Sender<Vec<(RegionId, Index)>>,
     reports: mpsc::Sender<RegionHeartbeatRequest>,
@@ -81,48 +81,51 @@ struct Ends {
 impl Node {
     pub(super) fn start(
         config: &Config,
-        data: Data,
+        data: DataDir,
         record: StoreRecord,
         (pd, tls): (Arc<Pd>, Tls),
     ) -> Result<Self, NodeError> {
         let meters = Meters::new(metrics::PREFIX);
-        let metrics = Metrics::new(&meters).map_err(unmeasured)?;
+        let metrics = Metrics::new(&meters).map_err(metrics_error)?;
         let failure = Failure::default();
         let (router, inboxes) = inboxes(config)?;
         let (reports, reported) = mpsc::channel(regions::QUEUE);
         let (splits, split_jobs) = mpsc::channel(splits::QUEUE);
         let (sizes, size_tasks) = channel::bounded(sizes::QUEUE);
         let (digests, digest_tasks) = channel::bounded(digests::QUEUE);
-        let (flush, asked) = channel::bounded(flush::QUEUE);
+        let (flush, flush_requests) = channel::bounded(flush::QUEUE);
         let (reads, read_jobs) = channel::bounded(reads::QUEUE);
-        let (questions, questioned) = mpsc::channel(questions::QUEUE);
-        let queue = Arc::new(Mutex::new(Queue::new(config.core().apply_queue_bytes)));
+        let (lookups, pending_lookups) = mpsc::channel(questions::QUEUE);
+        let queue = Arc::new(Mutex::new(ApplyQueue::new(config.core().apply_queue_bytes)));
         let (wake, woken) = std::sync::mpsc::sync_channel(1);
-        let apply = Handovers::new(queue.clone(), wake);
-        let front = Front {
+        let apply = ApplySender::new(queue.clone(), wake);
+        let dispatcher = Dispatcher {
             cluster: ClusterId(record.cluster_id),
             store: StoreId(record.store_id),
-            directory: Arc::new(Directory::default()),
+            registry: Arc::new(RegionRegistry::default()),
             config: config.core(),
             log_full: AtomicBool::new(false),
-            writes: Writes::new(config.store.workers),
-            judges: Arc::new(JudgeQueue {
+            disk_stalls: StallDetector::new(config.store.workers),
+            scheduler: Arc::new(PoolScheduler {
                 reads: reads.clone(),
                 kv: data.kv.clone(),
             }),
-            entries: AtomicU32::new(0),
-            v1: V1::load(&*data.kv).map_err(StoreError::from)?,
-            present: Present::default(),
+            entry_level: AtomicU32::new(0),
+            v1_owner: V1Ownership::load(&*data.kv).map_err(StoreError::from)?,
+            tso: TsoEstimate::default(),
         };
-        let door = Door {
-            front: Arc::new(front),
+        let handler = RequestHandler {
+            dispatcher: Arc::new(dispatcher),
             kv: data.kv.clone(),
             router: router.clone(),
             reads,
-            questions,
+            lookups,
             metrics,
             admission: Admission::new(config.request_bytes()),
-            answers: Answers::new(config.answer_bytes(), config.large_answer_bytes()),
+            response_budget: ResponseBudget::new(
+                config.response_bytes(),
+                config.large_response_bytes(),
+            ),
             stop: failure.stop.clone(),
         };
         let stores = StoreAddresses {
@@ -132,7 +135,7 @@ impl Node {
             known: Default::default(),
         };
         let mut node = Self {
-            life: Life::new(door.front.clone(), router.clone()),
+            lifecycle: Lifecycle::new(handler.dispatcher.clone(), router.clone()),
             record,
             data,
             pd,
@@ -143,20 +146,20 @@ impl Node {
                 [(inbox, _)] => Some(inbox.spawner()),
                 _ => None,
             },
-            door,
+            handler,
             meters,
             sources: None,
-            under_way: UnderWay::default(),
+            snapshot_progress: SnapshotProgress::default(),
             settings: online::settings(config),
             failure,
-            conversations: Mutex::new(Some(Conversations {
+            pd_channels: Mutex::new(Some(PdChannels {
                 reports: reported,
                 splits: split_jobs,
             })),
-            questioned: Mutex::new(Some(questioned)),
+            lookups: Mutex::new(Some(pending_lookups)),
             threads: Vec::new(),
         };
-        let ends = Ends {
+        let outputs = WorkerOutputs {
             apply,
             sizes,
             digests,
@@ -164,9 +167,9 @@ impl Node {
             reports,
             splits,
         };
-        node.start_workers(config, inboxes, ends)?;
+        node.start_workers(config, inboxes, outputs)?;
         node.start_apply(config, queue, woken)?;
-        node.start_background(size_tasks, asked)?;
+        node.start_background(size_tasks, flush_requests)?;
         node.start_digests(digest_tasks)?;
         node.start_reads(config, read_jobs)?;
         Ok(node)
@@ -176,22 +179,22 @@ impl Node {
         &mut self,
         config: &Config,
         inboxes: Vec<Receivers>,
-        ends: Ends,
+        outputs: WorkerOutputs,
     ) -> Result<(), NodeError> {
         let shared = self.shared(config);
-        install::clear(&shared.places())?;
-        let tell = self.router.clone();
+        install::discard_orphans(&shared.engines())?;
+        let router = self.router.clone();
         let snapshots = self.snapshots(self.stores.clone());
-        let outgoing = Outgoing::new(
+        let outgoing = RaftClient::new(
             ClusterId(self.record.cluster_id),
             self.stores.clone(),
-            Box::new(move |store| tell.offer(|| Input::Unreachable(store.0))),
+            Box::new(move |store| router.offer(|| Input::Unreachable(store.0))),
             (Handle::current(), self.tls.clone()),
-            (config.message_bytes(), self.door.metrics.clone()),
+            (config.message_bytes(), self.handler.metrics.clone()),
             self.failure.stop.clone(),
         );
-        self.show_resources(config, outgoing.clone())
-            .map_err(unmeasured)?;
+        self.register_gauges(config, outgoing.clone())
+            .map_err(metrics_error)?;
         let of = config.store.workers as u64;
         let mut threads = Vec::new();
         for (number, (inbox, mailbox)) in inboxes.into_iter().enumerate() {
@@ -205,20 +208,20 @@ impl Node {
                 mailbox,
                 raft: self.data.log.engine().clone(),
                 number: shard.number,
-                front: self.door.front.clone(),
+                dispatcher: self.handler.dispatcher.clone(),
                 outgoing: outgoing.clone(),
-                apply: ends.apply.clone(),
+                apply: outputs.apply.clone(),
                 snapshots: snapshots.clone(),
-                reads: self.door.reads.clone(),
-                sizes: ends.sizes.clone(),
-                digests: ends.digests.clone(),
-                flush: ends.flush.clone(),
-                splits: ends.splits.clone(),
+                reads: self.handler.reads.clone(),
+                sizes: outputs.sizes.clone(),
+                digests: outputs.digests.clone(),
+                flush: outputs.flush.clone(),
+                splits: outputs.splits.clone(),
                 router: self.router.clone(),
-                reports: Reports::new(ends.reports.clone()),
+                heartbeats: HeartbeatBuffer::new(outputs.reports.clone()),
                 tick: config.region.tick,
                 settings: self.settings.watch(),
-                metrics: self.door.metrics.clone(),
+                metrics: self.handler.metrics.clone(),
                 failure: self.failure.clone(),
             };
             threads.push(thread);
@@ -232,14 +235,14 @@ impl Node {
     }
 
     /// Registers the gauges that are computed on each scrape.
-    fn show_resources(
+    fn register_gauges(
         &mut self,
         config: &Config,
-        outgoing: Outgoing,
+        outgoing: RaftClient,
     ) -> Result<(), yadkv_metrics::Error> {
         let sources = resources::Sources {
             config: config.clone(),
-            door: self.door.clone(),
+            handler: self.handler.clone(),
             router: self.router.clone(),
             outgoing,
             log: self.data.log.clone(),
@@ -247,7 +250,7 @@ impl Node {
             rows: self.data.rows.clone(),
         };
         let sources = self.sources.insert(Arc::new(sources));
-        resources::Gauges::new(&self.meters)?.show(&self.meters, sources);
+        resources::Gauges::new(&self.meters)?.register(&self.meters, sources);
         self.meters.add_process()?;
         self.meters.add_runtime()
     }
@@ -262,52 +265,52 @@ impl Node {
             kv: self.data.kv.clone(),
             intake: self.data.intake.clone(),
             log: self.data.log.clone(),
-            directory: self.door.front.directory.clone(),
+            registry: self.handler.dispatcher.registry.clone(),
         }
     }
 
-    fn snapshots(&self, resolver: Arc<dyn Resolver>) -> Snapshots {
-        let parts = Parts {
+    fn snapshots(&self, resolver: Arc<dyn AddressResolver>) -> OutgoingSnapshots {
+        let parts = SendContext {
             cluster: ClusterId(self.record.cluster_id),
             kv: self.data.kv.clone(),
             tls: self.tls.clone(),
             resolver,
             router: self.router.clone(),
-            metrics: self.door.metrics.clone(),
-            front: self.door.front.clone(),
+            metrics: self.handler.metrics.clone(),
+            dispatcher: self.handler.dispatcher.clone(),
             runtime: Handle::current(),
-            under_way: self.under_way.clone(),
+            snapshot_progress: self.snapshot_progress.clone(),
             stop: self.failure.stop.clone(),
         };
-        Snapshots::new(parts, self.settings.watch())
+        OutgoingSnapshots::new(parts, self.settings.watch())
     }
 
     fn start_apply(
         &mut self,
         config: &Config,
-        queue: Arc<Mutex<Queue>>,
+        queue: Arc<Mutex<ApplyQueue>>,
         woken: std::sync::mpsc::Receiver<()>,
     ) -> Result<(), NodeError> {
         let bytes_max = config.core().apply_bytes;
-        let (moves, orders) = channel::bounded(moves::QUEUE);
-        let thread = MoveThread {
-            moves: orders,
-            places: Places {
+        let (moves, tasks) = channel::bounded(moves::QUEUE);
+        let thread = LifecycleThread {
+            tasks,
+            engines: Engines {
                 kv: self.data.kv.clone(),
                 intake: self.data.intake.clone(),
                 log: self.data.log.clone(),
             },
             router: self.router.clone(),
-            metrics: self.door.metrics.clone(),
+            metrics: self.handler.metrics.clone(),
             failure: self.failure.clone(),
         };
         self.threads.push(spawn("moves", move || thread.run())?);
         let thread = ApplyThread {
-            moves,
+            lifecycle_tasks: moves,
             applier: Applier::new(
                 self.data.kv.clone(),
                 self.data.log.clone(),
-                self.door.front.directory.clone(),
+                self.handler.dispatcher.registry.clone(),
                 bytes_max,
             ),
             queue,
@@ -315,7 +318,7 @@ impl Node {
             bytes_max,
             kv: self.data.kv.clone(),
             router: self.router.clone(),
-            metrics: self.door.metrics.clone(),
+            metrics: self.handler.metrics.clone(),
             failure: self.failure.clone(),
         };
         self.threads.push(spawn("apply", move || thread.run())?);
@@ -324,19 +327,19 @@ impl Node {
 
     fn start_background(
         &mut self,
-        tasks: Receiver<SizeTask>,
-        asked: Receiver<Vec<(RegionId, Index)>>,
+        tasks: Receiver<SizeCheckTask>,
+        flush_requests: Receiver<Vec<(RegionId, Index)>>,
     ) -> Result<(), NodeError> {
-        let thread = SizeThread {
+        let thread = SizeCheckThread {
             tasks,
             kv: self.data.kv.clone(),
-            metrics: self.door.metrics.clone(),
+            metrics: self.handler.metrics.clone(),
             router: self.router.clone(),
             stop: self.failure.stop.clone(),
         };
         self.threads.push(spawn("sizes", move || thread.run())?);
         let thread = FlushThread {
-            asked,
+            requests: flush_requests,
             kv: self.data.kv.clone(),
             router: self.router.clone(),
             failure: self.failure.clone(),
@@ -364,8 +367,8 @@ impl Node {
             jobs,
             kv: self.data.kv.clone(),
             router: self.router.clone(),
-            front: self.door.front.clone(),
-            metrics: self.door.metrics.clone(),
+            dispatcher: self.handler.dispatcher.clone(),
+            metrics: self.handler.metrics.clone(),
         };
         for number in 0..config.store.read_threads {
             let reader = reader.clone();

@@ -7,7 +7,7 @@
 use super::{Pd, header};
 use crate::clock;
 use crate::config::Config;
-use crate::service::Door;
+use crate::service::RequestHandler;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::Sender;
 use tokio::sync::watch;
@@ -19,7 +19,7 @@ use yadkv_proto::yadkvpb::{
 };
 use yadkv_storage_core::message::Input;
 use yadkv_storage_core::txn::garbage;
-use yadkv_storage_core::txn::met::Unsettled;
+use yadkv_storage_core::txn::met::UnresolvedLock;
 
 /// Maximum ranges per report message.
 const RANGES_MAX: usize = 4096;
@@ -28,24 +28,24 @@ const RETRY: Duration = Duration::from_secs(1);
 const WAKE_TIME: Duration = Duration::from_millis(500);
 /// The target duration of a GC pass. A longer one leaves garbage for scans to skip; a shorter one
 /// adds client latency.
-const SPREAD: Duration = Duration::from_secs(260);
+const PASS_DURATION: Duration = Duration::from_secs(260);
 /// Minimum deleted rows per second.
 const RATE_MIN: u64 = 2000;
 
 /// The number of deletions in a region whose tombstones would slow scans.
-const MANY: u64 = 10_000;
+const FLUSH_AFTER_ROWS: u64 = 10_000;
 
 /// Runs until it is dropped. Abandoned locks go to `lock_resolver`.
 pub async fn run(
     pd: &Pd,
     cluster: ClusterId,
-    (door, settings): (&Door, watch::Receiver<Config>),
-    settler: Sender<Unsettled>,
+    (handler, settings): (&RequestHandler, watch::Receiver<Config>),
+    lock_resolver: Sender<UnresolvedLock>,
 ) {
-    let (told, known) = watch::channel(ReportResolvedResponse::default());
+    let (gc_state, updates) = watch::channel(ReportResolvedResponse::default());
     futures::future::join(
-        report(pd, cluster, (door, settings), (settler, told)),
-        sweep(door, known),
+        report(pd, cluster, (handler, settings), (lock_resolver, gc_state)),
+        collect_garbage(handler, updates),
     )
     .await;
 }
@@ -53,8 +53,11 @@ pub async fn run(
 async fn report(
     pd: &Pd,
     cluster: ClusterId,
-    (door, settings): (&Door, watch::Receiver<Config>),
-    (settler, told): (Sender<Unsettled>, watch::Sender<ReportResolvedResponse>),
+    (handler, settings): (&RequestHandler, watch::Receiver<Config>),
+    (lock_resolver, gc_state): (
+        Sender<UnresolvedLock>,
+        watch::Sender<ReportResolvedResponse>,
+    ),
 ) {
     let mut target = 0;
     let mut pace = (Duration::ZERO, Duration::ZERO);
@@ -62,43 +65,43 @@ async fn report(
         let ranges = match target {
             0 => Vec::new(),
             target => {
-                wake_some(door, pace).await;
-                look(door, target, &settler).await
+                wake_some(handler, pace).await;
+                scan_locks(handler, target, &lock_resolver).await
             }
         };
-        let garbage = garbage::total(&door.front.directory);
+        let garbage = garbage::garbage_rows(&handler.dispatcher.registry);
         let (split_bytes, split_keys) = {
             let region = &settings.borrow().region;
             (region.split_size.as_u64(), region.split_keys)
         };
         let mut parts = ranges.chunks(RANGES_MAX).map(<[_]>::to_vec);
         let mut part = parts.next().unwrap_or_default();
-        let answer = loop {
+        let response = loop {
             let request = ReportResolvedRequest {
-                header: header(cluster, door.front.store),
+                header: header(cluster, handler.dispatcher.store),
                 ranges: part,
                 garbage,
                 split_bytes,
                 split_keys,
             };
-            let asked = pd.ask_over(|channel| {
+            let asked = pd.call_with_channel(|channel| {
                 let mut placement = PlacementClient::new(channel);
                 let request = request.clone();
                 async move { placement.report_resolved(request).await }
             });
-            let answer = asked.await;
+            let response = asked.await;
             match parts.next() {
-                Some(next) if answer.is_ok() => part = next,
-                _ => break answer,
+                Some(next) if response.is_ok() => part = next,
+                _ => break response,
             }
         };
-        let again = match answer {
-            Ok(answer) => {
-                target = answer.target;
-                let again = Duration::from_millis(answer.again_ms);
-                pace = (Duration::from_millis(answer.life_ms), again);
-                let _ = told.send(answer);
-                again
+        let interval = match response {
+            Ok(response) => {
+                target = response.target;
+                let interval = Duration::from_millis(response.again_ms);
+                pace = (Duration::from_millis(response.life_ms), interval);
+                let _ = gc_state.send(response);
+                interval
             }
             Err(status) => {
                 tracing::debug!(
@@ -108,29 +111,33 @@ async fn report(
                 RETRY
             }
         };
-        sleep(again).await;
+        sleep(interval).await;
     }
 }
 
 /// Wakes some hibernating regions, because the lock scan needs a lease.
-async fn wake_some(door: &Door, pace: (Duration, Duration)) {
-    let unseen = garbage::unseen(&door.front.directory, clock::moment(), pace);
-    if unseen.is_empty() {
+async fn wake_some(handler: &RequestHandler, pace: (Duration, Duration)) {
+    let regions = garbage::regions_to_wake(&handler.dispatcher.registry, clock::moment(), pace);
+    if regions.is_empty() {
         return;
     }
-    for region in unseen {
-        door.router.offer_to(region, Input::Rouse(region));
+    for region in regions {
+        handler.router.offer_to(region, Input::Wake(region));
     }
     sleep(WAKE_TIME).await;
 }
 
 /// Scans the locks of the led regions and returns their resolved timestamps.
-async fn look(door: &Door, target: u64, settler: &Sender<Unsettled>) -> Vec<ResolvedRange> {
-    let (kv, views) = (door.kv.clone(), door.front.directory.all());
-    let looking = tokio::task::spawn_blocking(move || {
+async fn scan_locks(
+    handler: &RequestHandler,
+    target: u64,
+    lock_resolver: &Sender<UnresolvedLock>,
+) -> Vec<ResolvedRange> {
+    let (kv, views) = (handler.kv.clone(), handler.dispatcher.registry.all());
+    let scan = tokio::task::spawn_blocking(move || {
         let mut found = Vec::new();
         for view in views {
-            match garbage::resolved(&view, &*kv, target, clock::moment) {
+            match garbage::resolved_ts(&view, &*kv, target, clock::moment) {
                 Ok(resolved) => found.extend(resolved),
                 Err(error) => tracing::warn!(%error, "GC lock scan failed"),
             }
@@ -138,24 +145,24 @@ async fn look(door: &Door, target: u64, settler: &Sender<Unsettled>) -> Vec<Reso
         found
     });
     let mut ranges = Vec::new();
-    for resolved in looking.await.unwrap_or_default() {
+    for resolved in scan.await.unwrap_or_default() {
         ranges.push(resolved.range);
-        for one in resolved.left {
+        for lock in resolved.unresolved {
             // The next scan finds a dropped lock again.
-            let _ = settler.try_send(one);
+            let _ = lock_resolver.try_send(lock);
         }
     }
-    garbage::joined(ranges)
+    garbage::coalesce(ranges)
 }
 
 /// Deleted rows per second.
-struct Pace(u64);
+struct GcRate(u64);
 
-impl Pace {
+impl GcRate {
     /// Raises the rate for the backlog. It never falls during a pass, or each region would take
     /// longer than the last.
     fn keep_up_with(&mut self, garbage: u64) {
-        self.0 = self.0.max(garbage / SPREAD.as_secs());
+        self.0 = self.0.max(garbage / PASS_DURATION.as_secs());
     }
 
     /// Returns the pause after a batch. It is at least half the batch's duration, because scanning
@@ -166,34 +173,44 @@ impl Pace {
     }
 }
 
-async fn sweep(door: &Door, mut known: watch::Receiver<ReportResolvedResponse>) {
-    while known.changed().await.is_ok() {
-        let told = {
-            let known = known.borrow_and_update();
-            (known.safe_point, known.life_ms)
+async fn collect_garbage(
+    handler: &RequestHandler,
+    mut updates: watch::Receiver<ReportResolvedResponse>,
+) {
+    while updates.changed().await.is_ok() {
+        let gc_state = {
+            let updates = updates.borrow_and_update();
+            (updates.safe_point, updates.life_ms)
         };
-        let (front, kv) = (door.front.clone(), door.kv.clone());
-        let due = tokio::task::spawn_blocking(move || garbage::due(&front.directory, &*kv, told));
-        let mut pace = Pace(RATE_MIN);
+        let (dispatcher, kv) = (handler.dispatcher.clone(), handler.kv.clone());
+        let due = tokio::task::spawn_blocking(move || {
+            garbage::due_regions(&dispatcher.registry, &*kv, gc_state)
+        });
+        let mut pace = GcRate(RATE_MIN);
         for view in due.await.unwrap_or_default() {
-            pace.keep_up_with(garbage::total(&door.front.directory));
-            let (mut deleted, mut stretch) = (0, Some(garbage::first(&view, told.0)));
-            while let Some(request) = stretch {
+            pace.keep_up_with(garbage::garbage_rows(&handler.dispatcher.registry));
+            let (mut deleted, mut batch) = (0, Some(garbage::first_batch(&view, gc_state.0)));
+            while let Some(request) = batch {
                 let began = Instant::now();
-                let answer = door.call::<SweepResponse>(request.clone().into()).await;
-                let Ok(done) = answer else {
+                let response = handler.call::<SweepResponse>(request.clone().into()).await;
+                let Ok(done) = response else {
                     break;
                 };
                 deleted += done.deleted;
-                door.metrics.calls.transactions.swept.inc_by(done.deleted);
-                stretch = garbage::next(&request, &done);
+                handler
+                    .metrics
+                    .requests
+                    .transactions
+                    .gc_rows
+                    .inc_by(done.deleted);
+                batch = garbage::next_batch(&request, &done);
                 sleep(pace.pause(done.deleted, began.elapsed())).await;
             }
             tracing::debug!(region = view.id().0, deleted, "GC finished");
-            if deleted >= MANY {
+            if deleted >= FLUSH_AFTER_ROWS {
                 // Flush the tombstones, so that compaction can drop them. Scans must skip them
                 // until then.
-                let kv = door.kv.clone();
+                let kv = handler.kv.clone();
                 let _ = tokio::task::spawn_blocking(move || kv.sync()).await;
             }
         }
@@ -205,12 +222,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_region_is_swept_as_quickly_as_the_first() {
-        let rows = 10_000 * SPREAD.as_secs();
-        let mut pace = Pace(RATE_MIN);
+    fn rate_does_not_fall_during_a_pass() {
+        let rows = 10_000 * PASS_DURATION.as_secs();
+        let mut pace = GcRate(RATE_MIN);
         for left in [4, 3, 2, 1] {
             pace.keep_up_with(left * rows);
-            assert_eq!(pace.pause(rows, Duration::ZERO), SPREAD / 4);
+            assert_eq!(pace.pause(rows, Duration::ZERO), PASS_DURATION / 4);
         }
     }
 }

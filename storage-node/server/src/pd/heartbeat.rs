@@ -7,7 +7,7 @@ use super::register::RegisterError;
 use super::{Pd, header};
 use crate::clock;
 use crate::config::Config;
-use crate::life::Life;
+use crate::life::Lifecycle;
 use crate::metrics::Metrics;
 use crate::router::Router;
 use std::path::PathBuf;
@@ -22,17 +22,17 @@ use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::pdpb::{ErrorType, RecordPair, StoreHeartbeatRequest, StoreStats, TimeInterval};
 use yadkv_proto::release;
 use yadkv_storage_core::damage;
-use yadkv_storage_core::front::Front;
+use yadkv_storage_core::front::Dispatcher;
 
 /// The interval for refreshing PD's member list.
-const MEMBERS_LAST: Duration = Duration::from_secs(30);
+const MEMBERS_REFRESH: Duration = Duration::from_secs(30);
 
 /// The store heartbeat task.
 pub struct Heartbeat {
     pub pd: Arc<Pd>,
     pub cluster: ClusterId,
     pub store: StoreId,
-    pub front: Arc<Front>,
+    pub dispatcher: Arc<Dispatcher>,
     pub router: Router,
     /// Data engine.
     pub kv: Arc<dyn Engine>,
@@ -44,7 +44,7 @@ pub struct Heartbeat {
     pub start_time: u32,
     pub settings: watch::Receiver<Config>,
     /// Also triggers an immediate heartbeat on an urgent change.
-    pub life: Life,
+    pub lifecycle: Lifecycle,
 }
 
 /// Cumulative write counters at a time in Unix seconds.
@@ -81,9 +81,9 @@ impl Heartbeat {
     /// Runs until the store is removed from the cluster, or until it is dropped.
     pub async fn run(mut self) -> RegisterError {
         let mut interval = every(self.wanted_interval());
-        let changed = self.life.changed();
-        let mut asked = Instant::now();
-        let mut told = Written {
+        let changed = self.lifecycle.changed();
+        let mut refreshed = Instant::now();
+        let mut reported = Written {
             at: self.start_time.into(),
             bytes: 0,
             keys: 0,
@@ -101,37 +101,39 @@ impl Heartbeat {
                     interval = every(wanted);
                 }
             }
-            if asked.elapsed() >= MEMBERS_LAST {
-                asked = Instant::now();
+            if refreshed.elapsed() >= MEMBERS_REFRESH {
+                refreshed = Instant::now();
                 // A failure is retried at the next refresh.
                 let _ = self.pd.members().await;
             }
             let written = self.written();
-            let latencies = [written.sync_since(&told), self.hang()];
+            let latencies = [written.sync_since(&reported), self.stall()];
             let stats = StoreStats {
-                bytes_written: written.bytes - told.bytes,
-                keys_written: written.keys - told.keys,
+                bytes_written: written.bytes - reported.bytes,
+                keys_written: written.keys - reported.keys,
                 op_latencies: latencies.into_iter().flatten().collect(),
                 interval: Some(TimeInterval {
-                    start_timestamp: told.at,
-                    end_timestamp: written.at.max(told.at),
+                    start_timestamp: reported.at,
+                    end_timestamp: written.at.max(reported.at),
                 }),
-                ..self.look()
+                ..self.stats()
             };
             let request = StoreHeartbeatRequest {
                 header: header(self.cluster, self.store),
                 stats: Some(stats),
                 ..Default::default()
             };
-            let sent = self.pd.ask(|mut pd| {
+            let sent = self.pd.call(|mut pd| {
                 let request = request.clone();
                 async move { pd.store_heartbeat(request).await }
             });
             let header = match sent.await {
                 Ok(response) => {
-                    told = written;
+                    reported = written;
                     let entries = release::entries_of_cluster(&response.cluster_version);
-                    self.front.entries.store(entries, Ordering::Relaxed);
+                    self.dispatcher
+                        .entry_level
+                        .store(entries, Ordering::Relaxed);
                     response.header
                 }
                 Err(status) => {
@@ -139,8 +141,8 @@ impl Heartbeat {
                     continue;
                 }
             };
-            let refusal = header.and_then(|header| header.error);
-            if refusal.is_some_and(|error| error.r#type() == ErrorType::StoreTombstone) {
+            let error = header.and_then(|header| header.error);
+            if error.is_some_and(|error| error.r#type() == ErrorType::StoreTombstone) {
                 return RegisterError::Removed(self.store.0);
             }
         }
@@ -161,25 +163,29 @@ impl Heartbeat {
     }
 
     /// Reports a disk stall, which the mean of finished syncs does not show.
-    fn hang(&self) -> Option<RecordPair> {
-        let time = self.front.writes.hung_for(clock::moment())?;
+    fn stall(&self) -> Option<RecordPair> {
+        let time = self.dispatcher.disk_stalls.stalled_for(clock::moment())?;
         Some(RecordPair {
             key: LOG_HANG.into(),
             value: time.as_micros() as u64,
         })
     }
 
-    fn look(&self) -> StoreStats {
-        let views = self.front.directory.all();
+    fn stats(&self) -> StoreStats {
+        let views = self.dispatcher.registry.all();
         let snapshots = |kind| {
-            let now = self.metrics.moves.snapshots_now.with_label_values(&[kind]);
+            let now = self
+                .metrics
+                .regions
+                .active_snapshots
+                .with_label_values(&[kind]);
             u32::try_from(now.get()).unwrap_or(0)
         };
         let log_bytes = self.raft.recent_statistics().disk_bytes;
         // The corruption watch stops the node on this error.
-        let damage = damage::named(&*self.kv, &self.front.directory).unwrap_or_default();
+        let corruption = damage::report(&*self.kv, &self.dispatcher.registry).unwrap_or_default();
         StoreStats {
-            damaged_regions_id: damage.regions.iter().map(|region| region.0).collect(),
+            damaged_regions_id: corruption.regions.iter().map(|region| region.0).collect(),
             store_id: self.store.0,
             capacity: fs4::total_space(&self.data_dir).unwrap_or(0),
             available: fs4::available_space(&self.data_dir).unwrap_or(0),
@@ -188,11 +194,11 @@ impl Heartbeat {
             sending_snap_count: snapshots("send"),
             receiving_snap_count: snapshots("receive"),
             applying_snap_count: snapshots("install"),
-            is_busy: self.front.log_full.load(Ordering::Relaxed)
-                || self.front.writes.hang(clock::moment())
-                || self.router.is_crowded()
-                || self.life.leaves()
-                || !damage.files.is_empty(),
+            is_busy: self.dispatcher.log_full.load(Ordering::Relaxed)
+                || self.dispatcher.disk_stalls.is_stalled(clock::moment())
+                || self.router.is_backlogged()
+                || self.lifecycle.is_shutting_down()
+                || !corruption.files.is_empty(),
             is_apply_busy: self.apply_is_behind(),
             start_time: self.start_time,
             ..Default::default()
@@ -202,7 +208,7 @@ impl Heartbeat {
     /// Returns whether the apply queue is over half full or has evicted entries.
     fn apply_is_behind(&self) -> bool {
         let waiting = u64::try_from(self.metrics.apply.queue_bytes.get()).unwrap_or(0);
-        let left = self.metrics.apply.queue_left.get() > 0;
-        left || waiting > self.front.config.apply_queue_bytes as u64 / 2
+        let has_evicted = self.metrics.apply.queue_evicted.get() > 0;
+        has_evicted || waiting > self.dispatcher.config.apply_queue_bytes as u64 / 2
     }
 }

@@ -12,7 +12,7 @@ pub mod register;
 pub mod splits;
 pub mod waits;
 
-use crate::transport::Resolver;
+use crate::transport::AddressResolver;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -36,7 +36,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A PD client that fails over between members.
 pub struct Pd {
     /// The configured addresses, tried after the discovered ones.
-    named: Vec<String>,
+    configured: Vec<String>,
     members: Mutex<Vec<(String, Channel)>>,
     tls: Tls,
     last_good: AtomicUsize,
@@ -75,9 +75,11 @@ impl Pd {
     pub fn new(addresses: &[String], tls: Tls) -> Result<Self, tonic::transport::Error> {
         let connect = |address: &String| Ok((address.clone(), member(address, &tls)?));
         let members = addresses.iter().map(connect).collect::<Result<_, _>>()?;
-        let named = addresses.iter();
+        let configured = addresses.iter();
         Ok(Self {
-            named: named.map(|one| host_and_port(one).to_owned()).collect(),
+            configured: configured
+                .map(|one| host_and_port(one).to_owned())
+                .collect(),
             members: Mutex::new(members),
             tls,
             last_good: AtomicUsize::new(0),
@@ -85,14 +87,17 @@ impl Pd {
     }
 
     /// Replaces the member list, keeping existing connections.
-    fn learn(&self, answer: &GetMembersResponse) {
-        let urls = answer
+    fn update_members(&self, response: &GetMembersResponse) {
+        let urls = response
             .members
             .iter()
             .filter_map(|one| one.client_urls.first());
         let mut addresses: Vec<String> = urls.map(|url| host_and_port(url).to_owned()).collect();
         addresses.sort();
-        let others = self.named.iter().filter(|one| !addresses.contains(one));
+        let others = self
+            .configured
+            .iter()
+            .filter(|one| !addresses.contains(one));
         let all: Vec<String> = addresses.iter().chain(others).cloned().collect();
         let mut members = self.members.lock();
         let known = members.iter().map(|(address, _)| host_and_port(address));
@@ -114,16 +119,17 @@ impl Pd {
 
     /// Tries each member until one responds or rejects the request as invalid. Otherwise returns
     /// the last error.
-    pub async fn ask<T, F, Fut>(&self, call: F) -> Result<T, Status>
+    pub async fn call<T, F, Fut>(&self, call: F) -> Result<T, Status>
     where
         F: Fn(PdClient<Channel>) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        self.ask_over(|channel| call(PdClient::new(channel))).await
+        self.call_with_channel(|channel| call(PdClient::new(channel)))
+            .await
     }
 
     /// Like [`Self::call`], for any service on the channel.
-    pub async fn ask_over<T, F, Fut>(&self, call: F) -> Result<T, Status>
+    pub async fn call_with_channel<T, F, Fut>(&self, call: F) -> Result<T, Status>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
@@ -162,13 +168,13 @@ impl Pd {
 
     /// Fetches and updates the member list.
     pub async fn members(&self) -> Result<GetMembersResponse, Status> {
-        let asked = self.ask(|mut pd| async move {
+        let asked = self.call(|mut pd| async move {
             let request = pdpb::GetMembersRequest::default();
             pd.get_members(request).await
         });
-        let answer = asked.await?;
-        self.learn(&answer);
-        Ok(answer)
+        let response = asked.await?;
+        self.update_members(&response);
+        Ok(response)
     }
 }
 
@@ -181,7 +187,7 @@ pub struct StoreAddresses {
     pub known: Mutex<BTreeMap<StoreId, String>>,
 }
 
-impl Resolver for StoreAddresses {
+impl AddressResolver for StoreAddresses {
     fn resolve(&self, store: StoreId) -> BoxFuture<'_, Option<String>> {
         async move {
             let request = GetStoreRequest {
@@ -192,7 +198,7 @@ impl Resolver for StoreAddresses {
                 let request = request.clone();
                 async move { pd.get_store(request).await }
             };
-            match self.pd.ask(ask).await {
+            match self.pd.call(ask).await {
                 Ok(response) => {
                     let address = response.store?.address;
                     self.known.lock().insert(store, address.clone());

@@ -5,7 +5,7 @@
 
 use super::{Pd, checked, header};
 use crate::clock;
-use crate::service::Door;
+use crate::service::RequestHandler;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 use yadkv_proto::id::ClusterId;
@@ -13,7 +13,7 @@ use yadkv_proto::pdpb::{GetMinTsRequest, GetMinTsResponse};
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::yadkvpb::placement_client::PlacementClient;
 use yadkv_proto::yadkvpb::{ClaimV1Request, ClaimV1Response};
-use yadkv_storage_core::front::{About, Office, Question};
+use yadkv_storage_core::front::{Leadership, PdLookup, PendingLookup};
 use yadkv_storage_core::refusal;
 
 /// Maximum waiting requests.
@@ -22,118 +22,127 @@ pub const QUEUE: usize = 1024;
 const LOGICAL_BITS: u32 = 18;
 
 /// The task that performs the lookups and resubmits their requests.
-pub struct Questions<'a> {
+pub struct Lookups<'a> {
     pub pd: &'a Pd,
     pub cluster: ClusterId,
-    pub door: Door,
-    pub waiting: mpsc::Receiver<Box<Question>>,
+    pub handler: RequestHandler,
+    pub waiting: mpsc::Receiver<Box<PendingLookup>>,
 }
 
-enum Stopped {
+enum LookupError {
     /// The request is invalid.
-    Denied(String),
+    Invalid(String),
     /// The lookup failed.
-    Unknown(String),
+    Unavailable(String),
 }
 
-impl Questions<'_> {
+impl Lookups<'_> {
     /// Runs until the channel closes.
     pub async fn run(mut self) {
-        while let Some(question) = self.waiting.recv().await {
-            let answered = match question.about {
-                About::V1(owner) => self.claim(owner).await,
-                About::Time(ts) => self.is_past(ts).await,
-                About::Reads(office) => self.sync(&office).await,
+        while let Some(pending) = self.waiting.recv().await {
+            let result = match pending.lookup {
+                PdLookup::V1Owner(owner) => self.claim(owner).await,
+                PdLookup::Timestamp(ts) => self.check_timestamp(ts).await,
+                PdLookup::MaxTs(leadership) => self.sync_max_ts(&leadership).await,
             };
-            let Question { request, reply, .. } = *question;
-            match answered {
-                Ok(()) => self.door.go(request, reply, clock::now()),
-                Err(Stopped::Denied(reason)) => self.door.front.deny(&request, reply, reason),
-                Err(Stopped::Unknown(reason)) => {
+            let PendingLookup { request, reply, .. } = *pending;
+            match result {
+                Ok(()) => self.handler.dispatch(request, reply, clock::now()),
+                Err(LookupError::Invalid(reason)) => self
+                    .handler
+                    .dispatcher
+                    .reject_invalid(&request, reply, reason),
+                Err(LookupError::Unavailable(reason)) => {
                     tracing::warn!(reason, "PD lookup failed");
                     let busy = refusal::busy("the placement driver is unavailable");
-                    self.door.front.refuse(&request, reply, busy.clone());
+                    self.handler
+                        .dispatcher
+                        .reject(&request, reply, busy.clone());
                     // The other queued requests would fail the same way.
                     while let Ok(other) = self.waiting.try_recv() {
-                        let Question { request, reply, .. } = *other;
-                        self.door.front.refuse(&request, reply, busy.clone());
+                        let PendingLookup { request, reply, .. } = *other;
+                        self.handler
+                            .dispatcher
+                            .reject(&request, reply, busy.clone());
                     }
                 }
             }
         }
     }
 
-    async fn claim(&self, owner: V1Owner) -> Result<(), Stopped> {
-        let front = &self.door.front;
-        if front.v1.is_known() {
+    async fn claim(&self, owner: V1Owner) -> Result<(), LookupError> {
+        let dispatcher = &self.handler.dispatcher;
+        if dispatcher.v1_owner.is_known() {
             return Ok(());
         }
         let request = ClaimV1Request {
-            header: header(self.cluster, front.store),
+            header: header(self.cluster, dispatcher.store),
             owner: owner as i32,
         };
-        let asked = self.pd.ask_over(|channel| {
+        let asked = self.pd.call_with_channel(|channel| {
             let mut placement = PlacementClient::new(channel);
             let request = request.clone();
             async move { placement.claim_v1(request).await }
         });
-        let answer = match asked.await {
+        let response = match asked.await {
             // This PD release has no transactions.
             Err(status) if status.code() == Code::Unimplemented => ClaimV1Response {
                 owner: V1Owner::Raw as i32,
                 ..Default::default()
             },
-            answer => answer.map_err(unknown)?,
+            response => response.map_err(unavailable)?,
         };
-        if !answer.refused.is_empty() {
-            return Err(Stopped::Denied(answer.refused));
+        if !response.refused.is_empty() {
+            return Err(LookupError::Invalid(response.refused));
         }
-        let learned = front.v1.learn(&*self.door.kv, answer.owner());
-        learned.map_err(|error| Stopped::Unknown(error.to_string()))
+        let persisted = dispatcher
+            .v1_owner
+            .persist(&*self.handler.kv, response.owner());
+        persisted.map_err(|error| LookupError::Unavailable(error.to_string()))
     }
 
     /// Rejects a timestamp that PD has not issued yet.
-    async fn is_past(&self, ts: u64) -> Result<(), Stopped> {
-        let present = &self.door.front.present;
-        if present.covers(ts, clock::moment()) {
+    async fn check_timestamp(&self, ts: u64) -> Result<(), LookupError> {
+        let tso = &self.handler.dispatcher.tso;
+        if tso.covers(ts, clock::moment()) {
             return Ok(());
         }
-        let now = self.time().await?;
-        match present.covers(ts, clock::moment()) {
+        let now = self.fresh_timestamp().await?;
+        match tso.covers(ts, clock::moment()) {
             true => Ok(()),
-            false => Err(Stopped::Denied(format!(
+            false => Err(LookupError::Invalid(format!(
                 "timestamp {ts} is in the future (now {now}); get a timestamp from PD"
             ))),
         }
     }
 
     /// Syncs a new leader's `max_ts`.
-    async fn sync(&self, office: &Office) -> Result<(), Stopped> {
-        let front = &self.door.front;
-        if !front.is_synced(office) {
-            front.sync(office, self.time().await?);
+    async fn sync_max_ts(&self, leadership: &Leadership) -> Result<(), LookupError> {
+        let dispatcher = &self.handler.dispatcher;
+        if !dispatcher.is_synced(leadership) {
+            dispatcher.sync(leadership, self.fresh_timestamp().await?);
         }
         Ok(())
     }
 
-    async fn time(&self) -> Result<u64, Stopped> {
+    async fn fresh_timestamp(&self) -> Result<u64, LookupError> {
         let request = GetMinTsRequest {
-            header: header(self.cluster, self.door.front.store),
+            header: header(self.cluster, self.handler.dispatcher.store),
         };
         let asked = clock::moment();
-        let answer = self.pd.ask(|mut pd| {
+        let response = self.pd.call(|mut pd| {
             let request = request.clone();
             async move { pd.get_min_ts(request).await }
         });
-        let answer: GetMinTsResponse = answer.await.map_err(unknown)?;
-        let answer = checked(answer.header.clone().as_ref(), answer).map_err(unknown)?;
-        let now = answer.timestamp.unwrap_or_default();
+        let response: GetMinTsResponse = response.await.map_err(unavailable)?;
+        let response = checked(response.header.clone().as_ref(), response).map_err(unavailable)?;
+        let now = response.timestamp.unwrap_or_default();
         let now = (now.physical as u64) << LOGICAL_BITS | now.logical as u64;
-        self.door.front.present.learn(now, asked);
+        self.handler.dispatcher.tso.update(now, asked);
         Ok(now)
     }
 }
 
-fn unknown(status: Status) -> Stopped {
-    Stopped::Unknown(status.message().to_owned())
+fn unavailable(status: Status) -> LookupError {
+    LookupError::Unavailable(status.message().to_owned())
 }

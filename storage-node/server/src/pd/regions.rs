@@ -12,8 +12,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use yadkv_proto::id::{ClusterId, RegionId, StoreId};
 use yadkv_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
-use yadkv_storage_core::message::{ChangeTask, Input, MergeTask, PartTask};
-use yadkv_storage_core::request::CutTask;
+use yadkv_storage_core::message::{ConfChangeTask, Input, LoadSplitTask, MergeTask};
+use yadkv_storage_core::request::SplitTask;
 
 /// Maximum queued heartbeats. Beyond that, workers keep the latest one of each region.
 pub const QUEUE: usize = 4096;
@@ -67,25 +67,25 @@ impl RegionHeartbeats {
                     sender.send(report).await.map_err(|_| Status::unavailable("the stream is gone"))?;
                 }
                 operator = operators.message() => match operator? {
-                    Some(operator) => self.carry_out(operator),
+                    Some(operator) => self.dispatch_operator(operator),
                     None => return Ok(()),
                 },
             }
         }
     }
 
-    fn carry_out(&self, operator: RegionHeartbeatResponse) {
+    fn dispatch_operator(&self, operator: RegionHeartbeatResponse) {
         let region = RegionId(operator.region_id);
-        if let Some(task) = MergeTask::of(&operator) {
+        if let Some(task) = MergeTask::from_heartbeat(&operator) {
             self.router.send(region, Input::Merge(region, task));
         }
-        if let Some(task) = CutTask::of(&operator) {
-            self.router.send(region, Input::Cut(task));
+        if let Some(task) = SplitTask::from_heartbeat(&operator) {
+            self.router.send(region, Input::Split(task));
         }
-        if let Some(task) = PartTask::of(&operator) {
-            self.router.send(region, Input::Part(region, task));
+        if let Some(task) = LoadSplitTask::from_heartbeat(&operator) {
+            self.router.send(region, Input::LoadSplit(region, task));
         }
-        if let Some(task) = ChangeTask::of(&operator) {
+        if let Some(task) = ConfChangeTask::from_heartbeat(&operator) {
             tracing::info!(
                 region = region.0,
                 changes = ?task.changes,

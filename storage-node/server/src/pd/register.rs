@@ -40,30 +40,30 @@ pub enum RegisterError {
     Store(#[from] StoreError),
 }
 
-fn is_final(status: &Status) -> bool {
+fn is_permanent(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::FailedPrecondition | Code::InvalidArgument
     )
 }
 
-async fn insist<T, F, Fut>(what: &str, mut call: F) -> Result<T, RegisterError>
+async fn retry<T, F, Fut>(what: &str, mut call: F) -> Result<T, RegisterError>
 where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<T, Status>>,
 {
-    let mut told = None;
+    let mut last_reason = None;
     loop {
         match call().await {
-            Ok(answer) => return Ok(answer),
-            Err(status) if is_final(&status) => {
+            Ok(response) => return Ok(response),
+            Err(status) if is_permanent(&status) => {
                 return Err(RegisterError::Refused(status.message().into()));
             }
             Err(status) => {
                 let reason = words::of_status(&status);
-                if told.as_ref() != Some(&reason) {
+                if last_reason.as_ref() != Some(&reason) {
                     tracing::info!(reason, "waiting for the placement driver to {what}");
-                    told = Some(reason);
+                    last_reason = Some(reason);
                 }
                 tokio::time::sleep(RETRY).await;
             }
@@ -80,7 +80,7 @@ pub async fn identity(
     if let Some(record) = record {
         return Ok(record);
     }
-    let members = insist("answer", || async {
+    let members = retry("answer", || async {
         let members = pd.members().await?;
         match members
             .header
@@ -92,12 +92,12 @@ pub async fn identity(
         }
     });
     let cluster = members.await?;
-    let allocated = insist("allocate a store id", || async {
+    let allocated = retry("allocate a store id", || async {
         let request = pdpb::AllocIdRequest {
             header: header(cluster, StoreId::NONE),
             count: 1,
         };
-        let response = pd.ask(|mut pd| {
+        let response = pd.call(|mut pd| {
             let request = request.clone();
             async move { pd.alloc_id(request).await }
         });
@@ -117,7 +117,7 @@ pub async fn identity(
 
 /// Checks the cluster id and registers the store.
 pub async fn put_store(pd: &Pd, record: &StoreRecord, store: Store) -> Result<(), RegisterError> {
-    let members = insist("answer", || async {
+    let members = retry("answer", || async {
         let members = pd.members().await?;
         match members
             .header
@@ -139,8 +139,8 @@ pub async fn put_store(pd: &Pd, record: &StoreRecord, store: Store) -> Result<()
         header: header(ClusterId(record.cluster_id), StoreId(record.store_id)),
         store: Some(store),
     };
-    insist("register this store", || async {
-        let response = pd.ask(|mut pd| {
+    retry("register this store", || async {
+        let response = pd.call(|mut pd| {
             let request = request.clone();
             async move { pd.put_store(request).await }
         });
@@ -152,7 +152,7 @@ pub async fn put_store(pd: &Pd, record: &StoreRecord, store: Store) -> Result<()
 }
 
 /// Waits until the cluster is bootstrapped and creates the regions assigned to this store.
-pub async fn create_first_regions(
+pub async fn create_bootstrap_regions(
     pd: &Pd,
     kv: &dyn Engine,
     record: &StoreRecord,
@@ -162,11 +162,11 @@ pub async fn create_first_regions(
         return Ok(());
     }
     let header = header(ClusterId(record.cluster_id), StoreId(record.store_id));
-    let regions = insist("bootstrap the cluster", || async {
+    let regions = retry("bootstrap the cluster", || async {
         let request = pdpb::IsBootstrappedRequest {
             header: header.clone(),
         };
-        let ask = pd.ask(|mut pd| {
+        let ask = pd.call(|mut pd| {
             let request = request.clone();
             async move { pd.is_bootstrapped(request).await }
         });
@@ -176,7 +176,7 @@ pub async fn create_first_regions(
         scan_regions(pd, header.clone()).await
     });
     let regions = regions.await?;
-    router.broadcast(|| Input::Create(regions.clone()));
+    router.broadcast(|| Input::Bootstrap(regions.clone()));
     wait_until_created(kv, record.store_id, &regions).await?;
     records::write_store_record(
         kv,
@@ -211,7 +211,7 @@ async fn scan_regions(pd: &Pd, header: Option<pdpb::RequestHeader>) -> Result<Ve
         limit: 0,
         ..Default::default()
     };
-    let response = pd.ask(|mut pd| {
+    let response = pd.call(|mut pd| {
         let request = request.clone();
         async move { pd.scan_regions(request).await }
     });

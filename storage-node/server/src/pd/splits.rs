@@ -17,31 +17,31 @@ use yadkv_proto::pdpb::{
     AskBatchSplitRequest, GetRegionByIdRequest, GetRegionRequest, ReportBatchSplitRequest, SplitId,
     SplitReason,
 };
-use yadkv_storage_core::message::{Input, Lookup, SplitReport};
+use yadkv_storage_core::message::{Input, RegionLookup, SplitReport};
 use yadkv_storage_core::refusal;
-use yadkv_storage_core::request::IdRequest;
+use yadkv_storage_core::request::SplitIdRequest;
 
 /// Maximum queued jobs. Further split requests get `ServerIsBusy`.
 pub const QUEUE: usize = 1024;
-const UNDER_WAY_MAX: usize = 16;
+const CONCURRENCY: usize = 16;
 const REPORT_TRIES: u32 = 3;
 const RETRY: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub enum Job {
     /// Allocate ids with `AskBatchSplit`.
-    Ids(IdRequest),
+    Ids(SplitIdRequest),
     /// Report a split with `ReportBatchSplit`.
     Report(SplitReport),
     /// Look up a region.
-    Locate(Lookup),
+    Locate(RegionLookup),
 }
 
 impl Job {
     /// Rejects the job because the queue is full.
-    pub fn refuse(self) {
+    pub fn reject(self) {
         if let Self::Ids(request) = self {
-            refuse(request, "too many splits are in progress");
+            reject(request, "too many splits are in progress");
         }
     }
 }
@@ -62,9 +62,9 @@ impl Splits {
         let jobs = std::mem::replace(&mut self.jobs, none);
         let this = &self;
         ReceiverStream::new(jobs)
-            .for_each_concurrent(UNDER_WAY_MAX, |job| async move {
+            .for_each_concurrent(CONCURRENCY, |job| async move {
                 match job {
-                    Job::Ids(request) => this.give_ids(request).await,
+                    Job::Ids(request) => this.allocate_ids(request).await,
                     Job::Report(split) => {
                         this.report(split.regions).await;
                         let reported = Input::SplitReported(split.region, split.version);
@@ -80,8 +80,8 @@ impl Splits {
     ///
     /// The lookup by key must precede the one by id. If a newer region owns the key and the id is
     /// unknown afterwards, the region was merged away rather than not yet reported.
-    async fn locate(&self, lookup: Lookup) {
-        let Lookup {
+    async fn locate(&self, lookup: RegionLookup) {
+        let RegionLookup {
             region,
             start,
             asked: since,
@@ -91,7 +91,7 @@ impl Splits {
             region_key: start,
             ..Default::default()
         };
-        let asked = self.pd.ask(|mut pd| {
+        let asked = self.pd.call(|mut pd| {
             let request = request.clone();
             async move { pd.get_region(request).await }
         });
@@ -101,36 +101,36 @@ impl Splits {
             region_id: region.0,
             ..Default::default()
         };
-        let asked = self.pd.ask(|mut pd| {
+        let asked = self.pd.call(|mut pd| {
             let request = request.clone();
             async move { pd.get_region_by_id(request).await }
         });
         let Ok(known) = asked.await else { return };
-        let refused = known.header.is_none_or(|header| header.error.is_some());
+        let rejected = known.header.is_none_or(|header| header.error.is_some());
         match (known.region, owner.region) {
             (Some(known), _) => self.router.send(region, Input::Located(known, since)),
-            (None, Some(owner)) if !refused => {
-                self.router.send(region, Input::Vanished(region, owner))
+            (None, Some(owner)) if !rejected => {
+                self.router.send(region, Input::RegionGone(region, owner))
             }
             _ => false,
         };
     }
 
-    async fn give_ids(&self, request: IdRequest) {
+    async fn allocate_ids(&self, request: SplitIdRequest) {
         let region = RegionId(request.region.id);
-        match self.ask(&request).await {
-            Err(status) => refuse(request, status.message()),
+        match self.ask_batch_split(&request).await {
+            Err(status) => reject(request, status.message()),
             Ok(ids) => {
                 if let Some(task) = request.with_ids(ids) {
-                    self.router.send(region, Input::Split(task));
+                    self.router.send(region, Input::SplitIds(task));
                 }
             }
         }
     }
 
-    async fn ask(&self, request: &IdRequest) -> Result<Vec<SplitId>, Status> {
-        let by_hand = request.responder.is_some();
-        let reason = match by_hand {
+    async fn ask_batch_split(&self, request: &SplitIdRequest) -> Result<Vec<SplitId>, Status> {
+        let is_manual = request.responder.is_some();
+        let reason = match is_manual {
             true => SplitReason::Admin,
             false => SplitReason::Size,
         };
@@ -140,7 +140,7 @@ impl Splits {
             split_count: u32::try_from(request.keys.len()).unwrap_or(u32::MAX),
             reason: reason as i32,
         };
-        let asked = self.pd.ask(|mut pd| {
+        let asked = self.pd.call(|mut pd| {
             let ask = ask.clone();
             async move { pd.ask_batch_split(ask).await }
         });
@@ -154,11 +154,11 @@ impl Splits {
             regions,
         };
         for _ in 0..REPORT_TRIES {
-            let told = self.pd.ask(|mut pd| {
+            let sent = self.pd.call(|mut pd| {
                 let report = report.clone();
                 async move { pd.report_batch_split(report).await }
             });
-            match told.await {
+            match sent.await {
                 Ok(response) => {
                     if let Some(error) = response.header.and_then(|header| header.error) {
                         tracing::info!(reason = error.message, "split report was refused");
@@ -174,11 +174,11 @@ impl Splits {
     }
 }
 
-fn refuse(request: IdRequest, reason: &str) {
+fn reject(request: SplitIdRequest, reason: &str) {
     let region = request.region.id;
     tracing::info!(region, reason, "cannot allocate split ids");
     if let Some(responder) = request.responder {
         let reason = format!("the placement driver did not allocate ids for the split: {reason}");
-        responder.refuse(refusal::busy(&reason));
+        responder.reject(refusal::busy(&reason));
     }
 }

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::errorpb;
-use yadkv_storage_core::config::ANSWER_BYTES_MAX;
+use yadkv_storage_core::config::RESPONSE_BYTES_MAX;
 use yadkv_storage_core::refusal;
 use yadkv_storage_core::respond::Kind;
 
@@ -25,11 +25,11 @@ const OVERHEAD_BYTES: usize = 512;
 /// The range of the limit for an oversized response. Clients request pages of 10,240 pairs that
 /// must not be truncated, so the upper end covers a typical region and matches client-java's
 /// message limit.
-const LARGE_BYTES: RangeInclusive<usize> = 2 * ANSWER_BYTES_MAX..=512 << 20;
+const LARGE_BYTES: RangeInclusive<usize> = 2 * RESPONSE_BYTES_MAX..=512 << 20;
 
 /// The store-wide response budget. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Answers {
+pub struct ResponseBudget {
     held: Arc<AtomicUsize>,
     bytes_max: usize,
     large: Arc<Semaphore>,
@@ -38,20 +38,20 @@ pub struct Answers {
 
 /// The permit for the oversized response, released on drop.
 #[derive(Debug)]
-pub struct Large {
-    _room: OwnedSemaphorePermit,
+pub struct LargePermit {
+    _permit: OwnedSemaphorePermit,
 }
 
 /// A response's share of the budget, released on drop.
 #[derive(Debug)]
-pub struct Held {
+pub struct Charge {
     held: Arc<AtomicUsize>,
     backlog: Option<Arc<Backlog>>,
     bytes: usize,
-    _large: Option<Large>,
+    _large: Option<LargePermit>,
 }
 
-impl Held {
+impl Charge {
     /// Returns the encoded size of the response.
     pub fn content(&self) -> usize {
         self.bytes - OVERHEAD_BYTES
@@ -65,7 +65,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for Charge {
     fn drop(&mut self) {
         self.held.fetch_sub(self.bytes, Ordering::Relaxed);
         if let Some(backlog) = &self.backlog {
@@ -107,7 +107,7 @@ impl<H> AsRef<[u8]> for Tied<H> {
     }
 }
 
-impl Answers {
+impl ResponseBudget {
     pub fn new(bytes_max: usize, large_bytes_max: usize) -> Self {
         Self {
             held: Arc::default(),
@@ -118,9 +118,11 @@ impl Answers {
     }
 
     /// Takes the permit for an oversized response, if it is free.
-    pub fn large(&self) -> Option<Large> {
-        let room = self.large.clone().try_acquire_owned();
-        Some(Large { _room: room.ok()? })
+    pub fn large(&self) -> Option<LargePermit> {
+        let permit = self.large.clone().try_acquire_owned();
+        Some(LargePermit {
+            _permit: permit.ok()?,
+        })
     }
 
     pub fn large_bytes_max(&self) -> usize {
@@ -136,19 +138,19 @@ impl Answers {
         self.bytes_max
     }
 
-    pub fn are_full(&self) -> bool {
+    pub fn is_exhausted(&self) -> bool {
         self.held.load(Ordering::Relaxed) > self.bytes_max
     }
 
     /// Charges an empty response.
-    pub fn empty(&self) -> Held {
+    pub fn empty(&self) -> Charge {
         self.hold(0).0
     }
 
-    fn hold(&self, content: usize) -> (Held, usize) {
+    fn hold(&self, content: usize) -> (Charge, usize) {
         let bytes = content + OVERHEAD_BYTES;
         let before = self.held.fetch_add(bytes, Ordering::Relaxed);
-        let held = Held {
+        let held = Charge {
             held: self.held.clone(),
             backlog: None,
             bytes,
@@ -163,8 +165,8 @@ impl Answers {
         &self,
         response: StoreResponse,
         read: Option<Kind>,
-        large: Option<Large>,
-    ) -> (StoreResponse, Held) {
+        large: Option<LargePermit>,
+    ) -> (StoreResponse, Charge) {
         if large.is_some() {
             let mut held = self.empty();
             held._large = large;
@@ -175,9 +177,9 @@ impl Answers {
         match read {
             Some(kind) if before > self.bytes_max => {
                 drop((response, held));
-                let refused = kind.refused(no_room());
-                let (held, _) = self.hold(refused.encoded_len());
-                (refused, held)
+                let rejected = kind.rejected(exhausted());
+                let (held, _) = self.hold(rejected.encoded_len());
+                (rejected, held)
             }
             _ => (response, held),
         }
@@ -185,7 +187,7 @@ impl Answers {
 }
 
 /// The error for an exhausted budget.
-pub fn no_room() -> errorpb::Error {
+pub fn exhausted() -> errorpb::Error {
     refusal::busy("too many response bytes are waiting to be sent")
 }
 
@@ -212,52 +214,52 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_nobody_takes_turn_reads_away_and_never_writes() {
-        let answers = Answers::new(1000, 0);
+    fn exhausted_budget_replaces_only_read_responses() {
+        let budget = ResponseBudget::new(1000, 0);
         let read = Some(Kind::RawGet);
-        let (large, first) = answers.charge(found(5000), read, None);
+        let (large, first) = budget.charge(found(5000), read, None);
         assert!(!is_busy(&large), "within the budget");
-        assert!(answers.are_full());
-        let (refused, second) = answers.charge(found(1), read, None);
-        assert!(is_busy(&refused));
+        assert!(budget.is_exhausted());
+        let (rejected, second) = budget.charge(found(1), read, None);
+        assert!(is_busy(&rejected));
         let previous = StoreResponse::RawCompareAndSwap(RawCasResponse {
             succeed: true,
             previous_value: vec![0; 600].into(),
             ..Default::default()
         });
-        let (swapped, third) = answers.charge(previous.clone(), None, None);
+        let (swapped, third) = budget.charge(previous.clone(), None, None);
         assert_eq!(swapped, previous);
         drop((first, second, third));
-        assert_eq!(answers.held(), 0);
-        let (small, _fourth) = answers.charge(found(900), read, None);
+        assert_eq!(budget.held(), 0);
+        let (small, _fourth) = budget.charge(found(900), read, None);
         assert!(!is_busy(&small), "all bytes were given back");
     }
 
     #[test]
-    fn a_large_answer_takes_no_room_of_others_and_there_is_one_at_a_time() {
-        let answers = Answers::new(2000, 0);
-        let room = answers.large();
-        assert!(room.is_some() && answers.large().is_none());
+    fn one_large_response_is_outside_the_budget() {
+        let budget = ResponseBudget::new(2000, 0);
+        let permit = budget.large();
+        assert!(permit.is_some() && budget.large().is_none());
         let read = Some(Kind::RawGet);
-        let (large, first) = answers.charge(found(5000), read, room);
-        let (small, _second) = answers.charge(found(100), read, None);
-        assert!(!is_busy(&large) && !is_busy(&small) && !answers.are_full());
-        assert!(answers.large().is_none(), "not sent yet");
+        let (large, first) = budget.charge(found(5000), read, permit);
+        let (small, _second) = budget.charge(found(100), read, None);
+        assert!(!is_busy(&large) && !is_busy(&small) && !budget.is_exhausted());
+        assert!(budget.large().is_none(), "not sent yet");
         drop(first);
-        assert!(answers.large().is_some());
+        assert!(budget.large().is_some());
     }
 
     #[tokio::test]
-    async fn an_answer_is_held_until_its_bytes_are_gone() {
-        let answers = Answers::new(1000, 0);
+    async fn charge_lasts_until_the_bytes_are_dropped() {
+        let budget = ResponseBudget::new(1000, 0);
         let backlog = Arc::new(Backlog::default());
-        let (_, held) = answers.charge(found(900), Some(Kind::RawGet), None);
+        let (_, held) = budget.charge(found(900), Some(Kind::RawGet), None);
         let mut data = tie(b"sent".to_vec(), held.on(backlog.clone()));
         assert_eq!(data.split_to(3), "sen");
         let mut below = std::pin::pin!(backlog.below(1));
-        assert!(answers.are_full() && futures::poll!(&mut below).is_pending());
+        assert!(budget.is_exhausted() && futures::poll!(&mut below).is_pending());
         drop(data);
-        assert_eq!(answers.held(), 0);
+        assert_eq!(budget.held(), 0);
         below.await;
     }
 }

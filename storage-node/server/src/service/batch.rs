@@ -10,13 +10,13 @@
 //! responses.
 
 use super::admission;
-use super::answers::{Backlog, Held, tie};
+use super::answers::{Backlog, Charge, tie};
 use super::client_go::FromClientGo;
 use super::waiting::Deliver;
-use super::{Arrived, Door, unsupported};
+use super::{IncomingRequest, RequestHandler, unsupported};
 use crate::clock;
 use crate::grpc::Messages;
-use crate::grpc::call::Sending;
+use crate::grpc::call::ResponseStream;
 use crate::grpc::messages::framed;
 use futures::future::join_all;
 use prost::Message;
@@ -41,150 +41,162 @@ const FRAME_MAX: usize = 256;
 const FRAME_BYTES_MAX: usize = 64 << 10;
 
 /// A finished command.
-struct Answer {
+struct Completion {
     id: u64,
     /// `None` fails the command, as a transport error would.
     cmd: Option<ResponseCmd>,
-    held: Held,
+    held: Charge,
 }
 
 /// Serves one stream, in two tasks.
-pub fn serve(door: Door, requests: Messages, sending: Sending) {
-    let (answers, receiver) = mpsc::channel::<Answer>(IN_FLIGHT_MAX);
-    let stop = door.stop.clone();
+pub fn serve(handler: RequestHandler, requests: Messages, sending: ResponseStream) {
+    let (responses, receiver) = mpsc::channel::<Completion>(IN_FLIGHT_MAX);
+    let stop = handler.stop.clone();
     let frames = Frames {
-        door,
-        answers,
+        handler,
+        completions: responses,
         backlog: Arc::default(),
     };
-    let taking = tokio::spawn(async move {
-        let taken = stop.run_until_cancelled(frames.take_all(requests)).await;
+    let reader = tokio::spawn(async move {
+        let taken = stop.run_until_cancelled(frames.read_frames(requests)).await;
         taken.unwrap_or(Ok(()))
     });
     let outgoing = Outgoing {
         receiver,
         waiting: VecDeque::new(),
     };
-    tokio::spawn(outgoing.send_all(sending, taking));
+    tokio::spawn(outgoing.send_all(sending, reader));
 }
 
 /// The sending half of a stream.
 struct Outgoing {
-    receiver: mpsc::Receiver<Answer>,
-    waiting: VecDeque<Answer>,
+    receiver: mpsc::Receiver<Completion>,
+    waiting: VecDeque<Completion>,
 }
 
 impl Outgoing {
     /// Sends responses until all commands are answered. Returns `None` if the client disconnects.
     async fn send_all(
         mut self,
-        mut sending: Sending,
-        taking: JoinHandle<Result<(), Status>>,
+        mut sending: ResponseStream,
+        reader: JoinHandle<Result<(), Status>>,
     ) -> Option<()> {
         while let Some((frame, held)) = sending.unless_gone(self.next()).await? {
             let bytes = framed(frame.encoded_len(), |bytes| frame.encode_raw(bytes));
             drop(frame);
             sending.send(tie(bytes, held)).await?;
         }
-        sending.end(taking.await.ok()?);
+        sending.end(reader.await.ok()?);
         Some(())
     }
 
-    async fn next(&mut self) -> Option<(BatchCommandsResponse, Vec<Held>)> {
+    async fn next(&mut self) -> Option<(BatchCommandsResponse, Vec<Charge>)> {
         if self.waiting.is_empty() {
-            let mut answers = Vec::with_capacity(FRAME_MAX);
-            if self.receiver.recv_many(&mut answers, FRAME_MAX).await == 0 {
+            let mut responses = Vec::with_capacity(FRAME_MAX);
+            if self.receiver.recv_many(&mut responses, FRAME_MAX).await == 0 {
                 return None;
             }
-            self.waiting = answers.into();
+            self.waiting = responses.into();
         }
         Some(frame(&mut self.waiting))
     }
 }
 
 /// Builds a frame from the oldest responses, and returns it with their charges.
-fn frame(waiting: &mut VecDeque<Answer>) -> (BatchCommandsResponse, Vec<Held>) {
+fn frame(waiting: &mut VecDeque<Completion>) -> (BatchCommandsResponse, Vec<Charge>) {
     let mut frame = BatchCommandsResponse::default();
     frame.request_ids.reserve(waiting.len());
     frame.responses.reserve(waiting.len());
     let mut held = Vec::with_capacity(waiting.len());
     let mut bytes = 0;
     while bytes < FRAME_BYTES_MAX
-        && let Some(answer) = waiting.pop_front()
+        && let Some(completion) = waiting.pop_front()
     {
-        bytes += answer.held.content();
-        frame.request_ids.push(answer.id);
-        frame.responses.push(Response { cmd: answer.cmd });
-        held.push(answer.held);
+        bytes += completion.held.content();
+        frame.request_ids.push(completion.id);
+        frame.responses.push(Response {
+            cmd: completion.cmd,
+        });
+        held.push(completion.held);
     }
     (frame, held)
 }
 
 /// The receiving half of a stream.
 struct Frames {
-    door: Door,
-    answers: mpsc::Sender<Answer>,
+    handler: RequestHandler,
+    completions: mpsc::Sender<Completion>,
     backlog: Arc<Backlog>,
 }
 
 /// Waits until the backlog is below `bytes_max`. Returns false if the client has gone.
-async fn may_go_on(backlog: &Backlog, bytes_max: usize, answers: &mpsc::Sender<Answer>) -> bool {
+async fn wait_for_backlog(
+    backlog: &Backlog,
+    bytes_max: usize,
+    responses: &mpsc::Sender<Completion>,
+) -> bool {
     tokio::select! {
         () = backlog.below(bytes_max) => true,
-        () = answers.closed() => false,
+        () = responses.closed() => false,
     }
 }
 
 impl Frames {
     /// Reads frames until the stream ends. An error means invalid input.
-    async fn take_all(self, mut requests: Messages) -> Result<(), Status> {
-        let backlog_max = self.door.answers.bytes_max() / 4;
-        while may_go_on(&self.backlog, backlog_max, &self.answers).await
+    async fn read_frames(self, mut requests: Messages) -> Result<(), Status> {
+        let backlog_max = self.handler.response_budget.bytes_max() / 4;
+        while wait_for_backlog(&self.backlog, backlog_max, &self.completions).await
             && let Some(frame) = requests.next().await?
-            && self.take(super::decode(frame)?).await.is_some()
+            && self.submit_frame(super::decode(frame)?).await.is_some()
         {}
         Ok(())
     }
 
     /// Submits a frame's commands. Returns `None` if the sending half has closed.
-    async fn take(&self, frame: BatchCommandsRequest) -> Option<()> {
+    async fn submit_frame(&self, frame: BatchCommandsRequest) -> Option<()> {
         let (now, deadline) = (clock::now(), Instant::now() + admission::WAIT_MAX);
         let mut waiting = Vec::new();
         for (id, request) in frame.request_ids.into_iter().zip(frame.requests) {
-            let place = match self.answers.clone().try_reserve_owned() {
-                Ok(place) => place,
+            let slot = match self.completions.clone().try_reserve_owned() {
+                Ok(slot) => slot,
                 Err(_) => {
                     // Commands that wait for admission hold slots too, so finish them first to
                     // avoid a deadlock.
-                    self.take_until(std::mem::take(&mut waiting), deadline)
-                        .await;
-                    self.answers.clone().reserve_owned().await.ok()?
+                    self.admit_all(std::mem::take(&mut waiting), deadline).await;
+                    self.completions.clone().reserve_owned().await.ok()?
                 }
             };
             match request.cmd.map_or(Err(None), decode) {
                 Ok(request) => {
                     let (backlog, client) = (self.backlog.clone(), FromClientGo::of(&request));
-                    let deliver = move |response: StoreResponse, held: Held| {
+                    let deliver = move |response: StoreResponse, held: Charge| {
                         let cmd = client.adapt(response).ok().and_then(encode);
                         let held = held.on(backlog);
-                        place.send(Answer { id, cmd, held });
+                        slot.send(Completion { id, cmd, held });
                     };
-                    waiting.extend(self.door.take(Arrived::new(request, deliver, now)));
+                    waiting.extend(
+                        self.handler
+                            .try_admit(IncomingRequest::new(request, deliver, now)),
+                    );
                 }
                 Err(unserved) => {
                     let cmd = unserved.and_then(|command| unsupported::batch_response(*command));
-                    let held = self.door.answers.empty().on(self.backlog.clone());
-                    place.send(Answer { id, cmd, held });
+                    let held = self
+                        .handler
+                        .response_budget
+                        .empty()
+                        .on(self.backlog.clone());
+                    slot.send(Completion { id, cmd, held });
                 }
             }
         }
-        self.take_until(waiting, deadline).await;
+        self.admit_all(waiting, deadline).await;
         Some(())
     }
 
-    async fn take_until<D: Deliver>(&self, waiting: Vec<Arrived<D>>, deadline: Instant) {
+    async fn admit_all<D: Deliver>(&self, waiting: Vec<IncomingRequest<D>>, deadline: Instant) {
         let waiting = waiting.into_iter();
-        join_all(waiting.map(|arrived| self.door.take_until(arrived, deadline))).await;
+        join_all(waiting.map(|arrived| self.handler.admit_until(arrived, deadline))).await;
     }
 }
 
@@ -268,17 +280,22 @@ fn encode(response: StoreResponse) -> Option<ResponseCmd> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::answers::Answers;
+    use crate::service::answers::ResponseBudget;
     use yadkv_proto::kvrpcpb::RawGetResponse;
     use yadkv_storage_core::respond::Kind;
 
-    fn answer(answers: &Answers, backlog: &Arc<Backlog>, id: u64, bytes: usize) -> Answer {
+    fn completion(
+        responses: &ResponseBudget,
+        backlog: &Arc<Backlog>,
+        id: u64,
+        bytes: usize,
+    ) -> Completion {
         let response = StoreResponse::RawGet(RawGetResponse {
             value: vec![0; bytes].into(),
             ..Default::default()
         });
-        let (response, held) = answers.charge(response, Some(Kind::RawGet), None);
-        Answer {
+        let (response, held) = responses.charge(response, Some(Kind::RawGet), None);
+        Completion {
             id,
             cmd: encode(response),
             held: held.on(backlog.clone()),
@@ -286,13 +303,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_answers_become_several_frames() {
-        let answers = Answers::new(64 << 20, 64 << 20);
+    async fn large_responses_span_frames() {
+        let responses = ResponseBudget::new(64 << 20, 64 << 20);
         let backlog = Arc::new(Backlog::default());
         let (sender, receiver) = mpsc::channel(8);
         for id in 0..5 {
-            let answer = answer(&answers, &backlog, id, FRAME_BYTES_MAX / 2);
-            assert!(sender.try_send(answer).is_ok());
+            let completion = completion(&responses, &backlog, id, FRAME_BYTES_MAX / 2);
+            assert!(sender.try_send(completion).is_ok());
         }
         drop(sender);
         let mut outgoing = Outgoing {
@@ -305,37 +322,37 @@ mod tests {
             unsent.push(held);
         }
         assert_eq!(frames, [vec![0, 1], vec![2, 3], vec![4]]);
-        assert!(answers.held() > 5 * FRAME_BYTES_MAX / 2, "not sent yet");
+        assert!(responses.held() > 5 * FRAME_BYTES_MAX / 2, "not sent yet");
         drop(unsent);
-        assert_eq!(answers.held(), 0);
+        assert_eq!(responses.held(), 0);
     }
 
     #[test]
-    fn small_answers_share_frames() {
-        let answers = Answers::new(64 << 20, 64 << 20);
+    fn small_responses_share_a_frame() {
+        let responses = ResponseBudget::new(64 << 20, 64 << 20);
         let backlog = Arc::new(Backlog::default());
         let mut waiting: VecDeque<_> = (0..FRAME_MAX as u64)
-            .map(|id| answer(&answers, &backlog, id, 10))
+            .map(|id| completion(&responses, &backlog, id, 10))
             .collect();
         let (frame, held) = frame(&mut waiting);
         assert_eq!((frame.responses.len(), held.len()), (FRAME_MAX, FRAME_MAX));
     }
 
     #[tokio::test]
-    async fn a_client_that_goes_with_a_full_backlog_is_noticed_and_late_answers_are_dropped() {
-        let answers = Answers::new(64 << 20, 64 << 20);
+    async fn disconnect_with_a_full_backlog_drops_late_responses() {
+        let responses = ResponseBudget::new(64 << 20, 64 << 20);
         let backlog = Arc::new(Backlog::default());
         let (sender, receiver) = mpsc::channel(8);
         let late = sender.clone().reserve_owned().await.expect("a slot");
-        let unwritten = answer(&answers, &backlog, 1, 1000);
+        let unwritten = completion(&responses, &backlog, 1, 1000);
         {
-            let mut waiting = std::pin::pin!(may_go_on(&backlog, 1000, &sender));
+            let mut waiting = std::pin::pin!(wait_for_backlog(&backlog, 1000, &sender));
             assert!(futures::poll!(&mut waiting).is_pending());
             drop(receiver);
             assert!(!waiting.await);
         }
-        late.send(answer(&answers, &backlog, 2, 1000));
+        late.send(completion(&responses, &backlog, 2, 1000));
         drop((sender, unwritten));
-        assert_eq!(answers.held(), 0);
+        assert_eq!(responses.held(), 0);
     }
 }

@@ -37,7 +37,7 @@ impl FromClientGo {
             return Err(Status::unknown(error.message.clone()));
         }
         Ok(match ignored_error(&response) {
-            Some(reason) => kind.refused(refusal::not_retried(reason.to_owned())),
+            Some(reason) => kind.rejected(refusal::non_retryable(reason.to_owned())),
             None => response,
         })
     }
@@ -79,17 +79,20 @@ mod tests {
             }))
         };
         let (go, other) = (commit(20_000), commit(0));
-        for unknown in [refusal::outcome_unknown(), refusal::forgotten(1, 2)] {
-            let response = Kind::KvCommit.refused(unknown);
+        for unknown in [
+            refusal::outcome_unknown(),
+            refusal::txn_status_collected(1, 2),
+        ] {
+            let response = Kind::KvCommit.rejected(unknown);
             assert!(go.adapt(response.clone()).is_err());
             assert_eq!(other.adapt(response.clone()).ok(), Some(response));
         }
-        let not_proposed = Kind::KvCommit.refused(refusal::stale_command());
+        let not_proposed = Kind::KvCommit.rejected(refusal::stale_command());
         assert_eq!(go.adapt(not_proposed.clone()).ok(), Some(not_proposed));
     }
 
     #[test]
-    fn a_refusal_that_client_go_would_ignore_becomes_a_region_error_that_it_reports() {
+    fn error_that_client_go_would_ignore_becomes_a_region_error() {
         for kind in [
             Kind::RawScan,
             Kind::RawBatchGet,

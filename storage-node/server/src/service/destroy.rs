@@ -7,9 +7,9 @@
 //! [`CALLS_MAX`] calls run concurrently, each on [`CONCURRENCY`] regions. A call fails after
 //! [`PROGRESS_TIMEOUT`] without progress.
 
-use super::Door;
+use super::RequestHandler;
 use crate::clock;
-use crate::transport::Resolver;
+use crate::transport::AddressResolver;
 use futures::StreamExt;
 use futures::stream;
 use std::sync::Arc;
@@ -28,21 +28,21 @@ use yadkv_storage_core::{layout, records};
 use yadkv_tls::{Tls, words};
 
 const CALLS_MAX: usize = 4;
-const AT_ONCE: usize = 16;
-const PATIENCE: Duration = Duration::from_secs(30);
-const CALL_MAX: Duration = Duration::from_secs(10);
+const CONCURRENCY: usize = 16;
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The retry delay, about the duration of an election or split.
-const PAUSE: Duration = Duration::from_millis(100);
+const BACKOFF: Duration = Duration::from_millis(100);
 
 /// Destroys ranges. Cheap to clone.
 #[derive(Clone)]
 pub struct Destroyer {
-    door: Door,
-    stores: Arc<dyn Resolver>,
+    handler: RequestHandler,
+    stores: Arc<dyn AddressResolver>,
     tls: Tls,
     /// Limits concurrent calls.
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 /// A region and its local peer.
@@ -52,20 +52,20 @@ struct Replica {
     peer: Peer,
 }
 
-enum Refused {
+enum DeleteError {
     /// A retry may succeed, possibly on other regions.
-    Now(String),
+    Retry(String),
     /// The request is invalid.
-    Ever(String),
+    Fatal(String),
 }
 
 impl Destroyer {
-    pub fn new(door: Door, stores: Arc<dyn Resolver>, tls: Tls) -> Self {
+    pub fn new(handler: RequestHandler, stores: Arc<dyn AddressResolver>, tls: Tls) -> Self {
         Self {
-            door,
+            handler,
             stores,
             tls,
-            turns: Arc::new(Semaphore::new(CALLS_MAX)),
+            permits: Arc::new(Semaphore::new(CALLS_MAX)),
         }
     }
 
@@ -79,51 +79,63 @@ impl Destroyer {
             clock::moment(),
         );
         // The semaphore is never closed.
-        let _turn = self.turns.acquire().await;
+        let _permit = self.permits.acquire().await;
         let response = kv::UnsafeDestroyRangeResponse {
             region_error: None,
-            error: self.everywhere(request).await.err().unwrap_or_default(),
+            error: self
+                .destroy_in_all_regions(request)
+                .await
+                .err()
+                .unwrap_or_default(),
         };
         let counted = StoreResponse::UnsafeDestroyRange(response.clone());
         let took = clock::moment().since(began);
-        self.door.metrics.calls.answered(call, took, &counted);
+        self.handler.metrics.requests.record(call, took, &counted);
         response
     }
 
-    async fn everywhere(&self, request: kv::UnsafeDestroyRangeRequest) -> Result<(), String> {
+    async fn destroy_in_all_regions(
+        &self,
+        request: kv::UnsafeDestroyRangeRequest,
+    ) -> Result<(), String> {
         let whole = read::checked_range(&request.start_key, &request.end_key);
         let whole = whole.map_err(|invalid| invalid.to_string())?;
-        let api = match keys::is_v1(request.context.as_deref()) && !keys::is_of_keyspace(&whole) {
-            true => kv::ApiVersion::V1,
-            // Some clients send API V2 keys without setting the version.
-            false => kv::ApiVersion::V2,
-        };
-        let mut left = keys::reached(api == kv::ApiVersion::V2, &whole);
-        let mut moved_on = Instant::now();
-        while !left.is_empty() {
+        let api =
+            match keys::is_v1(request.context.as_deref()) && !keys::is_range_in_keyspaces(&whole) {
+                true => kv::ApiVersion::V1,
+                // Some clients send API V2 keys without setting the version.
+                false => kv::ApiVersion::V2,
+            };
+        let mut remaining = keys::accessible_ranges(api == kv::ApiVersion::V2, &whole);
+        let mut last_progress = Instant::now();
+        while !remaining.is_empty() {
             // Regions split and merge meanwhile, so map the remaining ranges again.
-            let parts = self.parts(left).await?;
-            let asked = parts.into_iter().map(|(replica, part)| {
+            let parts = self.parts(remaining).await?;
+            let results = parts.into_iter().map(|(replica, part)| {
                 let request = &request;
                 async move { (self.delete(request, api, replica).await, part) }
             });
-            let asked: Vec<_> = stream::iter(asked)
-                .buffer_unordered(AT_ONCE)
+            let results: Vec<_> = stream::iter(results)
+                .buffer_unordered(CONCURRENCY)
                 .collect()
                 .await;
-            if asked.iter().any(|(done, _)| done.is_ok()) {
-                moved_on = Instant::now();
+            if results.iter().any(|(done, _)| done.is_ok()) {
+                last_progress = Instant::now();
             }
-            left = Vec::new();
-            for (done, part) in asked {
+            remaining = Vec::new();
+            for (done, part) in results {
                 match done {
                     Ok(()) => {}
-                    Err(Refused::Now(_)) if moved_on.elapsed() < PATIENCE => left.push(part),
-                    Err(Refused::Now(reason) | Refused::Ever(reason)) => return Err(reason),
+                    Err(DeleteError::Retry(_)) if last_progress.elapsed() < PROGRESS_TIMEOUT => {
+                        remaining.push(part)
+                    }
+                    Err(DeleteError::Retry(reason) | DeleteError::Fatal(reason)) => {
+                        return Err(reason);
+                    }
                 }
             }
-            if !left.is_empty() {
-                sleep(PAUSE).await;
+            if !remaining.is_empty() {
+                sleep(BACKOFF).await;
             }
         }
         Ok(())
@@ -132,13 +144,13 @@ impl Destroyer {
     /// Divides the ranges among the local replicas. This reads the stored descriptors, which
     /// include split children that have not started yet.
     async fn parts(&self, ranges: Vec<KeyRange>) -> Result<Vec<(Replica, KeyRange)>, String> {
-        let kv = self.door.kv.clone();
+        let kv = self.handler.kv.clone();
         let reading = tokio::task::spawn_blocking(move || records::load_regions(&*kv));
         let records = reading.await.map_err(|error| error.to_string())?;
         let mut parts = Vec::new();
         for record in records.map_err(|error| error.to_string())? {
             let (true, Some(region), Some(peer)) =
-                (layout::lives(&record), record.region, record.peer)
+                (layout::is_active(&record), record.region, record.peer)
             else {
                 continue;
             };
@@ -157,48 +169,54 @@ impl Destroyer {
         request: &kv::UnsafeDestroyRangeRequest,
         api: kv::ApiVersion,
         replica: Replica,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), DeleteError> {
         let id = replica.region.id;
-        let view = self.door.front.directory.get(RegionId(id));
+        let view = self.handler.dispatcher.registry.get(RegionId(id));
         let leader = view
             .and_then(|view| view.leader())
-            .ok_or_else(|| Refused::Now(format!("region {id} has no leader")))?;
+            .ok_or_else(|| DeleteError::Retry(format!("region {id} has no leader")))?;
         let delete = kv::DeleteRangeRequest {
             context: Some(context(&replica.region, leader, api)),
             start_key: request.start_key.clone(),
             end_key: request.end_key.clone(),
             notify_only: false,
         };
-        let answer = match StoreId(leader.store_id) == self.door.front.store {
-            true => timeout(CALL_MAX, self.door.call(delete.into())).await,
-            false => timeout(CALL_MAX, self.ask(StoreId(leader.store_id), delete)).await,
+        let response = match StoreId(leader.store_id) == self.handler.dispatcher.store {
+            true => timeout(CALL_TIMEOUT, self.handler.call(delete.into())).await,
+            false => {
+                timeout(
+                    CALL_TIMEOUT,
+                    self.delete_remotely(StoreId(leader.store_id), delete),
+                )
+                .await
+            }
         };
-        let slow = |_| Refused::Now(format!("region {id} timed out"));
-        let answer: kv::DeleteRangeResponse = answer
+        let slow = |_| DeleteError::Retry(format!("region {id} timed out"));
+        let response: kv::DeleteRangeResponse = response
             .map_err(slow)?
-            .map_err(|status| Refused::Now(words::of_status(&status)))?;
-        done(answer.region_error)?;
-        if !answer.error.is_empty() {
-            return Err(Refused::Ever(answer.error));
+            .map_err(|status| DeleteError::Retry(words::of_status(&status)))?;
+        done(response.region_error)?;
+        if !response.error.is_empty() {
+            return Err(DeleteError::Fatal(response.error));
         }
         // A replica read waits until the local peer has applied the deletion.
         let mut here = context(&replica.region, replica.peer, api);
         here.replica_read = true;
-        let look = kv::ScanLockRequest {
+        let barrier = kv::ScanLockRequest {
             context: Some(here),
             start_key: request.start_key.clone(),
             end_key: request.end_key.clone(),
             limit: 1,
             ..Default::default()
         };
-        let answer = timeout(CALL_MAX, self.door.call(look.into())).await;
-        let answer: kv::ScanLockResponse = answer
+        let response = timeout(CALL_TIMEOUT, self.handler.call(barrier.into())).await;
+        let response: kv::ScanLockResponse = response
             .map_err(slow)?
-            .map_err(|status| Refused::Now(words::of_status(&status)))?;
-        done(answer.region_error)
+            .map_err(|status| DeleteError::Retry(words::of_status(&status)))?;
+        done(response.region_error)
     }
 
-    async fn ask(
+    async fn delete_remotely(
         &self,
         store: StoreId,
         delete: kv::DeleteRangeRequest,
@@ -213,8 +231,8 @@ impl Destroyer {
         let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
         let connecting = endpoint.connect_with_connector(self.tls.connector());
         let channel = connecting.await.map_err(unreachable)?;
-        let answer = TikvClient::new(channel).kv_delete_range(delete).await?;
-        Ok(answer.into_inner())
+        let response = TikvClient::new(channel).kv_delete_range(delete).await?;
+        Ok(response.into_inner())
     }
 }
 
@@ -229,6 +247,6 @@ fn context(region: &Region, peer: Peer, api: kv::ApiVersion) -> Box<kv::Context>
     Box::new(context)
 }
 
-fn done(error: Option<Box<errorpb::Error>>) -> Result<(), Refused> {
-    error.map_or(Ok(()), |error| Err(Refused::Now(error.message)))
+fn done(error: Option<Box<errorpb::Error>>) -> Result<(), DeleteError> {
+    error.map_or(Ok(()), |error| Err(DeleteError::Retry(error.message)))
 }

@@ -21,7 +21,7 @@ use crate::metrics::Metrics;
 use crate::router::Router;
 use crate::threads::reads::ReadJob;
 use admission::{Admission, Admitted};
-use answers::{Answers, Held};
+use answers::{Charge, ResponseBudget};
 use bytes::Bytes;
 use crossbeam::channel::{Sender, TrySendError};
 use std::sync::Arc;
@@ -29,40 +29,40 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-use waiting::{Call, Deliver, Waiting};
+use waiting::{Call, Deliver, PendingCall};
 use yadkv_engine::Engine;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::time::Now;
-use yadkv_storage_core::front::{Front, Next, Question};
+use yadkv_storage_core::front::{Dispatcher, Next, PendingLookup};
 use yadkv_storage_core::refusal;
 use yadkv_storage_core::respond::Reply;
 
 /// The state that service tasks share. Cheap to clone.
 #[derive(Clone)]
-pub struct Door {
-    pub front: Arc<Front>,
+pub struct RequestHandler {
+    pub dispatcher: Arc<Dispatcher>,
     /// The data engine, for inline reads.
     pub kv: Arc<dyn Engine>,
     pub router: Router,
     /// The read pool's queue.
     pub reads: Sender<ReadJob>,
     /// Requests that wait for a PD lookup.
-    pub questions: mpsc::Sender<Box<Question>>,
+    pub lookups: mpsc::Sender<Box<PendingLookup>>,
     pub metrics: Metrics,
     pub admission: Admission,
-    pub answers: Answers,
+    pub response_budget: ResponseBudget,
     /// Ends the streams when the node stops.
     pub stop: CancellationToken,
 }
 
 /// A request that has not been admitted yet.
-pub struct Arrived<D> {
+pub struct IncomingRequest<D> {
     request: StoreRequest,
     deliver: D,
     at: Now,
 }
 
-impl<D: Deliver> Arrived<D> {
+impl<D: Deliver> IncomingRequest<D> {
     /// `at` may be the arrival time of the request's frame.
     pub fn new(request: StoreRequest, deliver: D, at: Now) -> Self {
         Self {
@@ -73,49 +73,59 @@ impl<D: Deliver> Arrived<D> {
     }
 }
 
-impl Door {
+impl RequestHandler {
     /// Submits a request, or returns it if it must wait for admission. Rejects it if the response
     /// budget is exhausted.
-    pub fn take<D: Deliver>(&self, arrived: Arrived<D>) -> Option<Arrived<D>> {
-        if self.answers.are_full() {
-            let (request, reply) = self.measured(arrived, None);
-            self.front.refuse(&request, reply, answers::no_room());
+    pub fn try_admit<D: Deliver>(
+        &self,
+        incoming: IncomingRequest<D>,
+    ) -> Option<IncomingRequest<D>> {
+        if self.response_budget.is_exhausted() {
+            let (request, reply) = self.with_reply(incoming, None);
+            self.dispatcher
+                .reject(&request, reply, answers::exhausted());
             return None;
         }
-        let Some(admitted) = self.admission.try_admit(&arrived.request) else {
-            return Some(arrived);
+        let Some(admitted) = self.admission.try_admit(&incoming.request) else {
+            return Some(incoming);
         };
-        let now = arrived.at;
-        self.submit(arrived, admitted, now);
+        let now = incoming.at;
+        self.submit(incoming, admitted, now);
         None
     }
 
     /// Submits a request once it is admitted, or rejects it at the deadline.
-    pub async fn take_until<D: Deliver>(&self, arrived: Arrived<D>, deadline: time::Instant) {
-        match self.admission.admit(&arrived.request, deadline).await {
-            Some(admitted) => self.submit(arrived, admitted, clock::now()),
+    pub async fn admit_until<D: Deliver>(
+        &self,
+        incoming: IncomingRequest<D>,
+        deadline: time::Instant,
+    ) {
+        match self.admission.admit(&incoming.request, deadline).await {
+            Some(admitted) => self.submit(incoming, admitted, clock::now()),
             None => {
-                let (request, reply) = self.measured(arrived, None);
+                let (request, reply) = self.with_reply(incoming, None);
                 let reason = "too many request bytes are in flight";
-                self.front.refuse(&request, reply, refusal::busy(reason));
+                self.dispatcher
+                    .reject(&request, reply, refusal::busy(reason));
             }
         }
     }
 
-    fn submit<D: Deliver>(&self, arrived: Arrived<D>, admitted: Admitted, now: Now) {
-        let (request, reply) = self.measured(arrived, Some(admitted));
-        self.go(request, reply, now);
+    fn submit<D: Deliver>(&self, incoming: IncomingRequest<D>, admitted: Admitted, now: Now) {
+        let (request, reply) = self.with_reply(incoming, Some(admitted));
+        self.dispatch(request, reply, now);
     }
 
     /// Dispatches an admitted request.
-    pub fn go(&self, request: StoreRequest, reply: Reply, now: Now) {
-        match self.front.submit(request, reply, now) {
-            Next::Answered => {}
-            Next::Ask(question) => {
-                if let Err(full) = self.questions.try_send(question) {
-                    let Question { request, reply, .. } = *full.into_inner();
+    pub fn dispatch(&self, request: StoreRequest, reply: Reply, now: Now) {
+        match self.dispatcher.submit(request, reply, now) {
+            Next::Done => {}
+            Next::AskPd(lookup) => {
+                if let Err(full) = self.lookups.try_send(lookup) {
+                    let PendingLookup { request, reply, .. } = *full.into_inner();
                     let reason = "too many requests are waiting for the placement driver";
-                    self.front.refuse(&request, reply, refusal::busy(reason));
+                    self.dispatcher
+                        .reject(&request, reply, refusal::busy(reason));
                 }
             }
             Next::Send(region, input) => {
@@ -125,8 +135,8 @@ impl Door {
                 let cached = read.evaluate_cached(&*self.kv, &task.request);
                 match cached {
                     Some(response) if read.confirm(clock::moment()) => {
-                        self.metrics.calls.lease_reads.inc();
-                        task.responder.answer(response);
+                        self.metrics.requests.lease_reads.inc();
+                        task.responder.respond(response);
                     }
                     // After a cache miss or a failed lease check, the read pool retries and falls
                     // back to ReadIndex.
@@ -139,34 +149,34 @@ impl Door {
     fn read_later(&self, job: ReadJob) {
         if let Err(TrySendError::Full(ReadJob::Lease(_, task))) = self.reads.try_send(job) {
             task.responder
-                .refuse(refusal::busy("the read queue is full"));
+                .reject(refusal::busy("the read queue is full"));
         }
     }
 
-    fn measured<D: Deliver>(
+    fn with_reply<D: Deliver>(
         &self,
-        arrived: Arrived<D>,
+        incoming: IncomingRequest<D>,
         admitted: Option<Admitted>,
     ) -> (StoreRequest, Reply) {
-        let Arrived {
+        let IncomingRequest {
             request,
             deliver,
             at,
-        } = arrived;
-        let waiting = Waiting::new(&request, deliver, admitted, self, at.moment);
+        } = incoming;
+        let waiting = PendingCall::new(&request, deliver, admitted, self, at.moment);
         (request, Box::new(waiting))
     }
 
     /// Runs a request, and returns its response with its budget charge.
-    pub fn ask(
+    pub fn execute(
         &self,
         request: StoreRequest,
-    ) -> impl Future<Output = Result<(StoreResponse, Held), Status>> {
+    ) -> impl Future<Output = Result<(StoreResponse, Charge), Status>> {
         let (sender, receiver) = oneshot::channel();
         // Boxed, so that the slow path does not enlarge every call's future.
-        let late = self.take(Arrived::new(request, Call(sender), clock::now()));
-        let late = late.map(|arrived| {
-            Box::pin(self.take_until(arrived, time::Instant::now() + admission::WAIT_MAX))
+        let late = self.try_admit(IncomingRequest::new(request, Call(sender), clock::now()));
+        let late = late.map(|incoming| {
+            Box::pin(self.admit_until(incoming, time::Instant::now() + admission::WAIT_MAX))
         });
         async move {
             if let Some(late) = late {
@@ -182,7 +192,7 @@ impl Door {
     where
         T: TryFrom<StoreResponse, Error = StoreResponse>,
     {
-        let (response, _) = self.ask(request).await?;
+        let (response, _) = self.execute(request).await?;
         T::try_from(response)
             .map_err(|other| Status::internal(format!("unexpected response {}", other.name())))
     }

@@ -3,8 +3,8 @@
 use super::answers::tie;
 use super::client_go::FromClientGo;
 use super::destroy::Destroyer;
-use super::{Door, batch, unsupported};
-use crate::grpc::messages::{Room, framed};
+use super::{RequestHandler, batch, unsupported};
+use crate::grpc::messages::{LargeMessageGate, framed};
 use crate::grpc::{self, Call};
 use bytes::Bytes;
 use prost::Message;
@@ -14,26 +14,26 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb as kv;
 use yadkv_proto::yadkvpb::CheckRegionRequest;
 
-const FRAMES: &str = "/tikvpb.Tikv/BatchCommands";
+const BATCH_COMMANDS: &str = "/tikvpb.Tikv/BatchCommands";
 
 /// The service. Cheap to clone.
 #[derive(Clone)]
 pub struct Service {
-    pub door: Door,
+    pub handler: RequestHandler,
     pub destroyer: Destroyer,
-    pub room: Room,
+    pub gate: LargeMessageGate,
     /// The health and snapshot services.
     pub others: Routes,
 }
 
 impl grpc::Service for Service {
-    fn take(&self, call: Call) -> Option<impl Future<Output = ()> + Send> {
+    fn accept(&self, call: Call) -> Option<impl Future<Output = ()> + Send> {
         if let Some(method) = Unary::at(call.path()) {
-            return Some(call.unary(&self.room, move |message| self.answer(method, message)));
+            return Some(call.unary(&self.gate, move |message| self.serve_unary(method, message)));
         }
-        if call.path() == FRAMES {
-            let (messages, sending) = call.stream(&self.room)?;
-            batch::serve(self.door.clone(), messages, sending);
+        if call.path() == BATCH_COMMANDS {
+            let (messages, sending) = call.stream(&self.gate)?;
+            batch::serve(self.handler.clone(), messages, sending);
         } else {
             call.route(self.others.clone());
         }
@@ -42,10 +42,10 @@ impl grpc::Service for Service {
 }
 
 impl Service {
-    async fn answer(&self, method: Unary, message: Bytes) -> Result<Bytes, Status> {
+    async fn serve_unary(&self, method: Unary, message: Bytes) -> Result<Bytes, Status> {
         let decode = match method {
             Unary::Served(decode) => decode,
-            Unary::Refused(response) => {
+            Unary::Unsupported(response) => {
                 return Ok(framed(response.len(), |bytes| bytes.extend(&response)).into());
             }
         };
@@ -53,14 +53,14 @@ impl Service {
             framed(response.encoded_len(), |bytes| response.encode(bytes))
         };
         // ANCHOR: unary
-        let (client, asked) = match decode(message)? {
+        let (client, pending) = match decode(message)? {
             StoreRequest::UnsafeDestroyRange(request) => {
                 let done = Box::pin(self.destroyer.destroy(request)).await;
                 return Ok(encoded(StoreResponse::UnsafeDestroyRange(done)).into());
             }
-            request => (FromClientGo::of(&request), self.door.ask(request)),
+            request => (FromClientGo::of(&request), self.handler.execute(request)),
         };
-        let (response, held) = asked.await?;
+        let (response, held) = pending.await?;
         Ok(tie(encoded(client.adapt(response)?), held))
         // ANCHOR_END: unary
     }
@@ -70,13 +70,13 @@ impl Service {
 enum Unary {
     Served(Decode),
     /// The encoded response to a call that is not implemented.
-    Refused(Vec<u8>),
+    Unsupported(Vec<u8>),
 }
 
 impl Unary {
     fn at(path: &str) -> Option<Self> {
         let served = decoder(path).map(Self::Served);
-        served.or_else(|| unsupported::unary_response(path).map(Self::Refused))
+        served.or_else(|| unsupported::unary_response(path).map(Self::Unsupported))
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
                     let name = request.expect("all fields may be absent").name();
                     assert!(name.eq_ignore_ascii_case(method), "{method} is {name}");
                 }
-                None if path == FRAMES || unsupported::unary_response(&path).is_some() => {}
+                None if path == BATCH_COMMANDS || unsupported::unary_response(&path).is_some() => {}
                 None => others.push(method),
             }
         }

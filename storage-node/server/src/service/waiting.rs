@@ -3,24 +3,24 @@
 //! On a response, it releases the admission permit, charges the response budget, records the
 //! metrics and delivers the result.
 
-use super::Door;
+use super::RequestHandler;
 use super::admission::Admitted;
-use super::answers::{Answers, Held, Large};
+use super::answers::{Charge, LargePermit, ResponseBudget};
 use crate::clock;
-use crate::metrics::calls::Calls;
+use crate::metrics::calls::RequestMetrics;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::time::Moment;
-use yadkv_storage_core::config::ANSWER_BYTES_MAX;
+use yadkv_storage_core::config::RESPONSE_BYTES_MAX;
 use yadkv_storage_core::request;
-use yadkv_storage_core::respond::{Caller, Kind, NoRoom};
+use yadkv_storage_core::respond::{Caller, Kind, ReserveError};
 
 /// Delivers a response to its call or stream. A plain closure never cancels.
 pub trait Deliver: Send + 'static {
     /// Called once, on any thread. The charge must be kept until the connection has written the
     /// response.
-    fn deliver(self, response: StoreResponse, held: Held);
+    fn deliver(self, response: StoreResponse, held: Charge);
 
     /// Returns false once the client has gone.
     fn is_awaited(&self) -> bool {
@@ -28,17 +28,17 @@ pub trait Deliver: Send + 'static {
     }
 }
 
-impl<F: FnOnce(StoreResponse, Held) + Send + 'static> Deliver for F {
-    fn deliver(self, response: StoreResponse, held: Held) {
+impl<F: FnOnce(StoreResponse, Charge) + Send + 'static> Deliver for F {
+    fn deliver(self, response: StoreResponse, held: Charge) {
         self(response, held);
     }
 }
 
 /// A unary call, which waits until its client disconnects or times out.
-pub(super) struct Call(pub(super) oneshot::Sender<(StoreResponse, Held)>);
+pub(super) struct Call(pub(super) oneshot::Sender<(StoreResponse, Charge)>);
 
 impl Deliver for Call {
-    fn deliver(self, response: StoreResponse, held: Held) {
+    fn deliver(self, response: StoreResponse, held: Charge) {
         // The client may already have gone.
         drop(self.0.send((response, held)));
     }
@@ -49,63 +49,63 @@ impl Deliver for Call {
 }
 
 /// A request in flight.
-pub(super) struct Waiting<D> {
+pub(super) struct PendingCall<D> {
     deliver: D,
     admitted: Option<Admitted>,
-    answers: Answers,
-    large: OnceLock<Large>,
+    budget: ResponseBudget,
+    large: OnceLock<LargePermit>,
     /// The kind of the request, if it is a read.
     read: Option<Kind>,
     call: usize,
-    calls: Arc<Calls>,
+    metrics: Arc<RequestMetrics>,
     at: Moment,
 }
 
-impl<D: Deliver> Waiting<D> {
+impl<D: Deliver> PendingCall<D> {
     pub(super) fn new(
         request: &StoreRequest,
         deliver: D,
         admitted: Option<Admitted>,
-        door: &Door,
+        handler: &RequestHandler,
         at: Moment,
     ) -> Self {
         let kind = request::describe(request).map(|(kind, _)| kind);
         Self {
             deliver,
             admitted,
-            answers: door.answers.clone(),
+            budget: handler.response_budget.clone(),
             large: OnceLock::new(),
             read: kind.filter(|kind| !kind.is_write()),
             call: request.number(),
-            calls: door.metrics.calls.clone(),
+            metrics: handler.metrics.requests.clone(),
             at,
         }
     }
 }
 
-impl<D: Deliver> Caller for Waiting<D> {
-    fn answer(self: Box<Self>, response: StoreResponse) {
+impl<D: Deliver> Caller for PendingCall<D> {
+    fn respond(self: Box<Self>, response: StoreResponse) {
         drop(self.admitted);
         let large = self.large.into_inner();
-        let (response, held) = self.answers.charge(response, self.read, large);
+        let (response, held) = self.budget.charge(response, self.read, large);
         let time = clock::moment().since(self.at);
-        self.calls.answered(self.call, time, &response);
+        self.metrics.record(self.call, time, &response);
         self.deliver.deliver(response, held);
     }
 
-    fn waits(&self) -> bool {
+    fn is_waiting(&self) -> bool {
         self.deliver.is_awaited()
     }
 
-    fn has_room(&self, bytes: usize) -> Result<(), NoRoom> {
-        if bytes <= ANSWER_BYTES_MAX {
+    fn reserve(&self, bytes: usize) -> Result<(), ReserveError> {
+        if bytes <= RESPONSE_BYTES_MAX {
             return Ok(());
         }
-        if bytes > self.answers.large_bytes_max() {
-            return Err(NoRoom::Ever);
+        if bytes > self.budget.large_bytes_max() {
+            return Err(ReserveError::TooLarge);
         }
         if self.large.get().is_none() {
-            let large = self.answers.large().ok_or(NoRoom::Now)?;
+            let large = self.budget.large().ok_or(ReserveError::Busy)?;
             // Only the thread that builds the response sets this.
             let _ = self.large.set(large);
         }

@@ -3,7 +3,7 @@
 //! A worker that waits for a stalled disk counts as alive, because a restarted process would wait
 //! too.
 
-use super::Pages;
+use super::StatusState;
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -18,43 +18,45 @@ use yadkv_storage_core::inspect::Inspection;
 use yadkv_storage_core::message::Input;
 
 /// The time before a 503. It exceeds any round on a slow disk.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The retry delay for a full inbox.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+const RETRY: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
-struct Looks {
-    pages: Pages,
+struct Probe {
+    state: StatusState,
     /// Serialises probes.
-    one: Arc<Semaphore>,
+    permit: Arc<Semaphore>,
 }
 
-pub(super) fn routes(pages: Pages) -> Router {
-    let one = Arc::new(Semaphore::new(1));
+pub(super) fn routes(state: StatusState) -> Router {
+    let permit = Arc::new(Semaphore::new(1));
     Router::new()
         .route("/live", get(live))
         .route("/health", get(live))
-        .with_state(Looks { pages, one })
+        .with_state(Probe { state, permit })
 }
 
-async fn live(State(looks): State<Looks>) -> (StatusCode, &'static str) {
-    let deadline = Instant::now() + ANSWER_MAX;
-    match timeout_at(deadline, looks.all_answer()).await {
+async fn live(State(probe): State<Probe>) -> (StatusCode, &'static str) {
+    let deadline = Instant::now() + TIMEOUT;
+    match timeout_at(deadline, probe.ping_workers()).await {
         Ok(()) => (StatusCode::OK, "ok\n"),
-        Err(_) if looks.pages.life.disk_hangs() => (StatusCode::OK, "the disk is stalled\n"),
+        Err(_) if probe.state.lifecycle.is_disk_stalled() => {
+            (StatusCode::OK, "the disk is stalled\n")
+        }
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "a worker is stuck\n"),
     }
 }
 
-impl Looks {
-    async fn all_answer(&self) {
+impl Probe {
+    async fn ping_workers(&self) {
         // The semaphore is never closed, and an error would only let probes overlap.
-        let _one = self.one.acquire().await;
+        let _permit = self.permit.acquire().await;
         loop {
-            let mut answers = Vec::new();
-            self.pages.router.offer(|| {
-                let (sender, answer) = oneshot::channel();
-                answers.push(answer);
+            let mut responses = Vec::new();
+            self.state.router.offer(|| {
+                let (sender, response) = oneshot::channel();
+                responses.push(response);
                 let reply = Box::new(move |_| {
                     // The probe may have timed out.
                     let _ = sender.send(());
@@ -62,10 +64,10 @@ impl Looks {
                 let (from, limit) = (RegionId(0), 0);
                 Input::Inspect(Inspection { from, limit, reply })
             });
-            if try_join_all(answers).await.is_ok() {
+            if try_join_all(responses).await.is_ok() {
                 return;
             }
-            sleep(AGAIN_AFTER).await;
+            sleep(RETRY).await;
         }
     }
 }

@@ -3,8 +3,8 @@
 //! They return 400 for invalid parameters, 404 for a region without a local replica, and 503 on
 //! overload or timeout.
 
-use super::Pages;
-use crate::transport::snapshots::UnderWay;
+use super::StatusState;
+use crate::transport::snapshots::SnapshotProgress;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
@@ -18,22 +18,22 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use yadkv_consensus::Replication;
 use yadkv_proto::id::{PeerId, RegionId};
-use yadkv_storage_core::inspect::{Follower, INSPECTED_MAX, Inspected, Inspection, Replica};
+use yadkv_storage_core::inspect::{Follower, INSPECTED_MAX, Inspected, Inspection, ReplicaStatus};
 use yadkv_storage_core::message::Input;
 
 /// Maximum concurrent requests.
-const LOOKS_MAX: usize = 4;
+const CONCURRENCY: usize = 4;
 /// The default page size.
 const LIMIT: usize = 100;
 /// The wait for the workers. It is below the timeout of `yadkv ctl`.
-const ANSWER_MAX: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 
-type Refusal = (StatusCode, String);
+type HttpError = (StatusCode, String);
 
 #[derive(Clone)]
-struct Looks {
-    pages: Pages,
-    room: Arc<Semaphore>,
+struct Inspector {
+    state: StatusState,
+    permits: Arc<Semaphore>,
 }
 
 /// Pagination parameters.
@@ -53,37 +53,37 @@ impl Default for Page {
     }
 }
 
-pub(super) fn routes(pages: Pages) -> Router {
-    let looks = Looks {
-        pages,
-        room: Arc::new(Semaphore::new(LOOKS_MAX)),
+pub(super) fn routes(state: StatusState) -> Router {
+    let inspector = Inspector {
+        state,
+        permits: Arc::new(Semaphore::new(CONCURRENCY)),
     };
     Router::new()
         .route("/regions", get(list))
         .route("/regions/{region}", get(one))
-        .with_state(looks)
+        .with_state(inspector)
 }
 
 async fn list(
-    State(looks): State<Looks>,
+    State(inspector): State<Inspector>,
     page: Result<Query<Page>, QueryRejection>,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<Value>, HttpError> {
     let help = format!("ask for /regions?from=REGION&limit=N, N up to {INSPECTED_MAX}\n");
     let page = page.map(|Query(page)| page);
-    let page = page.map_err(|error| refuse_request(format!("{error}: {help}")))?;
+    let page = page.map_err(|error| bad_request(format!("{error}: {help}")))?;
     if !(1..=INSPECTED_MAX).contains(&page.limit) {
         let reason = format!("limit {} is not allowed: {help}", page.limit);
-        return Err(refuse_request(reason));
+        return Err(bad_request(reason));
     }
     let from = RegionId(page.from);
-    let found = looks.all(from, page.limit).await?;
+    let found = inspector.all(from, page.limit).await?;
     // A full page may not be the last.
     let last = found.last().filter(|_| found.len() >= page.limit);
     let next = last.and_then(|last| last.region().0.checked_add(1));
-    let sent = &looks.pages.under_way;
-    let regions: Vec<_> = found.iter().map(|one| show(one, sent)).collect();
+    let sent = &inspector.state.snapshot_progress;
+    let regions: Vec<_> = found.iter().map(|one| replica_json(one, sent)).collect();
     Ok(Json(json!({
-        "store_id": looks.pages.store.0,
+        "store_id": inspector.state.store.0,
         "count": regions.len(),
         "regions": regions,
         "next": next,
@@ -91,91 +91,97 @@ async fn list(
 }
 
 async fn one(
-    State(looks): State<Looks>,
+    State(inspector): State<Inspector>,
     Path(region): Path<String>,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<Value>, HttpError> {
     let id = region.parse().map(RegionId);
     let id =
-        id.map_err(|_| refuse_request(format!("{region:?} is not a region id: give a number\n")))?;
-    let found = looks.region(id).await?;
+        id.map_err(|_| bad_request(format!("{region:?} is not a region id: give a number\n")))?;
+    let found = inspector.region(id).await?;
     let found = found.filter(|found| found.region() == id).ok_or_else(|| {
         let reason = format!(
             "region {id} has no replica on store {}\n",
-            looks.pages.store
+            inspector.state.store
         );
         (StatusCode::NOT_FOUND, reason)
     })?;
-    Ok(Json(show(&found, &looks.pages.under_way)))
+    Ok(Json(replica_json(
+        &found,
+        &inspector.state.snapshot_progress,
+    )))
 }
 
-fn refuse_request(reason: String) -> Refusal {
+fn bad_request(reason: String) -> HttpError {
     (StatusCode::BAD_REQUEST, reason)
 }
 
-fn refuse_for_now(reason: &str) -> Refusal {
+fn unavailable(reason: &str) -> HttpError {
     let reason = format!("{reason}: try again\n");
     (StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
 /// Builds a worker input and the receiver for its reply.
-fn question(from: RegionId, limit: usize) -> (Input, oneshot::Receiver<Vec<Inspected>>) {
-    let (sender, answer) = oneshot::channel();
+fn inspect_input(from: RegionId, limit: usize) -> (Input, oneshot::Receiver<Vec<Inspected>>) {
+    let (sender, response) = oneshot::channel();
     // The request may have timed out.
     let reply = Box::new(move |found| drop(sender.send(found)));
     let inspection = Inspection { from, limit, reply };
-    (Input::Inspect(inspection), answer)
+    (Input::Inspect(inspection), response)
 }
 
-impl Looks {
-    async fn region(&self, id: RegionId) -> Result<Option<Inspected>, Refusal> {
-        let _room = self.enter()?;
-        let (input, answer) = question(id, 1);
-        self.pages.router.offer_to(id, input);
-        Ok(wait(vec![answer]).await?.into_iter().next())
+impl Inspector {
+    async fn region(&self, id: RegionId) -> Result<Option<Inspected>, HttpError> {
+        let _permit = self.enter()?;
+        let (input, response) = inspect_input(id, 1);
+        self.state.router.offer_to(id, input);
+        Ok(wait(vec![response]).await?.into_iter().next())
     }
 
-    async fn all(&self, from: RegionId, limit: usize) -> Result<Vec<Inspected>, Refusal> {
-        let _room = self.enter()?;
-        let mut answers = Vec::new();
-        self.pages.router.offer(|| {
-            let (input, answer) = question(from, limit);
-            answers.push(answer);
+    async fn all(&self, from: RegionId, limit: usize) -> Result<Vec<Inspected>, HttpError> {
+        let _permit = self.enter()?;
+        let mut responses = Vec::new();
+        self.state.router.offer(|| {
+            let (input, response) = inspect_input(from, limit);
+            responses.push(response);
             input
         });
-        let mut found = wait(answers).await?;
+        let mut found = wait(responses).await?;
         found.sort_by_key(Inspected::region);
         found.truncate(limit);
         Ok(found)
     }
 
-    fn enter(&self) -> Result<SemaphorePermit<'_>, Refusal> {
-        let room = self.room.try_acquire();
-        room.map_err(|_| refuse_for_now("too many concurrent status requests"))
+    fn enter(&self) -> Result<SemaphorePermit<'_>, HttpError> {
+        let permits = self.permits.try_acquire();
+        permits.map_err(|_| unavailable("too many concurrent status requests"))
     }
 }
 
-async fn wait(answers: Vec<oneshot::Receiver<Vec<Inspected>>>) -> Result<Vec<Inspected>, Refusal> {
-    let found = tokio::time::timeout(ANSWER_MAX, try_join_all(answers)).await;
-    let found =
-        found.map_err(|_| refuse_for_now("a worker timed out, possibly on a stalled disk"))?;
-    let found = found.map_err(|_| refuse_for_now("a worker's inbox is full"))?;
+async fn wait(
+    responses: Vec<oneshot::Receiver<Vec<Inspected>>>,
+) -> Result<Vec<Inspected>, HttpError> {
+    let found = tokio::time::timeout(TIMEOUT, try_join_all(responses)).await;
+    let found = found.map_err(|_| unavailable("a worker timed out, possibly on a stalled disk"))?;
+    let found = found.map_err(|_| unavailable("a worker's inbox is full"))?;
     Ok(found.into_iter().flatten().collect())
 }
 
-fn show(found: &Inspected, under_way: &UnderWay) -> Value {
+fn replica_json(found: &Inspected, snapshot_progress: &SnapshotProgress) -> Value {
     let replica = match found {
-        Inspected::Moves(region) => return json!({ "region_id": region.0, "state": "moving" }),
-        Inspected::Lives(replica) => replica,
+        Inspected::InTransition(region) => {
+            return json!({ "region_id": region.0, "state": "moving" });
+        }
+        Inspected::Active(replica) => replica,
     };
-    let state = match replica.waits_for {
+    let state = match replica.merge_target {
         Some(_) => "merging",
         None => "normal",
     };
-    let Replica {
+    let ReplicaStatus {
         region, waiting, ..
     } = &**replica;
     let epoch = region.region_epoch.unwrap_or_default();
-    let follower = |follower: &Follower| show_follower(follower, replica, under_way);
+    let follower = |follower: &Follower| follower_json(follower, replica, snapshot_progress);
     json!({
         "region_id": region.id,
         "state": state,
@@ -188,8 +194,8 @@ fn show(found: &Inspected, under_way: &UnderWay) -> Value {
         "applied_index": replica.applied.0,
         "first_index": replica.first.0,
         "last_index": replica.last.0,
-        "merging_into": replica.waits_for.map(|region| region.0),
-        "rests": replica.rests,
+        "merging_into": replica.merge_target.map(|region| region.0),
+        "rests": replica.is_hibernating,
         "queued_writes": waiting.queued,
         "queued_bytes": waiting.queued_bytes,
         "proposed_entries": waiting.proposed,
@@ -201,14 +207,18 @@ fn show(found: &Inspected, under_way: &UnderWay) -> Value {
     })
 }
 
-fn show_follower(follower: &Follower, leader: &Replica, under_way: &UnderWay) -> Value {
+fn follower_json(
+    follower: &Follower,
+    leader: &ReplicaStatus,
+    snapshot_progress: &SnapshotProgress,
+) -> Value {
     let replication = match follower.replication {
         Replication::Probe => "probe",
         Replication::Stream => "stream",
         Replication::Snapshot => "snapshot",
     };
     let region = RegionId(leader.region.id);
-    let sent = under_way.sent(region, PeerId(follower.peer.id));
+    let sent = snapshot_progress.sent(region, PeerId(follower.peer.id));
     let snapshot = follower.snapshot.map(|since| {
         // `sent_bytes` is null while the snapshot waits for a slot or for its result.
         json!({
@@ -223,7 +233,7 @@ fn show_follower(follower: &Follower, leader: &Replica, under_way: &UnderWay) ->
         "matched_index": follower.matched.0,
         "lag": leader.last.0.saturating_sub(follower.matched.0),
         "replication": replication,
-        "silence_seconds": follower.silence.as_secs_f64(),
+        "silence_seconds": follower.since_last_message.as_secs_f64(),
         "snapshot": snapshot,
     })
 }

@@ -11,35 +11,35 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender};
 use yadkv_engine::Engine;
-use yadkv_storage_core::apply::queue::{ApplyTask, Next, Order, Queue};
+use yadkv_storage_core::apply::queue::{ApplyQueue, ApplyTask, Barrier, Next};
 use yadkv_storage_core::apply::{Applier, ApplyError};
-use yadkv_storage_core::snapshot::install::Move;
+use yadkv_storage_core::snapshot::install::LifecycleTask;
 
 /// The workers' non-blocking handle to the apply queue. The thread ends when the last clone is
 /// dropped.
 #[derive(Clone)]
-pub struct Handovers {
-    queue: Arc<Mutex<Queue>>,
+pub struct ApplySender {
+    queue: Arc<Mutex<ApplyQueue>>,
     /// Wakes apply; one token is enough. Crossbeam's receiver would spin before each sleep.
     wake: SyncSender<()>,
 }
 
-impl Handovers {
+impl ApplySender {
     /// `wake` must have a capacity of one.
-    pub fn new(queue: Arc<Mutex<Queue>>, wake: SyncSender<()>) -> Self {
+    pub fn new(queue: Arc<Mutex<ApplyQueue>>, wake: SyncSender<()>) -> Self {
         Self { queue, wake }
     }
 
     /// Queues the tasks and then the barriers.
-    pub fn add(&self, tasks: Vec<ApplyTask>, orders: impl IntoIterator<Item = Order>) {
-        let mut orders = orders.into_iter().peekable();
-        if tasks.is_empty() && orders.peek().is_none() {
+    pub fn add(&self, tasks: Vec<ApplyTask>, barriers: impl IntoIterator<Item = Barrier>) {
+        let mut barriers = barriers.into_iter().peekable();
+        if tasks.is_empty() && barriers.peek().is_none() {
             return;
         }
         {
             let mut queue = self.queue.lock();
             queue.add(tasks);
-            orders.for_each(|order| queue.order(order));
+            barriers.for_each(|barrier| queue.push_barrier(barrier));
         }
         // An error means that a wake-up is already pending, or that the node is stopping.
         let _ = self.wake.try_send(());
@@ -49,18 +49,18 @@ impl Handovers {
     /// memory.
     pub fn waiting(&self) -> (usize, usize, usize) {
         let queue = self.queue.lock();
-        (queue.len(), queue.left(), queue.bytes())
+        (queue.len(), queue.evicted(), queue.bytes())
     }
 }
 
 pub struct ApplyThread {
     pub applier: Applier,
-    pub queue: Arc<Mutex<Queue>>,
+    pub queue: Arc<Mutex<ApplyQueue>>,
     /// Closed when all workers have exited.
     pub woken: Receiver<()>,
     /// Approximate entry bytes per batch.
     pub bytes_max: usize,
-    pub moves: Sender<Move>,
+    pub lifecycle_tasks: Sender<LifecycleTask>,
     pub kv: Arc<dyn Engine>,
     pub router: Router,
     pub metrics: Metrics,
@@ -84,7 +84,7 @@ impl ApplyThread {
             let next = self.queue.lock().next(self.bytes_max);
             match next {
                 Some(Next::Apply(tasks)) => self.apply(tasks)?,
-                Some(Next::Carry(order)) => self.carry_out(order)?,
+                Some(Next::Barrier(barrier)) => self.run_barrier(barrier)?,
                 None if self.woken.recv().is_ok() => {}
                 None if self.queue.lock().is_empty() => return Ok(()),
                 None => {}
@@ -92,19 +92,19 @@ impl ApplyThread {
         }
     }
 
-    fn carry_out(&mut self, order: Order) -> Result<(), ApplyError> {
-        match order {
-            Order::Move(task) => {
-                self.applier.moves(task.region());
+    fn run_barrier(&mut self, barrier: Barrier) -> Result<(), ApplyError> {
+        match barrier {
+            Barrier::Lifecycle(task) => {
+                self.applier.suspend(task.region());
                 // An error means that the node is stopping.
-                let _ = self.moves.send(task);
+                let _ = self.lifecycle_tasks.send(task);
             }
-            Order::Settled(region) => {
-                if self.applier.settled(region) {
+            Barrier::Resume(region) => {
+                if self.applier.resume(region) {
                     self.apply(Vec::new())?;
                 }
             }
-            Order::Forget(region) => self.applier.forget(region),
+            Barrier::Forget(region) => self.applier.forget(region),
         }
         Ok(())
     }
@@ -112,7 +112,7 @@ impl ApplyThread {
     /// Applies the tasks, and then any that were parked behind their batch.
     fn apply(&mut self, tasks: Vec<ApplyTask>) -> Result<(), ApplyError> {
         self.apply_once(tasks)?;
-        while self.applier.continues() {
+        while self.applier.on_batch_written() {
             self.apply_once(Vec::new())?;
         }
         Ok(())
@@ -121,8 +121,8 @@ impl ApplyThread {
     fn apply_once(&mut self, tasks: Vec<ApplyTask>) -> Result<(), ApplyError> {
         let timer = self.metrics.apply.seconds.start_timer();
         let mut prepared = self.applier.prepare(tasks)?;
-        let rest = std::mem::take(&mut prepared.rest);
-        self.queue.lock().give_back(rest);
+        let remaining = std::mem::take(&mut prepared.remaining);
+        self.queue.lock().requeue(remaining);
         let entries = prepared.entries;
         self.kv
             .write(std::mem::take(&mut prepared.batch), prepared.durability)?;

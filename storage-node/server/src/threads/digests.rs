@@ -13,7 +13,7 @@ use yadkv_storage_core::message::Input;
 /// checks proceed without this replica.
 pub const QUEUE: usize = 4;
 /// The interval between shutdown checks.
-const PAUSE: Duration = Duration::from_millis(200);
+const STOP_POLL: Duration = Duration::from_millis(200);
 
 pub struct DigestThread {
     pub tasks: Receiver<DigestTask>,
@@ -25,7 +25,7 @@ impl DigestThread {
     /// Runs until the node stops.
     pub fn run(self) {
         while !self.stop.is_cancelled() {
-            match self.tasks.recv_timeout(PAUSE) {
+            match self.tasks.recv_timeout(STOP_POLL) {
                 Ok(task) => self.digest(task),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -34,11 +34,11 @@ impl DigestThread {
     }
 
     fn digest(&self, task: DigestTask) {
-        let region = RegionId(task.point.region.id);
-        let answer = task.point.digest(&task).map_err(|error| {
+        let region = RegionId(task.snapshot.region.id);
+        let reply = task.snapshot.digest(&task).map_err(|error| {
             tracing::error!(region = region.0, %error, "cannot read replica for a consistency check");
             error.to_string()
         });
-        self.router.send(region, Input::Digested(task, answer));
+        self.router.send(region, Input::Digested(task, reply));
     }
 }

@@ -19,14 +19,14 @@ use yadkv_storage_core::records::durable_index;
 pub const QUEUE: usize = 1024;
 /// The wait before a forced flush. A shorter one creates small SST files and more compaction; a
 /// longer one lets logs grow.
-const PATIENCE: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_secs(1);
+const FORCE_AFTER: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between shutdown checks.
-const STOP_LOOK: Duration = Duration::from_millis(200);
+const STOP_POLL: Duration = Duration::from_millis(200);
 
 pub struct FlushThread {
     /// The applied indexes to make durable.
-    pub asked: Receiver<Vec<(RegionId, Index)>>,
+    pub requests: Receiver<Vec<(RegionId, Index)>>,
     pub kv: Arc<dyn Engine>,
     pub router: Router,
     pub failure: Failure,
@@ -41,11 +41,11 @@ impl FlushThread {
         let mut next = Instant::now();
         let mut waiting = Waiting::new();
         while !self.failure.stop.is_cancelled() {
-            match self.asked.recv_timeout(STOP_LOOK) {
-                Ok(positions) => {
+            match self.requests.recv_timeout(STOP_POLL) {
+                Ok(indexes) => {
                     let now = Instant::now();
-                    let positions = positions.into_iter();
-                    waiting.extend(positions.map(|(region, index)| (region, (index, now))));
+                    let indexes = indexes.into_iter();
+                    waiting.extend(indexes.map(|(region, index)| (region, (index, now))));
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -53,22 +53,22 @@ impl FlushThread {
             if waiting.is_empty() || Instant::now() < next {
                 continue;
             }
-            self.tell(&mut waiting);
-            let late = |(_, since): &(Index, Instant)| since.elapsed() >= PATIENCE;
+            self.report_durable(&mut waiting);
+            let late = |(_, since): &(Index, Instant)| since.elapsed() >= FORCE_AFTER;
             if waiting.values().any(late) {
                 if let Err(error) = self.kv.sync() {
                     return self.failure.report("flush", &error);
                 }
-                self.tell(&mut waiting);
+                self.report_durable(&mut waiting);
                 // Anything still missing belongs to a destroyed replica. A live one asks again.
                 waiting.clear();
             }
-            next = Instant::now() + LOOK;
+            next = Instant::now() + POLL_INTERVAL;
         }
     }
 
     /// Removes the durable indexes and reports them to the workers.
-    fn tell(&self, waiting: &mut Waiting) {
+    fn report_durable(&self, waiting: &mut Waiting) {
         let mut durable = Vec::new();
         waiting.retain(|region, (index, _)| {
             let found = durable_index(&*self.kv, *region);

@@ -21,7 +21,7 @@ use tokio::time::{Sleep, sleep};
 use yadkv_tls::Connection;
 
 /// Connections that may wait for a worker to take them.
-const ARRIVING_MAX: usize = 64;
+const PENDING_CONNECTIONS_MAX: usize = 64;
 
 /// Wakes a worker that waits. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -38,15 +38,15 @@ impl Wakeup {
 impl Wakeup {
     /// Registers for the next wake-up, as a waiting worker does.
     pub(crate) fn listen(&self) -> Receiver<()> {
-        struct Tells(crossbeam::channel::Sender<()>);
-        impl std::task::Wake for Tells {
+        struct Notifier(crossbeam::channel::Sender<()>);
+        impl std::task::Wake for Notifier {
             fn wake(self: Arc<Self>) {
                 let _ = self.0.try_send(());
             }
         }
-        let (tell, told) = crossbeam::channel::bounded(1);
-        self.0.register(&Arc::new(Tells(tell)).into());
-        told
+        let (sender, receiver) = crossbeam::channel::bounded(1);
+        self.0.register(&Arc::new(Notifier(sender)).into());
+        receiver
     }
 }
 
@@ -58,7 +58,7 @@ pub struct Inbox<T> {
     runtime: Background,
     /// Reused across waits, because a new timer costs a system call.
     alarm: Pin<Box<Sleep>>,
-    arriving: Arc<Semaphore>,
+    pending_connections: Arc<Semaphore>,
 }
 
 impl<T> Inbox<T> {
@@ -74,7 +74,7 @@ impl<T> Inbox<T> {
             wakeup,
             runtime: Background(Some(runtime)),
             alarm,
-            arriving: Arc::new(Semaphore::new(ARRIVING_MAX)),
+            pending_connections: Arc::new(Semaphore::new(PENDING_CONNECTIONS_MAX)),
         })
     }
 
@@ -86,17 +86,17 @@ impl<T> Inbox<T> {
     pub fn spawner(&self) -> Spawner {
         Spawner {
             runtime: self.runtime.get().handle().clone(),
-            arriving: self.arriving.clone(),
+            pending_connections: self.pending_connections.clone(),
         }
     }
 
     /// Serves the connections at least once, and until `is_ready` or the deadline. May return
     /// early. Returns the idle time.
-    pub fn wait(&mut self, until: Instant, is_over: impl Fn(&Receiver<T>) -> bool) -> Duration {
+    pub fn wait(&mut self, until: Instant, is_ready: impl Fn(&Receiver<T>) -> bool) -> Duration {
         let began = Instant::now();
         let (messages, wakeup, alarm) = (&self.messages, &self.wakeup.0, &mut self.alarm);
         self.runtime.get().block_on(async {
-            if is_over(messages) || until <= began {
+            if is_ready(messages) || until <= began {
                 // The first yield polls for ready connections, and the second runs their tasks.
                 tokio::task::yield_now().await;
                 tokio::task::yield_now().await;
@@ -107,7 +107,7 @@ impl<T> Inbox<T> {
             }
             let woken = poll_fn(|context| {
                 wakeup.register(context.waker());
-                match is_over(messages) {
+                match is_ready(messages) {
                     true => Poll::Ready(()),
                     false => alarm.as_mut().poll(context),
                 }
@@ -124,7 +124,7 @@ impl<T> Inbox<T> {
 #[derive(Clone)]
 pub struct Spawner {
     runtime: Handle,
-    arriving: Arc<Semaphore>,
+    pending_connections: Arc<Semaphore>,
 }
 
 impl Spawner {
@@ -136,11 +136,11 @@ impl Spawner {
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
-        let Ok(place) = self.arriving.clone().try_acquire_owned() else {
+        let Ok(permit) = self.pending_connections.clone().try_acquire_owned() else {
             return drop(tokio::spawn(serve(connection)));
         };
         self.runtime.spawn(async move {
-            drop(place);
+            drop(permit);
             // On failure, the accepting runtime keeps reporting the socket's readiness.
             let _ = connection.move_here();
             serve(connection).await;
@@ -177,7 +177,7 @@ mod tests {
     use tokio::net::TcpListener;
     use yadkv_tls::{Speaks, Tls};
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
     fn inbox() -> (Sender<u8>, Inbox<u8>) {
         let (sender, messages) = bounded(8);
@@ -188,17 +188,17 @@ mod tests {
     async fn connection() -> (TcpStream, Connection) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut far = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        far.set_read_timeout(Some(PATIENCE)).unwrap();
+        far.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         far.write_all(&[0]).unwrap();
         let mut incoming = Tls::off().incoming(listener, Speaks::Grpc);
         (far, incoming.accept().await.0)
     }
 
     /// Waits with `is_ready` until a message arrives.
-    fn next(inbox: &mut Inbox<u8>, is_over: fn(&Receiver<u8>) -> bool) -> u8 {
-        let until = Instant::now() + PATIENCE;
+    fn next(inbox: &mut Inbox<u8>, is_ready: fn(&Receiver<u8>) -> bool) -> u8 {
+        let until = Instant::now() + TEST_TIMEOUT;
         loop {
-            inbox.wait(until, is_over);
+            inbox.wait(until, is_ready);
             assert!(Instant::now() < until, "nothing has ended the wait");
             if let Ok(message) = inbox.messages.try_recv() {
                 return message;
@@ -227,11 +227,11 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_ends_at_its_time_whatever_the_one_before_had() {
+    fn each_wait_uses_its_own_deadline() {
         let (_sender, mut inbox) = inbox();
-        let late = Instant::now() + PATIENCE;
-        let looked = std::cell::Cell::new(false);
-        inbox.wait(late, |_| looked.replace(true));
+        let late = Instant::now() + TEST_TIMEOUT;
+        let polled = std::cell::Cell::new(false);
+        inbox.wait(late, |_| polled.replace(true));
         assert_eq!(inbox.alarm.deadline().into_std(), late);
         for _ in 0..2 {
             let soon = Instant::now() + Duration::from_millis(5);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_reads_by_itself_whether_it_sleeps_or_never_does() {
+    fn idle_and_busy_workers_serve_connections() {
         let (sender, mut inbox) = inbox();
         let accepting = Builder::new_current_thread().enable_all().build().unwrap();
         let (mut far, near) = accepting.block_on(connection());
@@ -260,22 +260,24 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn connections_do_not_pile_up_before_a_worker_that_stands_still() {
+    async fn connections_do_not_pile_up_on_a_stalled_worker() {
         let (_sender, inbox) = inbox();
         let mut ends = Vec::new();
-        for _ in 0..=ARRIVING_MAX {
+        for _ in 0..=PENDING_CONNECTIONS_MAX {
             let (far, near) = connection().await;
-            let answer = async |mut near: Connection| {
+            let response = async |mut near: Connection| {
                 near.read_u8().await.unwrap();
                 near.write_u8(7).await.unwrap();
             };
-            inbox.spawner().serve(near, answer);
+            inbox.spawner().serve(near, response);
             ends.push(far);
         }
-        let mut answer = [0];
-        ends[ARRIVING_MAX].read_exact(&mut answer).unwrap();
-        assert_eq!(answer, [7]);
+        let mut response = [0];
+        ends[PENDING_CONNECTIONS_MAX]
+            .read_exact(&mut response)
+            .unwrap();
+        assert_eq!(response, [7]);
         drop(inbox);
-        assert!(ends[0].read_exact(&mut answer).is_err(), "it has waited");
+        assert!(ends[0].read_exact(&mut response).is_err(), "it has waited");
     }
 }

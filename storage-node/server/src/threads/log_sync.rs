@@ -23,12 +23,12 @@ const SLOW: Duration = Duration::from_millis(4);
 /// Target rounds per sync. More mean smaller batches; fewer delay replication.
 const ROUNDS: u32 = 3;
 /// Bounds on the interval between those rounds.
-const PACE_MIN: Duration = Duration::from_micros(500);
-const PACE_MAX: Duration = Duration::from_millis(1);
+const ROUND_INTERVAL_MIN: Duration = Duration::from_micros(500);
+const ROUND_INTERVAL_MAX: Duration = Duration::from_millis(1);
 /// The approximate window of the moving average, in syncs.
-const REMEMBERED: u32 = 16;
+const AVERAGE_WINDOW: u32 = 16;
 
-pub struct End {
+pub struct SyncDone {
     thread: usize,
     took: Duration,
 }
@@ -36,14 +36,14 @@ pub struct End {
 /// A worker's handle to its sync threads.
 pub struct LogSync {
     /// One for each thread. Crossbeam's receiver would spin before each sleep.
-    orders: Vec<SyncSender<()>>,
+    requests: Vec<SyncSender<()>>,
     threads: Vec<JoinHandle<()>>,
     /// The indexes of the idle threads.
     idle: Vec<usize>,
-    pub ends: Receiver<End>,
+    pub completions: Receiver<SyncDone>,
     /// The start times of the syncs in flight, oldest first.
     begun: VecDeque<Instant>,
-    usual: Duration,
+    average: Duration,
 }
 
 impl LogSync {
@@ -55,47 +55,47 @@ impl LogSync {
         wakeup: &Wakeup,
         failure: &Failure,
     ) -> io::Result<Self> {
-        let (tell, ends) = bounded(SYNCS_MAX);
+        let (notify, completions) = bounded(SYNCS_MAX);
         let mut sync = Self {
-            orders: Vec::new(),
+            requests: Vec::new(),
             threads: Vec::new(),
             idle: (0..SYNCS_MAX).collect(),
-            ends,
+            completions,
             begun: VecDeque::new(),
-            usual: Duration::ZERO,
+            average: Duration::ZERO,
         };
         for thread in 0..SYNCS_MAX {
-            let (orders, ordered) = sync_channel::<()>(1);
+            let (requests, requested) = sync_channel::<()>(1);
             let (engine, seconds) = (engine.clone(), seconds.clone());
-            let (tell, wakeup, failure) = (tell.clone(), wakeup.clone(), failure.clone());
+            let (notify, wakeup, failure) = (notify.clone(), wakeup.clone(), failure.clone());
             let builder = std::thread::Builder::new().name("log-sync".into());
             sync.threads.push(builder.spawn(move || {
-                for () in ordered {
+                for () in requested {
                     let began = Instant::now();
                     if let Err(error) = engine.sync() {
                         return failure.report("log sync", &error);
                     }
                     let took = began.elapsed();
                     seconds.observe(took.as_secs_f64());
-                    if tell.send(End { thread, took }).is_err() {
+                    if notify.send(SyncDone { thread, took }).is_err() {
                         return;
                     }
                     wakeup.wake();
                 }
             })?);
-            sync.orders.push(orders);
+            sync.requests.push(requests);
         }
         Ok(sync)
     }
 
     /// Returns whether the worker should sync inline.
     pub fn is_quick(&self) -> bool {
-        self.usual < QUICK
+        self.average < QUICK
     }
 
     /// Returns the interval between rounds during a sync.
-    pub fn pace(&self) -> Duration {
-        (self.usual / ROUNDS).clamp(PACE_MIN, PACE_MAX)
+    pub fn round_interval(&self) -> Duration {
+        (self.average / ROUNDS).clamp(ROUND_INTERVAL_MIN, ROUND_INTERVAL_MAX)
     }
 
     /// Returns the start time of the oldest sync in flight.
@@ -108,8 +108,8 @@ impl LogSync {
         let Some(last) = self.begun.back() else {
             return Some(now);
         };
-        let gap = SYNC_GAP.max(self.usual / SYNCS_MAX as u32);
-        (self.usual >= SLOW && !self.idle.is_empty()).then(|| *last + gap)
+        let gap = SYNC_GAP.max(self.average / SYNCS_MAX as u32);
+        (self.average >= SLOW && !self.idle.is_empty()).then(|| *last + gap)
     }
 
     /// Starts a sync of everything written so far, if [`Self::next_at`] allows. Returns whether it
@@ -121,33 +121,37 @@ impl LogSync {
         };
         self.begun.push_back(now);
         // An error means that the thread has failed, and the node is stopping.
-        let _ = self.orders[thread].send(());
+        let _ = self.requests[thread].send(());
         true
     }
 
     /// Waits for a completion until `due`. Unlike `recv_deadline`, this does not spin first.
-    pub fn end_by(&self, due: Instant) -> Option<End> {
+    pub fn wait_until(&self, due: Instant) -> Option<SyncDone> {
         let mut select = Select::new();
-        select.recv(&self.ends);
-        select.select_deadline(due).ok()?.recv(&self.ends).ok()
+        select.recv(&self.completions);
+        select
+            .select_deadline(due)
+            .ok()?
+            .recv(&self.completions)
+            .ok()
     }
 
     /// Credits a completion to the oldest sync, whose writes any later sync also covers.
-    pub fn ended(&mut self, end: &End) {
+    pub fn complete(&mut self, done: &SyncDone) {
         self.begun.pop_front();
-        self.idle.push(end.thread);
-        self.took(end.took);
+        self.idle.push(done.thread);
+        self.record_duration(done.took);
     }
 
     /// Adds a sync duration to the moving average.
-    pub fn took(&mut self, time: Duration) {
-        self.usual = (self.usual * (REMEMBERED - 1) + time) / REMEMBERED;
+    pub fn record_duration(&mut self, time: Duration) {
+        self.average = (self.average * (AVERAGE_WINDOW - 1) + time) / AVERAGE_WINDOW;
     }
 }
 
 impl Drop for LogSync {
     fn drop(&mut self) {
-        self.orders.clear();
+        self.requests.clear();
         for thread in self.threads.drain(..) {
             // A panic has already been printed.
             let _ = thread.join();
@@ -164,8 +168,8 @@ mod tests {
 
     /// Returns the milliseconds at which syncs start, given their average duration, if none
     /// finishes.
-    fn beginnings(sync: &mut LogSync, usual: u64) -> Vec<u64> {
-        sync.usual = Duration::from_millis(usual);
+    fn start_times(sync: &mut LogSync, average: u64) -> Vec<u64> {
+        sync.average = Duration::from_millis(average);
         let start = Instant::now();
         let begins = |ms: &u64| sync.begin(start + Duration::from_millis(*ms));
         (0..100).filter(begins).collect()
@@ -179,23 +183,23 @@ mod tests {
     }
 
     #[test]
-    fn the_worker_is_woken_when_an_end_is_there() {
+    fn completion_wakes_the_worker() {
         let wakeup = Wakeup::default();
         let (mut sync, woken) = (started(&wakeup), wakeup.listen());
         assert!(sync.begin(Instant::now()));
         assert_eq!(woken.recv_timeout(Duration::from_secs(20)), Ok(()));
-        assert_eq!(sync.ends.len(), 1);
+        assert_eq!(sync.completions.len(), 1);
     }
 
     #[test]
-    fn syncs_overlap_on_a_slow_disk_alone_and_are_spread_over_their_time() {
+    fn syncs_overlap_evenly_only_on_a_slow_disk() {
         let mut sync = started(&Wakeup::default());
-        for (usual, expected) in [(3, &[0][..]), (4, &[0, 2, 4]), (30, &[0, 10, 20])] {
-            assert_eq!(beginnings(&mut sync, usual), expected);
+        for (average, expected) in [(3, &[0][..]), (4, &[0, 2, 4]), (30, &[0, 10, 20])] {
+            assert_eq!(start_times(&mut sync, average), expected);
             for _ in expected {
                 assert!(sync.since().is_some());
-                let end = sync.ends.recv().expect("each one ends");
-                sync.ended(&end);
+                let done = sync.completions.recv().expect("each one ends");
+                sync.complete(&done);
             }
             assert_eq!(sync.since(), None);
         }

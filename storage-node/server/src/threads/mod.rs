@@ -40,7 +40,7 @@ impl Failure {
     }
 
     /// Returns whether a thread has failed. Its pending requests then get no response.
-    pub fn is_known(&self) -> bool {
+    pub fn has_failed(&self) -> bool {
         self.first.lock().is_some()
     }
 

@@ -12,67 +12,69 @@ use std::time::{Duration, Instant};
 use yadkv_engine::DamagedFile;
 use yadkv_storage_core::damage;
 use yadkv_storage_core::records::StoreError;
-use yadkv_storage_core::snapshot::install::{Move, Moving, Places, advance};
+use yadkv_storage_core::snapshot::install::{Engines, LifecycleJob, LifecycleTask, advance};
 
 /// Maximum queued tasks. Apply blocks while the queue is full.
 pub const QUEUE: usize = 4096;
 /// The interval between checks for discardable corrupt files.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait for compaction is limited, because corruption pauses it.
-const MERGES_MAX: Duration = Duration::from_secs(10);
-const MERGES_PAUSE: Duration = Duration::from_millis(50);
+const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(10);
+const COMPACTION_POLL: Duration = Duration::from_millis(50);
 /// Maximum tasks that advance together.
-const TOGETHER_MAX: usize = 64;
+const BATCH_MAX: usize = 64;
 
-pub struct MoveThread {
-    pub moves: Receiver<Move>,
-    pub places: Places,
+pub struct LifecycleThread {
+    pub tasks: Receiver<LifecycleTask>,
+    pub engines: Engines,
     pub router: Router,
     pub metrics: Metrics,
     pub failure: Failure,
 }
 
-impl MoveThread {
+impl LifecycleThread {
     /// Runs until apply is gone or the node stops.
     pub fn run(self) {
-        let (mut moving, mut kept) = (Vec::new(), Vec::new());
+        let (mut jobs, mut kept) = (Vec::new(), Vec::new());
         loop {
-            match self.moves.recv_timeout(PAUSE) {
-                Ok(order) => self.begin(order, &mut moving),
+            match self.tasks.recv_timeout(POLL_INTERVAL) {
+                Ok(task) => self.begin(task, &mut jobs),
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {}
             }
-            while !moving.is_empty() {
-                self.let_merges_catch_up();
+            while !jobs.is_empty() {
+                self.wait_for_compaction();
                 if self.failure.stop.is_cancelled() {
                     return;
                 }
-                let room = TOGETHER_MAX - moving.len();
-                for order in self.moves.try_iter().take(room) {
-                    self.begin(order, &mut moving);
+                let capacity = BATCH_MAX - jobs.len();
+                for task in self.tasks.try_iter().take(capacity) {
+                    self.begin(task, &mut jobs);
                 }
-                match advance(&mut moving, &self.places) {
-                    Ok(moved) => moved.into_iter().for_each(|one| self.router.moved(one)),
+                match advance(&mut jobs, &self.engines) {
+                    Ok(done) => done
+                        .into_iter()
+                        .for_each(|one| self.router.lifecycle_done(one)),
                     Err(error) => return self.failure.report("installation of a replica", &error),
                 }
             }
-            if let Err(error) = self.sweep(&mut kept) {
+            if let Err(error) = self.discard_corrupt_files(&mut kept) {
                 return self.failure.report("removal of corrupt data", &error);
             }
         }
     }
 
-    fn let_merges_catch_up(&self) {
+    fn wait_for_compaction(&self) {
         let begun = Instant::now();
-        let waits = || begun.elapsed() < MERGES_MAX && !self.failure.stop.is_cancelled();
-        while self.places.kv.is_behind() && waits() {
-            std::thread::sleep(MERGES_PAUSE);
+        let waits = || begun.elapsed() < COMPACTION_WAIT_MAX && !self.failure.stop.is_cancelled();
+        while self.engines.kv.is_behind() && waits() {
+            std::thread::sleep(COMPACTION_POLL);
         }
     }
 
     /// Discards corrupt files. No task may be running.
-    fn sweep(&self, kept: &mut Vec<DamagedFile>) -> Result<(), StoreError> {
-        let found = damage::sweep(&*self.places.kv, kept)?;
+    fn discard_corrupt_files(&self, kept: &mut Vec<DamagedFile>) -> Result<(), StoreError> {
+        let found = damage::discard_files(&*self.engines.kv, kept)?;
         for file in found.iter().filter(|file| !kept.contains(file)) {
             tracing::error!(
                 file = file.name,
@@ -84,12 +86,16 @@ impl MoveThread {
         Ok(())
     }
 
-    fn begin(&self, order: Move, moving: &mut Vec<Moving>) {
-        let kind = match order {
-            Move::Install(_) => "install",
-            Move::Destroy(_) => "destroy",
+    fn begin(&self, task: LifecycleTask, jobs: &mut Vec<LifecycleJob>) {
+        let kind = match task {
+            LifecycleTask::Install(_) => "install",
+            LifecycleTask::Destroy(_) => "destroy",
         };
-        self.metrics.moves.replicas.with_label_values(&[kind]).inc();
-        moving.push(order.begin());
+        self.metrics
+            .regions
+            .replicas
+            .with_label_values(&[kind])
+            .inc();
+        jobs.push(task.begin());
     }
 }

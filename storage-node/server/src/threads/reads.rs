@@ -7,11 +7,11 @@ use crossbeam::channel::{Receiver, Sender, TrySendError};
 use std::sync::Arc;
 use yadkv_engine::Engine;
 use yadkv_proto::id::RegionId;
-use yadkv_storage_core::front::{Front, Next};
+use yadkv_storage_core::front::{Dispatcher, Next};
 use yadkv_storage_core::message::Input;
 use yadkv_storage_core::read::{ConfirmedRead, LeaseRead};
 use yadkv_storage_core::request::ReadTask;
-use yadkv_storage_core::txn::command::{Judges, Judging};
+use yadkv_storage_core::txn::command::{Scheduler, TxnCommand};
 
 /// Maximum queued jobs. Further ones get `ServerIsBusy`, so a worker never blocks.
 pub const QUEUE: usize = 4096;
@@ -22,34 +22,37 @@ pub enum ReadJob {
     Lease(LeaseRead, ReadTask),
     /// A read that ReadIndex has confirmed.
     Confirmed(ConfirmedRead),
-    Judge(Box<Judging>),
+    Command(Box<TxnCommand>),
     /// Stops one thread.
     Stop,
 }
 
 /// Evaluates transactional commands inline from the cache, or else on the read pool.
-pub struct JudgeQueue {
+pub struct PoolScheduler {
     pub reads: Sender<ReadJob>,
     pub kv: Arc<dyn Engine>,
 }
 
-impl std::fmt::Debug for JudgeQueue {
+impl std::fmt::Debug for PoolScheduler {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "PoolScheduler({} queued)", self.reads.len())
     }
 }
 
-impl Judges for JudgeQueue {
-    fn judge_now(&self, command: Box<Judging>) -> Result<Option<(RegionId, Input)>, Box<Judging>> {
-        let judged = command.judge_cached(&*self.kv)?;
-        Ok(judged.next(clock::moment()))
+impl Scheduler for PoolScheduler {
+    fn try_evaluate(
+        &self,
+        command: Box<TxnCommand>,
+    ) -> Result<Option<(RegionId, Input)>, Box<TxnCommand>> {
+        let evaluated = command.evaluate_cached(&*self.kv)?;
+        Ok(evaluated.next(clock::moment()))
     }
 
-    fn take(&self, command: Box<Judging>) {
-        if let Err(TrySendError::Full(ReadJob::Judge(command))) =
-            self.reads.try_send(ReadJob::Judge(command))
+    fn schedule(&self, command: Box<TxnCommand>) {
+        if let Err(TrySendError::Full(ReadJob::Command(command))) =
+            self.reads.try_send(ReadJob::Command(command))
         {
-            command.refuse_busy();
+            command.reject_busy();
         }
     }
 }
@@ -60,7 +63,7 @@ pub struct ReadThread {
     pub jobs: Receiver<ReadJob>,
     pub kv: Arc<dyn Engine>,
     pub router: Router,
-    pub front: Arc<Front>,
+    pub dispatcher: Arc<Dispatcher>,
     pub metrics: Metrics,
 }
 
@@ -69,20 +72,20 @@ impl ReadThread {
     pub fn run(self) {
         while let Ok(job) = self.jobs.recv() {
             match job {
-                ReadJob::Confirmed(read) if read.is_judged() => {
-                    self.judge(self.front.judging(read, clock::moment()));
+                ReadJob::Confirmed(read) if read.is_txn_command() => {
+                    self.run_command(self.dispatcher.confirmed_command(read, clock::moment()));
                 }
                 ReadJob::Confirmed(read) => read.serve(&*self.kv),
-                ReadJob::Judge(command) => self.judge(command),
+                ReadJob::Command(command) => self.run_command(command),
                 ReadJob::Lease(read, task) => self.lease(read, task),
                 ReadJob::Stop => return,
             }
         }
     }
 
-    fn judge(&self, command: Box<Judging>) {
-        let judged = command.judge(&*self.kv);
-        if let Some((region, input)) = judged.next(clock::moment()) {
+    fn run_command(&self, command: Box<TxnCommand>) {
+        let evaluated = command.evaluate(&*self.kv);
+        if let Some((region, input)) = evaluated.next(clock::moment()) {
             self.router.send(region, input);
         }
     }
@@ -90,10 +93,10 @@ impl ReadThread {
     fn lease(&self, read: LeaseRead, task: ReadTask) {
         let response = read.evaluate(&*self.kv, &task.responder, &task.request);
         if read.confirm(clock::moment()) {
-            self.metrics.calls.lease_reads.inc();
-            return task.responder.answer(response);
+            self.metrics.requests.lease_reads.inc();
+            return task.responder.respond(response);
         }
-        if let Next::Send(region, input) = self.front.read_index(task, clock::moment()) {
+        if let Next::Send(region, input) = self.dispatcher.read_index(task, clock::moment()) {
             self.router.send(region, input);
         }
     }

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use tokio::sync::mpsc::Sender;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 
-pub struct Reports {
+pub struct HeartbeatBuffer {
     channel: Sender<RegionHeartbeatRequest>,
     waiting: BTreeMap<u64, RegionHeartbeatRequest>,
 }
 
-impl Reports {
+impl HeartbeatBuffer {
     pub fn new(channel: Sender<RegionHeartbeatRequest>) -> Self {
         let waiting = BTreeMap::new();
         Self { channel, waiting }
@@ -26,9 +26,9 @@ impl Reports {
             self.waiting.insert(region, report);
         }
         while let Some(first) = self.waiting.first_entry()
-            && let Ok(place) = self.channel.try_reserve()
+            && let Ok(permit) = self.channel.try_reserve()
         {
-            place.send(first.remove());
+            permit.send(first.remove());
         }
     }
 }
@@ -51,9 +51,9 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_report_of_each_region_goes_when_there_is_room() {
+    fn sends_the_latest_heartbeat_of_each_region() {
         let (channel, mut sent) = tokio::sync::mpsc::channel(1);
-        let mut reports = Reports::new(channel);
+        let mut reports = HeartbeatBuffer::new(channel);
         reports.send([(1, 5), (2, 5), (3, 5)].map(report));
         reports.send([report((2, 6))]);
         for expected in [(1, 5), (2, 6), (3, 5)] {

@@ -8,41 +8,41 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use yadkv_engine::Engine;
 use yadkv_proto::id::RegionId;
-use yadkv_storage_core::message::{Input, SizeTask};
-use yadkv_storage_core::split::look::Found;
+use yadkv_storage_core::message::{Input, SizeCheckTask};
+use yadkv_storage_core::split::look::SizeCheckResult;
 
 /// Maximum queued checks.
 pub const QUEUE: usize = 256;
 /// The interval between shutdown checks.
-const PAUSE: Duration = Duration::from_millis(200);
+const STOP_POLL: Duration = Duration::from_millis(200);
 
-pub struct SizeThread {
-    pub tasks: Receiver<SizeTask>,
+pub struct SizeCheckThread {
+    pub tasks: Receiver<SizeCheckTask>,
     pub kv: Arc<dyn Engine>,
     pub metrics: Metrics,
     pub router: Router,
     pub stop: CancellationToken,
 }
 
-impl SizeThread {
+impl SizeCheckThread {
     /// Runs until the node stops.
     pub fn run(self) {
         while !self.stop.is_cancelled() {
-            match self.tasks.recv_timeout(PAUSE) {
-                Ok(task) => self.look(&task),
+            match self.tasks.recv_timeout(STOP_POLL) {
+                Ok(task) => self.check(&task),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
     }
 
-    fn look(&self, task: &SizeTask) {
+    fn check(&self, task: &SizeCheckTask) {
         let region = RegionId(task.region.id);
-        match task.carry_out(&self.kv) {
+        match task.run(&self.kv) {
             Ok(found) => {
-                if let Input::Looked(.., Found::Exactly(found)) = &found {
-                    let uncuttable = &self.metrics.moves.uncuttable;
-                    uncuttable.inc_by(found.uncuttable.into());
+                if let Input::SizeChecked(.., SizeCheckResult::Exact(found)) = &found {
+                    let unsplittable = &self.metrics.regions.unsplittable;
+                    unsplittable.inc_by(found.unsplittable.into());
                 }
                 self.router.send(region, found);
             }

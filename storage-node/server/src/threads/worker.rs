@@ -14,13 +14,13 @@ use crate::metrics::Metrics;
 use crate::metrics::raft::WORKER_IS_BEHIND;
 use crate::pd::splits::Job;
 use crate::router::{Mailbox, Message, Router};
-use crate::threads::apply::Handovers;
+use crate::threads::apply::ApplySender;
 use crate::threads::inbox::Inbox;
-use crate::threads::log_sync::{End, LogSync};
+use crate::threads::log_sync::{LogSync, SyncDone};
 use crate::threads::reads::ReadJob;
-use crate::threads::reports::Reports;
-use crate::transport::Outgoing;
-use crate::transport::snapshots::Snapshots;
+use crate::threads::reports::HeartbeatBuffer;
+use crate::transport::RaftClient;
+use crate::transport::snapshots::OutgoingSnapshots;
 use crossbeam::channel::{Receiver, Sender, TrySendError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,14 +30,14 @@ use yadkv_engine::{Durability, LogEngine, WriteBatch};
 use yadkv_metrics::level;
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::time::Now;
-use yadkv_storage_core::apply::queue::Order;
+use yadkv_storage_core::apply::queue::Barrier;
 use yadkv_storage_core::check::DigestTask;
-use yadkv_storage_core::front::Front;
-use yadkv_storage_core::inspect::Waiting;
-use yadkv_storage_core::message::{Effects, Input, SizeTask};
+use yadkv_storage_core::front::Dispatcher;
+use yadkv_storage_core::inspect::PendingRequests;
+use yadkv_storage_core::message::{Effects, Input, SizeCheckTask};
 use yadkv_storage_core::records::StoreError;
 use yadkv_storage_core::refusal;
-use yadkv_storage_core::store::{PREFETCHED, SYNC_PATIENCE, Worker};
+use yadkv_storage_core::store::{PREFETCHED, SYNC_STALL_TIMEOUT, Worker};
 
 /// Maximum inputs per round.
 const DRAIN_MAX: usize = 4096;
@@ -52,20 +52,20 @@ pub struct WorkerThread {
     /// The worker's shard number.
     pub number: u64,
     /// Holds the disk stall detector.
-    pub front: Arc<Front>,
-    pub outgoing: Outgoing,
-    pub apply: Handovers,
-    pub snapshots: Snapshots,
+    pub dispatcher: Arc<Dispatcher>,
+    pub outgoing: RaftClient,
+    pub apply: ApplySender,
+    pub snapshots: OutgoingSnapshots,
     pub reads: Sender<ReadJob>,
     /// Size checks. The worker retries a dropped one.
-    pub sizes: Sender<SizeTask>,
+    pub sizes: Sender<SizeCheckTask>,
     /// Consistency check tasks. If one is dropped, the check reports this replica as unresponsive.
     pub digests: Sender<DigestTask>,
     /// Flush requests. The worker retries a dropped one.
     pub flush: Sender<Vec<(RegionId, Index)>>,
     pub splits: mpsc::Sender<Job>,
     pub router: Router,
-    pub reports: Reports,
+    pub heartbeats: HeartbeatBuffer,
     pub tick: Duration,
     pub settings: watch::Receiver<Config>,
     pub metrics: Metrics,
@@ -89,12 +89,12 @@ impl WorkerThread {
     fn run_until_stopped(&mut self, mut sync: LogSync) -> Result<(), StoreError> {
         let mut last_round = Instant::now();
         let mut next_tick = Instant::now() + self.tick;
-        let mut counted = Counted::default();
+        let mut reported = Reported::default();
         let busy = self.metrics.raft.busy(self.number);
         let mut since = Instant::now();
         while !self.failure.stop.is_cancelled() {
             let began = Instant::now();
-            self.keep_pace(&mut sync, last_round);
+            self.pace_rounds(&mut sync, last_round);
             let waited = began.elapsed() + self.wait(&mut sync, next_tick);
             self.drain()?;
             self.take_mail()?;
@@ -104,7 +104,7 @@ impl WorkerThread {
             if now >= next_tick {
                 self.tick()?;
                 next_tick = now + self.tick;
-                self.count(&mut counted);
+                self.update_metrics(&mut reported);
             }
             last_round = now;
             self.round(&mut sync)?;
@@ -114,40 +114,45 @@ impl WorkerThread {
 
     /// Spaces out the rounds during a sync. If the disk stalls, waits for it, so that other stores
     /// elect new leaders.
-    fn keep_pace(&mut self, sync: &mut LogSync, last_round: Instant) {
+    fn pace_rounds(&mut self, sync: &mut LogSync, last_round: Instant) {
         let Some(since) = sync.since() else { return };
-        let mut ended = sync.end_by(last_round + sync.pace());
-        while ended.is_none() && since.elapsed() > SYNC_PATIENCE {
+        let mut ended = sync.wait_until(last_round + sync.round_interval());
+        while ended.is_none() && since.elapsed() > SYNC_STALL_TIMEOUT {
             if self.failure.stop.is_cancelled() {
                 return;
             }
             let until = Instant::now() + self.tick;
-            self.inbox.wait(until, |_| !sync.ends.is_empty());
-            ended = sync.ends.try_recv().ok();
+            self.inbox.wait(until, |_| !sync.completions.is_empty());
+            ended = sync.completions.try_recv().ok();
         }
         if let Some(end) = ended {
-            self.sync_ended(sync, &end);
+            self.finish_sync(sync, &end);
         }
     }
 
     /// Completes a sync. The next one starts only after the following round, so that it covers the
     /// inputs now in the inbox.
-    fn sync_ended(&mut self, sync: &mut LogSync, end: &End) {
-        sync.ended(end);
+    fn finish_sync(&mut self, sync: &mut LogSync, end: &SyncDone) {
+        sync.complete(end);
         match sync.since() {
-            Some(_) => self.front.writes.begin(self.number, clock::moment()),
-            None => self.front.writes.end(self.number),
+            Some(_) => self
+                .dispatcher
+                .disk_stalls
+                .begin(self.number, clock::moment()),
+            None => self.dispatcher.disk_stalls.end(self.number),
         }
-        self.outgoing.send(self.worker.sync_ended(clock::now()));
+        self.outgoing.send(self.worker.sync_finished(clock::now()));
     }
 
     /// Starts a background sync if one is needed and allowed.
     fn begin_sync(&mut self, sync: &mut LogSync) {
         let is_first = sync.since().is_none();
         if self.worker.wants_sync() && sync.begin(Instant::now()) {
-            self.worker.sync_begins();
+            self.worker.sync_started();
             if is_first {
-                self.front.writes.begin(self.number, clock::moment());
+                self.dispatcher
+                    .disk_stalls
+                    .begin(self.number, clock::moment());
             }
         }
     }
@@ -160,8 +165,8 @@ impl WorkerThread {
             self.worker
                 .handle(Input::Configure(Box::new(wanted)), now)?;
         }
-        let hangs = self.front.writes.hang(now.moment);
-        self.worker.handle(Input::Hangs(hangs), now)?;
+        let stall = self.dispatcher.disk_stalls.is_stalled(now.moment);
+        self.worker.handle(Input::DiskStalled(stall), now)?;
         self.worker.handle(Input::Tick, now)
     }
 
@@ -172,12 +177,13 @@ impl WorkerThread {
             self.worker.handle(Input::Applied(applied), clock::now())?;
         }
         // Lifecycle results must follow the apply results that preceded them.
-        if !mail.moved.is_empty() {
-            self.worker.handle(Input::Moved(mail.moved), clock::now())?;
-        }
-        if !mail.adopted.is_empty() {
+        if !mail.lifecycle_done.is_empty() {
             self.worker
-                .handle(Input::Adopt(mail.adopted), clock::now())?;
+                .handle(Input::LifecycleDone(mail.lifecycle_done), clock::now())?;
+        }
+        if !mail.split_peers.is_empty() {
+            self.worker
+                .handle(Input::StartSplitPeers(mail.split_peers), clock::now())?;
         }
         Ok(())
     }
@@ -186,14 +192,14 @@ impl WorkerThread {
     fn wait(&mut self, sync: &mut LogSync, next_tick: Instant) -> Duration {
         let now = Instant::now();
         let next_sync = sync.next_at(now).filter(|_| self.worker.wants_sync());
-        let hangs = sync.since().map(|since| since + SYNC_PATIENCE);
+        let stall = sync.since().map(|since| since + SYNC_STALL_TIMEOUT);
         let round = self.worker.wants_round().then_some(now);
-        let times = [next_sync, hangs, round].into_iter().flatten();
+        let times = [next_sync, stall, round].into_iter().flatten();
         let until = times.fold(next_tick, Instant::min);
-        let has_work = |inputs: &Receiver<_>| !inputs.is_empty() || !sync.ends.is_empty();
+        let has_work = |inputs: &Receiver<_>| !inputs.is_empty() || !sync.completions.is_empty();
         let waited = self.inbox.wait(until, has_work);
-        if let Ok(end) = sync.ends.try_recv() {
-            self.sync_ended(sync, &end);
+        if let Ok(end) = sync.completions.try_recv() {
+            self.finish_sync(sync, &end);
         }
         waited
     }
@@ -203,7 +209,7 @@ impl WorkerThread {
         let mut inputs = messages.filter_map(Message::input);
         let mut taken = Vec::with_capacity(PREFETCHED);
         while let Some(now) = take_some(&mut inputs, &mut taken) {
-            let regions = taken.iter().filter_map(|input| input.usual_region());
+            let regions = taken.iter().filter_map(|input| input.hot_path_region());
             self.worker.prefetch(regions);
             for input in taken.drain(..) {
                 self.mailbox.taken(&input);
@@ -219,7 +225,7 @@ impl WorkerThread {
         // Combine both into one socket write per store.
         round.send_now.append(&mut effects.send);
         self.outgoing.send(std::mem::take(&mut round.send_now));
-        self.carry_out(effects);
+        self.execute(effects);
         let batch = std::mem::take(&mut round.batch);
         if !batch.is_empty() {
             let regions = &self.metrics.raft.batch_regions;
@@ -245,29 +251,33 @@ impl WorkerThread {
         // A segment rollover can block on the disk. A sync in flight is already being tracked.
         let is_first = sync.since().is_none();
         if is_first {
-            self.front.writes.begin(self.number, clock::moment());
+            self.dispatcher
+                .disk_stalls
+                .begin(self.number, clock::moment());
         }
         let timer = metrics.write_seconds.start_timer();
         self.raft.write(batch, Durability::Buffered)?;
         timer.observe_duration();
         if is_first {
-            self.front.writes.end(self.number);
+            self.dispatcher.disk_stalls.end(self.number);
         }
         Ok(())
     }
 
     fn sync_log(&self, sync: &mut LogSync) -> Result<(), StoreError> {
-        self.front.writes.begin(self.number, clock::moment());
+        self.dispatcher
+            .disk_stalls
+            .begin(self.number, clock::moment());
         let began = Instant::now();
         self.raft.sync()?;
         let took = began.elapsed();
         self.metrics.raft.sync_seconds.observe(took.as_secs_f64());
-        sync.took(took);
-        self.front.writes.end(self.number);
+        sync.record_duration(took);
+        self.dispatcher.disk_stalls.end(self.number);
         Ok(())
     }
 
-    fn carry_out(&mut self, effects: Effects) {
+    fn execute(&mut self, effects: Effects) {
         let Effects {
             send,
             apply,
@@ -275,87 +285,87 @@ impl WorkerThread {
             ids,
             split_reports,
             flush,
-            looks,
+            size_checks,
             digests,
             checks,
-            adopt,
+            split_peers,
             snapshots,
-            moves,
+            lifecycle_tasks,
             merges,
-            yields,
+            releases,
             forget,
-            settled,
+            lifecycle_acks,
             lookups,
-            reports,
-            tally,
+            heartbeats: reports,
+            stats,
         } = effects;
         self.outgoing.send(send);
-        self.metrics.raft.count(&tally);
-        let settled = settled.into_iter().map(Order::Settled);
-        let moves = moves.into_iter().map(Order::Move);
-        let forgotten = forget.into_iter().map(Order::Forget);
-        let orders = settled.chain(moves).chain(forgotten);
-        self.apply.add(apply, orders);
-        for call in merges {
+        self.metrics.raft.record(&stats);
+        let lifecycle_acks = lifecycle_acks.into_iter().map(Barrier::Resume);
+        let lifecycle_tasks = lifecycle_tasks.into_iter().map(Barrier::Lifecycle);
+        let forgotten = forget.into_iter().map(Barrier::Forget);
+        let barriers = lifecycle_acks.chain(lifecycle_tasks).chain(forgotten);
+        self.apply.add(apply, barriers);
+        for request in merges {
             self.router
-                .offer_to(call.target, Input::CommitMerge(Box::new(call)));
+                .offer_to(request.target, Input::CommitMerge(Box::new(request)));
         }
-        for (region, replaced) in yields {
+        for (region, replaced) in releases {
             self.router
-                .offer_to(region, Input::Yield { region, replaced });
+                .offer_to(region, Input::ReleaseSource { region, replaced });
         }
         for task in snapshots {
             self.snapshots.send(task);
         }
         for read in reads {
-            self.metrics.calls.index_reads.inc();
+            self.metrics.requests.index_reads.inc();
             if let Err(TrySendError::Full(ReadJob::Confirmed(read))) =
                 self.reads.try_send(ReadJob::Confirmed(read))
             {
                 read.responder
-                    .refuse(refusal::busy("the read queue is full"));
+                    .reject(refusal::busy("the read queue is full"));
             }
         }
-        if !adopt.is_empty() {
-            self.router.adopt(adopt);
+        if !split_peers.is_empty() {
+            self.router.start_split_peers(split_peers);
         }
         if !flush.is_empty() {
             let _ = self.flush.try_send(flush);
         }
-        for look in looks {
-            let _ = self.sizes.try_send(look);
+        for check in size_checks {
+            let _ = self.sizes.try_send(check);
         }
         for task in digests {
             let _ = self.digests.try_send(task);
         }
         for report in &checks {
-            self.metrics.moves.checked(report);
+            self.metrics.regions.record_check(report);
         }
-        self.metrics.moves.splits.inc_by(tally.splits);
+        self.metrics.regions.splits.inc_by(stats.splits);
         let ids = ids.into_iter().map(Job::Ids);
         let splits = split_reports.into_iter().map(Job::Report);
         let lookups = lookups.into_iter();
         let lookups = lookups.map(Job::Locate);
         for job in ids.chain(splits).chain(lookups) {
             if let Err(mpsc::error::TrySendError::Full(job)) = self.splits.try_send(job) {
-                job.refuse();
+                job.reject();
             }
         }
-        self.reports.send(reports);
+        self.heartbeats.send(reports);
     }
 
-    fn count(&self, counted: &mut Counted) {
-        let (tasks, left, bytes) = self.apply.waiting();
+    fn update_metrics(&self, reported: &mut Reported) {
+        let (tasks, evicted, bytes) = self.apply.waiting();
         let metrics = &self.metrics.apply;
         metrics.queue.set(level(tasks));
-        metrics.queue_left.set(level(left));
+        metrics.queue_evicted.set(level(evicted));
         metrics.queue_bytes.set(level(bytes));
-        let waiting = self.worker.waiting();
-        let before = std::mem::replace(&mut counted.waiting, waiting);
-        self.metrics.raft.show_waiting(waiting, before);
-        let resting = self.worker.resting();
-        let before = std::mem::replace(&mut counted.resting, resting);
-        self.metrics.raft.show_resting(resting, before);
+        let waiting = self.worker.pending_requests();
+        let before = std::mem::replace(&mut reported.waiting, waiting);
+        self.metrics.raft.update_pending(waiting, before);
+        let hibernating = self.worker.hibernating();
+        let before = std::mem::replace(&mut reported.hibernating, hibernating);
+        self.metrics.raft.update_hibernating(hibernating, before);
         let unread = self.mailbox.dropped();
         if unread > 0 {
             let counter = &self.metrics.raft.dropped_messages;
@@ -364,7 +374,7 @@ impl WorkerThread {
                 .inc_by(unread);
         }
         for (reason, total) in self.worker.dropped() {
-            let before = counted.dropped.insert(reason, *total).unwrap_or(0);
+            let before = reported.dropped.insert(reason, *total).unwrap_or(0);
             self.metrics
                 .raft
                 .dropped_messages
@@ -384,10 +394,10 @@ fn take_some<T>(inputs: impl Iterator<Item = T>, taken: &mut Vec<T>) -> Option<N
 
 /// The values that this worker last added to the metrics.
 #[derive(Default)]
-struct Counted {
+struct Reported {
     dropped: BTreeMap<&'static str, u64>,
-    waiting: Waiting,
-    resting: usize,
+    waiting: PendingRequests,
+    hibernating: usize,
 }
 
 #[cfg(test)]

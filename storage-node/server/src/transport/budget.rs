@@ -50,7 +50,7 @@ impl Share {
     }
 
     /// Reserves bytes if the threshold allows it. Calls must not run concurrently.
-    pub(super) fn take(&self, bytes: usize) -> bool {
+    pub(super) fn reserve(&self, bytes: usize) -> bool {
         let used = self.used.load(Ordering::Relaxed);
         let all = self.budget.used.load(Ordering::Relaxed);
         let left = self.budget.bytes_max.saturating_sub(all);
@@ -62,7 +62,7 @@ impl Share {
         fits
     }
 
-    pub(super) fn give_back(&self, bytes: usize) {
+    pub(super) fn release(&self, bytes: usize) {
         self.used.fetch_sub(bytes, Ordering::Relaxed);
         self.budget.used.fetch_sub(bytes, Ordering::Relaxed);
     }
@@ -74,7 +74,7 @@ mod tests {
 
     fn fill(share: &Share) -> usize {
         let mut taken = 0;
-        while share.take(1) {
+        while share.reserve(1) {
             taken += 1;
         }
         taken
@@ -86,20 +86,20 @@ mod tests {
         let (slow, slower, quick) = (budget.share(), budget.share(), budget.share());
         assert_eq!(fill(&slow), 450, "half");
         assert_eq!(fill(&slower), 225, "half of the rest");
-        assert!(quick.take(100), "room for those that keep up");
-        quick.give_back(100);
-        slow.give_back(450);
+        assert!(quick.reserve(100), "room for those that keep up");
+        quick.release(100);
+        slow.release(450);
         assert_eq!(fill(&slow) + 225, 225 + 338, "what is left is shared again");
     }
 
     #[test]
-    fn a_bundle_of_any_size_leaves_alone() {
+    fn empty_queue_accepts_any_size() {
         let budget = Budget::new(10);
         let share = budget.share();
-        assert!(share.take(1000));
-        assert!(!share.take(1));
-        assert!(share.take(0));
-        share.give_back(1000);
-        assert!(share.take(1));
+        assert!(share.reserve(1000));
+        assert!(!share.reserve(1));
+        assert!(share.reserve(0));
+        share.release(1000);
+        assert!(share.reserve(1));
     }
 }

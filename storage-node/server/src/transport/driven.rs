@@ -21,10 +21,10 @@ use tokio::runtime::Handle;
 
 thread_local! {
     /// The task that this thread is feeding.
-    static FEEDS: Cell<*const Driven> = const { Cell::new(ptr::null()) };
+    static FEEDS: Cell<*const InlineTask> = const { Cell::new(ptr::null()) };
 }
 
-pub(super) struct Driven {
+pub(super) struct InlineTask {
     /// None once it has ended.
     future: Mutex<Option<BoxFuture<'static, ()>>>,
     runtime: Handle,
@@ -32,18 +32,18 @@ pub(super) struct Driven {
     task: AtomicWaker,
 }
 
-impl Driven {
+impl InlineTask {
     pub(super) fn spawn(
         runtime: Handle,
         future: impl Future<Output = ()> + Send + 'static,
     ) -> Arc<Self> {
-        let driven = Arc::new(Self {
+        let inline = Arc::new(Self {
             future: Mutex::new(Some(Box::pin(future))),
             runtime,
             task: AtomicWaker::new(),
         });
-        driven.runtime.spawn(Task(driven.clone()));
-        driven
+        inline.runtime.spawn(Task(inline.clone()));
+        inline
     }
 
     /// Runs `give`, which passes work to the task, and then polls the task.
@@ -75,7 +75,7 @@ impl Driven {
     }
 }
 
-impl Wake for Driven {
+impl Wake for InlineTask {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -88,15 +88,15 @@ impl Wake for Driven {
 }
 
 /// The future that the runtime owns.
-struct Task(Arc<Driven>);
+struct Task(Arc<InlineTask>);
 
 impl Future for Task {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let driven = &self.0;
-        driven.task.register(context.waker());
-        driven.poll(&mut driven.future.lock())
+        let inline = &self.0;
+        inline.task.register(context.waker());
+        inline.poll(&mut inline.future.lock())
     }
 }
 
@@ -117,10 +117,10 @@ mod tests {
     use tokio::runtime::Builder;
     use tokio::sync::{mpsc, oneshot};
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
     #[test]
-    fn who_feeds_it_carries_it_on_and_wakes_nobody() {
+    fn producer_polls_inline_without_waking_the_runtime() {
         let runtime = Builder::new_current_thread().build().unwrap();
         let run = || {
             runtime.block_on(async {
@@ -130,29 +130,29 @@ mod tests {
             });
         };
         let (sender, mut receiver) = mpsc::channel(8);
-        let (told, heard) = std_mpsc::channel();
+        let (output, received) = std_mpsc::channel();
         let polls = Arc::new(AtomicU32::new(0));
         let polled = polls.clone();
-        let driven = Driven::spawn(
+        let inline = InlineTask::spawn(
             runtime.handle().clone(),
             std::future::poll_fn(move |context| {
                 polled.fetch_add(1, Ordering::Relaxed);
                 while let Poll::Ready(Some(number)) = receiver.poll_recv(context) {
-                    told.send(number).unwrap();
+                    output.send(number).unwrap();
                 }
                 Poll::<()>::Pending
             }),
         );
         run();
         for number in 0..100 {
-            driven.feed(|| sender.try_send(number).unwrap());
-            assert_eq!(heard.try_recv().unwrap(), number);
+            inline.feed(|| sender.try_send(number).unwrap());
+            assert_eq!(received.try_recv().unwrap(), number);
             run();
         }
         assert_eq!(polls.load(Ordering::Relaxed), 101);
         sender.try_send(100).unwrap();
         run();
-        assert_eq!(heard.try_recv().unwrap(), 100, "others wake it");
+        assert_eq!(received.try_recv().unwrap(), 100, "others wake it");
     }
 
     #[test]
@@ -162,17 +162,17 @@ mod tests {
             .build()
             .unwrap();
         let (sender, mut receiver) = mpsc::channel(1024);
-        let (told, heard) = std_mpsc::channel();
-        let driven = Driven::spawn(runtime.handle().clone(), async move {
+        let (output, received) = std_mpsc::channel();
+        let inline = InlineTask::spawn(runtime.handle().clone(), async move {
             while let Some(number) = receiver.recv().await {
-                told.send(number).unwrap();
+                output.send(number).unwrap();
             }
         });
         let begun = AtomicU32::new(0);
         thread::scope(|scope| {
             let start = |feeds: bool| {
                 let (go, gone) = std_mpsc::channel();
-                let (driven, sender, begun) = (&driven, &sender, &begun);
+                let (inline, sender, begun) = (&inline, &sender, &begun);
                 scope.spawn(move || {
                     for number in gone {
                         // Start all three threads together.
@@ -180,7 +180,7 @@ mod tests {
                             thread::yield_now();
                         }
                         if feeds {
-                            driven.feed(|| sender.try_send(number)).unwrap();
+                            inline.feed(|| sender.try_send(number)).unwrap();
                         } else {
                             sender.try_send(number).unwrap();
                         }
@@ -196,14 +196,14 @@ mod tests {
                 }
                 begun.store(round, Ordering::Relaxed);
                 for _ in &threads {
-                    assert_eq!(heard.recv_timeout(PATIENCE), Ok(round));
+                    assert_eq!(received.recv_timeout(TEST_TIMEOUT), Ok(round));
                 }
             }
         });
     }
 
     #[test]
-    fn what_is_fed_while_the_runtime_polls_is_seen() {
+    fn work_fed_during_a_poll_is_not_lost() {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .build()
@@ -211,26 +211,26 @@ mod tests {
         let (polls, polled) = std_mpsc::channel();
         let (go, gone) = std_mpsc::channel();
         let (sender, mut receiver) = mpsc::channel(8);
-        let driven = Driven::spawn(
+        let inline = InlineTask::spawn(
             runtime.handle().clone(),
             std::future::poll_fn(move |context| {
                 let seen = receiver.poll_recv(context).is_ready();
                 polls.send(seen).unwrap();
                 if !seen {
                     // Stay inside the poll after finding the channel empty.
-                    gone.recv_timeout(PATIENCE).unwrap();
+                    gone.recv_timeout(TEST_TIMEOUT).unwrap();
                 }
                 if seen { Poll::Ready(()) } else { Poll::Pending }
             }),
         );
-        assert!(!polled.recv_timeout(PATIENCE).unwrap());
-        driven.feed(|| sender.try_send(())).unwrap();
+        assert!(!polled.recv_timeout(TEST_TIMEOUT).unwrap());
+        inline.feed(|| sender.try_send(())).unwrap();
         go.send(()).unwrap();
-        assert!(polled.recv_timeout(PATIENCE).unwrap());
+        assert!(polled.recv_timeout(TEST_TIMEOUT).unwrap());
     }
 
     #[test]
-    fn timers_work_in_any_thread_and_an_end_is_an_end() {
+    fn timers_work_inline_and_a_finished_task_stays_finished() {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .enable_time()
@@ -238,16 +238,16 @@ mod tests {
             .unwrap();
         let (go, gone) = oneshot::channel::<()>();
         let (ends, ended) = std_mpsc::channel();
-        let driven = Driven::spawn(runtime.handle().clone(), async move {
+        let inline = InlineTask::spawn(runtime.handle().clone(), async move {
             gone.await.unwrap();
             // The timer is created on the producer's thread and fires on the runtime's.
             tokio::time::sleep(Duration::from_millis(1)).await;
             ends.send(thread::current().id()).unwrap();
         });
-        driven.feed(|| go.send(()).unwrap());
-        let thread = ended.recv_timeout(PATIENCE).unwrap();
+        inline.feed(|| go.send(()).unwrap());
+        let thread = ended.recv_timeout(TEST_TIMEOUT).unwrap();
         assert_ne!(thread, thread::current().id());
-        driven.feed(|| ());
+        inline.feed(|| ());
     }
 
     #[test]
@@ -258,17 +258,17 @@ mod tests {
             .build()
             .unwrap();
         let (sender, mut receiver) = mpsc::channel(8);
-        let driven = Driven::spawn(runtime.handle().clone(), async move {
+        let inline = InlineTask::spawn(runtime.handle().clone(), async move {
             while let Some(()) = receiver.recv().await {
                 // Without a runtime there would be no timer.
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         });
-        driven.feed(|| sender.try_send(())).unwrap();
+        inline.feed(|| sender.try_send(())).unwrap();
         drop(runtime);
-        let given = driven.feed(|| sender.try_send(()));
+        let given = inline.feed(|| sender.try_send(()));
         assert!(given.is_err(), "the task is gone");
-        let spawned = Driven::spawn(driven.runtime.clone(), std::future::pending());
+        let spawned = InlineTask::spawn(inline.runtime.clone(), std::future::pending());
         assert!(spawned.future.lock().is_none());
     }
 }

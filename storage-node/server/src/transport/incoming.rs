@@ -1,26 +1,26 @@
 //! The gRPC service for incoming snapshots.
 
-use super::arriving::Arriving;
+use super::arriving::IncomingSnapshots;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::yadkvpb::transport_server::Transport;
 use yadkv_proto::yadkvpb::{Frame, FrameEnd, SnapshotChunk, SnapshotEnd, SnapshotOffer};
 
-pub struct Incoming {
-    pub arriving: Arriving,
+pub struct SnapshotService {
+    pub incoming: IncomingSnapshots,
     /// Ends the streams when the node stops.
     pub stop: CancellationToken,
 }
 
 #[tonic::async_trait]
-impl Transport for Incoming {
+impl Transport for SnapshotService {
     async fn offer_snapshot(
         &self,
         request: Request<SnapshotOffer>,
     ) -> Result<Response<SnapshotEnd>, Status> {
         let region = RegionId(request.into_inner().region_id);
-        let refusal = self.arriving.admit(region).err().unwrap_or_default();
+        let refusal = self.incoming.admit(region).err().unwrap_or_default();
         Ok(Response::new(SnapshotEnd { refusal }))
     }
 
@@ -29,7 +29,7 @@ impl Transport for Incoming {
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<SnapshotEnd>, Status> {
         let end = tokio::select! {
-            end = self.arriving.take(request.into_inner()) => end?,
+            end = self.incoming.accept(request.into_inner()) => end?,
             () = self.stop.cancelled() => return Err(Status::unavailable("the store is shutting down")),
         };
         Ok(Response::new(end))

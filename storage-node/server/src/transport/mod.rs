@@ -21,7 +21,7 @@ mod wire;
 use crate::metrics::Metrics;
 use crate::metrics::raft::{TOO_MANY_BYTES, TOO_MANY_MESSAGES};
 use budget::{Budget, Share};
-use driven::Driven;
+use driven::InlineTask;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,24 +37,24 @@ pub const FORMAT: u32 = 1;
 /// Bundles (all messages of one round for one store) that may wait.
 const QUEUE: usize = 1024;
 /// The most entry bytes and messages that a worker writes inline. More would delay its round.
-const SMALL_BYTES_MAX: usize = 512 << 10;
-const SMALL_COUNT_MAX: u64 = 2048;
+const INLINE_BYTES_MAX: usize = 512 << 10;
+const INLINE_COUNT_MAX: u64 = 2048;
 
 /// Resolves store addresses. It is queried again after each connection failure.
-pub trait Resolver: Send + Sync {
+pub trait AddressResolver: Send + Sync {
     /// Returns a store's `host:port`, if known.
     fn resolve(&self, store: StoreId) -> futures::future::BoxFuture<'_, Option<String>>;
 }
 
 /// Sends envelopes to other stores. Cheap to clone.
 #[derive(Clone)]
-pub struct Outgoing {
+pub struct RaftClient {
     shared: Arc<Shared>,
 }
 
 struct Shared {
     cluster: ClusterId,
-    resolver: Arc<dyn Resolver>,
+    resolver: Arc<dyn AddressResolver>,
     unreachable: Box<dyn Fn(StoreId) + Send + Sync>,
     runtime: Handle,
     tls: Tls,
@@ -69,11 +69,11 @@ struct Shared {
 struct Queue {
     bundles: mpsc::Sender<Vec<Envelope>>,
     share: Share,
-    sending: Arc<Driven>,
+    sending: Arc<InlineTask>,
 }
 
 /// Returns the size of an envelope's entries, for budgets.
-pub(crate) fn size(envelope: &Envelope) -> usize {
+pub(crate) fn entry_bytes(envelope: &Envelope) -> usize {
     let message = envelope.message.as_ref();
     let entries = message.iter().flat_map(|message| &message.entries);
     entries
@@ -81,12 +81,12 @@ pub(crate) fn size(envelope: &Envelope) -> usize {
         .sum()
 }
 
-impl Outgoing {
+impl RaftClient {
     /// Creates a client that connects lazily on `runtime`, reports failures to `unreachable` and
     /// queues about `bytes_max` of entries.
     pub fn new(
         cluster: ClusterId,
-        resolver: Arc<dyn Resolver>,
+        resolver: Arc<dyn AddressResolver>,
         unreachable: Box<dyn Fn(StoreId) + Send + Sync>,
         (runtime, tls): (Handle, Tls),
         (bytes_max, metrics): (usize, Metrics),
@@ -128,8 +128,8 @@ impl Outgoing {
         for envelope in &envelopes {
             *counts.entry(to(envelope)).or_default() += 1;
         }
-        let room = |(store, count)| (store, Vec::with_capacity(count));
-        let mut bundles: BTreeMap<_, _> = counts.into_iter().map(room).collect();
+        let allocate = |(store, count)| (store, Vec::with_capacity(count));
+        let mut bundles: BTreeMap<_, _> = counts.into_iter().map(allocate).collect();
         for envelope in envelopes {
             bundles.entry(to(&envelope)).or_default().push(envelope);
         }
@@ -148,21 +148,21 @@ impl Outgoing {
             Queue {
                 bundles,
                 share,
-                sending: Driven::spawn(self.shared.runtime.clone(), sending),
+                sending: InlineTask::spawn(self.shared.runtime.clone(), sending),
             }
         };
         let queue = queues.entry(store).or_insert_with(begin);
-        let fits = queue.share.take(bytes);
+        let fits = queue.share.reserve(bytes);
         (queue.clone(), fits)
     }
 
     fn send_to(&self, store: StoreId, mut bundle: Vec<Envelope>) {
-        let mut bytes = bundle.iter().map(size).sum();
+        let mut bytes = bundle.iter().map(entry_bytes).sum();
         let (queue, fits) = self.queue(store, bytes);
         if !fits {
             // Heartbeats, votes and responses are still sent.
             let before = bundle.len();
-            bundle.retain(|envelope| size(envelope) == 0);
+            bundle.retain(|envelope| entry_bytes(envelope) == 0);
             let count = (before - bundle.len()) as u64;
             self.dropped(TOO_MANY_BYTES, count);
             bytes = 0;
@@ -171,14 +171,14 @@ impl Outgoing {
         if count == 0 {
             return;
         }
-        let little = queue.share.used() <= SMALL_BYTES_MAX && count <= SMALL_COUNT_MAX;
-        let sent = if little {
+        let is_small = queue.share.used() <= INLINE_BYTES_MAX && count <= INLINE_COUNT_MAX;
+        let sent = if is_small {
             queue.sending.feed(|| queue.bundles.try_send(bundle))
         } else {
             queue.bundles.try_send(bundle)
         };
         if sent.is_err() {
-            queue.share.give_back(bytes);
+            queue.share.release(bytes);
             self.dropped(TOO_MANY_MESSAGES, count);
         }
     }

@@ -6,7 +6,7 @@
 
 use super::budget::Share;
 use super::wire::{FrameWriter, KEEP_ALIVE, PREFACE, REASON_BYTES_MAX, codec};
-use super::{Shared, size};
+use super::{Shared, entry_bytes};
 use bytes::{BufMut, BytesMut};
 use futures::StreamExt;
 use std::collections::VecDeque;
@@ -40,7 +40,7 @@ const PINGS_MAX_BEHIND: u32 = 5;
 /// The bytes ahead of a ping that count as a backlog.
 const BEHIND_BYTES: usize = 256 << 10;
 /// The wait for the receiver's error message after a failed write.
-const HEAR_MAX: Duration = Duration::from_millis(200);
+const CLOSE_REASON_WAIT: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(
     shared: Arc<Shared>,
@@ -48,7 +48,7 @@ pub(super) async fn run(
     queue: mpsc::Receiver<Vec<Envelope>>,
     share: Share,
 ) {
-    let mut waiting = Waiting {
+    let mut waiting = SendQueue {
         queue,
         share,
         opened: VecDeque::new(),
@@ -85,14 +85,14 @@ pub(super) async fn run(
 }
 
 /// The queued messages of one store. Taking them releases their budget.
-struct Waiting {
+struct SendQueue {
     queue: mpsc::Receiver<Vec<Envelope>>,
     share: Share,
     /// The rest of the bundle that was taken from the queue last.
     opened: VecDeque<Envelope>,
 }
 
-impl Waiting {
+impl SendQueue {
     /// Waits for a message. Returns `None` once the queue is closed.
     async fn any(&mut self) -> Option<()> {
         while self.opened.is_empty() {
@@ -107,7 +107,7 @@ impl Waiting {
         while bytes < FRAME_BYTES_MAX && count < ENVELOPES_MAX {
             if let Some(envelope) = self.opened.front() {
                 visit(envelope);
-                (bytes, count) = (bytes + size(envelope), count + 1);
+                (bytes, count) = (bytes + entry_bytes(envelope), count + 1);
                 self.opened.drain(..1);
             } else if let Ok(bundle) = self.queue.try_recv() {
                 self.opened = bundle.into();
@@ -115,7 +115,7 @@ impl Waiting {
                 break;
             }
         }
-        self.share.give_back(bytes);
+        self.share.release(bytes);
     }
 
     fn clear(&mut self) {
@@ -130,7 +130,7 @@ enum Ended {
     Failed { lasted: Duration, reason: String },
 }
 
-async fn stream(shared: &Shared, store: StoreId, waiting: &mut Waiting) -> Ended {
+async fn stream(shared: &Shared, store: StoreId, waiting: &mut SendQueue) -> Ended {
     let failed = |reason| Ended::Failed {
         lasted: Duration::ZERO,
         reason,
@@ -145,7 +145,7 @@ async fn stream(shared: &Shared, store: StoreId, waiting: &mut Waiting) -> Ended
         Err(_) => return failed(format!("no connection within {CONNECT_TIMEOUT:?}")),
     };
     let begin = Instant::now();
-    match speak(shared, connection, waiting).await {
+    match send_frames(shared, connection, waiting).await {
         None => Ended::QueueClosed,
         Some(reason) => Ended::Failed {
             lasted: begin.elapsed(),
@@ -155,28 +155,32 @@ async fn stream(shared: &Shared, store: StoreId, waiting: &mut Waiting) -> Ended
 }
 
 /// Sends frames and pings. Returns the failure reason, or `None` once the queue is closed.
-async fn speak(shared: &Shared, connection: Connection, waiting: &mut Waiting) -> Option<String> {
+async fn send_frames(
+    shared: &Shared,
+    connection: Connection,
+    waiting: &mut SendQueue,
+) -> Option<String> {
     let (reader, mut writer) = tokio::io::split(connection);
-    let answers = AtomicUsize::new(0);
-    let mut hearing = std::pin::pin!(hear(reader, &answers));
+    let pongs = AtomicUsize::new(0);
+    let mut replies = std::pin::pin!(read_replies(reader, &pongs));
     let mut pings = tokio::time::interval_at(TokioInstant::now() + KEEP_ALIVE, KEEP_ALIVE);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut silence = Silence::default();
+    let mut tracker = PingTracker::default();
     let mut buffer = BytesMut::from(&PREFACE[..]);
     loop {
         if let Err(error) = send(&mut writer, &buffer).await {
             // The receiver's message is more informative than the write error.
-            let heard = timeout(HEAR_MAX, &mut hearing).await;
-            return Some(heard.unwrap_or_else(|_| error.to_string()));
+            let close_reason = timeout(CLOSE_REASON_WAIT, &mut replies).await;
+            return Some(close_reason.unwrap_or_else(|_| error.to_string()));
         }
         if buffer.capacity() > BUFFER_BYTES_MAX {
             buffer = BytesMut::new();
         }
         tokio::select! {
             biased;
-            reason = &mut hearing => return Some(reason),
+            reason = &mut replies => return Some(reason),
             _ = pings.tick() => {
-                if let Some(reason) = silence.is_too_long(answers.swap(0, Ordering::Relaxed)) {
+                if let Some(reason) = tracker.check_timeout(pongs.swap(0, Ordering::Relaxed)) {
                     return Some(reason);
                 }
                 buffer.clear();
@@ -187,7 +191,7 @@ async fn speak(shared: &Shared, connection: Connection, waiting: &mut Waiting) -
                 let mut frame = FrameWriter::begin(shared.cluster, &mut buffer);
                 waiting.take_frame(|envelope| frame.add(envelope));
                 frame.end();
-                silence.since += buffer.len();
+                tracker.since += buffer.len();
             }
         }
     }
@@ -195,7 +199,7 @@ async fn speak(shared: &Shared, connection: Connection, waiting: &mut Waiting) -
 
 /// Tracks unanswered pings.
 #[derive(Default)]
-struct Silence {
+struct PingTracker {
     /// Ping intervals without a pong.
     ticks: u32,
     /// Bytes sent since the last ping.
@@ -204,22 +208,22 @@ struct Silence {
     before: VecDeque<usize>,
 }
 
-impl Silence {
+impl PingTracker {
     /// Records the pongs since the last ping. Call it before each ping; it returns the reason if
     /// the connection has timed out.
-    fn is_too_long(&mut self, answers: usize) -> Option<String> {
-        self.before.drain(..answers.min(self.before.len()));
-        if answers > 0 || self.before.is_empty() {
+    fn check_timeout(&mut self, pongs: usize) -> Option<String> {
+        self.before.drain(..pongs.min(self.before.len()));
+        if pongs > 0 || self.before.is_empty() {
             self.ticks = 0;
         } else {
             self.ticks += 1;
         }
-        let most = if self.before.iter().sum::<usize>() > BEHIND_BYTES {
+        let limit = if self.before.iter().sum::<usize>() > BEHIND_BYTES {
             PINGS_MAX_BEHIND
         } else {
             PINGS_MAX
         };
-        if self.ticks >= most {
+        if self.ticks >= limit {
             let pings = self.before.len();
             return Some(format!("{pings} pings unanswered, one each {KEEP_ALIVE:?}"));
         }
@@ -229,13 +233,13 @@ impl Silence {
 }
 
 /// Counts pongs, and returns the receiver's reason for closing.
-async fn hear(reader: ReadHalf<Connection>, answers: &AtomicUsize) -> String {
-    let mut words = FramedRead::new(reader, codec(REASON_BYTES_MAX));
+async fn read_replies(reader: ReadHalf<Connection>, pongs: &AtomicUsize) -> String {
+    let mut frames = FramedRead::new(reader, codec(REASON_BYTES_MAX));
     loop {
-        match words.next().await {
+        match frames.next().await {
             None => return "closed by the other side".into(),
             Some(Err(error)) => return error.to_string(),
-            Some(Ok(empty)) if empty.is_empty() => drop(answers.fetch_add(1, Ordering::Relaxed)),
+            Some(Ok(empty)) if empty.is_empty() => drop(pongs.fetch_add(1, Ordering::Relaxed)),
             Some(Ok(reason)) => return String::from_utf8_lossy(&reason).into_owned(),
         }
     }
@@ -262,7 +266,7 @@ mod tests {
     use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 
     /// Queues bundles given as (messages, bytes each). The region id numbers the messages.
-    fn waiting(bundles: &[(usize, usize)]) -> Waiting {
+    fn waiting(bundles: &[(usize, usize)]) -> SendQueue {
         let (sender, queue) = mpsc::channel(bundles.len());
         let (share, mut numbers) = (Budget::new(usize::MAX).share(), 0..);
         for &(count, bytes) in bundles {
@@ -278,11 +282,11 @@ mod tests {
                 }),
                 ..Envelope::default()
             };
-            assert!(share.take(count * bytes));
+            assert!(share.reserve(count * bytes));
             let bundle = numbers.by_ref().take(count).map(envelope).collect();
             sender.try_send(bundle).expect("there is room");
         }
-        Waiting {
+        SendQueue {
             queue,
             share,
             opened: VecDeque::new(),
@@ -305,41 +309,41 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dropped_gives_its_bytes_back() {
+    fn dropped_messages_release_their_bytes() {
         let mut waiting = waiting(&[(2, FRAME_BYTES_MAX), (2, FRAME_BYTES_MAX)]);
         waiting.clear();
         assert_eq!(waiting.share.used(), 0);
     }
 
     #[test]
-    fn nothing_excuses_silence_but_what_was_sent_before_the_ping() {
-        let mut silence = Silence::default();
-        assert_eq!(silence.is_too_long(0), None, "the first ping");
-        silence.since += BEHIND_BYTES + 1;
-        assert!(silence.is_too_long(0).is_some(), "it came behind it");
+    fn backlog_after_a_ping_does_not_extend_its_timeout() {
+        let mut tracker = PingTracker::default();
+        assert_eq!(tracker.check_timeout(0), None, "the first ping");
+        tracker.since += BEHIND_BYTES + 1;
+        assert!(tracker.check_timeout(0).is_some(), "it came behind it");
     }
 
     #[test]
-    fn much_that_was_sent_before_a_ping_gives_it_time() {
-        let mut silence = Silence::default();
-        assert_eq!(silence.is_too_long(0), None);
-        silence.since += BEHIND_BYTES + 1;
-        assert_eq!(silence.is_too_long(1), None, "this ping is behind it");
+    fn backlog_before_a_ping_extends_its_timeout() {
+        let mut tracker = PingTracker::default();
+        assert_eq!(tracker.check_timeout(0), None);
+        tracker.since += BEHIND_BYTES + 1;
+        assert_eq!(tracker.check_timeout(1), None, "this ping is behind it");
         for _ in 1..PINGS_MAX_BEHIND {
-            assert_eq!(silence.is_too_long(0), None);
+            assert_eq!(tracker.check_timeout(0), None);
         }
-        assert!(silence.is_too_long(0).is_some());
+        assert!(tracker.check_timeout(0).is_some());
     }
 
     #[test]
-    fn an_answer_that_comes_late_is_an_answer() {
-        let mut silence = Silence::default();
-        silence.since += BEHIND_BYTES + 1;
-        assert_eq!(silence.is_too_long(0), None);
-        assert_eq!(silence.is_too_long(0), None);
-        assert_eq!(silence.is_too_long(1), None, "to the first of two");
+    fn late_pong_counts() {
+        let mut tracker = PingTracker::default();
+        tracker.since += BEHIND_BYTES + 1;
+        assert_eq!(tracker.check_timeout(0), None);
+        assert_eq!(tracker.check_timeout(0), None);
+        assert_eq!(tracker.check_timeout(1), None, "to the first of two");
         assert!(
-            silence.is_too_long(0).is_some(),
+            tracker.check_timeout(0).is_some(),
             "nothing was before the other"
         );
     }

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use yadkv_metrics::{Histogram, level};
-use yadkv_storage_core::front::Front;
+use yadkv_storage_core::front::Dispatcher;
 
 const SECOND: Duration = Duration::from_secs(1);
 const WINDOW: usize = 600;
@@ -30,14 +30,14 @@ const FLOOR: u64 = 16;
 const RISE: u64 = 10;
 
 /// The rate limiter that all outgoing snapshots share.
-pub(super) struct Pace {
+pub(super) struct RateLimiter {
     settings: watch::Receiver<Config>,
     /// The current rate in bytes per second.
     rate: AtomicU64,
     next: Mutex<Instant>,
 }
 
-impl Pace {
+impl RateLimiter {
     pub(super) fn new(settings: watch::Receiver<Config>) -> Self {
         let limit = settings.borrow().store.snapshot_rate.as_u64();
         Self {
@@ -63,10 +63,10 @@ impl Pace {
     }
 
     /// Adjusts the rate every second until the node stops.
-    pub(super) async fn follow(
+    pub(super) async fn adjust(
         self: Arc<Self>,
         metrics: Metrics,
-        front: Arc<Front>,
+        dispatcher: Arc<Dispatcher>,
         stop: CancellationToken,
     ) {
         let (mut written, mut synced) = (Mean::default(), Mean::default());
@@ -82,10 +82,10 @@ impl Pace {
             let written = written.since(&metrics.raft.write_seconds);
             // Ignore seconds without a sync, because no client waited for the log.
             let took = synced.map(|synced| synced + written.unwrap_or_default());
-            let slow = times.is_slow(took) || front.writes.hang(clock::moment());
+            let slow = times.is_slow(took) || dispatcher.disk_stalls.is_stalled(clock::moment());
             let rate = next_rate(self.rate.load(Ordering::Relaxed), self.limit(), slow);
             self.rate.store(rate, Ordering::Relaxed);
-            metrics.moves.snapshot_rate.set(level(rate));
+            metrics.regions.snapshot_rate.set(level(rate));
         }
     }
 }
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn another_limit_is_in_force_with_the_next_second() {
+    fn new_limit_applies_in_the_next_second() {
         assert_eq!(next_rate(1600, 160, false), 160);
         assert_eq!(next_rate(1600, 160, true), 80);
         assert_eq!(next_rate(160, 16_000, true), 1000);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_is_slow_beside_the_median_of_ten_minutes() {
+    fn slowness_is_relative_to_the_ten_minute_median() {
         let ms = |time| Some(Duration::from_millis(time));
         let mut times = Times::default();
         assert!(!times.is_slow(ms(1000)), "no median yet");
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mean_is_of_what_came_since() {
+    fn mean_covers_only_new_observations() {
         let meters = yadkv_metrics::Meters::new("test");
         let about = yadkv_metrics::about("seconds", "Time.", "How long?");
         let times = meters.times(about).expect("a new name");

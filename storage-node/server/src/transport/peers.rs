@@ -24,20 +24,20 @@ use yadkv_tls::Connection;
 
 /// The time without a complete frame or ping before closing. It allows for a large frame on a slow
 /// network.
-const SILENT_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The wait after sending an error message, because closing the socket early could discard it.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 /// The read buffer size. A smaller one needs several system calls per frame; a larger one stays
 /// pinned by its longest-lived entry.
 const READ_BYTES: usize = 64 << 10;
 /// Bytes after which the reader yields. A worker that kept reading would overflow its own inbox.
-const TURN_BYTES: usize = 1 << 20;
+const YIELD_BYTES: usize = 1 << 20;
 /// The envelope capacity retained between frames.
-const ROOM_KEPT: usize = 256;
+const RETAINED_ENVELOPES: usize = 256;
 
 /// Serves the Raft connections of other stores. Cheap to clone.
 #[derive(Clone)]
-pub struct Peers {
+pub struct RaftReceiver {
     pub cluster: ClusterId,
     pub router: Router,
     /// The store's worker, if it has only one.
@@ -46,17 +46,17 @@ pub struct Peers {
     pub stop: CancellationToken,
 }
 
-impl Peers {
+impl RaftReceiver {
     /// Serves the Raft connections and returns the remaining ones.
-    pub fn take_out(
+    pub fn intercept(
         self,
         connections: impl Stream<Item = io::Result<Connection>>,
     ) -> impl Stream<Item = io::Result<Connection>> {
         connections.filter_map(move |connection| {
             let left = match connection {
                 Ok(connection) if connection.is_of_peer() => {
-                    let peers = self.clone();
-                    let serve = |connection| peers.serve(connection);
+                    let receiver = self.clone();
+                    let serve = |connection| receiver.serve(connection);
                     match &self.worker {
                         Some(worker) => worker.serve(connection, serve),
                         None => drop(tokio::spawn(serve(connection))),
@@ -98,7 +98,7 @@ impl Peers {
         writer: &mut (impl AsyncWrite + Unpin),
     ) -> Result<(), String> {
         let mut preface = [0; PREFACE.len()];
-        let begun = tokio::time::timeout(SILENT_MAX, reader.read_exact(&mut preface)).await;
+        let begun = tokio::time::timeout(IDLE_TIMEOUT, reader.read_exact(&mut preface)).await;
         if !matches!(begun, Ok(Ok(_))) {
             return Ok(());
         }
@@ -108,8 +108,8 @@ impl Peers {
         let mut frames = FramedRead::with_capacity(reader, codec(FRAME_BYTES_MAX), READ_BYTES);
         let (mut decoded, mut taken) = (Frame::default(), 0);
         loop {
-            let Ok(read) = tokio::time::timeout(SILENT_MAX, frames.next()).await else {
-                return Err(format!("no frame received for {SILENT_MAX:?}"));
+            let Ok(read) = tokio::time::timeout(IDLE_TIMEOUT, frames.next()).await else {
+                return Err(format!("no frame received for {IDLE_TIMEOUT:?}"));
             };
             let frame = match read {
                 None => return Ok(()),
@@ -117,27 +117,27 @@ impl Peers {
             };
             if !frame.is_empty() {
                 taken += frame.len();
-                self.take(frame.freeze(), &mut decoded)?;
-                if taken >= TURN_BYTES {
+                self.route_frame(frame.freeze(), &mut decoded)?;
+                if taken >= YIELD_BYTES {
                     taken = 0;
                     tokio::task::yield_now().await;
                 }
                 continue;
             }
-            let answered = async {
+            let pong = async {
                 writer.write_all(&0_u32.to_be_bytes()).await?;
                 writer.flush().await
             };
             // Disconnect a sender that never reads its pongs.
-            let answered = tokio::time::timeout(SILENT_MAX, answered).await;
-            if !matches!(answered, Ok(Ok(()))) {
+            let pong = tokio::time::timeout(IDLE_TIMEOUT, pong).await;
+            if !matches!(pong, Ok(Ok(()))) {
                 return Ok(());
             }
         }
     }
 
     /// Decodes a frame and routes its messages. `frame` is reused, because envelopes are large.
-    fn take(&self, bytes: Bytes, frame: &mut Frame) -> Result<(), String> {
+    fn route_frame(&self, bytes: Bytes, frame: &mut Frame) -> Result<(), String> {
         frame.clear();
         let merged = frame.merge(bytes);
         merged.map_err(|error| format!("invalid frame: {error}"))?;
@@ -153,7 +153,7 @@ impl Peers {
         for envelope in frame.envelopes.drain(..) {
             self.router.receive(envelope);
         }
-        frame.envelopes.shrink_to(ROOM_KEPT);
+        frame.envelopes.shrink_to(RETAINED_ENVELOPES);
         Ok(())
     }
 }
@@ -162,14 +162,14 @@ impl Peers {
 mod tests {
     use super::super::wire::FrameWriter;
     use super::*;
-    use crate::router::{Line, Mailbox};
+    use crate::router::{Mailbox, WorkerHandle};
     use bytes::BytesMut;
     use yadkv_proto::yadkvpb::{Envelope, LogEntry, RaftMessage};
 
     #[tokio::test]
-    async fn a_connection_that_always_has_more_lets_others_have_their_turn() {
+    async fn busy_connection_yields() {
         let entry = LogEntry {
-            data: vec![0; TURN_BYTES / 2].into(),
+            data: vec![0; YIELD_BYTES / 2].into(),
             ..LogEntry::default()
         };
         let envelope = Envelope {
@@ -185,19 +185,19 @@ mod tests {
         frame.end();
         let sent = [&PREFACE[..], &one.repeat(7)].concat();
         let (sender, inbox) = crossbeam::channel::bounded(16);
-        let line = Line {
+        let handle = WorkerHandle {
             sender,
             mailbox: Mailbox::new(usize::MAX).into(),
             wakeup: Default::default(),
         };
-        let peers = Peers {
+        let receiver = RaftReceiver {
             cluster: ClusterId(7),
-            router: Router::new(vec![line]),
+            router: Router::new(vec![handle]),
             worker: None,
             stop: CancellationToken::new(),
         };
         let (mut reader, mut writer) = (&sent[..], Vec::new());
-        let mut receiving = std::pin::pin!(peers.receive(&mut reader, &mut writer));
+        let mut receiving = std::pin::pin!(receiver.receive(&mut reader, &mut writer));
         for taken in [2, 4, 6] {
             assert!(futures::poll!(&mut receiving).is_pending());
             assert_eq!(inbox.len(), taken);

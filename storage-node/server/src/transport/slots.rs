@@ -32,7 +32,7 @@ impl Slots {
         }
     }
 
-    pub fn take(&self) -> Option<Slot> {
+    pub fn try_acquire(&self) -> Option<Slot> {
         let count_max = self.settings.borrow().store.snapshots;
         let one_more = |taken| (taken < count_max).then_some(taken + 1);
         let taken = self
@@ -47,20 +47,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_as_the_settings_say_now() {
+    fn capacity_follows_the_setting() {
         let (settings, watch) = watch::channel(Config::default());
-        let say = |count| settings.send_modify(|config| config.store.snapshots = count);
+        let set_limit = |count| settings.send_modify(|config| config.store.snapshots = count);
         let slots = Slots::new(watch);
-        say(2);
-        let (one, two) = (slots.take(), slots.take());
-        assert!(one.is_some() && two.is_some() && slots.take().is_none());
-        say(3);
-        let three = slots.take();
+        set_limit(2);
+        let (one, two) = (slots.try_acquire(), slots.try_acquire());
+        assert!(one.is_some() && two.is_some() && slots.try_acquire().is_none());
+        set_limit(3);
+        let three = slots.try_acquire();
         assert!(three.is_some());
-        say(1);
+        set_limit(1);
         drop((one, two));
-        assert!(slots.take().is_none(), "the third is still running");
+        assert!(slots.try_acquire().is_none(), "the third is still running");
         drop(three);
-        assert!(slots.take().is_some());
+        assert!(slots.try_acquire().is_some());
     }
 }

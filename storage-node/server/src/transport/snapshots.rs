@@ -4,8 +4,8 @@
 //! one engine snapshot. After any failure, including a lack of slots, Raft requests the snapshot
 //! again.
 
-use super::Resolver;
-use super::pace::Pace;
+use super::AddressResolver;
+use super::pace::RateLimiter;
 use super::slots::Slots;
 use super::wire::KEEP_ALIVE;
 use crate::config::Config;
@@ -25,42 +25,42 @@ use yadkv_engine::Engine;
 use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId};
 use yadkv_proto::yadkvpb::transport_client::TransportClient;
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotOffer};
-use yadkv_storage_core::front::Front;
+use yadkv_storage_core::front::Dispatcher;
 use yadkv_storage_core::message::Input;
-use yadkv_storage_core::snapshot::send::{SendError, SendTask, Sending};
+use yadkv_storage_core::snapshot::send::{SendError, SendTask, SnapshotSender};
 use yadkv_tls::{Tls, words};
 
 /// Chunks on their way into a connection.
 const CHUNKS_IN_FLIGHT: usize = 4;
-const SEND_MAX: Duration = Duration::from_secs(1500);
+const SEND_TIMEOUT: Duration = Duration::from_secs(1500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(50);
 /// The delay before a failure is reported. Raft retries immediately, and the usual cause is a lack
 /// of slots.
-const FAILED_PAUSE: Duration = Duration::from_millis(200);
+const FAILURE_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The state that all outgoing snapshots share.
-pub struct Parts {
+pub struct SendContext {
     pub cluster: ClusterId,
     pub kv: Arc<dyn Engine>,
     pub tls: Tls,
-    pub resolver: Arc<dyn Resolver>,
+    pub resolver: Arc<dyn AddressResolver>,
     pub router: Router,
     pub metrics: Metrics,
     /// Holds the disk stall detector.
-    pub front: Arc<Front>,
+    pub dispatcher: Arc<Dispatcher>,
     pub runtime: Handle,
-    pub under_way: UnderWay,
+    pub snapshot_progress: SnapshotProgress,
     pub stop: CancellationToken,
 }
 
 /// The bytes sent of each snapshot in flight, by region and receiver. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct UnderWay(Arc<Mutex<Sent>>);
+pub struct SnapshotProgress(Arc<Mutex<Sent>>);
 
 type Sent = BTreeMap<(RegionId, PeerId), Arc<AtomicU64>>;
 
-impl UnderWay {
+impl SnapshotProgress {
     /// Returns the bytes sent to a peer, or `None` if no snapshot is in flight to it.
     pub fn sent(&self, region: RegionId, to: PeerId) -> Option<u64> {
         let sent = self.0.lock();
@@ -68,23 +68,23 @@ impl UnderWay {
             .map(|bytes| bytes.load(Ordering::Relaxed))
     }
 
-    fn begin(&self, task: &SendTask) -> Place {
+    fn begin(&self, task: &SendTask) -> ProgressGuard {
         let key = (task.region, PeerId(task.to.id));
         let bytes = Arc::<AtomicU64>::default();
         self.0.lock().insert(key, bytes.clone());
         let list = self.clone();
-        Place { list, key, bytes }
+        ProgressGuard { list, key, bytes }
     }
 }
 
 /// Removes a snapshot's progress entry when it is dropped.
-struct Place {
-    list: UnderWay,
+struct ProgressGuard {
+    list: SnapshotProgress,
     key: (RegionId, PeerId),
     bytes: Arc<AtomicU64>,
 }
 
-impl Drop for Place {
+impl Drop for ProgressGuard {
     fn drop(&mut self) {
         let mut list = self.list.0.lock();
         // A newer snapshot to the same peer may have replaced the entry.
@@ -99,26 +99,26 @@ impl Drop for Place {
 
 /// Sends snapshots. Cheap to clone.
 #[derive(Clone)]
-pub struct Snapshots {
-    parts: Arc<Parts>,
-    room: Slots,
-    pace: Arc<Pace>,
+pub struct OutgoingSnapshots {
+    context: Arc<SendContext>,
+    slots: Slots,
+    limiter: Arc<RateLimiter>,
 }
 
-impl Snapshots {
+impl OutgoingSnapshots {
     /// Creates the sender and starts its rate limiter.
-    pub fn new(parts: Parts, settings: watch::Receiver<Config>) -> Self {
-        let pace = Arc::new(Pace::new(settings.clone()));
-        let follow = pace.clone().follow(
-            parts.metrics.clone(),
-            parts.front.clone(),
-            parts.stop.clone(),
+    pub fn new(context: SendContext, settings: watch::Receiver<Config>) -> Self {
+        let pace = Arc::new(RateLimiter::new(settings.clone()));
+        let adjust = pace.clone().adjust(
+            context.metrics.clone(),
+            context.dispatcher.clone(),
+            context.stop.clone(),
         );
-        parts.runtime.spawn(follow);
+        context.runtime.spawn(adjust);
         Self {
-            parts: Arc::new(parts),
-            room: Slots::new(settings),
-            pace,
+            context: Arc::new(context),
+            slots: Slots::new(settings),
+            limiter: pace,
         }
     }
 
@@ -128,12 +128,12 @@ impl Snapshots {
         let run = async move {
             let sent = tokio::select! {
                 sent = this.run(&task) => sent,
-                () = this.parts.stop.cancelled() => return,
+                () = this.context.stop.cancelled() => return,
             };
             let label = if sent.is_ok() { "installed" } else { "failed" };
-            this.parts
+            this.context
                 .metrics
-                .moves
+                .regions
                 .snapshots
                 .with_label_values(&[label])
                 .inc();
@@ -152,32 +152,33 @@ impl Snapshots {
                         reason,
                         "snapshot not installed"
                     );
-                    tokio::time::sleep(FAILED_PAUSE).await;
+                    tokio::time::sleep(FAILURE_BACKOFF).await;
                 }
             }
-            this.tell(&task, sent.is_ok()).await;
+            this.report(&task, sent.is_ok()).await;
         };
-        self.parts.runtime.spawn(run);
+        self.context.runtime.spawn(run);
     }
 
-    async fn tell(&self, task: &SendTask, arrived: bool) {
+    async fn report(&self, task: &SendTask, arrived: bool) {
         let result = || Input::SnapshotSent {
             region: task.region,
             to: PeerId(task.to.id),
             arrived,
         };
-        while !self.parts.stop.is_cancelled() && !self.parts.router.send(task.region, result()) {
+        while !self.context.stop.is_cancelled() && !self.context.router.send(task.region, result())
+        {
             tokio::time::sleep(RETRY).await;
         }
     }
 
     async fn run(&self, task: &SendTask) -> Result<(), String> {
-        let Some(_room) = self.room.take() else {
+        let Some(_slot) = self.slots.try_acquire() else {
             return Err("too many snapshots are being sent".into());
         };
-        let _counted = self.parts.metrics.moves.snapshot("send");
-        let place = self.parts.under_way.begin(task);
-        match tokio::time::timeout(SEND_MAX, self.transfer(task, &place.bytes)).await {
+        let _counted = self.context.metrics.regions.snapshot("send");
+        let progress = self.context.snapshot_progress.begin(task);
+        match tokio::time::timeout(SEND_TIMEOUT, self.transfer(task, &progress.bytes)).await {
             Ok(result) => result,
             Err(_) => Err("timed out".into()),
         }
@@ -185,9 +186,9 @@ impl Snapshots {
 
     async fn transfer(&self, task: &SendTask, sent: &Arc<AtomicU64>) -> Result<(), String> {
         let store = StoreId(task.to.store_id);
-        let address = self.parts.resolver.resolve(store).await;
+        let address = self.context.resolver.resolve(store).await;
         let address = address.ok_or("the store's address is unknown")?;
-        let endpoint = self.parts.tls.endpoint(&address);
+        let endpoint = self.context.tls.endpoint(&address);
         let endpoint = endpoint
             .map_err(|error| error.to_string())?
             .connect_timeout(CONNECT_TIMEOUT)
@@ -195,7 +196,7 @@ impl Snapshots {
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true)
             .tcp_nodelay(true);
-        let connector = self.parts.tls.connector();
+        let connector = self.context.tls.connector();
         let connecting = endpoint.connect_with_connector(connector.clone());
         let channel = connecting.await.map_err(|error| words::cause(&error))?;
         let mut client = TransportClient::new(channel);
@@ -203,8 +204,8 @@ impl Snapshots {
             region_id: task.region.0,
         };
         match client.offer_snapshot(offer).await {
-            Ok(answer) => {
-                let refusal = answer.into_inner().refusal;
+            Ok(response) => {
+                let refusal = response.into_inner().refusal;
                 if !refusal.is_empty() {
                     return Err(refusal);
                 }
@@ -213,8 +214,8 @@ impl Snapshots {
             Err(status) => return Err(connector.explain(&status)),
         }
         let (sender, chunks) = mpsc::channel(CHUNKS_IN_FLIGHT);
-        let (this, order, sent) = (self.clone(), task.clone(), sent.clone());
-        let reading = tokio::task::spawn_blocking(move || this.read(&order, &sender, &sent));
+        let (this, owned_task, sent) = (self.clone(), task.clone(), sent.clone());
+        let reading = tokio::task::spawn_blocking(move || this.read(&owned_task, &sender, &sent));
         let end = client.send_snapshot(ReceiverStream::new(chunks)).await;
         let read = reading.await.map_err(|error| error.to_string())?;
         read.map_err(|error| error.to_string())?;
@@ -234,13 +235,17 @@ impl Snapshots {
         chunks: &mpsc::Sender<SnapshotChunk>,
         sent: &AtomicU64,
     ) -> Result<(), SendError> {
-        let view = self.parts.kv.clone().hold();
-        let mut sending = Sending::begin(&*view, self.parts.cluster, task)?;
+        let view = self.context.kv.clone().hold();
+        let mut sending = SnapshotSender::begin(&*view, self.context.cluster, task)?;
         while let Some(chunk) = sending.next_chunk()? {
             let bytes = chunk.pairs.len();
-            let wait = self.pace.reserve(bytes);
+            let wait = self.limiter.reserve(bytes);
             std::thread::sleep(wait.saturating_duration_since(Instant::now()));
-            self.parts.metrics.moves.snapshot_bytes.inc_by(bytes as u64);
+            self.context
+                .metrics
+                .regions
+                .snapshot_bytes
+                .inc_by(bytes as u64);
             if chunks.blocking_send(chunk).is_err() {
                 break;
             }

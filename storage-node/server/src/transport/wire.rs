@@ -70,7 +70,7 @@ mod tests {
     use yadkv_tls::PEERS_FIRST;
 
     #[test]
-    fn what_is_encoded_is_cut_out_again() {
+    fn frames_round_trip() {
         assert_eq!(PREFACE[0], PEERS_FIRST);
         let of_region = |region_id| Envelope {
             region_id,

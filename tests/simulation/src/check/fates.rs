@@ -13,7 +13,7 @@ use std::time::Duration;
 use yadkv_engine::{Operation, WriteBatch};
 use yadkv_proto::codec;
 use yadkv_storage_core::layout::{DEFAULT, LOCK, WRITE};
-use yadkv_storage_core::txn::record::{State, Trace, part};
+use yadkv_storage_core::txn::record::{TxnRecord, Version, split_ts};
 
 /// How transactions have ended.
 #[derive(Default)]
@@ -41,19 +41,19 @@ impl Fates {
             };
             let ends_lock = unlocked
                 .take()
-                .is_some_and(|unlocked| unlocked == part(key).0);
+                .is_some_and(|unlocked| unlocked == split_ts(key).0);
             let malformed = |error| format!("{key:?} cannot be read: {error}");
             if *family == WRITE {
-                let state = State::decode(value.joined()).map_err(malformed)?;
+                let state = Version::decode(value.joined()).map_err(malformed)?;
                 for commit in [Some(state.commit), state.locked].into_iter().flatten() {
                     self.ends(key, commit.start_ts, commit.commit_ts, true)?;
                 }
             } else if *family == DEFAULT {
-                let start = part(key).1.unwrap_or_default();
-                match Trace::decode(value.joined()).map_err(malformed)? {
-                    Trace::OnlyLocked(commit) => self.ends(key, start, commit, true)?,
-                    Trace::RolledBack => self.ends(key, start, 0, ends_lock)?,
-                    Trace::Value(_) => {}
+                let start = split_ts(key).1.unwrap_or_default();
+                match TxnRecord::decode(value.joined()).map_err(malformed)? {
+                    TxnRecord::LockOnly(commit) => self.ends(key, start, commit, true)?,
+                    TxnRecord::RolledBack => self.ends(key, start, 0, ends_lock)?,
+                    TxnRecord::Value(_) => {}
                 }
             }
         }
@@ -75,7 +75,7 @@ impl Fates {
         if first == commit {
             return Ok(());
         }
-        let key = codec::decode(part(key).0).unwrap_or_default();
+        let key = codec::decode(split_ts(key).0).unwrap_or_default();
         Err(format!(
             "transaction {start} is {} at key {key:?}, although it was {} before",
             words(commit),
@@ -90,7 +90,7 @@ mod tests {
     use yadkv_storage_core::txn::record::{Commit, Content, versioned};
 
     fn committed(key: &'static [u8], start_ts: u64, commit_ts: u64) -> WriteBatch {
-        let state = State {
+        let state = Version {
             commit: Commit {
                 start_ts,
                 commit_ts,
@@ -112,7 +112,7 @@ mod tests {
         rolled_back.put(
             DEFAULT,
             versioned(b"key      ", 5),
-            Trace::RolledBack.encode(),
+            TxnRecord::RolledBack.encode(),
         );
         assert_eq!(fates.applying(&rolled_back), Ok(()));
 
@@ -124,7 +124,7 @@ mod tests {
         once_more.put(
             DEFAULT,
             versioned(b"key      ", 7),
-            Trace::RolledBack.encode(),
+            TxnRecord::RolledBack.encode(),
         );
         assert!(fates.applying(&once_more).is_err(), "it was committed");
         let much_later = committed(b"key      ", 8, 3001 << LOGICAL_BITS);

@@ -25,7 +25,7 @@ use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::Region;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::LogEntry;
-use yadkv_storage_core::view::{Directory, RegionView};
+use yadkv_storage_core::view::{RegionRegistry, RegionView};
 
 /// What was seen so far.
 #[derive(Default)]
@@ -139,7 +139,7 @@ impl Laws {
     }
 
     /// Two leases for a key begin with a step of the store that gets the second one: only what has changed is compared.
-    fn one_lease(&mut self, scheduler: &Shared, store: usize, directory: &Directory) {
+    fn one_lease(&mut self, scheduler: &Shared, store: usize, directory: &RegionRegistry) {
         let mut scheduler = scheduler.lock();
         let now = scheduler.moment(Machine::Store(store));
         let lease = |view: Arc<RegionView>| {

@@ -26,13 +26,13 @@ use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_storage_core::check::report::Report;
 use yadkv_storage_core::layout::DATA;
 use yadkv_storage_core::records;
-use yadkv_storage_core::records::Applied;
+use yadkv_storage_core::records::ApplyState;
 
 /// Bytes that parts of small regions may lose: the share of each is rounded down, cut after cut.
 const ROUNDED: u64 = 8;
 
 /// What a replica holds.
-type Content = (Applied, Vec<Pair>);
+type Content = (ApplyState, Vec<Pair>);
 /// A family, a key, a value.
 type Pair = (u8, Vec<u8>, Vec<u8>);
 
@@ -50,7 +50,7 @@ pub fn told_too_little(host: &StoreHost, report: &RegionHeartbeatRequest) -> Opt
     let id = RegionId(region.id);
     let mut workers = host.runs()?.workers.iter();
     let peer = workers.find_map(|worker| worker.worker.peer(id))?;
-    let applied = records::load_applied(&host.kv, id).ok()??;
+    let applied = records::load_apply_state(&host.kv, id).ok()??;
     // The worker may not have heard yet of what was applied last.
     if told == 0 || applied != peer.applied() {
         return None;
@@ -87,7 +87,7 @@ pub fn differences(world: &World) -> Vec<String> {
             .iter()
             .flat_map(|worker| worker.worker.peers())
         {
-            if peer.waits_for().is_some() {
+            if peer.prepared_merge().is_some() {
                 let region = peer.id();
                 complaints.push(format!(
                     "region {region} waits for a merge on store{}",

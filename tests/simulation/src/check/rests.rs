@@ -110,7 +110,7 @@ fn starts_anew(world: &mut World) -> Result<(), String> {
     let others: Vec<usize> = others.collect();
     let waits = |region: &u64| {
         let mut others = others.iter();
-        let rests = others.any(|other| is(world, *other, *region, Peer::rests));
+        let rests = others.any(|other| is(world, *other, *region, Peer::is_hibernating));
         rests && world.leader(*region).is_none()
     };
     match led.iter().find(|region| waits(region)) {
@@ -128,7 +128,7 @@ fn all_rest(world: &mut World) -> Result<(), String> {
         let regions = world.regions();
         let resting = regions.iter().filter(|region| {
             let leader = world.leader(**region);
-            leader.is_some_and(|store| is(world, store, **region, Peer::rests))
+            leader.is_some_and(|store| is(world, store, **region, Peer::is_hibernating))
         });
         rested.extend(resting.copied());
         regions.iter().all(|region| rested.contains(region))
@@ -144,7 +144,7 @@ fn woken(world: &World, stores: &[usize]) -> usize {
         .iter()
         .filter_map(|store| world.stores[*store].runs());
     let workers = running.flat_map(|running| &running.workers);
-    workers.map(|worker| worker.worker.woken_for_others()).sum()
+    workers.map(|worker| worker.worker.liveness_wake_ups()).sum()
 }
 
 fn led_by(world: &World, store: usize) -> Vec<u64> {

@@ -126,7 +126,7 @@ impl World {
         let others = || self.stores.iter().filter(|host| host.number != store);
         // What is down comes back with what it has; a part of a region that it has not cut yet is not among that.
         let has_data = |host: &StoreHost, id| {
-            let applied = records::load_applied(&host.kv, id);
+            let applied = records::load_apply_state(&host.kv, id);
             applied.is_ok_and(|applied| applied.is_some_and(|applied| applied.index.0 > 0))
         };
         let exists = |id: RegionId, peer: &Peer| {

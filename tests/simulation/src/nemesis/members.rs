@@ -16,7 +16,7 @@ use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::{Peer, PeerRole, Region};
 use yadkv_proto::pdpb::ChangePeer;
-use yadkv_storage_core::message::ChangeTask;
+use yadkv_storage_core::message::ConfChangeTask;
 
 /// Voters that stay.
 const VOTERS_MIN: usize = 3;
@@ -97,7 +97,7 @@ impl World {
         let Some(changes) = self.changes(&descriptor, leader, change) else {
             return;
         };
-        let task = ChangeTask {
+        let task = ConfChangeTask {
             epoch: descriptor.region_epoch.unwrap_or_default(),
             changes,
         };

@@ -16,8 +16,8 @@ use crate::scheduler::{Shared, StoreEvent};
 use std::time::Duration;
 use yadkv_engine::LogEngine;
 use yadkv_proto::id::{Index, RegionId};
-use yadkv_storage_core::apply::queue::{ApplyTask, Next, Order};
-use yadkv_storage_core::apply::{Change, Prepared, Progress};
+use yadkv_storage_core::apply::queue::{ApplyTask, Barrier, Next};
+use yadkv_storage_core::apply::{ApplyBatch, Change, Progress};
 
 /// What the apply thread is at.
 pub enum State {
@@ -26,9 +26,9 @@ pub enum State {
     /// Will look at what was handed over.
     Scheduled,
     /// The batch is on its way.
-    Writing(Box<Prepared>),
+    Writing(Box<ApplyBatch>),
     /// The batch is written, nobody knows yet.
-    Written(Box<Prepared>),
+    Written(Box<ApplyBatch>),
 }
 
 impl StoreHost {
@@ -36,14 +36,14 @@ impl StoreHost {
         &mut self,
         scheduler: &Shared,
         tasks: Vec<ApplyTask>,
-        orders: Vec<Order>,
+        orders: Vec<Barrier>,
     ) {
         let Some(running) = self.running() else {
             return;
         };
         running.handed_over.add(tasks);
         for order in orders {
-            running.handed_over.order(order);
+            running.handed_over.push_barrier(order);
         }
         if !running.handed_over.is_empty() && matches!(running.apply, State::Idle) {
             running.apply = State::Scheduled;
@@ -80,15 +80,15 @@ impl StoreHost {
                     tasks = taken;
                     break;
                 }
-                Some(Next::Carry(Order::Move(order))) => {
-                    running.applier.moves(order.region());
+                Some(Next::Barrier(Barrier::Lifecycle(order))) => {
+                    running.applier.suspend(order.region());
                     running.moves.add(order);
                     self.step_soon(scheduler);
                     return self.prepare(scheduler, laws);
                 }
-                Some(Next::Carry(Order::Forget(region))) => running.applier.forget(region),
-                Some(Next::Carry(Order::Settled(region))) => {
-                    resumed |= running.applier.settled(region);
+                Some(Next::Barrier(Barrier::Forget(region))) => running.applier.forget(region),
+                Some(Next::Barrier(Barrier::Resume(region))) => {
+                    resumed |= running.applier.resume(region);
                 }
                 None => break,
             }
@@ -100,8 +100,8 @@ impl StoreHost {
         running.judge_entries(scheduler, laws, &tasks);
         match running.applier.prepare(tasks) {
             Ok(mut prepared) => {
-                let rest = std::mem::take(&mut prepared.rest);
-                running.handed_over.give_back(rest);
+                let rest = std::mem::take(&mut prepared.remaining);
+                running.handed_over.requeue(rest);
                 if let Err(law) = laws.fates.applying(&prepared.batch) {
                     scheduler.lock().violated(law);
                 }
@@ -139,7 +139,7 @@ impl StoreHost {
         let State::Written(prepared) = std::mem::replace(&mut running.apply, State::Idle) else {
             return;
         };
-        running.continues |= running.applier.continues();
+        running.continues |= running.applier.on_batch_written();
         let more = running.continues || !running.handed_over.is_empty();
         if more {
             running.apply = State::Scheduled;
@@ -186,7 +186,7 @@ fn note_changes(scheduler: &Shared, applied: &[Progress]) {
         let changed = Happening::changed(change, &scheduler.stores);
         scheduler.tell(changed);
         match change {
-            Change::TakenIn(_) => drop(scheduler.merged.insert(counted)),
+            Change::Absorbed(_) => drop(scheduler.merged.insert(counted)),
             Change::MergeRolledBack(_) => drop(scheduler.rolled_back.insert(counted)),
             _ => {}
         }

@@ -34,12 +34,12 @@ use yadkv_proto::storagepb::StoreRecord;
 use yadkv_proto::yadkvpb::{
     ReportResolvedRequest, ReportResolvedResponse, ReportWaitsRequest, ReportWaitsResponse,
 };
-use yadkv_storage_core::front::Question as Asked;
+use yadkv_storage_core::front::PendingLookup as Asked;
 use yadkv_storage_core::layout::{FORMAT, LOCK};
-use yadkv_storage_core::message::ChangeTask;
-use yadkv_storage_core::txn::met::Unsettled;
+use yadkv_storage_core::message::ConfChangeTask;
+use yadkv_storage_core::txn::met::UnresolvedLock;
 use yadkv_storage_core::txn::{deadlock, garbage};
-use yadkv_storage_core::view::{Directory, RegionView};
+use yadkv_storage_core::view::{RegionRegistry, RegionView};
 use yadkv_storage_core::{damage, records};
 
 const RETRY: Duration = Duration::from_millis(200);
@@ -179,7 +179,7 @@ pub async fn identity(scheduler: Shared, machine: Machine, kv: Memory) {
 }
 
 /// Whether somebody has to name the new peer of a change.
-pub(super) fn lacks_id(task: &ChangeTask) -> bool {
+pub(super) fn lacks_id(task: &ConfChangeTask) -> bool {
     task.changes
         .iter()
         .any(|change| change.peer.is_some_and(|peer| peer.id == 0))
@@ -190,7 +190,7 @@ pub(super) async fn name(
     scheduler: Shared,
     machine: Machine,
     region: u64,
-    mut task: Box<ChangeTask>,
+    mut task: Box<ConfChangeTask>,
 ) {
     let pd = Pd::new(scheduler, machine);
     let request = pdpb::AllocIdRequest {
@@ -235,7 +235,7 @@ pub fn zone(machine: Machine) -> usize {
 pub async fn accompany(
     scheduler: Shared,
     machine: Machine,
-    (kv, directory): (Memory, Arc<Directory>),
+    (kv, directory): (Memory, Arc<RegionRegistry>),
     record: StoreRecord,
     reports: mpsc::Receiver<RegionHeartbeatRequest>,
 ) {
@@ -319,13 +319,13 @@ async fn create_first_regions(
 
 async fn heartbeats(
     pd: &Pd,
-    (kv, directory): (&Memory, &Directory),
+    (kv, directory): (&Memory, &RegionRegistry),
     header: Option<RequestHeader>,
 ) {
     let store_id = header.as_ref().map_or(0, |header| header.sender_id);
     loop {
         // What cannot be looked at breaks a law elsewhere.
-        let damage = damage::named(kv, directory).unwrap_or_default();
+        let damage = damage::report(kv, directory).unwrap_or_default();
         let stats = pdpb::StoreStats {
             damaged_regions_id: damage.regions.iter().map(|region| region.0).collect(),
             is_busy: !damage.files.is_empty(),
@@ -354,7 +354,7 @@ async fn heartbeats(
 /// Who waits for a key that nobody has locked, and how often that was seen in a row.
 fn waits_in_vain(
     pd: &Pd,
-    (kv, directory): (&Memory, &Directory),
+    (kv, directory): (&Memory, &RegionRegistry),
     waits: &[WaitForEntry],
     before: &BTreeMap<(u64, Bytes), u32>,
 ) -> BTreeMap<(u64, Bytes), u32> {
@@ -368,7 +368,7 @@ fn waits_in_vain(
     let is_free = |key: &Bytes| {
         let key = codec::encode(key);
         // Who frees it may not have heard of it yet.
-        let is_taken = views.iter().any(|view| view.latches().is_taken(&key));
+        let is_taken = views.iter().any(|view| view.latches().is_latched(&key));
         !is_taken && matches!(snapshot.get(LOCK, &key), Ok(None))
     };
     let waits = waits.iter().map(|wait| (wait.txn, wait.key.clone()));
@@ -378,7 +378,7 @@ fn waits_in_vain(
         if seen >= IN_VAIN_MAX {
             let at = codec::encode(&wait.1);
             let here = views.iter().filter(|view| view.range().contains(&at));
-            let here: Vec<_> = here.map(|view| (view.id(), view.may_judge())).collect();
+            let here: Vec<_> = here.map(|view| (view.id(), view.eval_token())).collect();
             let law = format!(
                 "transaction {} waits for {:?} at {}, which is free there: {here:?}",
                 wait.0, wait.1, pd.machine
@@ -391,12 +391,12 @@ fn waits_in_vain(
 }
 
 /// Tells who waits for whose locks, and ends the waits that have to.
-async fn waits(pd: &Pd, (kv, directory): (&Memory, &Directory), header: Option<RequestHeader>) {
+async fn waits(pd: &Pd, (kv, directory): (&Memory, &RegionRegistry), header: Option<RequestHeader>) {
     let (mut told, mut in_vain) = (false, BTreeMap::new());
     loop {
         sleep(&pd.scheduler, pd.machine, Duration::from_millis(100)).await;
         let now = pd.scheduler.lock().moment(pd.machine);
-        let waits = deadlock::waits(directory, now);
+        let waits = deadlock::wait_for_entries(directory, now);
         if waits.is_empty() && !told {
             continue;
         }
@@ -410,7 +410,7 @@ async fn waits(pd: &Pd, (kv, directory): (&Memory, &Directory), header: Option<R
         let cycles = answer.map_or(Vec::new(), |answer| answer.cycles);
         cycles
             .iter()
-            .for_each(|cycle| deadlock::end(directory, &cycle.waits));
+            .for_each(|cycle| deadlock::abort_victim(directory, &cycle.waits));
     }
 }
 
@@ -418,7 +418,7 @@ async fn waits(pd: &Pd, (kv, directory): (&Memory, &Directory), header: Option<R
 /// store's own machine.
 async fn old_states(
     pd: &Pd,
-    (kv, directory): (&Memory, &Directory),
+    (kv, directory): (&Memory, &RegionRegistry),
     header: Option<RequestHeader>,
 ) {
     let limits = super::config().limits();
@@ -426,7 +426,7 @@ async fn old_states(
     let mut pace = (Duration::ZERO, Duration::ZERO);
     loop {
         let present = pd.scheduler.lock().moment(pd.machine);
-        let unseen = garbage::unseen(directory, present, pace);
+        let unseen = garbage::regions_to_wake(directory, present, pace);
         if target != 0 && !unseen.is_empty() {
             unseen
                 .into_iter()
@@ -437,20 +437,20 @@ async fn old_states(
         for view in &directory.all() {
             let now = || pd.scheduler.lock().moment(pd.machine);
             // Those that clients have met who do not know how to end them.
-            left.extend(view.met().left(now(), kv).unwrap_or_default());
+            left.extend(view.resolver_queue().left(now(), kv).unwrap_or_default());
             if target == 0 {
                 continue;
             }
             // What cannot be read breaks a law elsewhere.
-            if let Ok(Some(resolved)) = garbage::resolved(view, kv, target, now) {
+            if let Ok(Some(resolved)) = garbage::resolved_ts(view, kv, target, now) {
                 ranges.push(resolved.range);
-                left.extend(resolved.left);
+                left.extend(resolved.unresolved);
             }
         }
         let request = ReportResolvedRequest {
             header: header.clone(),
-            ranges: garbage::joined(ranges),
-            garbage: garbage::total(directory),
+            ranges: garbage::coalesce(ranges),
+            garbage: garbage::garbage_rows(directory),
             split_bytes: limits.bytes,
             split_keys: limits.keys,
         };
@@ -461,7 +461,7 @@ async fn old_states(
             continue;
         };
         target = told.target;
-        for view in garbage::due(directory, kv, (told.safe_point, told.life_ms)) {
+        for view in garbage::due_regions(directory, kv, (told.safe_point, told.life_ms)) {
             sweep(pd, &view, told.safe_point).await;
         }
         let again = Duration::from_millis(told.again_ms);
@@ -471,7 +471,7 @@ async fn old_states(
 }
 
 async fn sweep(pd: &Pd, view: &RegionView, safe_point: u64) {
-    let mut stretch = Some(garbage::first(view, safe_point));
+    let mut stretch = Some(garbage::first_batch(view, safe_point));
     while let Some(request) = stretch {
         let question = Question::Store(request.clone().into());
         let asked = call(
@@ -483,7 +483,7 @@ async fn sweep(pd: &Pd, view: &RegionView, safe_point: u64) {
         );
         stretch = match asked.await {
             Answer::Store(answer) => match *answer {
-                StoreResponse::Sweep(done) => garbage::next(&request, &done),
+                StoreResponse::Sweep(done) => garbage::next_batch(&request, &done),
                 _ => None,
             },
             _ => None,
@@ -492,7 +492,7 @@ async fn sweep(pd: &Pd, view: &RegionView, safe_point: u64) {
 }
 
 /// Ends transactions of clients that are gone; those of others go on.
-async fn settle_all(pd: &Pd, left: Vec<Unsettled>) {
+async fn settle_all(pd: &Pd, left: Vec<UnresolvedLock>) {
     if left.is_empty() {
         return;
     }
@@ -574,7 +574,7 @@ async fn stream(
         report.header = header.clone();
         match pd.ask(leader, report.into()).await {
             Some(PdResponse::RegionHeartbeat(operator)) => {
-                if let Some(task) = ChangeTask::of(&operator) {
+                if let Some(task) = ConfChangeTask::from_heartbeat(&operator) {
                     let event = StoreEvent::ChangePeers(operator.region_id, Box::new(task));
                     pd.tell(event);
                 }

@@ -10,7 +10,7 @@ use super::StoreHost;
 use crate::scheduler::{Scheduler, Shared, StoreEvent};
 use std::time::Duration;
 use yadkv_engine::Engine;
-use yadkv_storage_core::damage::{self, Damage};
+use yadkv_storage_core::damage::{self, Corruption};
 use yadkv_storage_core::message::Input;
 
 /// Time between two looks, and at most between two sweeps.
@@ -27,7 +27,7 @@ impl StoreHost {
     /// Tells the workers which regions may have damaged data here.
     pub(super) fn look_for_damage(&mut self, scheduler: &Shared) {
         self.later(&mut scheduler.lock(), INTERVAL, StoreEvent::LookForDamage);
-        let looked = damage::look(&self.kv);
+        let looked = damage::find(&self.kv);
         let Some(running) = self.running() else {
             return;
         };
@@ -43,11 +43,11 @@ impl StoreHost {
         let halts = !running.directory.halted().is_empty();
         if !found.files.is_empty() || found != last || halts {
             self.note_damage(scheduler, &found, &last);
-            self.broadcast(scheduler, || Input::Damaged(found.regions.clone()));
+            self.broadcast(scheduler, || Input::Corrupt(found.regions.clone()));
         }
     }
 
-    fn note_damage(&self, scheduler: &Shared, found: &Damage, last: &Damage) {
+    fn note_damage(&self, scheduler: &Shared, found: &Corruption, last: &Corruption) {
         if found != last {
             let (machine, files) = (self.machine(), found.files.len());
             let mut scheduler = scheduler.lock();
@@ -73,7 +73,7 @@ impl StoreHost {
         if running.moves.is_moving() || kv.damaged().is_ok_and(|files| files.is_empty()) {
             return;
         }
-        match damage::sweep(&*kv, &[]) {
+        match damage::discard_files(&*kv, &[]) {
             Ok(stay) if stay.is_empty() => {}
             Ok(stay) => scheduler
                 .lock()

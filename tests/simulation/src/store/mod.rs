@@ -47,21 +47,21 @@ use yadkv_proto::release;
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_storage_core::apply::Applier;
-use yadkv_storage_core::apply::queue::Queue;
+use yadkv_storage_core::apply::queue::ApplyQueue;
 use yadkv_storage_core::config::Config;
-use yadkv_storage_core::damage::Damage;
-use yadkv_storage_core::front::Front;
-use yadkv_storage_core::message::{ChangeTask, Input, MergeTask, PartTask};
-use yadkv_storage_core::present::Present;
+use yadkv_storage_core::damage::Corruption;
+use yadkv_storage_core::front::Dispatcher;
+use yadkv_storage_core::message::{ConfChangeTask, Input, MergeTask, LoadSplitTask};
+use yadkv_storage_core::present::TsoEstimate;
 use yadkv_storage_core::records::StoreError;
-use yadkv_storage_core::request::CutTask;
+use yadkv_storage_core::request::SplitTask;
 use yadkv_storage_core::respond::Reply;
-use yadkv_storage_core::slow_disk::Writes;
+use yadkv_storage_core::slow_disk::StallDetector;
 use yadkv_storage_core::snapshot::install;
 use yadkv_storage_core::store::{Shard, Shared as Parts, Worker};
-use yadkv_storage_core::txn::command::Desk;
-use yadkv_storage_core::v1::V1;
-use yadkv_storage_core::view::Directory;
+use yadkv_storage_core::txn::command::CommandQueue;
+use yadkv_storage_core::v1::V1Ownership;
+use yadkv_storage_core::view::RegionRegistry;
 use yadkv_storage_core::{layout, records};
 
 /// Entries cached by all regions of a store, bytes.
@@ -117,22 +117,22 @@ pub struct Running {
     /// Worker threads.
     pub workers: Vec<WorkerHost>,
     /// Replicas as readers see them.
-    pub directory: Arc<Directory>,
+    pub directory: Arc<RegionRegistry>,
     applier: Applier,
-    front: Front,
+    front: Dispatcher,
     /// Transactional commands to be judged.
-    desk: Arc<Desk>,
+    desk: Arc<CommandQueue>,
     /// The data engine, with what this process has read in front of it.
     rows: Arc<Rows>,
     apply: apply::State,
-    handed_over: Queue,
+    handed_over: ApplyQueue,
     /// All logs.
     log: LogStore,
     /// Apply can go on without being handed anything.
     continues: bool,
     moves: snapshot::Moves,
     /// What workers were told last.
-    damage: Damage,
+    damage: Corruption,
     jobs: BTreeMap<u64, Job>,
     reports: mpsc::Sender<RegionHeartbeatRequest>,
 }
@@ -211,7 +211,7 @@ impl StoreHost {
             StoreEvent::ApplyFinished => self.finish(scheduler),
             StoreEvent::Read(job) => self.read_on(scheduler, job),
             StoreEvent::Create(regions) => {
-                self.broadcast(scheduler, || Input::Create(regions.clone()))
+                self.broadcast(scheduler, || Input::Bootstrap(regions.clone()))
             }
             StoreEvent::ReportAll => self.broadcast(scheduler, || Input::ReportAll),
             StoreEvent::Transfer(region, to) => {
@@ -220,7 +220,7 @@ impl StoreHost {
             }
             StoreEvent::Cut(region, key) => self.cut(scheduler, region, key),
             StoreEvent::Split(task) => {
-                self.input(scheduler, RegionId(task.region.id), Input::Split(*task));
+                self.input(scheduler, RegionId(task.region.id), Input::SplitIds(*task));
             }
             StoreEvent::SplitReported(region, version) => {
                 self.input(scheduler, region, Input::SplitReported(region, version));
@@ -236,7 +236,7 @@ impl StoreHost {
             StoreEvent::Flush => {
                 let _ = self.kv.sync();
             }
-            StoreEvent::ShortenLogs => self.broadcast(scheduler, || Input::ShortenLogs),
+            StoreEvent::ShortenLogs => self.broadcast(scheduler, || Input::CompactLogs),
             StoreEvent::ChangePeers(region, task) if companion::lacks_id(&task) => {
                 let named = companion::name(scheduler.clone(), self.machine(), region, task);
                 scheduler
@@ -262,9 +262,9 @@ impl StoreHost {
                 );
             }
             StoreEvent::Vanished(region, owner) => {
-                self.input(scheduler, region, Input::Vanished(region, *owner));
+                self.input(scheduler, region, Input::RegionGone(region, *owner));
             }
-            StoreEvent::Rouse(region) => self.input(scheduler, region, Input::Rouse(region)),
+            StoreEvent::Rouse(region) => self.input(scheduler, region, Input::Wake(region)),
             StoreEvent::Merge(region, task) => {
                 self.input(scheduler, region, Input::Merge(region, *task));
             }
@@ -290,7 +290,7 @@ impl StoreHost {
         let Some(process) = &mut self.process else {
             return;
         };
-        let directory = Arc::new(Directory::default());
+        let directory = Arc::new(RegionRegistry::default());
         let disk = Arc::new(self.kv.clone());
         let families = [layout::RAW, layout::RAW2];
         let rows = Arc::new(RowCache::new(disk, &families, ROW_BYTES, Hashes::default()));
@@ -310,9 +310,9 @@ impl StoreHost {
             kv: kv.clone(),
             intake: rows.clone(),
             log,
-            directory: directory.clone(),
+            registry: directory.clone(),
         };
-        install::clear(&parts.places()).expect("memory engines fail only when told to");
+        install::discard_orphans(&parts.engines()).expect("memory engines fail only when told to");
         let workers = match open_workers(&parts, self.workers, now) {
             Ok(workers) => workers,
             Err(error) => {
@@ -323,22 +323,22 @@ impl StoreHost {
         laws.opened(self.number, &workers);
         let (reports, received) = mpsc::channel(REPORTS_MAX);
         let config = config();
-        let desk = Arc::new(Desk::default());
+        let desk = Arc::new(CommandQueue::default());
         // Nobody here invents timestamps.
-        let present = Present::default();
-        present.learn(u64::MAX, Moment(0));
-        let front = Front {
+        let present = TsoEstimate::default();
+        present.update(u64::MAX, Moment(0));
+        let front = Dispatcher {
             cluster: ClusterId(record.cluster_id),
             store,
-            directory: directory.clone(),
+            registry: directory.clone(),
             config: config.clone(),
             log_full: false.into(),
             // One disk for all time: what hangs here is a pause of the whole machine.
-            writes: Writes::new(1),
-            judges: desk.clone(),
-            entries: release::ENTRIES.into(),
-            v1: V1::new(V1Owner::Raw),
-            present,
+            disk_stalls: StallDetector::new(1),
+            scheduler: desk.clone(),
+            entry_level: release::ENTRIES.into(),
+            v1_owner: V1Ownership::new(V1Owner::Raw),
+            tso: present,
         };
         let seen = (self.kv.clone(), directory.clone());
         let companion = companion::accompany(scheduler.clone(), machine, seen, record, received);
@@ -351,11 +351,11 @@ impl StoreHost {
             desk,
             rows,
             apply: apply::State::Idle,
-            handed_over: Queue::new(config.apply_queue_bytes),
+            handed_over: ApplyQueue::new(config.apply_queue_bytes),
             log: parts.log.clone(),
             continues: false,
-            moves: snapshot::Moves::new(parts.places()),
-            damage: Damage::default(),
+            moves: snapshot::Moves::new(parts.engines()),
+            damage: Corruption::default(),
             jobs: BTreeMap::new(),
             reports,
         });
@@ -416,16 +416,16 @@ impl StoreHost {
 
     fn carry_out_operator(&mut self, scheduler: &Shared, operator: RegionHeartbeatResponse) {
         let region = RegionId(operator.region_id);
-        if let Some(task) = ChangeTask::of(&operator) {
+        if let Some(task) = ConfChangeTask::from_heartbeat(&operator) {
             self.input(scheduler, region, Input::ChangePeers(region, task));
         }
-        if let Some(task) = CutTask::of(&operator) {
-            self.input(scheduler, region, Input::Cut(task));
+        if let Some(task) = SplitTask::from_heartbeat(&operator) {
+            self.input(scheduler, region, Input::Split(task));
         }
-        if let Some(task) = PartTask::of(&operator) {
-            self.input(scheduler, region, Input::Part(region, task));
+        if let Some(task) = LoadSplitTask::from_heartbeat(&operator) {
+            self.input(scheduler, region, Input::LoadSplit(region, task));
         }
-        if let Some(task) = MergeTask::of(&operator) {
+        if let Some(task) = MergeTask::from_heartbeat(&operator) {
             self.input(scheduler, region, Input::Merge(region, task));
         }
         if let Some(to) = operator.transfer_leader.and_then(|transfer| transfer.peer) {
@@ -505,7 +505,7 @@ fn config() -> Config {
         apply_bytes: 512,
         unapplied_bytes_max: 4096,
         check_interval: Duration::from_secs(10),
-        rest_after: Duration::from_millis(400),
+        hibernate_after: Duration::from_millis(400),
         ..Config::default()
     }
 }

@@ -20,14 +20,14 @@ use yadkv_engine::{Cached, Engine};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Moment;
-use yadkv_storage_core::front::{About, Next, Question};
+use yadkv_storage_core::front::{Next, PdLookup, PendingLookup};
 use yadkv_storage_core::message::Input;
 use yadkv_storage_core::read::{ConfirmedRead, LeaseRead};
 use yadkv_storage_core::refusal;
 use yadkv_storage_core::request;
 use yadkv_storage_core::request::ReadTask;
 use yadkv_storage_core::respond::{Reply, Responder};
-use yadkv_storage_core::txn::command::{Judged, Judges, Judging};
+use yadkv_storage_core::txn::command::{Evaluated, Scheduler as _, TxnCommand};
 use yadkv_storage_core::view::RegionView;
 
 /// A read under way.
@@ -38,9 +38,9 @@ pub enum Job {
     /// Through ReadIndex.
     Confirmed(ConfirmedRead),
     /// A transactional command.
-    Judge(Box<Judging>),
+    Judge(Box<TxnCommand>),
     /// It was judged.
-    Conclude(Box<Judged>),
+    Conclude(Box<Evaluated>),
     /// Planted: the engine comes first, whatever will be decided.
     Early(StoreRequest, Reply),
     /// Likewise, with what the engine held.
@@ -86,8 +86,8 @@ impl StoreHost {
             return;
         };
         match running.front.submit(request, reply, now) {
-            Next::Answered => {}
-            Next::Ask(question) => {
+            Next::Done => {}
+            Next::AskPd(question) => {
                 let told = companion::time(scheduler.clone(), self.machine(), question);
                 scheduler
                     .lock()
@@ -109,9 +109,9 @@ impl StoreHost {
     }
 
     /// The placement driver has told how late it is, or does not answer.
-    pub(super) fn told(&mut self, scheduler: &Shared, question: Question, ts: u64) {
-        let Question {
-            about,
+    pub(super) fn told(&mut self, scheduler: &Shared, question: PendingLookup, ts: u64) {
+        let PendingLookup {
+            lookup: about,
             request,
             reply,
         } = question;
@@ -119,13 +119,13 @@ impl StoreHost {
             return;
         };
         match about {
-            About::Reads(office) if ts != 0 => {
+            PdLookup::MaxTs(office) if ts != 0 => {
                 running.front.sync(&office, ts);
                 self.decide(scheduler, request, reply, None);
             }
             _ => {
                 let busy = refusal::busy("the placement driver does not answer yet");
-                running.front.refuse(&request, reply, busy);
+                running.front.reject(&request, reply, busy);
             }
         }
     }
@@ -171,21 +171,21 @@ impl StoreHost {
         let rows = running.rows.clone();
         match running.jobs.remove(&id) {
             Some(Job::Lease(lease)) => self.lease_on(scheduler, &rows, lease),
-            Some(Job::Confirmed(read)) if read.is_judged() => {
+            Some(Job::Confirmed(read)) if read.is_txn_command() => {
                 let now = scheduler.lock().moment(self.machine());
                 if let Some(running) = self.running() {
-                    let command = running.front.judging(read, now);
-                    running.desk.take(command);
+                    let command = running.front.confirmed_command(read, now);
+                    running.desk.schedule(command);
                 }
             }
             Some(Job::Confirmed(read)) => read.serve(&*rows),
             Some(Job::Judge(command)) => {
                 // Servers try without the disk first, which everything here would pass.
                 let judged = match id.is_multiple_of(2) {
-                    true => command.judge_cached(&*rows),
+                    true => command.evaluate_cached(&*rows),
                     false => Err(command),
                 };
-                let judged = judged.unwrap_or_else(|command| command.judge(&*rows));
+                let judged = judged.unwrap_or_else(|command| command.evaluate(&*rows));
                 self.keep(scheduler, Job::Conclude(Box::new(judged)));
             }
             Some(Job::Conclude(judged)) => {
@@ -235,7 +235,7 @@ impl StoreHost {
         let confirmed = lease.read.confirm(clock);
         let Lease { task, response, .. } = *lease;
         match response {
-            Some(response) if confirmed => task.responder.answer(response),
+            Some(response) if confirmed => task.responder.respond(response),
             _ => self.input(scheduler, region, Input::Read(task)),
         }
     }
@@ -265,7 +265,7 @@ fn look_on(
             }
         }
     };
-    let response = read.evaluate_by(look, request);
+    let response = read.evaluate_with(look, request);
     looks.extend(new.into_inner());
     match asked.get() > looks.len() {
         true => ControlFlow::Continue(()),
@@ -284,7 +284,7 @@ fn look(
     let fill = slot.clone();
     let read = ConfirmedRead {
         view,
-        office: None,
+        leader_term: None,
         request: request.clone(),
         responder: Responder::new(
             kind,

@@ -22,19 +22,21 @@ use yadkv_engine::{Engine, Intake};
 use yadkv_proto::api::GetRegionById;
 use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId};
 use yadkv_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, GetRegionResponse, RequestHeader};
-use yadkv_storage_core::message::{Input, Lookup};
+use yadkv_storage_core::message::{Input, RegionLookup};
 use yadkv_storage_core::records;
-use yadkv_storage_core::snapshot::install::{Move, Moving, Places, advance};
-use yadkv_storage_core::snapshot::receive::{End, Head, ReceiveError, Received, Receiving};
-use yadkv_storage_core::snapshot::send::{SendTask, Sending};
+use yadkv_storage_core::snapshot::install::{Engines, LifecycleJob, LifecycleTask, advance};
+use yadkv_storage_core::snapshot::receive::{
+    Header, ReceiveError, SnapshotOutcome, SnapshotReceiver, StagedSnapshot,
+};
+use yadkv_storage_core::snapshot::send::{SendTask, SnapshotSender};
 
 const SEND_MAX: Duration = Duration::from_secs(6);
 
 /// Installations and destructions of a process.
 pub struct Moves {
-    places: Places,
-    waiting: VecDeque<Move>,
-    moving: Vec<Moving>,
+    places: Engines,
+    waiting: VecDeque<LifecycleTask>,
+    moving: Vec<LifecycleJob>,
     /// Regions whose snapshot has arrived and is not installed.
     arriving: Arc<Mutex<BTreeSet<RegionId>>>,
     /// Snapshots that were sent and not answered.
@@ -42,7 +44,7 @@ pub struct Moves {
 }
 
 impl Moves {
-    pub(super) fn new(places: Places) -> Self {
+    pub(super) fn new(places: Engines) -> Self {
         Self {
             places,
             waiting: VecDeque::new(),
@@ -52,7 +54,7 @@ impl Moves {
         }
     }
 
-    pub(super) fn add(&mut self, order: Move) {
+    pub(super) fn add(&mut self, order: LifecycleTask) {
         self.waiting.push_back(order);
     }
 
@@ -91,7 +93,7 @@ impl StoreHost {
         running.moves.sending.push(transfer);
         let to = guard.stores.get(&task.to.store_id).copied();
         let view = kv.snapshot();
-        let read = Sending::begin(&*view, cluster, task).and_then(|mut sending| {
+        let read = SnapshotSender::begin(&*view, cluster, task).and_then(|mut sending| {
             let chunks = std::iter::from_fn(|| sending.next_chunk().transpose());
             chunks.collect::<Result<Vec<_>, _>>()
         });
@@ -167,7 +169,7 @@ impl StoreHost {
         &mut self,
         scheduler: &Shared,
         transit: Transit,
-    ) -> Result<Option<Received>, ReceiveError> {
+    ) -> Result<Option<StagedSnapshot>, ReceiveError> {
         let (machine, life, kv) = (self.machine(), self.life(), self.kv.clone());
         let cluster = cluster(self);
         let Some(running) = self.running() else {
@@ -176,20 +178,20 @@ impl StoreHost {
         let mut chunks = transit.chunks.into_iter();
         let first = chunks.next().and_then(|chunk| chunk.head);
         let StoreId(store) = running.store;
-        let head = Head::check(first.unwrap_or_default(), cluster, StoreId(store))?;
-        head.fits(&running.directory)?;
-        let (transfer, set) = (transit.transfer, head.set());
+        let head = Header::check(first.unwrap_or_default(), cluster, StoreId(store))?;
+        head.check_overlap(&running.directory)?;
+        let (transfer, set) = (transit.transfer, head.staging_name());
         let arriving = running.moves.arriving.clone();
         if !arriving.lock().insert(transfer.region) {
-            return Err(ReceiveError::Unfit("another one is arriving".into()));
+            return Err(ReceiveError::Conflict("another one is arriving".into()));
         }
-        let mut receiving = Receiving::begin(&kv, &head)?;
+        let mut receiving = SnapshotReceiver::begin(&kv, &head)?;
         for chunk in chunks {
-            receiving.take(chunk)?;
+            receiving.add_chunk(chunk)?;
         }
         receiving.finish()?;
         let (intake, scheduler) = (self.kv.clone(), scheduler.clone());
-        let notify = Box::new(move |end: End| {
+        let notify = Box::new(move |end: SnapshotOutcome| {
             let mut scheduler = scheduler.lock();
             if scheduler.life(machine) != life {
                 return;
@@ -198,10 +200,10 @@ impl StoreHost {
             intake
                 .discard(&set)
                 .expect("memory engines fail only when told to");
-            let end = Message::SnapshotEnd(transfer, end == End::Done);
+            let end = Message::SnapshotEnd(transfer, end == SnapshotOutcome::Done);
             scheduler.send(machine, transfer.from, end);
         });
-        Ok(Some(Received::new(head, notify)))
+        Ok(Some(StagedSnapshot::new(head, notify)))
     }
 
     pub(super) fn step_soon(&mut self, scheduler: &Shared) {
@@ -221,7 +223,7 @@ impl StoreHost {
         let moves = &mut running.moves;
         moves
             .moving
-            .extend(moves.waiting.drain(..).map(Move::begin));
+            .extend(moves.waiting.drain(..).map(LifecycleTask::begin));
         match advance(&mut moves.moving, &moves.places) {
             Ok(moved) => {
                 if moves.is_moving() {
@@ -236,7 +238,7 @@ impl StoreHost {
         }
     }
 
-    pub(super) fn locate(&mut self, scheduler: &Shared, lookup: Lookup) {
+    pub(super) fn locate(&mut self, scheduler: &Shared, lookup: RegionLookup) {
         let (region, asked) = (lookup.region, lookup.asked);
         let machine = self.machine();
         let pd = Pd::new(scheduler.clone(), machine);

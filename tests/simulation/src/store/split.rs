@@ -19,9 +19,9 @@ use yadkv_proto::pdpb::{
     RequestHeader,
 };
 use yadkv_storage_core::check::DigestTask;
-use yadkv_storage_core::message::{Input, SizeTask, SplitReport};
+use yadkv_storage_core::message::{Input, SizeCheckTask, SplitReport};
 use yadkv_storage_core::records;
-use yadkv_storage_core::request::{CutTask, IdRequest};
+use yadkv_storage_core::request::{SplitTask, SplitIdRequest};
 use yadkv_storage_core::respond::{Kind, Responder};
 
 const REPORT_TRIES: u32 = 3;
@@ -44,18 +44,18 @@ impl StoreHost {
             ..Default::default()
         };
         let nobody = Responder::new(Kind::SplitRegion, Box::new(|_| {}));
-        let task = CutTask {
+        let task = SplitTask {
             context: Box::new(context),
             keys: vec![key],
             responder: nobody,
         };
-        self.input(scheduler, region, Input::Cut(task));
+        self.input(scheduler, region, Input::Split(task));
     }
 
     pub(super) fn tell_splits(
         &mut self,
         scheduler: &Shared,
-        ids: Vec<IdRequest>,
+        ids: Vec<SplitIdRequest>,
         reports: Vec<SplitReport>,
     ) {
         if ids.is_empty() && reports.is_empty() {
@@ -80,23 +80,23 @@ impl StoreHost {
         }
     }
 
-    pub(super) fn look(&mut self, scheduler: &Shared, task: &SizeTask) {
+    pub(super) fn look(&mut self, scheduler: &Shared, task: &SizeCheckTask) {
         let region = RegionId(task.region.id);
         let kv: Arc<dyn Engine> = Arc::new(self.kv.clone());
         // Damaged data cannot be measured.
-        if let Ok(found) = task.carry_out(&kv) {
+        if let Ok(found) = task.run(&kv) {
             self.input(scheduler, region, found);
         }
     }
 
     pub(super) fn digest(&mut self, scheduler: &Shared, task: DigestTask) {
-        let answer = task.point.digest(&task).map_err(|error| error.to_string());
-        let region = RegionId(task.point.region.id);
+        let answer = task.snapshot.digest(&task).map_err(|error| error.to_string());
+        let region = RegionId(task.snapshot.region.id);
         self.input(scheduler, region, Input::Digested(task, answer));
     }
 }
 
-async fn give_ids(pd: Pd, header: Option<RequestHeader>, request: IdRequest) {
+async fn give_ids(pd: Pd, header: Option<RequestHeader>, request: SplitIdRequest) {
     let ask = AskBatchSplitRequest {
         header,
         region: Some(request.region.clone()),

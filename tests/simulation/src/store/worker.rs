@@ -29,10 +29,10 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::Envelope;
 use yadkv_storage_core::apply::Progress;
-use yadkv_storage_core::apply::queue::Order;
+use yadkv_storage_core::apply::queue::Barrier;
 use yadkv_storage_core::message::{Effects, Input, Round};
-use yadkv_storage_core::snapshot::install::Moved;
-use yadkv_storage_core::store::{SYNC_PATIENCE, Shard, Worker};
+use yadkv_storage_core::snapshot::install::LifecycleDone;
+use yadkv_storage_core::store::{SYNC_STALL_TIMEOUT, Shard, Worker};
 
 /// Inputs taken in before a round is made.
 const DRAIN_MAX: usize = 4096;
@@ -45,7 +45,7 @@ pub struct WorkerHost {
     inbox: VecDeque<Input>,
     mailbox: BTreeMap<RegionId, Progress>,
     /// Replicas that came or went: after what was applied before.
-    moved: Vec<Moved>,
+    moved: Vec<LifecycleDone>,
     doing: Doing,
     next_tick: Moment,
     /// When the last round began.
@@ -126,7 +126,7 @@ impl StoreHost {
     }
 
     /// A replica came or went.
-    pub(super) fn moved(&mut self, scheduler: &Shared, moved: Moved) {
+    pub(super) fn moved(&mut self, scheduler: &Shared, moved: LifecycleDone) {
         let number = Shard::owner(moved.region, self.workers) as usize;
         if let Some(worker) = self.worker(number) {
             worker.moved.push(moved);
@@ -159,7 +159,7 @@ impl StoreHost {
         let Some(host) = self.worker(number) else {
             return;
         };
-        let hangs = |began: &Moment| now.moment.since(*began) > SYNC_PATIENCE;
+        let hangs = |began: &Moment| now.moment.since(*began) > SYNC_STALL_TIMEOUT;
         if host.syncing.front().is_some_and(hangs) {
             host.doing = Doing::Nothing;
             return;
@@ -177,7 +177,9 @@ impl StoreHost {
         }
         let moved = std::mem::take(&mut host.moved);
         if !moved.is_empty() {
-            host.worker.handle(Input::Moved(moved), now).expect(failed);
+            host.worker
+                .handle(Input::LifecycleDone(moved), now)
+                .expect(failed);
         }
         if now.moment >= host.next_tick {
             host.worker.handle(Input::Tick, now).expect(failed);
@@ -262,7 +264,7 @@ impl StoreHost {
         if !host.syncing.is_empty() && scheduler.lock().places.machine(machine).below(2) == 0 {
             return;
         }
-        host.worker.sync_begins();
+        host.worker.sync_started();
         host.syncing.push_back(now);
         let delay = self.sync_time(scheduler, votes);
         let ended = StoreEvent::SyncEnded(number, written);
@@ -291,7 +293,7 @@ impl StoreHost {
             synced.expect("memory engines fail only when told to");
         }
         let effects = Effects {
-            send: host.worker.sync_ended(now),
+            send: host.worker.sync_finished(now),
             ..Effects::default()
         };
         self.carry_out(scheduler, effects);
@@ -345,34 +347,34 @@ impl StoreHost {
             ids,
             split_reports,
             flush,
-            looks,
+            size_checks: looks,
             digests,
             checks,
-            adopt,
+            split_peers: adopt,
             snapshots,
-            moves,
+            lifecycle_tasks: moves,
             merges,
-            yields,
+            releases: yields,
             forget,
-            settled,
+            lifecycle_acks: settled,
             lookups,
-            reports,
-            tally,
+            heartbeats: reports,
+            stats: tally,
         } = effects;
-        if tally.put_off > 0 {
-            scheduler.lock().put_off += tally.put_off;
+        if tally.deferred > 0 {
+            scheduler.lock().put_off += tally.deferred;
         }
         self.send(scheduler, send);
-        let settled = settled.into_iter().map(Order::Settled);
-        let moves = moves.into_iter().map(Order::Move);
-        let forgotten = forget.into_iter().map(Order::Forget);
+        let settled = settled.into_iter().map(Barrier::Resume);
+        let moves = moves.into_iter().map(Barrier::Lifecycle);
+        let forgotten = forget.into_iter().map(Barrier::Forget);
         let orders = settled.chain(moves).chain(forgotten).collect();
         self.hand_over(scheduler, apply, orders);
         for call in merges {
             self.input(scheduler, call.target, Input::CommitMerge(Box::new(call)));
         }
         for (region, replaced) in yields {
-            self.input(scheduler, region, Input::Yield { region, replaced });
+            self.input(scheduler, region, Input::ReleaseSource { region, replaced });
         }
         for task in snapshots {
             self.send_later(scheduler, task);
@@ -385,7 +387,7 @@ impl StoreHost {
         }
         for adopted in adopt {
             let region = RegionId(adopted.region.id);
-            self.input(scheduler, region, Input::Adopt(vec![adopted]));
+            self.input(scheduler, region, Input::StartSplitPeers(vec![adopted]));
         }
         self.tell_splits(scheduler, ids, split_reports);
         if !flush.is_empty() {

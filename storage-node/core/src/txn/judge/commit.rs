@@ -1,22 +1,22 @@
 //! `Commit`: turns a transaction's locks into versions at `commit_ts`. Committing the primary key
 //! decides the transaction.
 
-use super::{Rows, Verdict, check_start};
+use super::{Rows, WriteResult, check_start_ts};
 use crate::answer::{Invalid, ReadError};
 use crate::planted::{self, Planted};
-use crate::txn::errors::{commit_too_early, lock_not_found};
-use crate::txn::history::{Fate, History};
+use crate::txn::errors::{commit_ts_expired, lock_not_found};
+use crate::txn::history::{KeyReader, TxnStatus};
 use crate::txn::keys;
 use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{CommitRequest, CommitResponse};
 
-pub(super) fn judge(
+pub(super) fn evaluate(
     request: &CommitRequest,
     snapshot: &dyn Snapshot,
-) -> Result<Verdict, ReadError> {
+) -> Result<WriteResult, ReadError> {
     let (start_ts, commit_ts) = (request.start_version, request.commit_version);
-    check_start(start_ts)?;
+    check_start_ts(start_ts)?;
     if commit_ts <= start_ts {
         return Err(Invalid(format!(
             "commit_ts {commit_ts} is not above start_ts {start_ts}; get a later timestamp from PD"
@@ -24,35 +24,35 @@ pub(super) fn judge(
         .into());
     }
     let (mut rows, mut commit_version) = (Rows::default(), commit_ts);
-    let refused = |error| {
-        Ok(Verdict::unchanged(StoreResponse::KvCommit(
+    let rejected = |error| {
+        Ok(WriteResult::unchanged(StoreResponse::KvCommit(
             CommitResponse {
                 error: Some(Box::new(error)),
                 ..Default::default()
             },
         )))
     };
-    for shown in &request.keys {
-        let key = keys::stored(request.context.as_deref(), shown)?;
-        let history = History::new(snapshot, &key);
-        match history.lock()?.filter(|lock| lock.start_ts == start_ts) {
+    for user_key in &request.keys {
+        let key = keys::stored(request.context.as_deref(), user_key)?;
+        let reader = KeyReader::new(snapshot, &key);
+        match reader.lock()?.filter(|lock| lock.start_ts == start_ts) {
             Some(lock)
                 if lock.min_commit_ts > commit_ts && !planted::is(Planted::CommitBelowMinimum) =>
             {
-                return refused(commit_too_early(shown, &lock, commit_ts));
+                return rejected(commit_ts_expired(user_key, &lock, commit_ts));
             }
-            Some(lock) => rows.commit(&key, &history, lock, commit_ts)?,
-            None => match history.fate(start_ts)? {
+            Some(lock) => rows.commit(&key, &reader, lock, commit_ts)?,
+            None => match reader.txn_status(start_ts)? {
                 // The timestamp may differ from the request's if the prewrite committed the
                 // transaction.
-                Fate::Committed(earlier) => commit_version = earlier,
-                Fate::RolledBack | Fate::Unknown => {
-                    return refused(lock_not_found(shown, start_ts));
+                TxnStatus::Committed(earlier) => commit_version = earlier,
+                TxnStatus::RolledBack | TxnStatus::Unknown => {
+                    return rejected(lock_not_found(user_key, start_ts));
                 }
             },
         }
     }
-    Ok(Verdict::new(
+    Ok(WriteResult::new(
         rows,
         StoreResponse::KvCommit(CommitResponse {
             commit_version,

@@ -3,7 +3,7 @@
 //! The caller holds no latches on the keys that are read here. A commit or rollback record is final, so it needs none. A complete
 //! set of async-commit locks is as reliable as it is for any other lock resolver.
 
-use crate::txn::history::{Fate, History};
+use crate::txn::history::{KeyReader, TxnStatus};
 use bytes::Bytes;
 use yadkv_engine::{Error, Snapshot};
 use yadkv_proto::codec;
@@ -52,15 +52,15 @@ fn evidence(
     if !region.contains(&key) {
         return Ok(Evidence::None);
     }
-    let history = History::new(snapshot, &key);
-    let own = history.lock()?.filter(|lock| lock.start_ts == start_ts);
+    let reader = KeyReader::new(snapshot, &key);
+    let own = reader.lock()?.filter(|lock| lock.start_ts == start_ts);
     Ok(match own {
         Some(lock) if lock.async_commit => Evidence::AsyncLock(lock),
         Some(lock) if lock.kind() != LockKind::Pessimistic => Evidence::None,
-        _ => match history.fate(start_ts)? {
-            Fate::Committed(commit_ts) => Evidence::Ended(commit_ts),
-            Fate::RolledBack => Evidence::Ended(0),
-            Fate::Unknown => Evidence::None,
+        _ => match reader.txn_status(start_ts)? {
+            TxnStatus::Committed(commit_ts) => Evidence::Ended(commit_ts),
+            TxnStatus::RolledBack => Evidence::Ended(0),
+            TxnStatus::Unknown => Evidence::None,
         },
     })
 }

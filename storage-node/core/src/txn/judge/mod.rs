@@ -23,10 +23,10 @@ pub mod status;
 pub mod sweep;
 
 use super::errors::abort;
-use super::history::{Fate, History};
+use super::history::{KeyReader, TxnStatus};
 use super::keys;
-use super::met::Deferred;
-use super::record::{Commit, Content, SHORT_VALUE_MAX, State, Trace, versioned};
+use super::met::DeferredLock;
+use super::record::{Commit, Content, SHORT_VALUE_MAX, TxnRecord, Version, versioned};
 use crate::answer::{Invalid, ReadError};
 use crate::planted::{self, Planted};
 use crate::request::describe;
@@ -41,53 +41,53 @@ use yadkv_proto::yadkvpb::{TransactFamily, TransactRow};
 
 /// The writes of a command, and the response to send once they are applied.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Verdict {
+pub struct WriteResult {
     /// The rows to put or delete.
     pub rows: Vec<TransactRow>,
-    pub answer: StoreResponse,
+    pub response: StoreResponse,
     /// Locks that the command leaves to the store's lock resolver. A command that changes nothing else waits for them.
-    pub deferred: Vec<Deferred>,
+    pub deferred: Vec<DeferredLock>,
 }
 
-impl Verdict {
+impl WriteResult {
     /// Returns whether the rows delete a lock.
-    pub fn frees(&self) -> bool {
+    pub fn releases_lock(&self) -> bool {
         let is_unlock =
             |row: &TransactRow| row.family == TransactFamily::Locks as i32 && row.value.is_none();
         self.rows.iter().any(is_unlock)
     }
 
     /// Returns whether the rows write a lock.
-    pub fn locks(&self) -> bool {
+    pub fn writes_lock(&self) -> bool {
         let is_lock =
             |row: &TransactRow| row.family == TransactFamily::Locks as i32 && row.value.is_some();
         self.rows.iter().any(is_lock)
     }
 
-    fn new(rows: Rows, answer: StoreResponse) -> Self {
+    fn new(rows: Rows, response: StoreResponse) -> Self {
         Self {
             rows: rows.0,
-            answer,
+            response,
             deferred: Vec::new(),
         }
     }
 
-    pub(super) fn unchanged(answer: StoreResponse) -> Self {
-        Self::new(Rows::default(), answer)
+    pub(super) fn unchanged(response: StoreResponse) -> Self {
+        Self::new(Rows::default(), response)
     }
 
     /// Leaves one lock to the store's lock resolver. The command waits for it, so the response is
     /// not sent.
-    fn deferring(key: Bytes, start_ts: u64, answer: StoreResponse) -> Self {
+    fn deferring(key: Bytes, start_ts: u64, response: StoreResponse) -> Self {
         Self {
-            deferred: vec![Deferred { key, start_ts }],
-            ..Self::unchanged(answer)
+            deferred: vec![DeferredLock { key, start_ts }],
+            ..Self::unchanged(response)
         }
     }
 }
 
 /// Validates a command and returns the stored keys that it must latch.
-pub fn keys_of(request: &StoreRequest) -> Result<Vec<Bytes>, Invalid> {
+pub fn latch_keys(request: &StoreRequest) -> Result<Vec<Bytes>, Invalid> {
     let context = describe(request).map(|(_, context)| context);
     let stored = |keys: &[Bytes]| {
         let keys = keys.iter();
@@ -101,7 +101,9 @@ pub fn keys_of(request: &StoreRequest) -> Result<Vec<Bytes>, Invalid> {
         StoreRequest::KvCleanup(cleanup) => stored(std::slice::from_ref(&cleanup.key)),
         StoreRequest::KvCheckTxnStatus(check) => stored(std::slice::from_ref(&check.primary_key)),
         StoreRequest::KvCheckSecondaryLocks(check) => stored(&check.keys),
-        StoreRequest::KvTxnHeartBeat(beat) => stored(std::slice::from_ref(&beat.primary_lock)),
+        StoreRequest::KvTxnHeartBeat(heartbeat) => {
+            stored(std::slice::from_ref(&heartbeat.primary_lock))
+        }
         StoreRequest::KvPessimisticLock(lock) => pessimistic::keys(lock),
         StoreRequest::KvPessimisticRollback(rollback) => stored(&rollback.keys),
         StoreRequest::Sweep(_) if planted::is(Planted::SweepWithoutLatch) => Ok(Vec::new()),
@@ -112,7 +114,7 @@ pub fn keys_of(request: &StoreRequest) -> Result<Vec<Bytes>, Invalid> {
 
 /// Returns the stored keys of the mutations. Rejects duplicates, and V1 keys inside an API V2
 /// keyspace.
-fn each_once(context: Option<&Context>, mutations: &[Mutation]) -> Result<Vec<Bytes>, Invalid> {
+fn unique_keys(context: Option<&Context>, mutations: &[Mutation]) -> Result<Vec<Bytes>, Invalid> {
     let stored = mutations.iter().map(|mutation| {
         let stored = keys::stored(context, &mutation.key)?;
         match keys::is_v1(context) && keys::is_in_keyspace(&stored) {
@@ -134,12 +136,12 @@ fn each_once(context: Option<&Context>, mutations: &[Mutation]) -> Result<Vec<By
 }
 
 /// The timestamp to which a command raises `max_ts`, because its response tells a client what is committed up to then.
-pub fn looks_at(request: &StoreRequest) -> Option<u64> {
+pub fn read_ts(request: &StoreRequest) -> Option<u64> {
     match request {
-        StoreRequest::KvPrewrite(request) if prewrite::looks(request) => {
+        StoreRequest::KvPrewrite(request) if prewrite::reads_keys(request) => {
             Some(request.start_version.max(request.for_update_ts))
         }
-        StoreRequest::KvPessimisticLock(request) if pessimistic::looks(request) => {
+        StoreRequest::KvPessimisticLock(request) if pessimistic::reads_keys(request) => {
             Some(request.for_update_ts)
         }
         StoreRequest::KvCheckTxnStatus(request) if !planted::is(Planted::StatusKeepsMaxTs) => {
@@ -151,30 +153,30 @@ pub fn looks_at(request: &StoreRequest) -> Option<u64> {
 
 /// Evaluates a command. The snapshot must have been taken under the command's latches. For a 1PC or
 /// async-commit prewrite, `min_commit_ts` comes from the concurrency manager.
-pub fn judge(
+pub fn evaluate(
     request: &StoreRequest,
     snapshot: &dyn Snapshot,
     region: &KeyRange,
-    time: Option<u64>,
-) -> Result<Verdict, ReadError> {
+    min_commit_ts: Option<u64>,
+) -> Result<WriteResult, ReadError> {
     match request {
-        StoreRequest::KvPrewrite(request) => prewrite::judge(request, snapshot, time),
-        StoreRequest::KvCommit(request) => commit::judge(request, snapshot),
-        StoreRequest::KvBatchRollback(request) => rollback::judge(request, snapshot),
+        StoreRequest::KvPrewrite(request) => prewrite::evaluate(request, snapshot, min_commit_ts),
+        StoreRequest::KvCommit(request) => commit::evaluate(request, snapshot),
+        StoreRequest::KvBatchRollback(request) => rollback::evaluate(request, snapshot),
         StoreRequest::KvCleanup(request) => rollback::cleanup(request, snapshot),
-        StoreRequest::KvCheckTxnStatus(request) => status::judge(request, snapshot),
-        StoreRequest::KvCheckSecondaryLocks(request) => secondaries::judge(request, snapshot),
-        StoreRequest::KvTxnHeartBeat(request) => status::heart_beat(request, snapshot),
-        StoreRequest::KvResolveLock(request) => resolve::judge(request, snapshot, region),
-        StoreRequest::KvPessimisticLock(request) => pessimistic::judge(request, snapshot),
+        StoreRequest::KvCheckTxnStatus(request) => status::evaluate(request, snapshot),
+        StoreRequest::KvCheckSecondaryLocks(request) => secondaries::evaluate(request, snapshot),
+        StoreRequest::KvTxnHeartBeat(request) => status::heartbeat(request, snapshot),
+        StoreRequest::KvResolveLock(request) => resolve::evaluate(request, snapshot, region),
+        StoreRequest::KvPessimisticLock(request) => pessimistic::evaluate(request, snapshot),
         StoreRequest::KvPessimisticRollback(request) => pessimistic::roll_back(request, snapshot),
-        StoreRequest::Sweep(request) => sweep::judge(request, snapshot),
+        StoreRequest::Sweep(request) => sweep::evaluate(request, snapshot),
         other => Err(Invalid(format!("{} is not a transactional command", other.name())).into()),
     }
 }
 
 /// Rejects the sentinel timestamps as `start_ts`.
-fn check_start(start_ts: u64) -> Result<(), Invalid> {
+fn check_start_ts(start_ts: u64) -> Result<(), Invalid> {
     match start_ts {
         0 | u64::MAX => Err(Invalid(format!(
             "invalid start_ts {start_ts}; get a timestamp from PD"
@@ -205,21 +207,21 @@ impl Rows {
         self.change(TransactFamily::Locks, key.clone(), None);
     }
 
-    fn state(&mut self, key: Bytes, state: &State) {
-        self.change(TransactFamily::States, key, Some(state.encode()));
+    fn put_version(&mut self, key: Bytes, version: &Version) {
+        self.change(TransactFamily::States, key, Some(version.encode()));
     }
 
-    fn trace(&mut self, key: &Bytes, start_ts: u64, trace: &Trace) {
+    fn put_txn_record(&mut self, key: &Bytes, start_ts: u64, txn_record: &TxnRecord) {
         let key = versioned(key, start_ts);
-        self.change(TransactFamily::Values, key, Some(trace.encode()));
+        self.change(TransactFamily::Values, key, Some(txn_record.encode()));
     }
 
     /// Inlines a short value in the lock, or writes a long one to its own row.
-    fn value(&mut self, key: &Bytes, lock: &mut LockRecord, value: &Bytes) {
+    fn put_value(&mut self, key: &Bytes, lock: &mut LockRecord, value: &Bytes) {
         if lock.kind() == LockKind::Put {
             match value.len() <= SHORT_VALUE_MAX {
                 true => lock.value = Some(value.clone()),
-                false => self.trace(key, lock.start_ts, &Trace::Value(value.clone())),
+                false => self.put_txn_record(key, lock.start_ts, &TxnRecord::Value(value.clone())),
             }
         }
     }
@@ -228,19 +230,19 @@ impl Rows {
     fn commit(
         &mut self,
         key: &Bytes,
-        history: &History<'_>,
+        reader: &KeyReader<'_>,
         lock: LockRecord,
         commit_ts: u64,
     ) -> Result<(), Error> {
         self.unlock(key);
-        self.happen(key, history, lock, commit_ts)
+        self.write_commit(key, reader, lock, commit_ts)
     }
 
     /// Writes the commit record for `lock`, which need not be stored (1PC).
-    fn happen(
+    fn write_commit(
         &mut self,
         key: &Bytes,
-        history: &History<'_>,
+        reader: &KeyReader<'_>,
         lock: LockRecord,
         commit_ts: u64,
     ) -> Result<(), Error> {
@@ -248,18 +250,18 @@ impl Rows {
             start_ts: lock.start_ts,
             commit_ts,
         };
-        let newest = history.newest()?;
+        let latest = reader.latest()?;
         let content = match lock.kind() {
             LockKind::Put => lock.value.map_or(Content::Long, Content::Short),
             LockKind::Delete => Content::Deleted,
-            LockKind::OnlyLock => match newest {
-                Some(mut newest) => {
-                    let last = newest.last().commit_ts;
+            LockKind::OnlyLock => match latest {
+                Some(mut latest) => {
+                    let last = latest.last_commit().commit_ts;
                     if last < commit_ts {
-                        newest.locked = Some(commit);
-                        self.state(key.clone(), &newest);
+                        latest.locked = Some(commit);
+                        self.put_version(key.clone(), &latest);
                     }
-                    self.trace(key, commit.start_ts, &Trace::OnlyLocked(commit_ts));
+                    self.put_txn_record(key, commit.start_ts, &TxnRecord::LockOnly(commit_ts));
                     return Ok(());
                 }
                 // The key has no version. Write a deletion, so that later conflict checks see this
@@ -269,20 +271,20 @@ impl Rows {
             // A delayed request left this lock. It carries no mutation.
             LockKind::Pessimistic => return Ok(()),
         };
-        let state = State {
+        let version = Version {
             commit,
             content,
             locked: None,
         };
-        match newest {
-            Some(newest) if newest.commit.commit_ts > commit_ts => {
-                self.state(versioned(key, commit_ts), &state);
+        match latest {
+            Some(latest) if latest.commit.commit_ts > commit_ts => {
+                self.put_version(versioned(key, commit_ts), &version);
             }
-            Some(newest) => {
-                self.state(versioned(key, newest.commit.commit_ts), &newest);
-                self.state(key.clone(), &state);
+            Some(latest) => {
+                self.put_version(versioned(key, latest.commit.commit_ts), &latest);
+                self.put_version(key.clone(), &version);
             }
-            None => self.state(key.clone(), &state),
+            None => self.put_version(key.clone(), &version),
         }
         Ok(())
     }
@@ -293,28 +295,26 @@ impl Rows {
             self.unlock(key);
         }
         if !planted::is(Planted::MarkForgotten) {
-            self.trace(key, start_ts, &Trace::RolledBack);
+            self.put_txn_record(key, start_ts, &TxnRecord::RolledBack);
         }
     }
 }
 
 /// Rolls back a transaction at one key. If it is already committed there, returns its `commit_ts`
 /// instead.
-fn end(
+fn roll_back_key(
     rows: &mut Rows,
     key: &Bytes,
     start_ts: u64,
     snapshot: &dyn Snapshot,
 ) -> Result<Option<u64>, Error> {
-    let history = History::new(snapshot, key);
-    let is_locked = history
-        .lock()?
-        .is_some_and(|lock| lock.start_ts == start_ts);
+    let reader = KeyReader::new(snapshot, key);
+    let is_locked = reader.lock()?.is_some_and(|lock| lock.start_ts == start_ts);
     if !is_locked {
-        match history.fate(start_ts)? {
-            Fate::Committed(commit_ts) => return Ok(Some(commit_ts)),
-            Fate::RolledBack => return Ok(None),
-            Fate::Unknown => {}
+        match reader.txn_status(start_ts)? {
+            TxnStatus::Committed(commit_ts) => return Ok(Some(commit_ts)),
+            TxnStatus::RolledBack => return Ok(None),
+            TxnStatus::Unknown => {}
         }
     }
     rows.roll_back(key, start_ts, is_locked);
@@ -322,7 +322,7 @@ fn end(
 }
 
 /// The error for a rollback of a committed transaction.
-fn committed(start_ts: u64, commit_ts: u64) -> KeyError {
+fn already_committed(start_ts: u64, commit_ts: u64) -> KeyError {
     abort(format!(
         "transaction {start_ts} was committed at {commit_ts}: it cannot be rolled back"
     ))

@@ -10,12 +10,12 @@
 //! A request waits at most [`WAIT_MAX`] for another transaction's lock; then the client retries. PD
 //! breaks deadlocks.
 
-use super::{Rows, Verdict, check_start};
+use super::{Rows, WriteResult, check_start_ts};
 use crate::answer::{Invalid, ReadError};
 use crate::layout::FORMAT;
 use crate::planted::{self, Planted};
 use crate::txn::errors::{abort, already_exists, conflict, locked};
-use crate::txn::history::{Fate, History};
+use crate::txn::history::{KeyReader, TxnStatus};
 use crate::txn::keys;
 use crate::txn::record::Content;
 use bytes::Bytes;
@@ -34,7 +34,7 @@ use yadkv_proto::storagepb::{LockKind, LockRecord};
 pub const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the lock wait timeout, or `None` if the request must not wait.
-pub fn waits(request: &PessimisticLockRequest) -> Option<Duration> {
+pub fn wait_timeout(request: &PessimisticLockRequest) -> Option<Duration> {
     match u64::try_from(request.wait_timeout) {
         Ok(0) => Some(WAIT_MAX),
         Ok(wait_ms) => Some(Duration::from_millis(wait_ms).min(WAIT_MAX)),
@@ -44,56 +44,56 @@ pub fn waits(request: &PessimisticLockRequest) -> Option<Duration> {
 
 /// Validates the request and returns its stored keys.
 pub(super) fn keys(request: &PessimisticLockRequest) -> Result<Vec<Bytes>, Invalid> {
-    check_start(request.start_version)?;
-    let refused = |reason: &str| Err(Invalid(reason.into()));
+    check_start_ts(request.start_version)?;
+    let rejected = |reason: &str| Err(Invalid(reason.into()));
     if request.for_update_ts < request.start_version {
-        return refused("for_update_ts must not be below start_ts");
+        return rejected("for_update_ts must not be below start_ts");
     }
     if request.primary_lock.is_empty() {
-        return refused("a transaction needs a primary key");
+        return rejected("a transaction needs a primary key");
     }
-    if in_any_case(request) && request.mutations.len() != 1 {
-        return refused("WakeUpModeForceLock requires exactly one key");
+    if is_force_lock(request) && request.mutations.len() != 1 {
+        return rejected("WakeUpModeForceLock requires exactly one key");
     }
     if request.lock_only_if_exists && !request.return_values {
-        return refused("lock_only_if_exists needs return_values");
+        return rejected("lock_only_if_exists needs return_values");
     }
     let is_lock = |mutation: &Mutation| mutation.op == Op::PessimisticLock as i32;
     if !request.mutations.iter().all(is_lock) {
-        return refused("every mutation must have op PessimisticLock");
+        return rejected("every mutation must have op PessimisticLock");
     }
-    super::each_once(request.context.as_deref(), &request.mutations)
+    super::unique_keys(request.context.as_deref(), &request.mutations)
 }
 
 /// Returns whether the key is locked despite a commit above `for_update_ts`. The response then
 /// carries the latest value.
-fn in_any_case(request: &PessimisticLockRequest) -> bool {
+fn is_force_lock(request: &PessimisticLockRequest) -> bool {
     request.wake_up_mode == PessimisticLockWakeUpMode::WakeUpModeForceLock as i32
 }
 
 /// Returns whether the response reveals a key's value or existence.
-pub fn looks(request: &PessimisticLockRequest) -> bool {
+pub fn reads_keys(request: &PessimisticLockRequest) -> bool {
     let asserts = |mutation: &Mutation| mutation.assertion != Assertion::None as i32;
     request.return_values || request.check_existence || request.mutations.iter().any(asserts)
 }
 
-pub(super) fn judge(
+pub(super) fn evaluate(
     request: &PessimisticLockRequest,
     snapshot: &dyn Snapshot,
-) -> Result<Verdict, ReadError> {
+) -> Result<WriteResult, ReadError> {
     let (mut rows, mut response) = (Rows::default(), PessimisticLockResponse::default());
     for mutation in &request.mutations {
         let key = keys::stored(request.context.as_deref(), &mutation.key)?;
-        let granted = match lock(request, mutation, &History::new(snapshot, &key))? {
+        let granted = match lock(request, mutation, &KeyReader::new(snapshot, &key))? {
             Ok(granted) => granted,
-            Err(error) => return Ok(Verdict::unchanged(failure(request, error))),
+            Err(error) => return Ok(WriteResult::unchanged(failure(request, error))),
         };
         if let Some(lock) = &granted.lock {
             rows.lock(&key, lock);
         }
-        granted.tell(request, &mut response);
+        granted.add_to_response(request, &mut response);
     }
-    Ok(Verdict::new(
+    Ok(WriteResult::new(
         rows,
         StoreResponse::KvPessimisticLock(response),
     ))
@@ -104,7 +104,7 @@ pub(super) fn judge(
 /// In force-lock mode, client-go requires a `Failed` result beside a `locked` error. The SDK of release 0.1 would take any result for
 /// a granted lock. It leaves `wait_timeout` at 0, which client-go never does.
 fn failure(request: &PessimisticLockRequest, error: KeyError) -> StoreResponse {
-    let has_result = in_any_case(request) && error.locked.is_some() && request.wait_timeout != 0;
+    let has_result = is_force_lock(request) && error.locked.is_some() && request.wait_timeout != 0;
     let failed = has_result.then(|| PessimisticLockKeyResult {
         r#type: PessimisticLockKeyResultType::LockResultFailed as i32,
         ..Default::default()
@@ -123,14 +123,18 @@ struct Granted {
     /// The latest value.
     value: Option<Bytes>,
     /// The timestamp of a conflicting commit above `for_update_ts`.
-    changed: Option<u64>,
+    conflict_ts: Option<u64>,
 }
 
 impl Granted {
-    fn tell(self, request: &PessimisticLockRequest, response: &mut PessimisticLockResponse) {
+    fn add_to_response(
+        self,
+        request: &PessimisticLockRequest,
+        response: &mut PessimisticLockResponse,
+    ) {
         let existence = self.value.is_some();
-        if in_any_case(request) {
-            let kind = match self.changed {
+        if is_force_lock(request) {
+            let kind = match self.conflict_ts {
                 Some(_) => PessimisticLockKeyResultType::LockResultLockedWithConflict,
                 None => PessimisticLockKeyResultType::LockResultNormal,
             };
@@ -138,7 +142,7 @@ impl Granted {
                 r#type: kind as i32,
                 value: self.value.unwrap_or_default(),
                 existence,
-                locked_with_conflict_ts: self.changed.unwrap_or(0),
+                locked_with_conflict_ts: self.conflict_ts.unwrap_or(0),
                 ..Default::default()
             });
             return;
@@ -155,20 +159,20 @@ impl Granted {
 fn lock(
     request: &PessimisticLockRequest,
     mutation: &Mutation,
-    history: &History<'_>,
+    reader: &KeyReader<'_>,
 ) -> Result<Result<Granted, KeyError>, ReadError> {
     let start_ts = request.start_version;
-    let held = history.lock()?;
+    let held = reader.lock()?;
     let own = held.as_ref().filter(|lock| lock.start_ts == start_ts);
     if own.is_some_and(|lock| lock.kind() != LockKind::Pessimistic) {
         return Ok(Err(abort(format!(
             "LockTypeNotMatch: transaction {start_ts} has already prewritten the key"
         ))));
     }
-    match history.fate(start_ts)? {
-        Fate::Unknown => {}
+    match reader.txn_status(start_ts)? {
+        TxnStatus::Unknown => {}
         _ if planted::is(Planted::StaleLockDecides) => {}
-        Fate::RolledBack | Fate::Committed(_) => {
+        TxnStatus::RolledBack | TxnStatus::Committed(_) => {
             return Ok(Err(abort(format!(
                 "PessimisticLockRolledBack: transaction {start_ts} has ended; retry the transaction"
             ))));
@@ -177,15 +181,15 @@ fn lock(
     if let (Some(held), None) = (&held, own) {
         return Ok(Err(locked(&mutation.key, held)));
     }
-    let newest = history.newest()?;
-    let last = newest.as_ref().map(|newest| newest.last());
+    let latest = reader.latest()?;
+    let last = latest.as_ref().map(|latest| latest.last_commit());
     let later = last.filter(|last| last.commit_ts > request.for_update_ts);
-    let newest = newest.filter(|newest| newest.content != Content::Deleted);
-    let exists = newest.is_some();
+    let latest = latest.filter(|latest| latest.content != Content::Deleted);
+    let exists = latest.is_some();
     let must_not_exist = exists && mutation.assertion == Assertion::NotExist as i32;
     let wanted = exists || !request.lock_only_if_exists || own.is_some();
     // Only a lock that is really taken may be reported as taken in spite of a conflict.
-    if let Some(last) = later.filter(|_| must_not_exist || !wanted || !in_any_case(request)) {
+    if let Some(last) = later.filter(|_| must_not_exist || !wanted || !is_force_lock(request)) {
         let reason = Reason::PessimisticRetry;
         let error = conflict(&mutation.key, &request.primary_lock, start_ts, last, reason);
         return Ok(Err(error));
@@ -195,13 +199,13 @@ fn lock(
     }
     // A retry gets the same result as the first attempt.
     let locked_at = own.map_or(0, |lock| lock.for_update_ts);
-    let changed = later.map_or(0, |last| last.commit_ts).max(locked_at);
-    let changed = (changed > request.for_update_ts).then_some(changed);
-    let value = match newest.filter(|_| request.return_values || changed.is_some()) {
-        Some(newest) => history.value(newest)?,
+    let conflict_ts = later.map_or(0, |last| last.commit_ts).max(locked_at);
+    let conflict_ts = (conflict_ts > request.for_update_ts).then_some(conflict_ts);
+    let value = match latest.filter(|_| request.return_values || conflict_ts.is_some()) {
+        Some(latest) => reader.value(latest)?,
         None => exists.then(Bytes::new),
     };
-    let for_update_ts = changed.unwrap_or(request.for_update_ts);
+    let for_update_ts = conflict_ts.unwrap_or(request.for_update_ts);
     let is_newer = own.is_none_or(|lock| lock.for_update_ts < for_update_ts);
     let lock = (wanted && is_newer).then(|| LockRecord {
         format: FORMAT,
@@ -218,14 +222,14 @@ fn lock(
     Ok(Ok(Granted {
         lock,
         value,
-        changed,
+        conflict_ts,
     }))
 }
 
 /// Returns the lock's TTL, extended by the wait timeout because the client computed it before the
 /// wait.
 fn ttl_ms(request: &PessimisticLockRequest) -> u64 {
-    let waited = waits(request).map_or(0, |wait| wait.as_millis() as u64);
+    let waited = wait_timeout(request).map_or(0, |wait| wait.as_millis() as u64);
     request.lock_ttl.saturating_add(waited)
 }
 
@@ -233,23 +237,23 @@ fn ttl_ms(request: &PessimisticLockRequest) -> u64 {
 pub(super) fn roll_back(
     request: &PessimisticRollbackRequest,
     snapshot: &dyn Snapshot,
-) -> Result<Verdict, ReadError> {
+) -> Result<WriteResult, ReadError> {
     let mut rows = Rows::default();
     for key in &request.keys {
         let key = keys::stored(request.context.as_deref(), key)?;
-        let lock = History::new(snapshot, &key).lock()?;
-        if lock.is_some_and(|lock| is_given_back(request, &lock)) {
+        let lock = KeyReader::new(snapshot, &key).lock()?;
+        if lock.is_some_and(|lock| is_released_by(request, &lock)) {
             rows.unlock(&key);
         }
     }
-    Ok(Verdict::new(
+    Ok(WriteResult::new(
         rows,
         StoreResponse::KvPessimisticRollback(PessimisticRollbackResponse::default()),
     ))
 }
 
 /// Returns whether the request releases `lock`.
-pub(super) fn is_given_back(request: &PessimisticRollbackRequest, lock: &LockRecord) -> bool {
+pub(super) fn is_released_by(request: &PessimisticRollbackRequest, lock: &LockRecord) -> bool {
     lock.start_ts == request.start_version
         && lock.kind() == LockKind::Pessimistic
         && lock.for_update_ts <= request.for_update_ts

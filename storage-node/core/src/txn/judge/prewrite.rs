@@ -12,14 +12,14 @@
 //! possible, the prewrite writes ordinary locks and the client falls back to 2PC. A client that
 //! sets no `max_commit_ts` cannot fall back, so its request is rejected.
 
-use super::{Rows, Verdict, check_start, each_once};
+use super::{Rows, WriteResult, check_start_ts, unique_keys};
 use crate::answer::{Invalid, ReadError};
 use crate::layout::FORMAT;
 use crate::planted::{self, Planted};
 use crate::txn::errors::{abort, already_exists, assertion_failed, conflict, locked};
-use crate::txn::history::{Fate, History};
+use crate::txn::history::{KeyReader, TxnStatus};
 use crate::txn::keys;
-use crate::txn::record::{Commit, Content, State};
+use crate::txn::record::{Commit, Content, Version};
 use bytes::Bytes;
 use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreResponse;
@@ -32,7 +32,7 @@ use yadkv_proto::storagepb::{LockKind, LockRecord};
 
 /// Validates the request and returns its stored keys.
 pub(super) fn keys(request: &PrewriteRequest) -> Result<Vec<Bytes>, Invalid> {
-    check_start(request.start_version)?;
+    check_start_ts(request.start_version)?;
     if request.for_update_ts != 0 && request.for_update_ts < request.start_version {
         let reason = "for_update_ts must not be below start_ts";
         return Err(Invalid(reason.into()));
@@ -40,13 +40,13 @@ pub(super) fn keys(request: &PrewriteRequest) -> Result<Vec<Bytes>, Invalid> {
     if request.primary_lock.is_empty() {
         return Err(Invalid("a transaction needs a primary key".into()));
     }
-    if is_bound(request) && !needs_time(request) {
-        return Err(Invalid(ONLY_TWO.into()));
+    if cannot_fall_back(request) && !needs_min_commit_ts(request) {
+        return Err(Invalid(TWO_PC_REQUIRED.into()));
     }
     for mutation in &request.mutations {
         kind(mutation)?;
     }
-    each_once(request.context.as_deref(), &request.mutations)
+    unique_keys(request.context.as_deref(), &request.mutations)
 }
 
 /// Returns the lock kind for a mutation, or `None` if it only checks the key.
@@ -66,54 +66,55 @@ fn kind(mutation: &Mutation) -> Result<Option<LockKind>, Invalid> {
 /// The action for one mutation.
 enum Step {
     /// Write the mutation, replacing the given pessimistic lock if there is one.
-    Changes(LockKind, Option<LockRecord>),
+    Write(LockKind, Option<LockRecord>),
     /// The mutation was only an existence check.
-    Looked,
+    Checked,
     /// The transaction has already prewritten the key.
-    Held(LockRecord),
+    Prewritten(LockRecord),
     /// The transaction is already committed at this timestamp.
-    Done(u64),
+    Committed(u64),
 }
 
 #[derive(Clone, Copy)]
-enum Way {
+enum CommitMode {
     /// Commit now, at this timestamp.
-    AtOnce(u64),
+    OnePc(u64),
     /// Write async-commit locks with this `min_commit_ts`.
-    WhenLocked(u64),
+    AsyncCommit(u64),
     /// Write ordinary locks.
-    InTwo,
+    TwoPc,
 }
 
 /// The error for a client that cannot fall back to 2PC.
-const ONLY_TWO: &str = "this transaction cannot use 1PC or async commit; use two-phase commit";
+const TWO_PC_REQUIRED: &str =
+    "this transaction cannot use 1PC or async commit; use two-phase commit";
 
 /// Returns whether the request may use 1PC. It must include the primary key, where readers that hit
 /// its in-memory locks check the status.
-pub fn commits_at_once(request: &PrewriteRequest) -> bool {
+pub fn is_one_pc(request: &PrewriteRequest) -> bool {
     let primary = |mutation: &Mutation| mutation.key == request.primary_lock;
     request.try_one_pc && request.mutations.iter().any(primary)
 }
 
 /// Returns whether the request needs a `min_commit_ts` from the concurrency manager before it is
 /// evaluated.
-pub fn needs_time(request: &PrewriteRequest) -> bool {
-    request.use_async_commit || commits_at_once(request)
+pub fn needs_min_commit_ts(request: &PrewriteRequest) -> bool {
+    request.use_async_commit || is_one_pc(request)
 }
 
 /// Returns whether the response reveals a key's existence.
-pub fn looks(request: &PrewriteRequest) -> bool {
-    let looks = |mutation: &Mutation| {
+pub fn reads_keys(request: &PrewriteRequest) -> bool {
+    let reads = |mutation: &Mutation| {
         matches!(
             Op::try_from(mutation.op),
             Ok(Op::Insert | Op::CheckNotExists)
         ) || mutation.assertion != Assertion::None as i32
     };
-    request.mutations.iter().any(looks)
+    request.mutations.iter().any(reads)
 }
 
 /// Returns the stored keys that a validated request puts or deletes.
-pub fn changed(request: &PrewriteRequest) -> Vec<Bytes> {
+pub fn written_keys(request: &PrewriteRequest) -> Vec<Bytes> {
     let changes =
         |mutation: &&Mutation| matches!(kind(mutation), Ok(Some(LockKind::Put | LockKind::Delete)));
     let changed = request.mutations.iter().filter(changes);
@@ -122,7 +123,7 @@ pub fn changed(request: &PrewriteRequest) -> Vec<Bytes> {
 }
 
 /// Builds the fields that all locks of the request share. This is also its in-memory lock.
-pub fn lock(request: &PrewriteRequest) -> LockRecord {
+pub fn base_lock(request: &PrewriteRequest) -> LockRecord {
     LockRecord {
         format: FORMAT,
         primary: request.primary_lock.clone(),
@@ -141,27 +142,27 @@ pub fn lock(request: &PrewriteRequest) -> LockRecord {
 }
 
 /// A stored key, its mutation and the action for it.
-type Changing<'a> = (Bytes, &'a Mutation, Step);
+type PlannedMutation<'a> = (Bytes, &'a Mutation, Step);
 
 /// Evaluates the command. `earliest_ts` is the lowest commit timestamp for 1PC or async commit, if
 /// those are available.
-pub(super) fn judge(
+pub(super) fn evaluate(
     request: &PrewriteRequest,
     snapshot: &dyn Snapshot,
-    time: Option<u64>,
-) -> Result<Verdict, ReadError> {
-    let answer = StoreResponse::KvPrewrite;
+    earliest_ts: Option<u64>,
+) -> Result<WriteResult, ReadError> {
+    let wrap = StoreResponse::KvPrewrite;
     let steps = match steps(request, snapshot)? {
         Ok(steps) => steps,
         Err(errors) => {
-            return Ok(Verdict::unchanged(answer(PrewriteResponse {
+            return Ok(WriteResult::unchanged(wrap(PrewriteResponse {
                 errors,
                 ..Default::default()
             })));
         }
     };
     let ended = steps.iter().find_map(|(_, _, step)| match step {
-        Step::Done(commit_ts) => Some(*commit_ts),
+        Step::Committed(commit_ts) => Some(*commit_ts),
         _ => None,
     });
     if let Some(commit_ts) = ended {
@@ -170,59 +171,63 @@ pub(super) fn judge(
             false if request.use_async_commit => (0, commit_ts),
             false => (0, 0),
         };
-        return Ok(Verdict::unchanged(answer(PrewriteResponse {
+        return Ok(WriteResult::unchanged(wrap(PrewriteResponse {
             one_pc_commit_ts,
             min_commit_ts,
             ..Default::default()
         })));
     }
-    let way = way(request, &steps, time)?;
+    let mode = commit_mode(request, &steps, earliest_ts)?;
     let (mut rows, mut latest) = (Rows::default(), None);
     for (key, mutation, step) in steps {
         let (kind, held) = match step {
-            Step::Changes(kind, held) => (kind, held),
-            Step::Held(lock) => {
+            Step::Write(kind, held) => (kind, held),
+            Step::Prewritten(lock) => {
                 latest = latest.max(Some(lock.min_commit_ts));
                 continue;
             }
-            Step::Looked if matches!(way, Way::WhenLocked(_)) && is_listed(request, mutation) => {
+            Step::Checked
+                if matches!(mode, CommitMode::AsyncCommit(_)) && is_listed(request, mutation) =>
+            {
                 rows.lock(&key, &existence_lock(request, mutation));
                 continue;
             }
-            Step::Looked | Step::Done(_) => continue,
+            Step::Checked | Step::Committed(_) => continue,
         };
-        let mut lock = taking(request, mutation, kind, held.as_ref(), way);
+        let mut lock = mutation_lock(request, mutation, kind, held.as_ref(), mode);
         latest = latest.max(Some(lock.min_commit_ts));
-        rows.value(&key, &mut lock, &mutation.value);
-        match way {
-            Way::AtOnce(commit_ts) => {
+        rows.put_value(&key, &mut lock, &mutation.value);
+        match mode {
+            CommitMode::OnePc(commit_ts) => {
                 if held.is_some() {
                     rows.unlock(&key);
                 }
-                rows.happen(&key, &History::new(snapshot, &key), lock, commit_ts)?;
+                rows.write_commit(&key, &KeyReader::new(snapshot, &key), lock, commit_ts)?;
             }
-            Way::WhenLocked(_) | Way::InTwo => rows.lock(&key, &lock),
+            CommitMode::AsyncCommit(_) | CommitMode::TwoPc => rows.lock(&key, &lock),
         }
     }
-    let response = match way {
-        Way::AtOnce(one_pc_commit_ts) => PrewriteResponse {
+    let response = match mode {
+        CommitMode::OnePc(one_pc_commit_ts) => PrewriteResponse {
             one_pc_commit_ts,
             ..Default::default()
         },
         // A lock resolver sees only the locks, so a request that only checks keys must not report
         // more than the bound that every lock has.
-        Way::WhenLocked(_) => PrewriteResponse {
+        CommitMode::AsyncCommit(_) => PrewriteResponse {
             min_commit_ts: latest.unwrap_or_else(|| earliest_commit(request)),
             ..Default::default()
         },
-        Way::InTwo => PrewriteResponse::default(),
+        CommitMode::TwoPc => PrewriteResponse::default(),
     };
-    Ok(Verdict::new(rows, answer(response)))
+    Ok(WriteResult::new(rows, wrap(response)))
 }
 
 /// The lower bound on the commit timestamp that every lock of the transaction has.
 fn earliest_commit(request: &PrewriteRequest) -> u64 {
-    lock(request).min_commit_ts.max(request.start_version + 1)
+    base_lock(request)
+        .min_commit_ts
+        .max(request.start_version + 1)
 }
 
 /// Returns whether the primary lock lists a `CheckNotExists` key. The Rust client lists and commits such a key, so without a lock its
@@ -230,28 +235,29 @@ fn earliest_commit(request: &PrewriteRequest) -> u64 {
 ///
 /// Only the primary's request is sure to carry the list. The Rust client 0.4 is the one that sets no bound on the commit timestamp.
 fn is_listed(request: &PrewriteRequest, mutation: &Mutation) -> bool {
-    (is_bound(request) && request.min_commit_ts == 0) || request.secondaries.contains(&mutation.key)
+    (cannot_fall_back(request) && request.min_commit_ts == 0)
+        || request.secondaries.contains(&mutation.key)
 }
 
 /// The lock for a listed `CheckNotExists` key. It does not raise the commit timestamp, so a resolver reaches the same timestamp
 /// whether or not it looks at the key.
 fn existence_lock(request: &PrewriteRequest, mutation: &Mutation) -> LockRecord {
-    let way = Way::WhenLocked(earliest_commit(request));
-    taking(request, mutation, LockKind::OnlyLock, None, way)
+    let mode = CommitMode::AsyncCommit(earliest_commit(request));
+    mutation_lock(request, mutation, LockKind::OnlyLock, None, mode)
 }
 
 /// Returns the action for each mutation, or the errors that fail the whole request.
 fn steps<'a>(
     request: &'a PrewriteRequest,
     snapshot: &dyn Snapshot,
-) -> Result<Result<Vec<Changing<'a>>, Vec<KeyError>>, ReadError> {
+) -> Result<Result<Vec<PlannedMutation<'a>>, Vec<KeyError>>, ReadError> {
     let (mut steps, mut locks) = (Vec::with_capacity(request.mutations.len()), Vec::new());
     let (mut failed_check, mut failed_assertion) = (None, None);
-    for (number, mutation) in request.mutations.iter().enumerate() {
+    for (index, mutation) in request.mutations.iter().enumerate() {
         let key = keys::stored(request.context.as_deref(), &mutation.key)?;
-        match judge_one(request, number, &History::new(snapshot, &key))? {
+        match check_mutation(request, index, &KeyReader::new(snapshot, &key))? {
             // The request is repeated after its transaction was committed, so what has happened to other keys since is irrelevant.
-            Ok(done @ Step::Done(_)) => return Ok(Ok(vec![(key, mutation, done)])),
+            Ok(done @ Step::Committed(_)) => return Ok(Ok(vec![(key, mutation, done)])),
             Ok(step) => steps.push((key, mutation, step)),
             // Report all blocking locks together, so that the client can resolve them in one batch.
             Err(error) if error.locked.is_some() => locks.push(error),
@@ -275,61 +281,59 @@ fn steps<'a>(
 
 /// Chooses the commit mode. The timestamp respects the `min_commit_ts` of the pessimistic locks,
 /// which readers may rely on.
-fn way(
+fn commit_mode(
     request: &PrewriteRequest,
-    steps: &[Changing<'_>],
-    time: Option<u64>,
-) -> Result<Way, Invalid> {
-    let told = steps.iter().map(|(_, _, step)| match step {
-        Step::Changes(_, Some(held)) => {
-            held.min_commit_ts.max(held.for_update_ts.saturating_add(1))
-        }
+    steps: &[PlannedMutation<'_>],
+    earliest_ts: Option<u64>,
+) -> Result<CommitMode, Invalid> {
+    let pushed_ts = steps.iter().map(|(_, _, step)| match step {
+        Step::Write(_, Some(held)) => held.min_commit_ts.max(held.for_update_ts.saturating_add(1)),
         _ => 0,
     });
-    let told = told.max().unwrap_or(0);
+    let pushed_ts = pushed_ts.max().unwrap_or(0);
     let latest = match request.max_commit_ts {
         0 => u64::MAX,
         latest => latest,
     };
     // Keys that are already prewritten keep their commit mode.
     let mut held = steps.iter().filter_map(|(_, _, step)| match step {
-        Step::Held(lock) => Some(lock.async_commit),
+        Step::Prewritten(lock) => Some(lock.async_commit),
         _ => None,
     });
     let adds = steps
         .iter()
-        .any(|(_, _, step)| matches!(step, Step::Changes(..)));
-    let may_commit_at_once = commits_at_once(request) && held.clone().next().is_none();
-    let is_repeated = !adds && !may_commit_at_once && held.clone().all(|when_locked| when_locked);
+        .any(|(_, _, step)| matches!(step, Step::Write(..)));
+    let may_use_one_pc = is_one_pc(request) && held.clone().next().is_none();
+    let is_repeated = !adds && !may_use_one_pc && held.clone().all(|is_async| is_async);
     if request.use_async_commit && is_repeated {
         // These locks may already have committed the transaction, so report their timestamp
         // regardless of `max_ts`.
-        return Ok(Way::WhenLocked(0));
+        return Ok(CommitMode::AsyncCommit(0));
     }
-    match time
-        .map(|time| time.max(told))
-        .filter(|time| *time <= latest)
+    match earliest_ts
+        .map(|earliest_ts| earliest_ts.max(pushed_ts))
+        .filter(|earliest_ts| *earliest_ts <= latest)
     {
-        Some(time) if may_commit_at_once => Ok(Way::AtOnce(time)),
-        Some(time) if request.use_async_commit && held.all(|when_locked| when_locked) => {
-            Ok(Way::WhenLocked(time))
+        Some(earliest_ts) if may_use_one_pc => Ok(CommitMode::OnePc(earliest_ts)),
+        Some(earliest_ts) if request.use_async_commit && held.all(|is_async| is_async) => {
+            Ok(CommitMode::AsyncCommit(earliest_ts))
         }
-        _ if is_bound(request) => Err(Invalid(ONLY_TWO.into())),
-        _ => Ok(Way::InTwo),
+        _ if cannot_fall_back(request) => Err(Invalid(TWO_PC_REQUIRED.into())),
+        _ => Ok(CommitMode::TwoPc),
     }
 }
 
 /// Builds the lock for one mutation.
-fn taking(
+fn mutation_lock(
     request: &PrewriteRequest,
     mutation: &Mutation,
     kind: LockKind,
     held: Option<&LockRecord>,
-    way: Way,
+    mode: CommitMode,
 ) -> LockRecord {
-    let mut lock = lock(request);
+    let mut lock = base_lock(request);
     lock.set_kind(kind);
-    if matches!(way, Way::InTwo) && request.min_commit_ts == 0 {
+    if matches!(mode, CommitMode::TwoPc) && request.min_commit_ts == 0 {
         // Readers push only a lock with a bound. A client that sets none may be unable to repeat its commit at a later timestamp.
         lock.min_commit_ts = 0;
     }
@@ -338,9 +342,9 @@ fn taking(
         lock.min_commit_ts = lock.min_commit_ts.max(held.min_commit_ts);
         lock.for_update_ts = lock.for_update_ts.max(held.for_update_ts);
     }
-    if let Way::WhenLocked(time) = way {
+    if let CommitMode::AsyncCommit(earliest_ts) = mode {
         lock.async_commit = true;
-        lock.min_commit_ts = lock.min_commit_ts.max(time);
+        lock.min_commit_ts = lock.min_commit_ts.max(earliest_ts);
         if mutation.key == request.primary_lock {
             lock.secondaries.clone_from(&request.secondaries);
         }
@@ -349,17 +353,17 @@ fn taking(
 }
 
 /// Returns whether the client cannot fall back to 2PC.
-pub fn is_bound(request: &PrewriteRequest) -> bool {
+pub fn cannot_fall_back(request: &PrewriteRequest) -> bool {
     (request.use_async_commit || request.try_one_pc) && request.max_commit_ts == 0
 }
 
 /// Returns a mutation's pessimistic action, or `None` in an optimistic transaction. Clients may
 /// send fewer or more actions than mutations.
-fn checks(request: &PrewriteRequest, number: usize) -> Option<PessimisticAction> {
+fn pessimistic_action(request: &PrewriteRequest, index: usize) -> Option<PessimisticAction> {
     if request.for_update_ts == 0 {
         return None;
     }
-    let action = request.pessimistic_actions.get(number).copied();
+    let action = request.pessimistic_actions.get(index).copied();
     let known = action.and_then(|action| PessimisticAction::try_from(action).ok());
     Some(known.unwrap_or(PessimisticAction::SkipPessimisticCheck))
 }
@@ -370,20 +374,20 @@ fn lock_lost(start_ts: u64) -> KeyError {
     ))
 }
 
-fn judge_one(
+fn check_mutation(
     request: &PrewriteRequest,
-    number: usize,
-    history: &History<'_>,
+    index: usize,
+    reader: &KeyReader<'_>,
 ) -> Result<Result<Step, KeyError>, ReadError> {
-    let (start_ts, mutation) = (request.start_version, &request.mutations[number]);
-    let lock = history.lock()?;
+    let (start_ts, mutation) = (request.start_version, &request.mutations[index]);
+    let lock = reader.lock()?;
     let (own, other) = match lock {
         Some(lock) if lock.start_ts == start_ts => (Some(lock), None),
         other => (None, other),
     };
     match &own {
         Some(own) if own.kind() != LockKind::Pessimistic => {
-            return Ok(Ok(Step::Held(own.clone())));
+            return Ok(Ok(Step::Prewritten(own.clone())));
         }
         Some(_) if request.for_update_ts == 0 => {
             let reason = format!("LockTypeNotMatch: transaction {start_ts} is pessimistic");
@@ -391,13 +395,13 @@ fn judge_one(
         }
         _ => {}
     }
-    let fate = match planted::is(Planted::RepeatedPrewriteLocks) {
-        true => Fate::Unknown,
-        false => history.fate(start_ts)?,
+    let status = match planted::is(Planted::RepeatedPrewriteLocks) {
+        true => TxnStatus::Unknown,
+        false => reader.txn_status(start_ts)?,
     };
-    match fate {
-        Fate::Committed(commit_ts) => return Ok(Ok(Step::Done(commit_ts))),
-        Fate::RolledBack => {
+    match status {
+        TxnStatus::Committed(commit_ts) => return Ok(Ok(Step::Committed(commit_ts))),
+        TxnStatus::RolledBack => {
             let itself = Commit {
                 start_ts,
                 commit_ts: start_ts,
@@ -406,10 +410,10 @@ fn judge_one(
             let reason = Reason::SelfRolledBack;
             return Ok(Err(conflict(key, primary, start_ts, itself, reason)));
         }
-        Fate::Unknown => {}
+        TxnStatus::Unknown => {}
     }
     if let Some(lock) = other {
-        return Ok(Err(match checks(request, number) {
+        return Ok(Err(match pessimistic_action(request, index) {
             Some(PessimisticAction::DoPessimisticCheck) => lock_lost(start_ts),
             // The holder may be waiting for one of this transaction's locks, and the deadlock detector does not see a client that
             // backs off. A TTL of 0 tells the client to abort the holder.
@@ -417,26 +421,30 @@ fn judge_one(
             None => locked(&mutation.key, &lock),
         }));
     }
-    let newest = history.newest()?;
-    let last = newest.as_ref().map(State::last);
-    let fits = match &own {
-        Some(own) => is_expected(request, number, own),
-        None => may_lock(request, number, last),
+    let latest = reader.latest()?;
+    let last = latest.as_ref().map(Version::last_commit);
+    let checked = match &own {
+        Some(own) => check_for_update_ts(request, index, own),
+        None => check_write_conflict(request, index, last),
     };
-    let asserts = checks_assertion(request, number, own.is_some());
-    if let Err(error) = fits.and_then(|()| is_asserted(request, mutation, newest, asserts)) {
+    let asserts = checks_assertion(request, index, own.is_some());
+    if let Err(error) = checked.and_then(|()| check_existence(request, mutation, latest, asserts)) {
         return Ok(Err(error));
     }
     Ok(Ok(match kind(mutation)? {
-        Some(kind) => Step::Changes(kind, own),
-        None => Step::Looked,
+        Some(kind) => Step::Write(kind, own),
+        None => Step::Checked,
     }))
 }
 
 /// Checks that the pessimistic lock has the `for_update_ts` that the client expects.
-fn is_expected(request: &PrewriteRequest, number: usize, own: &LockRecord) -> Result<(), KeyError> {
+fn check_for_update_ts(
+    request: &PrewriteRequest,
+    index: usize,
+    own: &LockRecord,
+) -> Result<(), KeyError> {
     let mut constraints = request.for_update_ts_constraints.iter();
-    let constraint = constraints.find(|constraint| constraint.index as usize == number);
+    let constraint = constraints.find(|constraint| constraint.index as usize == index);
     match constraint.is_some_and(|one| one.expected_for_update_ts != own.for_update_ts) {
         true => Err(lock_lost(request.start_version)),
         false => Ok(()),
@@ -445,15 +453,15 @@ fn is_expected(request: &PrewriteRequest, number: usize, own: &LockRecord) -> Re
 
 /// Checks an unlocked key for a write conflict. An expected pessimistic lock may be missing because
 /// a resolver considered it abandoned.
-fn may_lock(
+fn check_write_conflict(
     request: &PrewriteRequest,
-    number: usize,
+    index: usize,
     last: Option<Commit>,
 ) -> Result<(), KeyError> {
     let (start_ts, Some(last)) = (request.start_version, last) else {
         return Ok(());
     };
-    match checks(request, number) {
+    match pessimistic_action(request, index) {
         // The key is unchanged since `start_ts`, so losing the lock did no harm.
         Some(PessimisticAction::DoPessimisticCheck) if last.commit_ts < start_ts => Ok(()),
         Some(PessimisticAction::DoPessimisticCheck) => Err(lock_lost(start_ts)),
@@ -466,7 +474,7 @@ fn may_lock(
         Some(PessimisticAction::SkipPessimisticCheck) => Err(lock_lost(start_ts)),
         _ if last.commit_ts <= start_ts => Ok(()),
         action => {
-            let (key, primary) = (&request.mutations[number].key, &request.primary_lock);
+            let (key, primary) = (&request.mutations[index].key, &request.primary_lock);
             let reason = action.map_or(Reason::Optimistic, |_| Reason::LazyUniquenessCheck);
             Err(conflict(key, primary, start_ts, last, reason))
         }
@@ -475,9 +483,12 @@ fn may_lock(
 
 /// Returns whether a mutation's assertion is checked. Level `Fast` leaves out the keys whose
 /// conflict check the client has waived.
-fn checks_assertion(request: &PrewriteRequest, number: usize, is_locked: bool) -> bool {
+fn checks_assertion(request: &PrewriteRequest, index: usize, is_locked: bool) -> bool {
     let is_retry = |context: &Context| context.is_retry_request;
-    match (request.assertion_level(), checks(request, number)) {
+    match (
+        request.assertion_level(),
+        pessimistic_action(request, index),
+    ) {
         (AssertionLevel::Off, _) => false,
         (AssertionLevel::Strict, _) => true,
         (AssertionLevel::Fast, None) => !request.skip_constraint_check,
@@ -490,15 +501,15 @@ fn checks_assertion(request: &PrewriteRequest, number: usize, is_locked: bool) -
 }
 
 /// Checks the existence constraint of an insert and, if `asserts` is set, the mutation's assertion.
-fn is_asserted(
+fn check_existence(
     request: &PrewriteRequest,
     mutation: &Mutation,
-    newest: Option<State>,
+    latest: Option<Version>,
     asserts: bool,
 ) -> Result<(), KeyError> {
-    let exists = newest
+    let exists = latest
         .as_ref()
-        .is_some_and(|newest| newest.content != Content::Deleted);
+        .is_some_and(|latest| latest.content != Content::Deleted);
     let inserts = matches!(
         Op::try_from(mutation.op),
         Ok(Op::Insert | Op::CheckNotExists)
@@ -512,7 +523,7 @@ fn is_asserted(
         _ => false,
     };
     if wrong && asserts {
-        let found = newest.map(|newest| newest.commit);
+        let found = latest.map(|latest| latest.commit);
         return Err(assertion_failed(mutation, request.start_version, found));
     }
     Ok(())

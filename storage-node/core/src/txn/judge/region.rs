@@ -7,7 +7,7 @@
 use super::{pessimistic, resolve};
 use crate::answer::ReadError;
 use crate::layout::LOCK;
-use crate::txn::history::damaged;
+use crate::txn::history::corrupt;
 use crate::txn::record;
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -26,7 +26,7 @@ const PAGE: usize = if cfg!(feature = "planted-bugs") {
 };
 
 /// Returns the success response if the request is region-wide.
-pub fn of_all(request: &StoreRequest) -> Option<StoreResponse> {
+pub fn final_response(request: &StoreRequest) -> Option<StoreResponse> {
     match request {
         StoreRequest::KvResolveLock(resolve) if resolve.keys.is_empty() => {
             Some(StoreResponse::KvResolveLock(Default::default()))
@@ -39,15 +39,17 @@ pub fn of_all(request: &StoreRequest) -> Option<StoreResponse> {
 }
 
 /// Returns the request for the next page of locks, or `None` if no lock is left.
-pub fn next(
+pub fn next_page(
     request: &StoreRequest,
     range: &KeyRange,
     snapshot: &dyn Snapshot,
 ) -> Result<Option<StoreRequest>, ReadError> {
     let next: StoreRequest = match request {
         StoreRequest::KvResolveLock(resolve) => {
-            let fates = resolve::fates(resolve);
-            let keys = page(range, snapshot, |lock| fates.contains_key(&lock.start_ts))?;
+            let statuses = resolve::claimed_statuses(resolve);
+            let keys = page(range, snapshot, |lock| {
+                statuses.contains_key(&lock.start_ts)
+            })?;
             if keys.is_empty() {
                 return Ok(None);
             }
@@ -59,7 +61,7 @@ pub fn next(
             };
             ResolveLockRequest {
                 context: resolve.context.clone(),
-                txn_infos: fates.into_iter().map(status).collect(),
+                txn_infos: statuses.into_iter().map(status).collect(),
                 keys,
                 ..ResolveLockRequest::default()
             }
@@ -67,7 +69,7 @@ pub fn next(
         }
         StoreRequest::KvPessimisticRollback(rollback) => {
             let keys = page(range, snapshot, |lock| {
-                pessimistic::is_given_back(rollback, lock)
+                pessimistic::is_released_by(rollback, lock)
             })?;
             if keys.is_empty() {
                 return Ok(None);
@@ -91,12 +93,12 @@ fn page(
 ) -> Result<Vec<Bytes>, ReadError> {
     let (mut found, mut failure) = (Vec::new(), None);
     let visit = &mut |key: &[u8], stored: &[u8]| {
-        let lock = record::lock(Bytes::copy_from_slice(stored));
+        let lock = record::decode_lock(Bytes::copy_from_slice(stored));
         match (lock, codec::decode(key)) {
             (Ok(lock), Ok(key)) => found.extend(wanted(&lock).then_some(key)),
-            (Err(error), _) => failure = Some(damaged(key, &error)),
+            (Err(error), _) => failure = Some(corrupt(key, &error)),
             (_, Err(_)) => {
-                failure = Some(damaged(key, &record::malformed("key", "not memcomparable")))
+                failure = Some(corrupt(key, &record::malformed("key", "not memcomparable")))
             }
         }
         match found.len() >= PAGE || failure.is_some() {

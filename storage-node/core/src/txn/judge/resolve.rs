@@ -13,11 +13,11 @@
 //! says so by listing the transaction in `Context.resolved_locks`.
 
 use super::local_status::local_status;
-use super::{Deferred, Rows, Verdict, committed, end};
+use super::{DeferredLock, Rows, WriteResult, already_committed, roll_back_key};
 use crate::answer::{Invalid, ReadError};
 use crate::planted::{self, Planted};
 use crate::txn::errors::lock_not_found;
-use crate::txn::history::{Fate, History};
+use crate::txn::history::{KeyReader, TxnStatus};
 use crate::txn::keys;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ use yadkv_proto::kvrpcpb::{KeyError, ResolveLockRequest, ResolveLockResponse};
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 
 /// The commit timestamp that the request gives for each `start_ts`; 0 means rolled back.
-pub(super) fn fates(request: &ResolveLockRequest) -> BTreeMap<u64, u64> {
+pub(super) fn claimed_statuses(request: &ResolveLockRequest) -> BTreeMap<u64, u64> {
     let listed = request.txn_infos.iter().map(|info| (info.txn, info.status));
     let one = (request.start_version, request.commit_version);
     listed
@@ -38,14 +38,15 @@ pub(super) fn fates(request: &ResolveLockRequest) -> BTreeMap<u64, u64> {
 }
 
 /// Evaluates the command for its keys.
-pub(super) fn judge(
+pub(super) fn evaluate(
     request: &ResolveLockRequest,
     snapshot: &dyn Snapshot,
     region: &KeyRange,
-) -> Result<Verdict, ReadError> {
-    let fates = fates(request);
-    if let Some((start_ts, commit_ts)) =
-        fates.iter().find(|(start, end)| **end != 0 && end <= start)
+) -> Result<WriteResult, ReadError> {
+    let statuses = claimed_statuses(request);
+    if let Some((start_ts, commit_ts)) = statuses
+        .iter()
+        .find(|(start, end)| **end != 0 && end <= start)
     {
         return Err(Invalid(format!(
             "a transaction that began at {start_ts} cannot have been committed at {commit_ts}"
@@ -53,18 +54,18 @@ pub(super) fn judge(
         .into());
     }
     let (mut rows, mut deferred, mut proven) = (Rows::default(), Vec::new(), BTreeMap::new());
-    for shown in &request.keys {
-        let key = keys::stored(request.context.as_deref(), shown)?;
-        let history = History::new(snapshot, &key);
-        let claimed = |lock: LockRecord| Some((*fates.get(&lock.start_ts)?, lock));
-        let Some((claimed, lock)) = history.lock()?.and_then(claimed) else {
-            match without_lock(request, shown, &key, snapshot, &mut rows)? {
-                Some(error) => return Ok(Verdict::unchanged(response(Some(error)))),
+    for user_key in &request.keys {
+        let key = keys::stored(request.context.as_deref(), user_key)?;
+        let reader = KeyReader::new(snapshot, &key);
+        let claimed = |lock: LockRecord| Some((*statuses.get(&lock.start_ts)?, lock));
+        let Some((claimed, lock)) = reader.lock()?.and_then(claimed) else {
+            match without_lock(request, user_key, &key, snapshot, &mut rows)? {
+                Some(error) => return Ok(WriteResult::unchanged(response(Some(error)))),
                 None => continue,
             }
         };
         let start_ts = lock.start_ts;
-        let status = match needs_proof(request, shown, &lock, claimed) {
+        let status = match needs_proof(request, user_key, &lock, claimed) {
             false => Some(claimed),
             true if let Some(status) = proven.get(&start_ts) => *status,
             true => {
@@ -73,16 +74,16 @@ pub(super) fn judge(
             }
         };
         match status {
-            None => deferred.push(Deferred { key, start_ts }),
+            None => deferred.push(DeferredLock { key, start_ts }),
             // A rollback record on an abandoned primary would tell other resolvers that the transaction is rolled back.
             Some(_) if lock.kind() == LockKind::Pessimistic => rows.unlock(&key),
             Some(0) => rows.roll_back(&key, start_ts, true),
-            Some(commit_ts) => rows.commit(&key, &history, lock, commit_ts)?,
+            Some(commit_ts) => rows.commit(&key, &reader, lock, commit_ts)?,
         }
     }
-    Ok(Verdict {
+    Ok(WriteResult {
         deferred,
-        ..Verdict::new(rows, response(None))
+        ..WriteResult::new(rows, response(None))
     })
 }
 
@@ -109,7 +110,7 @@ fn needs_proof(request: &ResolveLockRequest, key: &Bytes, lock: &LockRecord, cla
 /// Handles a key that the transaction has not locked. Returns an error if the key's history contradicts the request.
 fn without_lock(
     request: &ResolveLockRequest,
-    shown: &Bytes,
+    user_key: &Bytes,
     key: &Bytes,
     snapshot: &dyn Snapshot,
     rows: &mut Rows,
@@ -118,12 +119,13 @@ fn without_lock(
         // The request is about whichever locks its transactions still have.
         (0, _) => None,
         (start_ts, 0) => {
-            let commit_ts = end(rows, key, start_ts, snapshot)?;
-            commit_ts.map(|commit_ts| committed(start_ts, commit_ts))
+            let commit_ts = roll_back_key(rows, key, start_ts, snapshot)?;
+            commit_ts.map(|commit_ts| already_committed(start_ts, commit_ts))
         }
         (start_ts, _) => {
-            let rolled_back = History::new(snapshot, key).fate(start_ts)? == Fate::RolledBack;
-            rolled_back.then(|| lock_not_found(shown, start_ts))
+            let rolled_back =
+                KeyReader::new(snapshot, key).txn_status(start_ts)? == TxnStatus::RolledBack;
+            rolled_back.then(|| lock_not_found(user_key, start_ts))
         }
     })
 }

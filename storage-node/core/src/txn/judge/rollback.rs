@@ -1,10 +1,10 @@
 //! `BatchRollback` and `Cleanup`. Both leave a rollback record, which rejects a late prewrite.
 
-use super::{Rows, Verdict, check_start, committed, end};
+use super::{Rows, WriteResult, already_committed, check_start_ts, roll_back_key};
 use crate::answer::ReadError;
 use crate::planted::{self, Planted};
 use crate::txn::errors::locked;
-use crate::txn::history::History;
+use crate::txn::history::KeyReader;
 use crate::txn::judge::status::has_expired;
 use crate::txn::keys;
 use yadkv_engine::Snapshot;
@@ -15,26 +15,26 @@ use yadkv_proto::kvrpcpb::{
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 
 /// Evaluates `BatchRollback`, which the transaction's own client sends.
-pub(super) fn judge(
+pub(super) fn evaluate(
     request: &BatchRollbackRequest,
     snapshot: &dyn Snapshot,
-) -> Result<Verdict, ReadError> {
+) -> Result<WriteResult, ReadError> {
     let start_ts = request.start_version;
-    check_start(start_ts)?;
+    check_start_ts(start_ts)?;
     let (mut rows, mut error) = (Rows::default(), None);
     for key in &request.keys {
         let key = keys::stored(request.context.as_deref(), key)?;
-        if let Some(commit_ts) = end(&mut rows, &key, start_ts, snapshot)? {
+        if let Some(commit_ts) = roll_back_key(&mut rows, &key, start_ts, snapshot)? {
             rows = Rows::default();
-            error = Some(Box::new(committed(start_ts, commit_ts)));
+            error = Some(Box::new(already_committed(start_ts, commit_ts)));
             break;
         }
     }
-    let answer = StoreResponse::KvBatchRollback(BatchRollbackResponse {
+    let response = StoreResponse::KvBatchRollback(BatchRollbackResponse {
         error,
         ..Default::default()
     });
-    Ok(Verdict::new(rows, answer))
+    Ok(WriteResult::new(rows, response))
 }
 
 /// `Cleanup`: the older form of `CheckTxnStatus`, which rolls back an expired primary lock. Without `current_ts`, every lock counts as
@@ -45,12 +45,12 @@ pub(super) fn judge(
 pub(super) fn cleanup(
     request: &CleanupRequest,
     snapshot: &dyn Snapshot,
-) -> Result<Verdict, ReadError> {
+) -> Result<WriteResult, ReadError> {
     let start_ts = request.start_version;
-    check_start(start_ts)?;
+    check_start_ts(start_ts)?;
     let key = keys::stored(request.context.as_deref(), &request.key)?;
     let (mut rows, mut response) = (Rows::default(), CleanupResponse::default());
-    let own = History::new(snapshot, &key).lock()?;
+    let own = KeyReader::new(snapshot, &key).lock()?;
     let is_alive = |lock: &LockRecord| {
         request.current_ts != 0 && !has_expired(start_ts, lock.ttl_ms, request.current_ts)
     };
@@ -64,10 +64,13 @@ pub(super) fn cleanup(
         }
         Some(lock) if may_be_committed(&lock) => {
             response.error = Some(Box::new(locked(&request.key, &lock)));
-            let answer = StoreResponse::KvCleanup(response);
-            return Ok(Verdict::deferring(key, start_ts, answer));
+            let response = StoreResponse::KvCleanup(response);
+            return Ok(WriteResult::deferring(key, start_ts, response));
         }
-        _ => response.commit_version = end(&mut rows, &key, start_ts, snapshot)?.unwrap_or(0),
+        _ => {
+            response.commit_version =
+                roll_back_key(&mut rows, &key, start_ts, snapshot)?.unwrap_or(0)
+        }
     }
-    Ok(Verdict::new(rows, StoreResponse::KvCleanup(response)))
+    Ok(WriteResult::new(rows, StoreResponse::KvCleanup(response)))
 }

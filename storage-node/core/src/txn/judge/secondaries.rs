@@ -5,37 +5,37 @@
 //! applied before the response is sent. If one key shows the outcome, the command also resolves the
 //! other keys of the request.
 
-use super::{Rows, Verdict, check_start};
+use super::{Rows, WriteResult, check_start_ts};
 use crate::answer::ReadError;
 use crate::planted::{self, Planted};
 use crate::txn::errors::lock_info;
-use crate::txn::history::{Fate, History};
+use crate::txn::history::{KeyReader, TxnStatus};
 use crate::txn::keys;
 use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{CheckSecondaryLocksRequest, CheckSecondaryLocksResponse};
 use yadkv_proto::storagepb::LockKind;
 
-pub(super) fn judge(
+pub(super) fn evaluate(
     request: &CheckSecondaryLocksRequest,
     snapshot: &dyn Snapshot,
-) -> Result<Verdict, ReadError> {
+) -> Result<WriteResult, ReadError> {
     let start_ts = request.start_version;
-    check_start(start_ts)?;
+    check_start_ts(start_ts)?;
     let (mut locks, mut others, mut commit_ts) = (Vec::new(), Vec::new(), 0);
-    for shown in &request.keys {
-        let key = keys::stored(request.context.as_deref(), shown)?;
-        let history = History::new(snapshot, &key);
-        let own = history.lock()?.filter(|lock| lock.start_ts == start_ts);
+    for user_key in &request.keys {
+        let key = keys::stored(request.context.as_deref(), user_key)?;
+        let reader = KeyReader::new(snapshot, &key);
+        let own = reader.lock()?.filter(|lock| lock.start_ts == start_ts);
         match own {
-            Some(lock) if lock.kind() != LockKind::Pessimistic => locks.push((key, shown, lock)),
+            Some(lock) if lock.kind() != LockKind::Pessimistic => locks.push((key, user_key, lock)),
             // A pessimistic lock means that the prewrite has not arrived.
             own => {
-                let fate = history.fate(start_ts)?;
-                if let Fate::Committed(then) = fate {
-                    commit_ts = then;
+                let status = reader.txn_status(start_ts)?;
+                if let TxnStatus::Committed(ts) = status {
+                    commit_ts = ts;
                 }
-                others.push((key, own.is_some(), fate));
+                others.push((key, own.is_some(), status));
             }
         }
     }
@@ -45,13 +45,15 @@ pub(super) fn judge(
     };
     let mut rows = Rows::default();
     if others.is_empty() {
-        let told = locks.iter().map(|(_, shown, lock)| lock_info(shown, lock));
-        response.locks = told.collect();
+        let infos = locks
+            .iter()
+            .map(|(_, user_key, lock)| lock_info(user_key, lock));
+        response.locks = infos.collect();
     } else {
-        for (key, is_locked, fate) in others {
-            match fate {
-                Fate::Unknown if planted::is(Planted::SecondaryUnmarked) => {}
-                Fate::Unknown if commit_ts == 0 => rows.roll_back(&key, start_ts, is_locked),
+        for (key, is_locked, status) in others {
+            match status {
+                TxnStatus::Unknown if planted::is(Planted::SecondaryUnmarked) => {}
+                TxnStatus::Unknown if commit_ts == 0 => rows.roll_back(&key, start_ts, is_locked),
                 _ if is_locked => rows.unlock(&key),
                 _ => {}
             }
@@ -59,11 +61,11 @@ pub(super) fn judge(
         for (key, _, lock) in locks {
             match commit_ts {
                 0 => rows.roll_back(&key, start_ts, true),
-                _ => rows.commit(&key, &History::new(snapshot, &key), lock, commit_ts)?,
+                _ => rows.commit(&key, &KeyReader::new(snapshot, &key), lock, commit_ts)?,
             }
         }
     }
-    Ok(Verdict::new(
+    Ok(WriteResult::new(
         rows,
         StoreResponse::KvCheckSecondaryLocks(response),
     ))

@@ -3,11 +3,11 @@
 //! A status response has exactly one of three forms: locked (with the lock), committed (with
 //! `commit_ts`) or rolled back (with neither). Any other combination crashes the Rust client.
 
-use super::{Rows, Verdict, check_start};
+use super::{Rows, WriteResult, check_start_ts};
 use crate::answer::ReadError;
 use crate::planted::{self, Planted};
-use crate::txn::errors::{lock_info, not_primary, transaction_not_found};
-use crate::txn::history::{Fate, History};
+use crate::txn::errors::{lock_info, primary_mismatch, transaction_not_found};
+use crate::txn::history::{KeyReader, TxnStatus};
 use crate::txn::keys;
 use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreResponse;
@@ -40,18 +40,18 @@ pub fn latest_timestamp(request: &CheckTxnStatusRequest) -> u64 {
     given.fold(request.lock_ts, u64::max)
 }
 
-pub(super) fn judge(
+pub(super) fn evaluate(
     request: &CheckTxnStatusRequest,
     snapshot: &dyn Snapshot,
-) -> Result<Verdict, ReadError> {
+) -> Result<WriteResult, ReadError> {
     let start_ts = request.lock_ts;
-    check_start(start_ts)?;
+    check_start_ts(start_ts)?;
     let key = keys::stored(request.context.as_deref(), &request.primary_key)?;
-    let history = History::new(snapshot, &key);
+    let reader = KeyReader::new(snapshot, &key);
     let (mut rows, mut response) = (Rows::default(), CheckTxnStatusResponse::default());
-    let mut own = history.lock()?.filter(|lock| lock.start_ts == start_ts);
+    let mut own = reader.lock()?.filter(|lock| lock.start_ts == start_ts);
     if let Some(lock) = &own
-        && is_stale(request, lock, &history)?
+        && is_stale(request, lock, &reader)?
     {
         rows.unlock(&key);
         own = None;
@@ -59,13 +59,13 @@ pub(super) fn judge(
     let is_secondary = |lock: &LockRecord| lock.primary != request.primary_key;
     match own {
         Some(lock) if is_secondary(&lock) && request.verify_is_primary => {
-            response.error = Some(Box::new(not_primary(&request.primary_key, &lock)));
+            response.error = Some(Box::new(primary_mismatch(&request.primary_key, &lock)));
         }
         // The caller has followed a stale pessimistic lock, and would not understand the error. The real primary may be committed.
         Some(lock) if is_secondary(&lock) && lock.kind() != LockKind::Pessimistic => {
-            response.error = Some(Box::new(not_primary(&request.primary_key, &lock)));
-            let answer = StoreResponse::KvCheckTxnStatus(response);
-            return Ok(Verdict::deferring(key, start_ts, answer));
+            response.error = Some(Box::new(primary_mismatch(&request.primary_key, &lock)));
+            let response = StoreResponse::KvCheckTxnStatus(response);
+            return Ok(WriteResult::deferring(key, start_ts, response));
         }
         // The secondaries decide an async-commit transaction, which may already be committed.
         Some(lock)
@@ -102,23 +102,23 @@ pub(super) fn judge(
             response.lock_ttl = lock.ttl_ms;
             response.lock_info = Some(Box::new(lock_info(&request.primary_key, &lock)));
         }
-        None => match history.fate(start_ts)? {
-            Fate::Committed(commit_ts) => response.commit_version = commit_ts,
-            Fate::RolledBack => {}
-            Fate::Unknown if !request.rollback_if_not_exist => {
+        None => match reader.txn_status(start_ts)? {
+            TxnStatus::Committed(commit_ts) => response.commit_version = commit_ts,
+            TxnStatus::RolledBack => {}
+            TxnStatus::Unknown if !request.rollback_if_not_exist => {
                 let error = transaction_not_found(&request.primary_key, start_ts);
                 response.error = Some(Box::new(error));
             }
-            Fate::Unknown if request.resolving_pessimistic_lock => {
+            TxnStatus::Unknown if request.resolving_pessimistic_lock => {
                 response.set_action(Action::LockNotExistDoNothing);
             }
-            Fate::Unknown => {
+            TxnStatus::Unknown => {
                 rows.roll_back(&key, start_ts, false);
                 response.set_action(Action::LockNotExistRollback);
             }
         },
     }
-    Ok(Verdict::new(
+    Ok(WriteResult::new(
         rows,
         StoreResponse::KvCheckTxnStatus(response),
     ))
@@ -129,7 +129,7 @@ pub(super) fn judge(
 fn is_stale(
     request: &CheckTxnStatusRequest,
     lock: &LockRecord,
-    history: &History<'_>,
+    reader: &KeyReader<'_>,
 ) -> Result<bool, ReadError> {
     if lock.kind() != LockKind::Pessimistic || planted::is(Planted::StaleLockDecides) {
         return Ok(false);
@@ -137,19 +137,19 @@ fn is_stale(
     let is_superseded = request.verify_is_primary
         && lock.primary != request.primary_key
         && !request.resolving_pessimistic_lock;
-    Ok(is_superseded || history.fate(lock.start_ts)? != Fate::Unknown)
+    Ok(is_superseded || reader.txn_status(lock.start_ts)? != TxnStatus::Unknown)
 }
 
 /// Evaluates `TxnHeartBeat`, which extends the primary lock's TTL.
-pub(super) fn heart_beat(
+pub(super) fn heartbeat(
     request: &TxnHeartBeatRequest,
     snapshot: &dyn Snapshot,
-) -> Result<Verdict, ReadError> {
+) -> Result<WriteResult, ReadError> {
     let start_ts = request.start_version;
-    check_start(start_ts)?;
+    check_start_ts(start_ts)?;
     let key = keys::stored(request.context.as_deref(), &request.primary_lock)?;
     let (mut rows, mut response) = (Rows::default(), TxnHeartBeatResponse::default());
-    let lock = History::new(snapshot, &key).lock()?;
+    let lock = KeyReader::new(snapshot, &key).lock()?;
     match lock.filter(|lock| lock.start_ts == start_ts) {
         Some(mut lock) => {
             if request.advise_lock_ttl > lock.ttl_ms {
@@ -163,5 +163,8 @@ pub(super) fn heart_beat(
             response.error = Some(Box::new(error));
         }
     }
-    Ok(Verdict::new(rows, StoreResponse::KvTxnHeartBeat(response)))
+    Ok(WriteResult::new(
+        rows,
+        StoreResponse::KvTxnHeartBeat(response),
+    ))
 }

@@ -18,11 +18,11 @@
 //! GC goes through the Raft log, so replicas stay identical and a snapshot cannot bring garbage
 //! back. Applying the entry raises the region's safe point.
 
-use super::{Rows, Verdict};
+use super::{Rows, WriteResult};
 use crate::answer::ReadError;
 use crate::layout::{DEFAULT, RecordError, WRITE};
-use crate::txn::history::{History, damaged};
-use crate::txn::record::{self, Content, State, Trace, versioned};
+use crate::txn::history::{KeyReader, corrupt};
+use crate::txn::record::{self, Content, TxnRecord, Version, versioned};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Error, Family, Snapshot};
@@ -35,7 +35,7 @@ const KEYS_MAX: usize = 256;
 /// Deleted rows per batch: about 64 KiB of Raft log.
 const ROWS_MAX: usize = 1024;
 /// Scanned rows per batch, which limits a batch to a few milliseconds of thread time.
-const LOOKS_MAX: usize = 8192;
+const SCANNED_ROWS_MAX: usize = 8192;
 
 /// Returns whether GC will eventually have to delete this written row.
 pub fn is_garbage(row: &TransactRow) -> bool {
@@ -43,7 +43,9 @@ pub fn is_garbage(row: &TransactRow) -> bool {
         return false;
     };
     match row.family() {
-        TransactFamily::States => record::part(&row.key).1.is_some() || record::is_deletion(value),
+        TransactFamily::States => {
+            record::split_ts(&row.key).1.is_some() || record::is_deletion(value)
+        }
         TransactFamily::Values => !record::is_value(value),
         TransactFamily::Locks => false,
     }
@@ -51,7 +53,7 @@ pub fn is_garbage(row: &TransactRow) -> bool {
 
 /// The result of a scan for garbage.
 #[derive(Default)]
-struct Found {
+struct Candidates {
     /// Keys that have deletable rows.
     keys: Vec<Bytes>,
     /// The number of deletable rows.
@@ -64,30 +66,30 @@ struct Found {
 
 /// Classifies a row as deletable now (`Some(true)`), later (`Some(false)`) or live (`None`). The
 /// arguments are whether it is the first row of its key, its stored key and its value.
-type Goes<'a> = dyn FnMut(bool, &[u8], &[u8]) -> Result<Option<bool>, RecordError> + 'a;
+type Classifier<'a> = dyn FnMut(bool, &[u8], &[u8]) -> Result<Option<bool>, RecordError> + 'a;
 
 /// Scans a column family for garbage. Stops only between keys.
-fn look(
+fn scan_family(
     snapshot: &dyn Snapshot,
     family: Family,
     range: &KeyRange,
-    goes: &mut Goes<'_>,
-) -> Result<Found, Error> {
-    let (mut found, mut looks, mut failure) = (Found::default(), 0, None);
+    classify: &mut Classifier<'_>,
+) -> Result<Candidates, Error> {
+    let (mut found, mut scanned, mut failure) = (Candidates::default(), 0, None);
     let mut last = Bytes::new();
     let visit = &mut |stored_key: &[u8], stored: &[u8]| {
-        let (key, _) = record::part(stored_key);
+        let (key, _) = record::split_ts(stored_key);
         let is_first = last != key;
         if is_first {
             last = Bytes::copy_from_slice(key);
             let is_full = found.keys.len() >= KEYS_MAX || found.rows >= ROWS_MAX;
-            if looks >= LOOKS_MAX || is_full {
+            if scanned >= SCANNED_ROWS_MAX || is_full {
                 found.next = Some(last.clone());
                 return ControlFlow::Break(());
             }
         }
-        looks += 1;
-        match goes(is_first, stored_key, stored) {
+        scanned += 1;
+        match classify(is_first, stored_key, stored) {
             Ok(Some(true)) => {
                 found.rows += 1;
                 if found.keys.last() != Some(&last) {
@@ -97,7 +99,7 @@ fn look(
             Ok(Some(false)) => found.kept += 1,
             Ok(None) => {}
             Err(error) => {
-                failure = Some(damaged(key, &error));
+                failure = Some(corrupt(key, &error));
                 return ControlFlow::Break(());
             }
         }
@@ -107,41 +109,52 @@ fn look(
     failure.map_or(Ok(found), Err)
 }
 
-fn states(snapshot: &dyn Snapshot, range: &KeyRange, safe_point: u64) -> Result<Found, Error> {
-    let mut is_behind = false;
-    look(snapshot, WRITE, range, &mut |is_first, key, stored| {
-        let state = State::decode(Bytes::copy_from_slice(stored))?;
-        is_behind &= !is_first;
-        if is_behind {
+fn scan_versions(
+    snapshot: &dyn Snapshot,
+    range: &KeyRange,
+    safe_point: u64,
+) -> Result<Candidates, Error> {
+    let mut is_superseded = false;
+    scan_family(snapshot, WRITE, range, &mut |is_first, key, stored| {
+        let version = Version::decode(Bytes::copy_from_slice(stored))?;
+        is_superseded &= !is_first;
+        if is_superseded {
             return Ok(Some(true));
         }
-        is_behind = state.commit.commit_ts <= safe_point;
-        Ok(match is_behind && is_over(&state, safe_point) {
-            true => Some(true),
-            false => {
-                let goes_later = record::part(key).1.is_some() || state.content == Content::Deleted;
-                goes_later.then_some(false)
-            }
-        })
+        is_superseded = version.commit.commit_ts <= safe_point;
+        Ok(
+            match is_superseded && is_obsolete_deletion(&version, safe_point) {
+                true => Some(true),
+                false => {
+                    let is_future_garbage =
+                        record::split_ts(key).1.is_some() || version.content == Content::Deleted;
+                    is_future_garbage.then_some(false)
+                }
+            },
+        )
     })
 }
 
 /// Returns whether the version visible at the safe point is a deletion that no conflict check
 /// needs.
-fn is_over(state: &State, safe_point: u64) -> bool {
-    state.content == Content::Deleted && state.last().commit_ts <= safe_point
+fn is_obsolete_deletion(version: &Version, safe_point: u64) -> bool {
+    version.content == Content::Deleted && version.last_commit().commit_ts <= safe_point
 }
 
-fn traces(snapshot: &dyn Snapshot, range: &KeyRange, safe_point: u64) -> Result<Found, Error> {
-    look(snapshot, DEFAULT, range, &mut |_, key, stored| {
+fn scan_txn_records(
+    snapshot: &dyn Snapshot,
+    range: &KeyRange,
+    safe_point: u64,
+) -> Result<Candidates, Error> {
+    scan_family(snapshot, DEFAULT, range, &mut |_, key, stored| {
         if record::is_value(stored) {
             // A long value is deleted with its version.
             return Ok(None);
         }
-        let (_, start_ts) = record::part(key);
-        let trace = Trace::decode(Bytes::copy_from_slice(stored))?;
-        Ok(Some(is_forgotten(
-            &trace,
+        let (_, start_ts) = record::split_ts(key);
+        let txn_record = TxnRecord::decode(Bytes::copy_from_slice(stored))?;
+        Ok(Some(is_obsolete_record(
+            &txn_record,
             start_ts.unwrap_or(0),
             safe_point,
         )))
@@ -149,11 +162,11 @@ fn traces(snapshot: &dyn Snapshot, range: &KeyRange, safe_point: u64) -> Result<
 }
 
 /// Returns whether a transaction record is no longer needed.
-fn is_forgotten(trace: &Trace, start_ts: u64, safe_point: u64) -> bool {
-    match trace {
-        Trace::Value(_) => false,
-        Trace::RolledBack => start_ts <= safe_point,
-        Trace::OnlyLocked(commit_ts) => *commit_ts <= safe_point,
+fn is_obsolete_record(txn_record: &TxnRecord, start_ts: u64, safe_point: u64) -> bool {
+    match txn_record {
+        TxnRecord::Value(_) => false,
+        TxnRecord::RolledBack => start_ts <= safe_point,
+        TxnRecord::LockOnly(commit_ts) => *commit_ts <= safe_point,
     }
 }
 
@@ -166,40 +179,43 @@ pub fn find(
     let mut rest = region.clone();
     rest.start = rest.start.max(request.from.clone());
     let safe_point = request.safe_point;
-    let mut states_found = states(snapshot, &rest, safe_point)?;
-    if let Some(next) = &states_found.next {
+    let mut versions = scan_versions(snapshot, &rest, safe_point)?;
+    if let Some(next) = &versions.next {
         rest.end = next.clone();
     }
-    let traces_found = traces(snapshot, &rest, safe_point)?;
-    if let Some(next) = &traces_found.next {
+    let txn_records = scan_txn_records(snapshot, &rest, safe_point)?;
+    if let Some(next) = &txn_records.next {
         rest.end = next.clone();
-        states_found = states(snapshot, &rest, safe_point)?;
+        versions = scan_versions(snapshot, &rest, safe_point)?;
     }
-    let mut keys = [states_found.keys, traces_found.keys].concat();
+    let mut keys = [versions.keys, txn_records.keys].concat();
     keys.sort();
     keys.dedup();
     Ok(SweepRequest {
         keys,
-        next: traces_found.next.or(states_found.next).unwrap_or_default(),
-        kept: request.kept + states_found.kept + traces_found.kept,
+        next: txn_records.next.or(versions.next).unwrap_or_default(),
+        kept: request.kept + versions.kept + txn_records.kept,
         ..request
     })
 }
 
 /// Evaluates a batch that [`find`] has prepared.
-pub(super) fn judge(request: &SweepRequest, snapshot: &dyn Snapshot) -> Result<Verdict, ReadError> {
+pub(super) fn evaluate(
+    request: &SweepRequest,
+    snapshot: &dyn Snapshot,
+) -> Result<WriteResult, ReadError> {
     let (mut rows, mut next) = (Rows::default(), request.next.clone());
     // Long values do not count as garbage rows of their own.
     let mut values = 0;
     for key in &request.keys {
-        if !sweep((&mut rows, &mut values), key, request.safe_point, snapshot)? {
+        if !collect_key((&mut rows, &mut values), key, request.safe_point, snapshot)? {
             // Kept rows from this key on are counted twice. The next GC pass corrects the count.
             next = key.clone();
             break;
         }
     }
     let deleted = (rows.0.len() - values) as u64;
-    Ok(Verdict::new(
+    Ok(WriteResult::new(
         rows,
         StoreResponse::Sweep(SweepResponse {
             next,
@@ -211,27 +227,27 @@ pub(super) fn judge(request: &SweepRequest, snapshot: &dyn Snapshot) -> Result<V
 }
 
 /// Deletes the obsolete rows of one key. Returns false if the batch filled up.
-fn sweep(
+fn collect_key(
     (rows, values): (&mut Rows, &mut usize),
     key: &Bytes,
     safe_point: u64,
     snapshot: &dyn Snapshot,
 ) -> Result<bool, Error> {
-    let history = History::new(snapshot, key);
+    let reader = KeyReader::new(snapshot, key);
     let has_room = |rows: &Rows| rows.0.len() < ROWS_MAX;
-    if let Some(state) = history.state_at(safe_point)? {
-        let commit_ts = state.commit.commit_ts;
+    if let Some(version) = reader.version_at(safe_point)? {
+        let commit_ts = version.commit.commit_ts;
         let older = versioned(key, commit_ts.saturating_sub(1));
         // Delete the oldest version first, so that a partial batch cannot uncover a deleted value.
-        each(
+        for_each_row(
             snapshot,
             (WRITE, key, &older),
             Direction::Backward,
             &mut |stored_key, stored| {
-                let state = State::decode(stored)?;
+                let version = Version::decode(stored)?;
                 rows.change(TransactFamily::States, stored_key, None);
-                if state.content == Content::Long {
-                    let value = versioned(key, state.commit.start_ts);
+                if version.content == Content::Long {
+                    let value = versioned(key, version.commit.start_ts);
                     rows.change(TransactFamily::Values, value, None);
                     *values += 1;
                 }
@@ -241,9 +257,9 @@ fn sweep(
         if !has_room(rows) {
             return Ok(false);
         }
-        if is_over(&state, safe_point) {
-            let newest = history.newest()?;
-            let is_newest = newest.is_some_and(|newest| newest.commit == state.commit);
+        if is_obsolete_deletion(&version, safe_point) {
+            let latest = reader.latest()?;
+            let is_newest = latest.is_some_and(|latest| latest.commit == version.commit);
             let row = match is_newest {
                 true => key.clone(),
                 false => versioned(key, commit_ts),
@@ -252,15 +268,15 @@ fn sweep(
         }
     }
     let ended = versioned(key, safe_point);
-    each(
+    for_each_row(
         snapshot,
         (DEFAULT, key, &ended),
         Direction::Forward,
         &mut |stored_key, stored| {
             if !record::is_value(&stored) {
-                let (_, start_ts) = record::part(&stored_key);
-                let trace = Trace::decode(stored)?;
-                if is_forgotten(&trace, start_ts.unwrap_or(0), safe_point) {
+                let (_, start_ts) = record::split_ts(&stored_key);
+                let txn_record = TxnRecord::decode(stored)?;
+                if is_obsolete_record(&txn_record, start_ts.unwrap_or(0), safe_point) {
                     rows.change(TransactFamily::Values, stored_key, None);
                 }
             }
@@ -271,7 +287,7 @@ fn sweep(
 }
 
 /// Visits a key's rows between `from` and its oldest timestamp, until the visitor returns false.
-fn each(
+fn for_each_row(
     snapshot: &dyn Snapshot,
     (family, key, from): (Family, &Bytes, &Bytes),
     direction: Direction,
@@ -284,7 +300,7 @@ fn each(
             Ok(true) => ControlFlow::Continue(()),
             Ok(false) => ControlFlow::Break(()),
             Err(error) => {
-                failure = Some(damaged(key, &error));
+                failure = Some(corrupt(key, &error));
                 ControlFlow::Break(())
             }
         }

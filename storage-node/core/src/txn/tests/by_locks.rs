@@ -5,7 +5,7 @@ use super::*;
 const START: u64 = 10;
 
 /// Prewrites some keys of an async-commit transaction on `a`, `b` and `c`.
-fn part(bench: &Bench, names: &[u8], read: u64) -> PrewriteResponse {
+fn prewrite_async(fixture: &Fixture, names: &[u8], max_ts: u64) -> PrewriteResponse {
     let mutations = names.iter().map(|name| put(*name, "new"));
     let request = PrewriteRequest {
         context: context(),
@@ -19,32 +19,36 @@ fn part(bench: &Bench, names: &[u8], read: u64) -> PrewriteResponse {
         max_commit_ts: 1000,
         ..Default::default()
     };
-    match bench.judge_at(request, Some(read + 1)) {
+    match fixture.execute_at(request, Some(max_ts + 1)) {
         Ok(StoreResponse::KvPrewrite(response)) => response,
         other => panic!("{other:?}"),
     }
 }
 
-fn ask(bench: &Bench, names: &[u8]) -> CheckSecondaryLocksResponse {
+fn check_secondaries(fixture: &Fixture, names: &[u8]) -> CheckSecondaryLocksResponse {
     let request = CheckSecondaryLocksRequest {
         context: context(),
         keys: names.iter().copied().map(key).collect(),
         start_version: START,
     };
-    match bench.judge(request) {
+    match fixture.execute(request) {
         Ok(StoreResponse::KvCheckSecondaryLocks(response)) => response,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn all_locks_together_say_when_a_transaction_was_committed() {
-    let bench = Bench::new();
-    assert_eq!(part(&bench, b"a", 20).min_commit_ts, 21);
-    assert_eq!(part(&bench, b"bc", 40).min_commit_ts, 41);
-    assert_eq!(part(&bench, b"a", 60).min_commit_ts, 21, "duplicate");
+fn async_commit_ts_is_the_maximum_over_all_locks() {
+    let fixture = Fixture::new();
+    assert_eq!(prewrite_async(&fixture, b"a", 20).min_commit_ts, 21);
+    assert_eq!(prewrite_async(&fixture, b"bc", 40).min_commit_ts, 41);
+    assert_eq!(
+        prewrite_async(&fixture, b"a", 60).min_commit_ts,
+        21,
+        "duplicate"
+    );
     // `CheckTxnStatus` never rolls back an async-commit primary, even an expired one.
-    let primary = bench.check(START, b'a');
+    let primary = fixture.check(START, b'a');
     let lock = primary.lock_info.expect("its secondaries decide");
     assert_eq!(lock.secondaries, [key(b'b'), key(b'c')]);
     assert_eq!((lock.use_async_commit, lock.min_commit_ts), (true, 21));
@@ -53,25 +57,32 @@ fn all_locks_together_say_when_a_transaction_was_committed() {
         start_version: START,
         ..Default::default()
     };
-    match bench.judge(cleanup) {
-        Ok(StoreResponse::KvCleanup(answer)) => assert!(answer.error.is_some(), "{answer:?}"),
+    match fixture.execute(cleanup) {
+        Ok(StoreResponse::KvCleanup(response)) => assert!(response.error.is_some(), "{response:?}"),
         other => panic!("{other:?}"),
     }
-    let told = ask(&bench, b"bc").locks;
-    assert_eq!(told.iter().map(|lock| lock.min_commit_ts).max(), Some(41));
-    assert_eq!(bench.resolve(START, 41, b"ab"), None);
+    let checked = check_secondaries(&fixture, b"bc").locks;
+    assert_eq!(
+        checked.iter().map(|lock| lock.min_commit_ts).max(),
+        Some(41)
+    );
+    assert_eq!(fixture.resolve(START, 41, b"ab"), None);
     // A later check reports the commit and resolves the remaining lock.
-    assert_eq!(ask(&bench, b"bc").commit_ts, 41);
-    assert_eq!(bench.scan(41, 9, false), "a=new b=new c=new");
-    assert_eq!(bench.scan(40, 9, false), "");
-    assert_eq!(part(&bench, b"bc", 60).min_commit_ts, 41, "late");
+    assert_eq!(check_secondaries(&fixture, b"bc").commit_ts, 41);
+    assert_eq!(fixture.scan(41, 9, false), "a=new b=new c=new");
+    assert_eq!(fixture.scan(40, 9, false), "");
+    assert_eq!(
+        prewrite_async(&fixture, b"bc", 60).min_commit_ts,
+        41,
+        "late"
+    );
 }
 
 /// Otherwise the client and a lock resolver would commit at different timestamps.
 #[test]
-fn a_repeated_part_tells_the_time_of_its_locks_whoever_leads() {
-    let bench = Bench::new();
-    assert_eq!(part(&bench, b"ab", 20).min_commit_ts, 21);
+fn retried_prewrite_returns_the_original_min_commit_ts() {
+    let fixture = Fixture::new();
+    assert_eq!(prewrite_async(&fixture, b"ab", 20).min_commit_ts, 21);
     let again = |mutations| {
         let request = PrewriteRequest {
             context: context(),
@@ -84,7 +95,7 @@ fn a_repeated_part_tells_the_time_of_its_locks_whoever_leads() {
             ..Default::default()
         };
         // No timestamp is passed, as on a new leader that has not synced `max_ts`.
-        match bench.judge(request) {
+        match fixture.execute(request) {
             Ok(StoreResponse::KvPrewrite(response)) => response.min_commit_ts,
             other => panic!("{other:?}"),
         }
@@ -95,44 +106,48 @@ fn a_repeated_part_tells_the_time_of_its_locks_whoever_leads() {
 }
 
 #[test]
-fn a_key_that_is_not_locked_never_will_be() {
-    let bench = Bench::new();
-    part(&bench, b"a", 20);
-    part(&bench, b"b", 20);
-    let told = ask(&bench, b"bc");
-    assert_eq!((told.locks.len(), told.commit_ts), (0, 0));
-    let late = part(&bench, b"c", 20).errors;
+fn check_secondary_locks_rejects_a_late_prewrite() {
+    let fixture = Fixture::new();
+    prewrite_async(&fixture, b"a", 20);
+    prewrite_async(&fixture, b"b", 20);
+    let checked = check_secondaries(&fixture, b"bc");
+    assert_eq!((checked.locks.len(), checked.commit_ts), (0, 0));
+    let late = prewrite_async(&fixture, b"c", 20).errors;
     assert!(late[0].conflict.is_some(), "{late:?}");
-    assert_eq!(bench.scan(99, 9, false), "a?", "the check rolled back b");
+    assert_eq!(fixture.scan(99, 9, false), "a?", "the check rolled back b");
 }
 
 #[test]
-fn what_is_declined_goes_on_in_two_phases_as_a_whole() {
-    let bench = Bench::new();
-    assert_eq!(part(&bench, b"b", 2000).min_commit_ts, 0, "too late");
+fn fallback_to_2pc_covers_the_whole_transaction() {
+    let fixture = Fixture::new();
     assert_eq!(
-        part(&bench, b"abc", 20).min_commit_ts,
+        prewrite_async(&fixture, b"b", 2000).min_commit_ts,
+        0,
+        "too late"
+    );
+    assert_eq!(
+        prewrite_async(&fixture, b"abc", 20).min_commit_ts,
         0,
         "b has a 2PC lock"
     );
-    let met = ask(&bench, b"bc").locks;
-    assert!(met.iter().all(|lock| !lock.use_async_commit));
+    let locks = check_secondaries(&fixture, b"bc").locks;
+    assert!(locks.iter().all(|lock| !lock.use_async_commit));
     // In 2PC the primary alone decides, and its lock has expired.
-    assert_eq!(bench.check(START, b'a').lock_info, None);
+    assert_eq!(fixture.check(START, b'a').lock_info, None);
 }
 
 #[test]
 fn an_async_commit_lock_that_a_response_shows_is_queued_for_the_stores_resolver() {
-    let bench = Bench::new();
-    part(&bench, b"abc", 20);
-    let shown = StoreResponse::KvGet(bench.get(b'b', 50));
-    bench.region.meet_all(context().as_deref(), &shown);
+    let fixture = Fixture::new();
+    prewrite_async(&fixture, b"abc", 20);
+    let response = StoreResponse::KvGet(fixture.get(b'b', 50));
+    fixture.region.meet_all(context().as_deref(), &response);
     let now = yadkv_proto::time::Moment;
     let left = |at| {
-        bench
+        fixture
             .region
-            .met()
-            .left(now(at), &bench.engine)
+            .resolver_queue()
+            .left(now(at), &fixture.engine)
             .expect("it reads")
     };
     assert_eq!(left(0), [], "within the grace period");
@@ -142,9 +157,9 @@ fn an_async_commit_lock_that_a_response_shows_is_queued_for_the_stores_resolver(
 }
 
 #[test]
-fn a_commit_by_one_call_is_later_than_what_was_told_of_its_locks() {
-    let bench = Bench::new();
-    assert_eq!(bench.lock((START, 70), b'a', b"a").errors, []);
+fn one_pc_commits_above_for_update_ts() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.lock((START, 70), b'a', b"a").errors, []);
     let request = PrewriteRequest {
         context: context(),
         mutations: vec![put(b'a', "new")],
@@ -156,17 +171,17 @@ fn a_commit_by_one_call_is_later_than_what_was_told_of_its_locks() {
         max_commit_ts: 1000,
         ..Default::default()
     };
-    match bench.judge_at(request, Some(20)) {
-        Ok(StoreResponse::KvPrewrite(answer)) => assert_eq!(answer.one_pc_commit_ts, 71),
+    match fixture.execute_at(request, Some(20)) {
+        Ok(StoreResponse::KvPrewrite(response)) => assert_eq!(response.one_pc_commit_ts, 71),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn a_lock_that_is_taken_in_any_case_tells_what_has_changed() {
-    let bench = Bench::new();
-    bench.prewrite(20, b'a', vec![put(b'a', "1")]);
-    bench.commit(20, 22, b"a");
+fn force_lock_reports_the_conflict() {
+    let fixture = Fixture::new();
+    fixture.prewrite(20, b'a', vec![put(b'a', "1")]);
+    fixture.commit(20, 22, b"a");
     let lock = |name: u8, assertion: Assertion| {
         let request = PessimisticLockRequest {
             context: context(),
@@ -180,13 +195,13 @@ fn a_lock_that_is_taken_in_any_case_tells_what_has_changed() {
             wake_up_mode: PessimisticLockWakeUpMode::WakeUpModeForceLock as i32,
             ..Default::default()
         };
-        match bench.judge(request) {
-            Ok(StoreResponse::KvPessimisticLock(answer)) => answer,
+        match fixture.execute(request) {
+            Ok(StoreResponse::KvPessimisticLock(response)) => response,
             other => panic!("{other:?}"),
         }
     };
-    let refused = lock(b'a', Assertion::NotExist).errors;
-    assert!(refused[0].conflict.is_some(), "{refused:?}");
+    let rejected = lock(b'a', Assertion::NotExist).errors;
+    assert!(rejected[0].conflict.is_some(), "{rejected:?}");
     let changed = PessimisticLockKeyResult {
         r#type: PessimisticLockKeyResultType::LockResultLockedWithConflict as i32,
         value: "1".into(),
@@ -201,5 +216,8 @@ fn a_lock_that_is_taken_in_any_case_tells_what_has_changed() {
         );
     }
     assert_eq!(lock(b'b', Assertion::None).results, [Default::default()]);
-    assert_eq!(bench.prewrite_locked((START, 22), b'a', put(b'a', "2")), []);
+    assert_eq!(
+        fixture.prewrite_locked((START, 22), b'a', put(b'a', "2")),
+        []
+    );
 }

@@ -5,9 +5,9 @@ mod by_hand;
 mod by_locks;
 mod by_sweeps;
 
-use super::horizon::Coming;
+use super::horizon::MemoryLocks;
 use super::judge;
-use super::read::View;
+use super::read::MvccReader;
 use crate::answer::ReadError;
 use crate::layout;
 use crate::respond::Caller;
@@ -22,7 +22,7 @@ use yadkv_proto::kvrpcpb::*;
 use yadkv_proto::metapb::{Peer, Region};
 
 /// One region without Raft. The rows of a command are written immediately.
-struct Bench {
+struct Fixture {
     engine: Memory,
     region: RegionView,
 }
@@ -37,7 +37,7 @@ fn context() -> Option<Box<Context>> {
     Some(Box::new(context))
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         Self {
             engine: Memory::new(layout::FAMILIES.len()),
@@ -45,27 +45,27 @@ impl Bench {
         }
     }
 
-    fn judge(&self, request: impl Into<StoreRequest>) -> Result<StoreResponse, String> {
-        self.judge_at(request, None)
+    fn execute(&self, request: impl Into<StoreRequest>) -> Result<StoreResponse, String> {
+        self.execute_at(request, None)
     }
 
     /// Evaluates and applies a command with the given `min_commit_ts`.
-    fn judge_at(
+    fn execute_at(
         &self,
         request: impl Into<StoreRequest>,
-        time: Option<u64>,
+        min_commit_ts: Option<u64>,
     ) -> Result<StoreResponse, String> {
         let request = request.into();
-        judge::keys_of(&request).map_err(|invalid| invalid.0)?;
-        let verdict = judge::judge(
+        judge::latch_keys(&request).map_err(|invalid| invalid.0)?;
+        let result = judge::evaluate(
             &request,
             &*self.engine.snapshot(),
             self.region.range(),
-            time,
+            min_commit_ts,
         );
-        let verdict = verdict.map_err(|error| error.to_string())?;
+        let result = result.map_err(|error| error.to_string())?;
         let mut batch = WriteBatch::new();
-        for row in verdict.rows {
+        for row in result.rows {
             let family = layout::transact_family(row.family).expect("a family");
             match row.value {
                 Some(value) => batch.put(family, row.key, value),
@@ -74,11 +74,11 @@ impl Bench {
         }
         let written = self.engine.write(batch, Durability::Buffered);
         written.expect("no fault is injected");
-        Ok(verdict.answer)
+        Ok(result.response)
     }
 
     fn prewrite(&self, start: u64, primary: u8, mutations: Vec<Mutation>) -> Vec<KeyError> {
-        let answer = self.judge(PrewriteRequest {
+        let response = self.execute(PrewriteRequest {
             context: context(),
             mutations,
             primary_lock: key(primary),
@@ -86,7 +86,7 @@ impl Bench {
             lock_ttl: 3000,
             ..Default::default()
         });
-        match answer {
+        match response {
             Ok(StoreResponse::KvPrewrite(response)) => response.errors,
             other => panic!("{other:?}"),
         }
@@ -99,7 +99,7 @@ impl Bench {
         primary: u8,
         mutation: Mutation,
     ) -> Vec<KeyError> {
-        let answer = self.judge(PrewriteRequest {
+        let response = self.execute(PrewriteRequest {
             context: context(),
             mutations: vec![mutation],
             primary_lock: key(primary),
@@ -109,7 +109,7 @@ impl Bench {
             lock_ttl: 3000,
             ..Default::default()
         });
-        match answer {
+        match response {
             Ok(StoreResponse::KvPrewrite(response)) => response.errors,
             other => panic!("{other:?}"),
         }
@@ -123,7 +123,7 @@ impl Bench {
         names: &[u8],
     ) -> PessimisticLockResponse {
         let mutations = names.iter().map(|name| with(Op::PessimisticLock, *name));
-        let answer = self.judge(PessimisticLockRequest {
+        let response = self.execute(PessimisticLockRequest {
             context: context(),
             mutations: mutations.collect(),
             primary_lock: key(primary),
@@ -133,32 +133,32 @@ impl Bench {
             return_values: true,
             ..Default::default()
         });
-        match answer {
+        match response {
             Ok(StoreResponse::KvPessimisticLock(response)) => response,
             other => panic!("{other:?}"),
         }
     }
 
     fn commit(&self, start: u64, commit: u64, keys: &[u8]) -> Option<Box<KeyError>> {
-        let answer = self.judge(CommitRequest {
+        let response = self.execute(CommitRequest {
             start_version: start,
             commit_version: commit,
             keys: keys.iter().copied().map(key).collect(),
             ..Default::default()
         });
-        match answer {
+        match response {
             Ok(StoreResponse::KvCommit(response)) => response.error,
             other => panic!("{other:?}"),
         }
     }
 
     fn roll_back(&self, start: u64, keys: &[u8]) -> Option<Box<KeyError>> {
-        let answer = self.judge(BatchRollbackRequest {
+        let response = self.execute(BatchRollbackRequest {
             start_version: start,
             keys: keys.iter().copied().map(key).collect(),
             ..Default::default()
         });
-        match answer {
+        match response {
             Ok(StoreResponse::KvBatchRollback(response)) => response.error,
             other => panic!("{other:?}"),
         }
@@ -166,7 +166,7 @@ impl Bench {
 
     /// Runs `CheckTxnStatus` with every TTL expired.
     fn check(&self, start: u64, primary: u8) -> CheckTxnStatusResponse {
-        let answer = self.judge(CheckTxnStatusRequest {
+        let response = self.execute(CheckTxnStatusRequest {
             primary_key: key(primary),
             lock_ts: start,
             caller_start_ts: start + 1,
@@ -174,30 +174,30 @@ impl Bench {
             rollback_if_not_exist: true,
             ..Default::default()
         });
-        match answer {
+        match response {
             Ok(StoreResponse::KvCheckTxnStatus(response)) => response,
             other => panic!("{other:?}"),
         }
     }
 
     fn resolve(&self, start: u64, commit: u64, keys: &[u8]) -> Option<Box<KeyError>> {
-        let answer = self.judge(ResolveLockRequest {
+        let response = self.execute(ResolveLockRequest {
             start_version: start,
             commit_version: commit,
             keys: keys.iter().copied().map(key).collect(),
             ..Default::default()
         });
-        match answer {
+        match response {
             Ok(StoreResponse::KvResolveLock(response)) => response.error,
             other => panic!("{other:?}"),
         }
     }
 
-    fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
+    fn read<T>(&self, read: impl FnOnce(&MvccReader<'_>) -> T) -> T {
         let caller: Box<dyn Caller> = Box::new(|_: StoreResponse| {});
         let snapshot = self.engine.snapshot();
-        read(&View {
-            coming: &Coming::new(),
+        read(&MvccReader {
+            memory_locks: &MemoryLocks::new(),
             snapshot: &*snapshot,
             region: &self.region,
             caller: &*caller,
@@ -212,7 +212,9 @@ impl Bench {
             ..Default::default()
         };
         let cached = self.get_cached(&request, &|| {});
-        let response = self.view(|view| view.get(&request)).expect("a valid read");
+        let response = self
+            .read(|reader| reader.get(&request))
+            .expect("a valid read");
         if let Some(cached) = cached.expect("a valid read") {
             assert_eq!(cached, response, "cached and uncached reads agree");
         }
@@ -225,12 +227,12 @@ impl Bench {
         request: &GetRequest,
         meanwhile: &dyn Fn(),
     ) -> Result<Option<GetResponse>, ReadError> {
-        let look = |family, key: &[u8]| {
+        let lookup = |family, key: &[u8]| {
             let found = self.engine.get_cached(family, key);
             meanwhile();
             found
         };
-        crate::txn::read::get_cached(look, &self.region, request)
+        crate::txn::read::get_cached(lookup, &self.region, request)
     }
 
     /// Formats a scan page as `key=value`, or `key?` for a locked key.
@@ -249,15 +251,17 @@ impl Bench {
             reverse,
             ..Default::default()
         };
-        let response = self.view(|view| view.scan(&request)).expect("a valid scan");
-        let shown = response.pairs.iter().map(|pair| {
+        let response = self
+            .read(|reader| reader.scan(&request))
+            .expect("a valid scan");
+        let formatted = response.pairs.iter().map(|pair| {
             let name = char::from(pair.key[4]);
             match &pair.error {
                 Some(_) => format!("{name}?"),
                 None => format!("{name}={}", String::from_utf8_lossy(&pair.value)),
             }
         });
-        shown.collect::<Vec<_>>().join(" ")
+        formatted.collect::<Vec<_>>().join(" ")
     }
 }
 
