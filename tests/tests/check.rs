@@ -8,7 +8,7 @@ use std::time::Duration;
 use yadkv_client::{Client, Options as ClientOptions};
 use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
-use yadkv_storage_core::layout::{FAMILIES, RAW, RawValue};
+use yadkv_storage_core::region::layout::{FAMILIES, RAW, RawValue};
 use yadkv_tests::load::Load;
 use yadkv_tests::{Cluster, borders, eventually};
 

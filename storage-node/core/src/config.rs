@@ -3,7 +3,6 @@
 //! The server fills [`Config`] from the `region.*` and `store.*` settings, and validates it before
 //! the store opens.
 
-use crate::split::measure::Limits;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -125,14 +124,6 @@ pub struct ConfigError {
 }
 
 impl Config {
-    /// Returns the size limits for splitting.
-    pub fn limits(&self) -> Limits {
-        Limits {
-            bytes: self.split_bytes,
-            keys: self.split_keys,
-        }
-    }
-
     /// Copies the settings that can change online, and returns whether any did. The others keep
     /// their startup values:
     ///

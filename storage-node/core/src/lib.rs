@@ -38,36 +38,13 @@
 // seldom moved.
 #![allow(clippy::result_large_err, clippy::large_enum_variant)]
 
-pub mod answer;
-pub mod apply;
-pub mod beats;
-pub mod check;
 pub mod config;
-pub mod damage;
-pub mod disk_space;
-pub mod front;
-pub mod inspect;
-pub mod layout;
-pub mod load;
-pub mod members;
-pub mod message;
-mod options;
-pub mod peer;
+pub mod dispatch;
+pub mod health;
+pub mod mvcc;
 pub mod planted;
-pub mod present;
+pub mod raftstore;
 pub mod raw;
-pub mod read;
-pub mod records;
-pub mod refusal;
+pub mod region;
 pub mod request;
-pub mod respond;
-pub mod size;
-pub mod slow_disk;
-pub mod snapshot;
-pub mod split;
-pub mod store;
-pub mod tally;
-pub mod thrift;
 pub mod txn;
-pub mod v1;
-pub mod view;

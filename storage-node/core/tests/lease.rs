@@ -8,7 +8,7 @@ use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::pdpb::ChangePeer;
-use yadkv_storage_core::message::{ConfChangeTask, Input};
+use yadkv_storage_core::raftstore::message::{ConfChangeTask, Input};
 
 #[test]
 fn lease_survives_a_membership_change() {

@@ -7,7 +7,7 @@ use harness::Cluster;
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::kvrpcpb::{ApiVersion, RawBatchDeleteRequest};
 use yadkv_storage_core::config::Config;
-use yadkv_storage_core::message::Input;
+use yadkv_storage_core::raftstore::message::Input;
 
 /// One region whose log is compacted at 64 KiB.
 fn cluster() -> Cluster {

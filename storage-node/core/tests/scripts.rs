@@ -65,9 +65,9 @@ use yadkv_proto::metapb;
 use yadkv_proto::pdpb::ChangePeer;
 use yadkv_proto::yadkvpb::CheckRegionRequest;
 use yadkv_storage_core::config::Config;
-use yadkv_storage_core::inspect::{Inspected, Inspection};
-use yadkv_storage_core::message::{ConfChangeTask, Input, MergeTask};
-use yadkv_storage_core::{layout, records};
+use yadkv_storage_core::raftstore::inspect::{Inspected, Inspection};
+use yadkv_storage_core::raftstore::message::{ConfChangeTask, Input, MergeTask};
+use yadkv_storage_core::region::{layout, records};
 
 struct Script {
     cluster: Cluster,

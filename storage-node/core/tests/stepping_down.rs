@@ -9,7 +9,7 @@ use yadkv_proto::errorpb::Error;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::{ApiVersion, RawPutRequest, SplitRegionRequest};
 use yadkv_proto::yadkvpb::{Envelope, LogEntry, RaftMessage};
-use yadkv_storage_core::message::Input;
+use yadkv_storage_core::raftstore::message::Input;
 
 /// The message types of raft-rs.
 const APPEND: u32 = 3;

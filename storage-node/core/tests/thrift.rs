@@ -8,7 +8,7 @@ use harness::{Cluster, ResponseSlot};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::{ApiVersion, RawPutRequest};
 use yadkv_storage_core::config::Config;
-use yadkv_storage_core::message::Input;
+use yadkv_storage_core::raftstore::message::Input;
 
 /// One key per region.
 const KEYS: [&str; 3] = ["a", "b", "c"];

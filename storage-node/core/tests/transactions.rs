@@ -9,7 +9,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::*;
 use yadkv_proto::yadkvpb::SweepRequest;
-use yadkv_storage_core::message::{Input, MergeTask};
+use yadkv_storage_core::raftstore::message::{Input, MergeTask};
 use yadkv_storage_core::txn::deadlock;
 
 const START: u64 = 10 << 18;

@@ -23,9 +23,9 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use yadkv_consensus::LogStore;
 use yadkv_engine::Statistics;
-use yadkv_storage_core::disk_space::DiskSpace;
-use yadkv_storage_core::front::Dispatcher;
-use yadkv_storage_core::message::Input;
+use yadkv_storage_core::dispatch::Dispatcher;
+use yadkv_storage_core::health::disk_space::DiskSpace;
+use yadkv_storage_core::raftstore::message::Input;
 
 /// Client writes are rejected below this much free space. Hard states, apply and flushes use the
 /// reserve.

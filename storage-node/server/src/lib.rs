@@ -19,12 +19,12 @@
 pub mod addresses;
 pub mod clock;
 pub mod config;
-pub mod damage;
-pub mod data;
+pub mod corruption;
+pub mod data_dir;
 pub mod disk;
 pub mod grpc;
 pub mod labels;
-pub mod life;
+pub mod lifecycle;
 pub mod lock_resolver;
 pub mod metrics;
 pub mod node;

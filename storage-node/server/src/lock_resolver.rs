@@ -15,8 +15,8 @@ use tokio::sync::mpsc::{self, Sender};
 use tokio::time::MissedTickBehavior;
 use yadkv_client::{Api, Client, Error, Options, TlsFiles};
 use yadkv_engine::Engine;
-use yadkv_storage_core::front::Dispatcher;
-use yadkv_storage_core::txn::met::UnresolvedLock;
+use yadkv_storage_core::dispatch::Dispatcher;
+use yadkv_storage_core::mvcc::unresolved::{self, UnresolvedLock};
 
 /// The interval between polls of the regions' queues. It adds to the wait of readers behind a dead
 /// client's lock.
@@ -37,7 +37,7 @@ pub async fn poll_queues(
     loop {
         interval.tick().await;
         for view in dispatcher.registry.contended() {
-            match view.resolver_queue().left(clock::moment(), &*kv) {
+            match unresolved::take_due(&view, clock::moment(), &*kv) {
                 Ok(locks) => locks.into_iter().for_each(|lock| {
                     // The next request that encounters a dropped lock queues it again.
                     let _ = lock_resolver.try_send(lock);

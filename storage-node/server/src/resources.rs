@@ -8,7 +8,7 @@ use crate::config::Config;
 use crate::metrics::{Metrics, PREFIX};
 use crate::router::Router;
 use crate::service::RequestHandler;
-use crate::transport::RaftClient;
+use crate::transport::raft::RaftClient;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

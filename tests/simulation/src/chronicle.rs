@@ -13,7 +13,7 @@ use crate::scheduler::Machine;
 use std::collections::BTreeMap;
 use yadkv_proto::codec;
 use yadkv_proto::metapb::{Peer, PeerRole, Region};
-use yadkv_storage_core::apply::Change;
+use yadkv_storage_core::raftstore::apply::Change;
 
 /// Letters shown of a border.
 const BORDER_MAX: usize = 16;

@@ -32,11 +32,12 @@ use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::pdpb::RegionHeartbeatResponse;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, JoinMemberResponse, SnapshotChunk};
-use yadkv_storage_core::check::DigestTask;
-use yadkv_storage_core::front::PendingLookup;
-use yadkv_storage_core::message::{ConfChangeTask, MergeTask, SizeCheckTask};
-use yadkv_storage_core::request::{AllocatedSplit, describe};
-use yadkv_storage_core::snapshot::send::SendTask;
+use yadkv_storage_core::dispatch::PendingLookup;
+use yadkv_storage_core::raftstore::consistency_check::DigestTask;
+use yadkv_storage_core::raftstore::message::{ConfChangeTask, MergeTask, SizeCheckTask};
+use yadkv_storage_core::raftstore::snapshot::send::SendTask;
+use yadkv_storage_core::raftstore::task::AllocatedSplit;
+use yadkv_storage_core::request::describe;
 
 /// Wall clock of a correct machine when a run begins, milliseconds since the Unix epoch.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;

@@ -30,7 +30,7 @@ fn smuggle(disk: &Memory, family: Family) {
 #[test]
 fn a_store_that_holds_something_else_is_seen() {
     let world = settled();
-    smuggle(&world.stores[1].kv, yadkv_storage_core::layout::RAW);
+    smuggle(&world.stores[1].kv, yadkv_storage_core::region::layout::RAW);
     let seen = differences(&world);
     assert!(
         seen.iter()

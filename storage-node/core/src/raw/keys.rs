@@ -6,9 +6,9 @@
 //! A key may be empty, and has at most 8 KiB excluding the keyspace prefix. A range bound may have
 //! any length; an empty one is unbounded.
 
-use crate::answer::Invalid;
 use crate::config::KEY_BYTES_MAX;
-use crate::layout;
+use crate::region::layout;
+use crate::request::read_result::Invalid;
 use bytes::{Bytes, BytesMut};
 use yadkv_engine::Family;
 use yadkv_proto::codec;

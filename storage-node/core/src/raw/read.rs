@@ -10,12 +10,12 @@
 //! See "Raw calls" in `proto/README.md`.
 
 use super::keys::KeySpace;
-use crate::answer::{Invalid, ReadError, ReadResult};
-use crate::layout::{self, RawValue};
 use crate::planted::{self, Planted};
-use crate::refusal;
-use crate::respond::Caller;
-use crate::view::RegionView;
+use crate::region::layout::{self, RawValue};
+use crate::region::view::RegionView;
+use crate::request::read_result::{Invalid, ReadError, ReadResult};
+use crate::request::region_error;
+use crate::request::responder::Caller;
 use bytes::{Bytes, BytesMut};
 use std::ops::ControlFlow;
 use yadkv_engine::{Cached, Direction, Engine, Snapshot, Visitor};
@@ -79,7 +79,7 @@ fn check_in_region(region: &RegionView, key: &[u8]) -> Result<(), ReadError> {
     if region.range().contains(key) {
         return Ok(());
     }
-    Err(ReadError::Region(refusal::key_not_in_region(
+    Err(ReadError::Region(region_error::key_not_in_region(
         key,
         region.region(),
     )))

@@ -4,8 +4,8 @@
 //! against its region. The operation alone determines what apply does.
 
 use super::keys::KeySpace;
-use crate::answer::Invalid;
 use crate::config::TTL_S_MAX;
+use crate::request::read_result::Invalid;
 use bytes::Bytes;
 use prost::Message;
 use yadkv_proto::api::StoreRequest;

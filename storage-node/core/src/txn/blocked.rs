@@ -1,10 +1,10 @@
 //! Decides whether a command that changes nothing waits for a lock, for how long, and what it responds if the lock stays.
 
-use super::judge::{WriteResult, pessimistic};
-use super::keys;
-use super::wait::WaitFor;
-use crate::refusal;
-use crate::respond::Kind;
+use super::commands::{WriteResult, pessimistic};
+use crate::mvcc::keys;
+use crate::region::lock_wait::WaitFor;
+use crate::request::region_error;
+use crate::request::responder::Kind;
 use std::time::Duration;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 
@@ -27,7 +27,7 @@ pub(super) fn blocked(request: &StoreRequest, kind: Kind, result: &WriteResult) 
                 key: deferred.key.clone(),
             },
             timeout: pessimistic::WAIT_MAX,
-            response: kind.rejected(refusal::lock_being_resolved(deferred.start_ts)),
+            response: kind.rejected(region_error::lock_being_resolved(deferred.start_ts)),
         });
     }
     let (StoreRequest::KvPessimisticLock(request), StoreResponse::KvPessimisticLock(response)) =

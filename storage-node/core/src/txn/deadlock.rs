@@ -3,9 +3,9 @@
 //! Each store reports its wait-for edges to PD. PD finds cycles and picks a victim in each. The
 //! store fails the victim's request with a deadlock error, and its client releases its locks.
 
-use super::errors;
-use super::wait::WaitFor;
-use crate::view::RegionRegistry;
+use crate::mvcc::errors;
+use crate::region::lock_wait::WaitFor;
+use crate::region::registry::RegionRegistry;
 use farmhash::fingerprint64;
 use yadkv_proto::codec;
 use yadkv_proto::deadlock::WaitForEntry;

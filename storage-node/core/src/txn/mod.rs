@@ -27,23 +27,11 @@
 //! notifications", 2010.
 
 mod blocked;
-pub mod command;
-pub mod contended;
+pub mod commands;
 pub mod deadlock;
-pub mod errors;
-pub mod garbage;
-pub mod history;
-pub mod horizon;
-pub mod judge;
-pub mod keys;
-mod known;
-pub mod latch;
-pub mod met;
-pub mod read;
-pub mod record;
-mod scan;
-pub mod show;
-pub mod wait;
+pub mod gc;
+pub mod scheduler;
+pub mod timestamp_check;
 
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 use crate::{Failure, Script, take};
 use goldenscript::ArgumentConsumer;
 use std::time::Duration;
-use yadkv_storage_core::message::Input;
+use yadkv_storage_core::raftstore::message::Input;
 
 impl Script {
     /// Changes settings on all running stores. Unnamed settings, and restarted stores, use the

@@ -5,9 +5,10 @@ use goldenscript::ArgumentConsumer;
 use std::sync::atomic::Ordering;
 use yadkv_engine::{DamagedFile, Durability, LogEngine, WriteBatch};
 use yadkv_proto::id::RegionId;
-use yadkv_storage_core::disk_space::DiskSpace;
-use yadkv_storage_core::message::Input;
-use yadkv_storage_core::{damage, layout};
+use yadkv_storage_core::health::corruption;
+use yadkv_storage_core::health::disk_space::DiskSpace;
+use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::region::layout;
 
 impl Script {
     pub(crate) fn corrupt(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
@@ -72,8 +73,8 @@ impl Script {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let store = &self.cluster.stores[&store];
         let found = match &store.running {
-            Some(running) => damage::report(&store.kv, &running.dispatcher.registry)?,
-            None => damage::find(&store.kv)?,
+            Some(running) => corruption::report(&store.kv, &running.dispatcher.registry)?,
+            None => corruption::find(&store.kv)?,
         };
         let regions: Vec<_> = found.regions.iter().map(|region| region.0).collect();
         Ok(format!(

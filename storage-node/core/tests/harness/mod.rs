@@ -18,26 +18,26 @@ use yadkv_proto::release;
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::Envelope;
-use yadkv_storage_core::apply::Applier;
-use yadkv_storage_core::apply::queue::{self, ApplyQueue, ApplyTask};
 use yadkv_storage_core::config::Config;
-use yadkv_storage_core::damage;
-use yadkv_storage_core::front::{Dispatcher, Next, PdLookup};
-use yadkv_storage_core::layout;
-use yadkv_storage_core::message::{Effects, Input, RegionLookup};
-use yadkv_storage_core::present::TsoEstimate;
-use yadkv_storage_core::request::SplitIdRequest;
-use yadkv_storage_core::respond::Reply;
-use yadkv_storage_core::slow_disk::StallDetector;
-use yadkv_storage_core::snapshot::install::{self, Engines, LifecycleTask, advance};
-use yadkv_storage_core::snapshot::receive::{
+use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
+use yadkv_storage_core::dispatch::{Dispatcher, Next, PdLookup};
+use yadkv_storage_core::health::corruption;
+use yadkv_storage_core::health::disk_stall::StallDetector;
+use yadkv_storage_core::raftstore::apply::Applier;
+use yadkv_storage_core::raftstore::apply::queue::{self, ApplyQueue, ApplyTask};
+use yadkv_storage_core::raftstore::message::{Effects, Input, RegionLookup};
+use yadkv_storage_core::raftstore::snapshot::install::{self, Engines, LifecycleTask, advance};
+use yadkv_storage_core::raftstore::snapshot::receive::{
     Header, SnapshotOutcome, SnapshotReceiver, StagedSnapshot,
 };
-use yadkv_storage_core::snapshot::send::{SendTask, SnapshotSender};
-use yadkv_storage_core::store::{Shard, Shared, Worker};
-use yadkv_storage_core::txn::command::{CommandQueue, Scheduler};
-use yadkv_storage_core::v1::V1Ownership;
-use yadkv_storage_core::view::RegionRegistry;
+use yadkv_storage_core::raftstore::snapshot::send::{SendTask, SnapshotSender};
+use yadkv_storage_core::raftstore::task::SplitIdRequest;
+use yadkv_storage_core::raftstore::worker::{Shard, Shared, Worker};
+use yadkv_storage_core::region::layout;
+use yadkv_storage_core::region::registry::RegionRegistry;
+use yadkv_storage_core::request::responder::Reply;
+use yadkv_storage_core::txn::scheduler::{CommandQueue, Scheduler};
+use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
 
 const TICK: Duration = Duration::from_millis(100);
 /// The number of stores with bootstrap regions.
@@ -271,8 +271,8 @@ impl Cluster {
         if store.running.is_none() || store.kv.damaged().unwrap().is_empty() {
             return;
         }
-        damage::discard_files(&store.kv, &[]).unwrap();
-        let regions = damage::find(&store.kv).unwrap().regions;
+        corruption::discard_files(&store.kv, &[]).unwrap();
+        let regions = corruption::find(&store.kv).unwrap().regions;
         self.input(id, Input::Corrupt(regions));
     }
 

@@ -13,7 +13,7 @@ use harness::{Cluster, ResponseSlot};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::codec;
 use yadkv_proto::kvrpcpb::*;
-use yadkv_storage_core::txn::met::UnresolvedLock;
+use yadkv_storage_core::mvcc::unresolved::{self, UnresolvedLock};
 
 const TTL_MS: u64 = 3000;
 
@@ -149,7 +149,7 @@ impl Cluster {
             .contended();
         let left = views
             .iter()
-            .map(|view| view.resolver_queue().left(self.now.moment, &store.kv));
+            .map(|view| unresolved::take_due(view, self.now.moment, &store.kv));
         left.flat_map(Result::unwrap).collect()
     }
 }

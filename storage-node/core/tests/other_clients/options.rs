@@ -4,7 +4,7 @@ use crate::harness::Cluster;
 use crate::{key, mutation, ts};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::kvrpcpb::*;
-use yadkv_storage_core::present;
+use yadkv_storage_core::txn::timestamp_check;
 
 #[test]
 fn a_failed_force_lock_has_no_result_for_the_sdk_of_the_first_release() {
@@ -72,7 +72,7 @@ fn every_timestamp_that_a_lock_would_keep_is_checked_against_pd() {
         }),
     ];
     for request in requests {
-        assert_eq!(present::highest_ts(&request), future, "{request:?}");
+        assert_eq!(timestamp_check::highest_ts(&request), future, "{request:?}");
     }
 }
 

@@ -7,10 +7,10 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::*;
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::pdpb::ChangePeer;
-use yadkv_storage_core::message::{ConfChangeTask, Input};
-use yadkv_storage_core::read::ConfirmedRead;
-use yadkv_storage_core::respond::{Kind, Responder};
-use yadkv_storage_core::txn::command::Scheduler;
+use yadkv_storage_core::raftstore::message::{ConfChangeTask, Input};
+use yadkv_storage_core::raftstore::read::ConfirmedRead;
+use yadkv_storage_core::request::responder::{Kind, Responder};
+use yadkv_storage_core::txn::scheduler::Scheduler;
 
 fn leader(cluster: &Cluster) -> &Running {
     let store = &cluster.stores[&cluster.leader(1).unwrap()];

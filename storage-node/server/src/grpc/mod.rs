@@ -8,7 +8,7 @@
 //! See `doc/PROTOCOL-HTTP2.md` in the gRPC project.
 
 pub mod call;
-pub mod gather;
+pub mod coalesce;
 pub mod guarded;
 pub mod messages;
 pub mod routed;
@@ -19,9 +19,9 @@ pub use call::Call;
 pub use messages::Messages;
 
 use bytes::Bytes;
+use coalesce::Coalescing;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
-use gather::Coalescing;
 use h2::server::{Builder, Connection};
 use h2::{Ping, PingPong};
 use parking_lot::Mutex;

@@ -4,9 +4,9 @@
 //! from closed sets, and the hot path looks nothing up by name.
 
 pub mod apply;
-pub mod calls;
-pub mod moves;
 pub mod raft;
+pub mod regions;
+pub mod requests;
 pub mod transactions;
 
 use std::sync::Arc;
@@ -17,19 +17,19 @@ pub const PREFIX: &str = "yadkv_store";
 /// The metrics that are updated as events happen. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Metrics {
-    pub requests: Arc<calls::RequestMetrics>,
+    pub requests: Arc<requests::RequestMetrics>,
     pub raft: raft::RaftMetrics,
     pub apply: apply::ApplyMetrics,
-    pub regions: moves::RegionMetrics,
+    pub regions: regions::RegionMetrics,
 }
 
 impl Metrics {
     pub fn new(meters: &Meters) -> Result<Self, Error> {
         Ok(Self {
-            requests: Arc::new(calls::RequestMetrics::new(meters)?),
+            requests: Arc::new(requests::RequestMetrics::new(meters)?),
             raft: raft::RaftMetrics::new(meters)?,
             apply: apply::ApplyMetrics::new(meters)?,
-            regions: moves::RegionMetrics::new(meters)?,
+            regions: regions::RegionMetrics::new(meters)?,
         })
     }
 }

@@ -5,8 +5,8 @@ use yadkv_metrics::{
     About, Counter, CounterVec, Error, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
     Meters, about, level,
 };
-use yadkv_storage_core::inspect::PendingRequests;
-use yadkv_storage_core::tally::RaftStats;
+use yadkv_storage_core::raftstore::inspect::PendingRequests;
+use yadkv_storage_core::raftstore::stats::RaftStats;
 
 /// A drop reason: the receiving worker's inbox is full.
 pub const WORKER_IS_BEHIND: &str = "no room before the worker";

@@ -3,22 +3,22 @@
 use super::{Node, NodeError, PdChannels};
 use crate::addresses::Addresses;
 use crate::config::Config;
-use crate::damage::CorruptionWatch;
+use crate::corruption::CorruptionWatch;
 use crate::disk::DiskWatch;
 use crate::grpc::guarded::Guarded;
 use crate::grpc::messages::{LargeMessageGate, SMALL_BYTES};
-use crate::pd::heartbeat::Heartbeat;
-use crate::pd::questions::Lookups;
-use crate::pd::regions::RegionHeartbeats;
+use crate::pd::lookups::Lookups;
+use crate::pd::region_heartbeat::RegionHeartbeats;
 use crate::pd::register::RegisterError;
 use crate::pd::splits::Splits;
-use crate::pd::{garbage, register, waits};
-use crate::service::destroy::Destroyer;
+use crate::pd::store_heartbeat::Heartbeat;
+use crate::pd::{deadlock, gc, register};
+use crate::service::destroy_range::Destroyer;
 use crate::service::tikv::Service;
-use crate::transport::arriving::IncomingSnapshots;
-use crate::transport::incoming::SnapshotService;
-use crate::transport::peers::RaftReceiver;
-use crate::transport::slots::Slots;
+use crate::transport::raft::receive::RaftReceiver;
+use crate::transport::snapshot::receive::IncomingSnapshots;
+use crate::transport::snapshot::service::SnapshotService;
+use crate::transport::snapshot::slots::Slots;
 use crate::{clock, grpc, labels, lock_resolver, online, status};
 use futures::StreamExt;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use yadkv_proto::metapb::{NodeState, Store, StoreState};
 use yadkv_proto::release;
 use yadkv_proto::tikvpb::tikv_server::SERVICE_NAME;
 use yadkv_proto::yadkvpb::transport_server::TransportServer;
-use yadkv_storage_core::txn::met::UnresolvedLock;
+use yadkv_storage_core::mvcc::unresolved::UnresolvedLock;
 use yadkv_tls::Speaks;
 
 /// The time for calls in flight to finish on shutdown.
@@ -159,8 +159,8 @@ impl Node {
         let (dispatcher, cluster) = (&self.handler.dispatcher, ClusterId(self.record.cluster_id));
         let settings = self.settings.watch();
         futures::future::join3(
-            waits::run(&self.pd, cluster, dispatcher.clone()),
-            garbage::run(
+            deadlock::run(&self.pd, cluster, dispatcher.clone()),
+            gc::run(
                 &self.pd,
                 cluster,
                 (&self.handler, settings),

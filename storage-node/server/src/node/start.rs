@@ -2,26 +2,28 @@
 
 use super::{Node, NodeError, PdChannels, metrics_error, spawn};
 use crate::config::Config;
-use crate::data::DataDir;
-use crate::life::Lifecycle;
+use crate::data_dir::DataDir;
+use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
-use crate::pd::{Pd, StoreAddresses, questions, regions, splits};
+use crate::pd::{Pd, StoreAddresses, lookups, region_heartbeat, splits};
+use crate::router::inbox::{Inbox, Wakeup};
 use crate::router::{Mailbox, Message, Router, WorkerHandle};
 use crate::service::RequestHandler;
 use crate::service::admission::Admission;
-use crate::service::answers::ResponseBudget;
+use crate::service::read_pool;
+use crate::service::read_pool::{PoolScheduler, ReadThread};
+use crate::service::response_budget::ResponseBudget;
 use crate::threads::apply::{ApplySender, ApplyThread};
 use crate::threads::digests::DigestThread;
 use crate::threads::flush::FlushThread;
-use crate::threads::inbox::{Inbox, Wakeup};
-use crate::threads::moves::LifecycleThread;
-use crate::threads::reads::{PoolScheduler, ReadThread};
-use crate::threads::reports::HeartbeatBuffer;
-use crate::threads::sizes::SizeCheckThread;
+use crate::threads::heartbeat_buffer::HeartbeatBuffer;
+use crate::threads::peer_lifecycle::LifecycleThread;
+use crate::threads::size_check::SizeCheckThread;
 use crate::threads::worker::WorkerThread;
-use crate::threads::{Failure, digests, flush, moves, reads, sizes};
-use crate::transport::snapshots::{OutgoingSnapshots, SendContext, SnapshotProgress};
-use crate::transport::{AddressResolver, RaftClient};
+use crate::threads::{Failure, digests, flush, peer_lifecycle, size_check};
+use crate::transport::AddressResolver;
+use crate::transport::raft::RaftClient;
+use crate::transport::snapshot::send::{OutgoingSnapshots, SendContext, SnapshotProgress};
 use crate::{clock, metrics, online, resources};
 use crossbeam::channel::{self, Receiver, Sender};
 use parking_lot::Mutex;
@@ -33,18 +35,18 @@ use yadkv_metrics::Meters;
 use yadkv_proto::id::{ClusterId, Index, RegionId, StoreId};
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::storagepb::StoreRecord;
-use yadkv_storage_core::apply::Applier;
-use yadkv_storage_core::apply::queue::ApplyQueue;
-use yadkv_storage_core::check::DigestTask;
-use yadkv_storage_core::front::Dispatcher;
-use yadkv_storage_core::message::{Input, SizeCheckTask};
-use yadkv_storage_core::present::TsoEstimate;
-use yadkv_storage_core::records::StoreError;
-use yadkv_storage_core::slow_disk::StallDetector;
-use yadkv_storage_core::snapshot::install::{self, Engines};
-use yadkv_storage_core::store::{Shard, Shared, Worker};
-use yadkv_storage_core::v1::V1Ownership;
-use yadkv_storage_core::view::RegionRegistry;
+use yadkv_storage_core::dispatch::Dispatcher;
+use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
+use yadkv_storage_core::health::disk_stall::StallDetector;
+use yadkv_storage_core::raftstore::apply::Applier;
+use yadkv_storage_core::raftstore::apply::queue::ApplyQueue;
+use yadkv_storage_core::raftstore::consistency_check::DigestTask;
+use yadkv_storage_core::raftstore::message::{Input, SizeCheckTask};
+use yadkv_storage_core::raftstore::snapshot::install::{self, Engines};
+use yadkv_storage_core::raftstore::worker::{Shard, Shared, Worker};
+use yadkv_storage_core::region::records::StoreError;
+use yadkv_storage_core::region::registry::RegionRegistry;
+use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
 use yadkv_tls::Tls;
 
 /// The receiving ends of one worker.
@@ -89,13 +91,13 @@ impl Node {
         let metrics = Metrics::new(&meters).map_err(metrics_error)?;
         let failure = Failure::default();
         let (router, inboxes) = inboxes(config)?;
-        let (reports, reported) = mpsc::channel(regions::QUEUE);
+        let (reports, reported) = mpsc::channel(region_heartbeat::QUEUE);
         let (splits, split_jobs) = mpsc::channel(splits::QUEUE);
-        let (sizes, size_tasks) = channel::bounded(sizes::QUEUE);
+        let (sizes, size_tasks) = channel::bounded(size_check::QUEUE);
         let (digests, digest_tasks) = channel::bounded(digests::QUEUE);
         let (flush, flush_requests) = channel::bounded(flush::QUEUE);
-        let (reads, read_jobs) = channel::bounded(reads::QUEUE);
-        let (lookups, pending_lookups) = mpsc::channel(questions::QUEUE);
+        let (reads, read_jobs) = channel::bounded(read_pool::QUEUE);
+        let (lookups, pending_lookups) = mpsc::channel(lookups::QUEUE);
         let queue = Arc::new(Mutex::new(ApplyQueue::new(config.core().apply_queue_bytes)));
         let (wake, woken) = std::sync::mpsc::sync_channel(1);
         let apply = ApplySender::new(queue.clone(), wake);
@@ -292,7 +294,7 @@ impl Node {
         woken: std::sync::mpsc::Receiver<()>,
     ) -> Result<(), NodeError> {
         let bytes_max = config.core().apply_bytes;
-        let (moves, tasks) = channel::bounded(moves::QUEUE);
+        let (moves, tasks) = channel::bounded(peer_lifecycle::QUEUE);
         let thread = LifecycleThread {
             tasks,
             engines: Engines {
@@ -361,7 +363,7 @@ impl Node {
     fn start_reads(
         &mut self,
         config: &Config,
-        jobs: Receiver<reads::ReadJob>,
+        jobs: Receiver<read_pool::ReadJob>,
     ) -> Result<(), NodeError> {
         let reader = ReadThread {
             jobs,

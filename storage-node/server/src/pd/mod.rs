@@ -4,13 +4,13 @@
 //! call tries the members in turn, each for up to [`CALL_TIMEOUT`]. PD followers forward it to
 //! their leader.
 
-pub mod garbage;
-pub mod heartbeat;
-pub mod questions;
-pub mod regions;
+pub mod deadlock;
+pub mod gc;
+pub mod lookups;
+pub mod region_heartbeat;
 pub mod register;
 pub mod splits;
-pub mod waits;
+pub mod store_heartbeat;
 
 use crate::transport::AddressResolver;
 use futures::FutureExt;

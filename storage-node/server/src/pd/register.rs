@@ -13,10 +13,10 @@ use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::metapb::{Region, Store};
 use yadkv_proto::pdpb;
 use yadkv_proto::storagepb::StoreRecord;
-use yadkv_storage_core::layout::FORMAT;
-use yadkv_storage_core::message::Input;
-use yadkv_storage_core::records;
-use yadkv_storage_core::records::StoreError;
+use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::region::layout::FORMAT;
+use yadkv_storage_core::region::records;
+use yadkv_storage_core::region::records::StoreError;
 use yadkv_tls::words;
 
 const RETRY: Duration = Duration::from_millis(200);

@@ -17,9 +17,9 @@ use yadkv_proto::pdpb::{
     AskBatchSplitRequest, GetRegionByIdRequest, GetRegionRequest, ReportBatchSplitRequest, SplitId,
     SplitReason,
 };
-use yadkv_storage_core::message::{Input, RegionLookup, SplitReport};
-use yadkv_storage_core::refusal;
-use yadkv_storage_core::request::SplitIdRequest;
+use yadkv_storage_core::raftstore::message::{Input, RegionLookup, SplitReport};
+use yadkv_storage_core::raftstore::task::SplitIdRequest;
+use yadkv_storage_core::request::region_error;
 
 /// Maximum queued jobs. Further split requests get `ServerIsBusy`.
 pub const QUEUE: usize = 1024;
@@ -179,6 +179,6 @@ fn reject(request: SplitIdRequest, reason: &str) {
     tracing::info!(region, reason, "cannot allocate split ids");
     if let Some(responder) = request.responder {
         let reason = format!("the placement driver did not allocate ids for the split: {reason}");
-        responder.reject(refusal::busy(&reason));
+        responder.reject(region_error::busy(&reason));
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use yadkv_proto::api::StoreRequest;
 use yadkv_storage_core::request;
-use yadkv_storage_core::respond::Kind;
+use yadkv_storage_core::request::responder::Kind;
 
 /// The wait before `ServerIsBusy`. It is below the clients' 2 s timeout.
 pub const WAIT_MAX: Duration = Duration::from_secs(1);

@@ -10,9 +10,9 @@
 //! responses.
 
 use super::admission;
-use super::answers::{Backlog, Charge, tie};
 use super::client_go::FromClientGo;
-use super::waiting::Deliver;
+use super::pending_call::Deliver;
+use super::response_budget::{Backlog, Charge, tie};
 use super::{IncomingRequest, RequestHandler, unsupported};
 use crate::clock;
 use crate::grpc::Messages;
@@ -280,9 +280,9 @@ fn encode(response: StoreResponse) -> Option<ResponseCmd> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::answers::ResponseBudget;
+    use crate::service::response_budget::ResponseBudget;
     use yadkv_proto::kvrpcpb::RawGetResponse;
-    use yadkv_storage_core::respond::Kind;
+    use yadkv_storage_core::request::responder::Kind;
 
     fn completion(
         responses: &ResponseBudget,

@@ -9,9 +9,9 @@
 use tonic::Status;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::{KeyError, KvPair};
-use yadkv_storage_core::refusal;
 use yadkv_storage_core::request::describe;
-use yadkv_storage_core::respond::Kind;
+use yadkv_storage_core::request::region_error;
+use yadkv_storage_core::request::responder::Kind;
 
 /// The kind of a request that came from client-go.
 #[derive(Clone, Copy)]
@@ -37,7 +37,7 @@ impl FromClientGo {
             return Err(Status::unknown(error.message.clone()));
         }
         Ok(match ignored_error(&response) {
-            Some(reason) => kind.rejected(refusal::non_retryable(reason.to_owned())),
+            Some(reason) => kind.rejected(region_error::non_retryable(reason.to_owned())),
             None => response,
         })
     }
@@ -80,14 +80,14 @@ mod tests {
         };
         let (go, other) = (commit(20_000), commit(0));
         for unknown in [
-            refusal::outcome_unknown(),
-            refusal::txn_status_collected(1, 2),
+            region_error::outcome_unknown(),
+            region_error::txn_status_collected(1, 2),
         ] {
             let response = Kind::KvCommit.rejected(unknown);
             assert!(go.adapt(response.clone()).is_err());
             assert_eq!(other.adapt(response.clone()).ok(), Some(response));
         }
-        let not_proposed = Kind::KvCommit.rejected(refusal::stale_command());
+        let not_proposed = Kind::KvCommit.rejected(region_error::stale_command());
         assert_eq!(go.adapt(not_proposed.clone()).ok(), Some(not_proposed));
     }
 

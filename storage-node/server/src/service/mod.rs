@@ -8,34 +8,35 @@
 //! shutdown, calls may fail with `UNAVAILABLE` and streams may close.
 
 pub mod admission;
-pub mod answers;
 pub mod batch;
 mod client_go;
-pub mod destroy;
+pub mod destroy_range;
+pub mod pending_call;
+pub mod read_pool;
+pub mod response_budget;
 pub mod tikv;
 mod unsupported;
-pub mod waiting;
 
 use crate::clock;
 use crate::metrics::Metrics;
 use crate::router::Router;
-use crate::threads::reads::ReadJob;
+use crate::service::read_pool::ReadJob;
 use admission::{Admission, Admitted};
-use answers::{Charge, ResponseBudget};
 use bytes::Bytes;
 use crossbeam::channel::{Sender, TrySendError};
+use pending_call::{Call, Deliver, PendingCall};
+use response_budget::{Charge, ResponseBudget};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-use waiting::{Call, Deliver, PendingCall};
 use yadkv_engine::Engine;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::time::Now;
-use yadkv_storage_core::front::{Dispatcher, Next, PendingLookup};
-use yadkv_storage_core::refusal;
-use yadkv_storage_core::respond::Reply;
+use yadkv_storage_core::dispatch::{Dispatcher, Next, PendingLookup};
+use yadkv_storage_core::request::region_error;
+use yadkv_storage_core::request::responder::Reply;
 
 /// The state that service tasks share. Cheap to clone.
 #[derive(Clone)]
@@ -83,7 +84,7 @@ impl RequestHandler {
         if self.response_budget.is_exhausted() {
             let (request, reply) = self.with_reply(incoming, None);
             self.dispatcher
-                .reject(&request, reply, answers::exhausted());
+                .reject(&request, reply, response_budget::exhausted());
             return None;
         }
         let Some(admitted) = self.admission.try_admit(&incoming.request) else {
@@ -106,7 +107,7 @@ impl RequestHandler {
                 let (request, reply) = self.with_reply(incoming, None);
                 let reason = "too many request bytes are in flight";
                 self.dispatcher
-                    .reject(&request, reply, refusal::busy(reason));
+                    .reject(&request, reply, region_error::busy(reason));
             }
         }
     }
@@ -125,7 +126,7 @@ impl RequestHandler {
                     let PendingLookup { request, reply, .. } = *full.into_inner();
                     let reason = "too many requests are waiting for the placement driver";
                     self.dispatcher
-                        .reject(&request, reply, refusal::busy(reason));
+                        .reject(&request, reply, region_error::busy(reason));
                 }
             }
             Next::Send(region, input) => {
@@ -149,7 +150,7 @@ impl RequestHandler {
     fn read_later(&self, job: ReadJob) {
         if let Err(TrySendError::Full(ReadJob::Lease(_, task))) = self.reads.try_send(job) {
             task.responder
-                .reject(refusal::busy("the read queue is full"));
+                .reject(region_error::busy("the read queue is full"));
         }
     }
 

@@ -1,8 +1,8 @@
 //! Maps gRPC paths to handlers. Unknown paths fail with `UNIMPLEMENTED`.
 
-use super::answers::tie;
 use super::client_go::FromClientGo;
-use super::destroy::Destroyer;
+use super::destroy_range::Destroyer;
+use super::response_budget::tie;
 use super::{RequestHandler, batch, unsupported};
 use crate::grpc::messages::{LargeMessageGate, framed};
 use crate::grpc::{self, Call};

@@ -8,7 +8,7 @@ use yadkv_proto::kvrpcpb as kv;
 use yadkv_proto::tikvpb::BatchCommandsEmptyResponse;
 use yadkv_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 use yadkv_proto::tikvpb::batch_commands_response::response::Cmd as Response;
-use yadkv_storage_core::txn::errors::abort;
+use yadkv_storage_core::mvcc::errors::abort;
 
 const PIPELINED: &str = "pipelined transactions are not supported: use an ordinary transaction";
 const FLASHBACK: &str = "flashback is not supported";

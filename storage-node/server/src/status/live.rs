@@ -14,8 +14,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 use yadkv_proto::id::RegionId;
-use yadkv_storage_core::inspect::Inspection;
-use yadkv_storage_core::message::Input;
+use yadkv_storage_core::raftstore::inspect::Inspection;
+use yadkv_storage_core::raftstore::message::Input;
 
 /// The time before a 503. It exceeds any round on a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@
 //! overload or timeout.
 
 use super::StatusState;
-use crate::transport::snapshots::SnapshotProgress;
+use crate::transport::snapshot::send::SnapshotProgress;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
@@ -18,8 +18,10 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use yadkv_consensus::Replication;
 use yadkv_proto::id::{PeerId, RegionId};
-use yadkv_storage_core::inspect::{Follower, INSPECTED_MAX, Inspected, Inspection, ReplicaStatus};
-use yadkv_storage_core::message::Input;
+use yadkv_storage_core::raftstore::inspect::{
+    Follower, INSPECTED_MAX, Inspected, Inspection, ReplicaStatus,
+};
+use yadkv_storage_core::raftstore::message::Input;
 
 /// Maximum concurrent requests.
 const CONCURRENCY: usize = 4;

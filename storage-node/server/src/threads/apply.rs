@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender};
 use yadkv_engine::Engine;
-use yadkv_storage_core::apply::queue::{ApplyQueue, ApplyTask, Barrier, Next};
-use yadkv_storage_core::apply::{Applier, ApplyError};
-use yadkv_storage_core::snapshot::install::LifecycleTask;
+use yadkv_storage_core::raftstore::apply::queue::{ApplyQueue, ApplyTask, Barrier, Next};
+use yadkv_storage_core::raftstore::apply::{Applier, ApplyError};
+use yadkv_storage_core::raftstore::snapshot::install::LifecycleTask;
 
 /// The workers' non-blocking handle to the apply queue. The thread ends when the last clone is
 /// dropped.

@@ -6,8 +6,8 @@ use crossbeam::channel::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use yadkv_proto::id::RegionId;
-use yadkv_storage_core::check::DigestTask;
-use yadkv_storage_core::message::Input;
+use yadkv_storage_core::raftstore::consistency_check::DigestTask;
+use yadkv_storage_core::raftstore::message::Input;
 
 /// Maximum queued tasks, each of which pins an engine snapshot. Further ones are dropped, and their
 /// checks proceed without this replica.

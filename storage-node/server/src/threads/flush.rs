@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use yadkv_engine::Engine;
 use yadkv_proto::id::{Index, RegionId};
-use yadkv_storage_core::message::Input;
-use yadkv_storage_core::records::durable_index;
+use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::region::records::durable_index;
 
 /// Maximum queued requests. A worker retries a dropped one.
 pub const QUEUE: usize = 1024;

@@ -4,7 +4,7 @@
 //! overlap, evenly spaced. A sync error stops the node.
 
 use super::Failure;
-use super::inbox::Wakeup;
+use crate::router::inbox::Wakeup;
 use crossbeam::channel::{Receiver, Select, bounded};
 use std::collections::VecDeque;
 use std::io;

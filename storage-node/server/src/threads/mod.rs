@@ -9,12 +9,10 @@
 pub mod apply;
 pub mod digests;
 pub mod flush;
-pub mod inbox;
+pub mod heartbeat_buffer;
 pub mod log_sync;
-pub mod moves;
-pub mod reads;
-pub mod reports;
-pub mod sizes;
+pub mod peer_lifecycle;
+pub mod size_check;
 pub mod worker;
 
 use parking_lot::Mutex;

@@ -8,19 +8,19 @@
 //! the node.
 
 use super::Failure;
+use super::heartbeat_buffer::HeartbeatBuffer;
 use crate::clock;
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::metrics::raft::WORKER_IS_BEHIND;
 use crate::pd::splits::Job;
+use crate::router::inbox::Inbox;
 use crate::router::{Mailbox, Message, Router};
+use crate::service::read_pool::ReadJob;
 use crate::threads::apply::ApplySender;
-use crate::threads::inbox::Inbox;
 use crate::threads::log_sync::{LogSync, SyncDone};
-use crate::threads::reads::ReadJob;
-use crate::threads::reports::HeartbeatBuffer;
-use crate::transport::RaftClient;
-use crate::transport::snapshots::OutgoingSnapshots;
+use crate::transport::raft::RaftClient;
+use crate::transport::snapshot::send::OutgoingSnapshots;
 use crossbeam::channel::{Receiver, Sender, TrySendError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,14 +30,14 @@ use yadkv_engine::{Durability, LogEngine, WriteBatch};
 use yadkv_metrics::level;
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::time::Now;
-use yadkv_storage_core::apply::queue::Barrier;
-use yadkv_storage_core::check::DigestTask;
-use yadkv_storage_core::front::Dispatcher;
-use yadkv_storage_core::inspect::PendingRequests;
-use yadkv_storage_core::message::{Effects, Input, SizeCheckTask};
-use yadkv_storage_core::records::StoreError;
-use yadkv_storage_core::refusal;
-use yadkv_storage_core::store::{PREFETCHED, SYNC_STALL_TIMEOUT, Worker};
+use yadkv_storage_core::dispatch::Dispatcher;
+use yadkv_storage_core::raftstore::apply::queue::Barrier;
+use yadkv_storage_core::raftstore::consistency_check::DigestTask;
+use yadkv_storage_core::raftstore::inspect::PendingRequests;
+use yadkv_storage_core::raftstore::message::{Effects, Input, SizeCheckTask};
+use yadkv_storage_core::raftstore::worker::{PREFETCHED, SYNC_STALL_TIMEOUT, Worker};
+use yadkv_storage_core::region::records::StoreError;
+use yadkv_storage_core::request::region_error;
 
 /// Maximum inputs per round.
 const DRAIN_MAX: usize = 4096;
@@ -323,7 +323,7 @@ impl WorkerThread {
                 self.reads.try_send(ReadJob::Confirmed(read))
             {
                 read.responder
-                    .reject(refusal::busy("the read queue is full"));
+                    .reject(region_error::busy("the read queue is full"));
             }
         }
         if !split_peers.is_empty() {

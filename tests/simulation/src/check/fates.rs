@@ -6,14 +6,14 @@
 //! *Excused*: whoever asks for one that was committed before the safe point makes sure that it cannot be, where it has no lock: nobody
 //! knows of it any more.
 //!
-//! *Next stop*: `yadkv_storage_core::txn::record`.
+//! *Next stop*: `yadkv_storage_core::mvcc::format`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_engine::{Operation, WriteBatch};
 use yadkv_proto::codec;
-use yadkv_storage_core::layout::{DEFAULT, LOCK, WRITE};
-use yadkv_storage_core::txn::record::{TxnRecord, Version, split_ts};
+use yadkv_storage_core::mvcc::format::{TxnRecord, Version, split_ts};
+use yadkv_storage_core::region::layout::{DEFAULT, LOCK, WRITE};
 
 /// How transactions have ended.
 #[derive(Default)]
@@ -87,7 +87,7 @@ impl Fates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use yadkv_storage_core::txn::record::{Commit, Content, versioned};
+    use yadkv_storage_core::mvcc::format::{Commit, Content, versioned};
 
     fn committed(key: &'static [u8], start_ts: u64, commit_ts: u64) -> WriteBatch {
         let state = Version {

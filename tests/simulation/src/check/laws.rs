@@ -25,7 +25,8 @@ use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::Region;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::LogEntry;
-use yadkv_storage_core::view::{RegionRegistry, RegionView};
+use yadkv_storage_core::region::registry::RegionRegistry;
+use yadkv_storage_core::region::view::RegionView;
 
 /// What was seen so far.
 #[derive(Default)]

@@ -23,10 +23,10 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, PeerRole, Region};
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
-use yadkv_storage_core::check::report::Report;
-use yadkv_storage_core::layout::DATA;
-use yadkv_storage_core::records;
-use yadkv_storage_core::records::ApplyState;
+use yadkv_storage_core::raftstore::consistency_check::report::Report;
+use yadkv_storage_core::region::layout::DATA;
+use yadkv_storage_core::region::records;
+use yadkv_storage_core::region::records::ApplyState;
 
 /// Bytes that parts of small regions may lose: the share of each is rounded down, cut after cut.
 const ROUNDED: u64 = 8;

@@ -6,14 +6,14 @@
 //! *Limits*: placement drivers move regions meanwhile, and comparisons wake them now and then: so they need not all rest at
 //! the same moment.
 //!
-//! *Next stop*: `yadkv_storage_core::beats`.
+//! *Next stop*: `yadkv_storage_core::region::store_liveness`.
 
 use crate::scheduler::Machine;
 use crate::world::World;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use yadkv_proto::id::RegionId;
-use yadkv_storage_core::peer::Peer;
+use yadkv_storage_core::raftstore::peer::Peer;
 
 /// How long each region may take until it rests.
 const TO_REST: Duration = Duration::from_secs(60);
@@ -144,7 +144,9 @@ fn woken(world: &World, stores: &[usize]) -> usize {
         .iter()
         .filter_map(|store| world.stores[*store].runs());
     let workers = running.flat_map(|running| &running.workers);
-    workers.map(|worker| worker.worker.liveness_wake_ups()).sum()
+    workers
+        .map(|worker| worker.worker.liveness_wake_ups())
+        .sum()
 }
 
 fn led_by(world: &World, store: usize) -> Vec<u64> {

@@ -28,8 +28,9 @@ use yadkv_placement_core::{Order, StoreOrder};
 use yadkv_proto::codec;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole, Store, StoreState};
-use yadkv_storage_core::layout::{RAW, RAW2};
-use yadkv_storage_core::{peer, records};
+use yadkv_storage_core::raftstore::peer;
+use yadkv_storage_core::region::layout::{RAW, RAW2};
+use yadkv_storage_core::region::records;
 
 /// Where stretches begin and end: keys that clients use, and between them; the last one is behind all.
 const KEYS: [&str; 12] = [

@@ -10,7 +10,7 @@ use super::Action;
 use crate::world::World;
 use yadkv_placement_core::{Order, StoreOrder};
 use yadkv_proto::id::StoreId;
-use yadkv_storage_core::records;
+use yadkv_storage_core::region::records;
 
 impl World {
     /// The replicas of a store go elsewhere; mostly they may come back soon, else it stays empty to the end.

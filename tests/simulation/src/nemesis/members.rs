@@ -16,7 +16,7 @@ use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::{Peer, PeerRole, Region};
 use yadkv_proto::pdpb::ChangePeer;
-use yadkv_storage_core::message::ConfChangeTask;
+use yadkv_storage_core::raftstore::message::ConfChangeTask;
 
 /// Voters that stay.
 const VOTERS_MIN: usize = 3;

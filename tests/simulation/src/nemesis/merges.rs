@@ -18,7 +18,7 @@ use crate::world::World;
 use std::time::Duration;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Region;
-use yadkv_storage_core::message::MergeTask;
+use yadkv_storage_core::raftstore::message::MergeTask;
 
 impl World {
     /// Regions are cut and become one again, perhaps several after each other; meanwhile one of them may change, or

@@ -41,7 +41,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::Context;
-use yadkv_storage_core::view::RegionView;
+use yadkv_storage_core::region::view::RegionView;
 
 /// What a strike chooses from.
 const CHOICES: u64 = 180;

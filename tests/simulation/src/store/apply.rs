@@ -16,8 +16,8 @@ use crate::scheduler::{Shared, StoreEvent};
 use std::time::Duration;
 use yadkv_engine::LogEngine;
 use yadkv_proto::id::{Index, RegionId};
-use yadkv_storage_core::apply::queue::{ApplyTask, Barrier, Next};
-use yadkv_storage_core::apply::{ApplyBatch, Change, Progress};
+use yadkv_storage_core::raftstore::apply::queue::{ApplyTask, Barrier, Next};
+use yadkv_storage_core::raftstore::apply::{ApplyBatch, Change, Progress};
 
 /// What the apply thread is at.
 pub enum State {

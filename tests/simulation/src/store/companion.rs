@@ -34,13 +34,16 @@ use yadkv_proto::storagepb::StoreRecord;
 use yadkv_proto::yadkvpb::{
     ReportResolvedRequest, ReportResolvedResponse, ReportWaitsRequest, ReportWaitsResponse,
 };
-use yadkv_storage_core::front::PendingLookup as Asked;
-use yadkv_storage_core::layout::{FORMAT, LOCK};
-use yadkv_storage_core::message::ConfChangeTask;
-use yadkv_storage_core::txn::met::UnresolvedLock;
-use yadkv_storage_core::txn::{deadlock, garbage};
-use yadkv_storage_core::view::{RegionRegistry, RegionView};
-use yadkv_storage_core::{damage, records};
+use yadkv_storage_core::dispatch::PendingLookup as Asked;
+use yadkv_storage_core::health::corruption;
+use yadkv_storage_core::mvcc::unresolved::{self, UnresolvedLock};
+use yadkv_storage_core::raftstore::message::ConfChangeTask;
+use yadkv_storage_core::raftstore::split::measure::Limits;
+use yadkv_storage_core::region::layout::{FORMAT, LOCK};
+use yadkv_storage_core::region::records;
+use yadkv_storage_core::region::registry::RegionRegistry;
+use yadkv_storage_core::region::view::RegionView;
+use yadkv_storage_core::txn::{deadlock, gc};
 
 const RETRY: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -325,7 +328,7 @@ async fn heartbeats(
     let store_id = header.as_ref().map_or(0, |header| header.sender_id);
     loop {
         // What cannot be looked at breaks a law elsewhere.
-        let damage = damage::report(kv, directory).unwrap_or_default();
+        let damage = corruption::report(kv, directory).unwrap_or_default();
         let stats = pdpb::StoreStats {
             damaged_regions_id: damage.regions.iter().map(|region| region.0).collect(),
             is_busy: !damage.files.is_empty(),
@@ -391,7 +394,11 @@ fn waits_in_vain(
 }
 
 /// Tells who waits for whose locks, and ends the waits that have to.
-async fn waits(pd: &Pd, (kv, directory): (&Memory, &RegionRegistry), header: Option<RequestHeader>) {
+async fn waits(
+    pd: &Pd,
+    (kv, directory): (&Memory, &RegionRegistry),
+    header: Option<RequestHeader>,
+) {
     let (mut told, mut in_vain) = (false, BTreeMap::new());
     loop {
         sleep(&pd.scheduler, pd.machine, Duration::from_millis(100)).await;
@@ -421,12 +428,12 @@ async fn old_states(
     (kv, directory): (&Memory, &RegionRegistry),
     header: Option<RequestHeader>,
 ) {
-    let limits = super::config().limits();
+    let limits = Limits::of(&super::config());
     let mut target = 0;
     let mut pace = (Duration::ZERO, Duration::ZERO);
     loop {
         let present = pd.scheduler.lock().moment(pd.machine);
-        let unseen = garbage::regions_to_wake(directory, present, pace);
+        let unseen = gc::regions_to_wake(directory, present, pace);
         if target != 0 && !unseen.is_empty() {
             unseen
                 .into_iter()
@@ -437,20 +444,20 @@ async fn old_states(
         for view in &directory.all() {
             let now = || pd.scheduler.lock().moment(pd.machine);
             // Those that clients have met who do not know how to end them.
-            left.extend(view.resolver_queue().left(now(), kv).unwrap_or_default());
+            left.extend(unresolved::take_due(&view, now(), kv).unwrap_or_default());
             if target == 0 {
                 continue;
             }
             // What cannot be read breaks a law elsewhere.
-            if let Ok(Some(resolved)) = garbage::resolved_ts(view, kv, target, now) {
+            if let Ok(Some(resolved)) = gc::resolved_ts(view, kv, target, now) {
                 ranges.push(resolved.range);
                 left.extend(resolved.unresolved);
             }
         }
         let request = ReportResolvedRequest {
             header: header.clone(),
-            ranges: garbage::coalesce(ranges),
-            garbage: garbage::garbage_rows(directory),
+            ranges: gc::coalesce(ranges),
+            garbage: gc::garbage_rows(directory),
             split_bytes: limits.bytes,
             split_keys: limits.keys,
         };
@@ -461,7 +468,7 @@ async fn old_states(
             continue;
         };
         target = told.target;
-        for view in garbage::due_regions(directory, kv, (told.safe_point, told.life_ms)) {
+        for view in gc::due_regions(directory, kv, (told.safe_point, told.life_ms)) {
             sweep(pd, &view, told.safe_point).await;
         }
         let again = Duration::from_millis(told.again_ms);
@@ -471,7 +478,7 @@ async fn old_states(
 }
 
 async fn sweep(pd: &Pd, view: &RegionView, safe_point: u64) {
-    let mut stretch = Some(garbage::first_batch(view, safe_point));
+    let mut stretch = Some(gc::first_batch(view, safe_point));
     while let Some(request) = stretch {
         let question = Question::Store(request.clone().into());
         let asked = call(
@@ -483,7 +490,7 @@ async fn sweep(pd: &Pd, view: &RegionView, safe_point: u64) {
         );
         stretch = match asked.await {
             Answer::Store(answer) => match *answer {
-                StoreResponse::Sweep(done) => garbage::next_batch(&request, &done),
+                StoreResponse::Sweep(done) => gc::next_batch(&request, &done),
                 _ => None,
             },
             _ => None,

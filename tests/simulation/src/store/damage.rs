@@ -4,14 +4,14 @@
 //!
 //! *Limits*: damage in the store's own records would stop the node; no fault damages those.
 //!
-//! *Next stop*: `yadkv_storage_core::damage`.
+//! *Next stop*: `yadkv_storage_core::health::corruption`.
 
 use super::StoreHost;
 use crate::scheduler::{Scheduler, Shared, StoreEvent};
 use std::time::Duration;
 use yadkv_engine::Engine;
-use yadkv_storage_core::damage::{self, Corruption};
-use yadkv_storage_core::message::Input;
+use yadkv_storage_core::health::corruption::{self, Corruption};
+use yadkv_storage_core::raftstore::message::Input;
 
 /// Time between two looks, and at most between two sweeps.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ impl StoreHost {
     /// Tells the workers which regions may have damaged data here.
     pub(super) fn look_for_damage(&mut self, scheduler: &Shared) {
         self.later(&mut scheduler.lock(), INTERVAL, StoreEvent::LookForDamage);
-        let looked = damage::find(&self.kv);
+        let looked = corruption::find(&self.kv);
         let Some(running) = self.running() else {
             return;
         };
@@ -73,7 +73,7 @@ impl StoreHost {
         if running.moves.is_moving() || kv.damaged().is_ok_and(|files| files.is_empty()) {
             return;
         }
-        match damage::discard_files(&*kv, &[]) {
+        match corruption::discard_files(&*kv, &[]) {
             Ok(stay) if stay.is_empty() => {}
             Ok(stay) => scheduler
                 .lock()

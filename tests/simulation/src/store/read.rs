@@ -20,15 +20,15 @@ use yadkv_engine::{Cached, Engine};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Moment;
-use yadkv_storage_core::front::{Next, PdLookup, PendingLookup};
-use yadkv_storage_core::message::Input;
-use yadkv_storage_core::read::{ConfirmedRead, LeaseRead};
-use yadkv_storage_core::refusal;
+use yadkv_storage_core::dispatch::{Next, PdLookup, PendingLookup};
+use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::read::{ConfirmedRead, LeaseRead};
+use yadkv_storage_core::raftstore::task::ReadTask;
+use yadkv_storage_core::region::view::RegionView;
 use yadkv_storage_core::request;
-use yadkv_storage_core::request::ReadTask;
-use yadkv_storage_core::respond::{Reply, Responder};
-use yadkv_storage_core::txn::command::{Evaluated, Scheduler as _, TxnCommand};
-use yadkv_storage_core::view::RegionView;
+use yadkv_storage_core::request::region_error;
+use yadkv_storage_core::request::responder::{Reply, Responder};
+use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler as _, TxnCommand};
 
 /// A read under way.
 #[allow(clippy::large_enum_variant, reason = "few at a time")]
@@ -124,7 +124,7 @@ impl StoreHost {
                 self.decide(scheduler, request, reply, None);
             }
             _ => {
-                let busy = refusal::busy("the placement driver does not answer yet");
+                let busy = region_error::busy("the placement driver does not answer yet");
                 running.front.reject(&request, reply, busy);
             }
         }

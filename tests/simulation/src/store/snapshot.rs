@@ -22,13 +22,15 @@ use yadkv_engine::{Engine, Intake};
 use yadkv_proto::api::GetRegionById;
 use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId};
 use yadkv_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, GetRegionResponse, RequestHeader};
-use yadkv_storage_core::message::{Input, RegionLookup};
-use yadkv_storage_core::records;
-use yadkv_storage_core::snapshot::install::{Engines, LifecycleJob, LifecycleTask, advance};
-use yadkv_storage_core::snapshot::receive::{
+use yadkv_storage_core::raftstore::message::{Input, RegionLookup};
+use yadkv_storage_core::raftstore::snapshot::install::{
+    Engines, LifecycleJob, LifecycleTask, advance,
+};
+use yadkv_storage_core::raftstore::snapshot::receive::{
     Header, ReceiveError, SnapshotOutcome, SnapshotReceiver, StagedSnapshot,
 };
-use yadkv_storage_core::snapshot::send::{SendTask, SnapshotSender};
+use yadkv_storage_core::raftstore::snapshot::send::{SendTask, SnapshotSender};
+use yadkv_storage_core::region::records;
 
 const SEND_MAX: Duration = Duration::from_secs(6);
 

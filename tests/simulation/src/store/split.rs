@@ -18,11 +18,11 @@ use yadkv_proto::pdpb::{
     AskBatchSplitRequest, AskBatchSplitResponse, ReportBatchSplitRequest, ReportBatchSplitResponse,
     RequestHeader,
 };
-use yadkv_storage_core::check::DigestTask;
-use yadkv_storage_core::message::{Input, SizeCheckTask, SplitReport};
-use yadkv_storage_core::records;
-use yadkv_storage_core::request::{SplitTask, SplitIdRequest};
-use yadkv_storage_core::respond::{Kind, Responder};
+use yadkv_storage_core::raftstore::consistency_check::DigestTask;
+use yadkv_storage_core::raftstore::message::{Input, SizeCheckTask, SplitReport};
+use yadkv_storage_core::raftstore::task::{SplitIdRequest, SplitTask};
+use yadkv_storage_core::region::records;
+use yadkv_storage_core::request::responder::{Kind, Responder};
 
 const REPORT_TRIES: u32 = 3;
 const RETRY: Duration = Duration::from_millis(100);
@@ -90,7 +90,10 @@ impl StoreHost {
     }
 
     pub(super) fn digest(&mut self, scheduler: &Shared, task: DigestTask) {
-        let answer = task.snapshot.digest(&task).map_err(|error| error.to_string());
+        let answer = task
+            .snapshot
+            .digest(&task)
+            .map_err(|error| error.to_string());
         let region = RegionId(task.snapshot.region.id);
         self.input(scheduler, region, Input::Digested(task, answer));
     }

@@ -28,11 +28,11 @@ use yadkv_engine::{Durability, LogEngine, WriteBatch};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::Envelope;
-use yadkv_storage_core::apply::Progress;
-use yadkv_storage_core::apply::queue::Barrier;
-use yadkv_storage_core::message::{Effects, Input, Round};
-use yadkv_storage_core::snapshot::install::LifecycleDone;
-use yadkv_storage_core::store::{SYNC_STALL_TIMEOUT, Shard, Worker};
+use yadkv_storage_core::raftstore::apply::Progress;
+use yadkv_storage_core::raftstore::apply::queue::Barrier;
+use yadkv_storage_core::raftstore::message::{Effects, Input, Round};
+use yadkv_storage_core::raftstore::snapshot::install::LifecycleDone;
+use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Shard, Worker};
 
 /// Inputs taken in before a round is made.
 const DRAIN_MAX: usize = 4096;

@@ -1,17 +1,17 @@
 //! Tests that run whole transactions against an in-memory engine.
 
-mod by_chance;
-mod by_hand;
-mod by_locks;
-mod by_sweeps;
+mod async_commit_and_pessimistic;
+mod basic;
+mod gc;
+mod randomized;
 
-use super::horizon::MemoryLocks;
-use super::judge;
-use super::read::MvccReader;
-use crate::answer::ReadError;
-use crate::layout;
-use crate::respond::Caller;
-use crate::view::RegionView;
+use super::commands;
+use crate::mvcc::reader::MvccReader;
+use crate::region::concurrency_manager::MemoryLocks;
+use crate::region::layout;
+use crate::region::view::RegionView;
+use crate::request::read_result::ReadError;
+use crate::request::responder::Caller;
 use bytes::Bytes;
 use std::sync::Arc;
 use yadkv_engine::memory::Memory;
@@ -56,8 +56,8 @@ impl Fixture {
         min_commit_ts: Option<u64>,
     ) -> Result<StoreResponse, String> {
         let request = request.into();
-        judge::latch_keys(&request).map_err(|invalid| invalid.0)?;
-        let result = judge::evaluate(
+        commands::latch_keys(&request).map_err(|invalid| invalid.0)?;
+        let result = commands::evaluate(
             &request,
             &*self.engine.snapshot(),
             self.region.range(),
@@ -232,7 +232,7 @@ impl Fixture {
             meanwhile();
             found
         };
-        crate::txn::read::get_cached(lookup, &self.region, request)
+        crate::mvcc::reader::get_cached(lookup, &self.region, request)
     }
 
     /// Formats a scan page as `key=value`, or `key?` for a locked key.

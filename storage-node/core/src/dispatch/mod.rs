@@ -1,0 +1,473 @@
+//! The request dispatcher, the entry point of a store.
+//!
+//! [`Dispatcher::submit`] validates a request on the service thread. It then responds directly,
+//! starts a lease read, schedules a transactional command, or routes the request to its region's
+//! Raft worker.
+//!
+//! Every request gets exactly one response, from the last owner of its [`Responder`]. A write must
+//! fit into one Raft entry, or it fails with `RaftEntryTooLarge`.
+
+mod options;
+pub mod v1_owner;
+
+use crate::config::Config;
+use crate::raftstore::message::Input;
+
+use crate::dispatch::v1_owner::{Access, V1Ownership};
+use crate::health::disk_stall::StallDetector;
+use crate::mvcc::{keys, reader as txn_read};
+use crate::raftstore::read::{ConfirmedRead, LeaseRead, ReadPolicy, policy};
+use crate::raftstore::task::{CheckTask, ReadTask, SplitTask, WriteTask};
+use crate::raw::write;
+use crate::region::registry::RegionRegistry;
+use crate::region::view::RegionView;
+use crate::request::region_error;
+use crate::request::responder::{Kind, Outcome, PreparedResponse, Reply, Responder};
+use crate::request::{NO_CONTEXT, describe, take_context};
+use crate::txn::commands::prewrite;
+use crate::txn::scheduler::{Scheduler, TxnCommand};
+use crate::txn::timestamp_check::{self, TsoEstimate};
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::codec;
+use yadkv_proto::errorpb;
+use yadkv_proto::id::{ClusterId, RegionId, StoreId, Term};
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::kvrpcpb::{
+    ApiVersion, Context, DeleteRangeRequest, DeleteRangeResponse, GetHealthFeedbackResponse,
+    HealthFeedback, SplitRegionRequest, StoreSafeTsResponse, UnsafeDestroyRangeResponse,
+};
+use yadkv_proto::storagepb::V1Owner;
+use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::yadkvpb::DestroyRange;
+use yadkv_proto::yadkvpb::command::Operation;
+
+/// Lowest slow score: healthy.
+const SLOW_SCORE_HEALTHY: i32 = 1;
+
+/// The state that all service threads share.
+#[derive(Debug)]
+pub struct Dispatcher {
+    pub cluster: ClusterId,
+    pub store: StoreId,
+    pub registry: Arc<RegionRegistry>,
+    /// The settings at startup. The dispatcher reads none that can change online.
+    pub config: Config,
+    /// Set by the server while the Raft logs are over [`Config::log_bytes_max`] or the disk is nearly full.
+    pub log_full: AtomicBool,
+    /// Detects a stalled disk.
+    pub disk_stalls: StallDetector,
+    pub scheduler: Arc<dyn Scheduler>,
+    /// The log entry level that every store can apply (`release::ENTRIES` in `proto`), or 0 until
+    /// PD has reported it.
+    pub entry_level: AtomicU32,
+    pub v1_owner: V1Ownership,
+    pub tso: TsoEstimate,
+}
+
+/// The log entry level that introduced transactions.
+const TXN_ENTRY_LEVEL: u32 = 2;
+
+// ANCHOR: next
+/// The next step for the caller of [`Dispatcher::submit`].
+#[derive(Debug)]
+pub enum Next {
+    /// Nothing: the request has been answered or scheduled.
+    Done,
+    /// Evaluate the read, confirm the lease and respond. If the lease is not valid, send the
+    /// [`ReadTask`] to the worker.
+    Read(LeaseRead, ReadTask),
+    /// Send the input to the region's worker, or call [`Input::reject_busy`] if its inbox is full.
+    Send(RegionId, Input),
+    /// Query PD, then submit the request again.
+    AskPd(Box<PendingLookup>),
+}
+// ANCHOR_END: next
+
+/// Information that a request needs from PD.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PdLookup {
+    /// The owner of the V1 key space, which the request claims for this kind of client.
+    V1Owner(V1Owner),
+    /// Confirmation that this timestamp is not in the future.
+    Timestamp(u64),
+    /// A timestamp to sync `max_ts`, which enables 1PC and async commit.
+    MaxTs(Leadership),
+}
+
+/// Leadership of one region in one term and epoch version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Leadership {
+    pub region: RegionId,
+    pub version: u64,
+    pub term: Term,
+}
+
+/// A request that waits for a PD lookup.
+pub struct PendingLookup {
+    pub lookup: PdLookup,
+    pub request: StoreRequest,
+    pub reply: Reply,
+}
+
+impl fmt::Debug for PendingLookup {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "PendingLookup({:?}, {})",
+            self.lookup,
+            self.request.name()
+        )
+    }
+}
+
+impl Dispatcher {
+    /// Validates and routes a request.
+    pub fn submit(&self, request: StoreRequest, reply: Reply, now: Now) -> Next {
+        let Some((kind, context)) = describe(&request) else {
+            reply.respond(self.store_response(&request));
+            return Next::Done;
+        };
+        if let Err(invalid) = options::check(&request, context, self.cluster) {
+            reply.respond(kind.invalid(invalid.to_string()));
+            return Next::Done;
+        }
+        let latest = timestamp_check::highest_ts(&request);
+        let lookup = match self.v1_owner.access(kind, &request, context) {
+            Access::Granted if self.tso.covers(latest, now.moment) => {
+                self.unsynced(&request).map(PdLookup::MaxTs)
+            }
+            Access::Granted => Some(PdLookup::Timestamp(latest)),
+            Access::Denied(reason) => {
+                reply.respond(kind.invalid(reason.into()));
+                return Next::Done;
+            }
+            Access::Unknown(owner) => Some(PdLookup::V1Owner(owner)),
+        };
+        if let Some(lookup) = lookup {
+            return Next::AskPd(Box::new(PendingLookup {
+                lookup,
+                request,
+                reply,
+            }));
+        }
+        let responder = Responder::new(kind, reply);
+        let mut request = match request {
+            StoreRequest::SplitRegion(split) => return submit_split(split, responder),
+            StoreRequest::CheckRegion(check) => {
+                let context = check.context.unwrap_or_default();
+                let region = RegionId(context.region_id);
+                let task = CheckTask { context, responder };
+                return Next::Send(region, Input::CheckConsistency(task));
+            }
+            request if kind.is_txn_command() => {
+                return self.submit_txn_command(request, responder, now);
+            }
+            request => request,
+        };
+        match take_context(&mut request) {
+            Some(context) => self.submit_write(request, context, responder, now),
+            None => self.submit_read(request, responder, now),
+        }
+    }
+
+    /// Returns the leadership whose `max_ts` must be synced before this request can run, if any.
+    fn unsynced(&self, request: &StoreRequest) -> Option<Leadership> {
+        let StoreRequest::KvPrewrite(prewrite) = request else {
+            return None;
+        };
+        if !prewrite::needs_min_commit_ts(prewrite) {
+            return None;
+        }
+        let region = RegionId(prewrite.context.as_deref()?.region_id);
+        let view = self.registry.get(region)?;
+        let term = view.eval_token()?.term;
+        let version = view.version();
+        (!view.concurrency_manager().is_synced(term)).then_some(Leadership {
+            region,
+            version,
+            term,
+        })
+    }
+
+    /// Returns whether `max_ts` is synced or the leadership has ended.
+    pub fn is_synced(&self, leadership: &Leadership) -> bool {
+        self.view_if_leading(leadership)
+            .is_none_or(|view| view.concurrency_manager().is_synced(leadership.term))
+    }
+
+    /// Syncs `max_ts` with a timestamp that was requested during this leadership.
+    pub fn sync(&self, leadership: &Leadership, ts: u64) {
+        if let Some(view) = self.view_if_leading(leadership) {
+            view.concurrency_manager().sync(leadership.term, ts);
+        }
+    }
+
+    fn view_if_leading(&self, leadership: &Leadership) -> Option<Arc<RegionView>> {
+        let view = self.registry.get(leadership.region)?;
+        (view.version() == leadership.version && view.leads(leadership.term)).then_some(view)
+    }
+
+    /// Rejects a request that was not admitted. A request without a region needs no admission and
+    /// is answered normally.
+    pub fn reject(&self, request: &StoreRequest, reply: Reply, error: errorpb::Error) {
+        reply.respond(match describe(request) {
+            Some((kind, _)) => kind.rejected(error),
+            None => self.store_response(request),
+        });
+    }
+
+    /// Responds that the request is invalid.
+    pub fn reject_invalid(&self, request: &StoreRequest, reply: Reply, reason: String) {
+        reply.respond(match describe(request) {
+            Some((kind, _)) => kind.invalid(reason),
+            None => self.store_response(request),
+        });
+    }
+
+    fn submit_read(&self, request: StoreRequest, responder: Responder, now: Now) -> Next {
+        let context = describe(&request).map_or(&*NO_CONTEXT, |(_, context)| context);
+        let region = RegionId(context.region_id);
+        let decided = policy(self.registry.get(region), self.store, context);
+        let task = ReadTask {
+            request,
+            responder,
+            arrived: now.moment,
+        };
+        match decided {
+            Ok(ReadPolicy::Lease(read)) => Next::Read(read, task),
+            Ok(ReadPolicy::ReadIndex) => self.read_index(task, now.moment),
+            Err(error) => {
+                task.responder.reject(error);
+                Next::Done
+            }
+        }
+    }
+
+    /// Routes a read without a valid lease to the worker.
+    pub fn read_index(&self, task: ReadTask, now: Moment) -> Next {
+        let context = describe(&task.request).map_or(&*NO_CONTEXT, |(_, context)| context);
+        let region = RegionId(context.region_id);
+        if self.disk_stalls.is_stalled(now) {
+            // Another peer is, or soon will be, the leader.
+            task.responder
+                .reject(region_error::not_leader(region, None));
+            return Next::Done;
+        }
+        Next::Send(region, Input::Read(task))
+    }
+
+    fn submit_write(
+        &self,
+        request: StoreRequest,
+        context: Box<Context>,
+        responder: Responder,
+        now: Now,
+    ) -> Next {
+        let kind = responder.kind();
+        let operation = match write::operation(request, &context) {
+            Ok(Some(operation)) => operation,
+            Ok(None) => {
+                responder.done(Outcome::Done);
+                return Next::Done;
+            }
+            Err(invalid) => {
+                responder.respond(kind.invalid(invalid.to_string()));
+                return Next::Done;
+            }
+        };
+        let bytes = write::bytes(&operation);
+        if bytes > self.config.entry_bytes_max {
+            let (bytes, bytes_max) = (bytes as u64, self.config.entry_bytes_max as u64);
+            responder.reject(region_error::entry_too_large(
+                context.region_id,
+                bytes,
+                bytes_max,
+            ));
+            return Next::Done;
+        }
+        let region = RegionId(context.region_id);
+        if self.disk_stalls.is_stalled(now.moment) {
+            // Another peer is, or soon will be, the leader.
+            responder.reject(region_error::not_leader(region, None));
+            return Next::Done;
+        }
+        if self.log_full.load(Ordering::Relaxed) {
+            responder.reject(self.disk_full_error(region));
+            return Next::Done;
+        }
+        Next::Send(
+            region,
+            Input::Write(WriteTask {
+                context,
+                operation,
+                bytes,
+                responder,
+                arrived: now.moment,
+                token: None,
+            }),
+        )
+    }
+
+    fn submit_txn_command(&self, request: StoreRequest, responder: Responder, now: Now) -> Next {
+        let context = describe(&request).map_or(&*NO_CONTEXT, |(_, context)| context);
+        if let Err(invalid) = keys::check_api(context) {
+            responder.invalid(invalid.to_string());
+            return Next::Done;
+        }
+        let region = RegionId(context.region_id);
+        if self.entry_level.load(Ordering::Relaxed) < TXN_ENTRY_LEVEL {
+            let reason = "transactions are unavailable until every store runs this release";
+            responder.reject(region_error::busy(reason));
+            return Next::Done;
+        }
+        // Commands that end a transaction stay allowed: they unblock others and eventually free
+        // space.
+        let locks = matches!(responder.kind(), Kind::KvPrewrite | Kind::KvPessimisticLock);
+        if locks && self.log_full.load(Ordering::Relaxed) {
+            responder.reject(self.disk_full_error(region));
+            return Next::Done;
+        }
+        let Some(view) = self.registry.get(region) else {
+            responder.reject(region_error::region_not_found(region.0));
+            return Next::Done;
+        };
+        let is_current = view.check(self.store, context).is_ok();
+        if let StoreRequest::KvDeleteRange(delete) = request {
+            return destroy_range(delete, &view, responder, now.moment);
+        }
+        if !is_current {
+            // The worker checks leadership before the epoch, as clients expect.
+            let arrived = now.moment;
+            let task = ReadTask {
+                request,
+                responder,
+                arrived,
+            };
+            return self.read_index(task, arrived);
+        }
+        let command = TxnCommand::new(request, responder, now.moment, view, self.scheduler.clone());
+        match self.scheduler.try_evaluate(Box::new(command)) {
+            Ok(Some((region, input))) => Next::Send(region, input),
+            Ok(None) => Next::Done,
+            Err(command) => {
+                self.scheduler.schedule(command);
+                Next::Done
+            }
+        }
+    }
+
+    /// Rebuilds a transactional command after the worker has confirmed leadership for it.
+    pub fn confirmed_command(&self, read: ConfirmedRead, now: Moment) -> Box<TxnCommand> {
+        let ConfirmedRead {
+            view,
+            request,
+            responder,
+            ..
+        } = read;
+        let command = TxnCommand::new(request, responder, now, view, self.scheduler.clone());
+        Box::new(command.confirmed())
+    }
+
+    /// Returns the error for a write to a full disk. Clients retry `DiskFull` on the same store, so
+    /// only the leader returns it.
+    fn disk_full_error(&self, region: RegionId) -> errorpb::Error {
+        let Some(view) = self.registry.get(region) else {
+            return region_error::region_not_found(region.0);
+        };
+        match view.leader() {
+            Some(leader) if leader.id == view.peer().id => {
+                region_error::disk_full(self.store, "the disk is full or store.log_size is reached")
+            }
+            leader => region_error::not_leader(region, leader),
+        }
+    }
+
+    /// Answers a request that is not addressed to a region.
+    fn store_response(&self, request: &StoreRequest) -> StoreResponse {
+        match request {
+            // The server splits this request by region before it reaches the dispatcher.
+            StoreRequest::UnsafeDestroyRange(_) => {
+                StoreResponse::UnsafeDestroyRange(UnsafeDestroyRangeResponse {
+                    error: "a single store cannot destroy a range; use KvDeleteRange".into(),
+                    ..Default::default()
+                })
+            }
+            StoreRequest::GetHealthFeedback(_) => {
+                StoreResponse::GetHealthFeedback(GetHealthFeedbackResponse {
+                    region_error: None,
+                    health_feedback: Some(HealthFeedback {
+                        store_id: self.store.0,
+                        feedback_seq_no: 1,
+                        slow_score: SLOW_SCORE_HEALTHY,
+                    }),
+                })
+            }
+            // No safe timestamp is tracked. 0 makes the client read from the leader.
+            _ => StoreResponse::GetStoreSafeTs(StoreSafeTsResponse { safe_ts: 0 }),
+        }
+    }
+}
+
+/// Deletes all versions and locks in a range. Commands that are evaluated meanwhile could depend on
+/// the deleted data, so they are rejected.
+fn destroy_range(
+    mut delete: DeleteRangeRequest,
+    view: &Arc<RegionView>,
+    responder: Responder,
+    arrived: Moment,
+) -> Next {
+    let context = delete.context.take().unwrap_or_default();
+    let v2 = !keys::is_v1(Some(&context));
+    let range = match txn_read::checked_range(&delete.start_key, &delete.end_key) {
+        Ok(range) => range,
+        Err(invalid) => {
+            responder.invalid(invalid.to_string());
+            return Next::Done;
+        }
+    };
+    let response = StoreResponse::KvDeleteRange(DeleteRangeResponse::default());
+    if delete.notify_only {
+        responder.respond(response);
+        return Next::Done;
+    }
+    let KeyRange { start, end } = range;
+    let task = WriteTask {
+        context,
+        bytes: start.len() + end.len(),
+        operation: Operation::DestroyRange(DestroyRange { start, end, v2 }),
+        responder: responder.prepare(PreparedResponse::new(
+            response,
+            view.clone().begin_range_deletion(),
+        )),
+        arrived,
+        token: None,
+    };
+    Next::Send(view.id(), Input::Write(task))
+}
+
+/// Converts split keys to stored form: raw V1 keys stay as they are, all others are encoded. The
+/// worker validates them.
+#[allow(deprecated, reason = "old clients name one key")]
+fn submit_split(mut split: SplitRegionRequest, responder: Responder) -> Next {
+    let keys = match split.split_keys.is_empty() {
+        false => split.split_keys,
+        true => vec![split.split_key],
+    };
+    let context = split.context.take().unwrap_or_default();
+    let keys = match split.is_raw_kv && context.api_version() != ApiVersion::V2 {
+        true => keys,
+        false => keys.iter().map(|key| codec::encode(key)).collect(),
+    };
+    let region = RegionId(context.region_id);
+    Next::Send(
+        region,
+        Input::Split(SplitTask {
+            context,
+            keys,
+            responder,
+        }),
+    )
+}

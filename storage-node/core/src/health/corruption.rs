@@ -1,0 +1,94 @@
+//! Recovery from corrupt SST files in the data engine.
+//!
+//! 1. A read hits the corruption and returns `ServerIsBusy`.
+//! 2. Every second, the server reports the overlapping regions to the workers and PD ([`report`]).
+//! 3. Their leaders on this store transfer leadership, and PD replaces the replicas.
+//! 4. Once no live replica overlaps the file, including one that is applying a snapshot,
+//!    [`discard_files`] removes it.
+//!
+//! Until then the store accepts a new replica only if it replaces existing ones. A merge can also
+//! halt an intact target replica, which has to apply the log of a corrupt source.
+//!
+//! The store's metadata is not replicated, so corruption in it stops the node. Raft log corruption
+//! is detected by the log engine.
+
+use crate::planted::{self, Planted};
+use crate::region::layout::META;
+use crate::region::records::{StoreError, load_regions};
+use crate::region::registry::RegionRegistry;
+use std::collections::BTreeSet;
+use yadkv_engine::{DamagedFile, Engine, Error};
+use yadkv_proto::id::RegionId;
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::storagepb::{PeerState, RegionRecord};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Corruption {
+    pub files: Vec<DamagedFile>,
+    /// Regions whose local replica overlaps one of the files.
+    pub regions: BTreeSet<RegionId>,
+}
+
+/// Finds the corrupt files and the regions that they overlap. An error is fatal for the node.
+pub fn find(kv: &dyn Engine) -> Result<Corruption, StoreError> {
+    let files = kv.damaged()?;
+    if files.is_empty() {
+        return Ok(Corruption::default());
+    }
+    if let Some(file) = files.iter().find(|file| file.family == META) {
+        let reason =
+            "the file holds store metadata; empty the data directory and restart as a new store";
+        return Err(StoreError::Engine(Error::Corrupt {
+            place: file.name.clone(),
+            reason: reason.to_owned(),
+        }));
+    }
+    let here = load_regions(kv)?;
+    let here = here
+        .iter()
+        .filter(|record| record.state() != PeerState::Tombstone);
+    let touched = here.filter(|record| files.iter().any(|file| overlaps(file, record)));
+    let id = |record: &RegionRecord| RegionId(record.region.as_ref().map_or(0, |region| region.id));
+    let regions = touched.map(id).collect();
+    Ok(Corruption { files, regions })
+}
+
+/// Returns the replicas that PD must replace: those from [`find`], and those that have halted.
+pub fn report(kv: &dyn Engine, registry: &RegionRegistry) -> Result<Corruption, StoreError> {
+    let mut corruption = find(kv)?;
+    let halted = registry.halted();
+    corruption
+        .regions
+        .extend(halted.iter().map(|view| view.id()));
+    Ok(corruption)
+}
+
+/// Discards the corrupt files if no replica needs them, and returns those that the engine cannot
+/// remove. `kept` is the previous result. Must not run concurrently with snapshot installation.
+pub fn discard_files(
+    kv: &dyn Engine,
+    kept: &[DamagedFile],
+) -> Result<Vec<DamagedFile>, StoreError> {
+    let Corruption { files, regions } = find(kv)?;
+    let mut stay = Vec::new();
+    if regions.is_empty() || planted::is(Planted::DamagedFileDiscardedEarly) {
+        if files.iter().any(|file| !kept.contains(file)) {
+            // Deleting a file is immediately durable, so the tombstones must be durable first.
+            kv.sync()?;
+        }
+        for file in files {
+            if !kv.discard_damaged(&file)? {
+                stay.push(file);
+            }
+        }
+    }
+    Ok(stay)
+}
+
+fn overlaps(file: &DamagedFile, record: &RegionRecord) -> bool {
+    let Some(region) = &record.region else {
+        return false;
+    };
+    let range = KeyRange::of(region);
+    range.start <= file.last && (range.end.is_empty() || file.first < range.end)
+}

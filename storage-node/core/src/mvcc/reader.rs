@@ -1,0 +1,327 @@
+//! MVCC point reads at a timestamp. [`crate::raftstore::read`] confirms them by lease or ReadIndex.
+//!
+//! A read checks the in-memory locks, then the stored lock, then the version, and finally loads a
+//! long value. The order matters for cached reads, which have no snapshot: a commit deletes the
+//! lock and writes the version in one batch, so a reader that finds no lock finds the version.
+//!
+//! If a lock could commit at or below the read timestamp, the read returns the lock for the client
+//! to resolve.
+
+use super::errors::{self, locked, newer_than_read};
+use super::format::{self, Commit, Content, Version};
+use super::key_reader::{KeyReader, corrupt};
+use super::keys::{self, check_api};
+use crate::planted::{self, Planted};
+use crate::region::concurrency_manager::MemoryLocks;
+use crate::region::layout::{DEFAULT, LOCK, WRITE};
+use crate::region::view::RegionView;
+use crate::request::NO_CONTEXT;
+use crate::request::read_result::{Invalid, ReadError, ReadResult};
+use crate::request::region_error;
+use crate::request::responder::Caller;
+use bytes::Bytes;
+use yadkv_engine::{Cached, Error, Family, Snapshot};
+use yadkv_proto::api::StoreRequest;
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::kvrpcpb::{
+    BatchGetRequest, BatchGetResponse, Context, GetRequest, GetResponse, IsolationLevel, KeyError,
+    KvPair,
+};
+use yadkv_proto::storagepb::{LockKind, LockRecord};
+
+/// Returns the timestamp of an MVCC read. Returns `None` for a read of the latest version and for
+/// other requests.
+pub fn read_ts(request: &StoreRequest) -> Option<u64> {
+    let version = match request {
+        StoreRequest::KvGet(get) => get.version,
+        StoreRequest::KvBatchGet(get) => get.version,
+        StoreRequest::KvScan(scan) => scan.version,
+        // A GC client relies on there being no new commit at or below this timestamp.
+        StoreRequest::KvScanLock(scan) => scan.max_version,
+        _ => return None,
+    };
+    (version != u64::MAX).then_some(version)
+}
+
+/// Returns an error message if the read is below the GC safe point. Call this after reading the
+/// engine.
+pub fn safe_point_error(region: &RegionView, request: &StoreRequest) -> Option<String> {
+    if planted::is(Planted::ReadBelowSafePoint) {
+        return None;
+    }
+    let ts = match request {
+        StoreRequest::KvGet(get) => get.version,
+        StoreRequest::KvBatchGet(get) => get.version,
+        StoreRequest::KvScan(scan) => scan.version,
+        _ => return None,
+    };
+    let safe_point = region.safe_point();
+    (ts < safe_point).then(|| errors::below_safe_point(ts, safe_point))
+}
+
+/// Evaluates MVCC reads on one region.
+pub struct MvccReader<'a> {
+    /// The in-memory locks that block the read, collected before the snapshot was taken.
+    pub memory_locks: &'a MemoryLocks,
+    pub snapshot: &'a dyn Snapshot,
+    pub region: &'a RegionView,
+    pub caller: &'a dyn Caller,
+}
+
+/// The options that all kinds of read share.
+#[derive(Clone, Copy)]
+pub(super) struct ReadOptions<'a> {
+    pub(super) version: u64,
+    pub(super) context: &'a Context,
+    pub(super) need_commit_ts: bool,
+}
+
+impl<'a> ReadOptions<'a> {
+    pub(super) fn new(
+        context: Option<&'a Context>,
+        version: u64,
+        need_commit_ts: bool,
+    ) -> Result<Self, Invalid> {
+        let context = context.unwrap_or(&NO_CONTEXT);
+        check_api(context)?;
+        Ok(Self {
+            version,
+            context,
+            need_commit_ts,
+        })
+    }
+
+    /// Returns whether the read fails on anything newer than its timestamp.
+    pub(super) fn checks_ts(self) -> bool {
+        self.context.isolation_level() == IsolationLevel::RcCheckTs
+    }
+
+    /// The error for a lock that the read cannot pass.
+    pub(super) fn blocked_by(self, key: &Bytes, lock: &LockRecord) -> KeyError {
+        let uncommitted = Commit {
+            start_ts: lock.start_ts,
+            commit_ts: 0,
+        };
+        match self.checks_ts() {
+            true => newer_than_read(key, self.version, uncommitted),
+            false => locked(key, lock),
+        }
+    }
+}
+
+// ANCHOR: sees
+/// The effect of a lock on a read.
+pub(super) enum LockCheck {
+    /// The read ignores the lock.
+    Ignore,
+    /// The transaction is known to be committed, so the read uses the lock's value.
+    ReadThrough,
+    /// The lock must be resolved first.
+    Blocked,
+}
+
+pub(super) fn check_lock(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) -> LockCheck {
+    let (version, context) = (read.version, read.context);
+    let changes = matches!(lock.kind(), LockKind::Put | LockKind::Delete);
+    let latest = version == u64::MAX && lock.primary == key && !lock.async_commit;
+    let is_invisible = match context.isolation_level() {
+        IsolationLevel::Si => latest || lock.start_ts > version || lock.min_commit_ts > version,
+        IsolationLevel::Rc => true,
+        IsolationLevel::RcCheckTs => false,
+    };
+    if !changes || is_invisible || context.resolved_locks.contains(&lock.start_ts) {
+        return LockCheck::Ignore;
+    }
+    // A lock has no commit timestamp to return.
+    match context.committed_locks.contains(&lock.start_ts) && !read.need_commit_ts {
+        true => LockCheck::ReadThrough,
+        false => LockCheck::Blocked,
+    }
+}
+// ANCHOR_END: sees
+
+/// A key's value and commit timestamp, or the error that blocks the read.
+pub(super) type KeyResult = Result<Option<(Bytes, u64)>, KeyError>;
+
+/// Serves a point read from the cache. Returns `None` on a cache miss or a lock.
+///
+/// `lookup` returns the current row, so commits may happen between two calls.
+pub fn get_cached(
+    lookup: impl Fn(Family, &[u8]) -> Result<Cached, Error>,
+    region: &RegionView,
+    request: &GetRequest,
+) -> Result<Option<GetResponse>, ReadError> {
+    let context = request.context.as_deref().unwrap_or(&NO_CONTEXT);
+    check_api(context)?;
+    let key = keys::stored(Some(context), &request.key)?;
+    check_in_region(region, &key)?;
+    let is_blocked = |ts| region.concurrency_manager().blocks_key(&key, ts);
+    if planted::is(Planted::MarkRaisedLate)
+        || (request.version != u64::MAX && is_blocked(request.version))
+    {
+        return Ok(None);
+    }
+    let early = match planted::is(Planted::StateBeforeLock) {
+        true => Some(lookup(WRITE, &key)?),
+        false => None,
+    };
+    if lookup(LOCK, &key)? != Cached::Missing {
+        return Ok(None);
+    }
+    let version = match early.map_or_else(|| lookup(WRITE, &key), Ok)? {
+        Cached::Unknown => return Ok(None),
+        Cached::Missing => return Ok(Some(response(None))),
+        Cached::Found(stored) => Version::decode(stored).map_err(|error| corrupt(&key, &error))?,
+    };
+    if version.commit.commit_ts > request.version {
+        return Ok(None);
+    }
+    let value = match version.content {
+        Content::Short(value) => value,
+        Content::Deleted => return Ok(Some(response(None))),
+        Content::Long => {
+            match lookup(DEFAULT, &format::versioned(&key, version.commit.start_ts))? {
+                Cached::Found(stored) => match format::TxnRecord::decode(stored) {
+                    Ok(format::TxnRecord::Value(value)) => value,
+                    // The disk path reports the corruption.
+                    _ => return Ok(None),
+                },
+                _ => return Ok(None),
+            }
+        }
+    };
+    Ok(Some(response(Some((value, version.commit.commit_ts)))))
+}
+
+fn response(found: Option<(Bytes, u64)>) -> GetResponse {
+    match found {
+        Some((value, commit_ts)) => GetResponse {
+            value,
+            commit_ts,
+            ..Default::default()
+        },
+        None => GetResponse {
+            not_found: true,
+            ..Default::default()
+        },
+    }
+}
+
+pub(super) fn check_in_region(region: &RegionView, key: &[u8]) -> Result<(), ReadError> {
+    match region.range().contains(key) {
+        true => Ok(()),
+        false => Err(ReadError::Region(region_error::key_not_in_region(
+            key,
+            region.region(),
+        ))),
+    }
+}
+
+impl MvccReader<'_> {
+    /// Returns the in-memory lock that blocks a read of `key`.
+    pub(super) fn memory_lock(&self, key: &Bytes, context: &Context) -> Option<&LockRecord> {
+        let lock = self.memory_locks.get(key)?;
+        (context.isolation_level() != IsolationLevel::Rc).then_some(lock)
+    }
+
+    fn point(&self, user_key: &Bytes, read: ReadOptions<'_>) -> Result<KeyResult, ReadError> {
+        let key = keys::stored(Some(read.context), user_key)?;
+        check_in_region(self.region, &key)?;
+        if let Some(lock) = self.memory_lock(&key, read.context) {
+            return Ok(Err(read.blocked_by(user_key, lock)));
+        }
+        let reader = KeyReader::new(self.snapshot, &key);
+        if let Some(lock) = reader.lock()? {
+            match check_lock(&lock, user_key, read) {
+                LockCheck::Ignore => {}
+                LockCheck::ReadThrough => return Ok(Ok(self.lock_value(&reader, lock)?)),
+                LockCheck::Blocked => return Ok(Err(read.blocked_by(user_key, &lock))),
+            }
+        }
+        let version = match read.checks_ts() {
+            true => reader.latest()?,
+            false => reader.version_at(read.version)?,
+        };
+        let Some(version) = version else {
+            return Ok(Ok(None));
+        };
+        let commit_ts = version.commit.commit_ts;
+        if commit_ts > read.version {
+            return Ok(Err(newer_than_read(user_key, read.version, version.commit)));
+        }
+        Ok(Ok(reader.value(version)?.map(|value| (value, commit_ts))))
+    }
+
+    /// Returns the value that a lock puts.
+    pub(super) fn lock_value(
+        &self,
+        reader: &KeyReader<'_>,
+        lock: LockRecord,
+    ) -> Result<Option<(Bytes, u64)>, ReadError> {
+        let value = match (lock.kind(), lock.value) {
+            (LockKind::Put, Some(value)) => value,
+            (LockKind::Put, None) => reader.long_value(lock.start_ts)?,
+            _ => return Ok(None),
+        };
+        // The client already knows the commit timestamp.
+        Ok(Some((value, 0)))
+    }
+
+    /// Evaluates `KvGet`.
+    pub fn get(&self, request: &GetRequest) -> Result<GetResponse, ReadError> {
+        let context = request.context.as_deref();
+        let read = ReadOptions::new(context, request.version, request.need_commit_ts)?;
+        Ok(match self.point(&request.key, read)? {
+            Ok(found) => response(found),
+            Err(error) => GetResponse {
+                error: Some(Box::new(error)),
+                ..Default::default()
+            },
+        })
+    }
+
+    /// Evaluates `KvBatchGet`. Returns only existing or locked keys, in request order.
+    pub fn batch_get(&self, request: &BatchGetRequest) -> Result<BatchGetResponse, ReadError> {
+        let context = request.context.as_deref();
+        let read = ReadOptions::new(context, request.version, request.need_commit_ts)?;
+        let mut result = ReadResult::new(self.caller);
+        for key in &request.keys {
+            let found = self.point(key, read)?;
+            if let Some(pair) = pair(key.clone(), found) {
+                result.push_pair(pair)?;
+            }
+        }
+        Ok(BatchGetResponse {
+            pairs: result.pairs,
+            ..Default::default()
+        })
+    }
+}
+
+pub(super) fn pair(key: Bytes, found: KeyResult) -> Option<KvPair> {
+    match found {
+        Ok(None) => None,
+        Ok(Some((value, commit_ts))) => Some(KvPair {
+            key,
+            value,
+            commit_ts,
+            ..KvPair::default()
+        }),
+        Err(error) => Some(KvPair {
+            key,
+            error: Some(Box::new(error)),
+            ..KvPair::default()
+        }),
+    }
+}
+
+/// Converts a range to stored form. Rejects an empty or reversed one.
+pub fn checked_range(start: &Bytes, end: &Bytes) -> Result<KeyRange, Invalid> {
+    let range = keys::stored_range(start, end);
+    match range.is_empty() {
+        true => Err(Invalid(
+            "the range is empty or reversed: start must be below end".into(),
+        )),
+        false => Ok(range),
+    }
+}

@@ -1,0 +1,326 @@
+//! `KvScan` and `KvScanLock`: range reads of MVCC versions and of locks.
+//!
+//! Only `limit` ends a page early, because clients take a short page for the end of the region. A scan therefore reads batches of
+//! keys until the page is full: sampling and committed deletions leave keys out.
+
+use super::errors::{lock_info, newer_than_read};
+use super::format::{self, Content, Version, split_ts};
+use super::key_reader::{KeyReader, client_key, corrupt};
+use super::keys;
+use super::reader::{KeyResult, LockCheck, MvccReader, ReadOptions, check_lock, pair};
+use crate::region::layout::{LOCK, WRITE};
+use crate::request::read_result::{ReadError, ReadResult};
+use bytes::{Bytes, BytesMut};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use yadkv_engine::{Direction, Family};
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::kvrpcpb::{
+    KeyError, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
+};
+use yadkv_proto::storagepb::LockRecord;
+
+/// Rows after which a scan checks whether its client still waits.
+const CANCEL_CHECK_ROWS: usize = 4096;
+/// Keys that a scan holds in memory beside its page.
+const BATCH_MAX: usize = 4096;
+
+/// The scan's result for one key.
+enum Row {
+    Version(Version),
+    /// A lock that hides the key's versions, and whether its transaction is known to be committed.
+    Lock(LockRecord, LockCheck),
+}
+
+/// The progress of one `KvScan`.
+struct Page<'a> {
+    request: &'a ScanRequest,
+    read: ReadOptions<'a>,
+    direction: Direction,
+    result: ReadResult<'a>,
+    /// Values found so far, including those that sampling has left out.
+    values: u64,
+}
+
+impl Page<'_> {
+    fn remaining(&self) -> usize {
+        self.request.limit as usize - self.result.pairs.len()
+    }
+
+    fn step(&self) -> u32 {
+        self.request.sample_step.max(1)
+    }
+
+    fn add(&mut self, key: Bytes, found: KeyResult) -> Result<(), ReadError> {
+        let Some(mut pair) = pair(key, found) else {
+            return Ok(());
+        };
+        if pair.error.is_none() {
+            let is_sampled = self.values.is_multiple_of(self.step().into());
+            self.values += 1;
+            if !is_sampled {
+                return Ok(());
+            }
+        }
+        if self.request.key_only {
+            pair.value = Bytes::new();
+        }
+        self.result.push_pair(pair)
+    }
+}
+
+impl MvccReader<'_> {
+    /// `KvScan`: `start <= key < end` ascending. In reverse, `start` is the exclusive upper bound.
+    pub fn scan(&self, request: &ScanRequest) -> Result<ScanResponse, ReadError> {
+        let read = ReadOptions::new(request.context.as_deref(), request.version, false)?;
+        let (direction, start, end) = match request.reverse {
+            true => (Direction::Backward, &request.end_key, &request.start_key),
+            false => (Direction::Forward, &request.start_key, &request.end_key),
+        };
+        let range = keys::stored_range(start, end).intersect(self.region.range());
+        let mut parts = keys::accessible_ranges(!keys::is_v1(Some(read.context)), &range);
+        if request.reverse {
+            parts.reverse();
+        }
+        let mut page = Page {
+            request,
+            read,
+            direction,
+            result: ReadResult::new(self.caller),
+            values: 0,
+        };
+        for part in parts {
+            if let Some(conflict) = self.fill(&mut page, part)? {
+                return Ok(ScanResponse {
+                    error: Some(Box::new(conflict)),
+                    ..Default::default()
+                });
+            }
+        }
+        Ok(ScanResponse {
+            pairs: page.result.pairs,
+            ..Default::default()
+        })
+    }
+
+    /// Adds the keys of a range until the page is full. Returns the conflict that ends an `RCCheckTS` scan.
+    fn fill(
+        &self,
+        page: &mut Page<'_>,
+        mut range: KeyRange,
+    ) -> Result<Option<KeyError>, ReadError> {
+        let mut wanted = page.remaining().saturating_mul(page.step() as usize);
+        while page.remaining() > 0 && !range.is_empty() {
+            wanted = wanted.min(BATCH_MAX);
+            let batch = self.batch(&range, page.direction, page.read, wanted)?;
+            let last = batch.get(wanted - 1).map(|(key, _)| key.clone());
+            for (key, row) in batch {
+                if page.remaining() == 0 {
+                    break;
+                }
+                let user_key = client_key(&key)?;
+                match self.found(&key, &user_key, row, page)? {
+                    Err(error) if error.conflict.is_some() => return Ok(Some(error)),
+                    found => page.add(user_key, found)?,
+                }
+            }
+            match (last, page.direction) {
+                (None, _) => break,
+                (Some(last), Direction::Forward) => range.start = after_versions(&last),
+                (Some(last), Direction::Backward) => range.end = last,
+            }
+            wanted *= 2;
+        }
+        Ok(None)
+    }
+
+    fn found(
+        &self,
+        key: &Bytes,
+        user_key: &Bytes,
+        row: Row,
+        page: &Page<'_>,
+    ) -> Result<KeyResult, ReadError> {
+        let (reader, read) = (KeyReader::new(self.snapshot, key), page.read);
+        Ok(match row {
+            Row::Lock(lock, LockCheck::ReadThrough) => Ok(self.lock_value(&reader, lock)?),
+            Row::Lock(lock, _) => Err(read.blocked_by(user_key, &lock)),
+            Row::Version(version) if version.commit.commit_ts > read.version => {
+                Err(newer_than_read(user_key, read.version, version.commit))
+            }
+            Row::Version(version) => {
+                let commit_ts = version.commit.commit_ts;
+                let value = match page.request.key_only {
+                    true => Some(Bytes::new()),
+                    false => reader.value(version)?,
+                };
+                Ok(value.map(|value| (value, commit_ts)))
+            }
+        })
+    }
+
+    /// The first `wanted` keys of a range that have a visible version or a lock that the read cannot ignore, in scan order.
+    fn batch(
+        &self,
+        range: &KeyRange,
+        direction: Direction,
+        read: ReadOptions<'_>,
+        wanted: usize,
+    ) -> Result<Vec<(Bytes, Row)>, ReadError> {
+        let versions = self.versions(range, direction, read, wanted)?;
+        let mut range = range.clone();
+        match (versions.get(wanted - 1), direction) {
+            (Some((last, _)), Direction::Forward) => range.end = after_versions(last),
+            (Some((last, _)), Direction::Backward) => range.start = last.clone(),
+            (None, _) => {}
+        }
+        let row = |(key, version)| (key, Row::Version(version));
+        let mut rows: BTreeMap<Bytes, Row> = versions.into_iter().map(row).collect();
+        let mut locks = 0;
+        self.each_lock(&range, direction, |key, user_key, lock| {
+            let seen = check_lock(&lock, &user_key, read);
+            if !matches!(seen, LockCheck::Ignore) {
+                rows.insert(Bytes::copy_from_slice(key), Row::Lock(lock, seen));
+                locks += 1;
+            }
+            locks < wanted
+        })?;
+        for key in self.memory_locks.keys().filter(|key| range.contains(key)) {
+            if let Some(lock) = self.memory_lock(key, read.context) {
+                rows.insert(key.clone(), Row::Lock(lock.clone(), LockCheck::Blocked));
+            }
+        }
+        Ok(match direction {
+            Direction::Forward => rows.into_iter().take(wanted).collect(),
+            Direction::Backward => rows.into_iter().rev().take(wanted).collect(),
+        })
+    }
+
+    /// The versions that the read sees of the first `wanted` keys that have one.
+    fn versions(
+        &self,
+        range: &KeyRange,
+        direction: Direction,
+        read: ReadOptions<'_>,
+        wanted: usize,
+    ) -> Result<Vec<(Bytes, Version)>, ReadError> {
+        let mut found = Vec::new();
+        let mut picker = VersionPicker {
+            read,
+            key: BytesMut::new(),
+            candidate: None,
+        };
+        self.each_row(WRITE, range, direction, |stored_key, stored| {
+            let version = Version::decode(stored).map_err(|error| corrupt(stored_key, &error))?;
+            found.extend(picker.take(split_ts(stored_key).0, version, direction));
+            Ok(found.len() < wanted)
+        })?;
+        found.extend(picker.end());
+        found.truncate(wanted);
+        Ok(found)
+    }
+
+    /// `KvScanLock`: the locks of transactions that began at or before `max_version`.
+    pub fn scan_lock(&self, request: &ScanLockRequest) -> Result<ScanLockResponse, ReadError> {
+        let range = keys::stored_range(&request.start_key, &request.end_key);
+        let range = range.intersect(self.region.range());
+        let mut locks = Vec::new();
+        if !range.is_empty() {
+            self.each_lock(&range, Direction::Forward, |_, user_key, lock| {
+                if lock.start_ts <= request.max_version {
+                    locks.push(lock_info(&user_key, &lock));
+                }
+                request.limit == 0 || locks.len() < request.limit as usize
+            })?;
+        }
+        Ok(ScanLockResponse {
+            locks,
+            ..Default::default()
+        })
+    }
+
+    /// Visits the stored key, the client's key and the record of each lock, until the visitor returns false.
+    fn each_lock(
+        &self,
+        range: &KeyRange,
+        direction: Direction,
+        mut wants_more: impl FnMut(&[u8], Bytes, LockRecord) -> bool,
+    ) -> Result<(), ReadError> {
+        self.each_row(LOCK, range, direction, |key, stored| {
+            let lock = format::decode_lock(stored).map_err(|error| corrupt(key, &error))?;
+            Ok(wants_more(key, client_key(key)?, lock))
+        })
+    }
+
+    /// Visits rows until the visitor returns false or fails, or the client stops waiting.
+    fn each_row(
+        &self,
+        family: Family,
+        range: &KeyRange,
+        direction: Direction,
+        mut wants_more: impl FnMut(&[u8], Bytes) -> Result<bool, ReadError>,
+    ) -> Result<(), ReadError> {
+        let (mut outcome, mut seen) = (Ok(true), 0);
+        let visit = &mut |key: &[u8], stored: &[u8]| {
+            seen += 1;
+            outcome = match seen % CANCEL_CHECK_ROWS == 0 && !self.caller.is_waiting() {
+                true => Err(ReadError::Abandoned),
+                false => wants_more(key, Bytes::copy_from_slice(stored)),
+            };
+            match outcome {
+                Ok(true) => ControlFlow::Continue(()),
+                _ => ControlFlow::Break(()),
+            }
+        };
+        self.snapshot
+            .scan(family, &range.start, &range.end, direction, visit)?;
+        outcome.map(drop)
+    }
+}
+
+/// A bound above a stored key and all its versions, and below the next key. No encoded key is a prefix of another.
+fn after_versions(key: &[u8]) -> Bytes {
+    [key, &[0xFF; 9]].concat().into()
+}
+
+/// Picks each key's version for a read. The `write` column family yields a key's versions newest first, or oldest first in reverse.
+struct VersionPicker<'a> {
+    read: ReadOptions<'a>,
+    key: BytesMut,
+    /// The best version of the current key so far.
+    candidate: Option<Version>,
+}
+
+impl VersionPicker<'_> {
+    /// Takes the next version. When the key changes, returns the result for the previous key.
+    fn take(
+        &mut self,
+        key: &[u8],
+        version: Version,
+        direction: Direction,
+    ) -> Option<(Bytes, Version)> {
+        let before = match self.key[..] == *key {
+            true => None,
+            false => {
+                let before = self.end();
+                self.key.clear();
+                self.key.extend_from_slice(key);
+                before
+            }
+        };
+        // `RCCheckTS` must find versions that are too new.
+        let counts = version.commit.commit_ts <= self.read.version || self.read.checks_ts();
+        if counts && (direction == Direction::Backward || self.candidate.is_none()) {
+            self.candidate = Some(version);
+        }
+        before
+    }
+
+    /// The result for the current key, unless the read sees it as absent.
+    fn end(&mut self) -> Option<(Bytes, Version)> {
+        let version = self.candidate.take()?;
+        let matters =
+            version.content != Content::Deleted || version.commit.commit_ts > self.read.version;
+        matters.then(|| (Bytes::copy_from_slice(&self.key), version))
+    }
+}

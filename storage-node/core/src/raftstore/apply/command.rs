@@ -1,0 +1,206 @@
+//! Applies one command of a committed entry.
+//!
+//! The result depends only on the command and the applied state, so it is the same on every
+//! replica. A command that was proposed under another epoch version changes nothing.
+
+use super::error::{ApplyError, Rejection};
+use super::replica::Replica;
+use super::staged::Staged;
+use super::{conf_change, merge, split};
+use crate::mvcc::format::is_garbage;
+use crate::mvcc::keys;
+use crate::planted::{self, Planted};
+use crate::raftstore::split::measure::Amount;
+use crate::region::layout::{self, RawValue};
+use crate::request::responder::Outcome;
+use bytes::Bytes;
+use yadkv_engine::Family;
+use yadkv_proto::id::{Index, PeerId};
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::yadkvpb::command::Operation;
+use yadkv_proto::yadkvpb::{Command, CompareAndSwap, Space, SweepEnd};
+
+/// Applies a command. The outer error stops apply; the inner one rejects only this command.
+pub(super) fn apply(
+    staged: &mut Staged,
+    replica: &mut Replica,
+    command: Command,
+) -> Result<Result<Outcome, Rejection>, ApplyError> {
+    // ANCHOR: version
+    let checked = !planted::is(Planted::EpochUncheckedAtApply);
+    if checked && command.version != replica.version() {
+        return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
+    }
+    // ANCHOR_END: version
+    let is_rollback = matches!(command.operation, Some(Operation::RollbackMerge(_)));
+    if replica.merging.is_some() && !is_rollback {
+        return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
+    }
+    let (region, index) = (replica.applied.region, replica.applied.index.next());
+    let unknown = |what: &str| ApplyError::Entry {
+        region,
+        index,
+        reason: format!("{what} is not known to this release"),
+    };
+    let space = |number: i32| Space::try_from(number).map_err(|_| unknown("the key space"));
+    match command.operation {
+        None => Err(unknown("the operation")),
+        Some(Operation::Write(write)) => {
+            let family = layout::family(space(write.space)?);
+            for mutation in write.mutations {
+                match mutation.value {
+                    Some(value) => {
+                        put(staged, replica, family, mutation.key, value, mutation.ttl_s)
+                    }
+                    None => delete(staged, replica, family, mutation.key),
+                }
+            }
+            Ok(Ok(Outcome::Done))
+        }
+        Some(Operation::CompareAndSwap(cas)) => {
+            let family = layout::family(space(cas.space)?);
+            compare_and_swap(staged, replica, family, cas).map(Ok)
+        }
+        Some(Operation::DeleteRange(delete)) => {
+            let family = layout::family(space(delete.space)?);
+            let KeyRange { start, end } =
+                KeyRange::new(delete.start, delete.end).intersect(&replica.range());
+            if end.is_empty() || start < end {
+                staged.delete_range(family, start, end);
+                replica.deleted.ranges += 1;
+            }
+            Ok(Ok(Outcome::Done))
+        }
+        Some(Operation::Transact(transact)) => {
+            let state = &mut replica.applied;
+            state.safe_point = state.safe_point.max(transact.safe_point);
+            state.garbage = state.garbage.saturating_sub(transact.swept);
+            if let Some(SweepEnd { before, kept }) = transact.end {
+                state.garbage = state.garbage.saturating_sub(before).saturating_add(kept);
+            }
+            let garbage = transact.rows.iter().filter(|row| is_garbage(row));
+            state.garbage += garbage.count() as u64;
+            for row in transact.rows {
+                let family = layout::transact_family(row.family);
+                let family = family.ok_or_else(|| unknown("the family"))?;
+                match row.value {
+                    Some(value) => {
+                        replica.written += Amount {
+                            bytes: (row.key.len() + value.len()) as u64,
+                            keys: 1,
+                        };
+                        staged.put(family, row.key, value.into());
+                    }
+                    None => delete(staged, replica, family, row.key),
+                }
+            }
+            Ok(Ok(Outcome::Done))
+        }
+        Some(Operation::DestroyRange(destroy)) => {
+            let range = KeyRange::new(destroy.start, destroy.end).intersect(&replica.range());
+            for KeyRange { start, end } in keys::accessible_ranges(destroy.v2, &range) {
+                for family in layout::TRANSACTIONAL {
+                    staged.delete_range(family, start.clone(), end.clone());
+                }
+                replica.deleted.ranges += 1;
+            }
+            Ok(Ok(Outcome::Done))
+        }
+        Some(Operation::TruncateLog(truncate)) => {
+            let index = Index(truncate.index).min(replica.applied.index);
+            replica.truncate = replica.truncate.max(Some(index));
+            Ok(Ok(Outcome::Done))
+        }
+        Some(Operation::Check(check)) => {
+            replica.check = Some((index, PeerId(check.asked_by)));
+            Ok(Ok(Outcome::Done))
+        }
+        Some(change) => change_region(staged, replica, change),
+    }
+}
+
+/// Applies an admin command that changes the descriptor.
+fn change_region(
+    staged: &mut Staged,
+    replica: &mut Replica,
+    change: Operation,
+) -> Result<Result<Outcome, Rejection>, ApplyError> {
+    Ok(match change {
+        Operation::ChangePeers(change) => {
+            let done = conf_change::apply(staged, replica, &change)?;
+            done.map(|()| Outcome::Done)
+        }
+        Operation::Split(split) => {
+            let done = split::apply(staged, replica, &split)?;
+            done.map(Outcome::Split)
+        }
+        Operation::PrepareMerge(merge) => {
+            let done = merge::prepare(staged, replica, *merge)?;
+            done.map(|()| Outcome::Done)
+        }
+        Operation::RollbackMerge(rollback) => {
+            let done = merge::rollback(staged, replica, &rollback)?;
+            done.map(|()| Outcome::Done)
+        }
+        _ => {
+            return Err(ApplyError::Entry {
+                region: replica.applied.region,
+                index: replica.applied.index.next(),
+                reason: "a merge shares its entry with other commands".into(),
+            });
+        }
+    })
+}
+
+fn put(
+    staged: &mut Staged,
+    replica: &mut Replica,
+    family: Family,
+    key: Bytes,
+    value: Bytes,
+    ttl_s: u64,
+) {
+    let state = &mut replica.applied;
+    let expires_ms =
+        (ttl_s != 0).then(|| state.clock_ms.saturating_add(ttl_s.saturating_mul(1000)));
+    state.latest_expiry_ms = state.latest_expiry_ms.max(expires_ms.unwrap_or(0));
+    let value = RawValue::stored(value, expires_ms);
+    replica.written += Amount {
+        bytes: (key.len() + value.bytes()) as u64,
+        keys: 1,
+    };
+    staged.put(family, key, value);
+}
+
+fn delete(staged: &mut Staged, replica: &mut Replica, family: Family, key: Bytes) {
+    replica.deleted.keys += 1;
+    staged.delete(family, key);
+}
+
+// ANCHOR: compare-and-swap
+fn compare_and_swap(
+    staged: &mut Staged,
+    replica: &mut Replica,
+    family: Family,
+    cas: CompareAndSwap,
+) -> Result<Outcome, ApplyError> {
+    let current = staged
+        .get(family, &cas.key)?
+        .map(RawValue::decode)
+        .transpose()?;
+    let previous = current
+        .filter(|value| value.is_live(replica.applied.clock_ms))
+        .map(|value| value.value);
+    let succeeded = previous == cas.previous;
+    if succeeded {
+        match cas.value {
+            Some(value) => put(staged, replica, family, cas.key, value, cas.ttl_s),
+            None => delete(staged, replica, family, cas.key),
+        }
+    }
+    Ok(Outcome::Swapped {
+        succeeded,
+        previous,
+    })
+}
+// ANCHOR_END: compare-and-swap

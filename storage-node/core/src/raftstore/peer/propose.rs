@@ -1,0 +1,387 @@
+//! Validates and queues writes, batches them into entries, and matches proposals with committed
+//! entries.
+//!
+//! A region's commands enter the log in queue order. A proposal is tracked by term and index, and
+//! ends in one of three ways:
+//!
+//! - Its entry commits, and its responders go to apply.
+//! - An entry of a later term commits first. The write did not happen, so the client gets
+//!   `NotLeader`.
+//! - Neither happens within [`OUTCOME_WAIT`] after the leader steps down. The outcome is unknown.
+//!
+//! The queue holds at most `queued_bytes_max`. Commands wait in it while too many bytes are
+//! uncommitted or unapplied.
+//!
+//! See section 5.3 of the Raft paper, and section 6.3 of the thesis for retried writes.
+
+use super::Peer;
+use crate::config::Config;
+use crate::planted::{self, Planted};
+use crate::raftstore::apply::queue::Callers;
+use crate::raftstore::task::WriteTask;
+use crate::raw::write;
+use crate::region::layout::FORMAT;
+use crate::request::region_error;
+use crate::request::responder::Responder;
+use prost::Message;
+use std::collections::VecDeque;
+use std::time::Duration;
+use yadkv_consensus::{Proposal, ProposeError};
+use yadkv_engine::prefetch;
+use yadkv_proto::id::{Index, PeerId, StoreId, Term};
+use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::yadkvpb::{Command, LogEntry, RegionEntry};
+
+/// Shortest time between two clock entries of a region.
+const CLOCK_ENTRY_INTERVAL_MS: u64 = 1000;
+/// The time that a former leader waits for the outcome of its proposals. A follower may take a
+/// second to commit an entry, and some clients time out after two.
+const OUTCOME_WAIT: Duration = Duration::from_millis(1500);
+
+/// A checked command that waits to be proposed.
+struct Queued {
+    command: Command,
+    bytes: usize,
+    responder: Responder,
+    /// The term in which a transactional command was evaluated. It is invalid in any other.
+    term: Option<Term>,
+}
+
+/// Checked commands that wait to be proposed.
+#[derive(Default)]
+pub(super) struct Queue {
+    commands: VecDeque<Queued>,
+    bytes: usize,
+}
+
+/// Commands of one entry.
+#[derive(Default)]
+struct Packed {
+    commands: Vec<Command>,
+    responders: Vec<Responder>,
+    terms: Vec<Option<Term>>,
+}
+
+impl Queue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.commands.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Takes the commands for one entry of `term`. Rejects those evaluated in another term.
+    fn pack(&mut self, pack_bytes: usize, term: Term) -> Packed {
+        let (mut packed, mut bytes) = (Packed::default(), 0);
+        while let Some(next) = self.commands.front() {
+            if !packed.commands.is_empty() && bytes + next.bytes > pack_bytes {
+                break;
+            }
+            let Some(next) = self.commands.pop_front() else {
+                break;
+            };
+            self.bytes -= next.bytes;
+            let kept = planted::is(Planted::VerdictKeptOverTerms);
+            if next.term.is_some_and(|evaluated| evaluated != term) && !kept {
+                next.responder.reject(region_error::stale_command());
+                continue;
+            }
+            bytes += next.bytes;
+            packed.commands.push(next.command);
+            packed.responders.push(next.responder);
+            packed.terms.push(next.term);
+        }
+        packed
+    }
+
+    fn put_back(&mut self, packed: Packed) {
+        let callers = packed.responders.into_iter().zip(packed.terms);
+        for (command, (responder, term)) in packed.commands.into_iter().zip(callers).rev() {
+            let bytes = command.operation.as_ref().map_or(0, write::bytes);
+            self.bytes += bytes;
+            self.commands.push_front(Queued {
+                command,
+                bytes,
+                responder,
+                term,
+            });
+        }
+    }
+}
+
+/// A proposed entry and its responders.
+struct Proposed {
+    index: Index,
+    term: Term,
+    at: Moment,
+    /// Set when the leader steps down: the end of the wait for the outcome.
+    deadline: Option<Moment>,
+    responders: Vec<Responder>,
+}
+
+/// Pending proposals, ordered by term and index.
+#[derive(Default)]
+pub(super) struct Proposals {
+    entries: VecDeque<Proposed>,
+}
+
+impl Proposals {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Records a proposal with one responder per command.
+    pub(super) fn push(&mut self, proposal: Proposal, at: Moment, responders: Vec<Responder>) {
+        self.entries.push_back(Proposed {
+            index: proposal.index,
+            term: proposal.term,
+            at,
+            deadline: None,
+            responders,
+        });
+    }
+
+    // ANCHOR: resolve
+    /// Returns the responders of the committed entries, and rejects proposals that were
+    /// overwritten. Calls `on_commit` with the time of each successful proposal.
+    pub(super) fn resolve(
+        &mut self,
+        committed: &[LogEntry],
+        reject: impl Fn() -> yadkv_proto::errorpb::Error,
+        mut on_commit: impl FnMut(Moment),
+    ) -> Callers {
+        let mut matched = Callers::new();
+        for entry in committed {
+            // Terms never fall along the log, so no proposal of an earlier term can follow this entry.
+            let is_decided =
+                |first: &mut Proposed| (first.term.0, first.index.0) <= (entry.term, entry.index);
+            while let Some(proposed) = self.entries.pop_front_if(is_decided) {
+                if (proposed.index.0, proposed.term.0) == (entry.index, entry.term) {
+                    on_commit(proposed.at);
+                    matched.push_back((proposed.index, proposed.responders));
+                } else {
+                    let responders = proposed.responders.into_iter();
+                    responders.for_each(|responder| responder.reject(reject()));
+                }
+            }
+        }
+        matched
+    }
+    // ANCHOR_END: resolve
+
+    /// Starts the limited wait for the outcome of all proposals. The next leader may still commit them.
+    pub(super) fn step_down(&mut self, now: Moment) {
+        for proposed in &mut self.entries {
+            proposed.deadline.get_or_insert(now.after(OUTCOME_WAIT));
+        }
+    }
+
+    /// Gives up the proposals whose wait is over.
+    pub(super) fn expire(&mut self, now: Moment) {
+        let is_expired = |first: &mut Proposed| first.deadline.is_some_and(|end| end <= now);
+        while let Some(proposed) = self.entries.pop_front_if(is_expired) {
+            proposed.give_up();
+        }
+    }
+
+    /// Gives up all proposals, because this replica will commit no more entries.
+    pub(super) fn abandon(&mut self) {
+        self.entries.drain(..).for_each(Proposed::give_up);
+    }
+}
+
+impl Proposed {
+    fn give_up(self) {
+        for responder in self.responders {
+            responder.reject(region_error::outcome_unknown());
+        }
+    }
+}
+
+impl Peer {
+    /// Validates and queues a write.
+    pub fn write(&mut self, task: WriteTask, store: StoreId, config: &Config) {
+        match self.check_context(&task.context, store) {
+            // Do not park an evaluated command: its retry must be evaluated again.
+            Err(error) if task.token.is_some() => return task.responder.reject(error),
+            Err(error) => return self.reject_or_park_write(task, error, config),
+            Ok(()) => {}
+        }
+        let kept = planted::is(Planted::VerdictKeptOverTerms);
+        if task.token.is_some() && task.token != self.view.eval_token() && !kept {
+            return task.responder.reject(region_error::stale_command());
+        }
+        let outside =
+            write::point_keys(&task.operation).find(|key| !self.view.range().contains(key));
+        if let Some(key) = outside {
+            let error = region_error::key_not_in_region(key, self.view.region());
+            return task.responder.reject(error);
+        }
+        if self.queue.bytes + task.bytes > config.queued_bytes_max {
+            return task
+                .responder
+                .reject(region_error::busy("the region's write queue is full"));
+        }
+        self.load.record_write(&task, &self.view);
+        let command = Command {
+            version: self.view.version(),
+            operation: Some(task.operation),
+        };
+        self.queue.bytes += task.bytes;
+        self.queue.commands.push_back(Queued {
+            command,
+            bytes: task.bytes,
+            responder: task.responder,
+            term: task.token.map(|evaluated| evaluated.term),
+        });
+    }
+
+    /// Proposes queued commands until Raft pushes back. Appends to `slowest` may be deferred.
+    pub(super) fn propose_queued(&mut self, now: Now, config: &Config, slowest: Option<PeerId>) {
+        if !self.is_leader() {
+            return self.reject_queued();
+        }
+        while !self.queue.is_empty() && self.may_propose(config) {
+            let mut packed = self.queue.pack(config.pack_bytes, self.node.term());
+            if packed.commands.is_empty() {
+                continue;
+            }
+            let entry = RegionEntry {
+                format: FORMAT,
+                now_ms: now.wall_ms,
+                commands: std::mem::take(&mut packed.commands),
+            };
+            let data = entry.encode_to_vec().into();
+            match self.node.propose_without(slowest, data, now.moment) {
+                Ok(proposal) => {
+                    self.stats.proposals += 1;
+                    self.stats.deferred += u64::from(self.node.has_put_off());
+                    self.stats.commands += packed.responders.len() as u64;
+                    self.proposals.push(proposal, now.moment, packed.responders);
+                }
+                Err(
+                    ProposeError::Busy
+                    | ProposeError::Transferring
+                    | ProposeError::Changing
+                    | ProposeError::Joint,
+                ) => {
+                    packed.commands = entry.commands;
+                    return self.queue.put_back(packed);
+                }
+                Err(ProposeError::TooLarge { bytes, max }) => {
+                    let error = region_error::entry_too_large(self.id().0, bytes, max);
+                    packed
+                        .responders
+                        .into_iter()
+                        .for_each(|responder| responder.reject(error.clone()));
+                }
+                Err(ProposeError::NotLeader { .. } | ProposeError::Damaged) => {
+                    let error = self.not_leader();
+                    packed
+                        .responders
+                        .into_iter()
+                        .for_each(|responder| responder.reject(error.clone()));
+                }
+            }
+        }
+    }
+
+    pub(super) fn prefetch_writes(&self) {
+        prefetch::ends(&self.queue.commands);
+        prefetch::ends(&self.proposals.entries);
+    }
+
+    /// Returns false while apply is far behind, or during a split or merge.
+    pub(super) fn may_propose(&self, config: &Config) -> bool {
+        self.unapplied_bytes < config.unapplied_bytes_max && !self.holds_writes()
+    }
+
+    /// Rejects the queued writes. They are not in the log, so clients can safely retry on the new
+    /// leader.
+    pub(super) fn reject_queued(&mut self) {
+        let error = self.not_leader();
+        for responder in self.take_queued() {
+            responder.reject(error.clone());
+        }
+    }
+
+    /// Empties the queue and returns its responders.
+    pub(super) fn take_queued(&mut self) -> Vec<Responder> {
+        self.queue.bytes = 0;
+        let queued = self.queue.commands.drain(..);
+        queued.map(|queued| queued.responder).collect()
+    }
+
+    /// Proposes an empty entry to advance the region clock while TTLs are pending and there are no
+    /// writes.
+    pub(super) fn propose_clock(&mut self, now: Now) {
+        let due = self.applied.latest_expiry_ms > self.applied.clock_ms
+            && now.wall_ms
+                >= self
+                    .applied
+                    .clock_ms
+                    .saturating_add(CLOCK_ENTRY_INTERVAL_MS)
+            && now.moment.since(self.clock_proposed).as_millis()
+                >= u128::from(CLOCK_ENTRY_INTERVAL_MS);
+        if !due || !self.is_leader() || self.prepared_merge().is_some() {
+            return;
+        }
+        self.clock_proposed = now.moment;
+        let entry = RegionEntry {
+            format: FORMAT,
+            now_ms: now.wall_ms,
+            commands: Vec::new(),
+        };
+        // A later tick retries on failure.
+        let _ = self.node.propose(entry.encode_to_vec().into(), now.moment);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::responder::Kind;
+    use std::sync::{Arc, Mutex};
+    use yadkv_proto::api::StoreResponse;
+
+    /// An evaluation from another term may rest on data that has changed. A raw put has no such
+    /// dependency.
+    #[test]
+    fn evaluated_command_is_proposed_only_in_its_term() {
+        let rejected = Arc::new(Mutex::new(Vec::new()));
+        let mut queue = Queue::default();
+        for term in [None, Some(Term(5)), Some(Term(6))] {
+            let rejected = rejected.clone();
+            let response = move |mut response: StoreResponse| {
+                let error = response.take_region_error().expect("refused");
+                rejected
+                    .lock()
+                    .expect("no test panics")
+                    .push((term, error.stale_command.is_some()));
+            };
+            queue.bytes += 10;
+            queue.commands.push_back(Queued {
+                command: Command::default(),
+                bytes: 10,
+                responder: Responder::new(Kind::KvCommit, Box::new(response)),
+                term,
+            });
+        }
+        let packed = queue.pack(1000, Term(6));
+        assert_eq!(packed.terms, [None, Some(Term(6))]);
+        assert_eq!(
+            *rejected.lock().expect("no test panics"),
+            [(Some(Term(5)), true)]
+        );
+        queue.put_back(packed);
+        assert_eq!(
+            (queue.len(), queue.pack(1000, Term(7)).terms),
+            (2, vec![None])
+        );
+    }
+}

@@ -1,0 +1,231 @@
+//! ReadIndex reads, for followers and for a leader without a lease (Raft thesis, section 6.4).
+//!
+//! All reads of a round share one ReadIndex request. It is issued after they arrive, so its index
+//! covers every write acknowledged before them. They are served once that index is applied, after a
+//! second check of the epoch version. If a leader change loses the request, it is issued again.
+//!
+//! Without `replica_read`, only the leader serves a read; when it steps down, such reads are
+//! rejected or parked. A replica read may return a write that the leader has committed but not
+//! applied, which a later lease read can still miss. Reads of the same kind are monotonic.
+//!
+//! At most `parked_max` reads wait, each for up to [`READ_WAIT`].
+
+use super::Peer;
+use crate::config::Config;
+use crate::mvcc::reader::read_ts;
+use crate::raftstore::message::Effects;
+use crate::raftstore::read::ConfirmedRead;
+use crate::raftstore::task::ReadTask;
+use crate::request::describe;
+use crate::request::region_error;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use yadkv_consensus::{ReadReady, ReadToken};
+use yadkv_proto::id::{Index, StoreId};
+use yadkv_proto::time::Moment;
+use yadkv_proto::yadkvpb::RaftMessage;
+
+/// The ReadIndex timeout. It is below the clients' 2 s RPC timeout.
+const READ_WAIT: Duration = Duration::from_millis(1800);
+
+/// Maximum follower requests that wait for in-memory locks.
+const HELD_MAX: usize = 256;
+
+#[derive(Default)]
+pub(super) struct PendingReads {
+    /// Reads without a ReadIndex request yet.
+    fresh: Vec<ReadTask>,
+    /// Reads that wait for their index.
+    requested: BTreeMap<ReadToken, Vec<ReadTask>>,
+    /// Confirmed, waiting until the index is applied.
+    confirmed: Vec<(Index, Vec<ReadTask>)>,
+    /// The highest MVCC timestamp of any registered read.
+    pub(super) read_ts: u64,
+    /// ReadIndex requests of followers that wait for in-memory locks, with their read timestamps.
+    held: VecDeque<(u64, RaftMessage)>,
+}
+
+impl PendingReads {
+    pub(super) fn wants_round(&self) -> bool {
+        !self.fresh.is_empty()
+    }
+
+    pub(super) fn has_held_requests(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        let requested: usize = self.requested.values().map(Vec::len).sum();
+        let confirmed: usize = self.confirmed.iter().map(|(_, tasks)| tasks.len()).sum();
+        self.fresh.len() + requested + confirmed
+    }
+}
+
+impl Peer {
+    /// Validates and queues a read.
+    pub fn read(&mut self, task: ReadTask, store: StoreId, config: &Config) {
+        let checked = match describe(&task.request) {
+            Some((_, context)) => self.check_context(context, store),
+            None => return task.responder.reject(region_error::region_not_found(0)),
+        };
+        match checked {
+            Err(error) => self.reject_or_park_read(task, error, config),
+            Ok(()) if self.reads.len() >= config.parked_max => {
+                task.responder.reject(region_error::busy(
+                    "the region has too many unconfirmed reads",
+                ));
+            }
+            Ok(()) => self.reads.fresh.push(task),
+        }
+    }
+
+    /// Asks for one index that covers all reads that came in.
+    pub(super) fn register_reads(&mut self, now: Moment) {
+        if self.reads.fresh.is_empty() {
+            return;
+        }
+        // This fails without a leader, or before it has committed in its term. The reads then wait
+        // for a later round.
+        if let Ok(token) = self.node.read_index(now) {
+            let tasks = std::mem::take(&mut self.reads.fresh);
+            let latest = tasks.iter().filter_map(|task| read_ts(&task.request));
+            self.reads.read_ts = latest.max().unwrap_or(0).max(self.reads.read_ts);
+            self.reads.requested.insert(token, tasks);
+        }
+    }
+
+    /// Returns the message, unless in-memory locks block the follower's read timestamp. It is then
+    /// held until they are applied. If too many are held, it is dropped and the follower resends
+    /// it.
+    pub(super) fn hold_read_index(
+        &mut self,
+        read_ts: u64,
+        message: RaftMessage,
+    ) -> Option<RaftMessage> {
+        if read_ts == 0 || self.view.concurrency_manager().is_clear(read_ts) {
+            return Some(message);
+        }
+        if self.reads.held.len() < HELD_MAX {
+            self.reads.held.push_back((read_ts, message));
+        }
+        None
+    }
+
+    /// Returns whether the oldest held request is unblocked.
+    pub(super) fn can_release_read_index(&self) -> bool {
+        let first = self.reads.held.front();
+        first.is_some_and(|(read_ts, _)| self.view.concurrency_manager().is_clear(*read_ts))
+    }
+
+    /// Steps the held requests that are unblocked.
+    pub(super) fn release_read_index(&mut self, now: Moment) {
+        while self.can_release_read_index()
+            && let Some((_, message)) = self.reads.held.pop_front()
+        {
+            // The follower resends a request from another term.
+            let _ = self.node.step(message, now);
+        }
+    }
+
+    /// Processes the completed and lost ReadIndex requests.
+    pub(super) fn confirm_reads(
+        &mut self,
+        ready: Vec<ReadReady>,
+        lost: Vec<ReadToken>,
+        effects: &mut Effects,
+    ) {
+        for token in lost {
+            let mut tasks = self.reads.requested.remove(&token).unwrap_or_default();
+            self.reads.fresh.append(&mut tasks);
+        }
+        for read in ready {
+            if let Some(tasks) = self.reads.requested.remove(&read.token) {
+                self.reads.confirmed.push((read.index, tasks));
+            }
+        }
+        self.serve_confirmed(effects);
+    }
+
+    /// Hands out the reads whose index is applied.
+    pub(super) fn serve_confirmed(&mut self, effects: &mut Effects) {
+        if self.reads.confirmed.is_empty() {
+            return;
+        }
+        let applied = self.applied.index;
+        let (served, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.reads.confirmed)
+            .into_iter()
+            .partition(|(index, _)| *index <= applied);
+        self.reads.confirmed = waiting;
+        for task in served.into_iter().flat_map(|(_, tasks)| tasks) {
+            if self.has_changed_since(&task) {
+                let error = region_error::epoch_not_match(self.view.current_regions());
+                task.responder.reject(error);
+                continue;
+            }
+            effects.reads.push(ConfirmedRead {
+                view: self.view.clone(),
+                leader_term: (!is_replica_read(&task)).then(|| self.node.term()),
+                request: task.request,
+                responder: task.responder,
+            });
+        }
+    }
+
+    /// Returns whether the epoch version has changed since the read was validated. A scan could
+    /// then be truncated.
+    fn has_changed_since(&self, task: &ReadTask) -> bool {
+        let epoch = describe(&task.request).and_then(|(_, context)| context.region_epoch);
+        epoch.map_or(0, |epoch| epoch.version) != self.view.version()
+    }
+
+    /// Resubmits all reads except replica reads after the leader steps down.
+    pub(super) fn resubmit_leader_reads(&mut self, store: StoreId, config: &Config) {
+        let mut returned = Vec::new();
+        let mut take = |tasks: &mut Vec<ReadTask>| {
+            returned.extend(tasks.extract_if(.., |task| !is_replica_read(task)));
+        };
+        take(&mut self.reads.fresh);
+        self.reads.requested.values_mut().for_each(&mut take);
+        self.reads
+            .confirmed
+            .iter_mut()
+            .for_each(|(_, tasks)| take(tasks));
+        for task in returned {
+            self.read(task, store, config);
+        }
+    }
+
+    pub(super) fn reject_reads(&mut self, error: &yadkv_proto::errorpb::Error) {
+        let reads = std::mem::take(&mut self.reads);
+        let confirmed = reads.confirmed.into_iter().map(|(_, tasks)| tasks);
+        let waiting = reads.requested.into_values().chain(confirmed).flatten();
+        for task in reads.fresh.into_iter().chain(waiting) {
+            task.responder.reject(error.clone());
+        }
+    }
+
+    pub(super) fn expire_reads(&mut self, now: Moment, config: &Config) {
+        let id = self.id();
+        let expire = |tasks: &mut Vec<ReadTask>, wait: Duration| {
+            for task in tasks.extract_if(.., |task| now.since(task.arrived) >= wait) {
+                task.responder
+                    .reject(region_error::read_index_not_ready(id));
+            }
+        };
+        expire(&mut self.reads.fresh, config.park);
+        self.reads
+            .requested
+            .values_mut()
+            .for_each(|tasks| expire(tasks, READ_WAIT));
+        self.reads
+            .confirmed
+            .iter_mut()
+            .for_each(|(_, tasks)| expire(tasks, READ_WAIT));
+        self.reads.requested.retain(|_, tasks| !tasks.is_empty());
+        self.reads.confirmed.retain(|(_, tasks)| !tasks.is_empty());
+    }
+}
+
+pub(super) fn is_replica_read(task: &ReadTask) -> bool {
+    describe(&task.request).is_some_and(|(_, context)| context.replica_read)
+}

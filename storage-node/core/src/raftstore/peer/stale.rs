@@ -1,0 +1,180 @@
+//! Tracks contact with the other peers, and detects a stale peer that has missed its own removal.
+//!
+//! A peer that hears from no leader for [`LEADER_MISSING_TIMEOUT`] looks its region up in PD. An
+//! applied descriptor with a higher `conf_ver` that lacks the peer proves its removal, permanently,
+//! because peer ids are never reused. If PD no longer knows the region, the worker checks whether
+//! it was merged.
+
+use super::Peer;
+use crate::raftstore::message::{Effects, RegionLookup};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use yadkv_engine::prefetch;
+use yadkv_proto::id::PeerId;
+use yadkv_proto::metapb::{self, Region};
+use yadkv_proto::time::Moment;
+
+/// The time without a leader before, and between, PD lookups.
+pub const LEADER_MISSING_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time without a message after which a peer is unresponsive: a few heartbeats plus a disk
+/// stall.
+pub(super) const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(2);
+/// Maximum remembered peers from a newer membership.
+const NEWER_MEMBERS_MAX: usize = 4;
+
+pub(super) struct Contacts {
+    /// The time of the last leader message or PD lookup.
+    leader: Moment,
+    /// The time since which PD has reported the region gone. A leader's message clears it.
+    gone_since: Option<Moment>,
+    /// Senders from a newer membership than the local one.
+    newer_members: Vec<metapb::Peer>,
+    /// The time of each peer's last message. A vector is fastest for so few entries.
+    members: Vec<(PeerId, Moment)>,
+    /// The time from which a leader expects messages from each peer: its election, or the peer's
+    /// addition. Empty on followers.
+    expected: BTreeMap<PeerId, Moment>,
+}
+
+impl Contacts {
+    pub(super) fn new(now: Moment) -> Self {
+        Self {
+            leader: now,
+            gone_since: None,
+            newer_members: Vec::new(),
+            members: Vec::new(),
+            expected: BTreeMap::new(),
+        }
+    }
+
+    fn last_message(&self, member: PeerId) -> Option<&Moment> {
+        let found = self.members.iter().find(|one| one.0 == member);
+        found.map(|(_, since)| since)
+    }
+
+    pub(super) fn prefetch(&self) {
+        prefetch::own(&self.members[..]);
+    }
+}
+
+impl Peer {
+    pub(super) fn record_message(&mut self, from: PeerId, from_leader: bool, now: Moment) {
+        if from_leader {
+            self.contacts.leader = now;
+            if self.contacts.gone_since.take().is_some() {
+                self.view.set_gone_since(None);
+            }
+        }
+        if let Some((_, since)) = self.contacts.members.iter_mut().find(|one| one.0 == from) {
+            *since = now;
+        } else if self.address(from.0).is_some() {
+            let members = &self.view.region().peers;
+            let member = |peer: &PeerId| members.iter().any(|member| member.id == peer.0);
+            self.contacts.members.retain(|(peer, _)| member(peer));
+            self.contacts.members.push((from, now));
+        }
+    }
+
+    /// Returns whether a peer has been in contact recently. This peer always has.
+    pub(super) fn is_responsive(&self, peer: PeerId, now: Moment) -> bool {
+        let since = self.contacts.last_message(peer);
+        let member = self.view.region().peers.iter().find(|one| one.id == peer.0);
+        peer.0 == self.view.peer().id
+            || since.is_some_and(|since| now.since(*since) < UNRESPONSIVE_AFTER)
+            || member.is_some_and(|member| self.is_covered_by_liveness(member, now))
+    }
+
+    /// Returns the time since the leader heard from a peer. Returns zero on followers and for peers
+    /// just added.
+    pub(super) fn since_last_message(&self, peer: PeerId, now: Moment) -> Duration {
+        let Some(expected) = self.contacts.expected.get(&peer) else {
+            return Duration::ZERO;
+        };
+        let members = self.view.region().peers.iter();
+        let is_hibernating = self.is_hibernating();
+        if members
+            .filter(|one| is_hibernating && one.id == peer.0)
+            .any(|one| self.is_covered_by_liveness(one, now))
+        {
+            return Duration::ZERO;
+        }
+        let heard = self.contacts.last_message(peer).unwrap_or(expected);
+        now.since(*heard.max(expected))
+    }
+
+    /// Restarts a peer's timeout after a period in which it could not send messages.
+    pub(super) fn reset_contact(&mut self, peer: PeerId, now: Moment) {
+        if let Some(since) = self.contacts.expected.get_mut(&peer) {
+            *since = now;
+        }
+    }
+
+    /// Restarts the timeouts of the leader and of `members` after hibernation.
+    pub(super) fn reset_contacts(&mut self, members: &[PeerId], now: Moment) {
+        self.contacts.leader = now;
+        members
+            .iter()
+            .for_each(|peer| self.reset_contact(*peer, now));
+    }
+
+    fn expect_members(&mut self, now: Moment) {
+        let expected = &mut self.contacts.expected;
+        let members = &self.view.region().peers;
+        expected.retain(|peer, _| members.iter().any(|member| member.id == peer.0));
+        for member in members {
+            expected.entry(PeerId(member.id)).or_insert(now);
+        }
+    }
+
+    /// Remembers a sender from a newer membership, so that it can be answered.
+    pub fn remember_newer_peer(&mut self, sender: metapb::Peer) {
+        let known = &mut self.contacts.newer_members;
+        known.retain(|peer| peer.id != sender.id);
+        if known.len() >= NEWER_MEMBERS_MAX {
+            known.remove(0);
+        }
+        known.push(sender);
+    }
+
+    /// Finds a peer among the members and the remembered newer ones.
+    pub(super) fn address(&self, id: u64) -> Option<metapb::Peer> {
+        let members = self.view.region().peers.iter();
+        let all = members.chain(&self.contacts.newer_members);
+        all.into_iter().find(|peer| peer.id == id).copied()
+    }
+
+    pub(super) fn check_stale(&mut self, now: Moment, effects: &mut Effects) {
+        if self.is_leader() {
+            self.contacts.leader = now;
+            return self.expect_members(now);
+        }
+        self.contacts.expected.clear();
+        if now.since(self.contacts.leader) >= LEADER_MISSING_TIMEOUT {
+            self.contacts.leader = now;
+            effects.lookups.push(RegionLookup::of(&self.view, now));
+        }
+    }
+
+    /// Returns the time since which PD has reported the region gone.
+    pub fn gone_since(&self) -> Option<Moment> {
+        self.contacts.gone_since
+    }
+
+    /// Records that PD reports the region gone, and returns the time of the first such report.
+    pub fn mark_gone(&mut self, now: Moment) -> Moment {
+        let since = *self.contacts.gone_since.get_or_insert(now);
+        if !self.has_unapplied() {
+            self.view.set_gone_since(Some(since));
+        }
+        since
+    }
+
+    /// Returns whether a descriptor applied elsewhere proves that this peer was removed.
+    pub fn is_removed_by(&self, region: &Region) -> bool {
+        let conf_ver = |region: &Region| region.region_epoch.map_or(0, |epoch| epoch.conf_ver);
+        let own = self.view.peer().id;
+        region.id == self.view.region().id
+            && conf_ver(region) > conf_ver(self.view.region())
+            && region.peers.iter().all(|peer| peer.id != own)
+    }
+}

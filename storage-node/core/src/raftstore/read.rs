@@ -1,0 +1,315 @@
+//! Linearizable reads, by leader lease or by ReadIndex (Raft thesis, section 6.4).
+//!
+//! A [`LeaseRead`] bypasses the Raft worker. Its steps must run in this order:
+//!
+//! 1. `begin` loads the read delegate and the region clock.
+//! 2. `evaluate` reads the engine.
+//! 3. `confirm` takes a fresh monotonic time, and checks that the same delegate is still published
+//!    and that its lease covers that time.
+//!
+//! If the time were read before the engine, the leader could be deposed in between and return stale
+//! data. If step 3 fails, the result is discarded and the read goes to the worker, which emits a
+//! [`ConfirmedRead`] once the read index is applied.
+
+use super::read_load;
+use crate::mvcc::{reader, unresolved};
+use crate::planted::{self, Planted};
+use crate::raw::read;
+use crate::region::concurrency_manager::MemoryLocks;
+use crate::region::delegate::ReadDelegate;
+use crate::region::view::{RegionView, check_store};
+use crate::request::describe;
+use crate::request::read_result::ReadError;
+use crate::request::region_error;
+use crate::request::responder::{Kind, Responder};
+use std::sync::Arc;
+use yadkv_engine::{Cached, Engine, Error, Family};
+use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::id::{StoreId, Term};
+use yadkv_proto::kvrpcpb::Context;
+use yadkv_proto::time::Moment;
+
+/// A lease read in progress.
+#[derive(Debug)]
+pub struct LeaseRead {
+    view: Arc<RegionView>,
+    delegate: Arc<ReadDelegate>,
+    clock_ms: u64,
+}
+
+impl LeaseRead {
+    // ANCHOR: begin
+    /// Step 1. Returns `None` if no delegate is published; the read then needs ReadIndex.
+    pub fn begin(view: Arc<RegionView>) -> Option<Self> {
+        let delegate = view.delegate()?;
+        let clock_ms = view.clock_ms();
+        Some(Self {
+            view,
+            delegate,
+            clock_ms,
+        })
+    }
+    // ANCHOR_END: begin
+
+    /// Step 2, from the cache alone. Returns `None` on a miss.
+    pub fn evaluate_cached(
+        &self,
+        engine: &dyn Engine,
+        request: &StoreRequest,
+    ) -> Option<StoreResponse> {
+        let response = match request {
+            StoreRequest::RawGet(get) => {
+                let found = read::get_cached(engine, &self.view, get, self.clock_ms);
+                let found = found.map(|found| found.map(StoreResponse::RawGet));
+                found.unwrap_or_else(|error| Some(error_response(Kind::RawGet, error)))
+            }
+            StoreRequest::KvGet(_) => {
+                self.evaluate_with(|family, key| engine.get_cached(family, key), request)
+            }
+            _ => None,
+        }?;
+        read_load::record(self.view.read_load(), request, &response);
+        Some(response)
+    }
+
+    /// Step 2 for a transactional get, with the given cache lookup.
+    pub fn evaluate_with(
+        &self,
+        lookup: impl Fn(Family, &[u8]) -> Result<Cached, Error>,
+        request: &StoreRequest,
+    ) -> Option<StoreResponse> {
+        let StoreRequest::KvGet(get) = request else {
+            return None;
+        };
+        let found = reader::get_cached(lookup, &self.view, get);
+        if reader::safe_point_error(&self.view, request).is_some() {
+            return None;
+        }
+        let found = found.map(|found| found.map(StoreResponse::KvGet));
+        found.unwrap_or_else(|error| Some(error_response(Kind::KvGet, error)))
+    }
+
+    /// Step 2.
+    pub fn evaluate(
+        &self,
+        engine: &dyn Engine,
+        responder: &Responder,
+        request: &StoreRequest,
+    ) -> StoreResponse {
+        evaluate(engine, &self.view, self.clock_ms, responder, request)
+    }
+
+    // ANCHOR: confirm
+    /// Step 3; `now` must have been read after step 2.
+    pub fn confirm(&self, now: Moment) -> bool {
+        let same = self
+            .view
+            .delegate()
+            .is_some_and(|delegate| Arc::ptr_eq(&delegate, &self.delegate));
+        same && self.delegate.covers(now) && !self.view.is_closed()
+    }
+    // ANCHOR_END: confirm
+}
+
+/// A read whose index a quorum has confirmed and this replica has applied.
+#[derive(Debug)]
+pub struct ConfirmedRead {
+    pub view: Arc<RegionView>,
+    /// The term in which this peer must still be the leader after the read, or `None` for a replica
+    /// read.
+    pub leader_term: Option<Term>,
+    pub request: StoreRequest,
+    pub responder: Responder,
+}
+
+impl ConfirmedRead {
+    /// Returns whether this is a transactional command that only needed leadership confirmed.
+    pub fn is_txn_command(&self) -> bool {
+        self.responder.kind().is_txn_command()
+    }
+
+    /// Evaluates the read and responds, unless another peer may have become the leader.
+    ///
+    /// A deposed leader may apply an entry that its successor has committed but not yet applied. A
+    /// later lease read on the successor would then miss a write that this read returned. The same
+    /// holds for a range that has been split off.
+    pub fn serve(self, engine: &dyn Engine) {
+        let clock_ms = self.view.clock_ms();
+        let response = evaluate(engine, &self.view, clock_ms, &self.responder, &self.request);
+        if self.view.is_closed() {
+            let rejected = region_error::region_not_found(self.view.id().0);
+            return self.responder.reject(rejected);
+        }
+        if let Some(successors) = self.view.successors() {
+            let rejected = region_error::epoch_not_match(successors.clone());
+            return self.responder.reject(rejected);
+        }
+        if self.leader_term.is_some_and(|term| !self.view.leads(term)) {
+            let rejected = region_error::not_leader(self.view.id(), self.view.leader());
+            return self.responder.reject(rejected);
+        }
+        self.responder.respond(response);
+    }
+}
+
+fn evaluate(
+    engine: &dyn Engine,
+    region: &RegionView,
+    clock_ms: u64,
+    responder: &Responder,
+    request: &StoreRequest,
+) -> StoreResponse {
+    let kind = responder.kind();
+    let Some(caller) = responder.caller() else {
+        return kind.rejected(region_error::stale_command());
+    };
+    // Raise `max_ts` before taking the snapshot, so that later commits are above this read.
+    let manager = region.concurrency_manager();
+    let late = planted::is(Planted::MarkRaisedLate);
+    let read_ts = reader::read_ts(request);
+    let memory_locks = match read_ts.filter(|_| !late) {
+        Some(ts) => manager.check_read(ts),
+        None => MemoryLocks::new(),
+    };
+    let snapshot = engine.snapshot();
+    let view = read::RawReader {
+        snapshot: &*snapshot,
+        region,
+        clock_ms,
+        caller,
+    };
+    let mvcc_reader = reader::MvccReader {
+        memory_locks: &memory_locks,
+        snapshot: &*snapshot,
+        region,
+        caller,
+    };
+    let result = match request {
+        StoreRequest::RawGet(get) => view.get(get).map(StoreResponse::RawGet),
+        StoreRequest::RawBatchGet(get) => view.batch_get(get).map(StoreResponse::RawBatchGet),
+        StoreRequest::RawGetKeyTtl(get) => view.ttl(get).map(StoreResponse::RawGetKeyTtl),
+        StoreRequest::RawScan(scan) => view.scan(scan).map(StoreResponse::RawScan),
+        StoreRequest::RawBatchScan(scan) => view.batch_scan(scan).map(StoreResponse::RawBatchScan),
+        StoreRequest::RawChecksum(sum) => view.checksum(sum).map(StoreResponse::RawChecksum),
+        StoreRequest::KvGet(get) => mvcc_reader.get(get).map(StoreResponse::KvGet),
+        StoreRequest::KvBatchGet(get) => mvcc_reader.batch_get(get).map(StoreResponse::KvBatchGet),
+        StoreRequest::KvScan(scan) => mvcc_reader.scan(scan).map(StoreResponse::KvScan),
+        StoreRequest::KvScanLock(scan) => {
+            mvcc_reader.scan_lock(scan).map(StoreResponse::KvScanLock)
+        }
+        StoreRequest::MvccGetByKey(get) => mvcc_reader
+            .mvcc_by_key(get)
+            .map(StoreResponse::MvccGetByKey),
+        StoreRequest::MvccGetByStartTs(get) => {
+            let found = mvcc_reader.mvcc_by_start_ts(get);
+            found.map(StoreResponse::MvccGetByStartTs)
+        }
+        other => Ok(kind.invalid(format!("{} is not a read", other.name()))),
+    };
+    if let Some(ts) = read_ts.filter(|_| late) {
+        manager.check_read(ts);
+    }
+    if let Some(reason) = reader::safe_point_error(region, request) {
+        return kind.invalid(reason);
+    }
+    let response = result.unwrap_or_else(|error| error_response(kind, error));
+    read_load::record(region.read_load(), request, &response);
+    if read_ts.is_some() {
+        let context = describe(request).map(|(_, context)| context);
+        unresolved::queue_async_commit_locks(region, context, &response);
+    }
+    response
+}
+
+/// Converts a read error into a response. Corruption becomes a retryable region error.
+pub(crate) fn error_response(kind: Kind, error: ReadError) -> StoreResponse {
+    match error {
+        ReadError::Region(error) => kind.rejected(error),
+        ReadError::Engine(error @ yadkv_engine::Error::Corrupt { .. }) => {
+            tracing::error!(%error, "read found corrupt data");
+            kind.rejected(region_error::corrupt(&error.to_string()))
+        }
+        ReadError::TooLarge(_) => kind.rejected(region_error::non_retryable(error.to_string())),
+        ReadError::Busy => kind.rejected(region_error::busy(&error.to_string())),
+        other => kind.invalid(other.to_string()),
+    }
+}
+
+/// The way in which a read is confirmed.
+#[derive(Debug)]
+pub enum ReadPolicy {
+    Lease(LeaseRead),
+    ReadIndex,
+}
+
+/// Chooses between a lease read and ReadIndex, or returns a region error.
+pub fn policy(
+    view: Option<Arc<RegionView>>,
+    store: StoreId,
+    context: &Context,
+) -> Result<ReadPolicy, yadkv_proto::errorpb::Error> {
+    check_store(store, context)?;
+    let view = view.ok_or_else(|| region_error::region_not_found(context.region_id))?;
+    if context.stale_read {
+        return Err(region_error::data_is_not_ready(
+            context.region_id,
+            view.peer().id,
+        ));
+    }
+    if context.replica_read || view.check(store, context).is_err() {
+        // The worker checks leadership before the epoch, as clients expect.
+        return Ok(ReadPolicy::ReadIndex);
+    }
+    Ok(LeaseRead::begin(view).map_or(ReadPolicy::ReadIndex, ReadPolicy::Lease))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use std::sync::Mutex;
+    use yadkv_engine::memory::Memory;
+    use yadkv_proto::kvrpcpb::RawGetRequest;
+    use yadkv_proto::metapb::{Peer, Region};
+
+    /// Serves a confirmed read and returns its response.
+    fn served(view: &Arc<RegionView>, leader_term: Option<Term>) -> StoreResponse {
+        let slot = Arc::new(Mutex::new(None));
+        let fill = slot.clone();
+        let read = ConfirmedRead {
+            view: view.clone(),
+            leader_term,
+            request: RawGetRequest::default().into(),
+            responder: Responder::new(
+                Kind::RawGet,
+                Box::new(move |response| *fill.lock().unwrap() = Some(response)),
+            ),
+        };
+        read.serve(&Memory::new(crate::region::layout::FAMILIES.len()));
+        slot.lock().unwrap().take().unwrap()
+    }
+
+    fn is_not_leader(response: &StoreResponse) -> bool {
+        let StoreResponse::RawGet(response) = response else {
+            return false;
+        };
+        let error = response.region_error.as_ref();
+        error.is_some_and(|error| error.not_leader.is_some())
+    }
+
+    #[test]
+    fn confirmed_read_requires_the_same_leader_term() {
+        let view = Arc::new(RegionView::new(
+            Region::default(),
+            Peer::default(),
+            0,
+            Arc::default(),
+        ));
+        view.set_leader_term(Term(7));
+        assert!(!is_not_leader(&served(&view, Some(Term(7)))));
+        assert!(is_not_leader(&served(&view, Some(Term(6)))));
+        view.set_leader_term(Term(0));
+        assert!(is_not_leader(&served(&view, Some(Term(7)))));
+        assert!(!is_not_leader(&served(&view, None)));
+    }
+}

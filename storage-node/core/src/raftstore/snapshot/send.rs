@@ -1,0 +1,131 @@
+//! Produces the header and chunks of an outgoing snapshot.
+//!
+//! The descriptor, applied index and data come from one engine snapshot, in which the receiver must
+//! be a member. It must also include everything known to be committed by earlier leaders. Otherwise
+//! it could predate a merge whose source the receiver has already destroyed.
+
+use super::FORMAT;
+use crate::planted::{self, Planted};
+use crate::region::layout::{self, LoadError};
+use bytes::Bytes;
+use yadkv_consensus::{Cutter, chunk};
+use yadkv_engine::Snapshot;
+use yadkv_proto::id::{ClusterId, Index, RegionId, Term};
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::metapb::Peer;
+use yadkv_proto::storagepb::{AppliedRecord, PeerState, RegionRecord};
+use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotHead};
+
+/// A snapshot to send. Completes with `Input::SnapshotSent`.
+#[derive(Clone, Debug)]
+pub struct SendTask {
+    pub region: RegionId,
+    pub from: Peer,
+    pub to: Peer,
+    /// The term in which the sender leads.
+    pub term: Term,
+    /// The minimum applied index: the commit index when the sender was elected.
+    pub min_index: Index,
+}
+
+/// Target chunk size; a chunk has at least one pair. Smaller chunks mean more messages, and larger
+/// ones more memory on both sides.
+pub const CHUNK_BYTES: usize = 1 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum SendError {
+    /// The data engine failed.
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    /// The replica has changed since the request. Raft retries if it still needs a snapshot.
+    #[error("{0}")]
+    Outdated(&'static str),
+}
+
+impl From<yadkv_engine::Error> for SendError {
+    fn from(error: yadkv_engine::Error) -> Self {
+        Self::Load(error.into())
+    }
+}
+
+/// A snapshot that is being sent.
+pub struct SnapshotSender<'a> {
+    view: &'a dyn Snapshot,
+    head: SnapshotHead,
+    /// Set once the header chunk has been returned.
+    header_sent: bool,
+    chunker: Cutter,
+}
+
+impl<'a> SnapshotSender<'a> {
+    /// Begins to send what `view` holds of a region.
+    pub fn begin(
+        view: &'a dyn Snapshot,
+        cluster: ClusterId,
+        task: &SendTask,
+    ) -> Result<Self, SendError> {
+        let load = |key: Bytes| Ok::<_, LoadError>((view.get(layout::META, &key)?, key));
+        let (record, key) = load(layout::region_key(task.region))?;
+        let record: Option<RegionRecord> = record
+            .map(|bytes| layout::parse(&key, bytes))
+            .transpose()
+            .map_err(LoadError::from)?;
+        let (applied, key) = load(layout::applied_key(task.region))?;
+        let applied: Option<AppliedRecord> = applied
+            .map(|bytes| layout::parse(&key, bytes))
+            .transpose()
+            .map_err(LoadError::from)?;
+        let (Some(record), Some(mut applied)) = (record, applied) else {
+            return Err(SendError::Outdated("the replica is gone"));
+        };
+        let own = record.peer.is_some_and(|peer| peer.id == task.from.id);
+        if !own || record.state() != PeerState::Normal {
+            return Err(SendError::Outdated(
+                "the replica was replaced or is not in the normal state",
+            ));
+        }
+        let region = record.region.unwrap_or_default();
+        let member = |id: u64| region.peers.iter().find(|peer| peer.id == id).copied();
+        let Some(to) = member(task.to.id) else {
+            return Err(SendError::Outdated("the receiver is no longer a member"));
+        };
+        if applied.term > task.term.0 {
+            return Err(SendError::Outdated("leadership has changed"));
+        }
+        if applied.index < task.min_index.0 {
+            return Err(SendError::Outdated("the leader is behind in apply"));
+        }
+        if planted::is(Planted::SnapshotAheadOfData) {
+            applied.index += 1;
+        }
+        let head = SnapshotHead {
+            format: FORMAT,
+            cluster_id: cluster.0,
+            from: Some(task.from),
+            to: Some(to),
+            term: task.term.0,
+            region: Some(region),
+            applied: Some(applied),
+            merged: record.merged,
+        };
+        let range = KeyRange::of(head.region.as_ref().unwrap_or(&Default::default()));
+        Ok(Self {
+            view,
+            head,
+            header_sent: false,
+            chunker: Cutter::new(&layout::DATA, range, CHUNK_BYTES),
+        })
+    }
+
+    pub fn head(&self) -> &SnapshotHead {
+        &self.head
+    }
+
+    /// The next chunk; `None` after the last.
+    pub fn next_chunk(&mut self) -> Result<Option<SnapshotChunk>, SendError> {
+        if !std::mem::replace(&mut self.header_sent, true) {
+            return Ok(Some(chunk::first(self.head.clone())));
+        }
+        Ok(self.chunker.next(self.view)?)
+    }
+}

@@ -1,0 +1,33 @@
+//! Applies online configuration changes, which the server has validated.
+//!
+//! Most settings are read on use; only the consistency check and size check schedules need a reset.
+//! New size limits may cause one background scan of every region that this store leads.
+
+use super::Worker;
+use crate::config::Config;
+use crate::raftstore::peer::Peer;
+use crate::raftstore::split::measure::Limits;
+use yadkv_proto::time::Now;
+
+impl Worker {
+    pub(super) fn configure(&mut self, wanted: &Config, now: Now) {
+        let config = &mut self.shared.config;
+        let (limits, interval) = (Limits::of(config), config.check_interval);
+        if !config.update_online(wanted) {
+            return;
+        }
+        let sizes = limits != Limits::of(config);
+        let checks = interval != config.check_interval;
+        for peer in self.peers.values_mut() {
+            if sizes {
+                peer.limits_changed();
+            }
+            if checks {
+                peer.check_interval_changed();
+            }
+        }
+        if sizes || checks {
+            self.wake_all(Peer::is_leader, now);
+        }
+    }
+}

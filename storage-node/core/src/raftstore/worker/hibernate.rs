@@ -1,0 +1,257 @@
+//! The worker's tick: ticks awake peers, exchanges store liveness heartbeats and wakes hibernating
+//! peers.
+//!
+//! When another store times out or restarts, the peers that relied on it are woken gradually. A
+//! short network outage can affect 100,000 regions at once. Most need no wake-up once it ends, and
+//! simultaneous elections could cause the next outage. A region with a request wakes immediately.
+
+use super::{PREFETCHED, Worker};
+use crate::health::disk_space::DiskSpace;
+use crate::planted::{self, Planted};
+use crate::raftstore::peer::Peer;
+use crate::region::records::StoreError;
+use crate::region::store_liveness::{HEARTBEAT_TICKS, LastHeartbeat, TIMEOUT};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use yadkv_proto::id::{RegionId, StoreId};
+use yadkv_proto::metapb;
+use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::yadkvpb::{self, Envelope};
+
+/// Lower bound on the wake-up budget per tick.
+const WAKE_MIN: usize = 100;
+/// The budget is large enough to wake all peers within this many ticks.
+const WAKE_TICKS: usize = 50;
+/// A saturated worker fully ticks followers that hear their leader only this often. That delays
+/// their periodic work, but not elections.
+const SATURATED_TICKS: u64 = 4;
+/// Ticks between refreshes of the stores that share a region with this one.
+const NEIGHBOUR_TICKS: u64 = 50;
+
+/// A worker's bookkeeping for hibernation.
+#[derive(Debug, Default)]
+pub(super) struct HibernationTracker {
+    /// The regions that get ticks.
+    awake: BTreeSet<RegionId>,
+    /// The next periodic task of each hibernating region.
+    due: BTreeSet<(Moment, RegionId)>,
+    /// Regions to wake, if that is still necessary on their turn.
+    waking: VecDeque<RegionId>,
+    /// The last seen boot id and liveness of each store.
+    stores: BTreeMap<StoreId, (u64, bool)>,
+    /// Stores with replicas of the same regions.
+    neighbours: BTreeSet<StoreId>,
+    /// The number of wake-ups caused by store liveness.
+    woken: usize,
+    ticks: u64,
+}
+
+impl HibernationTracker {
+    pub(super) fn wake(&mut self, region: RegionId) {
+        self.awake.insert(region);
+    }
+
+    /// Returns the number of awake peers. A removed one counts until the next tick.
+    pub(super) fn count_awake(&self) -> usize {
+        self.awake.len()
+    }
+}
+
+impl Worker {
+    /// Returns the awake peers. Only they can have pending requests.
+    pub(super) fn awake(&self) -> impl Iterator<Item = &Peer> {
+        let awake = self.hibernation.awake.iter();
+        awake.filter_map(|region| self.peer(*region))
+    }
+
+    /// Returns the number of hibernating peers.
+    pub fn hibernating(&self) -> usize {
+        self.peers.len() - self.awake().count()
+    }
+
+    /// Returns the number of peers woken because another store timed out or restarted.
+    pub fn liveness_wake_ups(&self) -> usize {
+        self.hibernation.woken
+    }
+
+    pub(super) fn wake(&mut self, region: RegionId, now: Now) {
+        if let Some(peer) = self.peers.get_mut(&region)
+            && peer.wake(now.moment)
+        {
+            self.hibernation.wake(region);
+            self.touched.push(region);
+        }
+    }
+
+    /// Wakes the hibernating peers that satisfy `wanted`.
+    pub(super) fn wake_all(&mut self, wanted: impl Fn(&Peer) -> bool, now: Now) {
+        let peers = self.peers();
+        let hibernating = peers.filter(|peer| peer.is_hibernating() && wanted(peer));
+        let hibernating: Vec<RegionId> = hibernating.map(Peer::id).collect();
+        hibernating
+            .into_iter()
+            .for_each(|region| self.wake(region, now));
+    }
+
+    /// One tick of Raft time.
+    pub(super) fn tick(&mut self, now: Now) -> Result<(), StoreError> {
+        self.hibernation.ticks += 1;
+        self.thrifty.tick();
+        self.send_liveness(now.moment);
+        let disk_unhealthy = self.disk_stalled || self.disk_space != DiskSpace::Normal;
+        if disk_unhealthy || self.shutting_down {
+            self.wake_all(Peer::is_leader, now);
+        }
+        self.watch_stores(now);
+        self.look_up_released(now.moment);
+        let mut awake: Vec<RegionId> = self.hibernation.awake.iter().copied().collect();
+        if self.thrifty.is_saturated() && !self.hibernation.ticks.is_multiple_of(SATURATED_TICKS) {
+            awake.retain(|region| {
+                let peer = self.peers.get_mut(region);
+                !peer.is_some_and(|peer| peer.count_tick())
+            });
+        }
+        for (at, &region) in awake.iter().enumerate() {
+            if at.is_multiple_of(PREFETCHED) {
+                self.prefetch(awake[at..].iter().copied());
+            }
+            let Some(peer) = self.peers.get_mut(&region) else {
+                self.hibernation.awake.remove(&region);
+                continue;
+            };
+            if let Some(reason) = peer.node().damage() {
+                return Err(StoreError::Region { region, reason });
+            }
+            peer.set_disk_unhealthy(disk_unhealthy);
+            peer.set_shutting_down(self.shutting_down);
+            peer.tick(now, &self.shared.config, &mut self.effects);
+            if peer.wants_round(&self.shared.config) {
+                self.touched.push(region);
+            }
+            if peer.prepared_merge().is_some() {
+                self.check_merge(region, now);
+            }
+            self.track_hibernation(region);
+        }
+        self.tick_hibernating(now);
+        self.expire_lock_waits(now.moment);
+        if planted::is(Planted::BeatsRenewLeases) {
+            let hibernating = self.peers.values().filter(|peer| peer.is_hibernating());
+            hibernating.for_each(|peer| peer.renew_lease_by_liveness(now.moment));
+        }
+        Ok(())
+    }
+
+    /// A command joins a lock's wait queue without passing through the worker, so its region may be hibernating.
+    fn expire_lock_waits(&self, now: Moment) {
+        let is_skipped = |region| {
+            planted::is(Planted::WaitOutlivesHibernation)
+                && !self.hibernation.awake.contains(&region)
+        };
+        for view in self.shared.registry.contended() {
+            if self.shard.owns(view.id()) && !is_skipped(view.id()) {
+                view.latches().expire(now);
+            }
+        }
+    }
+
+    /// Stops ticking a peer that has begun to hibernate.
+    pub(super) fn track_hibernation(&mut self, region: RegionId) {
+        let hibernating = self.peers.get(&region).filter(|peer| peer.is_hibernating());
+        if let Some(peer) = hibernating
+            && self.hibernation.awake.remove(&region)
+        {
+            let due = peer.next_hibernated_tick(&self.shared.config);
+            self.hibernation.due.insert((due, region));
+        }
+    }
+
+    /// Runs the due tasks of hibernating peers, which send PD heartbeats as often as awake ones.
+    fn tick_hibernating(&mut self, now: Now) {
+        while let Some((due, region)) = self.hibernation.due.first().copied()
+            && due <= now.moment
+        {
+            self.hibernation.due.pop_first();
+            let Some(peer) = self
+                .peers
+                .get_mut(&region)
+                .filter(|peer| peer.is_hibernating())
+            else {
+                continue;
+            };
+            if peer.hibernated_tick(now, &self.shared.config, &mut self.effects) {
+                self.wake(region, now);
+            } else {
+                let next = peer.next_hibernated_tick(&self.shared.config);
+                self.hibernation.due.insert((next, region));
+            }
+        }
+    }
+
+    /// Sends liveness heartbeats, except during a disk stall, when other stores should take over.
+    fn send_liveness(&mut self, now: Moment) {
+        let ticks = self.hibernation.ticks;
+        if self.shard.number != 0 || self.disk_stalled {
+            return;
+        }
+        if ticks % NEIGHBOUR_TICKS == 1 {
+            let views = self.shared.registry.all();
+            let peers = views.iter().flat_map(|view| &view.region().peers);
+            let stores = peers.map(|peer| StoreId(peer.store_id));
+            let own = self.shared.store;
+            self.hibernation.neighbours = stores.filter(|store| *store != own).collect();
+        }
+        if ticks % HEARTBEAT_TICKS != 1 {
+            return;
+        }
+        let at = |store: StoreId| metapb::Peer {
+            store_id: store.0,
+            ..metapb::Peer::default()
+        };
+        for store in &self.hibernation.neighbours {
+            self.effects.send.push(Envelope {
+                from: Some(at(self.shared.store)),
+                to: Some(at(*store)),
+                beat: Some(yadkvpb::Beat {
+                    boot_id: self.shared.boot_id,
+                }),
+                ..Envelope::default()
+            });
+        }
+        // This store counts towards its own regions' quorums.
+        let (store, boot_id) = (self.shared.store, self.shared.boot_id);
+        self.shared
+            .registry
+            .liveness()
+            .record_heartbeat(store, boot_id, now);
+    }
+
+    /// Wakes the peers that relied on a store that has timed out or restarted.
+    fn watch_stores(&mut self, now: Now) {
+        let mut lost = false;
+        for (store, LastHeartbeat { boot_id, age }) in
+            self.shared.registry.liveness().all(now.moment)
+        {
+            let is_alive = age < TIMEOUT;
+            let before = self.hibernation.stores.insert(store, (boot_id, is_alive));
+            lost |= before.is_some_and(|(old_boot_id, was_alive)| {
+                (was_alive && !is_alive) || old_boot_id != boot_id
+            });
+        }
+        if lost {
+            let hibernating = self.peers();
+            let hibernating = hibernating.filter(|peer| peer.must_wake(now.moment));
+            self.hibernation.waking = hibernating.map(Peer::id).collect();
+        }
+        let budget = WAKE_MIN.max(self.peers.len() / WAKE_TICKS);
+        for _ in 0..budget {
+            let Some(region) = self.hibernation.waking.pop_front() else {
+                break;
+            };
+            let peer = self.peers.get(&region);
+            if peer.is_some_and(|peer| peer.must_wake(now.moment)) {
+                self.hibernation.woken += 1;
+                self.wake(region, now);
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Routes incoming Raft messages, including those from a newer or older membership.
+//!
+//! | local peer | sender | action |
+//! |---|---|---|
+//! | exists | a member | step the message |
+//! | exists | leader or candidate of a newer membership | step it, to catch up |
+//! | exists | non-member with an older membership | notify it of its removal |
+//! | older than the addressee | leader of a newer membership | destroy the local peer |
+//! | none, or an older tombstone | leader with no contact yet | report an empty log |
+//! | none, and the range is free | candidate | vote as an uninitialised peer |
+//! | none | candidate | buffer the request; a split may create the peer |
+//!
+//! Only a newer membership destroys a peer. Other messages are dropped and counted. See sections
+//! 4.2.2 and 4.2.3 of the Raft thesis.
+
+use super::Worker;
+use crate::health::disk_space::DiskSpace;
+use crate::region::records::StoreError;
+use yadkv_consensus::{acknowledges, acts_as_leader, is_heartbeat, is_vote_request};
+use yadkv_proto::id::{PeerId, RegionId, StoreId};
+use yadkv_proto::metapb::{Peer, RegionEpoch};
+use yadkv_proto::time::Now;
+use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
+
+/// The reason for dropping a message. The texts are metric label values and must not change.
+pub(super) type DropReason = &'static str;
+
+impl Worker {
+    pub(super) fn receive(&mut self, envelope: Envelope, now: Now) -> Result<(), StoreError> {
+        if let (Some(beat), Some(from)) = (envelope.beat, envelope.from) {
+            let store = StoreId(from.store_id);
+            let liveness = self.shared.registry.liveness();
+            liveness.record_heartbeat(store, beat.boot_id, now.moment);
+            return Ok(());
+        }
+        let region = RegionId(envelope.region_id);
+        let dropped = if self.in_transition.contains(&region) {
+            Err("the replica moves")
+        } else if self.peers.contains_key(&region) {
+            self.deliver(envelope, now)
+        } else {
+            match self.respond_uninitialized(&envelope)? {
+                Ok(()) => Ok(()),
+                Err(reason) => match self.pending_votes.keep(envelope, now.moment) {
+                    Some(_) => Err(reason),
+                    None => Ok(()),
+                },
+            }
+        };
+        if let Err(reason) = dropped {
+            *self.dropped.entry(reason).or_default() += 1;
+        }
+        Ok(())
+    }
+
+    /// Delivers a message to an existing peer.
+    fn deliver(&mut self, envelope: Envelope, now: Now) -> Result<(), DropReason> {
+        let region = RegionId(envelope.region_id);
+        let (Some(from), Some(to), Some(peer)) =
+            (envelope.from, envelope.to, self.peers.get_mut(&region))
+        else {
+            return Err("incomplete envelope");
+        };
+        let own = *peer.view().peer();
+        let local_conf_ver = conf_ver(peer.view().region().region_epoch);
+        let sender_conf_ver = conf_ver(envelope.epoch);
+        if to.store_id != self.shared.store.0 {
+            return Err("not addressed to this store");
+        }
+        if to.id != own.id {
+            let from_leader = envelope.message.as_ref().is_some_and(acts_as_leader);
+            if to.id > own.id && sender_conf_ver > local_conf_ver && from_leader {
+                self.destroy(region, now);
+            }
+            return Err("not addressed to this peer");
+        }
+        if envelope.gone {
+            if sender_conf_ver > local_conf_ver {
+                self.destroy(region, now);
+            }
+            return Ok(());
+        }
+        if envelope.merge_failed != 0 {
+            peer.merge_failed(envelope.merge_failed, now);
+            self.touched.push(region);
+            return Ok(());
+        }
+        if let Some(message) = envelope.check {
+            self.touched.push(region);
+            peer.on_check_message(PeerId(from.id), *message, now.moment, &mut self.effects);
+            return Ok(());
+        }
+        let members = &peer.view().region().peers;
+        let member = |peer: &Peer| (peer.id, peer.store_id) == (from.id, from.store_id);
+        let is_member = members.iter().any(member);
+        if !is_member && sender_conf_ver < local_conf_ver {
+            let notice = removal_notice(region, own, from, peer.view().region().region_epoch);
+            self.effects.send.push(notice);
+            return Err("sender is no member any more");
+        }
+        if let Some(rest) = envelope.rest {
+            self.touched.push(region);
+            if peer.on_hibernate_message(from, rest, now.moment, &mut self.effects) {
+                self.wake(region, now);
+            }
+            return Ok(());
+        }
+        let Some(message) = envelope.message else {
+            return Err("incomplete envelope");
+        };
+        if message.from != from.id || message.to != to.id {
+            return Err("the envelope is another one's");
+        }
+        if !is_member {
+            if sender_conf_ver == local_conf_ver
+                || !(acts_as_leader(&message) || is_vote_request(&message))
+            {
+                return Err("sender is no member");
+            }
+            peer.remember_newer_peer(from);
+        }
+        self.step(region, from, (message, envelope.reads_at), now)
+    }
+
+    /// Steps a validated Raft message, with the sender's replica read timestamp.
+    fn step(
+        &mut self,
+        region: RegionId,
+        from: Peer,
+        (message, reads_at): (RaftMessage, u64),
+        now: Now,
+    ) -> Result<(), DropReason> {
+        if self.disk_space == DiskSpace::Full && !message.entries.is_empty() {
+            return Err("there is no room on the disk");
+        }
+        let peer = self.peers.get_mut(&region).ok_or("unknown region")?;
+        // Late heartbeat responses must not wake a hibernating leader.
+        if !(peer.is_leader() && is_heartbeat(&message)) && peer.wake(now.moment) {
+            self.hibernation.wake(region);
+        }
+        self.touched.push(region);
+        let counts = self.thrifty.counts_acks() && acknowledges(&message);
+        peer.step(message, reads_at, now.moment).map_err(|error| {
+            tracing::debug!(region = region.0, %error, "message dropped");
+            error.reason()
+        })?;
+        if counts {
+            let is_ahead = peer.node().is_ahead(PeerId(from.id));
+            self.thrifty.record_ack(StoreId(from.store_id), is_ahead);
+        }
+        Ok(())
+    }
+}
+
+fn conf_ver(epoch: Option<RegionEpoch>) -> u64 {
+    epoch.map_or(0, |epoch| epoch.conf_ver)
+}
+
+fn removal_notice(region: RegionId, own: Peer, to: Peer, epoch: Option<RegionEpoch>) -> Envelope {
+    Envelope {
+        region_id: region.0,
+        from: Some(own),
+        to: Some(to),
+        epoch,
+        gone: true,
+        ..Envelope::default()
+    }
+}

@@ -1,0 +1,242 @@
+//! Opens peers at startup and creates the bootstrap regions.
+//!
+//! Bootstrap syncs the descriptor and apply state first, and the initial Raft state second.
+//! Recovery completes whatever a crash interrupted: a bootstrap, a snapshot installation, or the
+//! deletion of a destroyed peer's log.
+//!
+//! Existing Raft state is never overwritten, and the node checks that its log covers the applied
+//! index. A new log starts at index 5, so an empty peer always needs a snapshot.
+
+use super::{Shared, Worker};
+use crate::raftstore::conf_change;
+use crate::raftstore::peer;
+use crate::raftstore::snapshot::install::{self, LifecycleJob, advance};
+use crate::region::layout::{self, FORMAT, META};
+use crate::region::records::{
+    ApplyState, StoreError, inconsistent, load_apply_state, load_regions,
+};
+use crate::region::view::RegionView;
+use prost::Message;
+use std::sync::Arc;
+use yadkv_consensus::{Config as NodeConfig, FIRST_INDEX, FIRST_TERM, Node, Start};
+use yadkv_engine::{Durability, WriteBatch};
+use yadkv_proto::epoch;
+use yadkv_proto::id::{PeerId, RegionId, StoreId};
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::metapb::{Peer, Region};
+use yadkv_proto::storagepb::{PeerState, RegionRecord};
+use yadkv_proto::time::Now;
+
+/// The follower's apply batch ([`NodeConfig::gathered_bytes_max`]): about 1 ms of work with 1 KiB
+/// values.
+const FOLLOWER_BATCH_BYTES_MAX: u64 = 512 << 10;
+
+impl Worker {
+    pub(super) fn recover(&mut self, now: Now) -> Result<(), StoreError> {
+        for record in load_regions(&*self.shared.kv)? {
+            let region = record.region.clone().unwrap_or_default();
+            let id = RegionId(region.id);
+            if !self.shard.owns(id) {
+                continue;
+            }
+            if let Some(installation) = LifecycleJob::resume(&record) {
+                let (engines, mut jobs) = (self.shared.engines(), vec![installation]);
+                while !jobs.is_empty() {
+                    advance(&mut jobs, &engines)?;
+                }
+            } else if record.state() == PeerState::Tombstone {
+                self.clear_log(&record)?;
+                continue;
+            }
+            self.reopen(id, now)?;
+        }
+        Ok(())
+    }
+
+    /// A destroyed replica's log may have survived a crash.
+    fn clear_log(&self, record: &RegionRecord) -> Result<(), StoreError> {
+        let id = RegionId(record.region.as_ref().map_or(0, |region| region.id));
+        let own = PeerId(record.peer.unwrap_or_default().id);
+        let owner = self.log_owner(id)?;
+        if owner.is_some_and(|owner| owner <= own) {
+            install::delete_log(&self.shared.engines(), id, Durability::Synced)?;
+        }
+        Ok(())
+    }
+
+    /// Opens a region's peer if its record is active.
+    pub(super) fn reopen(&mut self, id: RegionId, now: Now) -> Result<(), StoreError> {
+        let Some(record) = self.active_record(id)? else {
+            return Ok(());
+        };
+        let applied = load_apply_state(&*self.shared.kv, id)?.ok_or_else(|| {
+            inconsistent(id, "the descriptor exists, but the apply state is missing")
+        })?;
+        if self.log_owner(id)?.is_none() {
+            if applied.index != FIRST_INDEX {
+                return Err(inconsistent(
+                    id,
+                    "data was applied, but the Raft log is gone: this store must not vote again",
+                ));
+            }
+            let own = record.peer.unwrap_or_default();
+            self.write_first_log(&[(id, PeerId(own.id))])?;
+        }
+        self.start(&record, applied, Start::Restart, now)
+    }
+
+    /// Loads a region's record if it is active.
+    pub(super) fn active_record(&self, id: RegionId) -> Result<Option<RegionRecord>, StoreError> {
+        let record: Option<RegionRecord> = layout::load(&*self.shared.kv, &layout::region_key(id))?;
+        Ok(record.filter(layout::is_active))
+    }
+
+    /// Returns the peer that owns the region's Raft state.
+    pub(super) fn log_owner(&self, id: RegionId) -> Result<Option<PeerId>, StoreError> {
+        let owner = self.shared.log.owner(id);
+        owner.map_err(|error| inconsistent(id, error))
+    }
+
+    /// Creates this shard's bootstrap regions that have a peer on this store.
+    pub(super) fn bootstrap(&mut self, regions: Vec<Region>, now: Now) -> Result<(), StoreError> {
+        let mut batch = WriteBatch::new();
+        let mut created = Vec::new();
+        let known = load_regions(&*self.shared.kv)?;
+        for region in regions {
+            let id = RegionId(region.id);
+            let Some(own) = own_peer(&region, self.shared.store) else {
+                continue;
+            };
+            let first = region.region_epoch == Some(epoch::FIRST);
+            // A snapshot of a later state of the range may already have arrived.
+            let taken = known.iter().any(|record| conflicts_with(record, &region));
+            if !self.shard.owns(id) || !first || taken || self.in_transition.contains(&id) {
+                continue;
+            }
+            let applied = ApplyState {
+                region: id,
+                index: FIRST_INDEX,
+                term: FIRST_TERM,
+                clock_ms: 0,
+                latest_expiry_ms: 0,
+                safe_point: 0,
+                garbage: 0,
+            };
+            let record = RegionRecord {
+                format: FORMAT,
+                region: Some(region),
+                peer: Some(own),
+                ..RegionRecord::default()
+            };
+            batch.put(META, layout::region_key(id), record.encode_to_vec());
+            batch.put(META, layout::applied_key(id), applied.record());
+            created.push((record, own, applied));
+        }
+        if created.is_empty() {
+            return Ok(());
+        }
+        self.shared.kv.write(batch, Durability::Synced)?;
+        let first: Vec<_> = created
+            .iter()
+            .map(|(_, own, applied)| (applied.region, PeerId(own.id)))
+            .collect();
+        self.write_first_log(&first)?;
+        for (record, own, applied) in created {
+            let id = applied.region;
+            let peers = record.region.iter().flat_map(|region| &region.peers);
+            let count = peers.clone().count().max(1);
+            let chosen = peers.cycle().nth(id.0 as usize % count).copied();
+            self.start(&record, applied, Start::Bootstrap, now)?;
+            if let Some(peer) = self.peers.get_mut(&id) {
+                peer.init_empty_size();
+                if chosen == Some(own) {
+                    peer.campaign(now.moment);
+                }
+            }
+            self.touched.push(id);
+        }
+        Ok(())
+    }
+
+    fn write_first_log(&self, groups: &[(RegionId, PeerId)]) -> Result<(), StoreError> {
+        let mut batch = WriteBatch::new();
+        for (region, peer) in groups {
+            self.shared
+                .log
+                .bootstrap(*region, *peer, &mut batch)
+                .map_err(|error| inconsistent(*region, error))?;
+        }
+        Ok(self.shared.log.engine().write(batch, Durability::Synced)?)
+    }
+
+    pub(super) fn start(
+        &mut self,
+        record: &RegionRecord,
+        applied: ApplyState,
+        start: Start,
+        now: Now,
+    ) -> Result<(), StoreError> {
+        let id = applied.region;
+        let region = record.region.clone().unwrap_or_default();
+        let own = own_peer(&region, self.shared.store)
+            .ok_or_else(|| inconsistent(id, "the descriptor has no peer on this store"))?;
+        let node = open_node(&self.shared, &region, own.id, applied, start, now)?;
+        let contended = self.shared.registry.contended_set().clone();
+        let view =
+            RegionView::new(region, own, applied.clock_ms, contended).with_merged(&record.merged);
+        view.set_gc_state(applied.safe_point, applied.garbage);
+        if record.halted {
+            view.halt();
+        }
+        let view = Arc::new(view);
+        self.shared.registry.publish(view.clone());
+        let liveness = self.shared.registry.liveness().clone();
+        let merging = record.merging.clone();
+        let peer = peer::Peer::new(view, node, applied, merging, (liveness, now.moment));
+        self.peers.insert_sorted(id, Box::new(peer));
+        self.hibernation.wake(id);
+        Ok(())
+    }
+}
+
+fn open_node(
+    shared: &Shared,
+    region: &Region,
+    own: u64,
+    applied: ApplyState,
+    start: Start,
+    now: Now,
+) -> Result<Node, StoreError> {
+    let id = RegionId(region.id);
+    let mut config = NodeConfig::new(id, PeerId(own), shared.boot_id, shared.seed);
+    config.tick = shared.config.tick;
+    config.entry_bytes_max =
+        (shared.config.entry_bytes_max + crate::config::ENTRY_OVERHEAD_BYTES) as u64;
+    let members = conf_change::members(region);
+    config.sends_snapshots = true;
+    config.gathered_bytes_max = FOLLOWER_BATCH_BYTES_MAX;
+    Node::open(
+        config,
+        shared.log.clone(),
+        members,
+        applied.index,
+        start,
+        now.moment,
+    )
+    .map_err(|error| inconsistent(id, error))
+}
+
+/// Returns whether an existing record prevents creating `new`.
+fn conflicts_with(record: &RegionRecord, new: &Region) -> bool {
+    let region = record.region.clone().unwrap_or_default();
+    let is_live = record.state() != PeerState::Tombstone;
+    region.id == new.id || (is_live && KeyRange::of(&region).overlaps(&KeyRange::of(new)))
+}
+
+pub(super) fn own_peer(region: &Region, store: StoreId) -> Option<Peer> {
+    region
+        .peers
+        .iter()
+        .find(|peer| peer.store_id == store.0)
+        .copied()
+}

@@ -1,0 +1,123 @@
+//! Responds for uninitialised peers: a learner that awaits its snapshot, or a child of a split that
+//! this store missed.
+//!
+//! A store misses a split when it receives a later snapshot of the parent. The child may need this
+//! store's vote to elect a leader, which then sends a snapshot.
+//!
+//! The store responds only if the peer never existed here, no local region overlaps it, and the
+//! sender's descriptor lists it. A vote is synced before it is sent, which costs one log sync per
+//! election.
+
+use super::Worker;
+use super::receive::DropReason;
+use crate::region::layout;
+use crate::region::records::{StoreError, inconsistent};
+use crate::region::view::RegionView;
+use std::sync::Arc;
+use yadkv_consensus::{is_vote_request, says_nothing_is_here};
+use yadkv_engine::{Durability, WriteBatch};
+use yadkv_proto::epoch;
+use yadkv_proto::id::{PeerId, RegionId};
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::metapb::{Peer, Region};
+use yadkv_proto::storagepb::{PeerState, RegionRecord};
+use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
+
+impl Worker {
+    /// Responds on behalf of a peer that may still be created, or returns the reason for dropping
+    /// the message.
+    pub(super) fn respond_uninitialized(
+        &mut self,
+        envelope: &Envelope,
+    ) -> Result<Result<(), DropReason>, StoreError> {
+        let (Some(from), Some(to), Some(region), Some(message)) = (
+            envelope.from,
+            envelope.to,
+            &envelope.region,
+            &envelope.message,
+        ) else {
+            return Ok(Err("unknown region"));
+        };
+        let is_misaddressed = to.store_id != self.shared.store.0 || message.to != to.id;
+        if is_misaddressed || region.id != envelope.region_id || message.from != from.id {
+            return Ok(Err("unknown region"));
+        }
+        let response = match self.can_create(region, to, &envelope.merged)? {
+            Err(reason) => return Ok(Err(reason)),
+            Ok(()) if is_vote_request(message) => self.vote(region, message)?,
+            Ok(()) if self.shared.kv.damaged()?.is_empty() => says_nothing_is_here(message),
+            Ok(()) => return Ok(Err("data files are damaged here")),
+        };
+        let Some(response) = response else {
+            return Ok(Err("unknown region"));
+        };
+        self.effects.send.push(Envelope {
+            region_id: region.id,
+            from: Some(to),
+            to: Some(from),
+            epoch: envelope.epoch,
+            message: Some(response),
+            ..Envelope::default()
+        });
+        Ok(Ok(()))
+    }
+
+    /// Checks that the peer could be created here, replacing the regions in `merged`.
+    fn can_create(
+        &self,
+        region: &Region,
+        own: Peer,
+        merged: &[u64],
+    ) -> Result<Result<(), DropReason>, StoreError> {
+        let id = RegionId(region.id);
+        if region.region_epoch == Some(epoch::FIRST) {
+            return Ok(Err(
+                "the placement driver has assigned it, it is not created yet",
+            ));
+        }
+        if !region.peers.contains(&own) {
+            return Ok(Err("unknown region"));
+        }
+        let record: Option<RegionRecord> = layout::load(&*self.shared.kv, &layout::region_key(id))?;
+        let was_here = record.is_some_and(|record| {
+            let previous = record.peer.unwrap_or_default().id;
+            record.state() != PeerState::Tombstone || previous >= own.id
+        });
+        let owner = self.log_owner(id)?;
+        if was_here || owner.is_some_and(|owner| owner >= PeerId(own.id)) {
+            return Ok(Err("the replica was destroyed"));
+        }
+        let range = KeyRange::of(region);
+        let overlaps = |view: &Arc<RegionView>| {
+            !merged.contains(&view.region().id) && view.range().overlaps(&range)
+        };
+        match self.shared.registry.all().iter().any(overlaps) {
+            true => Ok(Err("another region has part of the range")),
+            false => Ok(Ok(())),
+        }
+    }
+
+    /// Handles a vote request and persists any vote.
+    fn vote(
+        &self,
+        region: &Region,
+        request: &RaftMessage,
+    ) -> Result<Option<RaftMessage>, StoreError> {
+        let id = RegionId(region.id);
+        let mut batch = WriteBatch::new();
+        let log = &self.shared.log;
+        let response = log
+            .vote_uninitialized(id, request, &mut batch)
+            .map_err(|error| inconsistent(id, error))?;
+        if !batch.is_empty() {
+            log.engine().write(batch, Durability::Synced)?;
+            tracing::info!(
+                region = id.0,
+                candidate = request.from,
+                term = request.term,
+                "uninitialised peer voted"
+            );
+        }
+        Ok(response)
+    }
+}

@@ -1,0 +1,433 @@
+//! Latches serialise the commands on each key, from before evaluation until the outcome is known.
+//!
+//! A command joins the queues of all its keys atomically, so latches cannot deadlock. It gets a
+//! [`LatchGuard`] once it heads every queue. A waiting command occupies no thread; beyond
+//! [`WAITING_MAX`] waiters, commands are rejected.
+//!
+//! A command that waits for a transaction's lock releases its latches and enters the lock wait
+//! queue ([`LatchGuard::wait`]). The next waiter is woken when a command releases the lock, or when
+//! a woken command does not take it. All waiters are woken when the peer loses leadership or its
+//! key range changes, so that they can be redirected.
+
+use super::lock_wait::{LockWaitEntry, LockWaitQueue, WaitFor};
+use crate::planted::{self, Planted};
+use crate::request::responder::WriteGuard;
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use yadkv_proto::kvrpcpb::KeyError;
+use yadkv_proto::time::Moment;
+
+/// Maximum latch waiters per region. It bounds memory use on a hot key.
+pub const WAITING_MAX: usize = 4096;
+
+/// A command that waits for latches.
+pub trait LatchWaiter: Send {
+    /// Hands the latches to the command. Runs on the releasing thread and must not block.
+    fn wake(self: Box<Self>, guard: LatchGuard);
+}
+
+/// The latch table of a region.
+#[derive(Default)]
+pub struct Latches {
+    table: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    next: u64,
+    /// Command ids per key: the holder, then the waiters.
+    queues: BTreeMap<Bytes, VecDeque<u64>>,
+    waiting: BTreeMap<u64, Waiting>,
+    /// Commands that wait for transaction locks.
+    blocked: LockWaitQueue,
+    /// Unlocked keys whose woken waiter was rejected, and which need another wake-up.
+    deferred_wake_ups: Vec<Bytes>,
+}
+
+struct Waiting {
+    /// The number of queues in which another command is ahead.
+    behind: usize,
+    keys: Vec<Bytes>,
+    waiter: Box<dyn LatchWaiter>,
+}
+
+/// The latches of a command, released on drop.
+pub struct LatchGuard {
+    latches: Arc<Latches>,
+    command: u64,
+    keys: Vec<Bytes>,
+    /// If set, dropping the guard wakes the next lock waiter of each key.
+    pub wakes_waiters: bool,
+    /// The `start_ts` of the transaction that has locked the keys.
+    holder: Option<u64>,
+    /// The values that `wakes_waiters` and `holder` take if the command is applied.
+    pub on_applied: (bool, Option<u64>),
+}
+
+/// The result of [`Latches::acquire`].
+pub enum Acquisition<T> {
+    Granted(T, LatchGuard),
+    /// The command will be woken when it holds the latches.
+    Queued,
+    /// Too many commands are waiting.
+    Rejected(T),
+}
+
+impl Latches {
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Acquires the latches of `keys`, or queues the command.
+    pub fn acquire<T: LatchWaiter + 'static>(
+        self: &Arc<Self>,
+        mut keys: Vec<Bytes>,
+        command: T,
+    ) -> Acquisition<T> {
+        keys.sort_unstable();
+        keys.dedup();
+        let mut table = self.table();
+        let taken = |key: &&Bytes| table.queues.contains_key(*key);
+        let behind = keys.iter().filter(taken).count();
+        if behind > 0 && table.waiting.len() >= WAITING_MAX {
+            return Acquisition::Rejected(command);
+        }
+        let number = table.next;
+        table.next += 1;
+        for key in &keys {
+            table
+                .queues
+                .entry(key.clone())
+                .or_default()
+                .push_back(number);
+        }
+        if behind == 0 {
+            let guard = LatchGuard {
+                latches: self.clone(),
+                command: number,
+                keys,
+                wakes_waiters: false,
+                holder: None,
+                on_applied: (false, None),
+            };
+            return Acquisition::Granted(command, guard);
+        }
+        let waiter = Box::new(command);
+        table.waiting.insert(
+            number,
+            Waiting {
+                behind,
+                keys,
+                waiter,
+            },
+        );
+        Acquisition::Queued
+    }
+
+    /// Returns the number of latch waiters.
+    pub fn waiting(&self) -> usize {
+        self.table().waiting.len()
+    }
+
+    /// Returns whether no command holds a latch or waits for a lock.
+    pub fn is_idle(&self) -> bool {
+        let table = self.table();
+        table.queues.is_empty() && table.blocked.is_empty()
+    }
+
+    pub fn has_lock_waiters(&self) -> bool {
+        !self.table().blocked.is_empty()
+    }
+
+    pub fn is_latched(&self, key: &[u8]) -> bool {
+        self.table().queues.contains_key(key)
+    }
+
+    /// Times out expired or abandoned lock waits, and performs deferred wake-ups.
+    pub fn expire(&self, now: Moment) {
+        let mut table = self.table();
+        let deferred_wake_ups = std::mem::take(&mut table.deferred_wake_ups);
+        if table.blocked.is_empty() {
+            return;
+        }
+        let expired = table.blocked.take_expired(now);
+        let next = deferred_wake_ups
+            .iter()
+            .filter_map(|key| table.blocked.pop_oldest(key));
+        let next: Vec<_> = next.collect();
+        drop(table);
+        expired.into_iter().for_each(|one| one.waiter.time_out());
+        next.into_iter().for_each(|one| one.waiter.wake());
+    }
+
+    /// Schedules a wake-up for `keys` after their woken waiter was rejected under overload. An
+    /// immediate one would be rejected too.
+    pub fn defer_wake_up(&self, keys: Vec<Bytes>) {
+        let mut table = self.table();
+        if !table.blocked.is_empty() {
+            table.deferred_wake_ups.extend(keys);
+        }
+    }
+
+    /// Wakes all lock waiters, because this peer can no longer evaluate their commands.
+    pub fn wake_all(&self) {
+        let blocked = self.table().blocked.take_all();
+        blocked.into_iter().for_each(|one| one.waiter.wake());
+    }
+
+    /// Returns the lock waits to report for deadlock detection, with their durations.
+    pub fn waits(&self, now: Moment) -> Vec<(WaitFor, Duration)> {
+        let table = self.table();
+        match table.blocked.is_empty() {
+            true => Vec::new(),
+            false => table.blocked.long_waits(now),
+        }
+    }
+
+    /// Fails a lock wait, if it still exists.
+    pub fn fail(&self, wait: &WaitFor, error: &KeyError) {
+        let failed = self.table().blocked.take_matching(wait);
+        failed
+            .into_iter()
+            .for_each(|one| one.waiter.fail(error.clone()));
+    }
+}
+
+impl LatchGuard {
+    /// Enters the lock wait queue and then releases the latches, so that no wake-up is missed.
+    /// Returns the entry if the queue is full.
+    pub fn wait(mut self, blocked: LockWaitEntry) -> Option<LockWaitEntry> {
+        self.wakes_waiters = false;
+        let mut table = self.latches.table();
+        let rejected = table.blocked.push(blocked);
+        drop(table);
+        rejected
+    }
+}
+
+impl WriteGuard for Option<LatchGuard> {
+    fn on_applied(&mut self) {
+        if let Some(guard) = self {
+            (guard.wakes_waiters, guard.holder) = guard.on_applied;
+        }
+    }
+}
+
+impl Drop for LatchGuard {
+    fn drop(&mut self) {
+        let mut first = Vec::new();
+        let mut table = self.latches.table();
+        let mut next = Vec::new();
+        let wakes = self.wakes_waiters && !planted::is(Planted::WaiterNotWoken);
+        if wakes && !table.blocked.is_empty() {
+            next.extend(
+                self.keys
+                    .iter()
+                    .filter_map(|key| table.blocked.pop_oldest(key)),
+            );
+        }
+        if let Some(holder) = self.holder {
+            next.extend(table.blocked.set_holder(&self.keys, holder));
+        }
+        for key in &self.keys {
+            let Some(queue) = table.queues.get_mut(key) else {
+                continue;
+            };
+            let own = queue.pop_front();
+            debug_assert_eq!(own, Some(self.command), "latches are held in front");
+            let behind = queue.front().copied();
+            if behind.is_none() {
+                table.queues.remove(key);
+            }
+            let Some(behind) = behind else {
+                continue;
+            };
+            if let Some(waiting) = table.waiting.get_mut(&behind) {
+                waiting.behind -= 1;
+                if waiting.behind == 0 {
+                    first.extend(
+                        table
+                            .waiting
+                            .remove(&behind)
+                            .map(|waiting| (behind, waiting)),
+                    );
+                }
+            }
+        }
+        drop(table);
+        for (command, Waiting { keys, waiter, .. }) in first {
+            let guard = LatchGuard {
+                latches: self.latches.clone(),
+                command,
+                keys,
+                wakes_waiters: false,
+                holder: None,
+                on_applied: (false, None),
+            };
+            waiter.wake(guard);
+        }
+        next.into_iter().for_each(|one| one.waiter.wake());
+    }
+}
+
+impl fmt::Debug for Latches {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let table = self.table();
+        let (keys, waiting) = (table.queues.len(), table.waiting.len());
+        write!(formatter, "Latches({keys} keys, {waiting} commands wait)")
+    }
+}
+
+impl fmt::Debug for LatchGuard {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "LatchGuard({} keys)", self.keys.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    /// The woken commands with their latches.
+    type Woken = Arc<Mutex<Vec<(u32, LatchGuard)>>>;
+
+    struct Command(u32, Woken);
+
+    impl LatchWaiter for Command {
+        fn wake(self: Box<Self>, guard: LatchGuard) {
+            self.1.lock().expect("no test panics").push((self.0, guard));
+        }
+    }
+
+    fn keys(names: &[u8]) -> Vec<Bytes> {
+        names
+            .iter()
+            .map(|name| Bytes::copy_from_slice(&[*name]))
+            .collect()
+    }
+
+    proptest! {
+        /// For any keys and release order, latches are exclusive, are granted per key in FIFO
+        /// order, and starve no command.
+        #[test]
+        fn latches_are_exclusive_and_fair(
+            wanted in prop::collection::vec(prop::collection::vec(0..6_u8, 1..4), 1..40),
+            ends in prop::collection::vec(any::<prop::sample::Index>(), 80),
+        ) {
+            let (latches, woken) = (Arc::new(Latches::default()), Woken::default());
+            let mut began = Vec::new();
+            let mut ends = ends.into_iter();
+            let mut end_one = |began: &mut Vec<u32>| {
+                // Drop the guard outside the mutex, which the woken commands lock.
+                let mut running = woken.lock().expect("no test panics");
+                let at = ends.next().expect("enough").index(running.len());
+                let ended = running.remove(at);
+                drop(running);
+                drop(ended);
+                let running = woken.lock().expect("no test panics");
+                for (number, _) in running.iter() {
+                    if !began.contains(number) {
+                        began.push(*number);
+                    }
+                }
+                running.len()
+            };
+            for (number, names) in wanted.iter().enumerate() {
+                let command = Command(number as u32, woken.clone());
+                if let Acquisition::Granted(Command(number, _), guard) = latches.acquire(keys(names), command) {
+                    woken.lock().expect("no test panics").push((number, guard));
+                    began.push(number);
+                }
+                let running = woken.lock().expect("no test panics");
+                let held: Vec<_> = running.iter().flat_map(|(_, guard)| guard.keys.clone()).collect();
+                let mut once = held.clone();
+                once.sort();
+                once.dedup();
+                prop_assert_eq!(once.len(), held.len(), "a key is held once");
+                let many = running.len() > 3;
+                drop(running);
+                if many {
+                    end_one(&mut began);
+                }
+            }
+            while !woken.lock().expect("no test panics").is_empty() {
+                end_one(&mut began);
+            }
+            prop_assert_eq!(began.len(), wanted.len(), "every command ran");
+            prop_assert_eq!(latches.waiting(), 0);
+            for (one, two) in (0..wanted.len()).flat_map(|two| (0..two).map(move |one| (one, two))) {
+                let shares = wanted[one].iter().any(|key| wanted[two].contains(key));
+                let place = |number: usize| began.iter().position(|other| *other == number as u32);
+                prop_assert!(!shares || place(one) < place(two), "{} before {}", one, two);
+            }
+        }
+    }
+
+    /// Counts its wake-ups.
+    struct Client(Arc<Mutex<u32>>);
+
+    impl crate::region::lock_wait::LockWaiter for Client {
+        fn wake(self: Box<Self>) {
+            *self.0.lock().expect("no test panics") += 1;
+        }
+        fn time_out(self: Box<Self>) {}
+        fn fail(self: Box<Self>, _: KeyError) {}
+        fn is_wanted(&self) -> bool {
+            true
+        }
+    }
+
+    /// A wait for the lock on key `k`.
+    fn blocked(waiter: u64, woken: &Arc<Mutex<u32>>) -> LockWaitEntry {
+        LockWaitEntry {
+            wait: WaitFor {
+                waiter,
+                holder: 1,
+                key: Bytes::from_static(b"k"),
+            },
+            since: Moment(0),
+            until: Moment(u64::MAX),
+            waiter: Box::new(Client(Arc::clone(woken))),
+        }
+    }
+
+    #[test]
+    fn rejected_waiter_wakes_the_next_one_later() {
+        let (latches, woken) = (Latches::default(), Arc::default());
+        for waiter in [7, 8] {
+            let rejected = latches.table().blocked.push(blocked(waiter, &woken));
+            assert!(rejected.is_none());
+        }
+        latches.defer_wake_up(keys(b"k"));
+        assert_eq!(*woken.lock().expect("no test panics"), 0, "deferred");
+        for _ in 0..2 {
+            latches.expire(Moment(1));
+            assert_eq!(*woken.lock().expect("no test panics"), 1);
+        }
+    }
+
+    #[test]
+    fn failed_waiter_wakes_the_next_one() {
+        for (takes_effect, expected) in [(false, 1), (true, 0)] {
+            let (latches, woken) = (Arc::new(Latches::default()), Arc::default());
+            let key = Bytes::from_static(b"k");
+            assert!(latches.table().blocked.push(blocked(7, &woken)).is_none());
+            let command = Command(0, Woken::default());
+            let Acquisition::Granted(_, mut guard) = latches.acquire(vec![key], command) else {
+                panic!("the latch is free");
+            };
+            // The command locks the key if it is applied.
+            (guard.wakes_waiters, guard.on_applied) = (true, (false, Some(5)));
+            let mut held = Some(guard);
+            if takes_effect {
+                held.on_applied();
+            }
+            drop(held);
+            assert_eq!(*woken.lock().expect("no test panics"), expected);
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Region state that service threads, Raft workers and apply share.
+//!
+//! A region is a key range that one Raft group replicates. [`layout`] and [`records`] define its
+//! form on disk. In memory, the [`registry`] holds a [`view`] of each local replica, which carries:
+//!
+//! - the descriptor, the read [`delegate`] and the [`load`] counters;
+//! - the transaction state of its key range: the [`latch`] table, the [`lock_wait`] queue, the
+//!   [`concurrency_manager`] and the [`resolver_queue`].
+
+pub mod concurrency_manager;
+pub mod contended;
+pub mod delegate;
+pub mod latch;
+pub mod layout;
+pub mod load;
+pub mod lock_wait;
+pub mod records;
+pub mod registry;
+pub mod resolver_queue;
+pub mod store_liveness;
+pub mod view;

@@ -1,0 +1,128 @@
+//! Loads and stores the metadata records: store identity, region descriptors and apply states.
+//!
+//! A record that is corrupt or newer than this release stops the node with an error that names its
+//! location.
+
+use super::layout::{self, FORMAT, LoadError, META, REGION_KEYS};
+use bytes::Bytes;
+use prost::Message;
+use std::ops::ControlFlow;
+use yadkv_engine::{Direction, Durability, Engine, WriteBatch};
+use yadkv_proto::id::{Index, RegionId, Term};
+use yadkv_proto::storagepb::{AppliedRecord, RegionRecord, StoreRecord};
+
+/// A fatal error of a worker or of store startup.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    #[error(transparent)]
+    Engine(#[from] yadkv_engine::Error),
+    /// A record is corrupt.
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    /// A region's Raft log is inconsistent with its data.
+    #[error("region {region}: {reason}")]
+    Region { region: RegionId, reason: String },
+}
+
+/// The apply state of a region.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ApplyState {
+    pub region: RegionId,
+    /// The applied index.
+    pub index: Index,
+    /// The term of that entry.
+    pub term: Term,
+    /// Region clock, milliseconds since the epoch.
+    pub clock_ms: u64,
+    /// Latest expiry ever written; 0 if none.
+    pub latest_expiry_ms: u64,
+    /// The GC safe point. Versions superseded at or before it may have been deleted.
+    pub safe_point: u64,
+    /// The number of rows that GC will delete, now or at a later safe point.
+    pub garbage: u64,
+}
+
+impl ApplyState {
+    /// Encodes the state as an `AppliedRecord`.
+    pub fn record(&self) -> bytes::Bytes {
+        AppliedRecord {
+            format: FORMAT,
+            index: self.index.0,
+            term: self.term.0,
+            clock_ms: self.clock_ms,
+            latest_expiry_ms: self.latest_expiry_ms,
+            safe_point: self.safe_point,
+            garbage: self.garbage,
+        }
+        .encode_to_vec()
+        .into()
+    }
+}
+
+/// Loads the store identity. Returns `None` for a new engine.
+pub fn store_record(kv: &dyn Engine) -> Result<Option<StoreRecord>, StoreError> {
+    Ok(layout::load(kv, layout::STORE_KEY)?)
+}
+
+/// Writes and syncs the store identity.
+pub fn write_store_record(kv: &dyn Engine, record: &StoreRecord) -> Result<(), StoreError> {
+    let mut batch = WriteBatch::new();
+    batch.put(
+        META,
+        Bytes::from_static(layout::STORE_KEY),
+        record.encode_to_vec(),
+    );
+    Ok(kv.write(batch, Durability::Synced)?)
+}
+
+pub fn load_apply_state(
+    kv: &dyn Engine,
+    region: RegionId,
+) -> Result<Option<ApplyState>, LoadError> {
+    let record: Option<AppliedRecord> = layout::load(kv, &layout::applied_key(region))?;
+    Ok(record.map(|record| ApplyState {
+        region,
+        index: Index(record.index),
+        term: Term(record.term),
+        clock_ms: record.clock_ms,
+        latest_expiry_ms: record.latest_expiry_ms,
+        safe_point: record.safe_point,
+        garbage: record.garbage,
+    }))
+}
+
+/// Returns the applied index that would survive a power loss, or `None` if the region would not.
+pub fn durable_index(kv: &dyn Engine, region: RegionId) -> Result<Option<Index>, StoreError> {
+    let key = layout::applied_key(region);
+    let Some(bytes) = kv.get_durable(META, &key)? else {
+        return Ok(None);
+    };
+    let record: AppliedRecord = layout::parse(&key, bytes).map_err(LoadError::from)?;
+    Ok(Some(Index(record.index)))
+}
+
+/// All regions on disk, in the order of their ids.
+pub fn load_regions(kv: &dyn Engine) -> Result<Vec<RegionRecord>, StoreError> {
+    let mut found = Vec::new();
+    let snapshot = kv.snapshot();
+    let (start, end) = REGION_KEYS;
+    snapshot.scan(META, start, end, Direction::Forward, &mut |key, value| {
+        if layout::region_of_key(key).is_some() {
+            found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        }
+        ControlFlow::Continue(())
+    })?;
+    let parse = |(key, value): (Bytes, Bytes)| layout::parse(&key, value);
+    Ok(found
+        .into_iter()
+        .map(parse)
+        .collect::<Result<_, _>>()
+        .map_err(LoadError::from)?)
+}
+
+pub(crate) fn inconsistent(region: RegionId, reason: impl std::fmt::Display) -> StoreError {
+    StoreError::Region {
+        region,
+        reason: reason.to_string(),
+    }
+}

@@ -1,0 +1,72 @@
+//! `CheckSecondaryLocks`: once an async-commit transaction's primary lock has expired, a lock
+//! resolver checks whether all its secondary keys were prewritten.
+//!
+//! A key that is reported as not locked can never be locked later, because its rollback record is
+//! applied before the response is sent. If one key shows the outcome, the command also resolves the
+//! other keys of the request.
+
+use super::{Rows, WriteResult, check_start_ts};
+use crate::mvcc::errors::lock_info;
+use crate::mvcc::key_reader::{KeyReader, TxnStatus};
+use crate::mvcc::keys;
+use crate::planted::{self, Planted};
+use crate::request::read_result::ReadError;
+use yadkv_engine::Snapshot;
+use yadkv_proto::api::StoreResponse;
+use yadkv_proto::kvrpcpb::{CheckSecondaryLocksRequest, CheckSecondaryLocksResponse};
+use yadkv_proto::storagepb::LockKind;
+
+pub(super) fn evaluate(
+    request: &CheckSecondaryLocksRequest,
+    snapshot: &dyn Snapshot,
+) -> Result<WriteResult, ReadError> {
+    let start_ts = request.start_version;
+    check_start_ts(start_ts)?;
+    let (mut locks, mut others, mut commit_ts) = (Vec::new(), Vec::new(), 0);
+    for user_key in &request.keys {
+        let key = keys::stored(request.context.as_deref(), user_key)?;
+        let reader = KeyReader::new(snapshot, &key);
+        let own = reader.lock()?.filter(|lock| lock.start_ts == start_ts);
+        match own {
+            Some(lock) if lock.kind() != LockKind::Pessimistic => locks.push((key, user_key, lock)),
+            // A pessimistic lock means that the prewrite has not arrived.
+            own => {
+                let status = reader.txn_status(start_ts)?;
+                if let TxnStatus::Committed(ts) = status {
+                    commit_ts = ts;
+                }
+                others.push((key, own.is_some(), status));
+            }
+        }
+    }
+    let mut response = CheckSecondaryLocksResponse {
+        commit_ts,
+        ..Default::default()
+    };
+    let mut rows = Rows::default();
+    if others.is_empty() {
+        let infos = locks
+            .iter()
+            .map(|(_, user_key, lock)| lock_info(user_key, lock));
+        response.locks = infos.collect();
+    } else {
+        for (key, is_locked, status) in others {
+            match status {
+                TxnStatus::Unknown if planted::is(Planted::SecondaryUnmarked) => {}
+                TxnStatus::Unknown if commit_ts == 0 => rows.roll_back(&key, start_ts, is_locked),
+                _ if is_locked => rows.unlock(&key),
+                _ => {}
+            }
+        }
+        for (key, _, lock) in locks {
+            match commit_ts {
+                0 => rows.roll_back(&key, start_ts, true),
+                _ => rows.commit(&key, &KeyReader::new(snapshot, &key), lock, commit_ts)?,
+            }
+        }
+    }
+    Ok(WriteResult::new(
+        rows,
+        StoreResponse::KvCheckSecondaryLocks(response),
+    ))
+}

@@ -1,0 +1,296 @@
+//! The GC command (`Sweep` on the wire): deletes obsolete versions and transaction records.
+//!
+//! A key keeps all versions above the safe point, and the newest one at or below it unless that is
+//! a deletion:
+//!
+//! ```text
+//! safe point 20   k  31: put "d"   kept
+//!                 k !18: put "c"   kept: visible to a read at 20
+//!                 k !12: put "b"   removed
+//!                 k !7:  deleted   removed
+//! ```
+//!
+//! [`crate::txn::gc`] sends one command per batch of about [`KEYS_MAX`] keys or [`ROWS_MAX`] rows.
+//! The command finds candidate keys, latches them and reads them again. The latches are needed
+//! because GC may remove a key's latest version, a deletion, while a transaction overwrites that
+//! row. A deletion is never removed before the versions that it hides.
+//!
+//! GC goes through the Raft log, so replicas stay identical and a snapshot cannot bring garbage
+//! back. Applying the entry raises the region's safe point.
+
+use super::{Rows, WriteResult};
+use crate::mvcc::format::{self, Content, TxnRecord, Version, versioned};
+use crate::mvcc::key_reader::{KeyReader, corrupt};
+use crate::region::layout::{DEFAULT, RecordError, WRITE};
+use crate::request::read_result::ReadError;
+use bytes::Bytes;
+use std::ops::ControlFlow;
+use yadkv_engine::{Direction, Error, Family, Snapshot};
+use yadkv_proto::api::StoreResponse;
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::yadkvpb::{SweepRequest, SweepResponse, TransactFamily};
+
+/// Keys per batch. A larger value makes other commands wait longer for latches.
+const KEYS_MAX: usize = 256;
+/// Deleted rows per batch: about 64 KiB of Raft log.
+const ROWS_MAX: usize = 1024;
+/// Scanned rows per batch, which limits a batch to a few milliseconds of thread time.
+const SCANNED_ROWS_MAX: usize = 8192;
+
+/// The result of a scan for garbage.
+#[derive(Default)]
+struct Candidates {
+    /// Keys that have deletable rows.
+    keys: Vec<Bytes>,
+    /// The number of deletable rows.
+    rows: usize,
+    /// The number of rows that a later safe point may make deletable.
+    kept: u64,
+    /// The key to resume from, if the scan stopped early.
+    next: Option<Bytes>,
+}
+
+/// Classifies a row as deletable now (`Some(true)`), later (`Some(false)`) or live (`None`). The
+/// arguments are whether it is the first row of its key, its stored key and its value.
+type Classifier<'a> = dyn FnMut(bool, &[u8], &[u8]) -> Result<Option<bool>, RecordError> + 'a;
+
+/// Scans a column family for garbage. Stops only between keys.
+fn scan_family(
+    snapshot: &dyn Snapshot,
+    family: Family,
+    range: &KeyRange,
+    classify: &mut Classifier<'_>,
+) -> Result<Candidates, Error> {
+    let (mut found, mut scanned, mut failure) = (Candidates::default(), 0, None);
+    let mut last = Bytes::new();
+    let visit = &mut |stored_key: &[u8], stored: &[u8]| {
+        let (key, _) = format::split_ts(stored_key);
+        let is_first = last != key;
+        if is_first {
+            last = Bytes::copy_from_slice(key);
+            let is_full = found.keys.len() >= KEYS_MAX || found.rows >= ROWS_MAX;
+            if scanned >= SCANNED_ROWS_MAX || is_full {
+                found.next = Some(last.clone());
+                return ControlFlow::Break(());
+            }
+        }
+        scanned += 1;
+        match classify(is_first, stored_key, stored) {
+            Ok(Some(true)) => {
+                found.rows += 1;
+                if found.keys.last() != Some(&last) {
+                    found.keys.push(last.clone());
+                }
+            }
+            Ok(Some(false)) => found.kept += 1,
+            Ok(None) => {}
+            Err(error) => {
+                failure = Some(corrupt(key, &error));
+                return ControlFlow::Break(());
+            }
+        }
+        ControlFlow::Continue(())
+    };
+    snapshot.scan(family, &range.start, &range.end, Direction::Forward, visit)?;
+    failure.map_or(Ok(found), Err)
+}
+
+fn scan_versions(
+    snapshot: &dyn Snapshot,
+    range: &KeyRange,
+    safe_point: u64,
+) -> Result<Candidates, Error> {
+    let mut is_superseded = false;
+    scan_family(snapshot, WRITE, range, &mut |is_first, key, stored| {
+        let version = Version::decode(Bytes::copy_from_slice(stored))?;
+        is_superseded &= !is_first;
+        if is_superseded {
+            return Ok(Some(true));
+        }
+        is_superseded = version.commit.commit_ts <= safe_point;
+        Ok(
+            match is_superseded && is_obsolete_deletion(&version, safe_point) {
+                true => Some(true),
+                false => {
+                    let is_future_garbage =
+                        format::split_ts(key).1.is_some() || version.content == Content::Deleted;
+                    is_future_garbage.then_some(false)
+                }
+            },
+        )
+    })
+}
+
+/// Returns whether the version visible at the safe point is a deletion that no conflict check
+/// needs.
+fn is_obsolete_deletion(version: &Version, safe_point: u64) -> bool {
+    version.content == Content::Deleted && version.last_commit().commit_ts <= safe_point
+}
+
+fn scan_txn_records(
+    snapshot: &dyn Snapshot,
+    range: &KeyRange,
+    safe_point: u64,
+) -> Result<Candidates, Error> {
+    scan_family(snapshot, DEFAULT, range, &mut |_, key, stored| {
+        if format::is_value(stored) {
+            // A long value is deleted with its version.
+            return Ok(None);
+        }
+        let (_, start_ts) = format::split_ts(key);
+        let txn_record = TxnRecord::decode(Bytes::copy_from_slice(stored))?;
+        Ok(Some(is_obsolete_record(
+            &txn_record,
+            start_ts.unwrap_or(0),
+            safe_point,
+        )))
+    })
+}
+
+/// Returns whether a transaction record is no longer needed.
+fn is_obsolete_record(txn_record: &TxnRecord, start_ts: u64, safe_point: u64) -> bool {
+    match txn_record {
+        TxnRecord::Value(_) => false,
+        TxnRecord::RolledBack => start_ts <= safe_point,
+        TxnRecord::LockOnly(commit_ts) => *commit_ts <= safe_point,
+    }
+}
+
+/// Fills the request with the next keys that have deletable rows.
+pub fn find(
+    request: SweepRequest,
+    region: &KeyRange,
+    snapshot: &dyn Snapshot,
+) -> Result<SweepRequest, Error> {
+    let mut rest = region.clone();
+    rest.start = rest.start.max(request.from.clone());
+    let safe_point = request.safe_point;
+    let mut versions = scan_versions(snapshot, &rest, safe_point)?;
+    if let Some(next) = &versions.next {
+        rest.end = next.clone();
+    }
+    let txn_records = scan_txn_records(snapshot, &rest, safe_point)?;
+    if let Some(next) = &txn_records.next {
+        rest.end = next.clone();
+        versions = scan_versions(snapshot, &rest, safe_point)?;
+    }
+    let mut keys = [versions.keys, txn_records.keys].concat();
+    keys.sort();
+    keys.dedup();
+    Ok(SweepRequest {
+        keys,
+        next: txn_records.next.or(versions.next).unwrap_or_default(),
+        kept: request.kept + versions.kept + txn_records.kept,
+        ..request
+    })
+}
+
+/// Evaluates a batch that [`find`] has prepared.
+pub(super) fn evaluate(
+    request: &SweepRequest,
+    snapshot: &dyn Snapshot,
+) -> Result<WriteResult, ReadError> {
+    let (mut rows, mut next) = (Rows::default(), request.next.clone());
+    // Long values do not count as garbage rows of their own.
+    let mut values = 0;
+    for key in &request.keys {
+        if !collect_key((&mut rows, &mut values), key, request.safe_point, snapshot)? {
+            // Kept rows from this key on are counted twice. The next GC pass corrects the count.
+            next = key.clone();
+            break;
+        }
+    }
+    let deleted = (rows.0.len() - values) as u64;
+    Ok(WriteResult::new(
+        rows,
+        StoreResponse::Sweep(SweepResponse {
+            next,
+            kept: request.kept,
+            deleted,
+            ..Default::default()
+        }),
+    ))
+}
+
+/// Deletes the obsolete rows of one key. Returns false if the batch filled up.
+fn collect_key(
+    (rows, values): (&mut Rows, &mut usize),
+    key: &Bytes,
+    safe_point: u64,
+    snapshot: &dyn Snapshot,
+) -> Result<bool, Error> {
+    let reader = KeyReader::new(snapshot, key);
+    let has_room = |rows: &Rows| rows.0.len() < ROWS_MAX;
+    if let Some(version) = reader.version_at(safe_point)? {
+        let commit_ts = version.commit.commit_ts;
+        let older = versioned(key, commit_ts.saturating_sub(1));
+        // Delete the oldest version first, so that a partial batch cannot uncover a deleted value.
+        for_each_row(
+            snapshot,
+            (WRITE, key, &older),
+            Direction::Backward,
+            &mut |stored_key, stored| {
+                let version = Version::decode(stored)?;
+                rows.change(TransactFamily::States, stored_key, None);
+                if version.content == Content::Long {
+                    let value = versioned(key, version.commit.start_ts);
+                    rows.change(TransactFamily::Values, value, None);
+                    *values += 1;
+                }
+                Ok(has_room(rows))
+            },
+        )?;
+        if !has_room(rows) {
+            return Ok(false);
+        }
+        if is_obsolete_deletion(&version, safe_point) {
+            let latest = reader.latest()?;
+            let is_newest = latest.is_some_and(|latest| latest.commit == version.commit);
+            let row = match is_newest {
+                true => key.clone(),
+                false => versioned(key, commit_ts),
+            };
+            rows.change(TransactFamily::States, row, None);
+        }
+    }
+    let ended = versioned(key, safe_point);
+    for_each_row(
+        snapshot,
+        (DEFAULT, key, &ended),
+        Direction::Forward,
+        &mut |stored_key, stored| {
+            if !format::is_value(&stored) {
+                let (_, start_ts) = format::split_ts(&stored_key);
+                let txn_record = TxnRecord::decode(stored)?;
+                if is_obsolete_record(&txn_record, start_ts.unwrap_or(0), safe_point) {
+                    rows.change(TransactFamily::Values, stored_key, None);
+                }
+            }
+            Ok(has_room(rows))
+        },
+    )?;
+    Ok(has_room(rows))
+}
+
+/// Visits a key's rows between `from` and its oldest timestamp, until the visitor returns false.
+fn for_each_row(
+    snapshot: &dyn Snapshot,
+    (family, key, from): (Family, &Bytes, &Bytes),
+    direction: Direction,
+    visit: &mut dyn FnMut(Bytes, Bytes) -> Result<bool, RecordError>,
+) -> Result<(), Error> {
+    let mut failure = None;
+    let step = &mut |stored_key: &[u8], stored: &[u8]| {
+        let row = Bytes::copy_from_slice(stored_key);
+        match visit(row, Bytes::copy_from_slice(stored)) {
+            Ok(true) => ControlFlow::Continue(()),
+            Ok(false) => ControlFlow::Break(()),
+            Err(error) => {
+                failure = Some(corrupt(key, &error));
+                ControlFlow::Break(())
+            }
+        }
+    };
+    snapshot.scan(family, from, &versioned(key, 0), direction, step)?;
+    failure.map_or(Ok(()), Err)
+}

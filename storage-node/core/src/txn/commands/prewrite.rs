@@ -1,0 +1,530 @@
+//! `Prewrite`: checks for conflicts and locks each key together with its mutation.
+//!
+//! There are three commit modes:
+//!
+//! - Two-phase commit (2PC): the client commits the locks later.
+//! - One-phase commit (1PC): the request holds all mutations and commits them directly.
+//! - Async commit: each lock carries a `min_commit_ts`, and the primary lock lists the secondary
+//!   keys. Once all keys are locked, the transaction is committed at the highest `min_commit_ts`,
+//!   even if its client dies.
+//!
+//! The last two take their timestamp from [`crate::region::concurrency_manager`]. If that is not
+//! possible, the prewrite writes ordinary locks and the client falls back to 2PC. A client that
+//! sets no `max_commit_ts` cannot fall back, so its request is rejected.
+
+use super::{Rows, WriteResult, check_start_ts, unique_keys};
+use crate::mvcc::errors::{abort, already_exists, assertion_failed, conflict, locked};
+use crate::mvcc::format::{Commit, Content, Version};
+use crate::mvcc::key_reader::{KeyReader, TxnStatus};
+use crate::mvcc::keys;
+use crate::planted::{self, Planted};
+use crate::region::layout::FORMAT;
+use crate::request::read_result::{Invalid, ReadError};
+use bytes::Bytes;
+use yadkv_engine::Snapshot;
+use yadkv_proto::api::StoreResponse;
+use yadkv_proto::kvrpcpb::prewrite_request::PessimisticAction;
+use yadkv_proto::kvrpcpb::write_conflict::Reason;
+use yadkv_proto::kvrpcpb::{
+    Assertion, AssertionLevel, Context, KeyError, Mutation, Op, PrewriteRequest, PrewriteResponse,
+};
+use yadkv_proto::storagepb::{LockKind, LockRecord};
+
+/// Validates the request and returns its stored keys.
+pub(super) fn keys(request: &PrewriteRequest) -> Result<Vec<Bytes>, Invalid> {
+    check_start_ts(request.start_version)?;
+    if request.for_update_ts != 0 && request.for_update_ts < request.start_version {
+        let reason = "for_update_ts must not be below start_ts";
+        return Err(Invalid(reason.into()));
+    }
+    if request.primary_lock.is_empty() {
+        return Err(Invalid("a transaction needs a primary key".into()));
+    }
+    if cannot_fall_back(request) && !needs_min_commit_ts(request) {
+        return Err(Invalid(TWO_PC_REQUIRED.into()));
+    }
+    for mutation in &request.mutations {
+        kind(mutation)?;
+    }
+    unique_keys(request.context.as_deref(), &request.mutations)
+}
+
+/// Returns the lock kind for a mutation, or `None` if it only checks the key.
+fn kind(mutation: &Mutation) -> Result<Option<LockKind>, Invalid> {
+    match Op::try_from(mutation.op) {
+        Ok(Op::Put | Op::Insert) => Ok(Some(LockKind::Put)),
+        Ok(Op::Del) => Ok(Some(LockKind::Delete)),
+        Ok(Op::Lock) => Ok(Some(LockKind::OnlyLock)),
+        Ok(Op::CheckNotExists) => Ok(None),
+        _ => Err(Invalid(format!(
+            "operation {} cannot be prewritten",
+            mutation.op
+        ))),
+    }
+}
+
+/// The action for one mutation.
+enum Step {
+    /// Write the mutation, replacing the given pessimistic lock if there is one.
+    Write(LockKind, Option<LockRecord>),
+    /// The mutation was only an existence check.
+    Checked,
+    /// The transaction has already prewritten the key.
+    Prewritten(LockRecord),
+    /// The transaction is already committed at this timestamp.
+    Committed(u64),
+}
+
+#[derive(Clone, Copy)]
+enum CommitMode {
+    /// Commit now, at this timestamp.
+    OnePc(u64),
+    /// Write async-commit locks with this `min_commit_ts`.
+    AsyncCommit(u64),
+    /// Write ordinary locks.
+    TwoPc,
+}
+
+/// The error for a client that cannot fall back to 2PC.
+const TWO_PC_REQUIRED: &str =
+    "this transaction cannot use 1PC or async commit; use two-phase commit";
+
+/// Returns whether the request may use 1PC. It must include the primary key, where readers that hit
+/// its in-memory locks check the status.
+pub fn is_one_pc(request: &PrewriteRequest) -> bool {
+    let primary = |mutation: &Mutation| mutation.key == request.primary_lock;
+    request.try_one_pc && request.mutations.iter().any(primary)
+}
+
+/// Returns whether the request needs a `min_commit_ts` from the concurrency manager before it is
+/// evaluated.
+pub fn needs_min_commit_ts(request: &PrewriteRequest) -> bool {
+    request.use_async_commit || is_one_pc(request)
+}
+
+/// Returns whether the response reveals a key's existence.
+pub fn reads_keys(request: &PrewriteRequest) -> bool {
+    let reads = |mutation: &Mutation| {
+        matches!(
+            Op::try_from(mutation.op),
+            Ok(Op::Insert | Op::CheckNotExists)
+        ) || mutation.assertion != Assertion::None as i32
+    };
+    request.mutations.iter().any(reads)
+}
+
+/// Returns the stored keys that a validated request puts or deletes.
+pub fn written_keys(request: &PrewriteRequest) -> Vec<Bytes> {
+    let changes =
+        |mutation: &&Mutation| matches!(kind(mutation), Ok(Some(LockKind::Put | LockKind::Delete)));
+    let changed = request.mutations.iter().filter(changes);
+    let stored = changed.map(|mutation| keys::stored(request.context.as_deref(), &mutation.key));
+    stored.filter_map(Result::ok).collect()
+}
+
+/// Builds the fields that all locks of the request share. This is also its in-memory lock.
+pub fn base_lock(request: &PrewriteRequest) -> LockRecord {
+    LockRecord {
+        format: FORMAT,
+        primary: request.primary_lock.clone(),
+        start_ts: request.start_version,
+        // A live lock with a TTL of 0 crashes the Rust client.
+        ttl_ms: request.lock_ttl.max(1),
+        txn_size: request.txn_size,
+        min_commit_ts: match request.for_update_ts {
+            0 => request.min_commit_ts,
+            // The commit must be above the transaction's own reads.
+            read => request.min_commit_ts.max(read.saturating_add(1)),
+        },
+        for_update_ts: request.for_update_ts,
+        ..LockRecord::default()
+    }
+}
+
+/// A stored key, its mutation and the action for it.
+type PlannedMutation<'a> = (Bytes, &'a Mutation, Step);
+
+/// Evaluates the command. `earliest_ts` is the lowest commit timestamp for 1PC or async commit, if
+/// those are available.
+pub(super) fn evaluate(
+    request: &PrewriteRequest,
+    snapshot: &dyn Snapshot,
+    earliest_ts: Option<u64>,
+) -> Result<WriteResult, ReadError> {
+    let wrap = StoreResponse::KvPrewrite;
+    let steps = match steps(request, snapshot)? {
+        Ok(steps) => steps,
+        Err(errors) => {
+            return Ok(WriteResult::unchanged(wrap(PrewriteResponse {
+                errors,
+                ..Default::default()
+            })));
+        }
+    };
+    let ended = steps.iter().find_map(|(_, _, step)| match step {
+        Step::Committed(commit_ts) => Some(*commit_ts),
+        _ => None,
+    });
+    if let Some(commit_ts) = ended {
+        let (one_pc_commit_ts, min_commit_ts) = match request.try_one_pc {
+            true => (commit_ts, 0),
+            false if request.use_async_commit => (0, commit_ts),
+            false => (0, 0),
+        };
+        return Ok(WriteResult::unchanged(wrap(PrewriteResponse {
+            one_pc_commit_ts,
+            min_commit_ts,
+            ..Default::default()
+        })));
+    }
+    let mode = commit_mode(request, &steps, earliest_ts)?;
+    let (mut rows, mut latest) = (Rows::default(), None);
+    for (key, mutation, step) in steps {
+        let (kind, held) = match step {
+            Step::Write(kind, held) => (kind, held),
+            Step::Prewritten(lock) => {
+                latest = latest.max(Some(lock.min_commit_ts));
+                continue;
+            }
+            Step::Checked
+                if matches!(mode, CommitMode::AsyncCommit(_)) && is_listed(request, mutation) =>
+            {
+                rows.lock(&key, &existence_lock(request, mutation));
+                continue;
+            }
+            Step::Checked | Step::Committed(_) => continue,
+        };
+        let mut lock = mutation_lock(request, mutation, kind, held.as_ref(), mode);
+        latest = latest.max(Some(lock.min_commit_ts));
+        rows.put_value(&key, &mut lock, &mutation.value);
+        match mode {
+            CommitMode::OnePc(commit_ts) => {
+                if held.is_some() {
+                    rows.unlock(&key);
+                }
+                rows.write_commit(&key, &KeyReader::new(snapshot, &key), lock, commit_ts)?;
+            }
+            CommitMode::AsyncCommit(_) | CommitMode::TwoPc => rows.lock(&key, &lock),
+        }
+    }
+    let response = match mode {
+        CommitMode::OnePc(one_pc_commit_ts) => PrewriteResponse {
+            one_pc_commit_ts,
+            ..Default::default()
+        },
+        // A lock resolver sees only the locks, so a request that only checks keys must not report
+        // more than the bound that every lock has.
+        CommitMode::AsyncCommit(_) => PrewriteResponse {
+            min_commit_ts: latest.unwrap_or_else(|| earliest_commit(request)),
+            ..Default::default()
+        },
+        CommitMode::TwoPc => PrewriteResponse::default(),
+    };
+    Ok(WriteResult::new(rows, wrap(response)))
+}
+
+/// The lower bound on the commit timestamp that every lock of the transaction has.
+fn earliest_commit(request: &PrewriteRequest) -> u64 {
+    base_lock(request)
+        .min_commit_ts
+        .max(request.start_version + 1)
+}
+
+/// Returns whether the primary lock lists a `CheckNotExists` key. The Rust client lists and commits such a key, so without a lock its
+/// transaction would be rolled back after the acknowledgement. client-go does neither.
+///
+/// Only the primary's request is sure to carry the list. The Rust client 0.4 is the one that sets no bound on the commit timestamp.
+fn is_listed(request: &PrewriteRequest, mutation: &Mutation) -> bool {
+    (cannot_fall_back(request) && request.min_commit_ts == 0)
+        || request.secondaries.contains(&mutation.key)
+}
+
+/// The lock for a listed `CheckNotExists` key. It does not raise the commit timestamp, so a resolver reaches the same timestamp
+/// whether or not it looks at the key.
+fn existence_lock(request: &PrewriteRequest, mutation: &Mutation) -> LockRecord {
+    let mode = CommitMode::AsyncCommit(earliest_commit(request));
+    mutation_lock(request, mutation, LockKind::OnlyLock, None, mode)
+}
+
+/// Returns the action for each mutation, or the errors that fail the whole request.
+fn steps<'a>(
+    request: &'a PrewriteRequest,
+    snapshot: &dyn Snapshot,
+) -> Result<Result<Vec<PlannedMutation<'a>>, Vec<KeyError>>, ReadError> {
+    let (mut steps, mut locks) = (Vec::with_capacity(request.mutations.len()), Vec::new());
+    let (mut failed_check, mut failed_assertion) = (None, None);
+    for (index, mutation) in request.mutations.iter().enumerate() {
+        let key = keys::stored(request.context.as_deref(), &mutation.key)?;
+        match check_mutation(request, index, &KeyReader::new(snapshot, &key))? {
+            // The request is repeated after its transaction was committed, so what has happened to other keys since is irrelevant.
+            Ok(done @ Step::Committed(_)) => return Ok(Ok(vec![(key, mutation, done)])),
+            Ok(step) => steps.push((key, mutation, step)),
+            // Report all blocking locks together, so that the client can resolve them in one batch.
+            Err(error) if error.locked.is_some() => locks.push(error),
+            // Clients report a failed assertion as corrupt data. A conflict on another key may be the real cause.
+            Err(error) if error.assertion_failed.is_some() => {
+                failed_assertion.get_or_insert(error);
+            }
+            // A key that is only checked keeps no commit record. One of the following keys may still show the commit.
+            Err(error) if kind(mutation)?.is_none() => {
+                failed_check.get_or_insert(error);
+            }
+            Err(error) => return Ok(Err(vec![failed_check.unwrap_or(error)])),
+        }
+    }
+    Ok(match failed_check.or(failed_assertion) {
+        Some(error) => Err(vec![error]),
+        None if locks.is_empty() => Ok(steps),
+        None => Err(locks),
+    })
+}
+
+/// Chooses the commit mode. The timestamp respects the `min_commit_ts` of the pessimistic locks,
+/// which readers may rely on.
+fn commit_mode(
+    request: &PrewriteRequest,
+    steps: &[PlannedMutation<'_>],
+    earliest_ts: Option<u64>,
+) -> Result<CommitMode, Invalid> {
+    let pushed_ts = steps.iter().map(|(_, _, step)| match step {
+        Step::Write(_, Some(held)) => held.min_commit_ts.max(held.for_update_ts.saturating_add(1)),
+        _ => 0,
+    });
+    let pushed_ts = pushed_ts.max().unwrap_or(0);
+    let latest = match request.max_commit_ts {
+        0 => u64::MAX,
+        latest => latest,
+    };
+    // Keys that are already prewritten keep their commit mode.
+    let mut held = steps.iter().filter_map(|(_, _, step)| match step {
+        Step::Prewritten(lock) => Some(lock.async_commit),
+        _ => None,
+    });
+    let adds = steps
+        .iter()
+        .any(|(_, _, step)| matches!(step, Step::Write(..)));
+    let may_use_one_pc = is_one_pc(request) && held.clone().next().is_none();
+    let is_repeated = !adds && !may_use_one_pc && held.clone().all(|is_async| is_async);
+    if request.use_async_commit && is_repeated {
+        // These locks may already have committed the transaction, so report their timestamp
+        // regardless of `max_ts`.
+        return Ok(CommitMode::AsyncCommit(0));
+    }
+    match earliest_ts
+        .map(|earliest_ts| earliest_ts.max(pushed_ts))
+        .filter(|earliest_ts| *earliest_ts <= latest)
+    {
+        Some(earliest_ts) if may_use_one_pc => Ok(CommitMode::OnePc(earliest_ts)),
+        Some(earliest_ts) if request.use_async_commit && held.all(|is_async| is_async) => {
+            Ok(CommitMode::AsyncCommit(earliest_ts))
+        }
+        _ if cannot_fall_back(request) => Err(Invalid(TWO_PC_REQUIRED.into())),
+        _ => Ok(CommitMode::TwoPc),
+    }
+}
+
+/// Builds the lock for one mutation.
+fn mutation_lock(
+    request: &PrewriteRequest,
+    mutation: &Mutation,
+    kind: LockKind,
+    held: Option<&LockRecord>,
+    mode: CommitMode,
+) -> LockRecord {
+    let mut lock = base_lock(request);
+    lock.set_kind(kind);
+    if matches!(mode, CommitMode::TwoPc) && request.min_commit_ts == 0 {
+        // Readers push only a lock with a bound. A client that sets none may be unable to repeat its commit at a later timestamp.
+        lock.min_commit_ts = 0;
+    }
+    if let Some(held) = held {
+        lock.ttl_ms = lock.ttl_ms.max(held.ttl_ms);
+        lock.min_commit_ts = lock.min_commit_ts.max(held.min_commit_ts);
+        lock.for_update_ts = lock.for_update_ts.max(held.for_update_ts);
+    }
+    if let CommitMode::AsyncCommit(earliest_ts) = mode {
+        lock.async_commit = true;
+        lock.min_commit_ts = lock.min_commit_ts.max(earliest_ts);
+        if mutation.key == request.primary_lock {
+            lock.secondaries.clone_from(&request.secondaries);
+        }
+    }
+    lock
+}
+
+/// Returns whether the client cannot fall back to 2PC.
+pub fn cannot_fall_back(request: &PrewriteRequest) -> bool {
+    (request.use_async_commit || request.try_one_pc) && request.max_commit_ts == 0
+}
+
+/// Returns a mutation's pessimistic action, or `None` in an optimistic transaction. Clients may
+/// send fewer or more actions than mutations.
+fn pessimistic_action(request: &PrewriteRequest, index: usize) -> Option<PessimisticAction> {
+    if request.for_update_ts == 0 {
+        return None;
+    }
+    let action = request.pessimistic_actions.get(index).copied();
+    let known = action.and_then(|action| PessimisticAction::try_from(action).ok());
+    Some(known.unwrap_or(PessimisticAction::SkipPessimisticCheck))
+}
+
+fn lock_lost(start_ts: u64) -> KeyError {
+    abort(format!(
+        "PessimisticLockNotFound: transaction {start_ts} has lost its lock on the key; retry the transaction"
+    ))
+}
+
+fn check_mutation(
+    request: &PrewriteRequest,
+    index: usize,
+    reader: &KeyReader<'_>,
+) -> Result<Result<Step, KeyError>, ReadError> {
+    let (start_ts, mutation) = (request.start_version, &request.mutations[index]);
+    let lock = reader.lock()?;
+    let (own, other) = match lock {
+        Some(lock) if lock.start_ts == start_ts => (Some(lock), None),
+        other => (None, other),
+    };
+    match &own {
+        Some(own) if own.kind() != LockKind::Pessimistic => {
+            return Ok(Ok(Step::Prewritten(own.clone())));
+        }
+        Some(_) if request.for_update_ts == 0 => {
+            let reason = format!("LockTypeNotMatch: transaction {start_ts} is pessimistic");
+            return Ok(Err(abort(reason)));
+        }
+        _ => {}
+    }
+    let status = match planted::is(Planted::RepeatedPrewriteLocks) {
+        true => TxnStatus::Unknown,
+        false => reader.txn_status(start_ts)?,
+    };
+    match status {
+        TxnStatus::Committed(commit_ts) => return Ok(Ok(Step::Committed(commit_ts))),
+        TxnStatus::RolledBack => {
+            let itself = Commit {
+                start_ts,
+                commit_ts: start_ts,
+            };
+            let (key, primary) = (&mutation.key, &request.primary_lock);
+            let reason = Reason::SelfRolledBack;
+            return Ok(Err(conflict(key, primary, start_ts, itself, reason)));
+        }
+        TxnStatus::Unknown => {}
+    }
+    if let Some(lock) = other {
+        return Ok(Err(match pessimistic_action(request, index) {
+            Some(PessimisticAction::DoPessimisticCheck) => lock_lost(start_ts),
+            // The holder may be waiting for one of this transaction's locks, and the deadlock detector does not see a client that
+            // backs off. A TTL of 0 tells the client to abort the holder.
+            Some(_) => locked(&mutation.key, &LockRecord { ttl_ms: 0, ..lock }),
+            None => locked(&mutation.key, &lock),
+        }));
+    }
+    let latest = reader.latest()?;
+    let last = latest.as_ref().map(Version::last_commit);
+    let checked = match &own {
+        Some(own) => check_for_update_ts(request, index, own),
+        None => check_write_conflict(request, index, last),
+    };
+    let asserts = checks_assertion(request, index, own.is_some());
+    if let Err(error) = checked.and_then(|()| check_existence(request, mutation, latest, asserts)) {
+        return Ok(Err(error));
+    }
+    Ok(Ok(match kind(mutation)? {
+        Some(kind) => Step::Write(kind, own),
+        None => Step::Checked,
+    }))
+}
+
+/// Checks that the pessimistic lock has the `for_update_ts` that the client expects.
+fn check_for_update_ts(
+    request: &PrewriteRequest,
+    index: usize,
+    own: &LockRecord,
+) -> Result<(), KeyError> {
+    let mut constraints = request.for_update_ts_constraints.iter();
+    let constraint = constraints.find(|constraint| constraint.index as usize == index);
+    match constraint.is_some_and(|one| one.expected_for_update_ts != own.for_update_ts) {
+        true => Err(lock_lost(request.start_version)),
+        false => Ok(()),
+    }
+}
+
+/// Checks an unlocked key for a write conflict. An expected pessimistic lock may be missing because
+/// a resolver considered it abandoned.
+fn check_write_conflict(
+    request: &PrewriteRequest,
+    index: usize,
+    last: Option<Commit>,
+) -> Result<(), KeyError> {
+    let (start_ts, Some(last)) = (request.start_version, last) else {
+        return Ok(());
+    };
+    match pessimistic_action(request, index) {
+        // The key is unchanged since `start_ts`, so losing the lock did no harm.
+        Some(PessimisticAction::DoPessimisticCheck) if last.commit_ts < start_ts => Ok(()),
+        Some(PessimisticAction::DoPessimisticCheck) => Err(lock_lost(start_ts)),
+        // The client locked another key in place of this one, and read this one at `for_update_ts`.
+        Some(PessimisticAction::SkipPessimisticCheck)
+            if last.commit_ts <= request.for_update_ts =>
+        {
+            Ok(())
+        }
+        Some(PessimisticAction::SkipPessimisticCheck) => Err(lock_lost(start_ts)),
+        _ if last.commit_ts <= start_ts => Ok(()),
+        action => {
+            let (key, primary) = (&request.mutations[index].key, &request.primary_lock);
+            let reason = action.map_or(Reason::Optimistic, |_| Reason::LazyUniquenessCheck);
+            Err(conflict(key, primary, start_ts, last, reason))
+        }
+    }
+}
+
+/// Returns whether a mutation's assertion is checked. Level `Fast` leaves out the keys whose
+/// conflict check the client has waived.
+fn checks_assertion(request: &PrewriteRequest, index: usize, is_locked: bool) -> bool {
+    let is_retry = |context: &Context| context.is_retry_request;
+    match (
+        request.assertion_level(),
+        pessimistic_action(request, index),
+    ) {
+        (AssertionLevel::Off, _) => false,
+        (AssertionLevel::Strict, _) => true,
+        (AssertionLevel::Fast, None) => !request.skip_constraint_check,
+        (AssertionLevel::Fast, Some(PessimisticAction::DoConstraintCheck)) => true,
+        (AssertionLevel::Fast, Some(PessimisticAction::DoPessimisticCheck)) => !is_locked,
+        (AssertionLevel::Fast, Some(PessimisticAction::SkipPessimisticCheck)) => {
+            request.context.as_deref().is_some_and(is_retry)
+        }
+    }
+}
+
+/// Checks the existence constraint of an insert and, if `asserts` is set, the mutation's assertion.
+fn check_existence(
+    request: &PrewriteRequest,
+    mutation: &Mutation,
+    latest: Option<Version>,
+    asserts: bool,
+) -> Result<(), KeyError> {
+    let exists = latest
+        .as_ref()
+        .is_some_and(|latest| latest.content != Content::Deleted);
+    let inserts = matches!(
+        Op::try_from(mutation.op),
+        Ok(Op::Insert | Op::CheckNotExists)
+    );
+    if inserts && exists {
+        return Err(already_exists(&mutation.key));
+    }
+    let wrong = match Assertion::try_from(mutation.assertion) {
+        Ok(Assertion::Exist) => !exists,
+        Ok(Assertion::NotExist) => exists,
+        _ => false,
+    };
+    if wrong && asserts {
+        let found = latest.map(|latest| latest.commit);
+        return Err(assertion_failed(mutation, request.start_version, found));
+    }
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! `ResolveLock` and `PessimisticRollback` without keys, which cover all matching locks in a
+//! region.
+//!
+//! Each page of [`PAGE`] locks runs as an ordinary command with explicit keys. The response follows
+//! the last page, because the client then treats the region as clean.
+
+use super::{pessimistic, resolve_lock};
+use crate::mvcc::format;
+use crate::mvcc::key_reader::corrupt;
+use crate::region::layout::LOCK;
+use crate::request::read_result::ReadError;
+use bytes::Bytes;
+use std::ops::ControlFlow;
+use yadkv_engine::{Direction, Snapshot};
+use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::codec;
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::kvrpcpb::{PessimisticRollbackRequest, ResolveLockRequest, TxnInfo};
+use yadkv_proto::storagepb::LockRecord;
+
+/// Locks per page. It is small with injected bugs, so that the simulation needs several pages.
+const PAGE: usize = if cfg!(feature = "planted-bugs") {
+    2
+} else {
+    256
+};
+
+/// Returns the success response if the request is region-wide.
+pub fn final_response(request: &StoreRequest) -> Option<StoreResponse> {
+    match request {
+        StoreRequest::KvResolveLock(resolve) if resolve.keys.is_empty() => {
+            Some(StoreResponse::KvResolveLock(Default::default()))
+        }
+        StoreRequest::KvPessimisticRollback(rollback) if rollback.keys.is_empty() => {
+            Some(StoreResponse::KvPessimisticRollback(Default::default()))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the request for the next page of locks, or `None` if no lock is left.
+pub fn next_page(
+    request: &StoreRequest,
+    range: &KeyRange,
+    snapshot: &dyn Snapshot,
+) -> Result<Option<StoreRequest>, ReadError> {
+    let next: StoreRequest = match request {
+        StoreRequest::KvResolveLock(resolve) => {
+            let statuses = resolve_lock::claimed_statuses(resolve);
+            let keys = page(range, snapshot, |lock| {
+                statuses.contains_key(&lock.start_ts)
+            })?;
+            if keys.is_empty() {
+                return Ok(None);
+            }
+            // In this form a key whose lock is resolved meanwhile is skipped.
+            let status = |(txn, status)| TxnInfo {
+                txn,
+                status,
+                ..TxnInfo::default()
+            };
+            ResolveLockRequest {
+                context: resolve.context.clone(),
+                txn_infos: statuses.into_iter().map(status).collect(),
+                keys,
+                ..ResolveLockRequest::default()
+            }
+            .into()
+        }
+        StoreRequest::KvPessimisticRollback(rollback) => {
+            let keys = page(range, snapshot, |lock| {
+                pessimistic::is_released_by(rollback, lock)
+            })?;
+            if keys.is_empty() {
+                return Ok(None);
+            }
+            PessimisticRollbackRequest {
+                keys,
+                ..rollback.clone()
+            }
+            .into()
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(next))
+}
+
+/// Returns the client keys of the next page of matching locks.
+fn page(
+    range: &KeyRange,
+    snapshot: &dyn Snapshot,
+    wanted: impl Fn(&LockRecord) -> bool,
+) -> Result<Vec<Bytes>, ReadError> {
+    let (mut found, mut failure) = (Vec::new(), None);
+    let visit = &mut |key: &[u8], stored: &[u8]| {
+        let lock = format::decode_lock(Bytes::copy_from_slice(stored));
+        match (lock, codec::decode(key)) {
+            (Ok(lock), Ok(key)) => found.extend(wanted(&lock).then_some(key)),
+            (Err(error), _) => failure = Some(corrupt(key, &error)),
+            (_, Err(_)) => {
+                failure = Some(corrupt(key, &format::malformed("key", "not memcomparable")))
+            }
+        }
+        match found.len() >= PAGE || failure.is_some() {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    };
+    snapshot.scan(LOCK, &range.start, &range.end, Direction::Forward, visit)?;
+    match failure {
+        Some(error) => Err(error.into()),
+        None => Ok(found),
+    }
+}

@@ -1,0 +1,220 @@
+//! Drives MVCC garbage collection (GC) in the regions that this store leads.
+//!
+//! 1. PD announces a target timestamp in the past.
+//! 2. Each leader scans for locks at or below the target and reports its resolved timestamp
+//!    ([`resolved_ts`]). The lock resolver handles abandoned locks.
+//! 3. The minimum over all regions becomes the safe point.
+//! 4. Leaders delete the versions that are obsolete at the safe point
+//!    ([`crate::txn::commands::gc`]).
+//!
+//! All regions must be resolved first because a lock's primary may be in another region, and its
+//! commit record is needed until the transaction's last lock is gone.
+//!
+//! A resolved region stays resolved, because later commits get a higher timestamp. A 2PC client
+//! fetches `commit_ts` after its prewrite, and the scan raises `max_ts` for 1PC and async commit.
+//!
+//! A hibernating leader has no lease and cannot report. Some are therefore woken before each scan
+//! ([`regions_to_wake`]), each [`SCANS_PER_LIFE_TIME`] times per GC life time.
+//!
+//! A scan passes at most [`LOCKS_MAX`] locks per region to the resolver. A region with
+//! [`SCANNED_LOCKS_MAX`] or more locks counts as unresolved.
+
+use crate::mvcc::format;
+use crate::mvcc::key_reader::corrupt;
+use crate::mvcc::unresolved::UnresolvedLock;
+use crate::raftstore::read::LeaseRead;
+use crate::region::layout::{DEFAULT, LOCK, WRITE};
+use crate::region::registry::RegionRegistry;
+use crate::region::view::RegionView;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+use yadkv_engine::{Direction, Engine, Error};
+use yadkv_proto::id::RegionId;
+use yadkv_proto::kvrpcpb::{ApiVersion, Context};
+use yadkv_proto::time::Moment;
+use yadkv_proto::yadkvpb::{ResolvedRange, SweepRequest, SweepResponse};
+
+const LOCKS_MAX: usize = 64;
+const SCANNED_LOCKS_MAX: usize = 100_000;
+/// Bytes that GC may scan per garbage row: a thousand rows justify scanning a 96 MiB region. A
+/// larger value wastes I/O; a smaller one leaves more garbage for reads to skip.
+const BYTES_PER_ROW: u128 = 100 << 10;
+const LOGICAL_BITS: u32 = 18;
+
+/// Lock scans of a hibernating region per GC life time.
+const SCANS_PER_LIFE_TIME: u32 = 3;
+/// Lower bound on the number of regions that one scan may wake.
+const WOKEN_MIN: usize = 16;
+
+/// Returns the hibernating regions that need a lease for the next scan, due after `interval`. Only
+/// a share is returned, so that they do not all wake at once.
+pub fn regions_to_wake(
+    registry: &RegionRegistry,
+    now: Moment,
+    (life_time, interval): (Duration, Duration),
+) -> Vec<RegionId> {
+    let max_age = life_time / SCANS_PER_LIFE_TIME;
+    let mut views = registry.all();
+    let share = interval.as_secs_f64() / max_age.as_secs_f64().max(0.001);
+    let limit = WOKEN_MIN + (views.len() as f64 * share * 2.0) as usize;
+    views.retain(|view| view.needs_wake_for_gc(now, max_age));
+    views
+        .into_iter()
+        .take(limit)
+        .map(|view| view.id())
+        .collect()
+}
+
+/// The result of a region's lock scan.
+#[derive(Debug, PartialEq)]
+pub struct Resolved {
+    /// The region's key range and resolved timestamp.
+    pub range: ResolvedRange,
+    /// One lock each of some unresolved transactions.
+    pub unresolved: Vec<UnresolvedLock>,
+}
+
+/// Computes a region's resolved timestamp, capped at `target`. Returns `None` without a lease, or
+/// while an in-memory lock is in the way.
+///
+/// The lease is checked after the scan, and also before it to avoid wasted work.
+pub fn resolved_ts(
+    view: &Arc<RegionView>,
+    engine: &dyn Engine,
+    target: u64,
+    now: impl Fn() -> Moment,
+) -> Result<Option<Resolved>, Error> {
+    let Some(lease) = LeaseRead::begin(view.clone()) else {
+        return Ok(None);
+    };
+    if !lease.confirm(now()) {
+        return Ok(None);
+    }
+    // Raise `max_ts` before reading the engine, so that later commits are above `target`.
+    if !view.concurrency_manager().is_clear(target) {
+        return Ok(None);
+    }
+    let (mut ts, mut unresolved, mut seen, mut scanned) = (target, Vec::new(), BTreeSet::new(), 0);
+    let mut failure = None;
+    let range = view.range();
+    let visit = &mut |key: &[u8], stored: &[u8]| {
+        scanned += 1;
+        let lock = format::decode_lock(Bytes::copy_from_slice(stored));
+        match lock {
+            Ok(lock) if lock.start_ts <= target => {
+                ts = ts.min(lock.start_ts.saturating_sub(1));
+                if unresolved.len() < LOCKS_MAX && seen.insert(lock.start_ts) {
+                    match UnresolvedLock::new(key, &lock) {
+                        Ok(lock) => unresolved.push(lock),
+                        Err(error) => failure = Some(error),
+                    }
+                }
+            }
+            Ok(_) => {}
+            Err(error) => failure = Some(corrupt(key, &error)),
+        }
+        match failure.is_some() || scanned >= SCANNED_LOCKS_MAX {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    };
+    let snapshot = engine.snapshot();
+    snapshot.scan(LOCK, &range.start, &range.end, Direction::Forward, visit)?;
+    if let Some(error) = failure {
+        return Err(error);
+    }
+    let now = now();
+    if !lease.confirm(now) {
+        return Ok(None);
+    }
+    view.record_lock_scan(now);
+    let ts = match scanned >= SCANNED_LOCKS_MAX {
+        true => 0,
+        false => ts,
+    };
+    let (start, end) = (range.start.clone(), range.end.clone());
+    let range = ResolvedRange { start, end, ts };
+    Ok(Some(Resolved { range, unresolved }))
+}
+
+/// Coalesces adjacent ranges with the same resolved timestamp.
+pub fn coalesce(mut ranges: Vec<ResolvedRange>) -> Vec<ResolvedRange> {
+    ranges.sort_by(|one, other| one.start.cmp(&other.start));
+    let mut joined: Vec<ResolvedRange> = Vec::new();
+    for next in ranges {
+        match joined.last_mut() {
+            Some(last) if last.end == next.start && last.ts == next.ts && !last.end.is_empty() => {
+                last.end = next.end;
+            }
+            _ => joined.push(next),
+        }
+    }
+    joined
+}
+
+/// Returns the garbage rows in the regions that this store leads, including those above the safe
+/// point.
+pub fn garbage_rows(registry: &RegionRegistry) -> u64 {
+    let led = registry.all().into_iter();
+    led.filter(|view| view.delegate().is_some())
+        .map(|view| view.garbage())
+        .sum()
+}
+
+/// Returns the led regions that are worth collecting, most garbage first. A row that has waited for
+/// one GC life time justifies scanning [`BYTES_PER_ROW`].
+pub fn due_regions(
+    registry: &RegionRegistry,
+    engine: &dyn Engine,
+    (safe_point, life_ms): (u64, u64),
+) -> Vec<Arc<RegionView>> {
+    let is_due = |view: &Arc<RegionView>| {
+        let (garbage, before) = (view.garbage(), view.safe_point());
+        if garbage == 0 || before >= safe_point || view.delegate().is_none() {
+            return false;
+        }
+        let waited_ms = (safe_point >> LOGICAL_BITS) - (before >> LOGICAL_BITS);
+        let range = view.range();
+        let bytes = [WRITE, DEFAULT].map(|family| {
+            let extent = engine.extent(family, &range.start, &range.end);
+            extent.map_or(0, |extent| extent.bytes)
+        });
+        let worth = u128::from(garbage) * u128::from(waited_ms) * BYTES_PER_ROW;
+        worth >= u128::from(bytes.iter().sum::<u64>()) * u128::from(life_ms)
+    };
+    let mut due = registry.all();
+    due.retain(is_due);
+    due.sort_by_key(|view| std::cmp::Reverse(view.garbage()));
+    due
+}
+
+/// Builds the request for a region's first GC batch.
+pub fn first_batch(view: &RegionView, safe_point: u64) -> SweepRequest {
+    let mut context = Context {
+        region_id: view.id().0,
+        region_epoch: view.region().region_epoch,
+        peer: Some(*view.peer()),
+        ..Context::default()
+    };
+    context.set_api_version(ApiVersion::V2);
+    SweepRequest {
+        context: Some(Box::new(context)),
+        safe_point,
+        before: view.garbage(),
+        ..SweepRequest::default()
+    }
+}
+
+/// Builds the request for the next batch. Returns `None` after the last batch or an error.
+pub fn next_batch(request: &SweepRequest, done: &SweepResponse) -> Option<SweepRequest> {
+    let has_more = done.region_error.is_none() && done.error.is_empty() && !done.next.is_empty();
+    has_more.then(|| SweepRequest {
+        from: done.next.clone(),
+        before: request.before.saturating_sub(done.deleted),
+        kept: done.kept,
+        ..request.clone()
+    })
+}

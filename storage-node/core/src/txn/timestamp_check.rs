@@ -1,0 +1,88 @@
+//! Rejects timestamps from the future.
+//!
+//! A version committed in the future is invisible until then, and conflicts with every writer
+//! meanwhile. A client that uses the wrong unit could block a key for years.
+//!
+//! The store extrapolates PD's last timestamp with its monotonic clock. Only a request above that
+//! estimate needs a fresh timestamp from PD, and it is rejected if it is still too high.
+
+use crate::txn;
+use std::sync::atomic::{AtomicU64, Ordering};
+use yadkv_proto::api::StoreRequest;
+use yadkv_proto::time::Moment;
+
+/// Width of the logical part of a timestamp.
+const LOGICAL_BITS: u32 = 18;
+/// The clock drift that is tolerated before PD is asked again.
+const SLACK_MS: u64 = 50;
+
+/// An estimated upper bound on the current TSO timestamp.
+#[derive(Debug, Default)]
+pub struct TsoEstimate {
+    /// The offset of PD's clock from the local monotonic clock.
+    ahead_ms: AtomicU64,
+}
+
+fn millis(moment: Moment) -> u64 {
+    moment.0 / 1_000_000
+}
+
+impl TsoEstimate {
+    /// Returns whether PD may already have issued `ts`.
+    pub fn covers(&self, ts: u64, now: Moment) -> bool {
+        let ahead = self.ahead_ms.load(Ordering::Relaxed);
+        ts >> LOGICAL_BITS <= ahead.saturating_add(millis(now)).saturating_add(SLACK_MS)
+    }
+
+    /// Records a fresh timestamp and the time at which it was requested.
+    pub fn update(&self, ts: u64, asked: Moment) {
+        let ahead = (ts >> LOGICAL_BITS).saturating_sub(millis(asked));
+        self.ahead_ms.store(ahead, Ordering::Relaxed);
+    }
+}
+
+/// Returns the highest timestamp that a request would store or raise `max_ts` to.
+pub fn highest_ts(request: &StoreRequest) -> u64 {
+    match request {
+        StoreRequest::KvPrewrite(prewrite) => {
+            let least = prewrite.min_commit_ts.max(prewrite.for_update_ts);
+            prewrite.start_version.max(least)
+        }
+        StoreRequest::KvPessimisticLock(lock) => {
+            let least = lock.min_commit_ts.max(lock.for_update_ts);
+            lock.start_version.max(least)
+        }
+        StoreRequest::KvCommit(commit) => commit.start_version.max(commit.commit_version),
+        StoreRequest::KvBatchRollback(rollback) => rollback.start_version,
+        StoreRequest::KvCleanup(cleanup) => cleanup.start_version,
+        StoreRequest::KvCheckSecondaryLocks(check) => check.start_version,
+        StoreRequest::KvCheckTxnStatus(check) => {
+            txn::commands::check_txn_status::latest_timestamp(check)
+        }
+        StoreRequest::KvResolveLock(resolve) => {
+            let infos = resolve.txn_infos.iter();
+            let latest = infos.map(|info| info.txn.max(info.status)).max();
+            let one = resolve.start_version.max(resolve.commit_version);
+            latest.unwrap_or(0).max(one)
+        }
+        read => crate::mvcc::reader::read_ts(read).unwrap_or(0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn estimate_advances_with_the_local_clock() {
+        let (tso, second) = (TsoEstimate::default(), 1_000_000_000);
+        let ts = |ms: u64| ms << LOGICAL_BITS;
+        let now = Moment(7 * second);
+        assert!(!tso.covers(ts(100_000), now), "nothing is known yet");
+        tso.update(ts(100_000), now);
+        assert!(tso.covers(ts(100_000) + 9, now));
+        assert!(!tso.covers(ts(101_000), now));
+        assert!(tso.covers(ts(101_000), Moment(8 * second)));
+        assert!(!tso.covers(u64::MAX, Moment(8 * second)));
+    }
+}

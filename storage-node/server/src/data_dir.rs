@@ -1,0 +1,162 @@
+//! The data directory and its two engines.
+//!
+//! | path | content |
+//! |---|---|
+//! | `LOCK` | locked exclusively by the running process |
+//! | `kv/` | RocksDB without a WAL; unflushed writes are replayed from the Raft logs |
+//! | `kv.staged/` | incoming snapshots |
+//! | `raft/` | the Raft log engine (journal): synced entries and hard states |
+//!
+//! The `StoreRecord` in `kv/` binds the directory to one store of one cluster. The store refuses to
+//! start if only one of the engines exists, or if opening finds corruption; the error then names
+//! the file and offset.
+
+use crate::config::Config;
+use fs4::fs_std::FileExt;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::fs::{self, File};
+use std::hash::RandomState;
+use std::path::Path;
+use std::sync::Arc;
+use yadkv_consensus::LogStore;
+use yadkv_engine::journal::{self, Journal, QUIET};
+use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
+use yadkv_engine::rows::RowCache;
+use yadkv_engine::{Engine, Intake};
+use yadkv_proto::storagepb::StoreRecord;
+use yadkv_storage_core::region::records::StoreError;
+use yadkv_storage_core::region::{layout, records};
+
+/// The SST file size of the transactional column families. It is small because each GC batch causes
+/// the files of its key range to be rewritten.
+const TXN_SST_BYTES: u64 = 2 << 20;
+/// The growth factor per level. Files reach 8 MiB with hundreds of gigabytes of data.
+const TXN_SST_GROWTH: u8 = 2;
+
+/// Raises the open file limit, often 1,024, to its maximum, because RocksDB keeps every SST file
+/// open.
+fn raise_open_file_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    let Some(maximum) = limit.maximum.filter(|_| limit.current != limit.maximum) else {
+        return;
+    };
+    let current = Some(maximum);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
+        tracing::warn!(%error, maximum, "the limit of open files cannot be raised: see `ulimit -n`");
+    }
+}
+
+/// A failure to open the data directory.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    #[error("{path}: {source}")]
+    Io {
+        path: String,
+        source: std::io::Error,
+    },
+    #[error("{0} is in use by another process: stop it, or choose another --data-dir")]
+    InUse(String),
+    /// An engine is corrupt or locked.
+    #[error(transparent)]
+    Engine(#[from] yadkv_engine::Error),
+    /// A metadata record is corrupt.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The Raft logs are inconsistent with the data.
+    #[error("{path}: {reason}")]
+    Log { path: String, reason: String },
+}
+
+/// An open data directory. It stays locked until this is dropped.
+pub struct DataDir {
+    /// The data engine.
+    pub kv: Arc<dyn Engine>,
+    /// Its SST ingestion interface.
+    pub intake: Arc<dyn Intake>,
+    /// RocksDB itself, for statistics only. Writes must go through `kv` and `intake`.
+    pub rocks: Arc<Rocks>,
+    pub rows: Arc<RowCache<Rocks>>,
+    pub log: LogStore,
+    /// The store identity, or `None` for a new directory.
+    pub record: Option<StoreRecord>,
+    _lock: File,
+}
+
+impl DataDir {
+    /// Opens or creates the directory.
+    pub fn open(config: &Config) -> Result<Self, OpenError> {
+        let root = &config.store.data_dir;
+        let io = |path: &Path| {
+            let path = path.display().to_string();
+            move |source| OpenError::Io { path, source }
+        };
+        fs::create_dir_all(root).map_err(io(root))?;
+        let lock_path = root.join("LOCK");
+        let lock = File::create(&lock_path).map_err(io(&lock_path))?;
+        let locked = lock.try_lock_exclusive().map_err(io(&lock_path))?;
+        if !locked {
+            return Err(OpenError::InUse(root.display().to_string()));
+        }
+        let raft_path = root.join("raft");
+        let raft_existed = journal::exists(&raft_path);
+        let cache = BlockCache::new(config.cache_bytes());
+        let mut families = layout::FAMILIES.map(FamilyOptions::new);
+        for family in layout::TRANSACTIONAL {
+            let family = &mut families[usize::from(family.0)];
+            family.table_bytes = TXN_SST_BYTES;
+            family.table_growth = TXN_SST_GROWTH;
+        }
+        // Transactions gain little from lazily sorted memtables, whose index does not count towards
+        // the shared memtable budget. `meta` suits them: its apply states are written with every
+        // batch and seldom read.
+        for family in [layout::RAW, layout::RAW2, layout::META] {
+            families[usize::from(family.0)].sorts_late = true;
+        }
+        let mut options = Options::new(families.into(), cache).unlogged();
+        options.write_buffer_bytes = config.data_memtable_bytes();
+        options.background_rate = config.store.background_rate.as_u64();
+        raise_open_file_limit();
+        let rocks = Arc::new(Rocks::open(root.join("kv"), &options)?);
+        let (families, bytes) = (layout::DATA, config.row_bytes());
+        let rows = RowCache::new(rocks.clone(), &families, bytes, RandomState::new());
+        let rows = Arc::new(rows);
+        let (kv, intake): (Arc<dyn Engine>, Arc<dyn Intake>) = (rows.clone(), rows.clone());
+        let record = records::store_record(&*kv)?;
+        if record.is_some() && !raft_existed {
+            return Err(OpenError::Log {
+                path: raft_path.display().to_string(),
+                reason: "the Raft logs are gone: this store must not vote again. Give it an empty --data-dir".into(),
+            });
+        }
+        let options = journal::Options {
+            families: yadkv_consensus::FAMILIES.to_vec(),
+            segment_bytes: config.log_segment_bytes(),
+            kept_bytes: config.log_kept_bytes(),
+            quiet: QUIET,
+        };
+        let raft = Arc::new(Journal::open(&raft_path, options)?);
+        let log_error = |error: yadkv_consensus::OpenError| OpenError::Log {
+            path: raft_path.display().to_string(),
+            reason: error.to_string(),
+        };
+        let log = LogStore::open(raft, config.entry_bytes()).map_err(log_error)?;
+        let orphaned = record.is_none() && !log.groups().map_err(log_error)?.is_empty();
+        if orphaned {
+            return Err(OpenError::Log {
+                path: root.join("kv").display().to_string(),
+                reason:
+                    "the data is gone, but the Raft logs exist: give this store an empty --data-dir"
+                        .into(),
+            });
+        }
+        Ok(Self {
+            kv,
+            intake,
+            rocks,
+            rows,
+            log,
+            record,
+            _lock: lock,
+        })
+    }
+}

@@ -1,0 +1,193 @@
+//! Starts and stops a storage node.
+//!
+//! [`run`] validates the settings, opens the data directory, loads or allocates the store id,
+//! recovers the regions and starts the threads. It then serves requests while it registers with PD.
+//! No thread or task outlives it, and an engine error anywhere becomes its result.
+
+mod serve;
+mod start;
+
+use crate::config::Config;
+use crate::data_dir::{DataDir, OpenError};
+use crate::disk::is_full;
+use crate::lifecycle::Lifecycle;
+use crate::lock_resolver;
+use crate::online::Settings;
+use crate::pd::register::RegisterError;
+use crate::pd::{Pd, register, splits};
+use crate::resources;
+use crate::router::Router;
+use crate::router::inbox::Spawner;
+use crate::service::RequestHandler;
+use crate::service::read_pool;
+use crate::threads::Failure;
+use crate::transport::AddressResolver;
+use crate::transport::snapshot::send::SnapshotProgress;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use yadkv_engine::{Engine, LogEngine};
+use yadkv_metrics::Meters;
+use yadkv_proto::pdpb::RegionHeartbeatRequest;
+use yadkv_proto::storagepb::StoreRecord;
+use yadkv_storage_core::config::ConfigError;
+use yadkv_storage_core::dispatch::PendingLookup;
+use yadkv_storage_core::region::records::StoreError;
+use yadkv_tls::{LoadError, Tls};
+
+/// The reason why a node stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Tls(#[from] LoadError),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The regions cannot be recovered.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The placement driver refuses this store.
+    #[error(transparent)]
+    Register(#[from] RegisterError),
+    /// An address is malformed or cannot be advertised.
+    #[error("address: {0}")]
+    Address(String),
+    /// A server failed.
+    #[error("cannot serve: {0}")]
+    Serve(String),
+    /// A thread failed.
+    #[error("{0}")]
+    Fatal(String),
+    /// A compaction hit corruption, so the data engine rejects all writes. After a restart, the
+    /// node avoids the file and has its replicas replaced.
+    #[error("{0}")]
+    Damaged(String),
+    /// The disk is full. Restart after [`crate::disk::wait_for_room`].
+    #[error("{0}: free space on the disk")]
+    Full(String),
+}
+
+/// Runs a node until a fatal error or shutdown. `leave` starts a graceful shutdown, which transfers
+/// leaders first; `stop` skips that. `status` is the listener for [`crate::status`], with extra
+/// routes.
+pub async fn run(
+    config: Config,
+    listener: TcpListener,
+    status: Option<(TcpListener, axum::Router)>,
+    (leave, stop): (CancellationToken, CancellationToken),
+) -> Result<(), NodeError> {
+    config.validate()?;
+    let tls = Tls::server(&config.tls)?;
+    let data = DataDir::open(&config).map_err(|error| match is_full(&error) {
+        true => NodeError::Full(error.to_string()),
+        false => error.into(),
+    })?;
+    let pd = Pd::new(&config.store.pd, tls.clone());
+    let pd = Arc::new(pd.map_err(|error| NodeError::Address(error.to_string()))?);
+    let identity = register::identity(&pd, &*data.kv, data.record);
+    let record = tokio::select! {
+        record = identity => record?,
+        () = leave.cancelled() => return Ok(()),
+        () = stop.cancelled() => return Ok(()),
+    };
+    let (kv, raft) = (data.kv.clone(), data.log.engine().clone());
+    let node = Node::start(&config, data, record, (pd, tls))?;
+    let failure = node.failure.clone();
+    tokio::spawn({
+        let (lifecycle, stopped) = (node.lifecycle.clone(), failure.stop.clone());
+        let leaving = async move {
+            leave.cancelled().await;
+            lifecycle.evict_leaders().await;
+        };
+        async move {
+            tokio::select! {
+                () = leaving => {}
+                () = stop.cancelled() => {}
+                () = stopped.cancelled() => {}
+            }
+            stopped.cancel();
+        }
+    });
+    let served = tokio::select! {
+        served = node.serve(&config, listener, status) => served,
+        () = node.run_txn_tasks(lock_resolver::start(&config)) => Ok(()),
+    };
+    failure.stop.cancel();
+    let ended = tokio::task::spawn_blocking(move || node.join()).await;
+    match failure.take() {
+        Some(reason) if is_full(&reason) => Err(NodeError::Full(reason)),
+        Some(reason) if is_corrupt(&*kv, &*raft) => Err(NodeError::Damaged(reason)),
+        Some(reason) => Err(NodeError::Fatal(reason)),
+        None => ended
+            .map_err(|error| NodeError::Fatal(error.to_string()))
+            .and(served),
+    }
+}
+
+/// Returns whether corruption in the data engine is the only cause of the write failure.
+fn is_corrupt(kv: &dyn Engine, raft: &dyn LogEngine) -> bool {
+    let known = kv.damaged().is_ok_and(|files| !files.is_empty());
+    known && kv.sync().is_err() && raft.sync().is_ok()
+}
+
+/// The receiving ends of the workers' channels to the PD tasks.
+struct PdChannels {
+    reports: mpsc::Receiver<RegionHeartbeatRequest>,
+    splits: mpsc::Receiver<splits::Job>,
+}
+
+struct Node {
+    record: StoreRecord,
+    data: DataDir,
+    pd: Arc<Pd>,
+    stores: Arc<dyn AddressResolver>,
+    tls: Tls,
+    router: Router,
+    /// The worker's connection spawner, if the store has only one worker.
+    only_worker: Option<Spawner>,
+    handler: RequestHandler,
+    meters: Meters,
+    /// Keeps the sources of the scrape-time gauges alive.
+    sources: Option<Arc<resources::Sources>>,
+    snapshot_progress: SnapshotProgress,
+    lifecycle: Lifecycle,
+    settings: Settings,
+    failure: Failure,
+    pd_channels: Mutex<Option<PdChannels>>,
+    lookups: Mutex<Option<mpsc::Receiver<Box<PendingLookup>>>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Node {
+    /// Waits for the threads; the data directory is released afterwards.
+    fn join(self) {
+        self.router.wake_all();
+        for _ in 0..self.threads.len() {
+            // Send at least one per read thread. They are still running, so a full queue drains.
+            let _ = self.handler.reads.send(read_pool::ReadJob::Stop);
+        }
+        for thread in self.threads {
+            if thread.join().is_err() {
+                tracing::error!("a thread panicked");
+            }
+        }
+    }
+}
+
+/// Converts the error for a duplicate or malformed metric name.
+fn metrics_error(error: yadkv_metrics::Error) -> NodeError {
+    NodeError::Serve(error.to_string())
+}
+
+fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, NodeError> {
+    std::thread::Builder::new()
+        .name(name.into())
+        .spawn(run)
+        .map_err(|error| NodeError::Serve(format!("thread {name}: {error}")))
+}

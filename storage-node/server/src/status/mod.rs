@@ -1,0 +1,79 @@
+//! The HTTP status server.
+//!
+//! | endpoint | response |
+//! |---|---|
+//! | `GET /metrics` | Prometheus text |
+//! | `GET /live`, `GET /health` | 200, unless a worker is stuck for a reason other than its disk |
+//! | `GET /ready` | `ok`, or 503 with the reason ([`crate::lifecycle`]) |
+//! | `GET /regions/ID` | the status of the local replica |
+//! | `GET /regions?from=ID&limit=N` | a page of replicas: `{store_id, count, regions, next}` |
+//! | `GET /config`, `PUT /config` | reads or changes the effective settings |
+
+mod live;
+mod regions;
+
+use crate::lifecycle::Lifecycle;
+use crate::online::Settings;
+use crate::router::Router as Workers;
+use crate::transport::snapshot::send::SnapshotProgress;
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::routing::get;
+use std::future::Future;
+use yadkv_metrics::Meters;
+use yadkv_proto::id::StoreId;
+use yadkv_settings::cross_site::Guard;
+use yadkv_settings::local::LocalOnly;
+use yadkv_settings::page;
+use yadkv_tls::admit::admit;
+use yadkv_tls::{Caller, Incoming};
+
+/// The state behind the endpoints.
+#[derive(Clone)]
+pub struct StatusState {
+    pub store: StoreId,
+    pub meters: Meters,
+    pub router: Workers,
+    pub snapshot_progress: SnapshotProgress,
+    pub lifecycle: Lifecycle,
+    pub settings: Settings,
+    /// The access rule for changing settings.
+    pub local_only: LocalOnly,
+    /// Refuses requests from foreign web pages.
+    pub guard: Guard,
+}
+
+/// Serves until `shutdown` completes. `more` holds the embedder's routes.
+pub async fn serve(
+    incoming: Incoming,
+    state: StatusState,
+    more: Router,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> std::io::Result<()> {
+    let app = Router::new()
+        .route("/metrics", get(metrics))
+        .route("/ready", get(ready))
+        .with_state(state.clone())
+        .merge(live::routes(state.clone()))
+        .merge(page::routes(state.settings.clone(), state.local_only))
+        .merge(more)
+        .merge(regions::routes(state.clone()));
+    let app = state.guard.protect(app);
+    let app = app.layer(axum::middleware::from_fn(admit));
+    let app = app.into_make_service_with_connect_info::<Caller>();
+    axum::serve(incoming, app)
+        .with_graceful_shutdown(shutdown)
+        .await
+}
+
+async fn metrics(State(state): State<StatusState>) -> Result<String, (StatusCode, String)> {
+    let text = state.meters.text();
+    text.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+}
+
+async fn ready(State(state): State<StatusState>) -> Result<&'static str, (StatusCode, String)> {
+    let ready = state.lifecycle.ready();
+    ready.map_err(|reason| (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"))?;
+    Ok("ok\n")
+}

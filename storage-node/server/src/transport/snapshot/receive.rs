@@ -1,0 +1,170 @@
+//! Receives snapshots: admits one, stages it on a blocking thread and passes it to the region's
+//! worker.
+//!
+//! At most `store.snapshots` arrive concurrently, one per region. The staged files are discarded if
+//! the stream breaks or the snapshot is rejected.
+
+use super::slots::{Slot, Slots};
+use crate::metrics::Metrics;
+use crate::router::Router;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::{mpsc, oneshot};
+use tonic::{Status, Streaming};
+use yadkv_engine::Intake;
+use yadkv_proto::id::{ClusterId, RegionId, StoreId};
+use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotEnd};
+use yadkv_storage_core::dispatch::Dispatcher;
+use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::snapshot::receive::{
+    Header, ReceiveError, SnapshotOutcome, SnapshotReceiver, StagedSnapshot,
+};
+
+const CHUNKS_IN_FLIGHT: usize = 4;
+
+pub struct IncomingSnapshots {
+    pub cluster: ClusterId,
+    pub dispatcher: Arc<Dispatcher>,
+    pub intake: Arc<dyn Intake>,
+    pub router: Router,
+    pub slots: Slots,
+    /// Regions whose snapshot is arriving.
+    pub regions: Arc<Mutex<BTreeSet<RegionId>>>,
+    pub metrics: Metrics,
+}
+
+/// Marks a region as receiving a snapshot until it is dropped.
+pub struct RegionGuard {
+    regions: Arc<Mutex<BTreeSet<RegionId>>>,
+    region: RegionId,
+}
+
+impl Drop for RegionGuard {
+    fn drop(&mut self) {
+        self.regions.lock().remove(&self.region);
+    }
+}
+
+impl IncomingSnapshots {
+    /// Receives a snapshot and returns the result for the sender.
+    pub async fn accept(
+        &self,
+        mut chunks: Streaming<SnapshotChunk>,
+    ) -> Result<SnapshotEnd, Status> {
+        let first = chunks.message().await?;
+        let head = first.and_then(|chunk| chunk.head);
+        let head = head.ok_or_else(|| Status::invalid_argument("the snapshot has no header"))?;
+        let end = self.receive(head, chunks).await;
+        let refusal = end.unwrap_or_else(SnapshotOutcome::Rejected).into_message();
+        Ok(SnapshotEnd { refusal })
+    }
+
+    /// Reserves a slot and the region, or returns the reason for rejection.
+    pub fn admit(&self, region: RegionId) -> Result<(Slot, RegionGuard), String> {
+        let Some(slot) = self.slots.try_acquire() else {
+            return Err("too many snapshots are being received".into());
+        };
+        if self.dispatcher.log_full.load(Ordering::Relaxed) {
+            return Err("the disk is almost full".into());
+        }
+        if !self.regions.lock().insert(region) {
+            return Err("another snapshot of the region is arriving".into());
+        }
+        let regions = self.regions.clone();
+        Ok((slot, RegionGuard { regions, region }))
+    }
+
+    async fn receive(
+        &self,
+        head: yadkv_proto::yadkvpb::SnapshotHead,
+        chunks: Streaming<SnapshotChunk>,
+    ) -> Result<SnapshotOutcome, String> {
+        let region = RegionId(head.region.as_ref().map_or(0, |region| region.id));
+        let (_slot, guard) = self.admit(region)?;
+        let StoreId(store) = self.dispatcher.store;
+        let head = Header::check(head, self.cluster, StoreId(store)).map_err(text)?;
+        head.check_overlap(&self.dispatcher.registry)
+            .map_err(text)?;
+        let receiving = self.metrics.regions.snapshot("receive");
+        self.stage(&head, chunks).await?;
+        drop(receiving);
+        let installing = self.metrics.regions.snapshot("install");
+        // Spawn a task, so that this finishes even if the sender disconnects.
+        let (intake, router) = (self.intake.clone(), self.router.clone());
+        let install = tokio::spawn(async move {
+            let set = head.staging_name();
+            let (sender, outcome) = oneshot::channel();
+            let notify = Box::new(move |end| drop(sender.send(end)));
+            let received = Box::new(StagedSnapshot::new(head, notify));
+            router.send(region, Input::Snapshot(received));
+            let end = outcome.await.unwrap_or(SnapshotOutcome::Stopped);
+            if end != SnapshotOutcome::Stopped {
+                discard(intake, set).await;
+            }
+            drop((guard, installing));
+            end
+        });
+        install.await.map_err(|error| error.to_string())
+    }
+
+    async fn stage(
+        &self,
+        head: &Header,
+        mut chunks: Streaming<SnapshotChunk>,
+    ) -> Result<(), String> {
+        let (sender, mut receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
+        let (intake, head) = (self.intake.clone(), head.clone());
+        let staging = tokio::task::spawn_blocking(move || {
+            let staged = stage(&*intake, &head, &mut receiver);
+            if staged.is_err() {
+                let _ = intake.discard(&head.staging_name());
+            }
+            staged
+        });
+        let broken = loop {
+            match chunks.message().await {
+                // A closed channel means that staging has already ended.
+                Ok(Some(chunk)) => {
+                    if sender.send(chunk).await.is_err() {
+                        break None;
+                    }
+                }
+                Ok(None) => break None,
+                Err(status) => break Some(status.message().to_owned()),
+            }
+        };
+        drop(sender);
+        let staged = staging.await.map_err(|error| error.to_string())?;
+        match broken {
+            Some(reason) => Err(reason),
+            None => staged.map_err(text),
+        }
+    }
+}
+
+fn stage(
+    intake: &dyn Intake,
+    head: &Header,
+    chunks: &mut mpsc::Receiver<SnapshotChunk>,
+) -> Result<(), ReceiveError> {
+    let mut receiving = SnapshotReceiver::begin(intake, head)?;
+    while let Some(chunk) = chunks.blocking_recv() {
+        if receiving.add_chunk(chunk)? {
+            break;
+        }
+    }
+    receiving.finish()
+}
+
+async fn discard(intake: Arc<dyn Intake>, set: String) {
+    let discarded = tokio::task::spawn_blocking(move || intake.discard(&set)).await;
+    if let Ok(Err(error)) = discarded {
+        tracing::warn!(%error, "cannot discard staged files until the next start");
+    }
+}
+
+fn text(error: ReceiveError) -> String {
+    error.to_string()
+}
