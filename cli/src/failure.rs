@@ -1,20 +1,15 @@
-//! How a command ends badly: one line that says what happened, where, and what to do.
-//!
-//! *Place*: every command returns it, `main` prints it and exits with code 1.
-//!
-//! *Next stop*: [`crate::settings`].
+//! The error type of all commands. `main` prints it and exits with code 1.
 
-/// What went wrong, in words for the person at the terminal.
+/// A one-line message that says what failed, where, and what to do.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Failure(pub(crate) String);
 
-/// Result of a command.
 pub(crate) type Outcome<T = ()> = Result<T, Failure>;
 
-/// Adds where it happened.
+/// Adds context to an error.
 pub(crate) trait Context<T> {
-    /// `what: error`.
+    /// Converts the error to the message `what: error`.
     fn context(self, what: impl std::fmt::Display) -> Outcome<T>;
 }
 

@@ -1,11 +1,7 @@
-//! `yadkv`: the one binary.
+//! The `yadkv` binary, which contains the servers ([`server`]) and the client tools ([`commands`]).
 //!
-//! *Place*: people and scripts call it; it calls the servers and the SDK.
-//!
-//! *Invariants*: exit code 0 only on success; errors are one line on standard error that says what happened,
-//! where, and what to do.
-//!
-//! *Next stop*: [`server`] for what runs, [`commands`] for what asks.
+//! The exit code is 0 only on success. An error is one line on standard error that says what
+//! failed, where, and what to do.
 
 mod commands;
 mod failure;
@@ -23,22 +19,23 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Read by the allocator before anything else runs. The environment (`MALLOC_CONF`) goes before it.
+/// jemalloc's options, which it reads before `main` starts. The `MALLOC_CONF` environment variable
+/// overrides them.
 ///
-/// - Large pages where the kernel gives some (`thp`): searches in memtables and caches are all over the memory, and in a virtual
-///   machine the way to a small page takes as long as the page (`benches/EXPERIMENTS.md`).
-/// - It is able to sample, and does not, since only with `prof:true` from the start it may later. Measured, processor time of
-///   an allocation and its release: 8 ns by an allocator that was built without profiles, 12 with them, whatever is set, 18
-///   while it samples.
+/// - Transparent huge pages (`thp`) reduce TLB misses. Memtable and cache lookups access memory at
+///   random, and in a virtual machine a page walk costs as much as the access itself.
+/// - Heap profiling is enabled but inactive. Sampling makes allocation slower, and it can be
+///   activated later only if the process started with `prof:true`.
 #[allow(unsafe_code)]
-// An exported name, which jemalloc reads if it is there; on Linux, where it stands behind `malloc`.
+// jemalloc looks up this symbol on Linux, where it replaces `malloc`.
 #[unsafe(export_name = "malloc_conf")]
 static ALLOCATOR_SETTINGS: &[u8; 57] =
     b"thp:always,prof:true,prof_active:false,lg_prof_sample:19\0";
 
 /// A distributed key-value store that speaks TiKV's protocol.
 #[derive(Parser)]
-// Of a flag that is given twice the last one counts: scripts add theirs to those of an alias. Lists, like --set, grow.
+// The last occurrence of a flag wins, so that a script can override the flags of an alias. List
+// flags such as --set accumulate.
 #[command(name = "yadkv", version, args_override_self = true)]
 struct Cli {
     #[command(subcommand)]
@@ -47,23 +44,23 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run a placement driver.
+    /// Run a placement driver (PD) member.
     Pd(server::pd::PdArgs),
-    /// Run a storage node.
+    /// Run a storage node (store).
     Store(server::ServerArgs),
-    /// Run a whole cluster on this machine, each part a process of its own; Ctrl-C stops it.
+    /// Run a local cluster with one process per server, until Ctrl-C.
     Playground(server::playground::PlaygroundArgs),
     /// Read and write raw keys.
     Raw(commands::raw::RawArgs),
     /// Read and write keys in transactions.
     Txn(commands::txn::TxnArgs),
-    /// Look at a running cluster.
+    /// Inspect and administer a running cluster.
     Ctl(commands::ctl::CtlArgs),
-    /// Measure throughput and latency, of yadkv and of others.
+    /// Measure the throughput and latency of yadkv and other systems.
     Bench(commands::bench::BenchArgs),
-    /// Print completions for a shell.
+    /// Print a shell completion script.
     Completions {
-        /// The shell.
+        /// Select the shell.
         shell: clap_complete::Shell,
     },
 }
@@ -92,7 +89,7 @@ fn main() -> ExitCode {
         }
     };
     let ended = runtime.block_on(run(cli.command, log));
-    // A thread may still wait for standard input.
+    // A thread may still be blocked on standard input.
     runtime.shutdown_background();
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -103,14 +100,15 @@ fn main() -> ExitCode {
     }
 }
 
-/// Threads of a server for connections: half the cores, the other half for its workers, apply and reads. One for
-/// each core woke more threads than there was work for: on 2 cores 3 stores took 2–25 % fewer puts.
+/// Returns the number of network threads of a server: half the cores, which leaves the rest for
+/// Raft workers, apply and reads. One per core would wake more threads than there is work for.
 fn network_threads() -> usize {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     (cores / 2).max(1)
 }
 
-/// A broken invariant ends the whole process: a server whose worker is gone must not keep its connections.
+/// Makes any panic abort the process, so that a server with a dead worker does not keep its
+/// connections open.
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -144,7 +142,7 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    /// The handbook has every command of `ctl`, by its whole name.
+    /// The manual must mention every `ctl` command by its full name.
     #[test]
     fn the_page_of_ctl_is_complete() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/ctl.md");
@@ -177,7 +175,7 @@ mod tests {
         let args = [&["yadkv", "playground"], &flags[..], &more].concat();
         let parsed = Cli::try_parse_from(args).map(|cli| cli.command);
         let Ok(Command::Playground(args)) = parsed else {
-            panic!("a playground is meant");
+            panic!("expected the playground command");
         };
         assert_eq!(args.data_dir, Some("b".into()));
         assert_eq!(args.set, ["store.x=1", "store.y=2"]);

@@ -1,16 +1,13 @@
-//! Results on standard output.
+//! Writes results to standard output.
 //!
-//! *Place*: everything a person or a script asked for goes through here; errors go to standard error.
-//!
-//! *Limits and failure*: a reader that has seen enough (`yadkv ctl region | head -1`) is no error; a full disk is.
-//!
-//! *Next stop*: [`crate::commands`].
+//! A broken pipe, as in `yadkv ctl region | head -1`, is not an error. Any other write failure,
+//! such as a full disk, is.
 
 use crate::failure::{Context, Outcome};
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
 
-/// Writes one line at once.
+/// Writes one line and flushes it.
 pub(crate) fn say(line: impl Display) -> Outcome {
     say_to(&mut std::io::stdout().lock(), &line)
 }
@@ -19,7 +16,8 @@ fn say_to(out: &mut dyn Write, line: &dyn Display) -> Outcome {
     still_read(writeln!(out, "{line}").and_then(|()| out.flush())).map(|_| ())
 }
 
-/// Judges a write to standard output: false if whoever reads has seen enough.
+/// Checks the result of a write to standard output. Returns false if the reader has closed the
+/// pipe.
 pub(crate) fn still_read(written: std::io::Result<()>) -> Outcome<bool> {
     match written {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),

@@ -1,18 +1,14 @@
-//! Settings from a file and from `--set`, under the same names.
+//! Merges a TOML configuration file with `--set section.name=value` overrides.
 //!
-//! *Place*: `yadkv pd`, `yadkv store` and `yadkv playground` read their flags through it.
-//!
-//! *Life of a setting*: TOML file → overridden by each `--set section.name=value` in order → handed to the
-//! server's own configuration, which refuses unknown names and values out of range.
-//!
-//! *Next stop*: `yadkv_settings::written`, then [`crate::server`].
+//! Overrides apply in order. The server's own configuration type then rejects unknown names and
+//! out-of-range values.
 
 use crate::failure::{Context, Outcome};
 use std::path::Path;
 use toml::Table;
 use yadkv_settings::written::{self, Written};
 
-/// A file (if any) with the overrides applied.
+/// Reads the file, if there is one, and applies the overrides.
 pub(crate) fn table(file: Option<&Path>, overrides: &[String]) -> Outcome<Table> {
     let mut table = match file {
         None => Table::new(),
@@ -28,7 +24,7 @@ pub(crate) fn table(file: Option<&Path>, overrides: &[String]) -> Outcome<Table>
     Ok(table)
 }
 
-/// The two halves of `KEY=VALUE`.
+/// Splits `KEY=VALUE` into key and value.
 pub(crate) fn split(one: &str) -> Outcome<(&str, &str)> {
     written::split(one).context("--set")
 }

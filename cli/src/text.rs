@@ -1,26 +1,21 @@
-//! Bytes as text: what can be read as it is, `\t`, `\n`, `\r`, `\\` and `\xNN` for the rest.
+//! Escapes keys and values for arguments, terminals and TSV files, using `\t`, `\n`, `\r`, `\\` and
+//! `\xNN`.
 //!
-//! *Place*: keys and values on the command line, on terminals and in TSV.
-//!
-//! *Types to know*: [`show`] for people and files: UTF-8 that can be read stays. [`escape`] for JSON, whose readers know
-//! ASCII only.
-//!
-//! *Invariants*: `unescape` gives back the bytes of either; neither holds a tab, a line break or anything else that a
-//! terminal obeys, that turns the direction of writing, or that nobody can see.
-//!
-//! *Next stop*: [`crate::commands::raw`].
+//! [`show`] keeps printable UTF-8 and is used for terminals and files. [`escape`] produces only
+//! ASCII and is used for JSON. [`unescape`] reverses both. Their output never contains tabs, line
+//! breaks, terminal control codes, bidirectional controls or invisible characters.
 
 use crate::failure::{Failure, Outcome};
 use std::fmt::Write;
 
-/// The text of some bytes, ASCII only.
+/// Escapes everything except printable ASCII.
 pub(crate) fn escape(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len());
     bytes.iter().for_each(|byte| put(&mut out, *byte));
     out
 }
 
-/// The text of some bytes for people: `é` is `é`.
+/// Escapes everything except printable UTF-8, so `é` stays `é`.
 pub(crate) fn show(bytes: &[u8]) -> String {
     if bytes.is_ascii() {
         return escape(bytes);
@@ -55,9 +50,10 @@ fn put(out: &mut String, byte: u8) {
     }
 }
 
-/// Whether people see a character, and it alone: no control, no mark of direction, no width of zero, no odd space. The
-/// standard library knows, since it shows strings to programmers; of accents that stand alone it takes those behind
-/// another character only.
+/// Returns whether a character is printable: not a control, bidirectional mark, zero-width
+/// character or unusual space.
+///
+/// This relies on `str::escape_debug`, which accepts a combining mark only after another character.
 fn is_readable(one: char, is_first: bool) -> bool {
     let mut text = [b'a'; 5];
     let length = one.encode_utf8(&mut text[1..]).len();
@@ -66,7 +62,7 @@ fn is_readable(one: char, is_first: bool) -> bool {
     shown.unwrap_or(false)
 }
 
-/// The bytes of some text; the error names the place.
+/// Decodes escapes. The error gives the position of an invalid one.
 pub(crate) fn unescape(text: &str) -> Outcome<Vec<u8>> {
     unescape_bytes(text.as_bytes()).map_err(|position| {
         Failure(format!(
@@ -75,7 +71,7 @@ pub(crate) fn unescape(text: &str) -> Outcome<Vec<u8>> {
     })
 }
 
-/// The same of text in any encoding; `Err` is the place of a bad escape.
+/// Decodes escapes in arbitrary bytes. `Err` holds the offset of an invalid escape.
 pub(crate) fn unescape_bytes(text: &[u8]) -> Result<Vec<u8>, usize> {
     let mut out = Vec::with_capacity(text.len());
     let mut bytes = text.iter().copied().enumerate();

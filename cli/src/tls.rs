@@ -1,9 +1,8 @@
-//! Flags about TLS, the same for servers and for commands.
+//! The TLS flags of servers and client commands.
 //!
-//! *Invariants*: the three of a server are short for `--set tls.ca=…` and so on, and win over the file. Those of a command
-//! may stand in the environment instead, as `YADKV_TLS_CA` and so on; servers do not look there.
-//!
-//! *Next stop*: `yadkv_tls`.
+//! For a server they are shorthand for `--set tls.ca=…` and so on, and override the configuration
+//! file. Client commands fall back to `YADKV_TLS_CA`, `YADKV_TLS_CERT` and `YADKV_TLS_KEY`; servers
+//! ignore these variables.
 
 use crate::failure::{Failure, Outcome};
 use clap::Args;
@@ -11,22 +10,22 @@ use std::path::PathBuf;
 use yadkv_client::TlsFiles;
 use yadkv_tls::Settings;
 
-/// Where certificates are.
+/// Flags that name the certificate files.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct TlsArgs {
-    /// PEM file of the CAs that certificates have to be signed by; plain text if not given.
+    /// Enable TLS and trust the CA certificates in this PEM file.
     #[arg(long, value_name = "FILE", global = true)]
     pub(crate) tls_ca: Option<PathBuf>,
-    /// PEM file of our own certificate.
+    /// Present the certificate in this PEM file.
     #[arg(long, value_name = "FILE", global = true)]
     pub(crate) tls_cert: Option<PathBuf>,
-    /// PEM file of its private key.
+    /// Read the certificate's private key from this PEM file.
     #[arg(long, value_name = "FILE", global = true)]
     pub(crate) tls_key: Option<PathBuf>,
 }
 
 impl TlsArgs {
-    /// Puts the files that are given into the settings of a server.
+    /// Overrides a server's TLS settings with the given flags.
     pub(crate) fn set(&self, settings: &mut Settings) {
         let fields = [
             (&mut settings.ca, &self.tls_ca),
@@ -40,7 +39,7 @@ impl TlsArgs {
         }
     }
 
-    /// The files of a command, from flags or environment; none for plain text.
+    /// Returns a client's TLS files from the flags or the environment, or `None` for plaintext.
     pub(crate) fn files(&self) -> Outcome<Option<TlsFiles>> {
         let or_environment = |given: &Option<PathBuf>, name: &str| {
             let named = || std::env::var_os(name).map(PathBuf::from);
@@ -58,16 +57,17 @@ impl TlsArgs {
                 identity: Some((cert, key)),
             })),
             (None, ..) => Err(Failure(
-                "--tls-ca is missing: a certificate is shown only to servers that can prove who they are".into(),
+                "--tls-ca is missing: a client certificate requires a CA to verify the server"
+                    .into(),
             )),
             _ => Err(Failure(
-                "--tls-cert and --tls-key belong together: give both, or none".into(),
+                "--tls-cert and --tls-key must be given together".into(),
             )),
         }
     }
 }
 
-/// How pages are fetched with these files.
+/// Converts TLS files to the settings of the HTTP client.
 pub(crate) fn settings(files: Option<&TlsFiles>) -> Settings {
     let Some(files) = files.cloned() else {
         return Settings::default();

@@ -65,10 +65,10 @@ async fn stores_fill_when_they_come_and_are_emptied_when_they_are_drained() {
     let moved = cluster.rows(&["region", "--store", &new[0]]).unwrap();
     let why = said(&cluster, &["region", "why", &moved[0]["id"].to_string()]);
     assert!(
-        why.contains("  since: ") && why.contains(": balance "),
+        why.contains("  placed: ") && why.contains(": balance "),
         "{why}"
     );
-    assert!(why.contains("of its price"), "{why}");
+    assert!(why.contains("benefit/cost "), "{why}");
 
     cluster.run(&["ctl", "--pd", &cluster.pd(), "store", "drain", &first]);
     eventually("the drained store is empty", PATIENCE, || {
@@ -77,7 +77,7 @@ async fn stores_fill_when_they_come_and_are_emptied_when_they_are_drained() {
         (empty && store["state"] == "Draining").then_some(())
     });
     let shown = said(&cluster, &["store", &first]);
-    assert!(shown.contains("it is empty"), "{shown}");
+    assert!(shown.contains("drain complete"), "{shown}");
     // It stays what it is, whoever starts anew.
     cluster.stores[0].kill();
     cluster.stores[0].start();

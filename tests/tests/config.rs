@@ -153,7 +153,7 @@ fn what_is_refused_says_why_and_changes_nothing() {
         ),
         (
             &["regions.split_keys=20"],
-            "regions.split_keys is nobody's setting",
+            "regions.split_keys is not a known setting",
         ),
         (&["region.split_keys"], "use KEY=VALUE"),
         (
@@ -202,7 +202,7 @@ async fn profiles_are_taken_one_at_a_time_by_who_is_near() {
         ),
         (
             "heap?second=1",
-            "second is no parameter of this page: use seconds",
+            "second is not a parameter of this endpoint: use seconds",
         ),
     ] {
         let (code, said) = page(&status, &format!("/debug/pprof/{path}")).unwrap();

@@ -218,7 +218,7 @@ fn what_a_server_logs_is_shown_and_changed() {
         assert!(filter(one(&cluster, &["log", server])).contains("info"));
         let set = one(&cluster, &["log", server, "warn,yadkv=info"]);
         assert!(filter(set).contains("yadkv=info"));
-        assert!(process.log().contains("what is logged has changed"));
+        assert!(process.log().contains("log filter changed"));
         let said = refusal(&cluster, &["log", server, "info,=x="]);
         assert!(said.contains("for example"), "{said}");
         assert!(filter(one(&cluster, &["log", server])).contains("warn"));

@@ -113,11 +113,11 @@ async fn a_disk_that_is_full_at_once() {
         words.iter().find_map(|words| log.rfind(words))
     };
     eventually("the store stops writing", PATIENCE, || {
-        says(["waits for room", "writes are refused"])
+        says(["waiting for free disk space", "writes are refused"])
     });
     cluster.disks[0].empty();
     eventually("the store is there again", PATIENCE, || {
-        says(["there is room again", "writes are taken again"])
+        says(["disk space was freed", "writes are taken again"])
     });
     recorder.goes_on(1000, "afterwards");
     let recorded = recorder.stop().await;
@@ -143,7 +143,7 @@ async fn a_disk_that_hangs() {
             let mut lines = metrics.lines();
             let seconds =
                 lines.find_map(|line| line.strip_prefix("yadkv_store_disk_hung_seconds "))?;
-            let told = [shown.contains("its disk hangs"), seconds != "0"];
+            let told = [shown.contains("its disk is stalled"), seconds != "0"];
             (told == [hangs; 2]).then_some(())
         });
     };
@@ -180,7 +180,7 @@ async fn a_disk_that_crawls() {
         let pd = cluster.pd();
         let shown = cluster.run(&["ctl", "--pd", &pd, "cluster"]);
         assert!(
-            shown.contains("leads nothing: its disk is much slower"),
+            shown.contains("leaders evicted: its disk is much slower"),
             "{shown}"
         );
     });

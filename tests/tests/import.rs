@@ -87,7 +87,7 @@ fn what_was_imported_is_exported_byte_for_byte() {
     let output = cluster.yadkv(&import.args());
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{said}");
-    assert!(said.contains("going on from there"), "{said}");
+    assert!(said.contains("resuming after line"), "{said}");
     assert!(!file.with_extension("tsv.progress").exists());
 
     let out = file.with_file_name("out.tsv");
@@ -100,7 +100,7 @@ fn what_was_imported_is_exported_byte_for_byte() {
     // The cluster's own first write.
     let own = "ready\t1\n";
     interrupt_export(pd, &out);
-    assert!(export(&[]).contains("going on behind the last one"));
+    assert!(export(&[]).contains("resuming after the"));
     let exported = fs::read_to_string(&out).unwrap();
     let rest = exported.replacen(own, "", 1);
     let differs = rest
@@ -128,7 +128,7 @@ fn what_was_imported_is_exported_byte_for_byte() {
     assert!(
         String::from_utf8(output.stderr)
             .unwrap()
-            .contains("not of one moment")
+            .contains("not a point-in-time snapshot")
     );
     assert_eq!(output.stdout, b"");
 }
@@ -160,7 +160,7 @@ fn a_wrong_line_is_named_before_anything_is_imported() {
     let import = ["raw", "--pd", &pd, "import", text(&file)];
     fs::write(&file, "a\t1\na\t2\nb\t3\t4\nc\t5\n").unwrap();
     let said = failure(&cluster, &import);
-    assert!(said.contains("in.tsv, line 3: it has 3 fields"), "{said}");
+    assert!(said.contains("in.tsv, line 3: found 3 fields"), "{said}");
     assert!(said.contains("nothing was imported"), "{said}");
     failure(&cluster, &["raw", "--pd", &pd, "get", "a"]);
     fs::write(&file, "a\t1\na\t2\nb\t3\nc\t5\n").unwrap();
@@ -230,7 +230,7 @@ fn nothing_is_passed_over_behind_a_batch_that_failed() {
         &said[..said.len().min(400)]
     );
     assert!(
-        said.contains("the first 0 lines are in"),
+        said.contains("the first 0 lines are imported"),
         "{}",
         &said[..said.len().min(400)]
     );

@@ -197,7 +197,7 @@ fn statements_of_a_shell_are_one_transaction() {
     let (fine, _, errors) = shell("begin\nput c 3\n");
     assert!(!fine && errors.contains("ended before commit"), "{errors}");
     let (fine, _, errors) = shell("begin\nfetch c\ncommit\n");
-    assert!(!fine && errors.contains("no statement"), "{errors}");
+    assert!(!fine && errors.contains("not a statement"), "{errors}");
     assert_eq!(said(&["scan", "--keys-only"]), "b\n");
 }
 

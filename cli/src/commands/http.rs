@@ -1,13 +1,9 @@
-//! HTTP interfaces of placement drivers and stores: what their protocols have no call for.
+//! A client for PD's HTTP API and the stores' status ports, which offer what the gRPC protocols do
+//! not.
 //!
-//! *Place*: [`super::ctl`] looks at the cluster and orders through it, and asks stores on their status ports.
-//!
-//! *Life of a question*: all members are asked at once who is there → the first that answers gets the question, this one and
-//! those after it → the others only if it cannot say.
-//!
-//! *Limits and failure*: a refusal of any of them is final. That nobody is there is known after [`REACH_TIMEOUT`].
-//!
-//! *Next stop*: `yadkv_placement_driver::http`.
+//! The first request probes all PD members concurrently. The first member to respond gets that
+//! request and all later ones; the others are tried only if it fails or returns 503. Any other
+//! error status is final. If no member responds, the request fails after [`REACH_TIMEOUT`].
 
 use super::{Servers, waiting};
 use crate::failure::{Failure, Outcome};
@@ -22,18 +18,19 @@ use std::time::Duration;
 use yadkv_tls::{Connector, host_and_port, words};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long members may take to say anything at all.
+/// The timeout of the initial probe.
 const REACH_TIMEOUT: Duration = Duration::from_millis(2500);
-/// How long each of several may take before the next one is asked. A leader that hangs keeps those waiting who ask it for us.
+/// The timeout before trying the next member. Followers forward to the leader, so a hung leader
+/// stalls them too.
 const OTHERS_TIMEOUT: Duration = Duration::from_millis(800);
-/// Largest answer: some hundred thousand regions.
+/// The response size limit, enough for several hundred thousand regions.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
-/// How long a store may take to say what it knows of a region.
+/// The timeout of a status query to a single server.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// Sends a request to the first of the members that answers; its JSON.
+/// Sends a request to a responsive member and returns the JSON response.
 pub(crate) async fn ask(
     pd: &Servers,
     method: Method,
@@ -48,7 +45,7 @@ pub(crate) async fn ask(
     waiting::told(&pd.addresses, answer).await
 }
 
-/// The first member that answers anything; it is looked for once.
+/// Returns the first member that responds to a probe. The result is cached.
 async fn first(pd: &Servers) -> Outcome<String> {
     if let Some(first) = pd.first.get() {
         return Ok(first.clone());
@@ -58,7 +55,7 @@ async fn first(pd: &Servers) -> Outcome<String> {
         match tokio::time::timeout(REACH_TIMEOUT, asked).await {
             Ok(Ok(_)) => Ok(member),
             Ok(Err(error)) => Err(format!("{member}: {}", words::cause(&*error))),
-            Err(_) => Err(format!("{member} does not answer")),
+            Err(_) => Err(format!("{member} did not respond")),
         }
     };
     let mut asked: FuturesUnordered<_> = pd.list().map(host_and_port).map(ask).collect();
@@ -70,7 +67,7 @@ async fn first(pd: &Servers) -> Outcome<String> {
         }
     }
     Err(Failure(format!(
-        "{}: check the address and that the server runs",
+        "{}: check the address and that the server is running",
         silent.join("; ")
     )))
 }
@@ -87,7 +84,8 @@ async fn ask_from(
         .map(host_and_port)
         .filter(|member| *member != first);
     let others: Vec<_> = others.map(|member| (member, OTHERS_TIMEOUT)).collect();
-    // Only a question may be asked twice: first in short, then with time for a long answer.
+    // Only a GET may be sent twice: first with a short timeout, then with enough time for a large
+    // response.
     let is_repeated = method == Method::GET && !others.is_empty();
     let brief = is_repeated.then_some((first, OTHERS_TIMEOUT));
     let (before, after) = match is_repeated {
@@ -107,13 +105,13 @@ async fn ask_from(
             Ok(Ok((StatusCode::SERVICE_UNAVAILABLE, answer))) => last = text(&answer),
             Ok(Ok((_, answer))) => return Err(Failure(text(&answer))),
             Ok(Err(error)) => last = format!("{member}: {}", words::cause(&*error)),
-            Err(_) => last = format!("{member} does not answer"),
+            Err(_) => last = format!("{member} did not respond"),
         }
     }
     Err(Failure(last))
 }
 
-/// What a server says on a page as it is, if it says so within a time.
+/// Fetches the unparsed response body from one server within `limit`.
 pub(crate) async fn fetch(servers: &Servers, path: &str, limit: Duration) -> Outcome<Bytes> {
     let server = host_and_port(&servers.addresses);
     let asked = exchange((servers, server), Method::GET, path, Bytes::new());
@@ -125,21 +123,21 @@ pub(crate) async fn fetch(servers: &Servers, path: &str, limit: Duration) -> Out
             Err(Failure(format!("{server}: {reason}")))
         }
         Err(_) => Err(Failure(format!(
-            "{server} does not answer within {limit:?}"
+            "{server} did not respond within {limit:?}"
         ))),
     }
 }
 
-/// Why a server said nothing useful.
+/// The failure of a status query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Silence {
-    /// It cannot be reached, or does not answer in time.
+    /// The connection failed or timed out.
     Unreachable(String),
-    /// It answers that it cannot say.
+    /// The server responded with an error or with invalid JSON.
     Refused(String),
 }
 
-/// What one server says on a page, within [`STORE_TIMEOUT`].
+/// Fetches JSON from one server within [`STORE_TIMEOUT`].
 pub(crate) async fn look(server: &Servers, path: &str) -> Result<Value, Silence> {
     let servers = server;
     let server = host_and_port(&servers.addresses);
@@ -152,7 +150,7 @@ pub(crate) async fn look(server: &Servers, path: &str) -> Result<Value, Silence>
             return Err(Silence::Unreachable(format!("{server}: {reason}")));
         }
         Err(_) => {
-            let reason = format!("{server} does not answer within {STORE_TIMEOUT:?}");
+            let reason = format!("{server} did not respond within {STORE_TIMEOUT:?}");
             return Err(Silence::Unreachable(reason));
         }
     };
@@ -175,7 +173,8 @@ async fn exchange(
 ) -> Result<(StatusCode, Bytes), Error> {
     let connector = servers.tls.pages();
     let exchanged = exchange_over(&connector, member, method, path, body).await;
-    // A request that comes when the connection has ended hears only that it has.
+    // After a TLS rejection the request sees only a closed connection, so prefer the connector's
+    // error.
     exchanged.map_err(|error| connector.refusal().map_or(error, Error::from))
 }
 

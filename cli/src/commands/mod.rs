@@ -1,8 +1,4 @@
-//! The commands that ask a running cluster.
-//!
-//! *Place*: each connects with the SDK, asks, prints, ends.
-//!
-//! *Next stop*: [`raw`].
+//! Client commands, which connect to a running cluster, print a result and exit.
 
 pub(crate) mod bench;
 pub(crate) mod ctl;
@@ -19,38 +15,40 @@ use std::time::Duration;
 use yadkv_client::{Api, Client, DEFAULT_KEYSPACE, Options, TlsFiles};
 use yadkv_tls::Tls;
 
-/// Time after which a command says that nobody answers, a little more than two attempts to connect.
+/// The time after which a command reports that PD is unreachable: slightly more than two connection
+/// attempts.
 const ANSWER_MAX: Duration = Duration::from_millis(2300);
-/// Time in which most commands have connected.
+/// The delay before the reachability probe starts. Most connections succeed sooner.
 const HEAD_START: Duration = Duration::from_millis(200);
 
-/// Which keys a command means. One default for all commands: who cuts at `m` means the `m` that was put.
+/// The values of `--api`. All commands share one default, so that `region split m` and `raw put m`
+/// mean the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ApiVersion {
-    /// Keys as they are, shared with other V1 clients.
+    /// Use API V1, whose unprefixed keys are shared with all other V1 clients.
     V1,
-    /// Keyspace DEFAULT of API V2.
+    /// Use API V2, by default with keyspace DEFAULT.
     V2,
 }
 
-/// Flags for the key space of a command that reads or writes.
+/// Flags that select the API version and keyspace.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SpaceArgs {
-    /// Key space.
+    /// Select the API version. Each version has its own keys.
     #[arg(long, value_enum, default_value = "v2", global = true)]
     api: ApiVersion,
-    /// Keyspace of API V2, as `ctl keyspace` lists them; DEFAULT if none is named.
+    /// Use this API V2 keyspace instead of DEFAULT; `ctl keyspace` lists them.
     #[arg(long, value_name = "NAME", global = true)]
     keyspace: Option<String>,
 }
 
 impl SpaceArgs {
-    /// As the SDK takes it.
+    /// Converts the flags to the SDK's option.
     pub(crate) fn api(&self) -> Outcome<Api> {
         match (self.api, &self.keyspace) {
             (ApiVersion::V1, None) => Ok(Api::V1),
             (ApiVersion::V1, Some(_)) => Err(Failure(
-                "API V1 has no keyspaces: leave out --keyspace, or --api v1".into(),
+                "API V1 has no keyspaces: omit either --keyspace or --api v1".into(),
             )),
             (ApiVersion::V2, None) => Ok(Api::default()),
             (ApiVersion::V2, Some(name)) => Ok(Api::V2 {
@@ -59,7 +57,7 @@ impl SpaceArgs {
         }
     }
 
-    /// Whose keys they are, for who goes on with something later.
+    /// Returns the name that identifies the key space in import and export checkpoints.
     pub(crate) fn name(&self) -> String {
         let keyspace = self.keyspace.as_ref();
         let keyspace = keyspace.filter(|name| *name != DEFAULT_KEYSPACE);
@@ -68,20 +66,20 @@ impl SpaceArgs {
     }
 }
 
-/// Whom a command asks, and how they are dialled. Cheap to clone.
+/// Server addresses and the TLS configuration for connecting to them. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Servers {
-    /// Addresses, comma separated: the placement drivers, unless it says otherwise.
+    /// Comma-separated addresses, usually of the PD members.
     pub(crate) addresses: String,
-    /// Certificates; none for plain text.
+    /// Certificate files, or `None` for plaintext.
     pub(crate) files: Option<TlsFiles>,
     tls: Tls,
-    /// The one that was the first to answer over HTTP.
+    /// The first address that responded over HTTP.
     first: Arc<OnceLock<String>>,
 }
 
 impl Servers {
-    /// Those of a list; files that are of no use are named.
+    /// Loads the TLS files, and fails with the file's name if one is unusable.
     pub(crate) fn new(addresses: &str, files: Option<TlsFiles>) -> Outcome<Self> {
         let tls = Tls::client(&tls::settings(files.as_ref())).context("TLS")?;
         Ok(Self {
@@ -92,7 +90,7 @@ impl Servers {
         })
     }
 
-    /// Another server of the same cluster.
+    /// Returns the endpoint of another server with the same TLS configuration.
     pub(crate) fn at(&self, address: &str) -> Self {
         Self {
             addresses: address.to_owned(),
@@ -101,12 +99,11 @@ impl Servers {
         }
     }
 
-    /// The addresses one by one.
     pub(crate) fn list(&self) -> impl Iterator<Item = &str> {
         self.addresses.split(',').map(str::trim)
     }
 
-    /// Connects to the placement drivers with the SDK.
+    /// Connects the SDK to PD.
     pub(crate) async fn connect(&self, api: Api) -> Outcome<Client> {
         let options = Options {
             api,
@@ -115,15 +112,15 @@ impl Servers {
         self.connect_with(options).await
     }
 
-    /// Likewise with options of one's own. If no placement driver answers at all, that is said within [`ANSWER_MAX`], however
-    /// long a call may take.
+    /// Connects with custom options. Fails within [`ANSWER_MAX`] if no PD member responds, whatever
+    /// the request timeout is.
     pub(crate) async fn connect_with(&self, options: Options) -> Outcome<Client> {
         let brief = Options {
             timeout: ANSWER_MAX,
             ..options.clone()
         };
         let silence = async {
-            // Mostly there is nothing to find out: the other one has connected.
+            // The main attempt usually succeeds during this delay.
             tokio::time::sleep(HEAD_START).await;
             match self.connect_in_time(brief).await {
                 Ok(_) => std::future::pending().await,
@@ -139,7 +136,7 @@ impl Servers {
         waiting::told(self.named(), connected).await
     }
 
-    /// Connects in all the time that the options give.
+    /// Connects, waiting for as long as `options.timeout` allows.
     pub(crate) async fn connect_in_time(&self, options: Options) -> Outcome<Client> {
         let options = Options {
             tls: self.files.clone(),

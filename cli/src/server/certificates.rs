@@ -1,18 +1,14 @@
-//! The certificates of a playground with `--tls`.
+//! Generates the certificates for `yadkv playground --tls`.
 //!
-//! | file in `common/tls/` | content |
+//! | file in `tls/` of the data directory | content |
 //! |---|---|
-//! | `ca.pem` | what servers and clients trust |
-//! | `server.pem`, `server-key.pem` | shown by every server, which is reached at [`HOSTS`] |
-//! | `client.pem`, `client-key.pem` | for commands and applications |
+//! | `ca.pem` | The CA that servers and clients trust. |
+//! | `server.pem`, `server-key.pem` | The identity of every server, valid for [`HOSTS`]. |
+//! | `client.pem`, `client-key.pem` | The identity of commands and applications. |
 //!
-//! *Life of a set*: made at the first start → used again at the next ones → made anew when less than [`LEFT_MIN`] of its
-//! [`VALID`] is left, or it cannot be used.
-//!
-//! *Invariants*: `ca.pem` is written last and removed first: where it is, the others fit it. The key of the CA is kept
-//! nowhere, keys are for their owner only.
-//!
-//! *Next stop*: `yadkv_tls::authority`.
+//! The files are reused across restarts, unless they are unusable or expire within [`LEFT_MIN`].
+//! `ca.pem` is removed first and written last, so the other files match it whenever it exists. The
+//! CA's private key is never stored, and the other keys are readable only by their owner.
 
 use crate::failure::{Context, Outcome};
 use crate::tls::settings;
@@ -23,25 +19,20 @@ use yadkv_client::TlsFiles;
 use yadkv_tls::Tls;
 use yadkv_tls::authority::{Authority, replace};
 
-/// Where the servers are reached.
 const HOSTS: [&str; 3] = ["127.0.0.1", "::1", "localhost"];
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// How long a set is valid.
 const VALID: Duration = DAY.saturating_mul(365);
-/// With less left a new one is made.
+/// Certificates that expire sooner than this are regenerated.
 const LEFT_MIN: Duration = DAY.saturating_mul(7);
 
-/// Files of both sides.
 #[derive(Clone, Debug)]
 pub(super) struct Certificates {
-    /// Every server's.
     pub(super) server: TlsFiles,
-    /// Every client's.
     pub(super) client: TlsFiles,
 }
 
 impl Certificates {
-    /// Those of a folder, made if they are not there.
+    /// Returns the certificates in `folder`, generating them if necessary.
     pub(super) fn prepare(folder: &Path) -> Outcome<Self> {
         let folder = std::path::absolute(folder).context(folder.display())?;
         let all = Self::at(&folder);
@@ -93,7 +84,7 @@ impl Certificates {
         replace(ca, &authority.pem(), 0o644).context(ca.display())
     }
 
-    /// What a person needs to use them.
+    /// Returns usage hints for connecting with the client certificate.
     pub(super) fn usage(&self, pd: &str) -> [String; 2] {
         let none = (PathBuf::new(), PathBuf::new());
         let (cert, key) = self.client.identity.as_ref().unwrap_or(&none);
@@ -103,7 +94,7 @@ impl Certificates {
                 "with certificates: yadkv raw --pd {pd} --tls-ca '{ca}' --tls-cert '{cert}' --tls-key '{key}' get KEY"
             ),
             format!(
-                "for a whole shell: export YADKV_TLS_CA='{ca}' YADKV_TLS_CERT='{cert}' YADKV_TLS_KEY='{key}'"
+                "or set them for this shell: export YADKV_TLS_CA='{ca}' YADKV_TLS_CERT='{cert}' YADKV_TLS_KEY='{key}'"
             ),
         ]
     }
@@ -135,12 +126,12 @@ mod tests {
             (&server, &client),
             (&read(&again.server), &read(&again.client))
         );
-        // As a start that was interrupted leaves it.
+        // An interrupted start leaves no CA file.
         fs::remove_file(&first.server.ca).unwrap();
         let anew = Certificates::prepare(&folder).unwrap();
         assert!(Tls::server(&settings(Some(&anew.server))).unwrap().is_on());
         assert_ne!(read(&anew.client)[1], client[1]);
-        // One that soon ends.
+        // A certificate that is about to expire is replaced.
         let authority = Authority::new("CA", DAY).unwrap();
         let pair = authority.issue("server", &HOSTS, DAY).unwrap();
         let (cert, key) = anew.server.identity.clone().unwrap();

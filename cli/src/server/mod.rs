@@ -1,12 +1,9 @@
-//! The commands that run a server until they are told to stop.
+//! The commands that run servers: `pd`, `store` and `playground`.
 //!
-//! *Place*: operators and the playground start them.
-//!
-//! *Life of a server*: settings → bind → run → SIGINT or SIGTERM → it hands over what it leads, answers what is under
-//! way and stops. When (playground) its standard input ends it hands nothing over: the others stop as well. A second
-//! signal ends the process at once.
-//!
-//! *Next stop*: [`store`].
+//! SIGINT or SIGTERM starts a graceful shutdown, in which the server transfers its leadership and
+//! finishes in-flight requests. A second signal exits immediately. A playground's child also stops
+//! when its standard input closes; it then transfers nothing, because the other servers are
+//! stopping too.
 
 mod certificates;
 pub(crate) mod pages;
@@ -29,50 +26,51 @@ use tokio_util::sync::CancellationToken;
 /// Exit code after a second signal, as shells report SIGINT.
 const INTERRUPTED: i32 = 130;
 
-/// Flags of both servers.
+/// Flags shared by `yadkv pd` and `yadkv store`.
 #[derive(Args, Debug)]
 pub(crate) struct ServerArgs {
-    /// TOML file with settings; see --print-default-config.
+    /// Read settings from this TOML file; see --print-default-config.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-    /// Address to listen on, host:port; port 0 lets the system choose.
+    /// Listen on this host:port; port 0 picks a free port.
     #[arg(long)]
     pub(crate) addr: Option<String>,
-    /// Where data lives.
+    /// Store data in this directory.
     #[arg(long)]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Placement drivers, comma separated.
+    /// Set the addresses of the cluster's PD members, separated by commas.
     #[arg(long)]
     pub(crate) pd: Option<String>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
-    /// A setting, for example store.memory=256MiB; may be repeated, the last one wins.
+    /// Override a setting, for example store.memory=256MiB; can be repeated, and the last value
+    /// wins.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
     /// Print all settings with their defaults and exit.
     #[arg(long)]
     pub(crate) print_default_config: bool,
-    /// Stop when standard input ends: how a playground's children notice that it is gone.
+    /// Stop when standard input closes, so that a playground's children exit with it.
     #[arg(long, hide = true)]
     pub(crate) stop_with_stdin: bool,
 }
 
-/// Binds, with an error that names address and remedy.
+/// Binds a listener. The error names the address and suggests a fix.
 pub(crate) async fn bind(address: &str) -> Outcome<TcpListener> {
     TcpListener::bind(address).await.context(format!(
         "cannot listen on {address} (is it in use? choose another --addr)"
     ))
 }
 
-/// How a server is told to stop.
+/// The shutdown triggers of a server.
 pub(crate) struct Shutdown {
-    /// Fires at the first signal: let go of what others can do.
+    /// Cancelled by the first signal: transfer leadership, then stop.
     pub(crate) leave: CancellationToken,
-    /// Fires when standard input ends: there are no others.
+    /// Cancelled when standard input closes: stop without transferring leadership.
     pub(crate) stop: CancellationToken,
 }
 
-/// Listens to signals, and if it is told to, to standard input.
+/// Starts a task that watches for signals and, optionally, for the end of standard input.
 pub(crate) fn shutdown(stop_with_stdin: bool) -> Outcome<Shutdown> {
     let shutdown = Shutdown {
         leave: CancellationToken::new(),
@@ -102,7 +100,7 @@ pub(crate) fn shutdown(stop_with_stdin: bool) -> Outcome<Shutdown> {
 
 async fn end_of_stdin() {
     let mut byte = [0];
-    // An error is an end as well.
+    // A read error also counts as the end of the input.
     while tokio::io::stdin()
         .read(&mut byte)
         .await

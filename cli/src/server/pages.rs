@@ -1,16 +1,10 @@
-//! Pages about the process itself, beside those of its server.
+//! Process-level HTTP endpoints, served on a store's status port and on PD's port.
 //!
-//! | path | answer |
+//! | endpoint | purpose |
 //! |---|---|
-//! | `GET /log` | what is logged, `{"filter": "info,…"}`: levels by module, as `YADKV_LOG` has them |
-//! | `PUT /log` | takes another one, in the same form, for this life of the process; 400 with the reason if it makes no sense |
-//! | `GET /debug/pprof/…` | profiles: [`super::profile`] |
-//!
-//! *Place*: on a store's status port and a placement driver's port; `yadkv ctl log` asks for them.
-//!
-//! *Limits*: a filter of at most [`FILTER_BYTES_MAX`].
-//!
-//! *Next stop*: `yadkv_storage_node::status`.
+//! | `GET /log` | Returns the log filter as `{"filter": "info,…"}`, in the syntax of `YADKV_LOG`. |
+//! | `PUT /log` | Sets the filter, in the same format, until the process restarts. An invalid filter gets 400 with the reason. |
+//! | `GET /debug/pprof/…` | Collects a profile; see [`super::profile`]. |
 
 use super::profile;
 use axum::extract::{DefaultBodyLimit, State};
@@ -23,10 +17,10 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::reload::Handle;
 use yadkv_settings::local::LocalOnly;
 
-/// Far more than all modules by name.
+/// The request size limit, ample for a filter that names every module.
 const FILTER_BYTES_MAX: usize = 4096;
 
-/// What the process logs, to be looked at and changed. Cheap to clone.
+/// A handle for reading and replacing the process's log filter. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct LogFilter(Arc<dyn Filter>);
 
@@ -47,13 +41,12 @@ impl<S: Send + Sync> Filter for Handle<EnvFilter, S> {
 }
 
 impl LogFilter {
-    /// The filter behind a subscriber's handle.
     pub(crate) fn new<S: Send + Sync + 'static>(handle: Handle<EnvFilter, S>) -> Self {
         Self(Arc::new(handle))
     }
 }
 
-/// The pages; `near` says who may use those that cost.
+/// Returns the routes. `local_only` restricts access to the expensive ones.
 pub(crate) fn pages(log: LogFilter, local_only: LocalOnly) -> Router {
     let pages = Router::new()
         .route("/log", get(show).put(set))
@@ -85,7 +78,7 @@ async fn set(State(log): State<LogFilter>, wanted: String) -> Answer {
     let filter = EnvFilter::try_new(&wanted.filter).map_err(|error| refused(&error))?;
     let set = log.0.set(filter);
     set.map_err(|reason| (StatusCode::INTERNAL_SERVER_ERROR, reason))?;
-    tracing::info!(filter = wanted.filter, "what is logged has changed");
+    tracing::info!(filter = wanted.filter, "log filter changed");
     show(State(log)).await
 }
 
@@ -116,6 +109,6 @@ mod tests {
         }
         assert!(shown().await.contains("yadkv=debug"));
         drop(layer);
-        assert!(show(State(log)).await.is_err(), "nobody logs any more");
+        assert!(show(State(log)).await.is_err(), "the subscriber is gone");
     }
 }

@@ -1,6 +1,4 @@
-//! `yadkv pd`: one placement driver.
-//!
-//! *Next stop*: `yadkv_placement_driver::node`.
+//! `yadkv pd`: runs one placement driver (PD) member.
 
 use super::pages::{LogFilter, pages};
 use super::{ServerArgs, bind, shutdown};
@@ -11,21 +9,21 @@ use clap::Args;
 use yadkv_placement_driver::config::Config;
 use yadkv_placement_driver::{node, online};
 
-/// Flags of a placement driver.
+/// Flags of `yadkv pd`.
 #[derive(Args, Debug)]
 pub(crate) struct PdArgs {
     #[command(flatten)]
     server: ServerArgs,
-    /// Leave keys out of the console and of all other pages.
+    /// Hide keys in the console and in all HTTP responses.
     #[arg(long)]
     redact: bool,
-    /// Placement drivers of a cluster that this one is to belong to, comma separated, instead of --pd. It learns until
-    /// `yadkv ctl member add` lets it vote. Counts at its first start.
+    /// Join the existing cluster with these comma-separated PD addresses, instead of using --pd.
+    /// The member is a learner until `yadkv ctl member add` promotes it. This flag matters only on
+    /// the first start.
     #[arg(long, value_name = "PD", conflicts_with = "pd", value_delimiter = ',')]
     join: Vec<String>,
 }
 
-/// Runs a placement driver.
 pub(crate) async fn run(args: PdArgs, log: LogFilter) -> Outcome {
     let PdArgs {
         server: args,

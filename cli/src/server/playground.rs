@@ -1,15 +1,13 @@
-//! `yadkv playground`: a whole cluster on this machine, each part a process of its own.
+//! `yadkv playground`: runs a local cluster with one child process per server.
 //!
-//! *Life of a playground*: choose ports → start PDs and stores (their output goes to `NAME.log` beside their
-//! data) → wait until every region has a leader and a read succeeds → print `ready: pd=…` → until Ctrl-C:
-//! report children that end; the others go on → stop all.
+//! Each child logs to `NAME.log` next to its data directory. Once every region has a leader and a
+//! read succeeds, the playground prints `ready: pd=…`. If a child exits after that, the playground
+//! reports it and keeps the others running until Ctrl-C.
 //!
-//! *Invariants*: children stay in this process group and stop when it is gone (their standard input ends).
-//!
-//! *Limits and failure*: without --data-dir everything lives in a temporary folder that is removed at the end,
-//! unless the cluster does not become ready. One that is dropped before it was stopped is killed.
-//!
-//! *Next stop*: [`super::pd`], [`super::store`].
+//! The children stay in the playground's process group and stop when it exits, because their
+//! standard input closes. Dropping a [`Playground`] without stopping it kills them. Without
+//! `--data-dir` the data lives in a temporary directory, which is removed on exit unless the
+//! cluster failed to become ready.
 
 use super::certificates::Certificates;
 use super::ports::Ports;
@@ -28,41 +26,38 @@ use tokio::process::{Child, Command};
 use yadkv_client::Options;
 use yadkv_storage_node::config::Config;
 
-/// How long a cluster may take to become ready.
 const READY_MAX: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
-/// How long children may take to stop before they are killed.
+/// Children that have not stopped after this time are killed.
 const STOP_MAX: Duration = Duration::from_secs(10);
-/// Memory of each store.
 const STORE_MEMORY: &str = "store.memory=256MiB";
 
-/// Flags of the playground.
+/// Flags of `yadkv playground`.
 #[derive(Args, Debug)]
 pub(crate) struct PlaygroundArgs {
-    /// Placement drivers.
+    /// Start this many PD members.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=7))]
     pub(crate) pd: u16,
-    /// Storage nodes.
+    /// Start this many stores.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=30))]
     pub(crate) stores: u16,
-    /// Where data lives; a temporary folder if not given.
+    /// Store data in this directory instead of a temporary one.
     #[arg(long)]
     pub(crate) data_dir: Option<PathBuf>,
-    /// First port of the placement drivers, stores follow 100 above; 0 lets the system choose.
+    /// Number PD ports from this port and store ports from 100 above it; 0 picks free ports.
     #[arg(long)]
     pub(crate) port_base: Option<u16>,
-    /// Encrypt everything, with certificates of a CA of its own, which are kept beside the data.
+    /// Enable mutual TLS, with a generated CA and certificates in the data directory.
     #[arg(long)]
     pub(crate) tls: bool,
-    /// A setting: schedule.*, bootstrap.*, log.* and gc.* reach the placement drivers, region.* and store.* the stores, tls.* all.
+    /// Override a setting; can be repeated. `schedule.*`, `bootstrap.*`, `log.*` and `gc.*` go to
+    /// PD, `region.*` and `store.*` to the stores, and `tls.*` to both.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
 }
 
-/// A running cluster.
 pub(crate) struct Playground {
     children: Vec<(String, Child)>,
-    /// Its placement drivers.
     pub(crate) pd: Servers,
     certificates: Option<Certificates>,
     stores: u16,
@@ -105,7 +100,7 @@ impl Playground {
         let ports = Ports::choose(args.port_base, args.pd, args.stores)?;
         let temporary = match &args.data_dir {
             Some(_) => None,
-            None => Some(TempDir::new().context("temporary folder")?),
+            None => Some(TempDir::new().context("temporary directory")?),
         };
         let root = match (&args.data_dir, &temporary) {
             (Some(directory), _) => directory.clone(),
@@ -159,7 +154,7 @@ impl Playground {
             .append(true)
             .open(&log_path)
             .context(log_path.display())?;
-        let program = std::env::current_exe().context("this program's path")?;
+        let program = std::env::current_exe().context("path of the yadkv binary")?;
         let mut command = Command::new(program);
         command
             .arg(kind)
@@ -190,7 +185,8 @@ impl Playground {
         Ok(())
     }
 
-    /// Waits until every region has a leader and a read succeeds. On failure the logs stay, and are named.
+    /// Waits until every region has a leader and a read succeeds. On failure the logs are kept, and
+    /// the error names their directory.
     pub(crate) async fn wait_until_ready(&mut self) -> Outcome {
         let ready = self.poll_until_ready().await;
         ready.map_err(|failure| {
@@ -203,7 +199,7 @@ impl Playground {
         let deadline = Instant::now() + READY_MAX;
         loop {
             if let Some((name, status)) = self.first_ended() {
-                return Err(Failure(format!("{name} ended ({status})")));
+                return Err(Failure(format!("{name} exited ({status})")));
             }
             match tokio::time::timeout(READY_MAX, self.is_ready()).await {
                 Ok(Ok(true)) => return Ok(()),
@@ -237,7 +233,7 @@ impl Playground {
         Ok(true)
     }
 
-    /// Its processes that run.
+    /// Returns the process ids of the running children.
     pub(crate) fn processes(&self) -> Vec<u32> {
         let children = self.children.iter();
         children.filter_map(|(_, child)| child.id()).collect()
@@ -252,15 +248,15 @@ impl Playground {
             })
     }
 
-    /// Says which children have ended since the last call.
+    /// Reports the children that have exited since the last call.
     fn report_ended(&mut self) {
         while let Some((name, status)) = self.first_ended() {
-            eprintln!("yadkv: {name} ended: {status}");
+            eprintln!("yadkv: {name} exited: {status}");
             self.children.retain(|(other, _)| *other != name);
         }
     }
 
-    /// Stops all children, by the end of their standard input; kills what does not stop in time.
+    /// Stops all children by closing their standard input, and kills those that miss the timeout.
     pub(crate) async fn stop(&mut self, patience: Duration) {
         for (_, child) in &mut self.children {
             drop(child.stdin.take());
@@ -270,7 +266,7 @@ impl Playground {
             let left = deadline.saturating_duration_since(Instant::now());
             if tokio::time::timeout(left, child.wait()).await.is_err() {
                 eprintln!("yadkv: {name} did not stop in time: killed");
-                // It may have ended by itself in between.
+                // The child may have exited in the meantime.
                 let _ = child.kill().await;
             }
         }
@@ -278,10 +274,11 @@ impl Playground {
 }
 
 impl Drop for Playground {
-    /// Kills what was not stopped, and waits for its end: nothing may write any more into a folder that is being removed.
+    /// Kills the remaining children and waits for them, so that none writes to the directory while
+    /// it is being removed.
     fn drop(&mut self) {
         for (_, child) in &mut self.children {
-            // It may have ended by itself.
+            // The child may have exited already.
             let _ = child.start_kill();
         }
         let deadline = Instant::now() + STOP_MAX;
@@ -292,7 +289,8 @@ impl Drop for Playground {
     }
 }
 
-/// What the stores of a playground with these settings are told, but for addresses.
+/// Returns the configuration, apart from addresses, that a playground with these overrides gives
+/// its stores.
 pub(crate) fn store_config(set: &[String]) -> Outcome<Config> {
     let (_, of_stores) = divide(set)?;
     let settings = [vec![STORE_MEMORY.to_string()], of_stores].concat();
@@ -302,7 +300,7 @@ pub(crate) fn store_config(set: &[String]) -> Outcome<Config> {
     Ok(config)
 }
 
-/// Settings of the placement drivers and of the stores.
+/// Partitions the overrides into those for PD and those for the stores.
 fn divide(set: &[String]) -> Outcome<(Vec<String>, Vec<String>)> {
     let (mut pd, mut store) = (Vec::new(), Vec::new());
     for one in set {

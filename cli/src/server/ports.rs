@@ -1,12 +1,11 @@
-//! Addresses of a playground's processes.
+//! Chooses the listen addresses of a playground's servers.
 //!
-//! PD `i` listens at `P + 2i`, store `i` at `S + 2i` with its status port at `S + 2i + 1`; `P` = 2379 and `S` =
-//! 20160, or `P` = N and `S` = N + 100 with `--port-base N`, or whatever the system gives with N = 0.
+//! PD member `i` listens on port `P + 2i`. Store `i` listens on `S + 2i`, with its status port at
+//! `S + 2i + 1`. By default `P` is 2379 and `S` is 20160. With `--port-base N` they are N and
+//! N + 100.
 //!
-//! *Limits*: ports that the system chose are kept from others for a minute (`yadkv_benches::ports`); a child that finds its
-//! port taken says so.
-//!
-//! *Next stop*: [`super::playground`].
+//! With N = 0 the operating system picks the ports, and `yadkv_benches::ports` reserves them for a
+//! minute. A child whose port is taken reports that itself.
 
 use crate::failure::{Context, Failure, Outcome};
 use yadkv_benches::ports::reserve;
@@ -16,17 +15,14 @@ const PD_BASE: u16 = 2379;
 const STORE_BASE: u16 = 20160;
 const STORE_OFFSET: u16 = 100;
 
-/// Where each process listens.
 #[derive(Debug)]
 pub(crate) struct Ports {
-    /// Placement drivers.
     pub(crate) pds: Vec<String>,
-    /// Stores: service address and status address.
+    /// The service address and status address of each store.
     pub(crate) stores: Vec<(String, String)>,
 }
 
 impl Ports {
-    /// Chooses addresses.
     pub(crate) fn choose(base: Option<u16>, pds: u16, stores: u16) -> Outcome<Self> {
         if base == Some(0) {
             return Self::from_system(pds, stores);

@@ -1,17 +1,13 @@
-//! How the kernel chooses when a store's threads run.
+//! Puts a store's threads under the kernel's `SCHED_BATCH` policy; see sched(7).
 //!
-//! *Why*: a thread that hands something over wakes another one, which the kernel may let run at once in its place. On a
-//! machine with more work than cores each hand-over costs a change of threads then, with little in it. Threads of the batch
-//! policy let the one that runs go on, so more waits for each when it is its turn: larger entries, fewer writes
-//! (`benches/EXPERIMENTS.md` has the figures). Where a core is free they run as soon as any others; where programs of
-//! others take all cores, they wait longer than these.
+//! Under the default policy, a woken thread may preempt the thread that woke it. On a saturated
+//! machine every hand-off then costs a context switch for very little work. With `SCHED_BATCH` the
+//! running thread continues, so work accumulates into larger Raft entries and fewer writes. Batch
+//! threads start just as quickly on an idle core, but wait longer if other programs occupy all
+//! cores.
 //!
-//! *Limits and failure*: threads that somebody has put under another policy than the usual one stay under it. Without leave
-//! the store goes on as it is. The policy outlasts an `exec`: a store that starts itself again keeps it.
-//!
-//! *Source*: sched(7), `SCHED_BATCH`.
-//!
-//! *Next stop*: [`super::store`].
+//! Threads that already have a non-default policy keep it. If the change is not permitted, the
+//! store runs without it. The policy survives `exec`, so a store that restarts itself keeps it.
 
 use std::fs;
 use std::io;
@@ -19,8 +15,8 @@ use std::io;
 /// The threads of this process.
 const THREADS: &str = "/proc/self/task";
 
-/// Puts the threads that there are, and so those that they will start, under the batch policy. An error means that some are
-/// not.
+/// Applies the batch policy to all existing threads, from which new threads inherit it. After an
+/// error some threads may be unchanged.
 pub(crate) fn batch() -> io::Result<()> {
     for thread in fs::read_dir(THREADS)? {
         let name = thread?.file_name();
@@ -30,7 +26,7 @@ pub(crate) fn batch() -> io::Result<()> {
             continue;
         }
         match set_policy(number, libc::SCHED_BATCH) {
-            // It has ended meanwhile.
+            // The thread has exited in the meantime.
             Err(error) if error.raw_os_error() == Some(libc::ESRCH) => {}
             set => set?,
         }
@@ -38,18 +34,20 @@ pub(crate) fn batch() -> io::Result<()> {
     Ok(())
 }
 
-/// The policy of a thread, by its number or 0 for the one that asks; negative if it has ended.
+/// Returns the policy of a thread, or a negative value if it has exited. Id 0 means the calling
+/// thread.
 #[allow(unsafe_code)]
 fn policy(thread: libc::pid_t) -> libc::c_int {
-    // SAFETY: it reads nothing but its argument.
+    // SAFETY: The call takes no pointers.
     unsafe { libc::sched_getscheduler(thread) }
 }
 
 #[allow(unsafe_code)]
 fn set_policy(thread: libc::pid_t, policy: libc::c_int) -> io::Result<()> {
-    // SAFETY: plain numbers, for which zeros are values; 0 is the priority that policies without one ask for.
+    // SAFETY: The struct holds only integers, so all zeros is valid. Non-real-time policies require
+    // priority 0.
     let parameters: libc::sched_param = unsafe { std::mem::zeroed() };
-    // SAFETY: the pointer is to a value that lives until the call has returned.
+    // SAFETY: `parameters` outlives the call.
     match unsafe { libc::sched_setscheduler(thread, policy, &raw const parameters) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
@@ -73,7 +71,11 @@ mod tests {
                 begun.wait();
                 done.wait();
                 let later = thread::spawn(|| policy(ITSELF)).join();
-                (before, policy(ITSELF), later.expect("it returns"))
+                (
+                    before,
+                    policy(ITSELF),
+                    later.expect("the thread does not panic"),
+                )
             });
             let idle = scope.spawn(|| {
                 let before = set_policy(ITSELF, libc::SCHED_IDLE).is_ok();
@@ -84,8 +86,8 @@ mod tests {
             begun.wait();
             let set = batch();
             done.wait();
-            set.expect("everybody may");
-            let usual = usual.join().expect("it returns");
+            set.expect("SCHED_BATCH needs no privileges");
+            let usual = usual.join().expect("the thread does not panic");
             assert_eq!(usual, (true, libc::SCHED_BATCH, libc::SCHED_BATCH));
             assert_eq!(idle.join().ok(), Some((true, libc::SCHED_IDLE)));
         });

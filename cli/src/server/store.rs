@@ -1,7 +1,7 @@
-//! `yadkv store`: one storage node. One whose data files are damaged, or whose disk was full, starts itself again,
-//! with the same process id.
+//! `yadkv store`: runs one storage node.
 //!
-//! *Next stop*: `yadkv_storage_node::node`.
+//! After data corruption or a full disk has stopped the engine, the store restarts itself with
+//! `exec`, which keeps its process id.
 
 use super::pages::{LogFilter, pages};
 use super::{ServerArgs, bind, scheduling, shutdown};
@@ -15,12 +15,11 @@ use yadkv_storage_node::disk::wait_for_room;
 use yadkv_storage_node::node::{self, NodeError};
 use yadkv_storage_node::online;
 
-/// Counts how often a process has started itself again.
+/// The environment variable that counts the restarts caused by corruption.
 const RESTARTS: &str = "YADKV_RESTARTS";
-/// More often there is something else wrong.
+/// More restarts than this indicate a problem that restarting does not solve.
 const RESTARTS_MAX: u32 = 8;
 
-/// Runs a storage node.
 pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> Outcome {
     if args.print_default_config {
         let settings = toml::to_string_pretty(&Config::default()).context("default settings")?;
@@ -31,7 +30,7 @@ pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> Outcome {
     if config.store.batch_threads
         && let Err(error) = scheduling::batch()
     {
-        tracing::warn!(%error, "not all of the store's threads are of the kernel's batch kind");
+        tracing::warn!(%error, "failed to set SCHED_BATCH on some of the store's threads");
     }
     let listener = bind(&config.store.addr).await?;
     let status = match config.store.status_addr.as_str() {
@@ -51,13 +50,13 @@ pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> Outcome {
     match ended {
         Err(NodeError::Damaged(reason)) if restarts() < RESTARTS_MAX => {
             eprintln!(
-                "yadkv: {reason}: the store starts again, to give replicas with damaged data away"
+                "yadkv: {reason}: restarting the store so that its corrupt replicas can be replaced"
             );
             Err(restart(restarts() + 1)).context(format!("store at {}", data_dir.display()))
         }
         Err(NodeError::Full(reason)) => {
             eprintln!(
-                "yadkv: {reason}: the store waits for room at {}",
+                "yadkv: {reason}: waiting for free disk space at {}",
                 data_dir.display()
             );
             let stopped = async {
@@ -70,20 +69,19 @@ pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> Outcome {
                 () = wait_for_room(&data_dir) => {}
                 () = stopped => return Ok(()),
             }
-            eprintln!("yadkv: there is room again: the store starts again");
+            eprintln!("yadkv: disk space was freed: restarting the store");
             Err(restart(restarts())).context(format!("store at {}", data_dir.display()))
         }
         ended => ended.context(format!("store at {}", data_dir.display())),
     }
 }
 
-/// How often this process has started itself again.
 fn restarts() -> u32 {
     let count = std::env::var(RESTARTS).ok();
     count.and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
-/// Becomes the same program anew; comes back only if that is impossible.
+/// Re-executes the current binary. Returns only if that fails.
 fn restart(count: u32) -> std::io::Error {
     let program = match std::env::current_exe() {
         Ok(program) => program,

@@ -1,9 +1,8 @@
-//! `yadkv bench --compare`: put and get of yadkv, etcd and the echo service in one run, with ratios to etcd.
+//! `yadkv bench --compare`: put and get throughput of yadkv, etcd and the echo service, with ratios
+//! to etcd.
 //!
-//! *Invariants*: one target runs at a time, all under the same load; ratios are within this run, machines are
-//! noisy between runs.
-//!
-//! *Next stop*: [`super::running`].
+//! Targets run one at a time under the same workload. Ratios use only results from the same run,
+//! because a machine's speed varies between runs.
 
 use super::running::{Cluster, Running, TargetName};
 use super::{measure, print};
@@ -20,7 +19,7 @@ const TARGETS: [TargetName; 4] = [
     TargetName::Yadkv,
 ];
 
-/// Measures everything and prints a Markdown table (or one JSON object a line).
+/// Benchmarks every target and prints a Markdown table, or one JSON object per line.
 pub(super) async fn run(options: Options, cluster: &Cluster<'_>, json: bool) -> Outcome {
     let mut rates = BTreeMap::new();
     for name in TARGETS {

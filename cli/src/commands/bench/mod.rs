@@ -1,12 +1,11 @@
-//! `yadkv bench`: measure one target, or compare several in one run.
+//! `yadkv bench`: benchmarks one target or compares several, using the load generator in
+//! `yadkv_benches`.
 //!
-//! *Place*: starts and stops what it measures ([`running`]): a playground unless --pd names a cluster, or what it is
-//! compared with.
+//! The command starts and stops its own targets ([`running`]). For yadkv that is a playground,
+//! unless `--pd` names a running cluster.
 //!
-//! *Limits and failure*: Ctrl-C and SIGTERM break a run off: whatever it has started is killed, temporary folders are
-//! removed. A second signal ends the program at once, and leaves the folders.
-//!
-//! *Next stop*: `yadkv_benches`.
+//! Ctrl-C or SIGTERM aborts a run, kills the processes that it started and removes their temporary
+//! directories. A second signal exits immediately and leaves the directories behind.
 
 mod compare;
 mod plots;
@@ -29,72 +28,75 @@ use yadkv_benches::serve::Service;
 use yadkv_benches::workload::{Shape, Workload};
 use yadkv_benches::{Keys, Options};
 
-/// Flags that the suite does not take: its cases are the same in every run, and it starts all that it measures.
+/// Flags that conflict with `--suite`, which runs a fixed set of cases and starts its own targets.
 const NOT_FOR_THE_SUITE: [&str; 15] = [
     "target", "workload", "keys", "batch", "clients", "rate", "warm_up", "pd", "tls_ca",
     "tls_cert", "tls_key", "tls", "regions", "compare", "json",
 ];
-/// All targets take it.
+/// A value size that every target accepts.
 const VALUE_BYTES_MAX: i64 = 1 << 20;
 
-/// Flags of the benchmark.
+/// Flags of `yadkv bench`.
 #[derive(Args, Debug)]
 pub(crate) struct BenchArgs {
-    /// Who is measured.
+    /// Select the system to benchmark.
     #[arg(long, value_enum, default_value = "yadkv")]
     target: TargetName,
-    /// What the clients do; a to f are those of YCSB.
+    /// Select the workload; a to f are the YCSB core workloads.
     #[arg(long, default_value = "put", value_parser = workload())]
     workload: Workload,
-    /// How keys are chosen; the loads of YCSB bring their own.
+    /// Select the key distribution; YCSB workloads use their own.
     #[arg(long, default_value = "uniform", value_parser = keys())]
     keys: Keys,
-    /// Different keys.
+    /// Set the number of distinct keys.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     records: u64,
-    /// Bytes of a value.
+    /// Set the value size in bytes.
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=VALUE_BYTES_MAX))]
     value_size: u32,
-    /// Records of a batch, or of a scan.
+    /// Set the number of records per batch or scan.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=4096))]
     batch: u32,
-    /// Clients that wait for one answer each.
+    /// Set the number of concurrent clients, each with one request in flight.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     clients: u32,
-    /// Operations a second, of all clients together; latencies then count from the moment that each was meant to begin.
-    /// As fast as answers come if not given.
+    /// Run an open loop at this total rate in operations per second, measuring latency from each
+    /// operation's scheduled start. By default each client sends its next request as soon as it has
+    /// a response.
     #[arg(long, value_parser = rate)]
     rate: Option<f64>,
-    /// How long the load runs before it is measured.
+    /// Warm up for this many seconds before measuring.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=86_400))]
     warm_up: u64,
-    /// How long to measure.
+    /// Measure for this many seconds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// Placement drivers of a running cluster; a playground is started if not given.
+    /// Benchmark the running cluster with these PD addresses instead of starting a playground.
     #[arg(long, conflicts_with_all = ["set", "regions"])]
     pd: Option<String>,
     #[command(flatten)]
     files: TlsArgs,
-    /// Encrypt that playground.
+    /// Enable TLS in the playground.
     #[arg(long, conflicts_with = "pd")]
     tls: bool,
-    /// A setting of that playground.
+    /// Override a setting of the playground; can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
-    /// Regions of that playground that the load spreads over.
+    /// Pre-split the workload's keys into this many regions in the playground.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=2048))]
     regions: u32,
-    /// Measure put and get of yadkv, etcd and the echo service, and print a table with ratios.
+    /// Compare put and get throughput of yadkv, etcd and the echo service, and print a table with
+    /// ratios.
     #[arg(long, conflicts_with_all = ["target", "workload"])]
     compare: bool,
-    /// Measure everything, each for --seconds, print a table, and write it with machine, JSON and plots to this folder.
+    /// Run every case for --seconds, print a table, and write a report with machine details, JSON
+    /// results and plots to this directory.
     #[arg(long, value_name = "FOLDER", conflicts_with_all = NOT_FOR_THE_SUITE)]
     suite: Option<PathBuf>,
-    /// One JSON object a line.
+    /// Print one JSON object per line.
     #[arg(long)]
     json: bool,
-    /// Serve what the benchmark measures against, until standard input ends.
+    /// Run a baseline service for the benchmark until standard input closes.
     #[arg(long, hide = true, value_parser = service())]
     serve: Option<Service>,
 }
@@ -111,7 +113,7 @@ fn service() -> impl TypedValueParser<Value = Service> {
     named(&Service::ALL, Service::name)
 }
 
-/// Takes one of some values by its name.
+/// Returns a parser that selects one of `all` by its name.
 fn named<T: Copy + Send + Sync + 'static>(
     all: &'static [T],
     name: fn(T) -> &'static str,
@@ -126,7 +128,7 @@ fn named<T: Copy + Send + Sync + 'static>(
 fn rate(given: &str) -> Result<f64, String> {
     let rate = given.parse::<f64>().ok();
     rate.filter(|rate| (1.0..=1e9).contains(rate))
-        .ok_or_else(|| "between 1 and 1,000,000,000 operations a second".into())
+        .ok_or_else(|| "use 1 to 1,000,000,000 operations per second".into())
 }
 
 impl BenchArgs {
@@ -148,7 +150,7 @@ impl BenchArgs {
     }
 }
 
-/// Runs the benchmark until it is over, or told to stop.
+/// Runs the benchmark until it finishes or a signal interrupts it.
 pub(crate) async fn run(args: BenchArgs) -> Outcome {
     if let Some(service) = args.serve {
         return service.run().await.context(service.name());
@@ -166,7 +168,7 @@ async fn bench(args: BenchArgs) -> Outcome {
     }
     let options = args.options();
     let keys = options.workload.keys(&options.shape);
-    // Before the given settings, so that they win.
+    // The pre-split setting comes first, so that the user's settings override it.
     let mode = match args.target {
         TargetName::YadkvTxn | TargetName::YadkvSnapshot => b'x',
         _ => b'r',
@@ -190,9 +192,9 @@ async fn bench(args: BenchArgs) -> Outcome {
     print(&report?, args.json)
 }
 
-/// Measures until the time is over.
+/// Runs one workload against a target.
 async fn measure(running: &Running, options: Options) -> Outcome<Report> {
-    // Loads that read write their records first, which would be counted.
+    // Read workloads preload their records, which would distort the write batching statistics.
     let before = match options.workload.reads() {
         true => None,
         false => running.metrics().await,
@@ -207,14 +209,13 @@ async fn measure(running: &Running, options: Options) -> Outcome<Report> {
     Ok(report)
 }
 
-/// Prints one report.
 fn print(report: &Report, json: bool) -> Outcome {
     if json {
         return say(serde_json::to_string(report).context("report")?);
     }
     say(format_args!(
         "{:<16} {:<9} {:>5} clients  {:>10.0} ops/s  p50 {:>7} µs  p95 {:>7} µs  p99 {:>7} µs  p99.9 {:>7} µs  \
-         CPU a client's call {:.1} µs, servers {} µs  {} errors{}{}{}",
+         CPU/op: client {:.1} µs, servers {} µs  {} errors{}{}{}",
         report.target,
         report.workload,
         report.clients,
@@ -231,7 +232,7 @@ fn print(report: &Report, json: bool) -> Outcome {
         kinds(report),
         match report.not_begun {
             0 => String::new(),
-            late => format!("  {late} not begun: nobody was free"),
+            late => format!("  {late} not started (all clients busy)"),
         },
         report
             .rounds

@@ -1,10 +1,5 @@
-//! Pictures of what the suite has measured.
-//!
-//! *Place*: [`super::suite`] writes them beside its table.
-//!
-//! *Invariants*: curves are of loads with records and rates as usual.
-//!
-//! *Next stop*: `yadkv_benches::plot`.
+//! SVG plots of the benchmark suite's results. Only cases with the default record shape and a
+//! closed loop are plotted.
 
 use super::suite::{CLIENTS, MANY_CLIENTS, REGIONS};
 use crate::failure::{Context, Outcome};
@@ -13,10 +8,10 @@ use yadkv_benches::plot::{self, Axes, Line, X};
 use yadkv_benches::report::Report;
 use yadkv_benches::results::{Results, Row};
 
-/// Files, without their ending.
+/// File names of the plots, without the extension.
 pub(super) const NAMES: [&str; 4] = ["clients", "latency", "regions", "time"];
-const PERCENTILES: [&str; 5] = ["50 %", "95 %", "99 %", "99.9 %", "all"];
-/// Targets and loads that are plotted.
+const PERCENTILES: [&str; 5] = ["p50", "p95", "p99", "p99.9", "max"];
+/// The plotted pairs of target and workload.
 const CURVES: [(&str, &str); 4] = [
     ("yadkv", "get"),
     ("yadkv", "put"),
@@ -25,26 +20,26 @@ const CURVES: [(&str, &str); 4] = [
 ];
 const REDIS_CURVES: [(&str, &str); 2] = [("redis", "get"), ("redis", "put")];
 
-/// Writes all of them into a folder.
+/// Writes all plots into `folder`.
 pub(super) fn write(folder: &Path, results: &Results) -> Outcome {
     let picture = |name: &str, axes, lines: &[Line]| {
         plot::lines(&folder.join(format!("{name}.svg")), axes, lines).context("plot")
     };
-    let rate = "operations a second";
+    let rate = "operations per second";
     let axes = Axes {
-        title: "Throughput over clients",
+        title: "Throughput by number of clients",
         x: X::Log("clients"),
         y: rate,
     };
     picture(NAMES[0], axes, &over_clients(results))?;
     let axes = Axes {
-        title: "Latency of 256 clients: so many answers came within",
+        title: "Latency percentiles, 256 clients",
         x: X::Names(&PERCENTILES),
         y: "microseconds",
     };
     picture(NAMES[1], axes, &latencies(results))?;
     let axes = Axes {
-        title: "Puts over regions",
+        title: "Put throughput by number of regions",
         x: X::Log("regions"),
         y: rate,
     };
@@ -54,14 +49,15 @@ pub(super) fn write(folder: &Path, results: &Results) -> Outcome {
         .collect();
     let seconds: Vec<&str> = seconds.iter().map(String::as_str).collect();
     let axes = Axes {
-        title: "Operations in each second, 256 clients",
+        title: "Throughput over time, 256 clients",
         x: X::Names(&seconds),
         y: rate,
     };
     picture(NAMES[3], axes, &over_time(results))
 }
 
-/// Rows of one target and load, over `REGIONS` regions if it has some.
+/// Returns the rows of one target and workload. For a cluster, only rows with `REGIONS` regions
+/// count.
 fn rows<'a>(results: &'a Results, target: &str, workload: &str) -> impl Iterator<Item = &'a Row> {
     results.rows.iter().filter(move |row| {
         let named = row.report.target == target && row.report.workload == workload;
@@ -86,7 +82,7 @@ fn over_clients(results: &Results) -> Vec<Line> {
     lines
 }
 
-/// A line for each target and load of 256 clients.
+/// Returns one line per target and workload, from the runs with 256 clients.
 fn of_256_clients(results: &Results, points: impl Fn(&Report) -> Vec<f64>) -> Vec<Line> {
     let line = |(target, workload): (&str, &str)| {
         let report = rows(results, target, workload).find(|row| row.report.clients == 256)?;

@@ -1,8 +1,6 @@
-//! What is measured, started for it and stopped after it.
+//! Starts and stops benchmark targets.
 //!
-//! *Limits and failure*: what is dropped before it was stopped is killed, and its temporary folder removed.
-//!
-//! *Next stop*: [`crate::server::playground`].
+//! Dropping a target without stopping it kills its processes and removes their temporary directory.
 
 use crate::commands::{Servers, http};
 use crate::failure::{Context, Outcome};
@@ -21,57 +19,58 @@ use yadkv_benches::targets::tikv::Tikv;
 use yadkv_benches::targets::transactions::{Reads, Transactions};
 use yadkv_benches::targets::yadkv::Yadkv;
 
-/// How long clients of a load that was broken off may keep its target.
+/// The longest wait for the clients of an aborted workload to release the target.
 const LET_GO_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(10);
-/// How long a store may take for its page of metrics.
+/// The timeout for scraping one store's metrics.
 const METRICS_MAX: Duration = Duration::from_secs(3);
-/// How long servers may take to stop. Those that `xtask/scripts/optimise` trains write a profile then, for seconds each.
+/// The shutdown timeout. Servers instrumented by `xtask/scripts/optimise` each take seconds to
+/// write their profile on exit.
 const STOP_MAX: Duration = Duration::from_secs(60);
 
-/// Targets by name.
+/// The values of `--target`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum TargetName {
-    /// A cluster, through the SDK.
+    /// Use a yadkv cluster through the SDK's raw API.
     Yadkv,
-    /// A cluster, each operation in a transaction of its own.
+    /// Use a yadkv cluster with one transaction per operation.
     YadkvTxn,
-    /// The same, but single reads share a snapshot for a second.
+    /// Use transactions, but share one snapshot between point reads for a second.
     YadkvSnapshot,
-    /// A cluster, through the published client.
+    /// Use a yadkv cluster through the upstream Rust tikv-client.
     TikvClient,
-    /// The published client against a store that does nothing.
+    /// Use tikv-client against a no-op store, to measure the client alone.
     TikvClientNull,
-    /// Three members of etcd.
+    /// Use a three-member etcd cluster.
     Etcd,
-    /// One Redis whose log is synced; not replicated.
+    /// Use one unreplicated Redis server that syncs its log on every write.
     Redis,
-    /// An echo service, one call a message.
+    /// Use an echo service with one unary call per message.
     Echo,
-    /// An echo service, frames over one stream.
+    /// Use an echo service with batched messages on one stream.
     EchoStream,
-    /// What three replicas have to write, without anything else.
+    /// Perform only the storage writes of three replicas, without Raft or network.
     Floor,
 }
 
-/// The cluster that is measured.
+/// The yadkv cluster to benchmark.
 pub(super) enum Cluster<'a> {
-    /// One that is there.
+    /// An existing cluster.
     Running(Servers),
-    /// A playground with settings, encrypted or not.
+    /// A new playground.
     Playground { set: &'a [String], tls: bool },
 }
 
-/// A target and what keeps it running.
+/// A started target and the processes behind it.
 pub(super) struct Running {
     pub(super) target: Arc<dyn Target>,
     playground: Option<Playground>,
-    /// If the target is a cluster.
+    /// The PD endpoints, if the target is a yadkv cluster.
     drivers: Option<Servers>,
 }
 
 impl Running {
-    /// Starts a target; `value_bytes` is what an echo of a read carries back.
+    /// Starts a target. The echo services respond to a read with `value_bytes` bytes.
     pub(super) async fn start(
         name: TargetName,
         cluster: &Cluster<'_>,
@@ -134,7 +133,7 @@ impl Running {
         })
     }
 
-    /// The pages of metrics of all stores that are up; none if one of them does not tell.
+    /// Returns the concatenated metrics of all stores that are up, or `None` if any scrape fails.
     pub(super) async fn metrics(&self) -> Option<String> {
         let pd = self.drivers.as_ref()?;
         let stores = http::ask(pd, Method::GET, "/pd/api/v1/stores", None)
@@ -153,7 +152,6 @@ impl Running {
         Some(pages)
     }
 
-    /// Stops what was started.
     pub(super) async fn stop(mut self) {
         if let Some(playground) = &mut self.playground {
             playground.stop(STOP_MAX).await;
@@ -162,8 +160,8 @@ impl Running {
 }
 
 impl Drop for Running {
-    /// Waits until this is the last that has the target: clients are tasks of their own, which end soon after they are told
-    /// to, and whoever has it last kills its servers.
+    /// Waits until this is the last reference to the target, because dropping that reference kills
+    /// the target's servers. Aborted client tasks hold theirs for a moment longer.
     fn drop(&mut self) {
         let deadline = Instant::now() + LET_GO_MAX;
         while Arc::strong_count(&self.target) > 1 && Instant::now() < deadline {
@@ -172,7 +170,8 @@ impl Drop for Running {
     }
 }
 
-/// What engines have in a store of the cluster, or of a playground if that is unknown.
+/// Returns the engine sizes of a store. An existing cluster is assumed to have the playground's
+/// defaults.
 fn shares(cluster: &Cluster<'_>) -> Outcome<Shares> {
     let config = match cluster {
         Cluster::Playground { set, .. } => store_config(set)?,
@@ -187,8 +186,8 @@ fn shares(cluster: &Cluster<'_>) -> Outcome<Shares> {
     })
 }
 
-/// The setting that divides the keys of the load, of so many records, evenly in keyspace DEFAULT; transactional ones begin
-/// with another `mode`.
+/// Returns the setting that pre-splits the workload's keys evenly in keyspace DEFAULT. `mode` is
+/// the API V2 prefix byte: `r` for raw keys, `x` for transactional keys.
 pub(super) fn borders(mode: u8, regions: u32, keys: Keys, records: u64) -> String {
     let border = |number: u32| {
         let digits = digits(number, regions, keys, records);
@@ -203,8 +202,8 @@ pub(super) fn borders(mode: u8, regions: u32, keys: Keys, records: u64) -> Strin
     format!("bootstrap.borders=[{}]", borders.join(","))
 }
 
-/// Where in a key's hexadecimal digits a region begins: keys that are scattered differ in the first, those that rise from
-/// zero on in the last.
+/// Returns the hexadecimal key digits at which region `number` starts. Hashed keys differ in their
+/// leading digits, sequential keys in their trailing digits.
 fn digits(number: u32, regions: u32, keys: Keys, records: u64) -> String {
     match keys {
         Keys::Sequential => {
@@ -244,7 +243,7 @@ mod tests {
             shares(&cluster).map_err(|failure| failure.to_string())
         };
         let rate = "store.background_rate=32MiB";
-        let small = of(&[rate]).expect("a playground's");
+        let small = of(&[rate]).expect("valid settings");
         assert_eq!(
             (small.cache_bytes, small.memtable_bytes),
             (48 << 20, 96 << 20)
@@ -254,10 +253,10 @@ mod tests {
             (8 << 20, 256 << 20)
         );
         assert_eq!(small.background_rate, 32 << 20);
-        let large = of(&["store.memory=1GiB"]).expect("a larger one's");
+        let large = of(&["store.memory=1GiB"]).expect("valid settings");
         assert_eq!(large.memtable_bytes, 4 * small.memtable_bytes);
         for refused in ["store.memory=much", "store.memory=1MiB"] {
-            let reason = of(&[refused]).expect_err("no store starts with it");
+            let reason = of(&[refused]).expect_err("invalid setting");
             assert!(reason.contains("memory"), "{reason}");
         }
     }

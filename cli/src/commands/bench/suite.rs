@@ -1,15 +1,13 @@
-//! `yadkv bench --suite`: every load, every target that has it, in one run.
+//! `yadkv bench --suite`: runs every workload against every target that supports it, then writes a
+//! report, JSON results and plots.
 //!
-//! *Life of a target's turn*: started afresh → its records written once → the cases of one group → stopped; then the next
-//! one. At last the table is printed, and document, JSON and plots are written.
+//! Cases are grouped by record shape. For each group, each target in turn is started fresh,
+//! preloaded once, given the same cases in the same order, and stopped. Compared results are
+//! therefore close in time, and no target carries data over from another group. That matters
+//! because etcd keeps every revision until it is compacted, and a target that has written more has
+//! more compaction to do.
 //!
-//! *Invariants*: one target runs at a time; all get the same cases in the same order, soon after one another, and none
-//! carries the history of another group along (etcd keeps every version that it is not told to forget, and who has just
-//! written more has more to merge).
-//!
-//! *Limits*: about 15 minutes with 6 s a case. A case that cannot be measured ends the run.
-//!
-//! *Next stop*: [`super::plots`], [`super::running`].
+//! The suite takes about 15 minutes at 6 s per case. A case that fails ends the run.
 
 use super::plots;
 use super::running::{Cluster, Running, TargetName, borders};
@@ -38,17 +36,17 @@ const TURNS: [TargetName; 8] = [
 ];
 pub(super) const REGIONS: u32 = 8;
 const WARM_UP: Duration = Duration::from_secs(1);
-/// Clients of the curve over clients.
+/// The client counts in the plot of throughput by clients.
 pub(super) const CLIENTS: [usize; 6] = [1, 4, 16, 64, 256, 1024];
-/// Regions of the curve over regions.
+/// The region counts in the plot of throughput by regions.
 const REGION_COUNTS: [u32; 4] = [1, 8, 64, 500];
 pub(super) const MANY_CLIENTS: [usize; 2] = [256, 2048];
-/// Operations that begin in a second of an open loop: less than any target can do.
+/// The open-loop rate in operations per second. Every target can sustain it.
 const OPEN_RATE: f64 = 5000.0;
-/// Four times what a playground's store holds in memory of 256 MiB.
+/// Enough records for four times the 256 MiB of memory of a playground store.
 const LARGE_RECORDS: u64 = 1_000_000;
 
-/// One load, and who gets it.
+/// A workload and the targets that run it.
 struct Case {
     workload: Workload,
     clients: usize,
@@ -84,16 +82,16 @@ impl Case {
 
 const STORES: &[TargetName] = &[Etcd, Yadkv];
 
-/// Cases that one start of each target serves, with one shape of records.
+/// Cases that share a record shape and one start of each target.
 struct Group {
-    /// Behind the names of its cases; nothing if all is as usual.
+    /// The suffix of the case names, or empty for the default shape.
     label: &'static str,
-    /// Different keys, if not as usual.
+    /// Overrides the number of distinct keys.
     records: Option<u64>,
-    /// Bytes of a value, if not as usual.
+    /// Overrides the value size.
     value_bytes: Option<usize>,
     keys: Keys,
-    /// Of an open loop.
+    /// The rate of an open loop.
     rate: Option<f64>,
     cases: Vec<Case>,
 }
@@ -118,7 +116,7 @@ impl Group {
     }
 }
 
-/// All that `REGIONS` regions serve.
+/// Returns the groups that run with `REGIONS` regions.
 fn groups() -> Vec<Group> {
     let points = vec![
         Case::new(Workload::Put, 256, &TURNS),
@@ -159,7 +157,7 @@ fn groups() -> Vec<Group> {
     usual.into_iter().chain(others()).collect()
 }
 
-/// What is not as usual.
+/// Returns the groups that vary the rate, value size, key distribution or data size.
 fn others() -> [Group; 6] {
     let both = |clients| {
         let loads = [Workload::Put, Workload::Get];
@@ -199,14 +197,12 @@ fn others() -> [Group; 6] {
     ]
 }
 
-/// A run of the suite.
 struct Suite<'a> {
     options: Options,
     set: &'a [String],
     results: Results,
 }
 
-/// Measures everything.
 pub(super) async fn run(options: Options, set: &[String], folder: &Path) -> Outcome {
     fs::create_dir_all(folder).context(folder.display())?;
     let results = Results {
@@ -232,7 +228,7 @@ pub(super) async fn run(options: Options, set: &[String], folder: &Path) -> Outc
     let many = MANY_CLIENTS.map(|clients| Case::new(Workload::Put, clients, &[Yadkv]));
     let many = Group::usual(many.into());
     for regions in REGION_COUNTS {
-        // What REGIONS regions do with 256 clients is known.
+        // The first group has already measured this combination.
         let known = |case: &&Case| regions == REGIONS && case.clients == 256;
         let cases = many.cases.iter().filter(|case| !known(case));
         suite.turn(Yadkv, regions, &many, cases.collect()).await?;
@@ -243,7 +239,7 @@ pub(super) async fn run(options: Options, set: &[String], folder: &Path) -> Outc
 }
 
 impl Suite<'_> {
-    /// Starts a target and measures cases of a group.
+    /// Starts a target, runs `cases` against it and stops it.
     async fn turn(
         &mut self,
         target: TargetName,

@@ -1,9 +1,9 @@
-//! `yadkv ctl region check`: whether the replicas of regions hold the same.
+//! `yadkv ctl region check`: runs the consistency check, which compares the data of a region's
+//! replicas.
 //!
-//! *Limits and failure*: one region at a time; a region that is split or merged meanwhile is passed over, its parts are
-//! checked in its place. The command fails at its end if replicas differ or were not compared.
-//!
-//! *Next stop*: `yadkv_client::admin`.
+//! Regions are checked one at a time and addressed by start key, so after a concurrent split or
+//! merge the region that now contains that key is checked. The command fails at the end if any
+//! replicas differ or could not be compared.
 
 use super::space::words_of;
 use super::table::line;
@@ -17,11 +17,11 @@ use yadkv_client::{AdminClient, Api, Options};
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::yadkvpb::CheckRegionResponse;
 
-/// A store gives a replica 45 s for each of two questions.
+/// The leader's store waits up to 45 s for each of its two requests to a replica.
 const ATTEMPT_MAX: Duration = Duration::from_secs(100);
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Checks one region, or all.
+/// Checks one region, or all of them if `region` is `None`.
 pub(super) async fn run(pd: &Servers, region: Option<u64>, json: bool) -> Outcome {
     let options = Options {
         api: Api::V1,
@@ -63,7 +63,7 @@ async fn regions(admin: &AdminClient, id: Option<u64>) -> Outcome<Vec<Region>> {
     Ok(found.into_iter().filter_map(|found| found.region).collect())
 }
 
-/// The same for people: where replicas differ, as they know it.
+/// Decodes the differing key for human-readable output.
 fn in_words(mut row: Value) -> Value {
     if let Some(key) = row["difference"]["key"].as_str() {
         row["difference"]["key"] = words_of(key).into();

@@ -1,9 +1,4 @@
-//! The whole cluster on one screen.
-//!
-//! *Limits and failure*: without a leader of the placement drivers there is no map to look at: that is an error, which
-//! says so.
-//!
-//! *Next stop*: [`super::health`].
+//! `yadkv ctl cluster`: a one-screen summary of cluster health. It fails if PD has no leader.
 
 use super::health::{Judge, Trouble};
 use super::map;
@@ -16,16 +11,15 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Regions that are named with what keeps them from being mended.
+/// The maximum number of unrepairable regions that are listed with their reason.
 const STUCK_MAX: usize = 5;
 
-/// How everything is.
 pub(super) async fn show(pd: &Servers) -> Outcome<Shown> {
     let members = map::get(pd, "/pd/api/v1/members").await?;
     let stores = map::stores(pd).await?;
     let regions = map::regions(pd).await?;
     let operators = map::get(pd, OPERATORS).await?;
-    // Placement drivers of the first release do not have it.
+    // The first release of PD lacks this endpoint.
     let balance = map::get(pd, "/pd/api/v1/balance").await.unwrap_or_default();
     let v1 = map::get(pd, "/pd/api/v1/v1-owner")
         .await
@@ -69,18 +63,19 @@ pub(super) async fn show(pd: &Servers) -> Outcome<Shown> {
     let stuck = balance["stuck"].as_array().into_iter().flatten();
     let slow = row["slow_stores"].as_array().into_iter().flatten();
     people.extend(slow.map(|id| {
-        format!("store {id} leads nothing: its disk is much slower than those of others")
+        format!("store {id} has its leaders evicted: its disk is much slower than the others")
     }));
     let hung = row["hung_stores"].as_array().into_iter().flatten();
-    people.extend(hung.map(|id| format!("store {id} leads nothing: its disk hangs")));
+    people
+        .extend(hung.map(|id| format!("store {id} has its leaders evicted: its disk is stalled")));
     people.extend(stuck.take(STUCK_MAX).map(|one| {
         let (region, reason) = (text(&one["region_id"]), text(&one["reason"]));
-        format!("region {region} cannot be mended: {reason}")
+        format!("region {region} cannot be repaired: {reason}")
     }));
     Ok(Shown::both(vec![row], people))
 }
 
-/// Number of stores in each state.
+/// Counts the stores in each state.
 fn states(stores: &[Value]) -> BTreeMap<String, usize> {
     let mut states = BTreeMap::new();
     for shown in stores {
@@ -91,7 +86,7 @@ fn states(stores: &[Value]) -> BTreeMap<String, usize> {
     states
 }
 
-/// Names of members that do not answer.
+/// Returns the names of the PD members that do not respond.
 async fn unreachable(pd: &Servers, members: &Value) -> Vec<String> {
     let members = members["members"].as_array().into_iter().flatten();
     let asked = members.map(async |member| {
@@ -121,24 +116,21 @@ fn describe(row: &Value) -> Vec<String> {
     };
     let lines = [
         ("cluster", text(&row["cluster_id"])),
-        ("placement drivers", members),
-        ("their leader", text(&row["pd_leader"])),
+        ("PD members", members),
+        ("PD leader", text(&row["pd_leader"])),
         ("stores", stores.collect::<Vec<_>>().join(", ")),
         ("busy stores", text(&row["busy_stores"])),
-        ("API V1 belongs to", text(&row["v1_owner"])),
+        ("API V1 owner", text(&row["v1_owner"])),
         ("regions", text(&row["regions"])),
         ("without leader", text(&row["no_leader_regions"])),
         ("with down peers", text(&row["down_regions"])),
         ("with pending peers", text(&row["pending_regions"])),
         ("undersized", text(&row["undersized_regions"])),
-        ("that cannot be mended", text(&row["stuck_regions"])),
+        ("unrepairable", text(&row["stuck_regions"])),
         ("running operators", text(&row["running_operators"])),
-        (
-            "leaders are even within",
-            percent(&row["leaders_deviation"]),
-        ),
-        ("data is even within", percent(&row["data_deviation"])),
-        ("load is even within", percent(&row["load_deviation"])),
+        ("leader imbalance", percent(&row["leaders_deviation"])),
+        ("data imbalance", percent(&row["data_deviation"])),
+        ("load imbalance", percent(&row["load_deviation"])),
     ];
     let rows = lines.map(|(name, value)| vec![format!("{name}:"), value]);
     let mut shown = columns(&["", ""], &rows);

@@ -1,13 +1,11 @@
-//! `yadkv ctl config`: the servers' settings, and others for them while they run.
+//! `yadkv ctl config`: shows settings and changes them online.
 //!
-//! *Life of a change*: the servers that the settings are for → each is sent its own, as one change → what each says.
+//! Each server receives the settings of its own sections in one request, and applies all of them or
+//! none. If a setting belongs to no known section, nothing is sent.
 //!
-//! *Invariants*: each server takes all that it is sent, or nothing. A setting that is nobody's is sent to nobody.
-//!
-//! *Limits and failure*: one server may take what another one does not: the command goes on, shows what each says, and fails
-//! at its end. A server that was down has the settings of its file when it comes back, and those that all placement drivers share.
-//!
-//! *Next stop*: `yadkv_settings::page`.
+//! A change is not atomic across servers. If one server rejects it, the command still updates the
+//! others, prints every result and then fails. A server that was down restarts with its
+//! configuration file, plus the settings that PD replicates among its members.
 
 use super::map;
 use super::servers::{Kind, Server, Whom, servers};
@@ -25,15 +23,16 @@ const PATH: &str = "/config";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ConfigAction {
-    /// What is in force, on all servers or on one.
+    /// Show the effective settings of all servers, or of one.
     Show {
         #[command(flatten)]
         whom: Whom,
     },
-    /// Sets settings: schedule.* and gc.* on all placement drivers until they are set again; until the servers start anew log.*
-    /// there, and region.* and store.* on all stores, or on one server.
+    /// Change settings online, on all servers that have them or on one. PD persists `schedule.*`
+    /// and `gc.*` for all its members. Changes to `log.*` (PD) and to `region.*` and `store.*`
+    /// (stores) last until the server restarts.
     Set {
-        /// For example region.split_size=1MiB.
+        /// Specify the new values, for example region.split_size=1MiB.
         #[arg(required = true, value_name = "NAME=VALUE")]
         settings: Vec<String>,
         #[command(flatten)]
@@ -41,10 +40,10 @@ pub(super) enum ConfigAction {
     },
 }
 
-/// What the servers said.
+/// The combined responses of the servers.
 pub(super) struct Said {
     pub(super) shown: Shown,
-    /// Servers that did not do what they were asked, and why; those with the same reason together.
+    /// One message per distinct error, naming the servers that returned it.
     pub(super) failed: Vec<String>,
 }
 
@@ -62,7 +61,7 @@ pub(super) async fn run(pd: &Servers, action: &ConfigAction) -> Outcome<Said> {
             None => None,
             Some(settings) => match body(settings, &server, whom)? {
                 Some(body) => Some(body),
-                // There is nothing for it.
+                // None of the settings applies to this server.
                 None => continue,
             },
         };
@@ -85,20 +84,21 @@ fn written(settings: &[String]) -> Outcome<Vec<Written>> {
     settings.iter().map(read).collect()
 }
 
-/// Whose setting it is.
+/// Returns the kind of server that has this setting.
 fn owner(setting: &Written) -> Outcome<Kind> {
     match setting.name.split('.').next() {
         Some("schedule" | "log" | "pd" | "bootstrap" | "gc") => Ok(Kind::Member),
         Some("region" | "store") => Ok(Kind::Store),
         _ => Err(Failure(format!(
-            "{} is nobody's setting: placement drivers have schedule.*, gc.*, log.*, pd.* and bootstrap.*, stores \
+            "{} is not a known setting: PD has schedule.*, gc.*, log.*, pd.* and bootstrap.*, stores \
              have region.* and store.*",
             setting.name
         ))),
     }
 }
 
-/// What a server is sent: its settings, or all if it was named.
+/// Builds the request body for a server: its own settings, or all of them if the user selected it
+/// explicitly.
 fn body(settings: &[Written], server: &Server, whom: &Whom) -> Outcome<Option<Value>> {
     let mut wanted = Map::new();
     for setting in settings {
@@ -135,7 +135,7 @@ fn describe(said: Vec<(String, Outcome<Value>)>, is_change: bool) -> Said {
                 false => "restart",
             };
             let own = [&shown[..], &[online.into(), text(&setting["start"])]].concat();
-            // Servers that agree share a line.
+            // Servers with identical values share a line.
             match cells.iter_mut().find(|line| line[..4] == own[..]) {
                 Some(line) => line[4] = format!("{}, {server}", line[4]),
                 None => cells.push([own, vec![server.clone()]].concat()),
@@ -215,7 +215,7 @@ mod tests {
             sent(Kind::Member, everybody),
             Some(json!({ "schedule.balance_leaders": false }))
         );
-        // It says itself that one of them is not its own.
+        // An explicitly selected server gets both settings and rejects the unknown one itself.
         let one = Whom {
             store: Some(1),
             member: None,

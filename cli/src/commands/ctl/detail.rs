@@ -1,14 +1,9 @@
-//! One region: what the placement driver was told, what its leader knows of each peer, and what each replica says.
+//! `yadkv ctl region ID`: combines PD's record of a region, the leader's replication progress for
+//! each peer, and each replica's own state.
 //!
-//! *Life of a look*: the region and the stores from the placement driver → the status port of every store with a peer, all
-//! at once → put together.
-//!
-//! *Invariants*: a store that cannot be asked hides nothing of the others.
-//!
-//! *Limits and failure*: each store has a second. One that does not answer is `unreachable`, one that answers and cannot
-//! say has an `error`, with the reason each.
-//!
-//! *Next stop*: `yadkv_storage_node::status`.
+//! The status ports of the region's stores are queried concurrently, with a timeout of one second.
+//! A failure affects only that store's row: `unreachable` holds the reason if the store does not
+//! respond, and `error` if it responds with an error.
 
 use super::health::Judge;
 use super::map;
@@ -20,7 +15,7 @@ use crate::failure::Outcome;
 use futures::future::join_all;
 use serde_json::{Value, json};
 
-/// Fields of the leader's view of a peer.
+/// The fields of the leader's replication progress for a peer.
 const VIEW: [&str; 5] = [
     "lag",
     "matched_index",
@@ -29,11 +24,10 @@ const VIEW: [&str; 5] = [
     "snapshot",
 ];
 
-/// Everything about a region.
 pub(super) async fn show(pd: &Servers, id: u64) -> Outcome<Shown> {
     let region = map::region(pd, id).await?;
     let stores = map::stores(pd).await?;
-    // How many voters it should have does not matter here.
+    // The target replica count is not used here.
     let mut row = region::row(&region, &Judge::new(&stores, 0));
     let peers = row["peers"].as_array().into_iter().flatten();
     let asked = peers.map(|peer| ask(pd, &stores, &peer["store_id"], id));
@@ -65,14 +59,15 @@ async fn ask(pd: &Servers, stores: &[Value], id: &Value, region: u64) -> Result<
     }
 }
 
-/// The replica that leads. One that was replaced and has not noticed has an earlier term.
+/// Returns the leader with the highest term, which ignores a deposed leader that has not stepped
+/// down yet.
 fn leader_of(said: &[Result<Value, Silence>]) -> Option<&Value> {
     let replicas = said.iter().flatten();
     let leaders = replicas.filter(|replica| replica["role"] == "Leader");
     leaders.max_by_key(|replica| replica["term"].as_u64())
 }
 
-/// Adds what the leader and the replica itself say.
+/// Adds the leader's progress and the replica's own state to a peer's row.
 fn complete(
     peer: &mut Value,
     said: Result<Value, Silence>,
@@ -95,7 +90,7 @@ fn complete(
     let (mut replica, mut unreachable, mut error) = (Value::Null, None, None);
     match said {
         Ok(mut said) => {
-            // Told of each peer above.
+            // The output already has this information elsewhere.
             if let Some(fields) = said.as_object_mut() {
                 fields.remove("followers");
                 fields.remove("region_id");
@@ -110,7 +105,7 @@ fn complete(
     peer["error"] = json!(error);
 }
 
-/// A leader knows better than the placement driver, which heard of it.
+/// Replaces PD's leader and size with the leader's own values, unless PD knows a later term.
 fn correct(row: &mut Value, leader: &Value) {
     let known = row["leader"]["term"].as_u64();
     if known > leader["term"].as_u64() {
@@ -133,13 +128,13 @@ fn describe(row: &Value) -> Vec<String> {
             text(&leader["store_id"]),
             text(&leader["term"])
         ),
-        None => "not known".into(),
+        None => "unknown".into(),
     };
     let mut lines = vec![
         format!("region:  {}", text(&row["id"])),
         format!("from:    {}", text(&region::border(&row["start_key"]))),
         format!("to:      {}", text(&region::border(&row["end_key"]))),
-        format!("epoch:   {} (members.borders)", region::epoch(row)),
+        format!("epoch:   {} (conf_ver.version)", region::epoch(row)),
         format!("leader:  {led}"),
         format!(
             "size:    about {} in {} keys",
@@ -175,7 +170,7 @@ fn describe(row: &Value) -> Vec<String> {
             lines.push(format!("store {store} is unreachable: {reason}"));
         }
         if let Some(reason) = peer["error"].as_str() {
-            lines.push(format!("store {store} says: {reason}"));
+            lines.push(format!("store {store} returned an error: {reason}"));
         }
     }
     lines
@@ -210,14 +205,14 @@ fn cells(peer: &Value) -> Vec<String> {
     ]
 }
 
-/// How much of a snapshot is sent.
+/// Formats the progress of a snapshot transfer.
 fn snapshot(snapshot: &Value) -> String {
     if snapshot.is_null() {
         return "-".into();
     }
     let since = duration(&snapshot["seconds"]);
     match snapshot["sent_bytes"].is_null() {
-        true => format!("waits for {since}"),
+        true => format!("queued for {since}"),
         false => format!(
             "{} of about {} in {since}",
             bytes(&snapshot["sent_bytes"]),
@@ -226,7 +221,7 @@ fn snapshot(snapshot: &Value) -> String {
     }
 }
 
-/// Who waits for a replica; `-` if nobody does.
+/// Formats the counts of a replica's pending requests, or `-` if it has none.
 fn waiting(replica: &Value) -> String {
     let kinds = [
         ("queued_writes", "writes"),

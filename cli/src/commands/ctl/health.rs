@@ -1,46 +1,43 @@
-//! Which regions are not fine.
+//! Classifies unhealthy regions from the heartbeats that PD has received, which may be seconds old.
 //!
-//! | trouble | a region is in it when |
+//! | problem | condition |
 //! |---|---|
-//! | `no-leader` | nobody leads it as far as is known, or its leader's store is silent, or too few stores of voters are heard of to elect one, or its leader has said nothing for [`REPORT_AGE_MAX_S`] |
-//! | `down` | its leader does not hear a peer |
-//! | `pending` | a peer lags, or is being sent a snapshot |
-//! | `undersized` | it has fewer voters than wanted, those on stores that are Down or gone not counted |
-//!
-//! *Invariants*: judged by what the placement driver was told, which is seconds old.
-//!
-//! *Next stop*: [`super::region`].
+//! | `no-leader` | No leader is known, the leader's store is not live, fewer than a quorum of voters are on live stores, or the last heartbeat is older than [`REPORT_AGE_MAX_S`]. |
+//! | `down` | A peer does not respond to the leader. |
+//! | `pending` | A peer lags or is receiving a snapshot. |
+//! | `undersized` | The region has too few voters, not counting those on Down or removed stores. |
 
 use clap::ValueEnum;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Age of a region's last report from which its leader does not count: leaders report every minute.
+/// A region whose last heartbeat is older than this counts as leaderless. Leaders send one every
+/// minute.
 const REPORT_AGE_MAX_S: f64 = 180.0;
 
-/// What can be wrong with a region.
+/// The values of `--state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Trouble {
-    /// A peer is silent.
+    /// Match regions with an unresponsive peer.
     Down,
-    /// A peer lags.
+    /// Match regions with a lagging peer.
     Pending,
-    /// Nobody leads.
+    /// Match regions without a leader.
     NoLeader,
-    /// Too few voters.
+    /// Match regions with too few voters.
     Undersized,
 }
 
-/// What regions are judged by.
+/// The cluster state that is needed to classify regions.
 pub(super) struct Judge {
-    /// States of stores.
+    /// State names by store id.
     stores: BTreeMap<u64, String>,
-    /// Voters that every region shall have.
+    /// The target number of voters per region.
     replicas: u64,
 }
 
 impl Judge {
-    /// From stores as the placement driver shows them.
+    /// Takes the stores in the JSON format of PD's HTTP API.
     pub(super) fn new(stores: &[Value], replicas: u64) -> Self {
         let state = |shown: &Value| {
             let store = &shown["store"];
@@ -55,13 +52,12 @@ impl Judge {
         }
     }
 
-    /// A store's state.
+    /// Returns the state name of the store with this id.
     pub(super) fn state(&self, store: &Value) -> &str {
         let known = store.as_u64().and_then(|id| self.stores.get(&id));
         known.map_or("Unknown", String::as_str)
     }
 
-    /// Whether a region has a trouble.
     pub(super) fn has(&self, region: &Value, trouble: Trouble) -> bool {
         let any = |list: &str| region[list].as_array().is_some_and(|list| !list.is_empty());
         match trouble {
@@ -83,7 +79,7 @@ impl Judge {
             && age <= REPORT_AGE_MAX_S
     }
 
-    /// Voters on stores of which something holds.
+    /// Counts the voters whose store state satisfies `of_store`.
     fn voters(&self, region: &Value, of_store: impl Fn(&str) -> bool) -> u64 {
         let peers = region["peers"].as_array().into_iter().flatten();
         let counts = |peer: &&Value| {
@@ -98,7 +94,7 @@ fn is_heard(state: &str) -> bool {
     matches!(state, "Up" | "Offline" | "Draining")
 }
 
-/// Whether its replicas are there, or come back.
+/// Returns whether a store in this state is live or expected to come back.
 fn is_kept(state: &str) -> bool {
     is_heard(state) || state == "Disconnected"
 }
@@ -131,9 +127,9 @@ mod tests {
     fn a_leader_counts_if_its_store_and_a_majority_are_heard() {
         let led = |region: &Value| !judge().has(region, Trouble::NoLeader);
         assert!(led(&region(1, &[1, 4, 2])));
-        assert!(!led(&region(2, &[1, 4, 2])), "its store is silent");
-        assert!(!led(&region(1, &[1, 2, 3])), "it hears nobody");
-        assert!(!led(&region(0, &[1, 4, 2])), "nobody leads");
+        assert!(!led(&region(2, &[1, 4, 2])), "the store is disconnected");
+        assert!(!led(&region(1, &[1, 2, 3])), "no quorum");
+        assert!(!led(&region(0, &[1, 4, 2])), "no leader");
         assert!(!led(&region(9, &[1, 4, 9])), "an unknown store");
         let mut old = region(1, &[1, 4, 2]);
         old["leader"] = Value::Null;

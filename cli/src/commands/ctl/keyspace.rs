@@ -1,6 +1,5 @@
-//! Keyspaces of API V2: tenants of the cluster.
-//!
-//! *Next stop*: the placement driver's pages `/pd/api/v2/keyspaces`.
+//! `yadkv ctl keyspace`: manages API V2 keyspaces, which separate tenants, through PD's
+//! `/pd/api/v2/keyspaces`.
 
 use super::map;
 use super::table::{Shown, moment};
@@ -15,12 +14,21 @@ const PAGE: &str = "/pd/api/v2/keyspaces";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyspaceAction {
-    /// Makes one: clients of API V2 find it by its name.
-    Create { name: String },
-    /// Clients that begin now are refused; its keys stay.
-    Disable { name: String },
-    /// A disabled one is used again.
-    Enable { name: String },
+    /// Create a keyspace, which API V2 clients select by name.
+    Create {
+        /// Specify the keyspace name.
+        name: String,
+    },
+    /// Disable a keyspace: reject newly connecting clients, but keep its data.
+    Disable {
+        /// Specify the keyspace name.
+        name: String,
+    },
+    /// Re-enable a disabled keyspace.
+    Enable {
+        /// Specify the keyspace name.
+        name: String,
+    },
 }
 
 pub(super) async fn run(pd: &Servers, action: Option<&KeyspaceAction>) -> Outcome<Shown> {

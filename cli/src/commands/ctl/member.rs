@@ -1,6 +1,5 @@
-//! The placement drivers: who they are, and how that changes while they run.
-//!
-//! *Next stop*: the placement driver's pages `/pd/api/v1/members`.
+//! `yadkv ctl member`: lists PD members and changes PD's membership online, through
+//! `/pd/api/v1/members`.
 
 use super::map;
 use super::table::text;
@@ -13,25 +12,35 @@ use yadkv_tls::host_and_port;
 
 const PAGE: &str = "/pd/api/v1/members";
 
-/// Members are named by id or address.
+/// Subcommands of `ctl member`. A member is identified by id, name or address.
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberAction {
-    /// All of them.
+    /// List the PD members.
     List,
-    /// One that was started with `yadkv pd --join`, and has learnt, votes from now on.
-    Add { member: String },
-    /// A member goes for good, alive or not.
-    Remove { member: String },
-    /// A member that is lost, or is to go, gives its place to a new one, which was started with `yadkv pd --join`; or to itself,
-    /// started with an empty directory.
-    Replace {
+    /// Promote a caught-up PD learner, started with `yadkv pd --join`, to voter.
+    Add {
+        /// Specify the member's id, name or address.
         member: String,
-        /// Which new one, if there are several.
+    },
+    /// Remove a PD member permanently, whether or not it is running.
+    Remove {
+        /// Specify the member's id, name or address.
+        member: String,
+    },
+    /// Replace a PD member with a learner started with `yadkv pd --join`, or readmit the same
+    /// member after it restarted with an empty data directory.
+    Replace {
+        /// Specify the member's id, name or address.
+        member: String,
+        /// Choose the replacement if there are several learners.
         #[arg(long)]
         by: Option<String>,
     },
-    /// Lets a member lead.
-    Lead { member: String },
+    /// Transfer PD leadership to a member.
+    Lead {
+        /// Specify the member's id, name or address.
+        member: String,
+    },
 }
 
 pub(super) async fn run(pd: &Servers, action: Option<&MemberAction>) -> Outcome<Vec<Value>> {
@@ -82,7 +91,7 @@ fn list(members: &Value) -> Vec<Value> {
     all(members).map(row).collect()
 }
 
-/// The id of a member that somebody has named.
+/// Resolves a member's id, name or address to its id.
 fn id(members: &Value, named: &str) -> Outcome<u64> {
     let is_named = |member: &&Value| {
         let url = member["client_urls"][0].as_str().unwrap_or_default();
@@ -93,7 +102,7 @@ fn id(members: &Value, named: &str) -> Outcome<u64> {
     let member = all(members).find(is_named);
     let none = || {
         Failure(format!(
-            "there is no member {named}: `yadkv ctl member` lists them; a new one is started first, with `yadkv pd --join`"
+            "there is no member {named}: `yadkv ctl member` lists them; start a new member first with `yadkv pd --join`"
         ))
     };
     member

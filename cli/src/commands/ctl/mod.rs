@@ -1,13 +1,8 @@
-//! `yadkv ctl`: look at a running cluster, cut its regions, move their replicas, set its servers.
+//! `yadkv ctl`: inspects and administers a running cluster.
 //!
-//! *Types to know*: [`Shown`], what a command shows: objects for programs, lines for people.
-//!
-//! *Life of a look*: the placement driver's map and reports over HTTP ([`map`]) → judged ([`health`]) → rows; a single
-//! region also asks the stores of its peers ([`detail`]).
-//!
-//! *Invariants*: `--json` prints one object a line with stable names, sizes in bytes; without it tables for people.
-//!
-//! *Next stop*: [`map`].
+//! Most commands read PD's HTTP API ([`map`]) and return an [`Shown`]. With `--json` it is printed
+//! as one object per line, with stable field names and sizes in bytes. Otherwise it is printed as
+//! human-readable text.
 
 mod check;
 mod cluster;
@@ -46,15 +41,15 @@ use table::Shown;
 use yadkv_client::Api;
 use yadkv_client::Client;
 
-/// Flags of every ctl command.
+/// Flags shared by all `ctl` commands.
 #[derive(Args, Debug)]
 pub(crate) struct CtlArgs {
-    /// Placement drivers, comma separated.
+    /// Connect to these PD addresses, separated by commas.
     #[arg(long, default_value = "127.0.0.1:2379", global = true)]
     pd: String,
     #[command(flatten)]
     tls: TlsArgs,
-    /// One JSON object a line.
+    /// Print one JSON object per line.
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -63,138 +58,193 @@ pub(crate) struct CtlArgs {
 
 #[derive(Debug, Subcommand)]
 enum CtlCommand {
-    /// How the cluster is: stores, regions that are not fine, running operators.
+    /// Show cluster health: stores, unhealthy regions and running operators.
     #[command(visible_alias = "status")]
     Cluster,
-    /// The placement drivers and their leader; or what can be done to them.
+    /// List PD members, change PD's membership or transfer its leadership.
     Member {
         #[command(subcommand)]
         action: Option<MemberAction>,
     },
-    /// The storage nodes, or one of them; or what can be done to them.
+    /// List, inspect, drain or decommission stores.
     #[command(args_conflicts_with_subcommands = true)]
     Store {
         #[command(subcommand)]
         action: Option<StoreAction>,
+        /// Show the details of this store.
         id: Option<u64>,
     },
-    /// The regions, or one of them; or what can be done to them.
+    /// List, inspect, split, merge, move or check regions.
     #[command(args_conflicts_with_subcommands = true)]
     Region {
         #[command(subcommand)]
         action: Option<RegionAction>,
+        /// Show the details of this region.
         id: Option<u64>,
-        /// The region that holds this key (with escapes), or that a border is in.
+        /// Show the region that contains this key (with escapes) or region boundary.
         #[arg(long, conflicts_with = "id")]
         key: Option<String>,
-        /// Key space of the key, v2 if not given: see `split`.
+        /// Set the API version of --key, as for `region split`; the default is v2.
         #[arg(long, value_enum, requires = "key")]
         api: Option<ApiVersion>,
-        /// Only regions with a peer on this store.
+        /// List only regions with a peer on this store.
         #[arg(long, conflicts_with_all = ["id", "key"])]
         store: Option<u64>,
-        /// Only regions that are not fine in this way.
+        /// List only regions with this problem.
         #[arg(long, value_enum, conflicts_with_all = ["id", "key"])]
         state: Option<Trouble>,
     },
-    /// What regions are asked to do, and what became of it.
+    /// List or cancel scheduling operators.
     Operator {
         #[command(subcommand)]
         action: OperatorAction,
     },
-    /// The locks of transactions that have not ended. One whose time is over is ended by the next reader of its key.
+    /// List the locks of unfinished transactions. The next reader of a key resolves its expired
+    /// lock.
     Locks {
-        /// At most this many.
+        /// List at most this many locks.
         #[arg(long, default_value_t = 100)]
         limit: usize,
     },
-    /// What transactions have made of a key (with escapes): its lock, and its values since when.
+    /// Show the lock and the MVCC versions of a transactional key.
     Mvcc {
+        /// Specify the key, with escapes.
         key: String,
-        /// Key space, as of `txn --api`.
+        /// Set the API version of the key, as for `txn --api`.
         #[arg(long, value_enum, default_value = "v2")]
         api: ApiVersion,
     },
-    /// The keyspaces of API V2; or what can be done to them.
+    /// List, create, disable or enable API V2 keyspaces.
     Keyspace {
         #[command(subcommand)]
         action: Option<KeyspaceAction>,
     },
-    /// Where replicas of some keys are to be: stores, their number, who leads.
+    /// Manage placement rules, which set the replica count, stores and leader location for a key
+    /// range.
     Rule {
         #[command(subcommand)]
         action: Option<RuleAction>,
     },
-    /// What is kept of old states, how much there is, and what keeps it from going.
+    /// Show MVCC GC status: safe point, garbage rows, and anything blocking GC.
     Gc,
-    /// A fresh timestamp.
+    /// Fetch a timestamp from PD's timestamp oracle (TSO).
     Tso,
-    /// The servers' settings: what is in force, and others.
+    /// Show server settings or change them online.
     Config {
         #[command(subcommand)]
         action: ConfigAction,
     },
-    /// Where a server's processor time goes, or what it allocates and keeps.
+    /// Collect a CPU or heap profile from one server.
     Profile(ProfileArgs),
-    /// Shows or sets what a server logs, until it starts anew: levels by module, for example info,yadkv_storage_core=debug.
+    /// Show a server's log filter, or change it until the server restarts.
     Log {
-        /// A placement driver's address, or a store's status address.
+        /// Specify a PD address or a store's status address.
         server: String,
+        /// Set log levels by module, for example info,yadkv_storage_core=debug.
         filter: Option<String>,
     },
 }
 
 #[derive(Debug, Subcommand)]
 enum StoreAction {
-    /// A store gives all its replicas to others and leaves for good.
-    Remove { id: u64 },
-    /// A store gives all its replicas to others and stays, empty, until it is kept: for work on its machine.
-    Drain { id: u64 },
-    /// A store that leaves, or was drained, is used again.
-    Keep { id: u64 },
+    /// Decommission a store: move all its replicas away, then remove it permanently.
+    Remove {
+        /// Specify the store id.
+        id: u64,
+    },
+    /// Move all replicas off a store for maintenance. It stays in the cluster, empty, until
+    /// `store keep`.
+    Drain {
+        /// Specify the store id.
+        id: u64,
+    },
+    /// Return a store to service that is drained or still being decommissioned.
+    Keep {
+        /// Specify the store id.
+        id: u64,
+    },
 }
 
 #[derive(Debug, Subcommand)]
 enum OperatorAction {
-    /// Running operators, and those that ended last.
+    /// List running and recently finished operators.
     List,
-    /// Gives up what a region is asked to do.
-    Cancel { region: u64 },
+    /// Cancel a region's running operator.
+    Cancel {
+        /// Specify the region id.
+        region: u64,
+    },
 }
 
 #[derive(Debug, Subcommand)]
 enum RegionAction {
-    /// Cuts regions at keys (with escapes); prints what took their place.
+    /// Split regions at the given keys and print the resulting regions.
     Split {
-        /// Keys as `raw put` takes them; or borders, as `ctl region --json` shows them.
+        /// Specify keys with escapes as for `raw put`, or region boundaries as printed by
+        /// `ctl region --json`.
         #[arg(required = true)]
         keys: Vec<String>,
-        /// Key space of the keys, as of `raw --api`: v2 if not given, where borders are known by how they begin. With v1 all are
-        /// taken as they are, with v2 all for keys.
+        /// Set the API version of the keys, as for `raw --api`. With v1 they are used verbatim;
+        /// with v2 they are encoded as raw keys of keyspace DEFAULT. The default is v2, except for
+        /// arguments that start like an encoded region boundary.
         #[arg(long, value_enum)]
         api: Option<ApiVersion>,
-        /// The region that all keys have to lie in.
+        /// Fail unless all keys are in this region.
         #[arg(long)]
         region: Option<u64>,
     },
-    /// Gives a region a replica on another store: first it learns, then it votes.
-    AddPeer { region: u64, store: u64 },
-    /// Takes a region's replica on a store away.
-    RemovePeer { region: u64, store: u64 },
-    /// Moves a region's replica from one store to another.
-    MovePeer { region: u64, from: u64, to: u64 },
-    /// Lets a region become part of its neighbour; its replicas move to the neighbour's stores first.
-    Merge { region: u64, into: u64 },
-    /// Why a region's replicas are where they are, and what moving them would bring.
-    Why { region: u64 },
-    /// Compares the replicas of a region, or of all one after the other. Fails if some differ or cannot be compared.
-    Check { region: Option<u64> },
-    /// Lets a region's replica on a store lead.
-    TransferLeader { region: u64, store: u64 },
+    /// Add a replica on a store, first as a learner and then as a voter.
+    AddPeer {
+        /// Specify the region id.
+        region: u64,
+        /// Specify the store id.
+        store: u64,
+    },
+    /// Remove a region's replica from a store.
+    RemovePeer {
+        /// Specify the region id.
+        region: u64,
+        /// Specify the store id.
+        store: u64,
+    },
+    /// Move a region's replica from one store to another.
+    MovePeer {
+        /// Specify the region id.
+        region: u64,
+        /// Specify the id of the source store.
+        from: u64,
+        /// Specify the id of the destination store.
+        to: u64,
+    },
+    /// Merge a region into an adjacent region, after moving its replicas to that region's stores.
+    Merge {
+        /// Specify the id of the source region.
+        region: u64,
+        /// Specify the id of the target region.
+        into: u64,
+    },
+    /// Explain a region's placement, with the benefit and cost of possible moves.
+    Why {
+        /// Specify the region id.
+        region: u64,
+    },
+    /// Check the replicas of one region, or of every region in turn, for consistency. The command
+    /// fails if any differ or cannot be compared.
+    Check {
+        /// Check only this region.
+        region: Option<u64>,
+    },
+    /// Transfer a region's leadership to its replica on a store.
+    TransferLeader {
+        /// Specify the region id.
+        region: u64,
+        /// Specify the store id.
+        store: u64,
+    },
 }
 
 impl RegionAction {
-    /// The order that the placement driver is given; none for what the stores do.
+    /// Returns the operator request for PD, or `None` if the action creates no operator.
     fn order(&self) -> Option<Value> {
         Some(match self {
             Self::Split { .. } | Self::Check { .. } | Self::Why { .. } => return None,
@@ -222,7 +272,6 @@ impl RegionAction {
     }
 }
 
-/// Runs one command.
 pub(crate) async fn run(args: CtlArgs) -> Outcome {
     let pd = Servers::new(&args.pd, args.tls.files()?)?;
     if let CtlCommand::Region {
@@ -308,7 +357,7 @@ async fn log(server: &Servers, filter: Option<&str>) -> Outcome<Vec<Value>> {
     Ok(vec![http::ask(server, method, "/log", wanted).await?])
 }
 
-/// Cuts regions; shows what took their place.
+/// Splits regions and returns a table of the resulting regions.
 async fn split(pd: &Servers, action: &RegionAction) -> Outcome<Shown> {
     let RegionAction::Split { keys, api, region } = action else {
         return Ok(Shown::rows(Vec::new()));
@@ -318,7 +367,7 @@ async fn split(pd: &Servers, action: &RegionAction) -> Outcome<Shown> {
     let admin = pd.connect(Api::V1).await?.admin();
     let regions = admin.split_regions(keys.clone(), *region).await;
     let regions = regions.map_err(|error| {
-        // Stores know keys in region space only.
+        // Stores report encoded keys, so decode them in the error message.
         let in_words = |said: String, key: &bytes::Bytes| {
             said.replace(&key.escape_ascii().to_string(), &space::words(key))
         };

@@ -1,6 +1,4 @@
-//! Orders for regions, and what became of them.
-//!
-//! *Next stop*: `yadkv_placement_driver::http`.
+//! Creates, lists and cancels PD's scheduling operators.
 
 use super::OperatorAction;
 use crate::commands::Servers;
@@ -9,10 +7,9 @@ use crate::failure::Outcome;
 use hyper::Method;
 use serde_json::{Value, json};
 
-/// Where orders go.
 pub(super) const OPERATORS: &str = "/pd/api/v1/operators";
 
-/// Gives the placement driver an order for a region.
+/// Asks PD to create a manual operator for a region.
 pub(super) async fn order(pd: &Servers, order: Value) -> Outcome<Vec<Value>> {
     ask(pd, Method::POST, OPERATORS, Some(order.clone())).await?;
     let region = order.get("region_id").or(order.get("source_region_id"));

@@ -1,9 +1,7 @@
-//! `yadkv ctl profile`: where a server's time goes, or what it allocates and keeps.
+//! `yadkv ctl profile`: downloads a CPU or heap profile from one server.
 //!
-//! *Limits and failure*: one server at a time, which has to be near: the command runs on its machine, or the server was told
-//! that others may.
-//!
-//! *Next stop*: `cli/src/server/profile`.
+//! The command must run on the server's machine, unless the server has `open_pages` enabled. The
+//! server side is in `cli/src/server/profile`.
 
 use super::servers::{Whom, servers};
 use crate::commands::Servers;
@@ -14,44 +12,45 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What a server takes to write a profile down, at most.
+/// The time allowed for the server to encode the profile after sampling ends.
 const WRITE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum What {
-    /// Processor time.
+    /// Sample CPU time.
     Cpu,
-    /// What is allocated meanwhile and still in use at the end.
+    /// Sample allocations that are made during the profile and still live at its end.
     Heap,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct ProfileArgs {
+    /// Select the kind of profile.
     #[arg(value_enum)]
     what: What,
     #[command(flatten)]
     whom: Whom,
-    /// For how long, 1 to 60.
+    /// Sample for this many seconds, from 1 to 60.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Samples a second of processor time, 1 to 1000.
+    /// Take this many samples per CPU second, from 1 to 1000.
     #[arg(long, default_value_t = 99)]
     frequency: u64,
-    /// A flame graph (SVG) instead of a profile for pprof; processor time only.
+    /// Write an SVG flame graph instead of a pprof profile (CPU only).
     #[arg(long)]
     svg: bool,
-    /// The file that is written.
+    /// Write the profile to this file.
     #[arg(long, short)]
     output: PathBuf,
 }
 
 pub(super) async fn run(pd: &Servers, args: &ProfileArgs) -> Outcome<Vec<Value>> {
     if args.whom.only().is_none() {
-        let reason = "whose profile? Name one server with --store ID or --member ID";
+        let reason = "select the server to profile with --store ID or --member ID";
         return Err(Failure(reason.into()));
     }
     if args.svg && args.what == What::Heap {
-        let reason = "--svg: of processor time only; pprof draws what a heap profile holds";
+        let reason = "--svg works only for CPU profiles: use pprof to view a heap profile";
         return Err(Failure(reason.into()));
     }
     let Some(server) = servers(pd, &args.whom).await?.pop() else {

@@ -1,9 +1,8 @@
-//! The regions: where they are and who leads them.
+//! `yadkv ctl region`: lists regions with their ranges, leaders and peers.
 //!
-//! *Invariants*: `--json` has at least `id start_key end_key epoch leader peers[] {id store_id store_state role}`. Keys
-//! are in region space, as text; people see them in words ([`super::space`]).
-//!
-//! *Next stop*: [`super::detail`].
+//! `--json` output has at least
+//! `id start_key end_key epoch leader peers[] {id store_id store_state role}`, with region
+//! boundaries as escaped bytes. Human-readable output decodes them ([`super::space`]).
 
 use super::health::{Judge, Trouble};
 use super::map;
@@ -17,7 +16,7 @@ use serde_json::{Value, json};
 use yadkv_client::Api;
 use yadkv_proto::metapb::{PeerRole, Region};
 
-/// All regions, or those on a store, or those in a trouble.
+/// Lists regions, optionally filtered by store and by problem.
 pub(super) async fn list(
     pd: &Servers,
     store: Option<u64>,
@@ -43,7 +42,6 @@ pub(super) async fn list(
     Ok(table(wanted.map(|region| row(&region, &judge)).collect()))
 }
 
-/// Regions as people see them.
 pub(super) fn table(rows: Vec<Value>) -> Shown {
     let names = [
         "ID", "START", "END", "EPOCH", "LEADER", "SIZE", "KEYS", "PEERS",
@@ -53,17 +51,20 @@ pub(super) fn table(rows: Vec<Value>) -> Shown {
     Shown::both(rows, people)
 }
 
-/// The region that holds a key of region space.
+/// Returns the id of the region that contains an encoded key.
 pub(super) async fn holds(pd: &Servers, key: &Bytes) -> Outcome<u64> {
     let client = pd.connect(Api::V1).await?;
     let found = client.admin().region_by_key(key.clone()).await;
     let found = found.context("region")?.and_then(|found| found.region);
-    found
-        .map(|region| region.id)
-        .ok_or_else(|| Failure(format!("key {}: no region holds it yet", space::words(key))))
+    found.map(|region| region.id).ok_or_else(|| {
+        Failure(format!(
+            "key {}: no region contains it yet",
+            space::words(key)
+        ))
+    })
 }
 
-/// A region as the placement driver shows it.
+/// Converts a region from PD's JSON to an output row.
 pub(super) fn row(region: &Value, judge: &Judge) -> Value {
     let peers = region["peers"].as_array().into_iter().flatten();
     let leader = &region["leader"];
@@ -104,7 +105,7 @@ fn peer_row(peer: &Value, region: &Value, judge: &Judge) -> Value {
     })
 }
 
-/// A part of a split, of which the descriptor is all that is known.
+/// Returns the row of a newly split region, for which only the descriptor is known.
 pub(super) fn of_split(region: &Region) -> Value {
     let epoch = region.region_epoch.unwrap_or_default();
     let peers = region.peers.iter().map(|peer| {
@@ -121,7 +122,8 @@ pub(super) fn of_split(region: &Region) -> Value {
     })
 }
 
-/// A key that the placement driver shows in hexadecimal, as text.
+/// Converts a key from PD's hexadecimal format to escaped text, or to null if it is not
+/// hexadecimal.
 pub(super) fn key(shown: &Value) -> Value {
     let digits = shown.as_str().unwrap_or_default();
     let pairs = (0..digits.len() / 2).map(|at| digits.get(2 * at..2 * at + 2));
@@ -132,22 +134,22 @@ pub(super) fn key(shown: &Value) -> Value {
     }
 }
 
-/// A border of a row in words.
+/// Decodes a row's boundary key for human-readable output.
 pub(super) fn border(shown: &Value) -> Value {
     match shown.as_str() {
         Some(border) => space::words_of(border).into(),
-        // The placement driver shows no keys (`pd.redact`).
+        // PD hides keys if `pd.redact` is set.
         None => "hidden".into(),
     }
 }
 
-/// An epoch: members, borders.
+/// Formats a region epoch as `conf_ver.version`.
 pub(super) fn epoch(row: &Value) -> String {
     let epoch = &row["epoch"];
     format!("{}.{}", text(&epoch["conf_ver"]), text(&epoch["version"]))
 }
 
-/// A peer's state, with its silence.
+/// Formats a peer's state, including how long it has been down.
 pub(super) fn peer_state(peer: &Value) -> String {
     match peer["down_seconds"].as_u64() {
         Some(seconds) => format!("down for {seconds} s"),
@@ -158,7 +160,8 @@ pub(super) fn peer_state(peer: &Value) -> String {
     }
 }
 
-/// `2` votes and keeps up, `2 (Learner, pending)` does not.
+/// Formats a table row. A healthy voter appears as its store id, `2`; any other peer is annotated,
+/// `2 (Learner, pending)`.
 fn cells(row: &Value) -> Vec<String> {
     let leader = row["leader"]["store_id"].as_u64();
     let peers = row["peers"].as_array().into_iter().flatten().map(|peer| {

@@ -1,6 +1,4 @@
-//! Where replicas of some ranges are to be.
-//!
-//! *Next stop*: the placement driver's pages `/pd/api/v1/rules`.
+//! `yadkv ctl rule`: manages placement rules through PD's `/pd/api/v1/rules`.
 
 use super::table::{Shown, columns, text};
 use super::{map, region, space};
@@ -15,42 +13,47 @@ const PAGE: &str = "/pd/api/v1/rules";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RuleAction {
-    /// All rules, and how many regions are not yet as they want.
+    /// List placement rules and the number of regions that still violate each.
     List,
-    /// Sets a rule, in the place of one with the same name. No two are for the same keys.
+    /// Create or replace a placement rule. The key ranges of rules must not overlap.
     Set(RuleArgs),
-    /// Removes one: its regions are placed like all others.
-    Remove { name: String },
+    /// Remove a placement rule and return its regions to the default placement.
+    Remove {
+        /// Specify the rule name.
+        name: String,
+    },
 }
 
 #[derive(Args, Debug)]
 pub(super) struct RuleArgs {
+    /// Specify the rule name.
     name: String,
-    /// The first key (with escapes) that it is for; without it and `--to`: all keys.
+    /// Start the rule's range at this key (inclusive, with escapes). Without --from and --to the
+    /// rule covers all keys.
     #[arg(long, requires = "to")]
     from: Option<String>,
-    /// The first key behind that.
+    /// End the rule's range before this key.
     #[arg(long, requires = "from")]
     to: Option<String>,
-    /// Key space of the keys, v2 if not given: see `region split`.
+    /// Set the API version of the keys, as for `region split`; the default is v2.
     #[arg(long, value_enum, requires = "from")]
     api: Option<ApiVersion>,
-    /// So many replicas, not `schedule.replicas`.
+    /// Keep this many voters instead of `schedule.replicas`.
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     replicas: u32,
-    /// Replicas are on stores with these labels, for example zone=a|b,rack=1.
+    /// Place voters on stores with these labels, for example zone=a|b,rack=1.
     #[arg(long, value_name = "LEVEL=VALUE|…,…")]
     stores: Option<String>,
-    /// Leaders are on stores with these, as long as one of them can lead.
+    /// Place leaders on stores with these labels whenever one of them is able to lead.
     #[arg(long, value_name = "LEVEL=VALUE|…,…")]
     leaders: Option<String>,
-    /// So many more that hold everything and do not vote, for readers who ask the nearest replica.
+    /// Add this many non-voting replicas, for clients that read from the nearest replica.
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     learners: u32,
-    /// Those are on stores with these.
+    /// Place learners on stores with these labels.
     #[arg(long, value_name = "LEVEL=VALUE|…,…", requires = "learners")]
     learner_stores: Option<String>,
-    /// Also if there are too few stores for it.
+    /// Force the rule even if too few stores match it.
     #[arg(long)]
     anyway: bool,
 }
@@ -93,7 +96,7 @@ impl RuleArgs {
     }
 }
 
-/// `zone=a|b,rack=1`: the values of each level.
+/// Parses label constraints such as `zone=a|b,rack=1` into the allowed values of each label.
 fn places(text: Option<&str>) -> Outcome<Value> {
     let mut levels = Map::new();
     for part in text.into_iter().flat_map(|text| text.split(',')) {
@@ -108,7 +111,7 @@ fn places(text: Option<&str>) -> Outcome<Value> {
             }
             _ => {
                 return Err(Failure(format!(
-                    "{part:?} names no place: write it like zone=a or zone=a|b"
+                    "{part:?} is not a label constraint: use the form zone=a or zone=a|b"
                 )));
             }
         }
@@ -124,7 +127,15 @@ async fn list(pd: &Servers) -> Outcome<Shown> {
         }
     }
     let names = [
-        "RULE", "FROM", "TO", "REPLICAS", "STORES", "LEADERS", "LEARNERS", "REGIONS", "NOT YET",
+        "RULE",
+        "FROM",
+        "TO",
+        "REPLICAS",
+        "STORES",
+        "LEADERS",
+        "LEARNERS",
+        "REGIONS",
+        "VIOLATING",
     ];
     let cells: Vec<_> = rules.iter().map(cells).collect();
     Ok(Shown::both(rules, columns(&names, &cells)))
@@ -143,7 +154,7 @@ fn cells(rule: &Value) -> Vec<String> {
         }
     };
     let replicas = match rule["replicas"].as_u64() {
-        Some(0) | None => "as others".into(),
+        Some(0) | None => "default".into(),
         Some(replicas) => replicas.to_string(),
     };
     let learners = match rule["learners"].as_u64() {

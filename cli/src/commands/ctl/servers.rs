@@ -1,8 +1,6 @@
-//! The servers of a cluster, one by one: for what is asked of a process and not of the cluster.
+//! Lists a cluster's servers, for commands that address individual processes.
 //!
-//! *Invariants*: members first, each kind by its id. Stores that have left for good are no servers.
-//!
-//! *Next stop*: [`super::map`].
+//! PD members come first and stores second, each sorted by id. Tombstone stores are omitted.
 
 use super::map;
 use crate::commands::Servers;
@@ -10,13 +8,13 @@ use crate::failure::{Failure, Outcome};
 use clap::Args;
 use yadkv_tls::host_and_port;
 
-/// Which of them.
+/// Flags that select one server.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(super) struct Whom {
-    /// Only this store.
+    /// Select only this store.
     #[arg(long, value_name = "ID")]
     pub(super) store: Option<u64>,
-    /// Only this placement driver, by its id in `ctl member`.
+    /// Select only this PD member, by its id in `ctl member`.
     #[arg(long, value_name = "ID", conflicts_with = "store")]
     pub(super) member: Option<u64>,
 }
@@ -27,17 +25,16 @@ pub(super) enum Kind {
     Store,
 }
 
-/// One of them.
 #[derive(Debug)]
 pub(super) struct Server {
     pub(super) kind: Kind,
     pub(super) id: u64,
-    /// Where its pages are, or why nowhere.
+    /// The server's HTTP address, or the reason why it has none.
     pub(super) address: Result<String, String>,
 }
 
 impl Whom {
-    /// The only one, if it is not all.
+    /// Returns the selected server, or `None` for all servers.
     pub(super) fn only(&self) -> Option<(Kind, u64)> {
         let store = self.store.map(|id| (Kind::Store, id));
         store.or(self.member.map(|id| (Kind::Member, id)))
@@ -45,7 +42,7 @@ impl Whom {
 }
 
 impl Server {
-    /// `store 4`, or `pd 1`.
+    /// Returns a name such as `store 4` or `pd 1`.
     pub(super) fn name(&self) -> String {
         match self.kind {
             Kind::Member => format!("pd {}", self.id),
@@ -54,7 +51,7 @@ impl Server {
     }
 }
 
-/// All that are meant.
+/// Returns the servers that match the selector.
 pub(super) async fn servers(pd: &Servers, whom: &Whom) -> Outcome<Vec<Server>> {
     let mut all = members(pd).await?;
     all.extend(stores(pd).await?);
@@ -66,7 +63,7 @@ pub(super) async fn servers(pd: &Servers, whom: &Whom) -> Outcome<Vec<Server>> {
         false => Ok(all),
         true => {
             let (what, list) = match only.0 {
-                Kind::Member => ("placement driver", "member"),
+                Kind::Member => ("PD member", "member"),
                 Kind::Store => ("store", "store"),
             };
             Err(Failure(format!(

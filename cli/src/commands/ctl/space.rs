@@ -1,15 +1,12 @@
-//! Keys of users and where they lie in region space, the one row of bytes that is cut into regions.
+//! Converts between user keys and the encoded keys that region boundaries use.
 //!
 //! ```text
-//!   m of API V1                      m
-//!   m of keyspace DEFAULT, API V2    encode(r 00 00 00 m)        shown as `raw DEFAULT: m`
+//! key m in API V1                      m
+//! key m in API V2, keyspace DEFAULT    encode(r 00 00 00 m)    shown as `raw DEFAULT: m`
 //! ```
 //!
-//! *Invariants*: borders that `--json` shows may be given back as they are: nobody takes them for keys.
-//!
-//! *Source*: `proto/README.md`, Which keys travel where.
-//!
-//! *Next stop*: [`super::region`].
+//! A boundary printed by `--json` can be passed back as an argument: it is recognised and not
+//! encoded twice. `proto/README.md` specifies which messages carry which key format.
 
 use crate::commands::ApiVersion;
 use crate::failure::Outcome;
@@ -17,10 +14,11 @@ use crate::text::{show, unescape};
 use bytes::Bytes;
 use yadkv_proto::codec::{ceil, decode, encode, is_encoded, is_legal_border};
 
-/// How raw keys of keyspace DEFAULT begin, and transactional ones.
+/// The raw and transactional key prefixes of keyspace DEFAULT.
 const DEFAULT: [&[u8]; 2] = [b"r\0\0\0", b"x\0\0\0"];
 
-/// Where a key that was typed lies. Without a version it is one of API V2, unless it is a border already.
+/// Encodes a key argument. Without `api` it is treated as an API V2 key, unless it is already a
+/// region boundary.
 pub(super) fn key(typed: &str, api: Option<ApiVersion>) -> Outcome<Bytes> {
     let key = unescape(typed)?;
     let is_there = match api {
@@ -33,7 +31,8 @@ pub(super) fn key(typed: &str, api: Option<ApiVersion>) -> Outcome<Bytes> {
     })
 }
 
-/// Whether some bytes can only be meant as a place of region space: they begin with a keyspace or with a whole encoding.
+/// Returns whether `key` starts with a keyspace prefix or a complete memcomparable encoding, so
+/// that it can only be meant as a region boundary.
 fn is_border(key: &[u8]) -> bool {
     begins_default(key) || is_encoded(key) || !is_legal_border(key)
 }
@@ -42,9 +41,10 @@ fn begins_default(key: &[u8]) -> bool {
     DEFAULT.iter().any(|keyspace| key.starts_with(keyspace))
 }
 
-/// A border in words; nothing for an infinite one.
+/// Formats a region boundary for humans. An unbounded end gives the empty string.
 pub(super) fn words(border: &[u8]) -> String {
-    // A border between two encodings parts the same keys as the next one.
+    // A boundary that is not a valid encoding divides the keys exactly as the next valid encoding
+    // does.
     let whole = match begins_default(border) {
         true => decode(&ceil(border)),
         false => decode(border),
@@ -71,7 +71,7 @@ pub(super) fn words(border: &[u8]) -> String {
     }
 }
 
-/// The same of a border as `--json` shows it.
+/// Formats a boundary for humans, given its escaped form from `--json`.
 pub(super) fn words_of(shown: &str) -> String {
     unescape(shown).map_or_else(|_| shown.to_owned(), |border| words(&border))
 }
@@ -90,7 +90,7 @@ mod tests {
             ("m", None, &m[..]),
             ("m", Some(ApiVersion::V2), &m),
             ("m", Some(ApiVersion::V1), b"m"),
-            // As `--json` shows it, and as `bootstrap.borders` may be set.
+            // The formats of `--json` and of `bootstrap.borders`.
             (&shown, None, &m),
             (&shown, Some(ApiVersion::V1), &m),
             (

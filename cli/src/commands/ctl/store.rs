@@ -1,9 +1,7 @@
-//! The storage nodes: how they are, and their coming and going.
+//! `yadkv ctl store`: shows, drains and decommissions stores.
 //!
-//! *Invariants*: `region_count` is what the placement driver's map says, `peer_count` what the store itself says that it
-//! holds. What a store has not said is null.
-//!
-//! *Next stop*: `yadkv_placement_driver::http`.
+//! `region_count` comes from PD's region map, and `peer_count` from the store's own heartbeat. A
+//! field that the store has not reported is null.
 
 use super::StoreAction;
 use super::map;
@@ -14,7 +12,7 @@ use crate::failure::Outcome;
 use hyper::Method;
 use serde_json::{Value, json};
 
-/// Fields that a store's last heartbeat fills.
+/// The status fields that PD derives from heartbeats.
 const STATUS: [&str; 23] = [
     "region_count",
     "leader_count",
@@ -41,7 +39,7 @@ const STATUS: [&str; 23] = [
     "silence_seconds",
 ];
 
-/// A store leaves, or stays.
+/// Asks PD to change a store's state.
 pub(super) async fn order(pd: &Servers, action: &StoreAction) -> Outcome<Vec<Value>> {
     let (id, state) = match action {
         StoreAction::Remove { id } => (id, "Offline"),
@@ -53,7 +51,6 @@ pub(super) async fn order(pd: &Servers, action: &StoreAction) -> Outcome<Vec<Val
     Ok(vec![json!({ "store": id, "ordered": state })])
 }
 
-/// All stores.
 pub(super) async fn list(pd: &Servers) -> Outcome<Shown> {
     let rows: Vec<Value> = map::stores(pd).await?.iter().map(row).collect();
     let names = [
@@ -75,7 +72,6 @@ pub(super) async fn list(pd: &Servers) -> Outcome<Shown> {
     Ok(Shown::both(rows, columns(&names, &cells)))
 }
 
-/// One store.
 pub(super) async fn one(pd: &Servers, id: u64) -> Outcome<Shown> {
     let row = row(&map::store(pd, id).await?);
     let people = describe(&row);
@@ -160,8 +156,8 @@ fn describe(row: &Value) -> Vec<String> {
         ("share of data", share(&row["data_share"])),
         ("load", load(&row["load"])),
         ("share of load", share(&row["load_share"])),
-        ("replicas on it", text(&row["peer_count"])),
-        ("snapshots sent/received/installed", snapshots(row)),
+        ("local replicas", text(&row["peer_count"])),
+        ("snapshots sending/receiving/applying", snapshots(row)),
         ("busy", busy(row)),
         ("written", written(bytes(&row["bytes_written"]))),
         ("keys written", written(text(&row["keys_written"]))),
@@ -173,7 +169,7 @@ fn describe(row: &Value) -> Vec<String> {
     shown
 }
 
-/// What a store has of what it should have: `104 %`.
+/// Formats the ratio of a store's actual share to its target share, such as `104 %`.
 fn share(share: &Value) -> String {
     match share.as_f64() {
         Some(share) => format!("{:.0} %", 100.0 * share),
@@ -181,27 +177,27 @@ fn share(share: &Value) -> String {
     }
 }
 
-/// How far a store is that is being emptied, and what cannot go.
+/// Describes the progress of a drain or decommission, and lists the regions that cannot be moved.
 fn leaving(leaving: &Value) -> Vec<String> {
     let Some(regions) = leaving["regions"].as_u64() else {
         return Vec::new();
     };
     if regions == 0 {
-        return vec!["it is empty".into()];
+        return vec!["drain complete: no replicas left".into()];
     }
     let (left, rate) = (&leaving["bytes"], &leaving["bytes_a_second"]);
     let time = match &leaving["seconds_left"] {
-        Value::Null => "nothing has gone yet".into(),
-        seconds => format!("{} a second, about {} more", bytes(rate), duration(seconds)),
+        Value::Null => "no progress yet".into(),
+        seconds => format!("{}/s, about {} left", bytes(rate), duration(seconds)),
     };
     let mut lines = vec![format!(
-        "it gives away {regions} replicas, {}: {time}",
+        "draining {regions} replicas, {}: {time}",
         bytes(left)
     )];
     let stuck = leaving["stuck"].as_array().into_iter().flatten();
     lines.extend(stuck.map(|one| {
         let (region, reason) = (text(&one["region_id"]), text(&one["reason"]));
-        format!("region {region} cannot go: {reason}")
+        format!("region {region} cannot be moved: {reason}")
     }));
     lines
 }

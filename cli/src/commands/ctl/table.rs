@@ -1,24 +1,20 @@
-//! What people see: tables, sizes, times.
-//!
-//! *Next stop*: [`crate::output`].
+//! Human-readable formatting of tables, sizes and times.
 
 use serde_json::Value;
 
-/// What a command shows.
+/// A command's output in both formats.
 pub(super) struct Shown {
-    /// For programs.
+    /// The objects that `--json` prints.
     pub(super) rows: Vec<Value>,
-    /// For people; the fields of the rows if there is nothing better.
+    /// Human-readable lines. If `None`, each row is printed as `name=value` pairs.
     pub(super) people: Option<Vec<String>>,
 }
 
 impl Shown {
-    /// Rows that people read as they are.
     pub(super) fn rows(rows: Vec<Value>) -> Self {
         Self { rows, people: None }
     }
 
-    /// Rows, and lines for people.
     pub(super) fn both(rows: Vec<Value>, people: Vec<String>) -> Self {
         Self {
             rows,
@@ -27,7 +23,7 @@ impl Shown {
     }
 }
 
-/// `name=value` pairs of an object.
+/// Formats an object as `name=value` pairs.
 pub(super) fn line(row: &Value) -> String {
     let fields = row.as_object().into_iter().flatten();
     fields
@@ -36,7 +32,7 @@ pub(super) fn line(row: &Value) -> String {
         .join("  ")
 }
 
-/// A value; `-` for what is not known.
+/// Formats a value, with `-` for null or an empty string.
 pub(super) fn text(value: &Value) -> String {
     match value {
         Value::Null => "-".into(),
@@ -46,7 +42,7 @@ pub(super) fn text(value: &Value) -> String {
     }
 }
 
-/// Columns under their names, as wide as what is in them; the last one is not filled up.
+/// Aligns rows under their column headers, without trailing spaces.
 pub(super) fn columns(names: &[&str], rows: &[Vec<String>]) -> Vec<String> {
     let own = names.iter().map(ToString::to_string).collect();
     let all: Vec<&Vec<String>> = std::iter::once(&own).chain(rows).collect();
@@ -65,7 +61,7 @@ pub(super) fn columns(names: &[&str], rows: &[Vec<String>]) -> Vec<String> {
     all.iter().map(show).collect()
 }
 
-/// The beginning of a long text.
+/// Formats a value and truncates it to 40 characters.
 pub(super) fn shortened(value: &Value) -> String {
     const CHARS_MAX: usize = 40;
     let text = text(value);
@@ -75,7 +71,7 @@ pub(super) fn shortened(value: &Value) -> String {
     }
 }
 
-/// A number of bytes: `1.5 GiB`.
+/// Formats a byte count, such as `1.5 GiB`.
 pub(super) fn bytes(value: &Value) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     let Some(bytes) = value.as_u64() else {
@@ -93,7 +89,7 @@ pub(super) fn bytes(value: &Value) -> String {
     shown
 }
 
-/// A number of seconds: `3 h 5 min`.
+/// Formats a number of seconds, such as `3 h 5 min`.
 pub(super) fn duration(value: &Value) -> String {
     let Some(seconds) = value.as_f64() else {
         return text(value);
@@ -108,15 +104,16 @@ pub(super) fn duration(value: &Value) -> String {
     }
 }
 
-/// What there is to do: `310 gets a second`; anything else counts as so many of them.
+/// Formats a load, such as `310 gets/s`. PD weighs every other request as an equivalent number of
+/// gets.
 pub(super) fn load(value: &Value) -> String {
     match value.as_u64() {
-        Some(load) => format!("{load} gets a second"),
+        Some(load) => format!("{load} gets/s"),
         None => text(value),
     }
 }
 
-/// Seconds since the epoch as date and time: `2024-02-29 12:00:00Z`.
+/// Formats a Unix time in seconds, such as `2024-02-29 12:00:00Z`.
 pub(super) fn moment(value: &Value) -> String {
     let Some(seconds) = value.as_u64().filter(|seconds| *seconds > 0) else {
         return text(&Value::Null);

@@ -1,8 +1,7 @@
-//! Transactions as they are stored: the locks of those that have not ended, and the past of a key.
+//! `yadkv ctl locks` and `yadkv ctl mvcc`: show transaction locks and a key's MVCC history.
 //!
-//! *Invariants*: looking changes nothing. Keys are shown as `yadkv txn` takes them.
-//!
-//! *Next stop*: `yadkv_storage_core::txn::record`.
+//! Both commands are read-only and resolve no locks. They print keys in the form that `yadkv txn`
+//! accepts.
 
 use super::table::{Shown, columns, duration, moment, shortened};
 use crate::commands::{ApiVersion, Servers};
@@ -13,12 +12,12 @@ use serde_json::{Value, json};
 use yadkv_client::Api;
 use yadkv_proto::kvrpcpb::{LockInfo, MvccInfo, MvccLock, MvccWrite, Op};
 
-/// How transactional keys of keyspace DEFAULT begin.
+/// The transactional key prefix of keyspace DEFAULT.
 const DEFAULT: &[u8] = b"x\0\0\0";
-/// Bits of a timestamp below its milliseconds.
+/// The width of the logical part of a TSO timestamp.
 const LOGICAL_BITS: u32 = 18;
 
-/// A key, and the API it belongs to.
+/// Returns the printable user key and its API version.
 fn shown(key: &[u8]) -> (String, &'static str) {
     match key.strip_prefix(DEFAULT) {
         Some(key) => (show(key), "v2"),
@@ -40,7 +39,7 @@ fn kind(op: i32) -> &'static str {
     }
 }
 
-/// The locks of the cluster, at most `limit`.
+/// Lists up to `limit` locks across the cluster.
 pub(super) async fn locks(pd: &Servers, limit: usize) -> Outcome<Shown> {
     let client = pd.connect(Api::V1).await?;
     let now = client.timestamp().await.context("timestamp")?.version();
@@ -51,19 +50,13 @@ pub(super) async fn locks(pd: &Servers, limit: usize) -> Outcome<Shown> {
         true => vec!["no locks".to_owned()],
         false => columns(
             &[
-                "KEY",
-                "API",
-                "DOES",
-                "TRANSACTION",
-                "BEGAN",
-                "STANDS FOR",
-                "PRIMARY",
+                "KEY", "API", "TYPE", "START_TS", "STARTED", "TTL LEFT", "PRIMARY",
             ],
             &cells,
         ),
     };
     if rows.len() >= limit {
-        people.push(format!("the first {limit}: --limit shows more"));
+        people.push(format!("showing the first {limit}: raise --limit for more"));
     }
     Ok(Shown::both(rows, people))
 }
@@ -87,7 +80,7 @@ fn lock_row(lock: &LockInfo, now: u64) -> Value {
 fn lock_cells(row: &Value) -> Vec<String> {
     let left = match row["seconds_left"].as_f64() {
         Some(left) if left > 0.0 => duration(&row["seconds_left"]),
-        _ => "its next reader".into(),
+        _ => "expired".into(),
     };
     vec![
         shortened(&row["key"]),
@@ -100,7 +93,7 @@ fn lock_cells(row: &Value) -> Vec<String> {
     ]
 }
 
-/// What is stored about a key.
+/// Shows the lock and the write records of a key.
 pub(super) async fn past(pd: &Servers, typed: &str, api: ApiVersion) -> Outcome<Shown> {
     let key = unescape(typed)?;
     let key: Bytes = match api {
@@ -114,17 +107,17 @@ pub(super) async fn past(pd: &Servers, typed: &str, api: ApiVersion) -> Outcome<
     let rows: Vec<Value> = locked.chain(ended).collect();
     let people = match rows.is_empty() {
         true => vec![format!(
-            "{typed}: no transaction has written it; raw keys have no past"
+            "{typed}: no transaction has written it; raw keys have no MVCC versions"
         )],
         false => columns(
-            &["COMMITTED", "TIMESTAMP", "TRANSACTION", "DID", "VALUE"],
+            &["COMMITTED", "COMMIT_TS", "START_TS", "TYPE", "VALUE"],
             &rows.iter().map(version_cells).collect::<Vec<_>>(),
         ),
     };
     Ok(Shown::both(rows, people))
 }
 
-/// The value that a transaction put; none if it put none, or it is not shown.
+/// Returns the value of a put, or `None` for any other kind of record.
 fn value(op: i32, start_ts: u64, short: &Bytes, info: &MvccInfo) -> Option<String> {
     if kind(op) != "put" {
         return None;

@@ -1,8 +1,6 @@
-//! Why a region's replicas are where they are, and what moving them would bring.
+//! `yadkv ctl region why`: explains a region's placement and the benefit of each possible move.
 //!
-//! *Invariants*: the placement driver answers with the functions that decide.
-//!
-//! *Next stop*: `yadkv_placement_core::schedule::why`.
+//! PD computes the explanation with the same functions that its schedulers use.
 
 use super::map;
 use super::table::{Shown, bytes, duration, load, text};
@@ -10,7 +8,6 @@ use crate::commands::Servers;
 use crate::failure::Outcome;
 use serde_json::Value;
 
-/// Asks about one region.
 pub(super) async fn show(pd: &Servers, id: u64) -> Outcome<Shown> {
     let region = map::region(pd, id).await?;
     let why = map::get(pd, &format!("/pd/api/v1/region/id/{id}/why")).await?;
@@ -22,11 +19,11 @@ fn describe(region: &Value, why: &Value) -> Vec<String> {
     let leader = &region["leader"]["store_id"];
     let peers = region["peers"].as_array().into_iter().flatten();
     let peers = peers.map(|peer| match &peer["store_id"] {
-        store if store == leader => format!("{} (leads)", text(store)),
+        store if store == leader => format!("{} (leader)", text(store)),
         store => text(store),
     });
     let size = match &why["approximate_bytes"] {
-        Value::Null => "of unknown size, so its replicas stay".into(),
+        Value::Null => "size unknown (excluded from balancing)".into(),
         size => bytes(size),
     };
     let peers = peers.collect::<Vec<_>>().join(", ");
@@ -37,12 +34,12 @@ fn describe(region: &Value, why: &Value) -> Vec<String> {
     let mut tell = |name: &str, value: String| lines.push(format!("  {name}: {value}"));
     if let Some(placed) = why["placed"].as_object() {
         let ago = duration(&placed["seconds_ago"]);
-        tell("since", format!("{ago}: {}", text(&placed["reason"])));
+        tell("placed", format!("{ago} ago: {}", text(&placed["reason"])));
     }
     for (name, value) in [
         ("rule", &why["rule"]),
-        ("now", &why["running"]),
-        ("lacks", &why["stuck"]),
+        ("operator", &why["running"]),
+        ("repair blocked", &why["stuck"]),
     ] {
         if !value.is_null() {
             tell(name, text(value));
@@ -54,10 +51,10 @@ fn describe(region: &Value, why: &Value) -> Vec<String> {
     if !why["whole_seconds"].is_null() {
         let ago = duration(&why["whole_seconds"]);
         tell(
-            "stays whole",
+            "not split",
             format!(
-                "it has too much to do for one store, but {ago} ago its leader found no key to cut it at: nearly all \
-                 requests are for one key, or for many at once"
+                "the region is hot, but its leader found no split key {ago} ago: nearly all \
+                 requests access the same key or span many keys"
             ),
         );
     }
@@ -71,17 +68,17 @@ fn describe_move(one: &Value) -> String {
     let what = if leads { "leader " } else { "replica" };
     let (from, to) = (text(&one["from_store_id"]), text(&one["to_store_id"]));
     let worth = match (one["gain"].as_f64(), one["price"].as_f64()) {
-        (Some(gain), Some(price)) => format!("gain {:.1} of its price", gain / price),
-        _ => "gain unknown".into(),
+        (Some(gain), Some(price)) => format!("benefit/cost {:.1}", gain / price),
+        _ => "benefit unknown".into(),
     };
     let lacks = match &one["lacks"] {
         Value::Null => String::new(),
-        leaders if leads => format!("; store {to} would have to lead {leaders} fewer"),
-        size => format!("; store {to} would have to have {} less", bytes(size)),
+        leaders if leads => format!("; worthwhile if store {to} had {leaders} fewer leaders"),
+        size => format!("; worthwhile if store {to} had {} less", bytes(size)),
     };
     let barred = match &one["barred"] {
         Value::Null => String::new(),
-        reason => format!("; not now: {}", text(reason)),
+        reason => format!("; blocked: {}", text(reason)),
     };
     format!("  {what} {from} → {to}: {worth}{lacks}{barred}")
 }
@@ -113,13 +110,13 @@ mod tests {
             ],
         });
         let expected = [
-            "region 812, 240.0 MiB: stores 1 (leads), 4",
-            "  since: 1 min 30 s: store 9 is Down",
-            "  load: 31000 gets a second",
-            "  stays whole: it has too much to do for one store, but 40 s ago its leader found no key to cut it at: nearly all \
-             requests are for one key, or for many at once",
-            "  leader  1 → 4: gain 2.0 of its price; not now: it is busy",
-            "  replica 4 → 5: gain 0.8 of its price; store 5 would have to have 310.0 MiB less",
+            "region 812, 240.0 MiB: stores 1 (leader), 4",
+            "  placed: 1 min 30 s ago: store 9 is Down",
+            "  load: 31000 gets/s",
+            "  not split: the region is hot, but its leader found no split key 40 s ago: nearly all \
+             requests access the same key or span many keys",
+            "  leader  1 → 4: benefit/cost 2.0; blocked: it is busy",
+            "  replica 4 → 5: benefit/cost 0.8; worthwhile if store 5 had 310.0 MiB less",
         ];
         assert_eq!(describe(&region, &why), expected);
     }

@@ -1,30 +1,27 @@
-//! Files in any encoding as UTF-8 text.
+//! Transcodes import files to UTF-8.
 //!
-//! *Place*: [`super::tsv`] reads through it, whatever a file was saved as.
-//!
-//! *Invariants*: a byte-order mark is no text. What cannot be decoded is an error, never another character.
-//!
-//! *Next stop*: [`super::form`].
+//! A byte-order mark is stripped. Malformed input is an error and never becomes a replacement
+//! character.
 
 use crate::failure::{Failure, Outcome};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use std::fmt;
 use std::io::{BufRead, Error, ErrorKind, Read, Result};
 
-/// Room for what is decoded at once.
+/// The size of the decoder's output buffer.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// What the bytes of a file mean.
+/// The character encoding of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Charset {
-    /// Text. The one encoding whose bytes are stored as they are.
+    /// A text encoding. UTF-8 is stored unchanged, and any other is transcoded.
     Known(&'static Encoding),
-    /// Nothing: they are stored as they are.
+    /// Binary data, which is stored unchanged.
     Bytes,
 }
 
 impl Charset {
-    /// By the name that a person gives.
+    /// Parses the value of `--encoding`.
     pub(super) fn named(name: &str) -> Outcome<Self> {
         if name == "bytes" {
             return Ok(Self::Bytes);
@@ -37,13 +34,12 @@ impl Charset {
         })
     }
 
-    /// What a file says of itself by a byte-order mark; UTF-8 if it says nothing.
+    /// Detects the encoding from a byte-order mark, and defaults to UTF-8.
     pub(super) fn marked(beginning: &[u8]) -> Self {
         let marked = Encoding::for_bom(beginning);
         Self::Known(marked.map_or(UTF_8, |(encoding, _)| encoding))
     }
 
-    /// The same for text that is stored as it stands in the file.
     pub(super) fn is_utf_8(self) -> bool {
         self == Self::Known(UTF_8)
     }
@@ -58,21 +54,21 @@ impl fmt::Display for Charset {
     }
 }
 
-/// The text of a reader.
+/// A reader that transcodes its input to UTF-8.
 pub(super) struct Decoded<R> {
     reader: R,
-    /// None for bytes that need no decoding.
+    /// `None` if the input needs no transcoding.
     decoder: Option<Decoder>,
     text: Vec<u8>,
-    /// So much of it was read.
+    /// The number of bytes of `text` that were consumed.
     read: usize,
     ended: bool,
-    /// Whether something follows that cannot be decoded.
+    /// True if malformed input follows `text`.
     is_malformed: bool,
 }
 
 impl<R: BufRead> Decoded<R> {
-    /// From the beginning of a file.
+    /// Wraps a reader that is positioned at the start of a file.
     pub(super) fn new(mut reader: R, charset: Charset) -> Result<Self> {
         let decoder = match charset {
             Charset::Known(encoding) if encoding != UTF_8 => {
@@ -118,7 +114,7 @@ impl<R: BufRead> BufRead for Decoded<R> {
             }
         }
         if self.is_malformed && self.read == self.text.len() {
-            let reason = format!("it holds what is no {}", decoder.encoding().name());
+            let reason = format!("the input is not valid {}", decoder.encoding().name());
             return Err(Error::new(ErrorKind::InvalidData, reason));
         }
         Ok(&self.text[self.read..])
@@ -150,7 +146,7 @@ mod tests {
 
     fn text(bytes: &[u8], charset: Charset) -> Result<String> {
         let mut text = String::new();
-        // Characters lie across the edges of what is read at once.
+        // The small buffer splits characters across reads.
         let reader = BufReader::with_capacity(3, bytes);
         Decoded::new(reader, charset)?.read_to_string(&mut text)?;
         Ok(text)

@@ -1,16 +1,12 @@
-//! `raw export`: the pairs of a range as `KEY<TAB>VALUE` lines, in the order of their keys.
+//! `raw export`: writes a key range as `KEY<TAB>VALUE` lines in key order.
 //!
-//! *Life of an export into a file*: [`Partial`], a file beside it that says whose it is → page after page → the whole takes
-//! the place of the file, at once → a word on what it is.
+//! An export to a file is written to a [`Partial`] file and renamed when it is complete, so the
+//! destination always holds either the previous export or the whole new one. An interrupted export
+//! resumes only for the same range of the same cluster.
 //!
-//! *Invariants*: a file is one whole export of one range, or the one from before. Only an export of the same range of the
-//! same cluster is gone on with.
-//!
-//! *Limits and failure*: raw keys have no common moment: each page shows the range as it is when it is read, so writes
-//! that go on may be in it or not, a later one without an earlier one. Times to live are not exported. An export that is
-//! gone on with shows the rest of the range as it is then.
-//!
-//! *Next stop*: [`super::partial`].
+//! An export is not a point-in-time snapshot, because raw keys have no versions. Each page of the
+//! scan shows the data at the time it is read, also after resuming, so the export may contain a
+//! later write and miss an earlier one. TTLs are not exported.
 
 use super::partial::{Partial, Range, make_way};
 use super::tsv::line;
@@ -25,7 +21,7 @@ use std::time::Duration;
 use yadkv_client::RawClient;
 use yadkv_client::raw::ScanOptions;
 
-/// Pairs between two looks of the progress bar.
+/// The number of pairs between updates of the progress bar.
 const BAR_PAIRS: u64 = 1000;
 
 /// Exports into a file, or to standard output.
@@ -47,7 +43,7 @@ pub(super) async fn run(raw: &RawClient, range: Range, file: Option<&Path>) -> O
     };
     bar.finish_and_clear();
     eprintln!(
-        "yadkv: {count} records exported; not of one moment: each page is as it was when it was read"
+        "yadkv: {count} records exported; not a point-in-time snapshot: concurrent writes may be missing"
     );
     Ok(())
 }
@@ -55,10 +51,10 @@ pub(super) async fn run(raw: &RawClient, range: Range, file: Option<&Path>) -> O
 async fn into_file(raw: &RawClient, range: &Range, file: &Path, bar: &ProgressBar) -> Outcome<u64> {
     let name = file.display();
     let written = |written: std::io::Result<()>| written.context(&name).map(|()| true);
-    // The file that a link names is replaced, not the link.
+    // Replace the target of a symbolic link, not the link itself.
     let place = file.canonicalize().unwrap_or_else(|_| file.to_owned());
     if place.metadata().is_ok_and(|there| !there.is_file()) {
-        // A pipe or a terminal: there is nothing to replace.
+        // A pipe or terminal cannot be replaced, so write to it directly.
         let out = File::options().write(true).open(&place).context(&name)?;
         return pour(raw, range.borders(), out, bar, written).await;
     }
@@ -68,8 +64,8 @@ async fn into_file(raw: &RawClient, range: &Range, file: &Path, bar: &ProgressBa
     let (start, end) = range.borders();
     let rest = (next.unwrap_or(start), end);
     let count = pour(raw, rest, partial.file(), bar, written).await;
-    let count = count
-        .map_err(|failure| Failure(format!("{failure}; the same command goes on from there")))?;
+    let count =
+        count.map_err(|failure| Failure(format!("{failure}; run the same command to resume")))?;
     partial.finish()?;
     Ok(begun + count)
 }
@@ -88,7 +84,7 @@ async fn pour(
         let pair = match pair {
             Ok(pair) => pair,
             Err(error) => {
-                // What is there already is whole lines, to go on behind.
+                // Flush the complete lines, so that the export can resume after them.
                 judge(out.flush())?;
                 return Err(Failure(format!("after {count} records: {error}")));
             }

@@ -1,20 +1,17 @@
-//! How a file is written, found out before any of it is imported.
+//! Detects the format of an import file and validates it before anything is written.
 //!
-//! *Life of a look*: its byte-order mark → its first line end → every record as it would be imported → if fields stand in
-//! quotes, once more without them.
+//! The encoding comes from the byte-order mark, and the line ending from the first line. Then every
+//! record is parsed. If any field starts with a quote, the file is parsed again with spreadsheet
+//! quoting, and the two results decide:
 //!
-//! | fields in quotes | the file could be an export | then the quotes are |
+//! | quoted fields | could be an export | decision |
 //! |---|---|---|
-//! | all of them, or some with doubled quotes or tabs inside | no | the file's: they are taken away |
-//! | some values, nothing inside | yes | the value's: they stay |
-//! | other cases | | asked for: `--quotes` |
+//! | all fields, or some that contain doubled quotes or tabs | no | Remove the quotes. |
+//! | some values, containing neither | yes | Keep the quotes as data. |
+//! | any other case | | Fail and ask for `--quotes`. |
 //!
-//! *Invariants*: what `raw export` has written is imported to the same bytes, or asked about. What is wrong is said before
-//! anything is written.
-//!
-//! *Limits and failure*: of a long stream only the beginning is seen.
-//!
-//! *Next stop*: [`super::import`].
+//! The output of `raw export` is therefore never silently imported as different bytes. For a long
+//! stream, only the buffered beginning is examined.
 
 use super::decode::{Charset, Decoded};
 use super::quoted::{Quoting, content};
@@ -26,15 +23,15 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use std::io::{BufRead, Read};
 
-/// What a person knows of a file.
+/// Flags that override format detection.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct Told {
-    /// The file's encoding, if it has no byte-order mark and is not UTF-8: windows-1252, utf-16le, …; `bytes` stores what is
-    /// there as it is.
+    /// Set the encoding of a file that is not UTF-8 and has no byte-order mark, such as
+    /// windows-1252 or utf-16le. Use `bytes` to store the data unchanged.
     #[arg(long, value_name = "NAME")]
     encoding: Option<String>,
-    /// Whether quotes around fields are kept as a part of them, or removed as a spreadsheet's. Asked for where the file does
-    /// not show it.
+    /// Keep quotes around fields as data, or remove them as spreadsheet quoting. Required only if
+    /// the file is ambiguous.
     #[arg(long, value_enum)]
     quotes: Option<Quotes>,
 }
@@ -45,24 +42,24 @@ enum Quotes {
     Remove,
 }
 
-/// What was found out.
+/// The result of format detection.
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) form: Form,
-    /// Bytes of its text, as far as it was seen.
+    /// The size of the decoded text that was examined.
     pub(super) bytes: u64,
-    /// What the person should know.
+    /// Warnings for the user.
     pub(super) notes: Vec<String>,
 }
 
-/// Looks at all of a file, or at the beginning of a stream.
+/// Examines a whole file, or the beginning of a stream.
 pub(super) fn find(source: &Source, name: &str, told: &Told) -> Outcome<Found> {
     let mut reader = source.look().context(name)?;
     let beginning = reader.fill_buf().context(name)?;
     let charset = match &told.encoding {
         Some(encoding) => Charset::named(encoding)?,
         None if is_unmarked_utf_16(beginning) => {
-            let reason = "it seems to be UTF-16, and has no byte-order mark that says so";
+            let reason = "the file looks like UTF-16 without a byte-order mark";
             return Err(Failure(format!(
                 "{name}: {reason}: try --encoding utf-16le, or save it as UTF-8"
             )));
@@ -103,7 +100,7 @@ pub(super) fn find(source: &Source, name: &str, told: &Told) -> Outcome<Found> {
     })
 }
 
-/// Every other byte is zero: Latin letters in two bytes each.
+/// Recognises Latin text in UTF-16 without a byte-order mark, where every other byte is zero.
 fn is_unmarked_utf_16(beginning: &[u8]) -> bool {
     let beginning = &beginning[..beginning.len().min(1024)];
     if Charset::marked(beginning) != Charset::marked(b"") {
@@ -117,7 +114,8 @@ fn is_unmarked_utf_16(beginning: &[u8]) -> bool {
     even.min(odd) == 0 && even.max(odd) * 4 > beginning.len()
 }
 
-/// The last byte of lines: a carriage return only if none of the first lines has a line feed behind it.
+/// Returns the line terminator: a carriage return if the first line ends with one alone, and
+/// otherwise a line feed.
 fn line_end(text: impl BufRead) -> u8 {
     let mut bytes = text.take(LINE_BYTES_MAX).bytes().map_while(Result::ok);
     match bytes.find(|byte| matches!(byte, b'\r' | b'\n')) {
@@ -126,19 +124,18 @@ fn line_end(text: impl BufRead) -> u8 {
     }
 }
 
-/// What a look has shown.
+/// The result of parsing the input in one candidate format.
 struct Seen {
     bytes: u64,
-    /// The first thing that is wrong.
+    /// The first parse error.
     failure: Option<Failure>,
-    /// The first field that begins with a quote, and its line.
+    /// The line number and text of the first field that starts with a quote.
     first: Option<(u64, String)>,
-    /// Whether every field is in quotes.
     is_all_quoted: bool,
-    /// Whether fields in quotes have quotes inside.
+    /// True if a quoted field contains doubled quotes.
     is_doubled: bool,
     is_ascii: bool,
-    /// Whether keys rise and lines end as those of an export.
+    /// True if the key order and line endings match those of an export.
     is_sorted: bool,
     notes: Vec<String>,
 }
@@ -172,7 +169,7 @@ impl Seen {
                     last = Some(record.key);
                 }
                 Ok(None) => break,
-                // It may go on behind what is seen.
+                // The last record may continue beyond the buffered part of the stream.
                 Err(_) if !source.is_whole() && records.is_at_end() => break,
                 Err(failure) => {
                     seen.failure = Some(failure);
@@ -185,13 +182,13 @@ impl Seen {
             seen.is_sorted = false;
             let line = records.position().line;
             seen.notes.push(format!(
-                "{name} ends without a line break: line {line} is taken for whole; look at it if the file may have been cut"
+                "{name} ends without a line break: line {line} is treated as complete; check it if the file may be truncated"
             ));
         }
         Ok(seen)
     }
 
-    /// Takes note of a record's quotes.
+    /// Records how the fields of one record are quoted.
     fn take(&mut self, lines: &[u8], number: u64) {
         self.is_ascii &= lines.is_ascii();
         self.is_sorted &= !lines.ends_with(b"\r\n");
@@ -206,7 +203,7 @@ impl Seen {
     }
 }
 
-/// The beginning of a field, as it stands in the file.
+/// Returns the start of a field, for messages.
 fn shortened(field: &[u8]) -> String {
     const BYTES_MAX: usize = 40;
     match field.get(..BYTES_MAX) {
@@ -215,12 +212,12 @@ fn shortened(field: &[u8]) -> String {
     }
 }
 
-/// Whose the quotes are; true if the file's.
+/// Chooses between the two parses. The flag is true if the quotes are to be removed.
 fn choose(plain: Seen, quoted: Seen, name: &str) -> Outcome<(Seen, bool)> {
     let (line, field) = plain.first.clone().unwrap_or_default();
     let is_evident = plain.is_all_quoted || plain.is_doubled;
     let is_of_file = match (&plain.failure, &quoted.failure) {
-        // The reading that comes farther is the better one: what it stumbles over is what is wrong.
+        // The parse that gets further is more likely right, so report its error.
         (Some(_), Some(_)) => Some(quoted.bytes > plain.bytes),
         (Some(_), None) => Some(true),
         (None, Some(_)) if !is_evident => Some(false),
@@ -234,14 +231,14 @@ fn choose(plain: Seen, quoted: Seen, name: &str) -> Outcome<(Seen, bool)> {
         Some(true) => Ok((quoted, true)),
         Some(false) => {
             let mut plain = plain;
-            let kept = "keeps its quotes, as do others: --quotes remove takes them away";
+            let kept = "and other fields keep their quotes: use --quotes remove to strip them";
             plain
                 .notes
                 .push(format!("{name}, line {line}: {field} {kept}"));
             Ok((plain, false))
         }
         None => Err(Failure(format!(
-            "{name}, line {line}: {field}: are the quotes around fields a part of them, or a spreadsheet's? Say --quotes keep \
+            "{name}, line {line}: {field}: the quotes could be data or spreadsheet quoting: pass --quotes keep \
              or --quotes remove"
         ))),
     }
@@ -266,21 +263,21 @@ mod tests {
 
     #[test]
     fn quotes_belong_to_values_or_to_the_file() {
-        // A file, and whether its quotes are taken away; none if that has to be said.
+        // Each case is a file and whether its quotes are removed. `None` means ambiguous.
         for (text, quoted) in [
             ("a\t1\n", Some(false)),
             ("a\t5\" disk\n", Some(false)),
-            // An export of strings of JSON, one of them with quotes inside.
+            // An export of JSON strings, one of which contains quotes.
             ("a\t\"one\"\nb\t\"say \\\\\"two\\\\\"\"\n", Some(false)),
             ("a\t\"one\"\nb\t\"\n", Some(false)),
-            // Of a spreadsheet.
+            // Spreadsheet output.
             ("b\t\"{\"\"n\"\":1}\"\na\t2\n", Some(true)),
             ("a\t\"{\"\"n\"\":1}\"\r\nb\t2\r\n", Some(true)),
             ("a\t\"{\"\"n\"\":1}\"\nb\té\n", Some(true)),
             ("\"b\"\t\"1\"\n\"a\"\t\"2\"\n", Some(true)),
             ("a\t\"one\ntwo\"\nb\t2\n", Some(true)),
             ("a\t\"one\ttwo\"\nb\t2\n", Some(true)),
-            // Either.
+            // Ambiguous files.
             ("a\t\"{\"\"n\"\":1}\"\nb\t2\n", None),
             ("\"a\"\t\"1\"\n\"b\"\t\"2\"\n", None),
             ("b\t\"one\"\na\t2\n", None),

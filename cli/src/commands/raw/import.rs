@@ -1,18 +1,20 @@
-//! `raw import`: puts the records of a file, and goes on where it was interrupted.
+//! `raw import`: writes the records of a TSV file, and resumes after an interruption.
 //!
-//! *Life of an import*: the file is looked at ([`super::form`]): what is wrong with it is said now → records become batches of [`BATCH_RECORDS`] → [`IN_FLIGHT_MAX`] batches are under way → the oldest
-//! is answered: the mark moves behind it → every [`MARK_INTERVAL`] the mark is written down, in `FILE.progress` → all are
-//! in: that file is removed.
+//! The input is validated first ([`super::form`]). Records are then sent in batches of
+//! [`BATCH_RECORDS`], with up to [`IN_FLIGHT_MAX`] in flight. The checkpoint advances when the
+//! oldest batch is acknowledged. It is saved to `FILE.progress` every [`MARK_INTERVAL`], and that
+//! file is removed on success.
 //!
-//! *Invariants*: everything before the mark is in the store: when a batch fails the mark stays before it, whatever comes
-//! of those behind it. Of two records with one key the later one wins: a batch that names a key which is under way waits.
-//! A mark counts for the same text up to there (checksum), read in the same way, for one cluster and key space.
+//! - Every record before the checkpoint is stored. The checkpoint never passes a failed batch, even
+//!   if later batches succeed.
+//! - The later of two records with the same key wins, because a batch waits while any of its keys
+//!   is in flight.
+//! - A checkpoint is valid only for the same cluster, key space and format, and for the same
+//!   checksum of the text before it. A changed file is imported from the start.
 //!
-//! *Limits and failure*: a batch that fails ends the import, after what was under way is known; the message says how much is
-//! in, and the same command goes on from there. A file that has changed since is begun anew. A stream cannot be gone on
-//! with, and a wrong line far behind its beginning is met when what is before it is in.
-//!
-//! *Next stop*: [`super::tsv`].
+//! A failed batch ends the import once the in-flight batches have finished, and the error says how
+//! many lines were imported. A stream cannot be resumed, and an invalid line beyond its buffered
+//! beginning is found only after the preceding records were written.
 
 use super::form::{Found, Told, find};
 use super::source::Source;
@@ -31,25 +33,25 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use yadkv_client::RawClient;
 
-/// Records of a batch. Fewer cost more each, more make the largest entry too large.
+/// Smaller batches cost more per record, and larger ones make Raft entries too large.
 const BATCH_RECORDS: usize = 1024;
-/// Bytes of keys and values after which a batch is sent.
+/// A batch is sent early once its keys and values reach this size.
 const BATCH_BYTES: usize = 256 << 10;
-/// Batches under way.
+/// The maximum number of batches in flight.
 const IN_FLIGHT_MAX: usize = 16;
-/// Time between two marks on the disk.
+/// The minimum time between writes of the checkpoint file.
 const MARK_INTERVAL: Duration = Duration::from_millis(200);
-/// Layout of the file with the mark.
+/// The format version of the checkpoint file.
 const FORMAT: u64 = 1;
 
-/// Where records go.
+/// The destination of an import.
 pub(super) struct Target {
     pub(super) raw: RawClient,
-    /// Named in the mark: cluster and key space.
+    /// Identifies the cluster and key space in the checkpoint.
     pub(super) name: String,
 }
 
-/// Imports a file, `-` for standard input.
+/// Imports a file, or standard input if `file` is `-`.
 pub(super) async fn run(target: Target, file: &Path, told: &Told) -> Outcome {
     let is_input = file == Path::new("-");
     let (name, mut source) = match is_input {
@@ -86,12 +88,12 @@ pub(super) async fn run(target: Target, file: &Path, told: &Told) -> Outcome {
     Import::new(target, records, mark, bar).run().await
 }
 
-/// A batch under way.
+/// A batch in flight.
 struct Batch {
     sent: JoinHandle<yadkv_client::Result<()>>,
     keys: Vec<Bytes>,
     first_line: u64,
-    /// Behind its last record.
+    /// The position after the batch's last record.
     end: Position,
 }
 
@@ -101,15 +103,15 @@ struct Import<R> {
     mark: Option<Mark>,
     bar: ProgressBar,
     under_way: VecDeque<Batch>,
-    /// Keys of the batches under way.
+    /// The keys of all batches in flight.
     keys: HashSet<Bytes>,
-    /// Lines that were sent.
+    /// The number of lines sent.
     sent: u64,
-    /// Records that are in.
+    /// The number of records imported.
     count: u64,
-    /// Behind the last record that is in, as are all before it.
+    /// The position before which every record is stored.
     reached: Position,
-    /// Whether a batch has failed: what comes behind it may be in, but not all before that.
+    /// Set once a batch has failed. Later batches may succeed, but must not advance `reached`.
     broken: bool,
     marked_at: Instant,
 }
@@ -117,7 +119,7 @@ struct Import<R> {
 impl<R: BufRead> Import<R> {
     fn new(target: Target, records: Records<R>, mark: Option<Mark>, bar: ProgressBar) -> Self {
         let template = "{bar:40} {bytes}/{total_bytes}, {binary_bytes_per_sec}, {eta} left";
-        // The template is a constant of ours; a bar in the default style does as well.
+        // The template is constant, and the default style is an acceptable fallback.
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
@@ -138,7 +140,7 @@ impl<R: BufRead> Import<R> {
 
     async fn run(mut self) -> Outcome {
         let imported = self.import().await;
-        // What is under way may still get in, and then need not be sent again.
+        // In-flight batches may still succeed, and then a resumed import can skip them.
         let drained = self.wait_for_all().await;
         self.bar.finish_and_clear();
         let (line, count) = (self.reached.line, self.count);
@@ -151,12 +153,12 @@ impl<R: BufRead> Import<R> {
                 let next = match &self.mark {
                     Some(mark) => {
                         mark.write(&self.reached)?;
-                        "the same command goes on from there"
+                        "run the same command to resume"
                     }
-                    None => "and may be left out next time",
+                    None => "omit them when you retry",
                 };
                 Err(Failure(format!(
-                    "{failure}; the first {line} lines are in, {next}"
+                    "{failure}; the first {line} lines are imported; {next}"
                 )))
             }
         }
@@ -209,7 +211,7 @@ impl<R: BufRead> Import<R> {
         Ok(())
     }
 
-    /// Waits for what is under way; the first failure.
+    /// Waits for all in-flight batches and returns the first error.
     async fn wait_for_all(&mut self) -> Outcome {
         let mut all = Ok(());
         while !self.under_way.is_empty() {
@@ -249,11 +251,11 @@ impl<R: BufRead> Import<R> {
     }
 }
 
-/// Where an import that was interrupted goes on.
+/// The file that records where an interrupted import resumes.
 struct Mark {
     path: PathBuf,
     target: String,
-    /// How the file is read, if not as an export.
+    /// A description of the input format, or `None` for the export format.
     form: Option<String>,
 }
 
@@ -269,7 +271,8 @@ impl Mark {
         }
     }
 
-    /// Passes over what is in already; false if the import has to begin anew.
+    /// Skips the records that are already imported. Returns false if the import must restart from
+    /// the beginning.
     fn go_on<R: BufRead>(&self, records: &mut Records<R>) -> Outcome<bool> {
         let name = self.path.display().to_string();
         let text = match fs::read_to_string(&self.path) {
@@ -277,36 +280,34 @@ impl Mark {
             text => text.context(&name)?,
         };
         let anew = |reason: &str| {
-            eprintln!("yadkv: {name}: {reason}: beginning anew");
+            eprintln!("yadkv: {name}: {reason}: starting over");
             Ok(false)
         };
         let read: Value = serde_json::from_str(&text).unwrap_or_default();
         let number = |field: &str| read[field].as_u64();
         let fields = (number("line"), number("offset"), number("sum"));
         let (Some(line), Some(offset), Some(sum)) = fields else {
-            return anew("it is damaged");
+            return anew("the checkpoint is corrupt");
         };
         if read["target"] != self.target {
-            let reason = "is of an import into another cluster or key space";
-            return Err(Failure(format!("{name} {reason}: remove it to begin anew")));
+            let reason = "belongs to an import into another cluster or key space";
+            return Err(Failure(format!("{name} {reason}: remove it to start over")));
         }
         if number("format") != Some(FORMAT) || read["form"] != json!(self.form) {
-            return anew("the file was read in another way");
+            return anew("the input format has changed");
         }
         records.skip(line, offset)?;
         let here = records.position();
         if here.offset != offset || u64::from(here.sum()) != sum {
-            return anew(&format!("the first {line} lines have changed since"));
+            return anew(&format!("the first {line} lines have changed"));
         }
         if line > 0 {
-            eprintln!(
-                "yadkv: the first {line} lines are in: going on from there (remove {name} to begin anew)"
-            );
+            eprintln!("yadkv: resuming after line {line} (remove {name} to start over)");
         }
         Ok(true)
     }
 
-    /// Renamed into its place: one that is cut would be of no use.
+    /// Saves the checkpoint with an atomic rename, because a truncated file would be useless.
     fn write(&self, reached: &Position) -> Outcome {
         let mark = json!({
             "format": FORMAT,
@@ -349,7 +350,7 @@ mod tests {
         let mark = beside("cluster 7", Form::plain());
         let mut whole = records(TEXT);
         assert!(mark.go_on(&mut whole).unwrap());
-        assert_eq!(whole.position().line, 0, "there is no mark yet");
+        assert_eq!(whole.position().line, 0, "there is no checkpoint yet");
         whole.next().unwrap();
         mark.write(whole.position()).unwrap();
         let mut again = records(TEXT);

@@ -1,10 +1,8 @@
-//! `yadkv raw`: read and write raw keys.
+//! `yadkv raw`: reads and writes raw keys.
 //!
-//! *Invariants*: keys are text with escapes ([`crate::text`]), since many are binary; values are stored as they are typed
-//! ([`value`]). All output has escapes: a scan prints `KEY<TAB>VALUE` lines that an import takes. A key that is not there
-//! ends with exit code 1.
-//!
-//! *Next stop*: [`import`].
+//! Keys are often binary, so key arguments use escapes ([`crate::text`]). Values are stored
+//! verbatim ([`value`]). Output is escaped, and `import` accepts the `KEY<TAB>VALUE` lines that
+//! `scan` prints. Reading a missing key exits with code 1.
 
 mod decode;
 mod export;
@@ -33,14 +31,14 @@ use value::Typed;
 use yadkv_client::RawClient;
 use yadkv_client::raw::{ScanOptions, Ttl};
 
-/// Flags of every raw command.
+/// Flags shared by all `raw` commands.
 #[derive(Args, Debug)]
 #[command(
     after_help = "Keys are typed and printed with escapes: \\t \\n \\r \\\\ and \\xNN for other bytes. Values are \
-                        printed so too, and stored as they are typed unless --escaped is given."
+                        printed with escapes too, but stored verbatim unless --escaped is given."
 )]
 pub(crate) struct RawArgs {
-    /// Placement drivers, comma separated.
+    /// Connect to these PD addresses, separated by commas.
     #[arg(long, default_value = "127.0.0.1:2379", global = true)]
     pd: String,
     #[command(flatten)]
@@ -53,88 +51,110 @@ pub(crate) struct RawArgs {
 
 #[derive(Debug, Subcommand)]
 enum RawCommand {
-    /// Print the value of a key, with escapes: \t \n \r \\ and \xNN for what is no text.
+    /// Print the value of a key, escaping non-printable bytes as \t \n \r \\ and \xNN.
     Get {
+        /// Specify the key, with escapes.
         key: String,
-        /// Write the value as it is, without a line end.
+        /// Print the exact bytes, without escapes or a trailing newline.
         #[arg(long)]
         raw: bool,
     },
-    /// Set a key. The value is stored as it is typed.
+    /// Set a key. The value is stored verbatim.
     Put {
+        /// Specify the key, with escapes.
         key: String,
-        /// `-` reads it from standard input, up to its end; a minus itself is `--escaped -`.
+        /// Specify the value, or `-` to read all of standard input. Use `--escaped -` for a literal
+        /// dash.
         #[arg(required_unless_present = "file", allow_negative_numbers = true)]
         value: Option<OsString>,
-        /// Store what is in this file.
+        /// Read the value from this file.
         #[arg(long, conflicts_with_all = ["value", "escaped"])]
         file: Option<PathBuf>,
         #[command(flatten)]
         typed: Typed,
-        /// Seconds until it expires; 0 never.
+        /// Expire the key after this many seconds; 0 means never.
         #[arg(long, default_value_t = 0)]
         ttl: u64,
     },
-    /// Remove a key.
-    Delete { key: String },
+    /// Delete a key.
+    Delete {
+        /// Specify the key, with escapes.
+        key: String,
+    },
     /// Print the pairs with START <= key < END.
     Scan {
+        /// Start at this key.
         #[arg(default_value = "")]
         start: String,
+        /// Stop before this key; empty means no upper bound.
         #[arg(default_value = "")]
         end: String,
-        /// At most this many.
+        /// Print at most this many pairs.
         #[arg(long)]
         limit: Option<usize>,
-        /// From the end.
+        /// Scan in descending key order.
         #[arg(long)]
         reverse: bool,
-        /// Without values.
+        /// Print only the keys.
         #[arg(long)]
         keys_only: bool,
     },
-    /// Set a key to NEW if it is OLD now, or not there.
+    /// Compare and swap: set a key to NEW if its value is OLD or, with --absent, if it does not
+    /// exist.
     #[command(override_usage = "yadkv raw cas KEY OLD NEW\n       yadkv raw cas KEY NEW --absent")]
     Cas {
+        /// Specify the key, with escapes.
         key: String,
-        /// What is expected.
+        /// Specify the expected value.
         #[arg(allow_negative_numbers = true)]
         old: OsString,
+        /// Specify the new value.
         #[arg(required_unless_present = "absent", allow_negative_numbers = true)]
         new: Option<OsString>,
-        /// Expect that the key is not there, instead of OLD.
+        /// Require that the key does not exist, instead of comparing with OLD.
         #[arg(long)]
         absent: bool,
         #[command(flatten)]
         typed: Typed,
     },
-    /// Print the seconds that a key has left.
-    Ttl { key: String },
-    /// Remove the keys with START <= key < END.
-    DeleteRange { start: String, end: String },
-    /// Print checksum, number and bytes of all pairs.
+    /// Print a key's remaining TTL in seconds, or 0 if it never expires.
+    Ttl {
+        /// Specify the key, with escapes.
+        key: String,
+    },
+    /// Delete the keys with START <= key < END.
+    DeleteRange {
+        /// Start at this key.
+        start: String,
+        /// Stop before this key; empty means no upper bound.
+        end: String,
+    },
+    /// Print the checksum, count and total size in bytes of all pairs.
     Checksum,
-    /// Put the records of a file, one a line: key, tab, value, with escapes. Interrupted, the same command goes on where it
-    /// was.
+    /// Import a file with one escaped, tab-separated key and value per line. Run the same command
+    /// again to resume after an interruption.
     Import {
-        /// `-` is standard input.
+        /// Read this file, or standard input for `-`.
         file: PathBuf,
         #[command(flatten)]
         told: Told,
     },
-    /// Print the pairs with START <= key < END as lines: key, tab, value. While others write it is not of one moment.
+    /// Export the pairs with START <= key < END as tab-separated lines. The export is not a
+    /// point-in-time snapshot if other clients are writing.
     Export {
+        /// Start at this key.
         #[arg(default_value = "")]
         start: String,
+        /// Stop before this key; empty means no upper bound.
         #[arg(default_value = "")]
         end: String,
-        /// Into this file, which is replaced once the export is whole. Interrupted, the same command goes on where it was.
+        /// Write to this file, replacing it only when the export is complete. Run the same command
+        /// again to resume after an interruption.
         #[arg(long)]
         out: Option<PathBuf>,
     },
 }
 
-/// Runs one command.
 pub(crate) async fn run(args: RawArgs) -> Outcome {
     let pd = Servers::new(&args.pd, args.tls.files()?)?;
     let client = pd.connect(args.space.api()?).await?;
@@ -212,7 +232,7 @@ async fn cas(
     (old, new, absent): (OsString, Option<OsString>, bool),
     typed: Typed,
 ) -> Outcome {
-    // With --absent the last value is the new one, whether there is one to ignore or not.
+    // With --absent the last argument is the new value, and an OLD before it is ignored.
     let (old, new) = match (new, absent) {
         (Some(new), false) => (Some(old), new),
         (Some(new), true) => (None, new),
@@ -228,21 +248,23 @@ async fn cas(
         return Ok(());
     }
     let Some(present) = swap.previous else {
-        return Err(Failure(format!("{key}: not swapped, the key has no value")));
+        return Err(Failure(format!(
+            "{key}: not swapped, the key does not exist"
+        )));
     };
-    // Typed as it was printed.
+    // Detect an OLD that the user copied from escaped output.
     let is_printed = old.is_some_and(|old| unescape_bytes(&old).as_deref() == Ok(&present[..]));
     let help = match is_printed {
-        true => ": that is OLD with escapes, for which --escaped is needed",
+        true => ": OLD contains escapes, so pass --escaped",
         false => "",
     };
     let present = show(&present);
     Err(Failure(format!(
-        "{key}: not swapped, the key has {present}{help}"
+        "{key}: not swapped, the current value is {present}{help}"
     )))
 }
 
-/// Seconds left; 0 without expiry.
+/// Returns the remaining TTL in seconds, or 0 if the key never expires.
 async fn ttl_s(raw: &RawClient, key: &str) -> Outcome<u64> {
     match raw.ttl(unescape(key)?).await.context(key)? {
         None => Err(not_found(key)),

@@ -1,14 +1,11 @@
-//! An export that is not whole yet: `FILE.partial`, with its range beside it in `FILE.partial.json`.
+//! An incomplete export: the data is in `FILE.partial` and its range in `FILE.partial.json`.
 //!
-//! *Life of one*: found or made → whole lines that are there stay, if they are of the same range of the same cluster → the
-//! rest is written behind them → it takes the place of `FILE`.
+//! An export of the same range and cluster keeps the existing complete lines, appends the rest and
+//! renames the file to `FILE`. The range file exists whenever the data file has content. A file
+//! lock excludes concurrent exports.
 //!
-//! *Invariants*: while lines are there, so is the range that they are of. One export at a time writes.
-//!
-//! *Limits and failure*: after a power loss the file may end in what nobody wrote: from the first line on that is not as an
-//! export writes it, everything is written again.
-//!
-//! *Next stop*: [`super::tsv`].
+//! After a power loss the data file may contain garbage, so it is truncated at the first line that
+//! an export could not have written.
 
 use super::tsv::{Form, Records, line};
 use crate::failure::{Context, Failure, Outcome};
@@ -21,17 +18,17 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Layout of the file with the range.
+/// The format version of the range file.
 const FORMAT: u64 = 1;
-/// Age from which one that was interrupted is not gone on with: its keys would miss all writes since.
+/// An older partial export is discarded, because it misses every write since the interruption.
 const AGE_MAX: Duration = Duration::from_secs(3600);
-/// Records by which a file is known as an export.
+/// The number of records that are parsed to recognise an existing file as an export.
 const LOOK_RECORDS: usize = 1000;
 
-/// What is exported.
+/// The exported key range.
 #[derive(Clone, Debug)]
 pub(super) struct Range {
-    /// Cluster and key space.
+    /// Identifies the cluster and key space.
     pub(super) target: String,
     pub(super) start: Vec<u8>,
     pub(super) end: Vec<u8>,
@@ -52,13 +49,13 @@ impl Range {
     }
 }
 
-/// An export on its way.
+/// The files of an export in progress.
 pub(super) struct Partial {
     file: File,
     path: PathBuf,
-    /// Where its range is written down.
+    /// The path of the range file.
     range: PathBuf,
-    /// Where it goes.
+    /// The path of the finished export.
     place: PathBuf,
 }
 
@@ -68,8 +65,10 @@ fn beside(file: &Path, ending: &str) -> PathBuf {
     path.into()
 }
 
-/// Looks at the file that an export will replace: another one is refused, and one that ends in the middle of a line, as
-/// earlier releases left it when they were interrupted, is kept under another name.
+/// Checks the file that an export will replace, and fails if it is not an export.
+///
+/// Earlier releases left a file that ends in mid-line when they were interrupted. Such a file is
+/// kept under another name.
 pub(super) fn make_way(place: &Path) -> Outcome {
     let name = place.display();
     let Ok(mut file) = File::open(place) else {
@@ -91,7 +90,7 @@ pub(super) fn make_way(place: &Path) -> Outcome {
             Err(_) if is_cut && records.is_at_end() => break,
             Err(failure) => {
                 return Err(Failure(format!(
-                    "{failure}: this is no export that another one may replace: name another file"
+                    "{failure}: refusing to replace a file that is not an export: choose another file"
                 )));
             }
         }
@@ -101,8 +100,7 @@ pub(super) fn make_way(place: &Path) -> Outcome {
     }
     let kept = beside(place, ".interrupted");
     if kept.exists() {
-        let reason =
-            "ends in the middle of a line, and the name under which it would be kept is taken";
+        let reason = "ends in the middle of a line, and its backup name is already in use";
         return Err(Failure(format!(
             "{name} {reason}: move {} away",
             kept.display()
@@ -110,14 +108,15 @@ pub(super) fn make_way(place: &Path) -> Outcome {
     }
     fs::rename(place, &kept).context(&name)?;
     eprintln!(
-        "yadkv: {name} ended in the middle of a line: it is kept as {}, and exported anew",
+        "yadkv: {name} ended in the middle of a line: keeping it as {} and starting over",
         kept.display()
     );
     Ok(())
 }
 
 impl Partial {
-    /// Finds or makes the one that will become `place`. What is there of another range is thrown away.
+    /// Opens or creates the partial file for a destination. Content from another range is
+    /// discarded.
     pub(super) fn open(place: &Path, range: &Range) -> Outcome<Self> {
         let path = beside(place, ".partial");
         let name = path.display().to_string();
@@ -130,14 +129,14 @@ impl Partial {
             .context(&name)?;
         let is_taken = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
         let known = file.metadata().context(&name)?;
-        // It may have become the whole export between the two calls.
+        // Another export may have finished and renamed the file between `open` and `try_lock`.
         let is_here = fs::metadata(&path).is_ok_and(|here| here.ino() == known.ino());
         if is_taken || !is_here {
-            let reason = "another export is writing it: wait for its end, or name another file";
+            let reason = "another export is writing it: wait for it, or choose another file";
             return Err(Failure(format!("{name}: {reason}")));
         }
         if let Ok(before) = place.metadata() {
-            // Who may not read the one from before may not read this one.
+            // The new export must not be more widely readable than the one it replaces.
             file.set_permissions(before.permissions()).context(&name)?;
         }
         let partial = Self {
@@ -154,9 +153,9 @@ impl Partial {
             if known.len() > 0 {
                 let reason = match is_old {
                     true => "is more than an hour old",
-                    false => "is of another range or cluster",
+                    false => "belongs to another range or cluster",
                 };
-                eprintln!("yadkv: {name} {reason}: beginning anew");
+                eprintln!("yadkv: {name} {reason}: starting over");
             }
             partial.file.set_len(0).context(&name)?;
             partial.file.sync_all().context(&name)?;
@@ -165,7 +164,7 @@ impl Partial {
         Ok(partial)
     }
 
-    /// Goes behind what is there already: its records, and the key to go on with.
+    /// Seeks past the valid records, and returns their count and the key to resume from.
     pub(super) fn begun(&mut self) -> Outcome<(u64, Option<Vec<u8>>)> {
         let name = self.path.display().to_string();
         let mut records = Records::new(BufReader::new(&self.file), name.clone(), Form::plain())?;
@@ -183,7 +182,7 @@ impl Partial {
         self.file.seek(SeekFrom::End(0)).context(&name)?;
         if count > 0 {
             eprintln!(
-                "yadkv: {count} records are in {name}: going on behind the last one (remove it to begin anew)"
+                "yadkv: resuming after the {count} records in {name} (remove it to start over)"
             );
         }
         let next = last.map(|key| [&key[..], &[0]].concat());
@@ -194,7 +193,7 @@ impl Partial {
         &self.file
     }
 
-    /// It is whole: it takes the place of the one from before.
+    /// Syncs the completed export and renames it to the destination.
     pub(super) fn finish(self) -> Outcome {
         let name = self.place.display();
         self.file.sync_all().context(&name)?;
@@ -209,7 +208,7 @@ impl Partial {
             File::open(folder.unwrap_or(Path::new("."))).and_then(|folder| folder.sync_all());
         folder.context(&name)?;
         if is_replaced {
-            eprintln!("yadkv: {name}: the new export has replaced the one from before");
+            eprintln!("yadkv: {name}: replaced the previous export");
         }
         Ok(())
     }
@@ -245,18 +244,18 @@ mod tests {
         assert_eq!(begun(&range("a")), (0, None));
         write("a\t1\nb\t2\nc\\x0");
         assert_eq!(begun(&range("a")), (2, Some(b"b\0".to_vec())));
-        // What a lost page leaves: zeros, and what came behind it.
+        // A lost disk page leaves zeros with valid data after them.
         write("a\t1\nb\t\0\0\0\nc\t3\n");
         assert_eq!(begun(&range("a")), (1, Some(b"a\0".to_vec())));
         assert_eq!(begun(&range("b")), (0, None));
-        assert_eq!(begun(&range("a")), (0, None), "nothing of it is left");
+        assert_eq!(begun(&range("a")), (0, None), "the content was discarded");
         let mut other = range("a");
         write("a\t1\n");
         let old = std::time::SystemTime::now() - 2 * AGE_MAX;
         let partial = Partial::open(&place, &range("a")).unwrap();
         partial.file.set_modified(old).unwrap();
         drop(partial);
-        assert_eq!(begun(&range("a")), (0, None), "it is old");
+        assert_eq!(begun(&range("a")), (0, None), "the file is too old");
         write("a\t1\n");
         other.target = "cluster 8".into();
         assert_eq!(begun(&other), (0, None));
@@ -294,7 +293,7 @@ mod tests {
             assert!(make_way(&place).is_err(), "{other}");
             assert_eq!(fs::read_to_string(&place).unwrap(), other);
         }
-        // Interrupted by an earlier release.
+        // An export that an earlier release left incomplete.
         let cut = "a\t1\nb\t2\nc\\x0";
         fs::write(&place, cut).unwrap();
         make_way(&place).unwrap();
@@ -302,6 +301,6 @@ mod tests {
         let kept = folder.path().join("out.tsv.interrupted");
         assert_eq!(fs::read_to_string(&kept).unwrap(), cut);
         fs::write(&place, cut).unwrap();
-        assert!(make_way(&place).is_err(), "there is one already");
+        assert!(make_way(&place).is_err(), "the backup name is in use");
     }
 }

@@ -1,26 +1,24 @@
-//! Fields that a spreadsheet has put into quotes.
+//! Parses TSV fields with spreadsheet (CSV-style) quoting.
 //!
-//! *Life of a record*: lines, until no quote is open → its fields without their quotes, doubled ones once.
-//!
-//! *Invariants*: quotes that do not stand as they must are refused, where the parser would make something of them.
-//!
-//! *Next stop*: [`super::form`], which finds out whether a file has such fields.
+//! A record continues over several lines while a quote is open. Enclosing quotes are removed, and
+//! doubled quotes become single ones. Misplaced quotes are rejected, although the underlying CSV
+//! parser would tolerate them.
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
-/// Columns of a record. Two are asked for, empty ones may follow.
+/// The maximum number of columns. Only two are used, but empty ones may follow.
 const COLUMNS_MAX: usize = 64;
 
-/// How a field stands in a file.
+/// The use of quotes in one field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Quoting {
-    /// It does not begin with a quote.
+    /// The field does not start with a quote.
     None,
-    /// In quotes, with none inside.
+    /// The field is quoted and contains no quotes.
     Simple,
-    /// In quotes, with doubled ones inside: few write that by chance.
+    /// The field is quoted and contains doubled quotes, which rarely happens by accident.
     Doubled,
-    /// It begins with a quote and is not in quotes, or not to its end.
+    /// The field starts with a quote but is not validly quoted.
     Stray,
 }
 
@@ -46,7 +44,7 @@ impl Quoting {
     }
 }
 
-/// The record that is being read.
+/// An incremental parser for one record.
 pub(super) struct Quoted {
     reader: Reader,
     text: Vec<u8>,
@@ -68,15 +66,15 @@ impl Default for Quoted {
 }
 
 impl Quoted {
-    /// Begins another record.
+    /// Starts a new record.
     pub(super) fn clear(&mut self) {
         self.reader.reset();
         (self.length, self.columns) = (0, 0);
     }
 
-    /// Takes the next line, its end included; whether the record is whole.
+    /// Parses the next line, including its terminator. Returns whether the record is complete.
     pub(super) fn take(&mut self, line: &[u8]) -> Result<bool, String> {
-        // What is read is never longer than what was written.
+        // Removing quotes never makes the text longer.
         self.text.resize(self.length + line.len() + 1, 0);
         let (text, ends) = (
             &mut self.text[self.length..],
@@ -89,13 +87,13 @@ impl Quoted {
             (ReadRecordResult::InputEmpty, _) => Ok(false),
             (ReadRecordResult::Record | ReadRecordResult::End, b"" | b"\n") => Ok(true),
             (ReadRecordResult::Record | ReadRecordResult::End, _) => {
-                Err("it has a carriage return outside of quotes".into())
+                Err("found a carriage return outside quotes".into())
             }
-            _ => Err(format!("it has more than {COLUMNS_MAX} fields")),
+            _ => Err(format!("found more than {COLUMNS_MAX} fields")),
         }
     }
 
-    /// The fields of the record, whose lines are these.
+    /// Returns the parsed fields, after validating their quoting against the original `lines`.
     pub(super) fn fields(&self, lines: &[u8]) -> Result<Vec<&[u8]>, String> {
         let ends = &self.ends[..self.columns];
         let starts = std::iter::once(&0).chain(ends);
@@ -118,12 +116,12 @@ impl Quoted {
         }
         match is_exact && place == content(lines).len() + 1 {
             true => Ok(fields),
-            false => Err("a quote in it stands neither around a field nor doubled inside".into()),
+            false => Err("stray quote: quotes must enclose a field or be doubled".into()),
         }
     }
 }
 
-/// Lines without what ends the last one.
+/// Strips the final line terminator.
 pub(super) fn content(lines: &[u8]) -> &[u8] {
     let line = lines.strip_suffix(b"\n").unwrap_or(lines);
     line.strip_suffix(b"\r").unwrap_or(line)
@@ -135,7 +133,7 @@ mod tests {
 
     fn read(lines: &[&str]) -> Result<Vec<String>, String> {
         let mut quoted = Quoted::default();
-        // What was begun before leaves no trace.
+        // `clear` discards an incomplete record.
         assert_eq!(quoted.take(b"\"open"), Ok(false));
         quoted.clear();
         let (last, before) = lines.split_last().ok_or("no lines")?;

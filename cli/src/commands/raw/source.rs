@@ -1,35 +1,27 @@
-//! What an import reads: a file, or a stream that is there only once.
+//! The input of an import: a seekable file, or a stream that can be read only once.
 //!
-//! *Invariants*: of a stream the first [`HEAD_BYTES`] are kept, so that its form can be found out before any of it is
-//! imported.
-//!
-//! *Limits and failure*: what comes later in a long stream is judged when it is read.
-//!
-//! *Next stop*: [`super::form`].
+//! The first [`HEAD_BYTES`] of a stream are buffered, so that its format can be detected before
+//! anything is imported. The rest is validated as it is read.
 
 use crate::failure::{Context, Outcome};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek};
 use std::path::Path;
 
-/// How much of a stream is looked at before it is imported.
 const HEAD_BYTES: u64 = 16 << 20;
-/// What is read of a file at once.
 const BUFFER_BYTES: usize = 1 << 20;
 
 pub(super) enum Source {
-    /// It can be read again from its beginning.
     File(File),
-    /// It cannot.
     Stream {
         head: Vec<u8>,
-        /// None if `head` is all.
+        /// `None` if `head` holds the whole stream.
         rest: Option<Box<dyn Read>>,
     },
 }
 
 impl Source {
-    /// Opens a file; pipes and the like are streams.
+    /// Opens a path. Anything other than a regular file is treated as a stream.
     pub(super) fn open(path: &Path) -> Outcome<Self> {
         let name = path.display();
         let file = File::open(path).context(&name)?;
@@ -39,7 +31,7 @@ impl Source {
         }
     }
 
-    /// Reads the beginning of a stream.
+    /// Buffers the beginning of a stream.
     pub(super) fn stream(mut from: impl Read + 'static) -> std::io::Result<Self> {
         let mut head = Vec::new();
         (&mut from).take(HEAD_BYTES).read_to_end(&mut head)?;
@@ -51,12 +43,12 @@ impl Source {
         Ok(Self::Stream { head, rest })
     }
 
-    /// Whether a look shows everything.
+    /// Returns whether the whole input can be read repeatedly.
     pub(super) fn is_whole(&self) -> bool {
         !matches!(self, Self::Stream { rest: Some(_), .. })
     }
 
-    /// From the beginning, as far as it can be read again.
+    /// Returns a reader over the part of the input that can be read repeatedly.
     pub(super) fn look(&self) -> std::io::Result<Box<dyn BufRead + '_>> {
         Ok(match self {
             Self::File(file) => {
@@ -68,7 +60,7 @@ impl Source {
         })
     }
 
-    /// All of it; of a long stream only once.
+    /// Returns a reader over the whole input. For a long stream this works only once.
     pub(super) fn read(&mut self) -> std::io::Result<Box<dyn BufRead + '_>> {
         let rest = match self {
             Self::Stream { rest, .. } => rest.take(),

@@ -1,14 +1,12 @@
-//! Records in a file: a line `KEY<TAB>VALUE` each, both as [`crate::text`] writes them.
+//! The import and export format: one `KEY<TAB>VALUE` line per record, with the escapes of
+//! [`crate::text`].
 //!
-//! *Life of a line*: decoded → read up to its end → two fields, quotes taken away if the file has them → escapes become
-//! bytes → counted.
+//! The reader transcodes a line, splits it into two fields, removes spreadsheet quotes if the
+//! format has them, and unescapes the fields. Unescaped bytes other than line terminators are taken
+//! literally. A record is limited to [`LINE_BYTES_MAX`], and every error carries its line number.
 //!
-//! *Invariants*: [`Position`] is always between two records, and `sum` is the checksum of all text before it, which is the
-//! file's own bytes if it is plain UTF-8. What is not escaped is taken as it is, except what ends a line.
-//!
-//! *Limits and failure*: a record of at most [`LINE_BYTES_MAX`]; whatever else is wrong is said with the number of its line.
-//!
-//! *Next stop*: [`super::import`].
+//! A [`Position`] always lies between two records. Its checksum covers the decoded text before it,
+//! which for plain UTF-8 is the file's own bytes.
 
 use super::decode::{Charset, Decoded};
 use super::quoted::{Quoted, Quoting, content};
@@ -17,15 +15,17 @@ use crate::text::{self, show};
 use bytes::Bytes;
 use std::io::{BufRead, Read};
 
-/// More than any key and value that a store takes, each byte escaped.
+/// Large enough for any key and value that a store accepts, with every byte escaped.
 pub(super) const LINE_BYTES_MAX: u64 = 64 << 20;
 
-/// The empty key, which nobody could tell from one that is missing. No other key is written so: `\e` is no escape.
+/// Represents the empty key, which would otherwise look like a missing field. It cannot collide
+/// with another key, because `\e` is not a valid escape.
 const EMPTY_KEY: &str = "\\empty";
 
-/// A record as `raw export` and `raw scan` write it, without the end of its line.
+/// Formats a record for `raw export` and `raw scan`, without the line terminator.
 ///
-/// A quote that would make a field look like a spreadsheet's is escaped, so that an import never has to ask whose it is.
+/// A leading quote that could be mistaken for spreadsheet quoting is escaped, so that importing the
+/// output is never ambiguous.
 pub(super) fn line(key: &[u8], value: &[u8]) -> String {
     let field = |bytes, is_safe| match (show(bytes), is_safe) {
         (text, true) => text,
@@ -42,18 +42,18 @@ pub(super) fn line(key: &[u8], value: &[u8]) -> String {
     format!("{key}\t{value}")
 }
 
-/// How a file is written.
+/// The format of an import file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Form {
     pub(super) charset: Charset,
     /// The last byte of a line: a line feed, or a carriage return.
     pub(super) line_end: u8,
-    /// Whether quotes around fields are the file's and not the value's.
+    /// True if quotes around fields are spreadsheet quoting instead of data.
     pub(super) quoted: bool,
 }
 
 impl Form {
-    /// As `raw export` writes.
+    /// Returns the format that `raw export` writes.
     pub(super) fn plain() -> Self {
         Self {
             charset: Charset::marked(b""),
@@ -63,18 +63,18 @@ impl Form {
     }
 }
 
-/// A place in a file: what comes before it was read.
+/// A read position in the decoded text.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Position {
-    /// Lines.
+    /// The number of lines read.
     pub(super) line: u64,
-    /// Bytes of text.
+    /// The number of decoded bytes read.
     pub(super) offset: u64,
     sum: crc32fast::Hasher,
 }
 
 impl Position {
-    /// CRC-32 of the text before it.
+    /// Returns the CRC-32 of the text before this position.
     pub(super) fn sum(&self) -> u32 {
         self.sum.clone().finalize()
     }
@@ -85,28 +85,27 @@ impl Position {
     }
 }
 
-/// One record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
 }
 
-/// The records of a file.
+/// A reader of TSV records.
 pub(super) struct Records<R> {
     reader: Decoded<R>,
     name: String,
     form: Form,
-    /// Of the last record, with their ends.
+    /// The lines of the last record, with their terminators.
     lines: Vec<u8>,
     position: Position,
     quoted: Quoted,
-    /// Fields of the first record: spreadsheets write empty columns behind those that are used.
+    /// The field count of the first record. Spreadsheets may write empty trailing columns.
     columns: Option<usize>,
 }
 
 impl<R: BufRead> Records<R> {
-    /// From the beginning of `reader`, which errors call `name`.
+    /// Reads from the start of `reader`. `name` identifies the input in errors.
     pub(super) fn new(reader: R, name: String, form: Form) -> Outcome<Self> {
         Ok(Self {
             reader: Decoded::new(reader, form.charset).context(&name)?,
@@ -119,22 +118,21 @@ impl<R: BufRead> Records<R> {
         })
     }
 
-    /// Behind the last record that was read.
+    /// Returns the position after the last record read.
     pub(super) fn position(&self) -> &Position {
         &self.position
     }
 
-    /// The lines that were read last, whether they are a record or not.
+    /// Returns the most recently read lines, even if they failed to parse.
     pub(super) fn lines(&self) -> &[u8] {
         &self.lines
     }
 
-    /// Whether nothing comes any more.
     pub(super) fn is_at_end(&mut self) -> bool {
         self.reader.fill_buf().map_or(true, <[u8]>::is_empty)
     }
 
-    /// Passes over lines that end at `offset`, without a look at what they hold.
+    /// Skips to `offset` without parsing, and sets the line number to `line`.
     pub(super) fn skip(&mut self, line: u64, offset: u64) -> Outcome {
         let mut left = offset;
         while left > 0 {
@@ -151,7 +149,7 @@ impl<R: BufRead> Records<R> {
         Ok(())
     }
 
-    /// The next record; `None` at the end. Lines without anything on them are passed over.
+    /// Returns the next record, or `None` at the end of the input. Blank lines are skipped.
     pub(super) fn next(&mut self) -> Outcome<Option<Record>> {
         loop {
             let (count, record) = self.read().map_err(|reason| {
@@ -166,7 +164,7 @@ impl<R: BufRead> Records<R> {
         }
     }
 
-    /// Reads the lines of a record, or an empty one; their number.
+    /// Reads one record or blank line. The first result is the number of lines consumed.
     fn read(&mut self) -> Result<(u64, Option<Record>), String> {
         self.lines.clear();
         self.quoted.clear();
@@ -178,7 +176,7 @@ impl<R: BufRead> Records<R> {
             let line = &self.lines[begin..];
             match read.map_err(|error| error.to_string())? {
                 0 if count == 0 => return Ok((0, None)),
-                0 => return Err("a quote opens in it and never closes".into()),
+                0 => return Err("unterminated quote".into()),
                 _ => count += 1,
             }
             if self.lines.len() as u64 >= LINE_BYTES_MAX {
@@ -187,7 +185,7 @@ impl<R: BufRead> Records<R> {
             if begin == 0 && content(line).iter().all(|byte| *byte == b' ') {
                 return Ok((count, None));
             }
-            // The last line may have no end.
+            // The last line may lack a terminator.
             let is_whole = !self.form.quoted
                 || self.quoted.take(line)?
                 || !line.ends_with(&[self.form.line_end]) && self.quoted.take(b"\n")?;
@@ -204,17 +202,17 @@ impl<R: BufRead> Records<R> {
         {
             let byte = line[error.valid_up_to()];
             return Err(format!(
-                "byte {} is {byte:#04x}, which is no UTF-8: name the encoding that the file has (--encoding \
-                 windows-1252, …), or write such bytes \\x{byte:02x} (--encoding bytes takes all as they are)",
+                "byte {} is {byte:#04x}, which is not valid UTF-8: specify the file's encoding (--encoding \
+                 windows-1252, …), or escape the byte as \\x{byte:02x} (--encoding bytes stores the data unchanged)",
                 error.valid_up_to() + 1
             ));
         }
         let fields = match self.form.quoted {
             true => self.quoted.fields(&self.lines)?,
             false if line.contains(&b'\r') || line.contains(&b'\n') => {
-                let reason = "it has a carriage return, or a line end of another kind";
+                let reason = "found a stray carriage return or mixed line endings";
                 return Err(format!(
-                    "{reason}: write one that belongs to a value \\r or \\n"
+                    "{reason}: escape a line break in a value as \\r or \\n"
                 ));
             }
             false => line.split(|byte| *byte == b'\t').collect(),
@@ -223,23 +221,21 @@ impl<R: BufRead> Records<R> {
             return Ok(None);
         }
         let [key, value, more @ ..] = &fields[..] else {
-            let reason = "it has no tab between key and value: it is cut, or no record";
+            let reason = "no tab between key and value: the line is truncated or not a record";
             let other = [(b',', "commas"), (b';', "semicolons")];
             let other = other.iter().find(|(byte, _)| line.contains(byte));
             return Err(other.map_or(reason.into(), |(_, name)| {
-                format!("{reason}; if {name} part the fields, save the file with tabs")
+                format!("{reason}; if {name} separate the fields, save the file with tabs")
             }));
         };
         let columns = *self.columns.get_or_insert(fields.len());
         if fields.len() > columns.max(2) || more.iter().any(|field| !field.is_empty()) {
-            let reason = format!("it has {} fields instead of two", fields.len());
-            return Err(format!(
-                "{reason}: write a tab that belongs to one of them \\t"
-            ));
+            let reason = format!("found {} fields instead of two", fields.len());
+            return Err(format!("{reason}: escape a tab in a key or value as \\t"));
         }
         if key.is_empty() {
             return Err(format!(
-                "its key is empty: write {EMPTY_KEY} if that is meant"
+                "the key is empty: write {EMPTY_KEY} if that is intended"
             ));
         }
         Ok(Some(Record {
@@ -365,7 +361,7 @@ mod tests {
             (b"a\tb\rc\n", "carriage return"),
             (b"a\tb\\q\n", "byte 2 of the value"),
             (b"a\\x4\tb\n", "byte 2 of the key"),
-            (b"a\tcaf\xe9\n", "byte 6 is 0xe9, which is no UTF-8"),
+            (b"a\tcaf\xe9\n", "byte 6 is 0xe9, which is not valid UTF-8"),
         ] {
             let text = [b"good\tone\n", line].concat();
             let said = read(&text).unwrap_err().to_string();
@@ -377,10 +373,7 @@ mod tests {
             ..Form::plain()
         };
         let said = read_as(b"a\t\"1\n\nb\t2\n", form).unwrap_err().to_string();
-        assert!(
-            said.contains("line 1: a quote opens in it and never closes"),
-            "{said}"
-        );
+        assert!(said.contains("line 1: unterminated quote"), "{said}");
     }
 
     #[test]

@@ -1,11 +1,7 @@
-//! Values as they are given and shown.
+//! Reads values from arguments, files or standard input, and prints them.
 //!
-//! *Invariants*: what is typed is stored as it is, byte by byte; escapes count with `--escaped` only. What comes from a file or
-//! from standard input is never touched.
-//!
-//! *Limits and failure*: a value of more than [`VALUE_BYTES_MAX`] is not read to its end: no store takes it.
-//!
-//! *Next stop*: [`super::tsv`], where all is escaped.
+//! An argument is stored byte for byte unless `--escaped` is given. Files and standard input are
+//! never unescaped, and reading them stops with an error beyond [`VALUE_BYTES_MAX`].
 
 use crate::failure::{Context, Failure, Outcome};
 use crate::output::still_read;
@@ -17,46 +13,46 @@ use std::io::{IsTerminal, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// More than a store can be set to take.
+/// Larger than any value that a store can be configured to accept.
 const VALUE_BYTES_MAX: u64 = 64 << 20;
 
-/// How values are typed.
+/// The flag that controls escapes in value arguments.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Typed {
-    /// Values are typed with escapes, as `get` and `scan` print them: \t \n \r \\ and \xNN. Without it \ is a character like
-    /// any other.
+    /// Interpret escapes in values as `get` and `scan` print them: \t \n \r \\ and \xNN. By default
+    /// a backslash is an ordinary character.
     #[arg(long)]
     pub(super) escaped: bool,
 }
 
 impl Typed {
-    /// The bytes of a typed value.
+    /// Converts a value argument to bytes.
     pub(crate) fn read(self, typed: &OsStr) -> Outcome<Vec<u8>> {
         let typed = typed.as_bytes();
         if self.escaped {
             return unescape_bytes(typed).map_err(|position| {
                 let typed = String::from_utf8_lossy(typed);
-                let help = "use \\t \\n \\r \\\\ or \\xNN, or leave out --escaped";
+                let help = "use \\t \\n \\r \\\\ or \\xNN, or omit --escaped";
                 Failure(format!("{typed:?}: bad escape at byte {position}: {help}"))
             });
         }
         if has_byte(typed) {
             eprintln!(
-                "yadkv: the value is taken as it is typed, with \\xNN as four characters; --escaped makes it a byte"
+                "yadkv: the value is used verbatim, with \\xNN as four characters; --escaped makes it a byte"
             );
         }
         Ok(typed.to_vec())
     }
 }
 
-/// Whether `\xNN` is in it: few mean that as text.
+/// Returns whether the text contains `\xNN`, which is rarely meant literally.
 fn has_byte(typed: &[u8]) -> bool {
     let is_byte =
         |four: &[u8]| four.starts_with(b"\\x") && four[2..].iter().all(u8::is_ascii_hexdigit);
     typed.windows(4).any(is_byte)
 }
 
-/// The value that `put` is given: typed, from standard input, or from a file.
+/// Returns the value for `put` from its argument, standard input or a file.
 pub(crate) fn given(value: Option<&OsStr>, file: Option<&Path>, typed: Typed) -> Outcome<Vec<u8>> {
     match (value, file) {
         (_, Some(file)) => {
@@ -71,7 +67,7 @@ pub(crate) fn given(value: Option<&OsStr>, file: Option<&Path>, typed: Typed) ->
             whole(input, "standard input")
         }
         (Some(value), None) => typed.read(value),
-        (None, None) => Err(Failure("no value is given".into())),
+        (None, None) => Err(Failure("the value is missing".into())),
     }
 }
 
@@ -82,13 +78,13 @@ fn whole(from: impl Read, name: &str) -> Outcome<Vec<u8>> {
     if value.len() as u64 > VALUE_BYTES_MAX {
         let most = VALUE_BYTES_MAX >> 20;
         return Err(Failure(format!(
-            "{name}: more than {most} MiB: no store takes such a value"
+            "{name}: the value is too large (more than {most} MiB)"
         )));
     }
     Ok(value)
 }
 
-/// Prints a value: as text on a line, or as it is.
+/// Prints a value, either verbatim or escaped and followed by a newline.
 pub(crate) fn print(value: &[u8], as_it_is: bool) -> Outcome {
     let mut out = std::io::stdout().lock();
     if as_it_is {
@@ -97,7 +93,7 @@ pub(crate) fn print(value: &[u8], as_it_is: bool) -> Outcome {
     let text = show(value);
     still_read(writeln!(out, "{text}").and_then(|()| out.flush()))?;
     if text.as_bytes() != value && out.is_terminal() {
-        eprintln!("yadkv: shown with escapes, \\ as \\\\; --raw writes the value as it is");
+        eprintln!("yadkv: shown with escapes, \\ as \\\\; --raw prints the exact bytes");
     }
     Ok(())
 }

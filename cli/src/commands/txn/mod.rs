@@ -1,10 +1,8 @@
-//! `yadkv txn`: read and write keys in transactions.
+//! `yadkv txn`: reads and writes keys in transactions.
 //!
-//! *Invariants*: keys and values use the escapes of `yadkv raw`. `scan` also escapes spaces and a leading quote in keys, so
-//! that the shell can read its output. Transactional keys are separate from raw keys. Every command waits for its background
-//! commits and rollbacks before it exits.
-//!
-//! *Next stop*: [`shell`].
+//! Keys and values use the escapes of `yadkv raw`. `scan` also escapes spaces and a leading quote
+//! in keys, so that the [`shell`] can read its output. Transactional keys are separate from raw
+//! keys. Every command waits for its background commits and rollbacks before it exits.
 
 mod shell;
 mod statement;
@@ -25,17 +23,18 @@ use std::time::Duration;
 use yadkv_client::raw::ScanOptions;
 use yadkv_client::{Pair, TransactionClient, TransactionResult};
 
-/// How long a command waits for its background commits and rollbacks. The SDK gives up on each of them after 20 s.
+/// The longest wait for background commits and rollbacks. The SDK gives up on each of them after 20
+/// s.
 const BACKGROUND_WAIT_MAX: Duration = Duration::from_secs(25);
 
-/// Flags of every transactional command.
+/// Flags shared by all `txn` commands.
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Each command is a transaction of its own; `shell` takes several into one. Keys are typed and printed with \
+    after_help = "Each command runs in its own transaction; use `shell` to combine several. Keys are typed and printed with \
                         escapes: \\t \\n \\r \\\\ and \\xNN for other bytes."
 )]
 pub(crate) struct TxnArgs {
-    /// Placement drivers, comma separated.
+    /// Connect to these PD addresses, separated by commas.
     #[arg(long, default_value = "127.0.0.1:2379", global = true)]
     pd: String,
     #[command(flatten)]
@@ -48,40 +47,48 @@ pub(crate) struct TxnArgs {
 
 #[derive(Debug, Subcommand)]
 enum TxnCommand {
-    /// Print the value of a key, with escapes: \t \n \r \\ and \xNN for what is no text.
+    /// Print the value of a key, escaping non-printable bytes as \t \n \r \\ and \xNN.
     Get {
+        /// Specify the key, with escapes.
         key: String,
-        /// Write the value as it is, without a line end.
+        /// Print the exact bytes, without escapes or a trailing newline.
         #[arg(long)]
         raw: bool,
     },
-    /// Set a key. The value is stored as it is typed.
+    /// Set a key. The value is stored verbatim.
     Put {
+        /// Specify the key, with escapes.
         key: String,
-        /// `-` reads it from standard input, up to its end; a minus itself is `--escaped -`.
+        /// Specify the value, or `-` to read all of standard input. Use `--escaped -` for a literal
+        /// dash.
         #[arg(required_unless_present = "file", allow_negative_numbers = true)]
         value: Option<OsString>,
-        /// Store what is in this file.
+        /// Read the value from this file.
         #[arg(long, conflicts_with_all = ["value", "escaped"])]
         file: Option<PathBuf>,
         #[command(flatten)]
         typed: Typed,
     },
-    /// Remove a key.
-    Delete { key: String },
+    /// Delete a key.
+    Delete {
+        /// Specify the key, with escapes.
+        key: String,
+    },
     /// Print the pairs with START <= key < END from one snapshot. A space in a key is printed as \x20.
     Scan {
+        /// Start at this key.
         #[arg(default_value = "")]
         start: String,
+        /// Stop before this key; empty means no upper bound.
         #[arg(default_value = "")]
         end: String,
-        /// At most this many.
+        /// Print at most this many pairs.
         #[arg(long)]
         limit: Option<usize>,
-        /// From the end.
+        /// Scan in descending key order.
         #[arg(long)]
         reverse: bool,
-        /// Without values.
+        /// Print only the keys.
         #[arg(long)]
         keys_only: bool,
     },
@@ -90,7 +97,6 @@ enum TxnCommand {
     Shell,
 }
 
-/// Runs one command.
 pub(crate) async fn run(args: TxnArgs) -> Outcome {
     let pd = Servers::new(&args.pd, args.tls.files()?)?;
     let client = pd.connect(args.space.api()?).await?.transactions();
@@ -151,7 +157,7 @@ async fn execute(client: &TransactionClient, command: TxnCommand) -> Outcome {
     Ok(())
 }
 
-/// Prints pairs as they come, one a line, until nobody reads them any more.
+/// Prints one pair per line until the stream ends or standard output is closed.
 async fn print(
     pairs: impl futures::Stream<Item = TransactionResult<Pair>>,
     keys_only: bool,

@@ -64,7 +64,7 @@ pub(super) fn parse(line: &[u8]) -> Outcome<Statement> {
         "rollback" => Statement::Rollback,
         _ => {
             return refuse(format!(
-                "{verb:?} is no statement: try begin, get KEY, put KEY VALUE, delete KEY, scan, commit, rollback or help"
+                "{verb:?} is not a statement: try begin, get KEY, put KEY VALUE, delete KEY, scan, commit, rollback or help"
             ));
         }
     };

@@ -1,14 +1,12 @@
-//! Where processor time goes.
+//! A sampling CPU profiler.
 //!
-//! *Life of a profile*: a timer of the process's processor time sends a signal that often → whichever thread runs notes its
-//! stack → the time is over, the timer stops → stacks get names, on a thread that may block → a profile or a picture.
+//! A CPU-time timer signals the process at the requested frequency, and the running thread records
+//! its stack. Afterwards a blocking task symbolises the stacks, which needs the symbols that our
+//! builds keep.
 //!
-//! *Invariants*: no stack is taken inside the C library and what unwinds stacks: what they do while they hold their locks
-//! must not be done again. So their own time, and that of system calls, is missing.
-//!
-//! *Limits*: [`FREQUENCY`] times a second of processor time. Names need the program's symbols, which our builds keep.
-//!
-//! *Next stop*: [`super::flame`].
+//! No samples are taken inside the C library or the unwinder, because unwinding could deadlock on
+//! the locks that they hold. Their time, and that of system calls, is therefore missing from the
+//! profile.
 
 use super::flame::Flame;
 use super::{Parameters, Profile, Refusal, internal, number, only, seconds};
@@ -17,11 +15,11 @@ use pprof::{ProfilerGuardBuilder, Report};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Samples a second of processor time. More would cost what is measured.
+/// The allowed samples per CPU second. Higher rates would distort the profile.
 const FREQUENCY: RangeInclusive<u64> = 1..=1000;
-/// Not a divisor of what the servers do ten or a hundred times a second.
+/// This rate avoids sampling in lockstep with the servers' 10 Hz and 100 Hz timers.
 const FREQUENCY_DEFAULT: u64 = 99;
-/// Libraries whose functions hold locks that unwinding takes.
+/// Libraries that may hold locks which the unwinder needs.
 const NOT_IN: [&str; 4] = ["libc", "libgcc", "pthread", "vdso"];
 
 #[derive(Debug, PartialEq, Eq)]
@@ -30,7 +28,7 @@ enum Format {
     Svg,
 }
 
-/// What is asked for.
+/// The parameters of a profile request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub(super) seconds: u64,
@@ -82,13 +80,13 @@ pub(super) async fn take(wanted: Wanted) -> Result<Profile, Refusal> {
 fn picture(report: &Report, wanted: &Wanted) -> String {
     let mut flame = Flame::default();
     for (stack, count) in &report.data {
-        // Innermost first, and of each frame what was inlined before what it was inlined into.
+        // Frames, and the inlined functions within each, are listed innermost first.
         let called = stack.frames.iter().flatten().rev().map(|one| one.name());
         let thread = std::iter::once(stack.thread_name_or_id());
         flame.add(thread.chain(called), u64::try_from(*count).unwrap_or(0));
     }
     flame.svg(&format!(
-        "processor time of {} s, {} samples a second",
+        "CPU profile, {} s at {} Hz",
         wanted.seconds, wanted.frequency
     ))
 }

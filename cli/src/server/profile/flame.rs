@@ -1,23 +1,19 @@
-//! A flame graph: whom stacks have in common, and how much each has, as one picture.
+//! Renders sampled stacks as an SVG flame graph.
 //!
-//! *Life of a picture*: stacks join in a tree, outermost first → each node is a bar as wide as its share, on those that it
-//! was called from; its full name and share show under the pointer.
-//!
-//! *Limits*: bars narrower than [`WIDTH_MIN`] and higher than [`DEPTH_MAX`] are left out.
-//!
-//! *Next stop*: [`super::heap`].
+//! Stacks are merged into a call tree. Each node is drawn as a bar whose width is its share of the
+//! samples, with its full name and share in a tooltip. Bars narrower than [`WIDTH_MIN`] or deeper
+//! than [`DEPTH_MAX`] are omitted.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// All in pixels.
+/// The image width. All dimensions are in pixels.
 const WIDTH: f64 = 1200.0;
 const WIDTH_MIN: f64 = 0.5;
 const ROW: usize = 16;
 const CHARACTER: f64 = 7.0;
-/// Room for the title.
+/// The height reserved for the title.
 const TOP: usize = 30;
-/// Bars above each other.
 const DEPTH_MAX: usize = 200;
 
 #[derive(Default)]
@@ -26,7 +22,7 @@ struct Node {
     callees: BTreeMap<String, Node>,
 }
 
-/// Stacks that have been joined.
+/// A call tree with sample counts.
 #[derive(Default)]
 pub(super) struct Flame(Node);
 
@@ -41,7 +37,6 @@ impl Flame {
         }
     }
 
-    /// The picture.
     pub(super) fn svg(&self, title: &str) -> String {
         let all = self.0.total;
         let mut bars = String::new();
@@ -73,7 +68,7 @@ fn share(part: u64, all: u64) -> f64 {
     part as f64 / all.max(1) as f64
 }
 
-/// One bar.
+/// Draws one bar.
 fn draw(
     out: &mut String,
     name: &str,
@@ -82,7 +77,7 @@ fn draw(
 ) {
     let top = TOP + depth * ROW;
     let percent = share(part, all) * 100.0;
-    // The same colour for the same name, between yellow and red.
+    // Hash the name to a stable colour between red and yellow.
     let hue = name.bytes().fold(0u32, |sum, byte| {
         sum.wrapping_mul(31).wrapping_add(byte.into())
     }) % 55;

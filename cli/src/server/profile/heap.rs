@@ -1,16 +1,13 @@
-//! What is allocated and stays.
+//! Heap profiles from jemalloc, including the allocations of RocksDB and other C libraries.
 //!
-//! *Life of a profile*: sampling begins, one in about 512 KiB of what is allocated → the time is over → what was sampled and
-//! is still in use, with the stacks that allocated it → sampling ends, and what it knew is forgotten.
+//! A request activates sampling, at about one sample per 512 KiB allocated. At the end it dumps the
+//! sampled allocations that are still live, with their stacks, then deactivates sampling and
+//! discards the samples.
 //!
-//! *Why not always*: what grows does so while one watches, and sampling makes allocations half as dear again
-//! ([`crate::ALLOCATOR_SETTINGS`] says what was measured). Started with `MALLOC_CONF=prof_active:true` a process samples from its
-//! beginning; the page then shows everything in use, at once.
-//!
-//! *Limits and failure*: 501 where the allocator was told not to profile at all (`prof:false`). RocksDB's and other C
-//! libraries' allocations are sampled as well.
-//!
-//! *Next stop*: [`crate::ALLOCATOR_SETTINGS`].
+//! Sampling is off by default ([`crate::ALLOCATOR_SETTINGS`]), because it makes allocation slower
+//! and a leak also shows in a short window. With `MALLOC_CONF=prof_active:true` the process samples
+//! from the start, and a request returns all live memory immediately. With `prof:false` a request
+//! gets 501.
 
 use super::{Profile, Refusal, internal};
 use axum::http::StatusCode;
@@ -19,7 +16,7 @@ use std::time::Duration;
 
 pub(super) async fn take(seconds: u64) -> Result<Profile, Refusal> {
     let Some(allocator) = PROF_CTL.as_ref() else {
-        let reason = "this process takes no heap profiles: it was started with prof:false";
+        let reason = "heap profiling is disabled: the process was started with prof:false";
         return Err((StatusCode::NOT_IMPLEMENTED, reason.into()));
     };
     let always = allocator.lock().await.activated();

@@ -1,16 +1,14 @@
-//! Profiles of the process, for who wants to know where its time or its memory goes.
+//! The profiling endpoints behind `yadkv ctl profile`, served on a store's status port and on PD's
+//! port. By default only local clients may use them.
 //!
-//! | page | answer |
+//! | endpoint | response |
 //! |---|---|
-//! | `GET /debug/pprof/profile?seconds=10&frequency=99&format=pprof` | where processor time goes meanwhile: for `pprof`, or with `format=svg` a flame graph: [`cpu`] |
-//! | `GET /debug/pprof/heap?seconds=10` | what is allocated meanwhile and still in use at the end, for `pprof`: [`heap`] |
+//! | `GET /debug/pprof/profile?seconds=10&frequency=99&format=pprof` | A [`cpu`] profile for `pprof`, or a flame graph with `format=svg`. |
+//! | `GET /debug/pprof/heap?seconds=10` | A [`heap`] profile for `pprof`: allocations made in the interval and still live at its end. |
 //!
-//! *Place*: on a store's status port and a placement driver's port, for callers that are near; `yadkv ctl profile` asks.
-//!
-//! *Limits and failure*: one of a kind at a time, 429 for the next one; 1 to 60 seconds. 400 for what makes no sense, with
-//! what does. A caller who goes away leaves his profile to its end.
-//!
-//! *Next stop*: [`cpu`].
+//! A profile lasts 1 to 60 seconds and runs to completion even if the client disconnects. Only one
+//! of each kind runs at a time, and a concurrent request gets 429. Invalid parameters get 400 with
+//! the allowed values.
 
 mod cpu;
 mod flame;
@@ -31,19 +29,17 @@ use yadkv_settings::local::LocalOnly;
 const SECONDS: RangeInclusive<u64> = 1..=60;
 const SECONDS_DEFAULT: u64 = 10;
 
-/// One profile of a kind at a time.
+/// Permits that allow one profile of each kind at a time.
 #[derive(Clone)]
 struct Profiles {
     cpu: Arc<Semaphore>,
     heap: Arc<Semaphore>,
 }
 
-/// What a page brings: its media type and content.
+/// The media type and body of a response.
 type Profile = (&'static str, Vec<u8>);
-/// Why it does not.
 type Refusal = (StatusCode, String);
 
-/// The pages.
 pub(crate) fn pages(local_only: LocalOnly) -> Router {
     let routes = Router::new()
         .route("/debug/pprof/profile", get(cpu_page))
@@ -64,7 +60,8 @@ async fn heap_page(State(profiles): State<Profiles>, Query(query): Query<Paramet
     answer(alone(profiles.heap, wanted, heap::take).await)
 }
 
-/// Takes a profile, if it is the only one of its kind. It goes to its end even if the caller goes away.
+/// Collects a profile unless another of its kind is running. A separate task completes it even if
+/// the request is cancelled.
 async fn alone<W, F>(
     kind: Arc<Semaphore>,
     wanted: Result<W, String>,
@@ -75,7 +72,7 @@ where
 {
     let wanted = wanted.map_err(|reason| (StatusCode::BAD_REQUEST, reason))?;
     let Ok(alone) = kind.try_acquire_owned() else {
-        let reason = "another profile of this kind is being taken: ask again when it is over";
+        let reason = "another profile of this kind is running: retry when it has finished";
         return Err((StatusCode::TOO_MANY_REQUESTS, reason.into()));
     };
     let taking = take(wanted);
@@ -99,13 +96,15 @@ fn answer(taken: Result<Profile, Refusal>) -> Response {
 
 type Parameters = BTreeMap<String, String>;
 
-/// Nothing but these is there.
+/// Rejects parameters that are not in `known`.
 fn only(query: &Parameters, known: &[&str]) -> Result<(), String> {
     match query.keys().find(|name| !known.contains(&name.as_str())) {
         None => Ok(()),
         Some(name) => {
             let known = known.join(", ");
-            Err(format!("{name} is no parameter of this page: use {known}"))
+            Err(format!(
+                "{name} is not a parameter of this endpoint: use {known}"
+            ))
         }
     }
 }
@@ -151,7 +150,7 @@ mod tests {
         let take = |()| async { Ok(("text/plain", vec![2])) };
         let (code, reason) = alone(kind.clone(), Ok(()), take).await.unwrap_err();
         assert_eq!(code, StatusCode::TOO_MANY_REQUESTS, "{reason}");
-        // Whoever asked goes away: his profile is still being taken.
+        // The profile keeps running after its client disconnects.
         first.abort();
         assert!(first.await.is_err());
         assert_eq!(kind.available_permits(), 0);
@@ -185,7 +184,7 @@ mod tests {
             ),
             (
                 "second=1",
-                "second is no parameter of this page: use seconds, frequency, format",
+                "second is not a parameter of this endpoint: use seconds, frequency, format",
             ),
         ] {
             assert_eq!(wanted(text).unwrap_err(), reason);
