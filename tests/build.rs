@@ -1,13 +1,14 @@
-//! Collects the examples of the SDK's documentation for `tests/examples.rs`, which runs them.
+//! Extracts the SDK's doc examples for `tests/examples.rs`, which runs them against a cluster.
 //!
-//! *Which*: those that are a function of a client or a part of one. What is left shows how to connect, as every test does.
+//! Only examples that take a client, transaction or snapshot are extracted. The others show how to
+//! connect, which every test does anyway.
 #![allow(clippy::expect_used)]
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// How a parameter of an example is made of `client`, by its type.
+/// For each parameter type, the expression that builds the argument from `client`.
 const ARGUMENTS: [(&str, &str); 5] = [
     ("Client", "client.clone()"),
     ("RawClient", "client.raw()"),
@@ -47,22 +48,22 @@ fn main() {
             ""
         };
         let name = format!("example_{number}");
-        writeln!(modules, "mod {name} {{ pub(super) {code} }}").expect("it is memory");
+        writeln!(modules, "mod {name} {{ pub(super) {code} }}").expect("writing to a string");
         // Each example gets its own boxed future. Inlined into one function, all of them together overflow the stack.
         writeln!(
             calls,
             "Box::pin(async {{ const PLACE: &str = {place:?}; println!(\"{{PLACE}}\"); super::begin_anew(client).await; {name}::run({argument}){awaited}{checked}; }}).await; count += 1;"
         )
-        .expect("it is memory");
+        .expect("writing to a string");
     }
     let all = format!(
         "{modules} async fn run_all(client: &yadkv_client::Client) -> usize {{ let mut count = 0; {calls} count }}"
     );
-    let folder = env::var_os("OUT_DIR").expect("cargo names it");
-    fs::write(Path::new(&folder).join("examples.rs"), all).expect("the folder is cargo's");
+    let folder = env::var_os("OUT_DIR").expect("cargo sets OUT_DIR");
+    fs::write(Path::new(&folder).join("examples.rs"), all).expect("OUT_DIR is writable");
 }
 
-/// Every example under a folder, and where it stands.
+/// Returns the location and code of every example under `folder`.
 fn examples(folder: &Path) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for file in files(folder) {

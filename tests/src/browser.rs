@@ -1,8 +1,5 @@
-//! Headless Chromium, which `make setup-test` installs.
-//!
-//! *Place*: tests and figures look at the console as people do.
-//!
-//! *Next stop*: `tests/console.rs`.
+//! Drives headless Chromium for tests and benchmarks of the web console. `make setup-test` installs
+//! it.
 
 use bytes::Bytes;
 use fantoccini::{Client as Browser, ClientBuilder, Locator};
@@ -18,7 +15,7 @@ use tonic::codegen::http::Request;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The process that drives browsers.
+/// A `chromedriver` process.
 #[derive(Debug)]
 pub struct Driver {
     child: Child,
@@ -42,13 +39,13 @@ impl Driver {
         });
         let port = ports.find(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
         let port = port.expect("chromedriver prints its port");
-        // It goes on talking.
+        // Keep draining the output, so that the pipe does not fill up.
         std::thread::spawn(move || ports.for_each(drop));
         let address = format!("127.0.0.1:{port}");
         Self { child, address }
     }
 
-    /// A window of its own, without what other windows know.
+    /// Opens a new, isolated browser session.
     pub async fn browser(&self) -> Browser {
         self.browser_with(&[]).await
     }
@@ -65,7 +62,7 @@ impl Driver {
             "--window-size=1400,1300",
         ];
         flags.extend(extra_flags);
-        // A browser that root runs cannot shut itself in.
+        // Chromium's sandbox does not work as root.
         if rustix::process::geteuid().is_root() {
             flags.push("--no-sandbox");
         }
@@ -76,7 +73,7 @@ impl Driver {
         builder.connect(&url).await.expect("a browser")
     }
 
-    /// A command of the browser's own protocol, which WebDriver has no word for.
+    /// Sends a Chrome DevTools Protocol command, for features that WebDriver lacks.
     pub async fn command(&self, browser: &Browser, name: &str, parameters: Value) -> Value {
         let session = browser.session_id().await.ok().flatten();
         let session = session.expect("the browser runs");
@@ -86,8 +83,8 @@ impl Driver {
         let client = Client::builder(TokioExecutor::new()).build_http();
         let answer = client.request(request.expect("a request"));
         let answer = answer.await.expect("the driver answers").into_body();
-        let answer = answer.collect().await.expect("all of it").to_bytes();
-        let answer: Value = serde_json::from_slice(&answer).expect("it answers in JSON");
+        let answer = answer.collect().await.expect("a complete body").to_bytes();
+        let answer: Value = serde_json::from_slice(&answer).expect("a JSON response");
         answer["value"].clone()
     }
 }
@@ -99,7 +96,7 @@ impl Drop for Driver {
     }
 }
 
-/// What the page says there, as soon as it is so.
+/// Waits until the text of the element at a CSS selector satisfies a condition, and returns it.
 pub async fn says(browser: &Browser, place: &str, so: impl Fn(&str) -> bool) -> String {
     let begun = Instant::now();
     loop {
@@ -111,7 +108,7 @@ pub async fn says(browser: &Browser, place: &str, so: impl Fn(&str) -> bool) -> 
         if so(&text) {
             return text;
         }
-        assert!(begun.elapsed() < PATIENCE, "{place} says {text:?}");
+        assert!(begun.elapsed() < PATIENCE, "{place} contains {text:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

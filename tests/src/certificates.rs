@@ -1,8 +1,4 @@
-//! Certificates of a test cluster, which a test may exchange.
-//!
-//! *Place*: [`crate::Setup::tls`] has them made; the servers and every command of the test use them.
-//!
-//! *Next stop*: `tests/tls.rs`.
+//! Generates and rotates the certificates of a test cluster that has [`crate::Setup::tls`] set.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,10 +7,10 @@ use yadkv_tls::authority::{Authority, Pair, replace};
 
 /// Longer than any test.
 const VALID: Duration = Duration::from_secs(24 * 3600);
-/// How often servers look at their files.
+/// Makes the servers notice rotated certificates quickly.
 const RELOAD: &str = "tls.reload_interval=100ms";
 
-/// A folder of certificates and who signs them.
+/// A directory of certificates and the CA that issues them.
 #[derive(Debug)]
 pub struct Certificates {
     folder: PathBuf,
@@ -23,7 +19,7 @@ pub struct Certificates {
 }
 
 impl Certificates {
-    /// Those of servers that are reached at these hosts, and of their clients.
+    /// Creates a CA, and a server and a client certificate for `hosts`.
     pub(crate) fn new(folder: PathBuf, hosts: Vec<String>) -> Self {
         std::fs::create_dir_all(&folder).expect("a folder");
         let all = Self {
@@ -41,7 +37,7 @@ impl Certificates {
         self.folder.join(format!("{name}.pem"))
     }
 
-    /// Files that are named so.
+    /// Returns the file paths of the named identity.
     pub fn files(&self, who: &str) -> TlsFiles {
         TlsFiles {
             ca: self.path("ca"),
@@ -49,7 +45,7 @@ impl Certificates {
         }
     }
 
-    /// Flags of a command for them.
+    /// Returns the command-line flags that select `files`.
     pub fn flags(files: &TlsFiles) -> Vec<String> {
         let text = |path: &Path| path.display().to_string();
         let mut flags = vec!["--tls-ca".to_owned(), text(&files.ca)];
@@ -64,7 +60,7 @@ impl Certificates {
         flags
     }
 
-    /// Settings of every server.
+    /// Returns the TLS settings for servers.
     pub(crate) fn settings(&self) -> Vec<String> {
         let files = self.files("server");
         let (cert, key) = files.identity.unwrap_or_default();
@@ -73,7 +69,7 @@ impl Certificates {
         named.into_iter().chain([RELOAD.into()]).collect()
     }
 
-    /// What commands find in their environment.
+    /// Returns the TLS environment variables for client commands.
     pub(crate) fn environment(&self) -> Vec<(&'static str, PathBuf)> {
         let files = self.files("client");
         let (cert, key) = files.identity.unwrap_or_default();
@@ -84,25 +80,25 @@ impl Certificates {
         ]
     }
 
-    /// Has the file of CAs name these.
+    /// Replaces the bundle of trusted CAs.
     pub fn trust(&self, authorities: &[&Authority]) {
         let pem: String = authorities.iter().map(|one| one.pem()).collect();
         replace(&self.path("ca"), &pem, 0o644).expect("a file");
     }
 
-    /// Gives somebody a new certificate, in the place of the last one.
+    /// Replaces the certificate of the named identity with a new one from the current CA.
     pub fn issue(&self, who: &str) {
         self.write(who, &self.pair(&self.authority));
     }
 
-    /// A certificate that somebody signs.
+    /// Returns a new certificate and key signed by `authority`.
     pub fn pair(&self, authority: &Authority) -> Pair {
         let hosts: Vec<&str> = self.hosts.iter().map(String::as_str).collect();
         let pair = authority.issue("of a test", &hosts, VALID);
         pair.expect("a certificate")
     }
 
-    /// Writes a certificate to the files that are named so.
+    /// Writes a certificate and key to the files of the named identity.
     pub fn write(&self, who: &str, pair: &Pair) -> TlsFiles {
         let files = self.files(who);
         let (cert, key) = files.identity.clone().unwrap_or_default();
@@ -110,18 +106,18 @@ impl Certificates {
         files
     }
 
-    /// Who signs.
+    /// Returns the current CA.
     pub fn authority(&self) -> &Authority {
         &self.authority
     }
 
-    /// Has another one sign from now on; the one before.
+    /// Makes `next` the current CA and returns the previous one.
     pub fn succeed(&mut self, next: Authority) -> Authority {
         std::mem::replace(&mut self.authority, next)
     }
 }
 
-/// A new CA.
+/// Creates a CA.
 pub fn authority(name: &str) -> Authority {
     Authority::new(name, VALID).expect("a CA")
 }

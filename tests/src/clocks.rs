@@ -1,22 +1,20 @@
-//! Wall clocks of servers, which a test sets while they run.
+//! Shifts the wall clocks of running servers.
 //!
-//! *Place*: [`crate::Setup::clocks`]; the servers are started with the library of `yadkv-test-clock` before the C library,
-//! which reads from a file beside the data of each how wrong its clock is. Clocks that only go forward, by which leases are
-//! judged, are left alone, as they are by an operator who sets the time.
-//!
-//! *Next stop*: [`crate::storm`].
+//! With [`crate::Setup::clocks`], each server preloads `yadkv-test-clock`, which reads a clock
+//! offset from a file next to the server's data directory. Monotonic clocks, which leases use, are
+//! unaffected.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The clocks of a cluster.
+/// The clock offset files of a cluster.
 #[derive(Clone, Debug)]
 pub struct Clocks {
     folder: PathBuf,
 }
 
 impl Clocks {
-    /// The clocks of the servers that keep their data in a folder: all are right.
+    /// Keeps the offset files in `folder`. All offsets start at zero.
     pub(crate) fn new(folder: &Path) -> Self {
         Self {
             folder: folder.to_owned(),
@@ -27,15 +25,15 @@ impl Clocks {
         self.folder.join(format!("{server}.clock"))
     }
 
-    /// Sets the clock of a server so many seconds before (or, negative, behind) the time.
+    /// Sets a server's clock `seconds` ahead of the real time, or behind it if negative.
     pub fn set(&self, server: &str, seconds: i64) {
-        // Renamed into its place: the server reads it at any moment.
+        // Rename atomically, because the server may read the file at any time.
         let fresh = self.folder.join(format!("{server}.clock.new"));
         fs::write(&fresh, seconds.to_string()).expect("a file");
         fs::rename(fresh, self.file(server)).expect("a file");
     }
 
-    /// What a server is started with.
+    /// Returns the environment variables that give a server its shifted clock.
     pub(crate) fn environment(&self, server: &str) -> Vec<(&'static str, String)> {
         if !self.file(server).exists() {
             self.set(server, 0);
@@ -58,7 +56,7 @@ mod tests {
     use super::Clocks;
     use std::process::Command;
 
-    /// What a program that starts with the environment of a server thinks that the time is.
+    /// Returns the Unix time that a process with a server's environment sees.
     fn seconds(clocks: &Clocks) -> i64 {
         let mut date = Command::new("date");
         let output = date.arg("+%s").envs(clocks.environment("store-0")).output();

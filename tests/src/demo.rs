@@ -1,23 +1,21 @@
-//! The main job on real input: every package that Debian knows, imported, read back, scanned both ways.
-//!
-//! *Place*: the tests that load a cluster with data whose keys share long prefixes.
-//!
-//! *Next stop*: `tests/demo_data.rs`, `tests/split.rs`.
+//! A realistic data set whose keys share long prefixes: Debian's package index, with helpers to
+//! import and verify it.
 
 use std::collections::BTreeMap;
 use std::process::Command;
 use yadkv_client::RawClient;
 use yadkv_client::raw::ScanOptions;
 
-/// Fewest records that make the run worth its name.
+/// Fewer records than this mean that the package lists are missing.
 const RECORDS_MIN: usize = 50_000;
-/// Records written at a time.
+/// The number of records per batch request.
 const BATCH: usize = 512;
 
 /// Values by key.
 pub type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// One record a package: its name, and all its fields as Debian prints them.
+/// Returns one record per package. The key is its name and version, and the value is its index
+/// entry.
 pub fn packages() -> Records {
     let printed = Command::new("apt-cache")
         .arg("dumpavail")
@@ -51,7 +49,7 @@ pub fn packages() -> Records {
     records
 }
 
-/// Writes the records, half of them before `at_half`.
+/// Writes the records, and calls `at_half` halfway through.
 pub async fn import(raw: &RawClient, records: &Records, mut at_half: impl FnMut()) {
     let all: Vec<_> = records.iter().collect();
     let batches: Vec<_> = all.chunks(BATCH).collect();
@@ -67,7 +65,7 @@ pub async fn import(raw: &RawClient, records: &Records, mut at_half: impl FnMut(
     }
 }
 
-/// Reads every record, and compares.
+/// Asserts that every record can be read back.
 pub async fn read_back(raw: &RawClient, records: &Records) {
     let all: Vec<_> = records.iter().collect();
     for batch in all.chunks(BATCH) {
@@ -86,7 +84,7 @@ pub async fn read_back(raw: &RawClient, records: &Records) {
     }
 }
 
-/// Scans ranges in both directions, and compares.
+/// Asserts that forward and reverse scans of several ranges return the expected records.
 pub async fn scan_both_ways(raw: &RawClient, records: &Records) {
     for (start, end) in [
         ("a", "b"),

@@ -1,20 +1,15 @@
-//! Small disks for a store of a test: one that is filled, one that hangs.
+//! Small file systems that a test can fill up or freeze.
 //!
-//! *Place*: a test makes them in the cluster's folder before the servers start; [`crate::Cluster`] keeps them.
-//!
-//! *Life of a disk*: made and mounted → the test fills or freezes it, and ends that → thawed, unmounted when dropped, after
-//! the processes that use it.
-//!
-//! *Limits*: they need the right to mount. Without it [`Disk::may_mount`] says so, and the test cannot be made.
-//!
-//! *Next stop*: `tests/faults_disk.rs`.
+//! A test mounts them in the cluster's directory before the servers start. [`crate::Cluster`] owns
+//! them, and thaws and unmounts them after killing the servers. Mounting requires root; see
+//! [`Disk::may_mount`].
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A file system of its own.
+/// A mounted file system.
 #[derive(Debug)]
 pub struct Disk {
     place: PathBuf,
@@ -28,16 +23,16 @@ fn run(program: &str, args: &[&str]) {
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("invariant: test folders are text")
+    path.to_str().expect("invariant: test paths are UTF-8")
 }
 
 impl Disk {
-    /// Whether this process may mount anything.
+    /// Returns whether this process is allowed to mount file systems.
     pub fn may_mount() -> bool {
         rustix::process::geteuid().is_root()
     }
 
-    /// A disk in memory.
+    /// Mounts a tmpfs.
     pub fn in_memory(place: PathBuf, mebibytes: u64) -> Self {
         fs::create_dir_all(&place).expect("a folder");
         let size = format!("size={mebibytes}m");
@@ -48,12 +43,12 @@ impl Disk {
         Self { place }
     }
 
-    /// A disk in a file beside it, which can be frozen.
+    /// Mounts an ext4 image on a loop device. Unlike a tmpfs, it can be frozen.
     pub fn in_file(place: PathBuf, mebibytes: u64) -> Self {
         fs::create_dir_all(&place).expect("a folder");
         let image = place.with_extension("image");
         let file = File::create(&image).expect("a file");
-        file.set_len(mebibytes << 20).expect("room for the disk");
+        file.set_len(mebibytes << 20).expect("space for the disk");
         run("mkfs.ext4", &["-q", text(&image)]);
         run("mount", &["-o", "loop", text(&image), text(&place)]);
         Self { place }
@@ -63,14 +58,14 @@ impl Disk {
         self.place.join("filler")
     }
 
-    /// Leaves so much room.
+    /// Fills the disk until `left_mebibytes` remain free.
     pub fn fill(&self, left_mebibytes: u64) {
         let file = File::create(self.filler()).expect("a file");
         self.extend(&file, left_mebibytes << 20)
-            .expect("room for the filler");
+            .expect("space for the filler");
     }
 
-    /// Grows a file until so many bytes are left.
+    /// Grows `file` until `left` bytes remain free.
     fn extend(&self, file: &File, left: u64) -> Result<(), rustix::io::Errno> {
         let space = rustix::fs::statvfs(&self.place).expect("a file system");
         let size = (space.f_bavail * space.f_frsize).saturating_sub(left);
@@ -78,38 +73,38 @@ impl Disk {
         rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), end, size)
     }
 
-    /// Leaves no room at all, whoever else writes meanwhile: most of it slowly, the last 300 MiB in one breath.
+    /// Fills the disk completely despite concurrent writers. The last 300 MiB disappear almost at
+    /// once.
     pub fn fill_up(&self) {
         self.fill(300);
         let mut file = File::options()
             .append(true)
             .open(self.filler())
             .expect("a file");
-        // What does not fit any more while others write is taken byte by byte.
+        // Concurrent writes can make this fail. The loops below use up the remaining space.
         let _ = self.extend(&file, 8 << 20);
         let zeros = vec![0; 1 << 16];
         while file.write_all(&zeros).is_ok() {}
         while file.write_all(&[0]).is_ok() {}
     }
 
-    /// Gives the room back.
+    /// Frees the space that filling used.
     pub fn empty(&self) {
         fs::remove_file(self.filler()).expect("it was filled");
     }
 
-    /// From now on writes hang.
+    /// Blocks all writes until the disk is thawed.
     pub fn freeze(&self) {
         run("fsfreeze", &["--freeze", text(&self.place)]);
     }
 
-    /// They go on, whether it is frozen or not.
     pub(crate) fn let_go(&self) {
-        // Fails where it is not frozen, which is fine.
+        // The command fails harmlessly if the disk is not frozen.
         let thaw = ["--unfreeze", text(&self.place)];
         let _ = Command::new("fsfreeze").args(thaw).output();
     }
 
-    /// They go on.
+    /// Unblocks writes, and panics if the disk is not frozen.
     pub fn thaw(&self) {
         run("fsfreeze", &["--unfreeze", text(&self.place)]);
     }

@@ -1,10 +1,7 @@
-//! Clients that want some keys far more often than others, all of one region, and which stores answer them.
+//! A Zipfian read workload that creates a hot region, and a measure of how evenly the stores serve
+//! it.
 //!
-//! *Place*: `tests/balance.rs`, and the figure about a region that is too busy.
-//!
-//! *Invariants*: no call fails, and no key is ever missing.
-//!
-//! *Next stop*: `yadkv_placement_core::schedule::relieve`.
+//! The workload panics if a request fails or a key is missing.
 
 use crate::Cluster;
 use crate::http::page;
@@ -14,10 +11,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use yadkv_client::RawClient;
 
-/// Keys that are written at once.
+/// The number of keys per preload batch.
 const BATCH: u64 = 500;
 
-/// Readers of so many keys.
+/// The running reader tasks.
 #[derive(Debug)]
 pub struct Readers {
     stop: Arc<AtomicBool>,
@@ -28,21 +25,22 @@ fn key(number: u64) -> Vec<u8> {
     format!("hot{number:08}").into_bytes()
 }
 
-/// Numbers that look like chance.
+/// The SplitMix64 finaliser.
 fn mixed(state: u64) -> u64 {
     let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)
 }
 
-/// A key by Zipf's law with exponent 1: the logarithm of its rank is spread evenly. Popular ones lie anywhere.
+/// Picks a key from a Zipfian distribution with exponent 1, in which the logarithm of the rank is
+/// uniform. Hashing the rank scatters the popular keys.
 fn pick(records: u64, state: u64) -> u64 {
     let chance = mixed(state) as f64 / u64::MAX as f64;
     mixed((records as f64).powf(chance) as u64) % records
 }
 
 impl Readers {
-    /// Writes the keys, and lets so many clients read them.
+    /// Preloads `records` keys and starts `clients` readers.
     pub async fn start(raw: &RawClient, clients: u64, records: u64) -> Self {
         for first in (0..records).step_by(BATCH as usize) {
             let pairs = (first..records.min(first + BATCH)).map(|at| (key(at), vec![1_u8; 100]));
@@ -64,7 +62,7 @@ impl Readers {
         Self { stop, clients: all }
     }
 
-    /// Ends them; no call has failed.
+    /// Stops the readers, and panics if any has failed.
     pub async fn stop(mut self) {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.clients.join_next().await {
@@ -73,7 +71,7 @@ impl Readers {
     }
 }
 
-/// Gets that each store has answered.
+/// Returns the number of gets that each store has served.
 fn answered(cluster: &Cluster) -> Vec<f64> {
     let count = |address: &String| {
         let (_, text) = page(address, "/metrics").expect("the store answers");
@@ -86,7 +84,7 @@ fn answered(cluster: &Cluster) -> Vec<f64> {
     cluster.status.iter().map(count).collect()
 }
 
-/// The part of all gets that the busiest store answers, for as long as that.
+/// Returns the fraction of gets that the busiest store serves during the next `time`.
 pub fn busiest(cluster: &Cluster, time: Duration) -> f64 {
     let before = answered(cluster);
     std::thread::sleep(time);

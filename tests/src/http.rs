@@ -1,21 +1,16 @@
-//! Pages of the servers' HTTP ports.
-//!
-//! *Place*: tests and figures look at what people and supervisors would see.
-//!
-//! *Next stop*: `tests/detail.rs`.
+//! A minimal blocking HTTP client for the servers' endpoints.
 
 use std::io::{Read, Result, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// How long a server may be silent.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A page; status code and body. Fails if nobody answers in HTTP there.
+/// Sends a GET request and returns the status code and body.
 pub fn page(address: &str, path: &str) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(PATIENCE))?;
-    // Nobody answers 1.0 in chunks.
+    // HTTP/1.0 rules out a chunked response.
     let request = format!("GET {path} HTTP/1.0\r\nHost: server\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
     let mut answer = String::new();

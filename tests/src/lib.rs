@@ -1,16 +1,9 @@
-//! A cluster of real processes, each of which a test may kill and start again.
+//! The harness for end-to-end tests: a cluster of real `yadkv` processes that a test can kill and
+//! restart.
 //!
-//! *Place*: the tests of this crate; the processes are the `yadkv` binary that the workspace builds.
-//!
-//! *Life of a cluster*: free ports → 3 PDs, 3 stores with data in a temporary folder → tests → dropped: every
-//! process is killed.
-//!
-//! *Invariants*: only processes started here are ended, by their handle.
-//!
-//! *Limits and failure*: a condition that does not come true in time fails the test with the servers' logs in
-//! the message.
-//!
-//! *Next stop*: the files in `tests/`.
+//! A [`Cluster`] starts three PD members and three stores on free ports, with their data in a
+//! temporary directory. Dropping it kills these processes, and only these, through their handles.
+//! If a test fails, the end of every server's log is printed.
 
 pub mod browser;
 pub mod certificates;
@@ -49,14 +42,14 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tempfile::TempDir;
 
-/// Members and stores of a test cluster.
+/// The initial number of PD members, and of stores.
 pub const NODES: usize = 3;
 
-/// One process and how to start it again.
+/// A server process and the command line that restarts it.
 #[derive(Debug)]
 pub struct Process {
     name: String,
-    /// Where others reach it.
+    /// The advertised address.
     address: String,
     args: Vec<String>,
     environment: Vec<(&'static str, String)>,
@@ -65,60 +58,58 @@ pub struct Process {
     child: Option<Child>,
 }
 
-/// Makes disks in the folder of a cluster.
+/// Mounts disks in the cluster's directory.
 pub type MakesDisks<'a> = Box<dyn FnOnce(&Path) -> Vec<Disk> + 'a>;
 
-/// How settings of stores begin.
+/// The prefixes of store settings.
 const FOR_STORES: &[&str] = &["store.", "region.", "tls."];
-/// How settings of placement drivers begin.
+/// The prefixes of PD settings.
 const FOR_PDS: &[&str] = &["gc.", "bootstrap.", "schedule.", "log.", "tls."];
 
-/// What a cluster is made of.
+/// The options for starting a cluster.
 #[derive(Default)]
 pub struct Setup<'a> {
-    /// Settings: `store` and `region` go to the stores, `bootstrap`, `schedule` and `log` to the placement drivers, `tls` to
-    /// both.
+    /// Setting overrides. `store` and `region` go to the stores; `bootstrap`, `gc`, `schedule` and
+    /// `log` to PD; and `tls` to both.
     pub settings: &'a [&'a str],
-    /// Whether the test may cut the network.
+    /// Puts the servers behind proxies, so that the test can partition the network.
     pub network: bool,
-    /// Whether the test may set clocks.
+    /// Lets the test shift the servers' wall clocks.
     pub clocks: bool,
-    /// Whether everything is encrypted.
+    /// Enables mutual TLS on every port.
     pub tls: bool,
-    /// Disks that are there before the servers.
+    /// Mounts disks before the servers start.
     pub disks: Option<MakesDisks<'a>>,
-    /// What the servers run at first, if that is not the binary under test.
+    /// The binary that the initial servers run instead of the one under test.
     pub program: Option<PathBuf>,
 }
 
-/// Three PDs and three stores, or more.
+/// Three PD members and at least three stores.
 #[derive(Debug)]
 pub struct Cluster {
-    /// Placement drivers.
     pub pds: Vec<Process>,
-    /// Storage nodes.
     pub stores: Vec<Process>,
-    /// Addresses of the placement drivers.
+    /// The addresses of the PD members.
     pub endpoints: Vec<String>,
-    /// Status addresses of the stores.
+    /// The status addresses of the stores.
     pub status: Vec<String>,
-    /// What is between the servers, if it is ours.
+    /// Present if [`Setup::network`] is set.
     pub network: Option<Network>,
-    /// The servers' clocks, if they are ours.
+    /// Present if [`Setup::clocks`] is set.
     pub clocks: Option<Clocks>,
-    /// The servers' and the clients' certificates, if they have any.
+    /// Present if [`Setup::tls`] is set.
     pub certificates: Option<Certificates>,
-    /// Settings of every store.
+    /// The setting overrides of every store.
     settings: Vec<String>,
-    /// What servers run that are started.
+    /// The binary that new servers run.
     program: PathBuf,
-    /// Disks of single servers; dropped after the processes.
+    /// The servers' own disks. Field order ensures that they are dropped after the processes.
     pub disks: Vec<Disk>,
-    /// Where data and logs live.
+    /// The directory for data and logs.
     pub folder: TempDir,
 }
 
-/// The binary under test, beside the test's own.
+/// Returns the path of the `yadkv` binary in the running test's target directory.
 pub fn binary() -> PathBuf {
     let test = std::env::current_exe().expect("invariant: a running test has a path");
     // target/PROFILE/deps/TEST, or target/PROFILE/PROGRAM.
@@ -130,20 +121,21 @@ pub fn binary() -> PathBuf {
     binary.expect("the binary: run `cargo build --workspace` first")
 }
 
-/// A setting that divides keyspace DEFAULT evenly, by the first two bytes of keys, into `regions` regions.
+/// Returns a setting that pre-splits keyspace DEFAULT evenly into `regions` regions, by the first
+/// two key bytes.
 pub fn borders(regions: u32) -> String {
     let border = |number: u32| format!("\"hex:72000000{:04x}\"", number * 0x1_0000 / regions);
     let borders: Vec<String> = (1..regions).map(border).collect();
     format!("bootstrap.borders=[{}]", borders.join(","))
 }
 
-/// Where a transactional key of keyspace DEFAULT lies, as the command line takes borders.
+/// Encodes a transactional key of keyspace DEFAULT as an argument for `ctl region split`.
 pub fn transactional_border(key: &str) -> String {
     let border = yadkv_proto::codec::encode(&[b"x\0\0\0", key.as_bytes()].concat());
     border.escape_ascii().to_string()
 }
 
-/// The seed of a test's choices: from `SEED`, else of the moment; it is printed with them.
+/// Returns this process's random seed, from the `SEED` environment variable or else from the clock.
 pub fn seed() -> u64 {
     static CHOSEN: OnceLock<u64> = OnceLock::new();
     *CHOSEN.get_or_init(|| {
@@ -158,17 +150,17 @@ pub fn seed() -> u64 {
     })
 }
 
-/// Addresses that nobody else takes, before the first start and between a kill and the next one.
+/// Returns addresses that stay free until a server starts, and while it is down.
 ///
-/// A port that was free a moment ago on 127.0.0.1 may since have become the local end of anybody's connection.
-/// Connections to the loopback network start at 127.0.0.1, so each call has another address of that network for
-/// itself: named after the process and the number of the call.
+/// A free port on 127.0.0.1 may at any time become the source port of another connection. Loopback
+/// connections always originate from 127.0.0.1, so each call uses a different loopback address,
+/// derived from the process id and a counter.
 pub fn free_addresses(count: usize) -> Vec<String> {
     let address = |listener: &TcpListener| listener.local_addr().expect("bound").to_string();
     listeners(count).iter().map(address).collect()
 }
 
-/// Listeners at such addresses.
+/// Binds listeners on a private loopback address; see [`free_addresses`].
 pub(crate) fn listeners(count: usize) -> Vec<TcpListener> {
     static CALLS: AtomicU8 = AtomicU8::new(0);
     let [_, _, high, low] = std::process::id().to_be_bytes();
@@ -178,7 +170,7 @@ pub(crate) fn listeners(count: usize) -> Vec<TcpListener> {
     (0..count).map(bind).collect()
 }
 
-/// Waits until `condition` gives something; panics with `what` when it does not come true.
+/// Polls until `condition` returns a value, and panics with `what` after `limit`.
 pub fn eventually<T>(what: &str, limit: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + limit;
     loop {
@@ -191,7 +183,7 @@ pub fn eventually<T>(what: &str, limit: Duration, mut condition: impl FnMut() ->
 }
 
 impl Process {
-    /// A server of a kind that listens at the first address; others use the second one.
+    /// Configures a `pd` or `store` process that listens on `listens` and advertises `address`.
     fn server(
         kind: &str,
         (folder, name): (&Path, String),
@@ -219,18 +211,17 @@ impl Process {
         }
     }
 
-    /// Its name in the network and in logs.
+    /// Returns the name used in logs and network partitions, such as `store-0`.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Where it keeps its data.
+    /// Returns the data directory.
     pub fn data(&self) -> &Path {
         // KIND --addr ADDRESS --data-dir FOLDER …
         Path::new(&self.args[4])
     }
 
-    /// Starts it.
     pub fn start(&mut self) {
         let log = File::options()
             .create(true)
@@ -248,24 +239,24 @@ impl Process {
         self.child = Some(child);
     }
 
-    /// Has it run the binary under test from its next start on.
+    /// Switches to the binary under test at the next start.
     pub fn upgrade(&mut self) {
         self.program = binary();
     }
 
-    /// Has it start with one more setting from now on.
+    /// Adds a setting override for all later starts.
     pub fn set(&mut self, setting: &str) {
         self.args.extend(["--set".into(), setting.into()]);
     }
 
-    /// Starts it unless it runs.
+    /// Starts the process unless it is running.
     pub fn start_again(&mut self) {
         if self.child.is_none() {
             self.start();
         }
     }
 
-    /// Ends it at once (SIGKILL).
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().expect("our own process");
@@ -273,7 +264,7 @@ impl Process {
         }
     }
 
-    /// Sends it a signal, if it runs.
+    /// Sends a signal if the process is running.
     pub fn signal(&self, signal: Signal) {
         let id = self.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         if let Some(id) = id {
@@ -281,7 +272,7 @@ impl Process {
         }
     }
 
-    /// Whether it has ended by itself.
+    /// Returns whether the process is no longer running, and reaps it if so.
     pub fn has_ended(&mut self) -> bool {
         let child = self.child.as_mut();
         let ended = child.is_some_and(|child| child.try_wait().expect("our own process").is_some());
@@ -291,41 +282,41 @@ impl Process {
         self.child.is_none()
     }
 
-    /// Where others reach it.
+    /// Returns the advertised address.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Its process id, while it runs.
+    /// Returns the process id if the process is running.
     pub fn id(&self) -> Option<u32> {
         let id = self.child.as_ref().map(Child::id);
         id.filter(|_| !self.has_crashed())
     }
 
-    /// Whether it was started and has ended by itself.
+    /// Returns whether the process has exited without the test killing it or waiting for it.
     fn has_crashed(&self) -> bool {
         let Some(child) = &self.child else {
             return false;
         };
         let id = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
         let id = WaitId::Pid(id.expect("invariant: ids are positive"));
-        // It stays for `kill` or `wait` to collect.
+        // `NOWAIT` leaves the process for `kill` or `wait` to reap.
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         matches!(waitid(id, options), Ok(Some(_)))
     }
 
-    /// Waits until it ends by itself; the exit code is a success or not.
+    /// Waits for the process to exit, and returns whether it succeeded.
     pub fn wait(&mut self, limit: Duration) -> bool {
         let name = self.name.clone();
         let child = self.child.as_mut().expect("started");
-        let ended = eventually(&format!("{name} ends"), limit, || {
+        let ended = eventually(&format!("{name} exits"), limit, || {
             child.try_wait().expect("our own process")
         });
         self.child = None;
         ended.success()
     }
 
-    /// What it has written so far.
+    /// Returns the process's output so far.
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
@@ -339,7 +330,7 @@ impl Drop for Process {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // A process that waits for a disk cannot be ended.
+        // A process that is blocked on a frozen disk cannot be killed.
         self.disks.iter().for_each(Disk::let_go);
         if std::thread::panicking() {
             eprintln!("{}", self.logs());
@@ -356,7 +347,7 @@ impl Cluster {
         })
     }
 
-    /// Starts a cluster with a network that the test may cut.
+    /// Starts a cluster whose network the test can partition.
     pub fn start_behind_network(settings: &[&str]) -> Self {
         Self::start_as(Setup {
             settings,
@@ -365,7 +356,7 @@ impl Cluster {
         })
     }
 
-    /// Starts a cluster.
+    /// Starts a cluster and waits until every region has a leader.
     pub fn start_as(setup: Setup<'_>) -> Self {
         let folder = TempDir::new().expect("a temporary folder");
         let settings = setup.settings;
@@ -404,7 +395,7 @@ impl Cluster {
         assert_eq!(
             all.len(),
             settings.len(),
-            "settings of nobody: {settings:?}"
+            "unknown section in settings: {settings:?}"
         );
         if setup.tls {
             let host = |address: &String| address.rsplit_once(':').map(|(host, _)| host.to_owned());
@@ -427,12 +418,13 @@ impl Cluster {
             cluster.place_store(&addresses[NODES + number], &addresses[2 * NODES + number]);
         }
         cluster.wait_until_ready();
-        // Whoever comes later is of this release.
+        // Stores that are added later run the binary under test.
         cluster.program = binary();
         cluster
     }
 
-    /// The address that others use for a server.
+    /// Returns the address that a server advertises, starting a proxy for it if the cluster uses
+    /// them.
     fn reached(&self, name: &str, listens: &str) -> String {
         let network = self.network.as_ref();
         network.map_or(listens.to_owned(), |network| {
@@ -440,7 +432,7 @@ impl Cluster {
         })
     }
 
-    /// Starts one more store; its place in `stores`.
+    /// Starts another store and returns its index in `stores`.
     pub fn add_store(&mut self) -> usize {
         let addresses = free_addresses(2);
         self.place_store(&addresses[0], &addresses[1]);
@@ -470,12 +462,12 @@ impl Cluster {
         clocks.map_or(Vec::new(), |clocks| clocks.environment(&process.name))
     }
 
-    /// All servers: placement drivers first.
+    /// Returns all servers, PD members first.
     pub fn servers(&mut self) -> Vec<&mut Process> {
         self.pds.iter_mut().chain(&mut self.stores).collect()
     }
 
-    /// Panics if a server has ended by itself, or said that it panicked.
+    /// Panics if a server has exited unexpectedly or logged a panic.
     pub fn nobody_crashed(&self) {
         for server in self.pds.iter().chain(&self.stores) {
             let fine = !server.has_crashed() && !server.log().contains("panicked at");
@@ -483,13 +475,13 @@ impl Cluster {
         }
     }
 
-    /// Their names, in the same order.
+    /// Returns the names of all servers, PD members first.
     pub fn names(&self) -> Vec<String> {
         let servers = self.pds.iter().chain(&self.stores);
         servers.map(|server| server.name.clone()).collect()
     }
 
-    /// What `ctl --json` prints, one object a line; none if it fails.
+    /// Runs `ctl --json` and returns its objects, or `None` if it fails.
     pub fn rows(&self, args: &[&str]) -> Option<Vec<Value>> {
         let pd = self.pd();
         let output = self.yadkv(&[&["ctl", "--json", "--pd", &pd], args].concat());
@@ -498,24 +490,25 @@ impl Cluster {
         output.status.success().then(|| rows.collect())?
     }
 
-    /// The same of a command that must succeed.
+    /// Runs `ctl --json` and returns its objects. Panics if it fails.
     pub fn ctl(&self, args: &[&str]) -> Vec<Value> {
         let rows = self.rows(args);
         rows.unwrap_or_else(|| panic!("ctl {args:?} fails\n{}", self.logs()))
     }
 
-    /// The id of the store at a place of `stores`, once it has registered.
+    /// Waits until the store at an index of `stores` has registered, and returns its id.
     pub fn store_id(&self, place: usize) -> u64 {
         let address = self.stores[place].address();
         eventually("the store registers", Duration::from_secs(60), || {
             let stores = self.rows(&["store"])?;
-            // One that was removed may have had this address before.
+            // A removed store may have had the same address.
             let is_it = |store: &&Value| store["address"] == address && store["state"] == "Up";
             stores.iter().find(is_it)?["id"].as_u64()
         })
     }
 
-    /// Has a store lead a region. An order is refused if the balance of leaders has just done the same, or is about to.
+    /// Makes a store the leader of a region. This retries, because PD rejects the operator if the
+    /// leader balancer gets there first.
     pub fn transfer_leader(&self, region: &str, store: &str) {
         let what = format!("store {store} leads region {region}");
         eventually(&what, Duration::from_secs(60), || {
@@ -528,7 +521,7 @@ impl Cluster {
         });
     }
 
-    /// The sum of a metric over all stores; none if one does not answer, or lacks it.
+    /// Sums a metric over all stores. Returns `None` if a store is unreachable or lacks the metric.
     pub fn metric(&self, name: &str) -> Option<f64> {
         let of = |address: &String| {
             let (_, text) = http::page(address, "/metrics").ok()?;
@@ -538,12 +531,12 @@ impl Cluster {
         self.status.iter().map(of).sum()
     }
 
-    /// The `--pd` list.
+    /// Returns the value for `--pd`.
     pub fn pd(&self) -> String {
         self.endpoints.join(",")
     }
 
-    /// Runs `yadkv` with these arguments to its end.
+    /// Runs a `yadkv` command to completion.
     pub fn yadkv(&self, args: &[&str]) -> Output {
         Command::new(binary())
             .args(args)
@@ -558,7 +551,7 @@ impl Cluster {
         certificates.map_or(Vec::new(), Certificates::environment)
     }
 
-    /// Whether `yadkv` with these arguments succeeds within a time; it is ended if it takes longer.
+    /// Returns whether a `yadkv` command succeeds within `limit`. A slower command is killed.
     pub fn succeeds_within(&self, args: &[&str], limit: Duration) -> bool {
         let mut command = Command::new(binary());
         command.args(args).env("YADKV_LOG", "error");
@@ -580,7 +573,7 @@ impl Cluster {
         false
     }
 
-    /// Standard output of a command that must succeed.
+    /// Runs a `yadkv` command and returns its standard output. Panics if it fails.
     pub fn run(&self, args: &[&str]) -> String {
         let output = self.yadkv(args);
         let errors = String::from_utf8_lossy(&output.stderr);
@@ -592,7 +585,7 @@ impl Cluster {
         String::from_utf8(output.stdout).expect("escaped text")
     }
 
-    /// The end of every log, for messages.
+    /// Returns the tail of every server's log, for failure messages.
     pub fn logs(&self) -> String {
         let tail = |process: &Process| {
             let log = process.log();
@@ -608,7 +601,7 @@ impl Cluster {
             .join("\n")
     }
 
-    /// Waits until every region has a leader and every store leads its share, more or less.
+    /// Waits until every region has a leader and leaders are roughly balanced across stores.
     pub fn wait_until_leaders_are_spread(&self) {
         let patience = Duration::from_secs(90);
         eventually("leaders are spread over the stores", patience, || {
@@ -619,7 +612,7 @@ impl Cluster {
                     .or_default() += 1;
             }
             let share = regions.len() / NODES;
-            // A store that came later may have few replicas.
+            // A store that was added later may have few replicas.
             let have_theirs = led.values().filter(|count| 4 * **count >= 3 * share);
             (have_theirs.count() >= NODES).then_some(())
         });
@@ -639,8 +632,8 @@ impl Cluster {
                 self.logs()
             );
         }
-        // Orders for a region that has not reported are refused.
-        eventually("every region is led", Duration::from_secs(60), || {
+        // PD rejects operators for a region until it has sent a heartbeat.
+        eventually("every region has a leader", Duration::from_secs(60), || {
             let regions = self.rows(&["region"])?;
             let led = |region: &Value| region["leader"]["store_id"].as_u64() > Some(0);
             (!regions.is_empty() && regions.iter().all(led)).then_some(())

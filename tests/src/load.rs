@@ -1,11 +1,8 @@
-//! Writers that read what they wrote, for as long as a test lets them, and never see an error.
+//! A background workload for tests that change a cluster while clients use it. Any client error
+//! fails the test.
 //!
-//! *Place*: the tests that change a cluster under its clients.
-//!
-//! *Invariants*: each key has one writer, so a read gives what that writer wrote last; [`Load::stop`] reads every key
-//! once more.
-//!
-//! *Next stop*: `tests/members.rs`.
+//! Each key has a single writer, so every read must return that writer's last value. [`Load::stop`]
+//! verifies all keys once more.
 
 use crate::eventually;
 use std::collections::BTreeMap;
@@ -15,9 +12,9 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use yadkv_client::RawClient;
 
-/// Keys of one writer.
+/// The number of keys per writer.
 const KEYS: u64 = 200;
-/// How long a step of a test may take before the load is said to stand still.
+/// The workload counts as stalled if it does not make the expected progress in this time.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 type Written = BTreeMap<String, String>;
@@ -36,7 +33,7 @@ struct Shared {
 }
 
 impl Load {
-    /// Starts writers; `key` makes a key of a writer and a number.
+    /// Starts the writers. `key` builds a key from a writer's index and a key index.
     pub fn start(raw: &RawClient, writers: u64, key: fn(u64, u64) -> String) -> Self {
         let shared = Arc::new(Shared::default());
         let spawn = |writer| tokio::spawn(write(shared.clone(), raw.clone(), writer, key));
@@ -51,14 +48,14 @@ impl Load {
     /// Waits for `more` writes.
     pub fn goes_on(&self, more: u64, when: &str) {
         let target = self.shared.writes.load(Ordering::Relaxed) + more;
-        eventually(&format!("writes go on {when}"), PATIENCE, || {
+        eventually(&format!("writes continue {when}"), PATIENCE, || {
             let failed = self.writers.iter().any(JoinHandle::is_finished);
-            assert!(!failed, "a writer ended {when}");
+            assert!(!failed, "a writer failed {when}");
             (self.shared.writes.load(Ordering::Relaxed) >= target).then_some(())
         });
     }
 
-    /// Ends the writers and reads what they wrote; how many writes there were.
+    /// Stops the writers, verifies their keys and returns the number of writes.
     pub async fn stop(self) -> u64 {
         self.shared.stop.store(true, Ordering::Relaxed);
         for writer in self.writers {

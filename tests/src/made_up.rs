@@ -1,14 +1,11 @@
-//! A large fleet that is made up: stores without data tell a real placement driver of regions that nobody has.
+//! Mock stores that make a real PD process manage a very large cluster, for benchmarks of PD and
+//! the console.
 //!
-//! *Place*: the figures about what a fleet costs, and how the console shows it.
+//! The stores register and report splits of the first region. Then each region sends a heartbeat
+//! once a minute on its leader's stream, with the heartbeats spread evenly over the minute.
 //!
-//! *Life of a fleet*: a placement driver → stores register → the first region is cut into all others → every region reports
-//! once a minute, spread over it, through its leader's stream → dropped: all is gone.
-//!
-//! *Invariants*: descriptors are computed from a region's number, so a million of them need no memory here. Every store leads
-//! as many as any other, so there is nothing to move; what is asked of the stores they do not do.
-//!
-//! *Next stop*: `figures/million.rs`.
+//! The stores hold no data. Descriptors are computed from the region's number, so a million regions
+//! need no memory here. Leaders and replicas are already balanced, and the stores ignore operators.
 
 use crate::{Process, free_addresses};
 use std::sync::Arc;
@@ -29,41 +26,40 @@ use yadkv_proto::pdpb::{
 };
 use yadkv_proto::work::Counts;
 
-/// How often a region reports, and how often a store: as real ones do.
+/// The region heartbeat interval. It and the store heartbeat interval match those of real stores.
 const REPORT: Duration = Duration::from_secs(60);
 const BEAT: Duration = Duration::from_secs(3);
-/// How often a store sends what is due.
+/// The interval at which a store sends the region heartbeats that are due.
 const TURN: Duration = Duration::from_millis(500);
-/// Parts in one report of a split.
+/// The number of new regions per split report.
 const PARTS: u64 = 500;
 const REPLICAS: u64 = 3;
 const REGION_BYTES: u64 = 64 << 20;
 const CAPACITY: u64 = 4 << 40;
-/// Gets a second of each region.
+/// The reported gets per second of each region.
 const GETS: u64 = 10;
 const LOOK_UP_PAUSE: Duration = Duration::from_millis(2);
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Reports that wait for the placement driver, of one store.
+/// The capacity of each store's queue of region heartbeats.
 const QUEUE: usize = 64;
 
-/// Where every region is, and since when.
+/// The ids and placement of all regions.
 #[derive(Debug)]
 struct Plan {
     cluster_id: u64,
     stores: Vec<u64>,
     regions: u64,
-    /// First of the ids of each report's regions and peers.
+    /// The first region or peer id allocated for each split report.
     ids: Vec<u64>,
-    /// The region that all others were cut from, which is the last one now.
+    /// The original region, which keeps the rightmost range.
     rest: Region,
 }
 
-/// Such a fleet.
+/// A PD process with mock stores. Dropping it stops both.
 #[derive(Debug)]
 pub struct MadeUp {
-    /// Its placement driver.
     pub pd: Process,
-    /// Where that listens.
+    /// PD's address.
     pub address: String,
     plan: Arc<Plan>,
     tasks: JoinSet<()>,
@@ -80,7 +76,7 @@ impl Plan {
         header(self.cluster_id)
     }
 
-    /// Stores that have a region: the first one leads it.
+    /// Returns the stores of a region's replicas, leader first.
     fn placed(&self, number: u64) -> impl Iterator<Item = u64> {
         let count = self.stores.len() as u64;
         let at = move |replica| (number + replica * count / REPLICAS) % count;
@@ -152,7 +148,8 @@ fn channel(address: &str) -> Channel {
 }
 
 impl MadeUp {
-    /// So many stores, and about so many regions; returns when all have reported.
+    /// Starts `stores` stores with about `regions` regions, and returns once every region has sent
+    /// a heartbeat.
     pub fn start(stores: u64, regions: u64) -> Self {
         let folder = TempDir::new().expect("a temporary folder");
         let address = free_addresses(1).remove(0);
@@ -170,7 +167,7 @@ impl MadeUp {
             runtime,
             _folder: folder,
         };
-        // Connections begin tasks.
+        // Creating a channel spawns tasks, which needs the runtime.
         let handle = fleet.runtime.handle().clone();
         let _entered = handle.enter();
         let (done, mut first) = mpsc::channel(1);
@@ -182,13 +179,13 @@ impl MadeUp {
             fleet.tasks.spawn(beat(plan, pd, *store, beats));
         }
         drop(done);
-        // Closed when every store has reported everything once.
+        // The channel closes when every store has finished its first round of heartbeats.
         fleet.runtime.block_on(first.recv());
         fleet
     }
 
-    /// Asks so many times where a key is, one after the other, and between them for something that is not served: what the machine
-    /// and gRPC take by themselves. How long each of both took, the quickest first.
+    /// Times `count` sequential `GetRegion` calls, alternating with an unimplemented call that
+    /// measures the overhead of gRPC and the machine. Returns both sets of latencies, sorted.
     pub fn look_up(&self, count: u64) -> [Vec<Duration>; 2] {
         let asks = async {
             let mut pd = PdClient::new(channel(&self.address));
@@ -197,7 +194,7 @@ impl MadeUp {
                 let begun = Instant::now();
                 let found = self.find(&mut pd, number * 7919 % self.plan.regions).await;
                 took.push(begun.elapsed());
-                assert!(found, "somebody leads every region");
+                assert!(found, "every region has a leader");
                 tokio::time::sleep(LOOK_UP_PAUSE).await;
                 let begun = Instant::now();
                 let answer = pd
@@ -209,14 +206,14 @@ impl MadeUp {
             }
             [took, refused]
         };
-        // Its connection does not wait for its turn behind those of a thousand stores on this side.
+        // A separate runtime keeps this client from queueing behind the mock stores' tasks.
         let apart = Builder::new_current_thread().enable_all().build();
         let mut took = apart.expect("a runtime").block_on(asks);
         took.iter_mut().for_each(|times| times.sort_unstable());
         took
     }
 
-    /// Waits until the placement driver says where a key is.
+    /// Waits until PD can route a key to a leader.
     pub fn wait_until_answered(&self) {
         self.runtime.block_on(async {
             let mut pd = PdClient::new(channel(&self.address));
@@ -224,7 +221,7 @@ impl MadeUp {
         });
     }
 
-    /// Whether it is said who leads a region.
+    /// Returns whether PD knows a leader for the region.
     async fn find(&self, pd: &mut PdClient<Channel>, number: u64) -> bool {
         let request = GetRegionRequest {
             header: self.plan.header(),
@@ -236,7 +233,7 @@ impl MadeUp {
     }
 }
 
-/// Registers the stores, and tells of the regions as of parts of the first one.
+/// Registers the stores and creates the regions by reporting splits of the first region.
 async fn cut(address: &str, stores: u64, regions: u64) -> Plan {
     let mut pd = PdClient::new(channel(address));
     let cluster_id = eventually(async || {
@@ -260,7 +257,7 @@ async fn cut(address: &str, stores: u64, regions: u64) -> Plan {
         let id = ids(&mut pd, cluster_id, 1).await;
         let store = Store {
             id,
-            address: format!("made-up-{number}:20160"),
+            address: format!("mock-{number}:20160"),
             ..Store::default()
         };
         let request = PutStoreRequest {
@@ -319,13 +316,14 @@ async fn eventually<T>(mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     }
 }
 
-/// What a store does every `period`: stores were not started at once, and do not go in step.
+/// Returns an interval timer with a per-store phase, because real stores do not run in lockstep.
 fn apart(period: Duration, store: u64, stores: usize) -> Interval {
     let shift = period * store as u32 / stores as u32;
     interval_at(tokio::time::Instant::now() + shift, period)
 }
 
-/// Reports of all regions that a store leads, each once a minute; opens another stream when one ends.
+/// Sends a heartbeat once a minute for each region that the store leads, and reopens the stream if
+/// it breaks.
 async fn report_all(plan: Arc<Plan>, pd: PdClient<Channel>, store: u64, done: mpsc::Sender<()>) {
     let mut done = Some(done);
     let led = |turn: u32| {
@@ -346,7 +344,7 @@ async fn report_all(plan: Arc<Plan>, pd: PdClient<Channel>, store: u64, done: mp
         let mut turns = apart(TURN, store, plan.stores.len());
         let mut turn = 0;
         'stream: loop {
-            // The first round in one go.
+            // The first round is sent without pauses.
             if done.is_none() {
                 turns.tick().await;
             }
@@ -365,7 +363,7 @@ async fn report_all(plan: Arc<Plan>, pd: PdClient<Channel>, store: u64, done: mp
     }
 }
 
-/// A store's own heartbeats.
+/// Sends store heartbeats.
 async fn beat(plan: Arc<Plan>, mut pd: PdClient<Channel>, store: u64, mut beats: Interval) {
     let replicas = plan.regions * REPLICAS / plan.stores.len() as u64;
     let used = replicas * REGION_BYTES;
@@ -384,7 +382,7 @@ async fn beat(plan: Arc<Plan>, mut pd: PdClient<Channel>, store: u64, mut beats:
             stats: Some(stats),
             ..StoreHeartbeatRequest::default()
         };
-        // Who does not answer is told again.
+        // The next heartbeat makes up for a failed one.
         let _ = pd.store_heartbeat(request).await;
     }
 }

@@ -1,19 +1,15 @@
-//! A network between the servers of a test, of which any direction may be cut.
+//! TCP proxies that let a test partition the network, in one direction or both. Linux only.
 //!
-//! *Place*: [`crate::Cluster::start_behind_network`] puts a proxy before each server; tests cut and mend.
+//! [`crate::Cluster::start_behind_network`] puts a proxy in front of each server. A proxy forwards
+//! each connection with one thread per direction, and closes both sides when either ends.
 //!
-//! *Life of a connection*: somebody connects to a proxy → the proxy finds out who, connects to the server behind it →
-//! two threads carry bytes, one each way → either side ends, both end.
+//! To identify a connection's source, the proxy finds the socket's inode in `/proc/net/tcp` and
+//! searches the open files of the processes whose data is in the cluster's directory. Any other
+//! source is [`CLIENT`].
 //!
-//! *Who it is*: the socket's inode from `/proc/net/tcp`, looked for among the open files of the processes whose data lies
-//! in the cluster's folder. Everybody else is [`CLIENT`].
-//!
-//! *A cut*: bytes of that direction are held, on connections that either side opened; once mended they go on, as TCP
-//! sends again what got lost. Nobody is told.
-//!
-//! *Limits*: Linux only. At most 64 KiB are held each way, beside the buffers of the sockets.
-//!
-//! *Next stop*: `tests/faults_network.rs`.
+//! A partition silently holds back the bytes of one direction, whichever side opened the
+//! connection. They are delivered after healing, as TCP would retransmit them. The proxy buffers at
+//! most 64 KiB per direction in addition to the socket buffers.
 
 use crate::listeners;
 use std::collections::BTreeSet;
@@ -25,51 +21,51 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-/// Who is no server of the cluster.
+/// The name of every process that is not a server of the cluster.
 pub const CLIENT: &str = "client";
-/// Looks that find no server before a connection counts as a client's.
+/// A connection belongs to a client after this many lookups have found no server that owns it.
 const LOOKS_MIN: usize = 3;
-/// Looks until it is given up whose a connection is.
+/// A connection whose source is still unknown after this many lookups is dropped.
 const LOOKS_MAX: usize = 30;
-/// Between two looks.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
 type Cuts = BTreeSet<(String, String)>;
 
-/// The cuts of a network.
+/// The set of blocked directions, shared by all proxies.
 #[derive(Clone, Debug, Default)]
 pub struct Network {
     cuts: Arc<(Mutex<Cuts>, Condvar)>,
 }
 
 impl Network {
-    /// Bytes from one to another no longer arrive.
+    /// Blocks traffic in one direction.
     pub fn cut(&self, from: &str, to: &str) {
         let mut cuts = self.cuts.0.lock().unwrap_or_else(PoisonError::into_inner);
         cuts.insert((from.to_owned(), to.to_owned()));
     }
 
-    /// Neither hears the other.
+    /// Blocks traffic in both directions.
     pub fn part(&self, one: &str, other: &str) {
         self.cut(one, other);
         self.cut(other, one);
     }
 
-    /// Everything arrives again.
+    /// Unblocks all traffic.
     pub fn mend(&self) {
         let mut cuts = self.cuts.0.lock().unwrap_or_else(PoisonError::into_inner);
         cuts.clear();
         self.cuts.1.notify_all();
     }
 
-    /// Waits until bytes of a direction may pass.
+    /// Waits until a direction is not blocked.
     fn pass(&self, way: &(String, String)) {
         let cuts = self.cuts.0.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.cuts.1.wait_while(cuts, |cuts| cuts.contains(way));
         drop(waited);
     }
 
-    /// The address of a proxy before the server `name`, whose cluster keeps its data in `folder`.
+    /// Starts a proxy for the server `name` and returns its address. `folder` is the cluster's
+    /// directory.
     pub(crate) fn stand_before(&self, name: &str, listens: &str, folder: &Path) -> String {
         let listener = listeners(1).remove(0);
         let address = listener.local_addr().expect("bound").to_string();
@@ -86,13 +82,13 @@ impl Network {
 
     fn connect(&self, near: TcpStream, (name, listens): (String, String), folder: &Path) {
         let Some(from) = near.peer_addr().ok().and_then(|peer| source(peer, folder)) else {
-            // Whoever it is connects again.
+            // The peer will reconnect.
             return;
         };
         let (there, back) = ((from.clone(), name.clone()), (name, from));
         self.pass(&there);
         self.pass(&back);
-        // A server that is down refuses: so does the proxy, by ending the connection.
+        // If the server is down, closing the connection stands in for refusing it.
         let Ok(far) = TcpStream::connect(listens) else {
             return;
         };
@@ -100,7 +96,7 @@ impl Network {
         let (Ok(near_out), Ok(far_out)) = ends else {
             return;
         };
-        // Small messages are not to wait for each other.
+        // Disable Nagle's algorithm, which would delay small messages.
         let _ = (near.set_nodelay(true), far.set_nodelay(true));
         let network = self.clone();
         thread::spawn(move || network.carry(far, near_out, &back));
@@ -121,8 +117,10 @@ impl Network {
     }
 }
 
-/// Whose socket it is; `None` if nobody can say. The kernel's table may miss a line while it changes, and names a socket
-/// before its process has it among its files: so a server is looked for more than once before it counts as a client.
+/// Returns the name of the socket's owner, or `None` if it cannot be determined.
+///
+/// The lookup is repeated because the kernel's table can skip a row while it changes, and can list
+/// a socket before it appears among the process's open files.
 fn source(socket: SocketAddr, folder: &Path) -> Option<String> {
     let mut strange = 0;
     for _ in 0..LOOKS_MAX {
@@ -140,7 +138,7 @@ fn source(socket: SocketAddr, folder: &Path) -> Option<String> {
     None
 }
 
-/// The server of a cluster that has a socket among its files.
+/// Returns the server that has the socket open.
 fn owner(inode: u64, folder: &Path) -> Option<String> {
     let file = format!("socket:[{inode}]");
     let has = |process: &PathBuf| {
@@ -162,7 +160,7 @@ fn owner(inode: u64, folder: &Path) -> Option<String> {
     found.map(|(name, _)| name)
 }
 
-/// The name of a process, if its data lies in a folder.
+/// Returns the server name of a process whose data directory is in `folder`.
 fn server(process: &Path, folder: &Path) -> Option<String> {
     let line = fs::read(process.join("cmdline")).ok()?;
     let words = line.split(|byte| *byte == 0);
@@ -176,7 +174,7 @@ fn server(process: &Path, folder: &Path) -> Option<String> {
     })?
 }
 
-/// The inode of the local end of a connection.
+/// Returns the inode of the socket with this local address.
 fn inode(socket: SocketAddr) -> Option<u64> {
     let SocketAddr::V4(v4) = socket else {
         return None;

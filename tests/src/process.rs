@@ -1,13 +1,11 @@
-//! What the kernel says of a process: resident memory and processor time.
-//!
-//! *Next stop*: [`crate::load`].
+//! Reads a process's resident memory and CPU time from `/proc`.
 
 use std::fs;
 
-/// Kernel ticks a second in `/proc/PID/stat`, the same on every Linux.
+/// The unit of times in `/proc/PID/stat`, which is the same on every Linux system.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Resident memory, MiB; `None` of a process that is gone.
+/// Returns the resident set size in MiB, or `None` if the process has exited.
 pub fn resident_mib(id: u32) -> Option<f64> {
     let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
     let mut lines = status.lines();
@@ -16,10 +14,10 @@ pub fn resident_mib(id: u32) -> Option<f64> {
     Some(kib / 1024.0)
 }
 
-/// Processor time used since its start, seconds.
+/// Returns the user and system CPU time since the process started.
 pub fn processor_seconds(id: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{id}/stat")).expect("the process runs");
-    // The name, in parentheses, may hold spaces: count fields from its end (14 and 15 from the start).
+    // The name in parentheses may contain spaces, so locate fields 14 and 15 from its end.
     let fields = stat.rsplit(')').next().expect("a name in parentheses");
     let ticks: f64 = fields
         .split_whitespace()

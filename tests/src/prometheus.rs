@@ -1,13 +1,7 @@
-//! A real Prometheus that watches a cluster.
+//! Runs a real Prometheus server against a test cluster, so that `tests/monitoring.rs` can evaluate
+//! dashboards and alert rules.
 //!
-//! *Place*: `tests/monitoring.rs` asks it what dashboards and rules ask.
-//!
-//! *Life*: a configuration with the addresses of this cluster → the process, on a port of its own → ready → queries →
-//! dropped: it is killed.
-//!
-//! *Limits and failure*: without the program a test fails with the words what to install.
-//!
-//! *Next stop*: `tests/monitoring.rs`.
+//! If Prometheus is not installed, the test fails with installation instructions.
 
 use crate::http::page;
 use crate::{Cluster, eventually, free_addresses};
@@ -19,10 +13,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// How long it may take to start.
+/// The startup timeout.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The process.
+/// A Prometheus process, which is killed on drop.
 #[derive(Debug)]
 pub struct Prometheus {
     address: String,
@@ -31,7 +25,8 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts one that asks all servers of a cluster, and `clients`, once a second, and judges these rules as often.
+    /// Starts Prometheus. Once a second it scrapes all servers and the address `clients`, and
+    /// evaluates `rules`.
     pub fn start(cluster: &Cluster, clients: &str, rules: &Path) -> Self {
         let folder = TempDir::new().expect("a temporary folder");
         let pds: Vec<_> = cluster.pds.iter().map(|pd| pd.address()).collect();
@@ -75,7 +70,7 @@ impl Prometheus {
         started
     }
 
-    /// What it answers to a query: one value for each series.
+    /// Runs an instant query and returns one value per series.
     pub fn query(&self, query: &str) -> Result<Vec<Value>, String> {
         let query = utf8_percent_encode(query, NON_ALPHANUMERIC);
         let mut answer = self.ask(&format!("/api/v1/query?query={query}"))?;
@@ -85,7 +80,7 @@ impl Prometheus {
         }
     }
 
-    /// Its rules, as it sees them.
+    /// Returns the loaded rules with their evaluation state.
     pub fn rules(&self) -> Result<Vec<Value>, String> {
         let answer = self.ask("/api/v1/rules")?;
         let groups = answer["groups"].as_array().into_iter().flatten();
@@ -103,7 +98,7 @@ impl Prometheus {
         }
     }
 
-    /// What it has complained about.
+    /// Returns the warnings and errors that Prometheus has logged.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
     }
@@ -114,7 +109,7 @@ impl Drop for Prometheus {
         if std::thread::panicking() {
             eprintln!("--- prometheus\n{}", self.log());
         }
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,16 +1,14 @@
-//! Clients whose calls are written down, and judged: is there one order that explains every answer?
+//! A raw KV workload that records its history and checks it with the simulation's linearizability
+//! checker.
 //!
-//! *Place*: the tests under fault, the soak and the figures; the judge is the simulation's.
+//! Each worker records the start, end and result of random operations. An operation that certainly
+//! failed is omitted, and a write with an unknown outcome stays open. The SDK never resends a
+//! write.
 //!
-//! *Life of a call*: a worker draws key and call → notes the begin → the SDK answers → notes the end. What was certainly
-//! not done is left out; a write whose outcome nobody knows stays open. Writes are never sent twice.
-//!
-//! *Keys*: [`KEYS`] at a time, each replaced after [`CALLS_MAX`] calls, so that the search for an order stays small. Each
-//! key is judged by itself, from nothing: the seed is in its name, so another recorder's are not seen.
-//!
-//! *Limits*: keys that the judge gives up count as undecided, and fail the test if there are more than one of a thousand.
-//!
-//! *Next stop*: `tests/faults_process.rs`.
+//! [`KEYS`] keys are active at a time, and each is replaced after [`CALLS_MAX`] operations to keep
+//! the checker's search small. Keys contain the seed, so they start out absent even if another
+//! recorder has used the cluster. Each key is checked separately, and the test fails if the checker
+//! gives up on more than one key in a thousand.
 
 #![allow(clippy::print_stdout)]
 
@@ -25,11 +23,11 @@ use yadkv_simulation::check::linearizable::{self, Verdict};
 use yadkv_simulation::history::{Key, Kind, Operation, Outcome};
 use yadkv_simulation::random::Random;
 
-/// Keys that are worked on at once.
+/// The number of keys in use at a time.
 pub const KEYS: usize = 8;
-/// Calls on a key before another one takes its place.
+/// The number of operations after which a key is replaced.
 pub const CALLS_MAX: u64 = 150;
-/// How long a step of a test may take before the clients are said to stand still.
+/// The workload counts as stalled if it does not make the expected progress in this time.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Running workers.
@@ -45,11 +43,11 @@ struct Shared {
     began: Instant,
     stop: AtomicBool,
     answered: AtomicU64,
-    /// Calls begun on each place of a key.
+    /// The number of operations started in each key slot.
     calls: Mutex<[u64; KEYS]>,
 }
 
-/// What one worker did.
+/// The history and statistics of one worker.
 #[derive(Debug)]
 struct Worked {
     operations: Vec<Operation>,
@@ -58,23 +56,23 @@ struct Worked {
     last_error: Option<Error>,
 }
 
-/// What all workers did.
+/// The statistics of all workers.
 #[derive(Debug)]
 pub struct Recorded {
-    /// Calls with an answer.
+    /// Operations that succeeded.
     pub answered: u64,
-    /// Writes of which nobody knows the outcome.
+    /// Writes with an unknown outcome.
     pub unknown: u64,
-    /// Calls that were not done in time.
+    /// Operations that timed out and certainly had no effect.
     pub not_done: u64,
-    /// The longest time that any worker was without an answer.
+    /// The longest time that any worker went without a successful operation.
     pub gap: Duration,
-    /// What one of the calls without an answer was told.
+    /// One of the errors, if there were any.
     pub error: Option<Error>,
 }
 
 impl Recorder {
-    /// Starts workers; what they do follows from a seed, which is printed.
+    /// Starts the workers and prints the seed that determines their operations.
     pub async fn start(endpoints: &[String], workers: usize, seed: u64) -> Self {
         println!("recorder: seed {seed}, {workers} workers");
         let shared = Arc::new(Shared {
@@ -107,17 +105,17 @@ impl Recorder {
         }
     }
 
-    /// Waits for `more` answers.
+    /// Waits for `more` successful operations.
     pub fn goes_on(&self, more: u64, when: &str) {
         let target = self.shared.answered.load(Ordering::Relaxed) + more;
-        eventually(&format!("clients go on {when}"), PATIENCE, || {
+        eventually(&format!("clients make progress {when}"), PATIENCE, || {
             let failed = self.workers.iter().any(JoinHandle::is_finished);
-            assert!(!failed, "a worker ended {when}");
+            assert!(!failed, "a worker failed {when}");
             (self.shared.answered.load(Ordering::Relaxed) >= target).then_some(())
         });
     }
 
-    /// Ends the workers and judges what they saw.
+    /// Stops the workers and asserts that the history is linearizable.
     pub async fn stop(self) -> Recorded {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut operations = Vec::new();
@@ -129,7 +127,7 @@ impl Recorder {
             error: None,
         };
         for worker in self.workers {
-            let worked = worker.await.expect("a worker sees no wrong answer");
+            let worked = worker.await.expect("a worker sees no unexpected error");
             operations.extend(worked.operations);
             recorded.not_done += worked.not_done;
             recorded.gap = recorded.gap.max(worked.gap);
@@ -142,7 +140,7 @@ impl Recorder {
         match linearizable::check(&operations) {
             Verdict::Linearizable => {}
             Verdict::Undecided(some) if some * 1000 <= keys => {}
-            Verdict::Undecided(some) => panic!("{some} of {keys} keys are too hard to judge"),
+            Verdict::Undecided(some) => panic!("the checker gave up on {some} of {keys} keys"),
             Verdict::Broken(broken) => panic!("seed {}: {broken}", self.seed),
         }
         println!("recorder: {recorded:?}, {keys} keys are linearizable");
@@ -160,7 +158,7 @@ struct Worker {
     raw: RawClient,
     client: usize,
     random: Random,
-    /// What was last seen of each key.
+    /// The last value seen for each key, which compare-and-swap uses as its expected value.
     known: BTreeMap<Key, Option<bytes::Bytes>>,
 }
 
@@ -212,7 +210,7 @@ impl Worker {
         self.shared.began.elapsed().as_nanos() as u64
     }
 
-    /// Some key: spread over the key space, and another one after a while.
+    /// Picks one of the active keys, which are spread over the key space.
     fn key(&mut self) -> Key {
         let place = self.random.below(KEYS as u64) as usize;
         let mut calls = self

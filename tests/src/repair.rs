@@ -1,26 +1,22 @@
-//! What an operator does about a store with damaged files: nothing while it mends itself, and what it asks for otherwise.
+//! Plays the operator after [`crate::storm`] has corrupted a store's files.
 //!
-//! *Place*: [`crate::storm`] damages files and comes here.
-//!
-//! *Life of a repair*: the store goes on, and every region has all its replicas, equal, again → done. Or the store refuses to
-//! start, stops, or says that it cannot mend itself → its old id is removed, its directory emptied, and it starts as a new
-//! store.
-//!
-//! *Next stop*: the tests in `tests/faults_disk.rs`.
+//! Usually the cluster repairs itself, and the operator only waits until all replicas are present
+//! and consistent. If the store exits or logs that it cannot recover, the operator removes it from
+//! the cluster, wipes its directory and starts it as a new store.
 #![allow(clippy::print_stdout)]
 
 use crate::{Cluster, eventually};
 use std::fs;
 use std::time::{Duration, Instant};
 
-/// How long a cluster may take to become whole.
+/// The time allowed for the cluster to become healthy.
 pub const PATIENCE: Duration = Duration::from_secs(180);
-/// How long a check of all regions may take.
+/// The timeout of one consistency check of all regions.
 const CHECK_MAX: Duration = Duration::from_secs(5);
-/// What a store says that needs a new life.
+/// The log message with which a store asks to be replaced.
 const GIVES_UP: &str = "cannot be taken away: remove this store";
 
-/// Mends a store.
+/// Waits until the cluster is healthy, replacing the store if necessary.
 pub fn repair(cluster: &mut Cluster, place: usize) {
     let deadline = Instant::now() + PATIENCE;
     let said = cluster.stores[place].log().len();
@@ -30,7 +26,7 @@ pub fn repair(cluster: &mut Cluster, place: usize) {
         let gives_up = log.get(said..).is_some_and(|log| log.contains(GIVES_UP));
         if ended || gives_up {
             let last = log.lines().last().unwrap_or_default();
-            println!("{} begins anew: {last}", cluster.stores[place].name());
+            println!("replacing {}: {last}", cluster.stores[place].name());
             begin_anew(cluster, place);
             return;
         }
@@ -39,14 +35,14 @@ pub fn repair(cluster: &mut Cluster, place: usize) {
         }
         assert!(
             Instant::now() < deadline,
-            "the cluster does not become whole\n{}",
+            "the cluster did not recover\n{}",
             cluster.logs()
         );
         std::thread::sleep(Duration::from_millis(100));
     }
 }
 
-/// Gives a store an empty directory and a new id.
+/// Restarts a store with an empty directory and a new id.
 fn begin_anew(cluster: &mut Cluster, place: usize) {
     cluster.stores[place].kill();
     let address = cluster.stores[place].address().to_owned();
@@ -63,7 +59,7 @@ fn begin_anew(cluster: &mut Cluster, place: usize) {
         let removed = cluster.yadkv(&["ctl", "--pd", &pd, "store", "remove", &id]);
         removed.status.success().then_some(())
     });
-    // The directory itself may be where a disk is mounted.
+    // Remove only the contents, because the directory may be a mount point.
     let data = cluster.stores[place].data();
     for entry in fs::read_dir(data).expect("its directory").flatten() {
         let path = entry.path();
@@ -74,12 +70,12 @@ fn begin_anew(cluster: &mut Cluster, place: usize) {
         removed.expect("its own files");
     }
     cluster.stores[place].start();
-    eventually("every region is whole again", PATIENCE, || {
+    eventually("every region is healthy again", PATIENCE, || {
         is_whole(cluster).then_some(())
     });
 }
 
-/// Whether every region has three voters that keep up and are equal.
+/// Returns whether every region has three voters on live stores and passes the consistency check.
 pub fn is_whole(cluster: &Cluster) -> bool {
     let Some(regions) = cluster.rows(&["region"]) else {
         return false;
@@ -91,7 +87,7 @@ pub fn is_whole(cluster: &Cluster) -> bool {
         voters.count() == crate::NODES
     };
     let pd = cluster.pd();
-    // A check waits for minutes for a store that has just gone.
+    // Without a timeout, the check would wait minutes for a store that has just exited.
     let equal = || cluster.succeeds_within(&["ctl", "--pd", &pd, "region", "check"], CHECK_MAX);
     !regions.is_empty() && regions.iter().all(whole) && equal()
 }

@@ -1,6 +1,5 @@
-//! What somebody does who is about to fill a range: asks the placement driver for borders in it, and for parts on all stores.
-//!
-//! *Next stop*: `placement-driver/core/src/member/cut.rs`.
+//! Pre-splits and scatters a key range with PD's `SplitAndScatterRegions`, as a client does before
+//! a bulk load.
 
 use crate::Cluster;
 use bytes::Bytes;
@@ -13,22 +12,23 @@ use yadkv_proto::pdpb::{GetMembersRequest, RequestHeader, SplitAndScatterRegions
 const PATIENCE: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A raw key of keyspace DEFAULT.
+/// Returns a raw key of keyspace DEFAULT.
 pub fn key(number: usize) -> String {
     format!("bulk/{number:06}")
 }
 
-/// Where it lies.
+/// Returns [`key`] encoded as a region boundary.
 pub fn border(number: usize) -> Bytes {
     yadkv_proto::codec::encode(&[b"r\0\0\0", key(number).as_bytes()].concat())
 }
 
-/// Asks until all is said to be done: each call is answered soon, with what is done by then.
+/// Repeats the request until PD reports completion. Each call returns quickly with the progress so
+/// far.
 pub async fn split_and_scatter(cluster: &Cluster, borders: &[Bytes]) {
     let pd = PdClient::connect(format!("http://{}", cluster.endpoints[1])).await;
-    let mut pd = pd.expect("it runs");
+    let mut pd = pd.expect("PD is running");
     let members = pd.get_members(GetMembersRequest::default()).await;
-    let header = members.expect("it answers").into_inner().header;
+    let header = members.expect("PD responds").into_inner().header;
     let request = SplitAndScatterRegionsRequest {
         header: header.map(|header| RequestHeader {
             cluster_id: header.cluster_id,
@@ -49,12 +49,16 @@ pub async fn split_and_scatter(cluster: &Cluster, borders: &[Bytes]) {
         if matches!(percent, Ok((100, 100))) {
             return;
         }
-        assert!(begun.elapsed() < PATIENCE, "cut and scattered: {percent:?}");
+        assert!(
+            begun.elapsed() < PATIENCE,
+            "split and scattered: {percent:?}"
+        );
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// The store that leads the region at each border, in the order of the borders; none while one is unknown.
+/// Returns the leader's store for the region at each boundary, in key order, or `None` if any is
+/// unknown.
 pub async fn leaders(client: &Client, borders: &[Bytes]) -> Option<Vec<u64>> {
     let wanted: BTreeSet<_> = borders.iter().collect();
     let regions = client.admin().regions("", 0).await.ok()?;
@@ -65,7 +69,7 @@ pub async fn leaders(client: &Client, borders: &[Bytes]) -> Option<Vec<u64>> {
     Some(leaders.collect::<Vec<_>>()).filter(|leaders| leaders.len() == borders.len())
 }
 
-/// Waits until each store leads its share of the regions at these borders, give or take a tenth.
+/// Waits until the leaders of these regions are balanced across stores to within 10 %.
 pub async fn wait_until_even(cluster: &Cluster, client: &Client, borders: &[Bytes]) {
     let (begun, stores) = (Instant::now(), cluster.stores.len());
     let share = borders.len() / stores;

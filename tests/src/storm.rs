@@ -1,13 +1,8 @@
-//! Faults of every kind, one after another, in an order that follows from a seed.
+//! Injects seeded random faults into a cluster of real processes, one at a time.
 //!
-//! *Place*: the tests under fault strike with one kind for a while, the soak with all of them.
-//!
-//! *Types to know*: [`Storm`], [`Fault`].
-//!
-//! *Life of a fault*: drawn → done to some server, or to the network → its time is over → mended before [`Storm::strike`]
-//! returns. What the cluster makes of it goes on.
-//!
-//! *Next stop*: [`crate::repair`].
+//! Each fault test uses one kind of [`Fault`], and the soak test uses all of them. Crashes, pauses,
+//! partitions and disk faults are healed before [`Storm::strike`] returns, but the cluster may
+//! still be recovering.
 #![allow(clippy::print_stdout)]
 
 use crate::{Cluster, NODES, eventually, repair};
@@ -24,39 +19,36 @@ use crate::network::CLIENT;
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// One or two processes end (SIGKILL) and start again.
+    /// Kills one or two processes with SIGKILL and restarts them.
     Kill,
-    /// A process stands still (SIGSTOP) for up to 4 s.
+    /// Pauses a process with SIGSTOP for up to 4 s.
     Stop,
-    /// Some servers do not hear each other, in one direction or both. Needs [`Cluster::network`].
+    /// Partitions the network in one direction or both. Needs [`Cluster::network`].
     Cut,
-    /// A wall clock jumps by up to five minutes. Needs [`Cluster::clocks`].
+    /// Shifts a wall clock by up to five minutes. Needs [`Cluster::clocks`].
     Clock,
-    /// A byte in some file of a store is another one.
+    /// Flips a bit in one of a store's files.
     Flip,
-    /// A disk has no room for a while. Needs a first disk of [`Cluster::disks`], in memory.
+    /// Fills a disk for a while. Needs an in-memory disk as the first of [`Cluster::disks`].
     Fill,
-    /// A disk hangs for a while. Needs a second disk, in a file.
+    /// Freezes a disk for a while. Needs a file-backed disk as the second.
     Hang,
-    /// A region is cut, becomes part of its neighbour, or is led by another replica.
+    /// Splits a region, merges it or transfers its leadership.
     Churn,
 }
 
-/// How far a clock jumps, seconds.
 const JUMP_SECONDS_MAX: u64 = 300;
-/// How much a disk that fills has left for the store when it is not full, MiB.
+/// The free space on a nearly full disk.
 const SCARCE_MIB: u64 = 180;
 
-/// What strikes a cluster.
 #[derive(Debug)]
 pub struct Storm {
     random: Random,
-    /// What was done so far.
+    /// The number of injected faults by kind.
     pub done: BTreeMap<Fault, u32>,
 }
 
 impl Storm {
-    /// The storm of a seed.
     pub fn new(seed: u64) -> Self {
         Self {
             random: Random::new(seed),
@@ -64,13 +56,13 @@ impl Storm {
         }
     }
 
-    /// One of these faults.
+    /// Injects a random one of `faults`.
     pub async fn any(&mut self, cluster: &mut Cluster, faults: &[Fault]) {
         let fault = self.random.pick(faults);
         self.strike(cluster, fault).await;
     }
 
-    /// One fault, and a moment to recover.
+    /// Injects one fault, then gives the cluster a moment to recover.
     pub async fn strike(&mut self, cluster: &mut Cluster, fault: Fault) {
         *self.done.entry(fault).or_default() += 1;
         match fault {
@@ -87,13 +79,13 @@ impl Storm {
         cluster.nobody_crashed();
     }
 
-    /// The place of some server.
+    /// Returns the index of a random server.
     fn server(&mut self) -> usize {
         self.random.below(2 * NODES as u64) as usize
     }
 
     async fn kill(&mut self, cluster: &mut Cluster) {
-        // One of them, or two, also of the same kind: then nobody is served until one is back.
+        // Two servers of the same kind may be killed, which loses the quorum until one restarts.
         let count = if self.random.chance(300) { 2 } else { 1 };
         let places: Vec<_> = (0..count).map(|_| self.server()).collect();
         for place in &places {
@@ -108,7 +100,7 @@ impl Storm {
     async fn stop(&mut self, cluster: &mut Cluster) {
         let place = self.server();
         cluster.servers()[place].signal(Signal::STOP);
-        // Shorter than a lease, about as long as one, and long enough for another leader.
+        // Pause for less than a lease, about a lease, or long enough for an election.
         let time = match self.random.below(3) {
             0 => self.random.millis(50, 500),
             1 => self.random.millis(500, 2000),
@@ -126,14 +118,15 @@ impl Storm {
         let one = &names[self.random.below(names.len() as u64) as usize];
         let mut others: Vec<_> = names.iter().filter(|name| *name != one).collect();
         match self.random.below(4) {
-            // It is heard by nobody, hears nobody, or both: clients and all.
+            // Block the server's outgoing traffic, its incoming traffic, or everything including
+            // clients.
             0 => others.iter().for_each(|other| network.cut(one, other)),
             1 => others.iter().for_each(|other| network.cut(other, one)),
             2 => {
                 others.iter().for_each(|other| network.part(one, other));
                 network.part(one, CLIENT);
             }
-            // Two of them only.
+            // Partition a single pair of servers.
             _ => {
                 let other = self.random.below(others.len() as u64) as usize;
                 network.part(one, others.swap_remove(other));
@@ -160,14 +153,14 @@ impl Storm {
             return;
         };
         flip(&file, at);
-        println!("byte {at} of {} is another one", file.display());
-        // Some of it is read at the start only.
+        println!("corrupted byte {at} of {}", file.display());
+        // Some files are read only at startup.
         cluster.stores[place].kill();
         cluster.stores[place].start();
         repair::repair(cluster, place);
     }
 
-    /// A byte of some file in which a store keeps what it must not lose.
+    /// Picks a random offset in one of the store's data, log or metadata files.
     fn some_byte(&mut self, data: &Path) -> Option<(PathBuf, u64)> {
         let folder = data.join(self.random.pick(&["kv", "raft"]));
         let entries = std::fs::read_dir(folder).ok()?.flatten();
@@ -212,7 +205,7 @@ impl Storm {
         }
     }
 
-    /// Orders may be refused: a region may be busy, or changed already.
+    /// Requests a random region change. PD may reject it if the region is busy or has changed.
     fn churn(&mut self, cluster: &Cluster) {
         let Some(regions) = cluster.rows(&["region"]) else {
             return;
@@ -250,15 +243,15 @@ impl Storm {
         }
     }
 
-    /// Waits until nothing is wrong with the cluster any more.
+    /// Waits until all replicas are present and consistent.
     pub fn calm(&self, cluster: &Cluster) {
-        eventually("all is well again", repair::PATIENCE, || {
+        eventually("the cluster is healthy", repair::PATIENCE, || {
             repair::is_whole(cluster).then_some(())
         });
     }
 }
 
-/// Makes a byte of a file another one.
+/// Flips one bit of the byte at offset `at`.
 fn flip(path: &Path, at: u64) {
     let mut file = File::options()
         .read(true)
@@ -267,10 +260,10 @@ fn flip(path: &Path, at: u64) {
         .expect("a file of the store");
     let mut byte = [0];
     let place = SeekFrom::Start(at);
-    file.seek(place).expect("inside");
-    // A file may be gone, or shorter, by now.
+    file.seek(place).expect("a valid offset");
+    // The file may have been truncated in the meantime.
     if file.read_exact(&mut byte).is_ok() {
-        file.seek(place).expect("inside");
+        file.seek(place).expect("a valid offset");
         file.write_all(&[byte[0] ^ 0x10]).expect("a byte");
         file.sync_all().expect("a sync");
     }

@@ -1,4 +1,5 @@
-//! Bad input gets a clear error and loses nothing: wrong folders, ports, keys, values, and garbage on every port.
+//! Invalid input gets a clear error and loses no data: wrong directories, ports, keys and values,
+//! and garbage on every port.
 #![allow(clippy::unwrap_used)]
 
 use bytes::{Buf, BufMut, Bytes};
@@ -15,7 +16,7 @@ use yadkv_proto::yadkvpb::{Envelope, Frame, RaftMessage};
 use yadkv_tests::http::page;
 use yadkv_tests::{Cluster, eventually, free_addresses};
 
-/// Runs a server that must end at once; its words.
+/// Runs a command that must fail, and returns its standard error.
 fn refused(cluster: &Cluster, args: &[&str]) -> String {
     let output = cluster.yadkv(args);
     let words = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -38,7 +39,7 @@ fn a_port_or_a_folder_that_is_not_ours() {
             "{kind}: {words}"
         );
         let taken = folder(&format!("{kind}-0"));
-        // A member must be in its own list.
+        // A PD member must appear in its own member list.
         let free = free_addresses(1).remove(0);
         let members = format!("{pd},{free}");
         let pd = if kind == "pd" { &members } else { &pd };
@@ -120,17 +121,18 @@ async fn large_answers_are_served_up_to_a_limit_and_a_scan_asks_for_less() {
     let cluster = Cluster::start(&["bootstrap.borders=[]", "store.memory=64MiB"]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = client.await.unwrap().raw();
-    // A little more than the 128 MiB that one answer of such a store may have.
+    // The total slightly exceeds this store's response limit of 128 MiB.
     let keys: Vec<String> = (0..130)
         .map(|number| format!("large-{number:03}"))
         .collect();
     let value = Bytes::from(vec![b'v'; 1 << 20]);
-    // A call has 20 s in all: a slow disk does not take everything in by then.
+    // A slow disk could not write everything within one request's timeout of 20 s.
     for keys in keys.chunks(10) {
         let pairs = keys.iter().map(|key| (key.clone(), value.clone()));
         raw.batch_put(pairs).await.unwrap();
     }
-    // Clients page by pairs: more than what small answers share.
+    // Clients paginate by count, so a response may exceed the memory budget that small responses
+    // share.
     let found = raw.batch_get(keys[..70].to_vec()).await.unwrap();
     assert!(found.iter().all(|found| found.as_ref() == Some(&value)));
     let error = raw.batch_get(keys.clone()).await.unwrap_err();
@@ -188,7 +190,7 @@ async fn garbage_on_every_port_harms_nobody() {
         metrics.contains("unknown region").then_some(())
     };
     eventually(
-        "the stranger's message is counted",
+        "the unknown store's message is counted",
         Duration::from_secs(10),
         dropped,
     );
@@ -198,18 +200,18 @@ async fn garbage_on_every_port_harms_nobody() {
     assert_eq!(cluster.run(&["raw", "--pd", &pd, "get", "kept"]), "1\n");
 }
 
-/// Writes bytes to a port and takes whatever comes back.
+/// Writes bytes to a port and ignores the response.
 fn shout(address: &str, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream
         .set_read_timeout(Some(Duration::from_millis(200)))
         .unwrap();
     stream.write_all(bytes).unwrap();
-    // An answer, an end or silence: all are fine.
+    // A response, a closed connection and a timeout are all acceptable.
     let _ = stream.read(&mut [0; 1024]);
 }
 
-/// Messages that are no protobuf, or name absurd lengths.
+/// Sends gRPC messages that are invalid protobuf or declare absurd lengths.
 async fn call_with_garbage(address: &str, path: &'static str) {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
     let mut grpc = tonic::client::Grpc::new(endpoint.connect().await.unwrap());
@@ -232,7 +234,7 @@ async fn call_with_garbage(address: &str, path: &'static str) {
     }
 }
 
-/// A Raft message from a store that is no member, for a region that does not exist.
+/// Sends Raft messages from an unknown store for a region that does not exist.
 fn send_as_stranger(address: &str, cluster: u64) {
     let peer = |id, store_id| Peer {
         id,
@@ -278,12 +280,13 @@ fn send_as_stranger(address: &str, cluster: u64) {
         let heard = String::from_utf8_lossy(&heard);
         assert!(heard.contains(words), "{heard:?} without {words:?}");
     }
-    // One that fits is taken: the connection goes on, and a ping after it is answered.
+    // A well-formed frame is accepted: the connection stays open and the following ping is
+    // answered.
     let sent = [&begun[..], &framed(&ours), &[0; 4]].concat();
     assert_eq!(say_as_peer(address, &sent, Some(4)), [0; 4]);
 }
 
-/// What a store answers to another one, to its end or this many bytes.
+/// Sends bytes on the Raft transport, and reads the response to its end or up to the given length.
 fn say_as_peer(address: &str, bytes: &[u8], answer_bytes: Option<u64>) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).unwrap();
     let patience = Some(Duration::from_secs(10));
@@ -295,7 +298,7 @@ fn say_as_peer(address: &str, bytes: &[u8], answer_bytes: Option<u64>) -> Vec<u8
     heard
 }
 
-/// Sends bytes as they are.
+/// A codec that passes bytes through unchanged.
 #[derive(Clone, Copy, Default)]
 struct Raw;
 

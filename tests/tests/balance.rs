@@ -1,4 +1,5 @@
-//! Data of real processes spreads by itself, over zones and stores that come and go, while clients go on.
+//! PD balances replicas and load across zones and across added, drained and lost stores, while
+//! clients keep running.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use serde_json::Value;
@@ -16,12 +17,12 @@ fn spread(writer: u64, number: u64) -> String {
     format!("{first}-{writer}-{number}")
 }
 
-/// A store as `ctl store ID` shows it.
+/// Returns the output of `ctl store ID`.
 fn store(cluster: &Cluster, id: &str) -> Value {
     cluster.rows(&["store", id]).unwrap().swap_remove(0)
 }
 
-/// What `ctl` says to people, whether it succeeds or not.
+/// Returns the human-readable output and errors of a `ctl` command.
 fn said(cluster: &Cluster, args: &[&str]) -> String {
     let pd = cluster.pd();
     let output = cluster.yadkv(&[&["ctl", "--pd", &pd], args].concat());
@@ -29,7 +30,7 @@ fn said(cluster: &Cluster, args: &[&str]) -> String {
     String::from_utf8(said).unwrap()
 }
 
-/// Whether no store has two replicas more than another one, and nothing is asked for.
+/// Succeeds if replica counts differ by at most two and no operator is running.
 fn is_even(cluster: &Cluster) -> Option<()> {
     let stores = cluster.rows(&["store"])?;
     let up = stores.iter().filter(|store| store["state"] == "Up");
@@ -78,14 +79,14 @@ async fn stores_fill_when_they_come_and_are_emptied_when_they_are_drained() {
     });
     let shown = said(&cluster, &["store", &first]);
     assert!(shown.contains("drain complete"), "{shown}");
-    // It stays what it is, whoever starts anew.
+    // The Draining state survives a restart.
     cluster.stores[0].kill();
     cluster.stores[0].start();
     load.goes_on(300, "without the drained store");
     assert_eq!(store(&cluster, &first)["state"], "Draining");
 
     cluster.run(&["ctl", "--pd", &cluster.pd(), "store", "keep", &first]);
-    eventually("it is used again", PATIENCE, || {
+    eventually("the store gets replicas again", PATIENCE, || {
         let count = store(&cluster, &first)["region_count"].as_u64();
         (count > Some(5)).then(|| is_even(&cluster))?
     });
@@ -105,7 +106,10 @@ fn replicas_part_when_their_zones_are_known_and_go_where_rules_want_them() {
     cluster.stores[wrong].kill();
     cluster.stores[wrong].set("store.labels=room=7");
     cluster.stores[wrong].start();
-    assert!(!cluster.stores[wrong].wait(PATIENCE), "nobody knows rooms");
+    assert!(
+        !cluster.stores[wrong].wait(PATIENCE),
+        "the label is unknown"
+    );
     let log = cluster.stores[wrong].log();
     assert!(
         log.contains("room=7") && log.contains("zone, rack, host"),
@@ -131,7 +135,7 @@ fn replicas_part_when_their_zones_are_known_and_go_where_rules_want_them() {
     eventually("every region is in three zones", PATIENCE, || {
         in_three_zones(&cluster)
     });
-    // People know better for some keys.
+    // A placement rule overrides the default for a key range.
     let refused = said(&cluster, &["rule", "set", "far", "--stores", "zone=z"]);
     assert!(refused.contains("0 stores are where"), "{refused}");
     let near = "rule set near --from k --to m --replicas 1 --stores zone=b";
@@ -145,12 +149,12 @@ fn replicas_part_when_their_zones_are_known_and_go_where_rules_want_them() {
         (peers.len() == 1 && there && obeyed).then_some(())
     });
     cluster.ctl(&["rule", "remove", "near"]);
-    eventually("it is placed like the others again", PATIENCE, || {
+    eventually("default placement is restored", PATIENCE, || {
         in_three_zones(&cluster)
     });
-    // The other store of its zone takes what a lost one had.
+    // The other store in the same zone takes over the replicas of a lost store.
     cluster.stores[0].kill();
-    eventually("it is again without the first store", PATIENCE, || {
+    eventually("the lost replicas are replaced", PATIENCE, || {
         in_three_zones(&cluster)
     });
 }
@@ -167,7 +171,7 @@ async fn a_region_that_is_too_busy_is_cut_and_its_parts_spread() {
     });
     assert!(cluster.rows(&["region"]).unwrap().len() > before);
     let busy = |store: &Value| store["load"].as_u64().unwrap() > 100;
-    // A new leader counts for some seconds before it tells.
+    // A new leader measures its load for a few seconds before reporting it.
     eventually("the load of every store is shown", PATIENCE, || {
         cluster.rows(&["store"])?.iter().all(busy).then_some(())
     });

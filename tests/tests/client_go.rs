@@ -1,7 +1,7 @@
 //! Transactions of the unmodified client-go in situations that our SDK never creates.
 //!
 //! The steps and assertions of each test are a scenario in `tests/clients/go/scenarios`. This file runs the scenario and
-//! performs the actions that it asks for: changes to the cluster, and calls of our SDK and the published Rust client.
+//! performs the actions that it asks for: changes to the cluster, and calls of our SDK and the upstream Rust client.
 #![allow(clippy::unwrap_used)]
 
 use std::path::{Path, PathBuf};

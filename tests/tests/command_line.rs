@@ -1,4 +1,4 @@
-//! The command line as a person uses it.
+//! The `raw`, `txn`, `ctl` and `playground` commands, run as a user would run them.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
@@ -57,7 +57,6 @@ fn raw_and_ctl() {
     cluster.run(&["ctl", "--pd", &pd, "tso", "--json"]);
 }
 
-/// Runs a command that reads `input`.
 #[test]
 fn a_keyspace_is_read_and_written_by_its_name() {
     let cluster = Cluster::start(&[]);
@@ -116,7 +115,7 @@ fn values_are_stored_as_they_are_given() {
     ] {
         run(&["put", "k", value]);
         assert_eq!(run(&["get", "--raw", "k"]), value.as_bytes());
-        // What is printed is stored again with escapes.
+        // The printed value round-trips with --escaped.
         let printed = String::from_utf8(run(&["get", "k"])).unwrap();
         run(&["put", "k", "--escaped", printed.trim_end_matches('\n')]);
         assert_eq!(run(&["get", "--raw", "k"]), value.as_bytes());
@@ -137,7 +136,7 @@ fn values_are_stored_as_they_are_given() {
     run(&["put", "k", "--escaped", "-"]);
     assert_eq!(run(&["get", "k"]), b"-\n");
 
-    // The new value is the last one, whether one to ignore stands before it or not.
+    // With --absent the last argument is the new value, with or without an OLD before it.
     run(&["cas", "--absent", "t1", "1"]);
     run(&["cas", "t2", "2", "--absent"]);
     run(&["cas", "--absent", "t3", "ignored", "3"]);
@@ -168,7 +167,7 @@ fn a_region_is_cut_where_the_key_lies() {
     let holder = |args: &[&str]| rows(&[&["--key"], args].concat())[0]["id"].clone();
     assert_eq!(holder(&["m"]), parts[1]["id"]);
     assert_eq!(holder(&["lz"]), parts[0]["id"]);
-    // A border that was shown is known for one.
+    // A printed boundary is recognised and not encoded again.
     assert_eq!(holder(&[border]), parts[1]["id"]);
     let said = String::from_utf8(region(&["split", border]).stderr).unwrap();
     assert!(
@@ -189,7 +188,7 @@ fn a_region_is_cut_where_the_key_lies() {
     }
 }
 
-/// One that accepts connections and never answers, and one that nobody listens at.
+/// Uses one address that accepts connections but never responds, and one without a listener.
 #[test]
 fn a_placement_driver_that_is_silent_does_not_keep_anybody_waiting() {
     let cluster = Cluster::start(&[]);
@@ -200,7 +199,7 @@ fn a_placement_driver_that_is_silent_does_not_keep_anybody_waiting() {
     drop(listener);
     let pd = format!("{silent},{}", cluster.pd());
     let both = format!("{silent},{nobody}");
-    // With twice the time that is promised, for machines that do other things too.
+    // Allow twice the promised time, for busy machines.
     let within = |args: &[&str]| {
         let begun = Instant::now();
         let output = cluster.yadkv(args);

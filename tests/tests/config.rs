@@ -1,4 +1,4 @@
-//! Settings of servers that run: shown, changed, refused; and profiles of them.
+//! Online configuration, profiling, thread scheduling and labels of running servers.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use yadkv_tests::{Cluster, NODES, borders, eventually};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What `ctl` prints when it fails: lines, and why.
+/// Runs a `ctl` command that must fail, and returns its rows and error message.
 fn failure(cluster: &Cluster, args: &[&str]) -> (Vec<Value>, String) {
     let pd = cluster.pd();
     let output = cluster.yadkv(&[&["ctl", "--json", "--pd", &pd], args].concat());
@@ -24,7 +24,7 @@ fn failure(cluster: &Cluster, args: &[&str]) -> (Vec<Value>, String) {
     (rows.collect(), String::from_utf8(output.stderr).unwrap())
 }
 
-/// What servers have in force by a name: value, and value at the start if that was another one.
+/// Returns each server's effective value of a setting, and its startup value if that differs.
 fn in_force(cluster: &Cluster, name: &str) -> Vec<(Value, Value)> {
     let rows = cluster.ctl(&["config", "show"]).into_iter();
     let named = rows.filter(|row| row["name"] == name);
@@ -52,8 +52,8 @@ fn a_setting_of_stores_takes_effect_and_lasts_until_they_start_anew() {
     for expected in ["256KiB", "256MiB", "put it in its file to keep it"] {
         assert!(said.contains(expected), "{said}");
     }
-    // Nobody writes any more.
-    eventually("the region is cut", PATIENCE, || {
+    // The split must happen without further writes.
+    eventually("the region splits", PATIENCE, || {
         (regions(&cluster) >= before + 3).then_some(())
     });
     let changed = (json!("256KiB"), json!("256MiB"));
@@ -62,7 +62,8 @@ fn a_setting_of_stores_takes_effect_and_lasts_until_they_start_anew() {
         vec![changed.clone(); NODES]
     );
 
-    // One is away: the others change, it is named, and has its file's when it comes back.
+    // With one store down, the others apply the change and the error names that store. It restarts
+    // with its configured values.
     let victim = cluster.stores[0].address().to_owned();
     let stores = cluster.ctl(&["store"]);
     let victim = stores.iter().find(|store| store["address"] == victim);
@@ -73,7 +74,7 @@ fn a_setting_of_stores_takes_effect_and_lasts_until_they_start_anew() {
     let changed_on: Vec<_> = rows.iter().filter(|row| row["value"] == 5000).collect();
     assert_eq!(changed_on.len(), NODES - 1, "{rows:?}");
     cluster.stores[0].start();
-    eventually("it answers again", PATIENCE, || {
+    eventually("the store responds again", PATIENCE, || {
         cluster.rows(&["config", "show"])
     });
     let mut found = in_force(&cluster, "region.split_size");
@@ -86,12 +87,12 @@ fn a_setting_of_stores_takes_effect_and_lasts_until_they_start_anew() {
 fn a_setting_of_placement_drivers_takes_effect_on_all_of_them() {
     let settings = ["schedule.balance_leaders=false", &borders(8)];
     let mut cluster = Cluster::start(&settings);
-    // Whoever leads what: one store leads all of it, and nobody moves that.
+    // Move all leaders to one store, where they stay while balancing is off.
     let store = cluster.store_id(0);
     for region in cluster.ctl(&["region"]) {
         cluster.transfer_leader(&region["id"].to_string(), &store.to_string());
     }
-    eventually("one store leads all at once", PATIENCE, || {
+    eventually("one store has all leaders", PATIENCE, || {
         let is_there = |region: &Value| region["leader"]["store_id"] == store;
         cluster.ctl(&["region"]).iter().all(is_there).then_some(())
     });
@@ -103,16 +104,16 @@ fn a_setting_of_placement_drivers_takes_effect_on_all_of_them() {
     assert_eq!(changed, vec![(&json!(true), &json!(false)); NODES]);
     cluster.wait_until_leaders_are_spread();
 
-    // Who was away has it when it comes back, whatever its file says.
+    // A member that was down gets the replicated setting, which overrides its own configuration.
     cluster.pds[0].kill();
     let wanted = "schedule.merge_pause=7m";
-    eventually("the others take it", PATIENCE, || {
+    eventually("the other members apply the change", PATIENCE, || {
         let (rows, _) = failure(&cluster, &["config", "set", wanted]);
         let taken = rows.iter().filter(|row| row["value"] == "7m");
         (taken.count() == NODES - 1).then_some(())
     });
     cluster.pds[0].start();
-    eventually("all have the same", PATIENCE, || {
+    eventually("all members agree", PATIENCE, || {
         cluster.rows(&["config", "show"])?;
         let pause = in_force(&cluster, "schedule.merge_pause");
         let leaders = in_force(&cluster, "schedule.balance_leaders");
@@ -175,10 +176,10 @@ fn key(writer: u64, number: u64) -> String {
     format!("w{writer}-{}", number % 1000)
 }
 
-/// An address of this machine that others would reach it by, if it has one.
+/// Returns a non-loopback address of this machine, if it has one.
 fn outside() -> Option<String> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-    // Nothing is sent: only the way there is looked up.
+    // Connecting a UDP socket only looks up the route and sends nothing.
     socket.connect("192.0.2.1:9").ok()?;
     let address = socket.local_addr().ok()?.ip();
     (!address.is_loopback()).then(|| address.to_string())
@@ -215,7 +216,7 @@ async fn profiles_are_taken_one_at_a_time_by_who_is_near() {
     let long = "/debug/pprof/profile?seconds=3&format=svg&frequency=999";
     let first = std::thread::spawn({
         let status = status.clone();
-        // The other one may be a moment quicker.
+        // The competing request may start first.
         move || {
             eventually("a profile", PATIENCE, || {
                 page(&status, long).ok().filter(|said| said.0 == 200)
@@ -229,7 +230,7 @@ async fn profiles_are_taken_one_at_a_time_by_who_is_near() {
     });
     let (_, picture) = first.join().unwrap();
     assert!(picture.contains("<svg"), "{picture}");
-    // Of inlined functions only the last part of the name is known.
+    // Inlined functions have only the last segment of their name.
     assert!(picture.contains("yadkv_"), "{picture}");
 
     let file = cluster.folder.path().join("profile");
@@ -259,11 +260,11 @@ async fn profiles_are_taken_one_at_a_time_by_who_is_near() {
     cluster.nobody_crashed();
 }
 
-/// By which policy the kernel schedules the threads of a process, and how many each: proc_pid_stat(5), field 41.
+/// Counts a process's threads by scheduling policy, which is field 41 in proc_pid_stat(5).
 fn policies(process: Option<u32>) -> BTreeMap<u32, usize> {
     let mut found = BTreeMap::new();
     for thread in std::fs::read_dir(format!("/proc/{}/task", process.unwrap())).unwrap() {
-        // One may have ended meanwhile.
+        // The thread may have exited.
         let Ok(stat) = std::fs::read_to_string(thread.unwrap().path().join("stat")) else {
             continue;
         };
@@ -277,7 +278,7 @@ fn policies(process: Option<u32>) -> BTreeMap<u32, usize> {
 #[test]
 fn threads_of_stores_are_of_the_batch_kind_unless_that_is_not_wanted() {
     const BATCH: u32 = 3;
-    // What a server inherits.
+    // Servers inherit the test's policy.
     let usual = policies(Some(std::process::id()));
     let usual = *usual.keys().next().unwrap();
     let wanted = Cluster::start(&[]);
@@ -309,7 +310,7 @@ fn a_store_registers_with_its_labels_whenever_it_starts() {
     cluster.stores[0].set("store.labels=zone=a, rack=3");
     cluster.stores[0].start();
     let expected = json!([{"key": "zone", "value": "a"}, {"key": "rack", "value": "3"}]);
-    eventually("the placement driver knows them", PATIENCE, || {
+    eventually("PD has the labels", PATIENCE, || {
         (labels(&cluster)? == expected).then_some(())
     });
 

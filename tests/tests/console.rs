@@ -1,5 +1,5 @@
-//! The console in a real browser, over a cluster whose store dies and whose keys are not friendly. `make setup-test` installs Chromium
-//! and its driver.
+//! The web console in a real browser, with a failing store and keys that contain HTML.
+//! `make setup-test` installs Chromium and its driver.
 #![allow(clippy::unwrap_used)]
 
 use fantoccini::key::Key;
@@ -12,17 +12,17 @@ use yadkv_tests::browser::{Driver, says};
 use yadkv_tests::hot::Readers;
 use yadkv_tests::{Cluster, borders};
 
-/// Runs if anybody takes it for more than text.
+/// A key that changes the page title if the console fails to escape it.
 const SCRIPT: &str =
     "\"'><script>document.title='taken'</script><img src=x onerror=document.title='taken'>";
 
-/// Keeps a picture, to be looked at.
+/// Saves a screenshot for manual inspection.
 async fn picture(browser: &Client, name: &str) {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("console-{name}.png"));
     std::fs::write(path, browser.screenshot().await.unwrap()).unwrap();
 }
 
-/// What a screen reader is told: roles and names.
+/// Returns the role and name of each node that a screen reader announces.
 async fn heard(driver: &Driver, browser: &Client) -> Vec<(String, String)> {
     let tree = driver.command(browser, "Accessibility.getFullAXTree", json!({}));
     let tree = tree.await;
@@ -59,7 +59,7 @@ async fn people_see_the_cluster() {
     assert!(stores.contains("fine"), "{stores}");
     says(&browser, "#total", |text| !text.contains("\n0\nreads")).await;
 
-    // The region with the hostile border, found by keyboard.
+    // Navigate by keyboard to the region whose boundary contains the script.
     let map = browser.find(Locator::Id("map")).await.unwrap();
     map.send_keys(&Key::Home.to_string()).await.unwrap();
     let mut met = false;
@@ -71,7 +71,7 @@ async fn people_see_the_cluster() {
         }
         map.send_keys(&Key::Right.to_string()).await.unwrap();
     }
-    assert!(met, "no region begins there");
+    assert!(met, "no region starts at the script key");
     map.send_keys(&Key::Enter.to_string()).await.unwrap();
     let region = says(&browser, "#region", |text| text.contains("Why it is there")).await;
     assert!(
@@ -85,7 +85,7 @@ async fn people_see_the_cluster() {
     let speaking = ["application", "button", "image", "link", "meter", "radio"];
     for (role, name) in &heard {
         let named = !speaking.contains(&role.as_str()) || !name.trim().is_empty();
-        assert!(named, "a screen reader says {role:?}, no more: {heard:?}");
+        assert!(named, "{role:?} has no accessible name: {heard:?}");
     }
     for role in speaking
         .iter()
@@ -95,7 +95,7 @@ async fn people_see_the_cluster() {
         assert!(found || *role == "link", "there is no {role}: {heard:?}");
     }
 
-    // Nobody else is asked, whatever is shown.
+    // The console loads nothing from other origins.
     let asked =
         "return performance.getEntriesByType('resource').map((one) => new URL(one.name).origin)";
     let asked = browser.execute(asked, Vec::new()).await.unwrap();
@@ -112,7 +112,7 @@ async fn people_see_the_cluster() {
     .await;
     assert!(trouble.contains("what to do"), "{trouble}");
     says(&browser, "#state", |text| text.contains("wrong")).await;
-    // Whoever is at a link stays there while the page lives.
+    // A link keeps the focus across refreshes.
     let focus = "document.querySelector('#troubles a').focus()";
     browser.execute(focus, Vec::new()).await.unwrap();
     let seen = turns(&browser).await;

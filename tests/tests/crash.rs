@@ -1,4 +1,4 @@
-//! Processes that are killed: nothing acknowledged is lost, clients see no error.
+//! Killing servers loses no acknowledged write and causes no client errors.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -36,9 +36,9 @@ async fn a_killed_store_loses_nothing_and_no_error_surfaces() {
     for victim in 0..3 {
         wait_for_progress(&written, "before the kill");
         cluster.stores[victim].kill();
-        wait_for_progress(&written, "while a store is away");
+        wait_for_progress(&written, "while a store is down");
         cluster.stores[victim].start();
-        wait_for_progress(&written, "after its return");
+        wait_for_progress(&written, "after the restart");
     }
     stop.store(true, Ordering::Relaxed);
     for (writer, task) in writers.into_iter().enumerate() {
@@ -57,7 +57,7 @@ async fn a_killed_store_loses_nothing_and_no_error_surfaces() {
 fn wait_for_progress(written: &AtomicU64, when: &str) {
     let target = written.load(Ordering::Relaxed) + 300;
     eventually(
-        &format!("writes go on {when}"),
+        &format!("writes continue {when}"),
         Duration::from_secs(20),
         || (written.load(Ordering::Relaxed) >= target).then_some(()),
     );
@@ -96,6 +96,6 @@ async fn all_processes_killed_and_started_again() {
     }
     assert!(
         client.timestamp().await.unwrap() > before,
-        "timestamps never step back"
+        "timestamps are monotonic"
     );
 }

@@ -1,5 +1,5 @@
-//! A flipped byte in a data file of a running store: never served, and the replica is replaced, on another store or, where
-//! there is none, on the same one.
+//! A store never serves data from a corrupt SST file. The replica is replaced on another store or,
+//! if there is none, re-created on the same store.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use serde_json::Value;
@@ -12,7 +12,8 @@ use yadkv_tests::{Cluster, eventually};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const KEYS: u64 = 2000;
-/// The new store gets the region by order and from one leader, not by a balance that was quicker and is cut short.
+/// Balancing is off so that the new store receives exactly one snapshot, from the test's own
+/// operator.
 const SETTINGS: &[&str] = &[
     "schedule.interval=200ms",
     "store.heartbeat_interval=1s",
@@ -24,7 +25,7 @@ fn key(number: u64) -> String {
     format!("key{number:06}")
 }
 
-/// Values that do not shrink.
+/// Returns an incompressible value.
 fn value(number: u64) -> Vec<u8> {
     let mut state = number + 1;
     let mut next = || {
@@ -41,7 +42,7 @@ async fn fill(raw: &RawClient) {
     raw.batch_put(pairs).await.unwrap();
 }
 
-/// The region of the keys.
+/// Returns the region that contains the test's keys.
 fn region(cluster: &Cluster) -> Value {
     cluster
         .ctl(&["region", "--key", "r\\x00\\x00\\x00k"])
@@ -58,28 +59,28 @@ fn stores_of(region: &Value) -> Vec<u64> {
 fn order(cluster: &Cluster, args: &[&str]) {
     let pd = cluster.pd();
     let mut said = String::new();
-    eventually(&format!("{args:?} is taken"), PATIENCE, || {
+    eventually(&format!("{args:?} is accepted"), PATIENCE, || {
         let output = cluster.yadkv(&[&["ctl", "--pd", &pd, "region"], args].concat());
         let words = String::from_utf8_lossy(&output.stderr);
         if words != said {
             println!("{args:?}: {words}");
             said = words.to_string();
         }
-        // The balance of leaders may have done the same of its own accord.
+        // The leader balancer may have made the same transfer already.
         let done = words.contains("leads already");
         (done || output.status.success()).then_some(())
     });
 }
 
-/// The table that a snapshot has brought. Of two, nobody would read the first, and the second would lie in level 0, from
-/// where no table can be taken away.
+/// Returns the SST file that the snapshot ingested. There must be only one: a second would shadow
+/// the first and be in level 0, from which files cannot be deleted.
 fn table(data: &Path) -> PathBuf {
     let entries = std::fs::read_dir(data.join("kv")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let tables = paths.filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
     let is_large = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > KEYS * 512);
     let mut large: Vec<_> = tables.filter(is_large).collect();
-    assert_eq!(large.len(), 1, "the region came once: {large:?}");
+    assert_eq!(large.len(), 1, "expected one snapshot: {large:?}");
     large.remove(0)
 }
 
@@ -94,7 +95,8 @@ fn flip(path: &Path) {
     file.sync_all().unwrap();
 }
 
-/// Damages what a store got as a snapshot, and asks it to lead; the table.
+/// Corrupts the store's ingested SST file, transfers leadership to that store and returns the
+/// file's path.
 fn damage(cluster: &Cluster, place: usize) -> PathBuf {
     let (id, store) = (
         region(cluster)["id"].to_string(),
@@ -102,18 +104,18 @@ fn damage(cluster: &Cluster, place: usize) -> PathBuf {
     );
     let table = table(cluster.stores[place].data());
     flip(&table);
-    // It may lead for a moment only; a check reads all of it in any case.
+    // The store may lead only briefly, but the later consistency check reads all its data.
     order(cluster, &["transfer-leader", &id, &store]);
     table
 }
 
-/// Every value is what was written, whoever has it.
+/// Asserts that every key has the value that was written.
 async fn read_all(raw: &RawClient) {
     for number in 0..KEYS {
         let read = raw.get(key(number)).await.unwrap();
         assert!(
             read.as_deref() == Some(&value(number)),
-            "{} is another one",
+            "{} has a wrong value",
             key(number)
         );
     }
@@ -180,7 +182,7 @@ async fn a_damaged_replica_is_made_anew_where_there_is_no_other_store() {
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = client.await.unwrap().raw();
     fill(&raw).await;
-    // The last of three stores has what it has from snapshots.
+    // The replacement store receives all its data through snapshots.
     let new = cluster.add_store();
     let (old, store) = (cluster.store_id(0), cluster.store_id(new));
     cluster.run(&[
@@ -197,7 +199,7 @@ async fn a_damaged_replica_is_made_anew_where_there_is_no_other_store() {
         let found = peers.find(|peer| peer["store_id"] == store);
         found.map(|peer| peer["id"].clone())
     };
-    eventually("three stores have it", PATIENCE, || {
+    eventually("the region has three replicas", PATIENCE, || {
         is_whole(&cluster, Some(old))
     });
     let before = peer(&region(&cluster)).unwrap();
@@ -216,11 +218,11 @@ async fn a_damaged_replica_is_made_anew_where_there_is_no_other_store() {
     eventually("the file is gone", PATIENCE, || {
         (!table.exists()).then_some(())
     });
-    eventually("the replica is made once more", PATIENCE, || {
+    eventually("the replica is re-created", PATIENCE, || {
         let other = peer(&region(&cluster)).is_some_and(|now| now != before);
         (other && is_whole(&cluster, Some(old)).is_some()).then_some(())
     });
-    println!("made anew after {:?}", began.elapsed());
+    println!("re-created after {:?}", began.elapsed());
     check(&cluster);
     read_all(&raw).await;
 }

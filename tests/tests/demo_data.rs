@@ -1,4 +1,5 @@
-//! The main job on real input, with a store killed in the middle. `make demo-data` runs it.
+//! Imports and verifies Debian's package index, killing a store halfway through. `make demo-data`
+//! runs this test.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::time::{Duration, Instant};
@@ -20,7 +21,7 @@ async fn every_package_survives_a_killed_store() {
             .await
             .unwrap();
         let raw = client.raw();
-        // Written while the cluster started.
+        // Remove the key that the harness's readiness probe wrote.
         raw.delete("ready").await.unwrap();
         let victim = cluster.stores.len() - 1;
         let begun = Instant::now();

@@ -1,4 +1,5 @@
-//! What an operator sees of a cluster that is not fine, and that it goes away when the cluster is again.
+//! `ctl` and the status port report an unhealthy cluster accurately, and stop doing so once it
+//! recovers.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::{Value, json};
@@ -15,21 +16,21 @@ fn one(cluster: &Cluster, args: &[&str]) -> Value {
     rows.remove(0)
 }
 
-/// What `ctl` prints for people.
+/// Returns the human-readable output of a `ctl` command.
 fn text(cluster: &Cluster, args: &[&str]) -> String {
     let pd = cluster.pd();
     cluster.run(&[&["ctl", "--pd", &pd], args].concat())
 }
 
-/// What `ctl` says when it refuses.
+/// Runs a `ctl` command that must fail, and returns its error message.
 fn refusal(cluster: &Cluster, args: &[&str]) -> String {
     let pd = cluster.pd();
     let output = cluster.yadkv(&[&["ctl", "--pd", &pd], args].concat());
-    assert!(!output.status.success(), "{args:?} is taken");
+    assert!(!output.status.success(), "{args:?} must fail");
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// One key into each part of keyspace DEFAULT.
+/// Writes one key to each region of keyspace DEFAULT.
 fn write_everywhere(cluster: &Cluster) {
     for part in 0..REGIONS {
         let key = format!("\\x{:02x}a", part * 256 / REGIONS + 1);
@@ -37,7 +38,7 @@ fn write_everywhere(cluster: &Cluster) {
     }
 }
 
-/// The store at a place of the cluster's list.
+/// Returns the `ctl store` row for an index of `cluster.stores`.
 fn store(cluster: &Cluster, place: usize) -> Value {
     let address = cluster.stores[place].address();
     let mut stores = cluster.ctl(&["store"]).into_iter();
@@ -56,7 +57,7 @@ fn is_fine(region: &Value) -> bool {
     peers(region).iter().all(fine)
 }
 
-/// Waits until the summary says what is expected, field by field.
+/// Waits until `ctl cluster` matches every field of `expected`.
 fn summary(cluster: &Cluster, what: &str, expected: Value) {
     let mut last = Value::Null;
     let fits = |found: &Value| {
@@ -82,7 +83,7 @@ fn a_killed_store_shows_until_it_is_back() {
         "schedule.store_disconnect_time=3s",
         "store.heartbeat_interval=200ms",
     ];
-    // Replicas are asked one after the other: in a transfer they would not agree on who leads.
+    // Replicas are queried separately, so they would disagree about the leader during a transfer.
     let steady = "schedule.balance_leaders=false";
     let mut cluster = Cluster::start(&[&parts, quick[0], quick[1], steady]);
     write_everywhere(&cluster);
@@ -91,7 +92,7 @@ fn a_killed_store_shows_until_it_is_back() {
         "stores": { "Up": 3 }, "regions": all.len(), "no_leader_regions": 0, "down_regions": 0,
         "pending_regions": 0, "undersized_regions": 0, "pd_unreachable": [],
     });
-    summary(&cluster, "a new cluster is fine", fine.clone());
+    summary(&cluster, "a new cluster is healthy", fine.clone());
     for region in &all {
         for field in ["id", "start_key", "end_key", "epoch", "leader"] {
             assert!(!region[field].is_null(), "{field}: {region}");
@@ -107,14 +108,14 @@ fn a_killed_store_shows_until_it_is_back() {
     check_stores(&cluster);
     check_status_port(&cluster, &all);
 
-    // A part of keyspace DEFAULT: it has a key.
+    // Pick a region of keyspace DEFAULT, which has received a write.
     let killed = store(&cluster, 0)["id"].clone();
     let has_key = |region: &&Value| {
         let start = region["start_key"].as_str().unwrap();
         start.starts_with("r\\x00\\x00\\x00")
     };
     let region = all.iter().find(has_key).unwrap()["id"].to_string();
-    let before = eventually("every replica has everything", PATIENCE, || {
+    let before = eventually("every replica has caught up", PATIENCE, || {
         let region = one(&cluster, &["region", &region]);
         is_fine(&region).then_some(region)
     });
@@ -126,11 +127,11 @@ fn a_killed_store_shows_until_it_is_back() {
     let expected = json!({
         "stores": silent, "no_leader_regions": 0, "down_regions": count, "undersized_regions": 0,
     });
-    summary(&cluster, "the silence is seen", expected);
+    summary(&cluster, "the store is reported as down", expected);
     check_silence(&cluster, &region, &killed, count);
 
     cluster.stores[0].start();
-    summary(&cluster, "all is well again", fine);
+    summary(&cluster, "the cluster is healthy again", fine);
     eventually("the replica has caught up", PATIENCE, || {
         is_fine(&one(&cluster, &["region", &region])).then_some(())
     });
@@ -138,10 +139,10 @@ fn a_killed_store_shows_until_it_is_back() {
     lose_the_majority(&mut cluster, count);
 }
 
-/// Sizes and addresses are those of the processes.
+/// Checks the sizes and addresses that the stores report.
 fn check_stores(cluster: &Cluster) {
     for (place, status) in cluster.status.iter().enumerate() {
-        let found = eventually("the store has said how it is", PATIENCE, || {
+        let found = eventually("the store has sent a heartbeat", PATIENCE, || {
             let found = store(cluster, place);
             found["bytes_written"].is_u64().then_some(found)
         });
@@ -166,7 +167,7 @@ fn check_stores(cluster: &Cluster) {
     assert_eq!(table.lines().count(), 4, "{table}");
 }
 
-/// All replicas come in pages; what makes no sense is refused.
+/// Checks that `/regions` paginates over all replicas and rejects invalid parameters.
 fn check_status_port(cluster: &Cluster, all: &[Value]) {
     let address = &cluster.status[0];
     let (mut seen, mut from) = (Vec::new(), json!(0));
@@ -225,7 +226,7 @@ fn what_a_server_logs_is_shown_and_changed() {
     }
 }
 
-/// One leads, the others follow it, and their positions fit together.
+/// Checks that the replicas agree on leader and term, and that their log indexes are consistent.
 fn check_replicas(region: &Value) {
     let leader = &region["leader"];
     for peer in peers(region) {
@@ -331,7 +332,7 @@ fn check_silence(cluster: &Cluster, region: &str, killed: &Value, count: usize) 
     }
 }
 
-/// Two of three stores and a placement driver are gone: that is said too, and nothing hangs.
+/// With two stores and one PD member down, `ctl` reports the outage and does not hang.
 fn lose_the_majority(cluster: &mut Cluster, count: usize) {
     cluster.stores[0].kill();
     cluster.stores[1].kill();
@@ -340,7 +341,7 @@ fn lose_the_majority(cluster: &mut Cluster, count: usize) {
         "stores": { "Disconnected": 2, "Up": 1 }, "no_leader_regions": count,
         "pd_members": 3,
     });
-    summary(cluster, "nobody can lead", expected);
+    summary(cluster, "no region has a leader", expected);
     let silent = one(cluster, &["cluster"])["pd_unreachable"].take();
     assert_eq!(silent.as_array().map(Vec::len), Some(1), "{silent}");
     assert_eq!(
@@ -359,7 +360,7 @@ fn lose_the_majority(cluster: &mut Cluster, count: usize) {
     let expected = json!({
         "stores": { "Up": 3 }, "no_leader_regions": 0, "down_regions": 0, "pd_unreachable": [],
     });
-    summary(cluster, "all is well once more", expected);
+    summary(cluster, "the cluster is healthy once more", expected);
 }
 
 #[test]
@@ -393,11 +394,12 @@ fn a_snapshot_on_its_way_is_seen() {
         peers.find(|peer| peer["id"] == lost["id"]).unwrap().clone()
     };
     let mut more = 0;
-    eventually("what it lacks has left the log", PATIENCE, || {
+    eventually("the missing entries are truncated", PATIENCE, || {
         (more..more + 8).for_each(put);
         more += 8;
         let region = one(&cluster, &["region", &id]);
-        // On both stores, either may lead when the third comes back; and well beyond what that held when it was looked at.
+        // Either live store may be the leader when the third restarts, so both must have truncated
+        // well beyond its last known index.
         let firsts = peers(&region).iter();
         let firsts = firsts.filter_map(|peer| peer["replica"]["first_index"].as_u64());
         (firsts.filter(|first| *first > held + 20).count() == 2).then_some(())
@@ -422,16 +424,16 @@ fn a_snapshot_on_its_way_is_seen() {
     });
     summary(
         &cluster,
-        "nobody else lags",
+        "only one region is pending",
         json!({ "pending_regions": 1 }),
     );
-    eventually("it has arrived", PATIENCE, || {
+    eventually("the snapshot is applied", PATIENCE, || {
         let region = one(&cluster, &["region", &id]);
         (is_fine(&region) && own(&region)["snapshot"].is_null()).then_some(())
     });
     summary(
         &cluster,
-        "all is well",
+        "the cluster is healthy",
         json!({ "pending_regions": 0, "down_regions": 0 }),
     );
 }

@@ -125,7 +125,7 @@ fn data_of_release_0_1_opens_whole_and_goes_on() {
     ];
     let first = start(folder.path());
     assert_eq!(sums(PD), written);
-    // What it did not know works on it.
+    // Transactions work on data from before they existed.
     yadkv(&["txn", "--pd", PD, "put", "new", "1"]);
     drop(first);
     let _second = start(folder.path());

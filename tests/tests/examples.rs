@@ -1,4 +1,4 @@
-//! The examples of the SDK's documentation, run one after the other on a cluster; `build.rs` collects them.
+//! Runs the SDK's doc examples, which `build.rs` extracts, one after another against a cluster.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use futures::TryStreamExt;
@@ -14,7 +14,7 @@ mod examples {
     }
 }
 
-/// Each example finds an empty cluster, but for Ada, who has something to give.
+/// Empties the cluster before each example, except for the account `ada` that transfers draw on.
 async fn begin_anew(client: &Client) {
     client.raw().delete_range("", "").await.unwrap();
     let transaction = client.transactions().begin().await.unwrap();

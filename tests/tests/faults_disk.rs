@@ -1,8 +1,11 @@
-//! One store's disk fills up, hangs, crawls, or has other bytes than were written: clients go on elsewhere, and what they saw stays
-//! linearizable. A store whose disk was full or hung is back when its disk is, without a restart by anybody; one with other
-//! bytes mends itself or asks to begin anew.
+//! One store's disk fills up, stalls, slows down or corrupts data, while clients continue on other
+//! stores with a linearizable history.
 //!
-//! The tests whose names start with `a_disk_that` mount file systems, so they fail unless root runs them.
+//! A store recovers from a full or stalled disk without operator action. After corruption it either
+//! repairs itself or asks to be replaced.
+//!
+//! The tests whose names start with `a_disk_that` mount file systems, so they fail unless root runs
+//! them.
 #![allow(clippy::unwrap_used)]
 
 use std::path::Path;
@@ -14,19 +17,17 @@ use yadkv_tests::recorder::Recorder;
 use yadkv_tests::storm::{Fault, Storm};
 use yadkv_tests::{Cluster, Setup, borders, eventually, seed};
 
-/// Clients at once.
 const CLIENTS: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The longest that a client may wait.
+/// The longest stall that a client may see.
 const GAP_MAX: Duration = Duration::from_secs(4);
-/// How long a sync takes where a disk crawls, about.
+/// The approximate sync latency of the slow disk.
 const CRAWLS: Duration = Duration::from_millis(200);
-/// Bytes that are flipped, one after another.
 const FLIPS: usize = 2;
-/// The store with a disk of its own.
+/// The index of the store with the faulty disk.
 const STORE: usize = 1;
 
-/// A cluster, one of whose stores has this disk.
+/// Starts a cluster in which one store uses the given disk.
 fn cluster(disk: impl FnOnce(&Path) -> Disk) -> Cluster {
     assert!(
         Disk::may_mount(),
@@ -47,7 +48,7 @@ fn cluster(disk: impl FnOnce(&Path) -> Disk) -> Cluster {
     cluster
 }
 
-/// Regions that each store leads, by its address.
+/// Counts the regions that a store leads.
 fn led(cluster: &Cluster, place: usize) -> Option<usize> {
     let stores = cluster.rows(&["store"])?;
     let own = stores
@@ -59,7 +60,7 @@ fn led(cluster: &Cluster, place: usize) -> Option<usize> {
 }
 
 fn leads_nothing(cluster: &Cluster) {
-    eventually("the store leads nothing", PATIENCE, || {
+    eventually("the store has no leaders", PATIENCE, || {
         (led(cluster, STORE)? == 0).then_some(())
     });
 }
@@ -86,7 +87,10 @@ async fn a_disk_that_fills() {
     recorder.goes_on(1000, "on a disk that is nearly full");
     leads_nothing(&cluster);
     let log = || cluster.stores[STORE].log();
-    assert!(log().contains("writes are refused"), "nobody is told");
+    assert!(
+        log().contains("writes are refused"),
+        "no warning was logged"
+    );
     cluster.disks[0].empty();
     eventually("writes are taken again", PATIENCE, || {
         log().contains("writes are taken again").then_some(())
@@ -107,7 +111,8 @@ async fn a_disk_that_is_full_at_once() {
     recorder.goes_on(500, "before");
     cluster.disks[0].fill_up();
     recorder.goes_on(2000, "on a full disk");
-    // A write fails, and the store waits for room; or the watch sees it first, and the store lives on without writes.
+    // Either a write fails and the store waits for space, or the disk monitor notices first and the
+    // store rejects writes.
     let says = |words: [&str; 2]| {
         let log = cluster.stores[STORE].log();
         words.iter().find_map(|words| log.rfind(words))
@@ -116,7 +121,7 @@ async fn a_disk_that_is_full_at_once() {
         says(["waiting for free disk space", "writes are refused"])
     });
     cluster.disks[0].empty();
-    eventually("the store is there again", PATIENCE, || {
+    eventually("the store recovers", PATIENCE, || {
         says(["disk space was freed", "writes are taken again"])
     });
     recorder.goes_on(1000, "afterwards");
@@ -137,7 +142,7 @@ async fn a_disk_that_hangs() {
     recorder.goes_on(3000, "while a disk hangs");
     leads_nothing(&cluster);
     let is_told = |hangs: bool| {
-        eventually("people are told how the disk is", PATIENCE, || {
+        eventually("ctl and metrics report the disk state", PATIENCE, || {
             let shown = cluster.run(&["ctl", "--pd", &cluster.pd(), "cluster"]);
             let (_, metrics) = page(&cluster.status[STORE], "/metrics").ok()?;
             let mut lines = metrics.lines();
@@ -157,7 +162,8 @@ async fn a_disk_that_hangs() {
     keeps_up_again(&cluster);
 }
 
-/// Every write waits for its leader's disk. What the others do for that store goes on.
+/// Every write waits for the leader's disk, so PD evicts the slow store's leaders. It remains a
+/// follower.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_crawls() {
     let disk = |place: &Path| Disk::in_file(place.into(), 1200);
@@ -176,7 +182,7 @@ async fn a_disk_that_crawls() {
         });
         let _end = Ends(&ends);
         leads_nothing(&cluster);
-        recorder.goes_on(1000, "while a disk crawls");
+        recorder.goes_on(1000, "while a disk is slow");
         let pd = cluster.pd();
         let shown = cluster.run(&["ctl", "--pd", &pd, "cluster"]);
         assert!(
@@ -189,7 +195,7 @@ async fn a_disk_that_crawls() {
     keeps_up_again(&cluster);
 }
 
-/// Ends what runs beside a test, also one that fails.
+/// Stops a background thread, even if the test panics.
 struct Ends<'a>(&'a AtomicBool);
 
 impl Drop for Ends<'_> {

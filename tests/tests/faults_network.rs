@@ -1,7 +1,7 @@
-//! Servers that do not hear each other, in one direction or both: what clients saw stays linearizable, and they go on
-//! afterwards.
+//! Under symmetric and asymmetric network partitions the history stays linearizable, and clients
+//! recover afterwards.
 //!
-//! `SEED=7` repeats the choices of a run, as far as the operating system lets it.
+//! `SEED=7` repeats a run's random choices, but not the operating system's timing.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::time::Duration;
@@ -10,14 +10,13 @@ use yadkv_tests::recorder::Recorder;
 use yadkv_tests::storm::{Fault, Storm};
 use yadkv_tests::{Cluster, borders, seed};
 
-/// Clients at once.
 const CLIENTS: usize = 16;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cut_holds_what_is_sent() {
     let cluster = Cluster::start_behind_network(&[]);
     let network = cluster.network.clone().unwrap();
-    // While servers start, the network may need seconds to find out whose a connection is.
+    // While servers start, the proxies may need seconds to identify the source of a connection.
     let patient = Client::connect(cluster.endpoints.clone(), Options::default());
     let patient = patient.await.unwrap().raw();
     patient.put("key", "before").await.unwrap();
@@ -27,7 +26,7 @@ async fn a_cut_holds_what_is_sent() {
     };
     let client = Client::connect(cluster.endpoints.clone(), options);
     let raw = client.await.unwrap().raw();
-    // Nobody has two voices out of three.
+    // No store can reach a quorum.
     for (one, other) in [(0, 1), (1, 2), (2, 0)] {
         network.part(&format!("store-{one}"), &format!("store-{other}"));
     }
@@ -37,10 +36,10 @@ async fn a_cut_holds_what_is_sent() {
             meanwhile,
             Err(Error::OutcomeUnknown { .. } | Error::Unavailable { .. })
         ),
-        "stores without peers took a write: {meanwhile:?}"
+        "an isolated store accepted a write: {meanwhile:?}"
     );
-    // A leader that is heard by nobody hears of another one; a lease of its own is over by then.
-    assert!(raw.get("key").await.is_err(), "nobody may know the value");
+    // The isolated leader's lease has expired by now, so it must not serve reads.
+    assert!(raw.get("key").await.is_err(), "a read needs a quorum");
     network.mend();
     let mut after = raw.put("key", "after").await;
     for _ in 0..10 {
@@ -65,6 +64,6 @@ async fn a_network_in_parts() {
     for _ in 0..8 {
         storm.strike(&mut cluster, Fault::Cut).await;
     }
-    recorder.goes_on(1000, "after all of it");
+    recorder.goes_on(1000, "after the partitions");
     recorder.stop().await;
 }

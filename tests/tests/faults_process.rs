@@ -1,7 +1,7 @@
-//! Processes that are killed and stopped, of both kinds and several at once, and clocks that jump: what clients saw stays
-//! linearizable, and they go on afterwards.
+//! While PD members and stores are killed or paused, or their clocks jump, the history stays
+//! linearizable, and clients recover afterwards.
 //!
-//! `SEED=7` repeats the choices of a run, as far as the operating system lets it.
+//! `SEED=7` repeats a run's random choices, but not the operating system's timing.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -11,20 +11,20 @@ use yadkv_tests::recorder::Recorder;
 use yadkv_tests::storm::{Fault, Storm};
 use yadkv_tests::{Cluster, Setup, borders, eventually, seed};
 
-/// Clients at once.
 const CLIENTS: usize = 16;
-/// How long the faults of a test go on.
 const STORM: Duration = Duration::from_secs(12);
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A store's only worker reads what other stores send; for several the runtime does. By default the machine would choose.
+/// Injects one kind of fault repeatedly. The worker count is explicit because its default depends
+/// on the machine: a single worker reads Raft connections itself, while with several the runtime
+/// does.
 async fn strikes(fault: Fault, workers: u8, puts_off: bool) {
     let settings = [
         &*borders(8),
         &*format!("store.workers={workers}"),
         &*format!("region.thrifty_from={}", u8::from(puts_off)),
         "schedule.interval=200ms",
-        // Placement drivers shorten their logs, and send laggards their state.
+        // PD truncates its log early, so that lagging members need snapshots.
         "log.keep_entries=16",
     ];
     let mut cluster = Cluster::start_as(Setup {
@@ -42,13 +42,16 @@ async fn strikes(fault: Fault, workers: u8, puts_off: bool) {
     while began.elapsed() < STORM {
         storm.strike(&mut cluster, fault).await;
         if let Ok(stamp) = client.timestamp().await {
-            assert!(stamp > last, "a timestamp fell: {last:?}, then {stamp:?}");
+            assert!(
+                stamp > last,
+                "a timestamp went backwards: {last:?}, then {stamp:?}"
+            );
             last = stamp;
         }
     }
     recorder.goes_on(1000, "afterwards");
     println!("{:?}", storm.done);
-    eventually("followers are put off, or not, as set", PATIENCE, || {
+    eventually("thrifty replication follows its setting", PATIENCE, || {
         let put_off = cluster.metric("yadkv_store_raft_put_off_proposals_total")?;
         ((put_off > 0.0) == puts_off).then_some(())
     });
@@ -80,7 +83,7 @@ async fn clocks_that_jump() {
     strikes(Fault::Clock, 1, false).await;
 }
 
-/// Every table file stays open, and shells often allow 1024 files.
+/// RocksDB keeps every SST file open, and shells often set a soft limit of 1024 files.
 #[test]
 fn a_store_takes_as_many_files_as_the_system_allows() {
     let limit = getrlimit(Resource::Nofile);

@@ -1,4 +1,4 @@
-//! Under strace: no write is acknowledged before a majority's log reached the disk.
+//! Uses strace to verify that no write is acknowledged before a quorum has synced its Raft log.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -12,10 +12,10 @@ use yadkv_tests::{Cluster, eventually};
 
 const WRITES: usize = 20;
 
-/// From when to when, in seconds since the epoch.
+/// A time interval in seconds since the Unix epoch.
 type Span = Range<f64>;
 
-/// Follows a store and notes its syncs.
+/// An strace process that records one store's syncs.
 struct Tracer {
     strace: Child,
     output: PathBuf,
@@ -38,13 +38,14 @@ impl Tracer {
         Self { strace, output }
     }
 
-    /// Those that have succeeded so far.
+    /// Returns the syncs that have succeeded so far.
     fn syncs(&self) -> Vec<Span> {
         let span = |line: &str| {
             let at: f64 = line.split_whitespace().nth(1)?.parse().ok()?;
             let (_, took) = line.split_once("= 0 ")?.1.rsplit_once('<')?;
             let took: f64 = took.strip_suffix('>')?.parse().ok()?;
-            // A resumed call carries the time of its return; one in a line of its own the time of its begin.
+            // A "resumed" line has the time at which the call returned; any other has the time at
+            // which it started.
             Some(match line.contains("resumed") {
                 true => at - took..at,
                 false => at..at + took,
@@ -54,7 +55,8 @@ impl Tracer {
         trace.lines().filter_map(span).collect()
     }
 
-    /// Whether three were under way at once: a store that makes a file beside its log has two.
+    /// Returns whether three syncs overlapped. Two can overlap merely because the store is creating
+    /// another file.
     fn saw_overlap(&self) -> bool {
         let syncs = self.syncs();
         let at = |time: f64| syncs.iter().filter(|sync| sync.contains(&time)).count();
@@ -82,7 +84,7 @@ async fn put(raw: RawClient) -> Span {
     begun..now()
 }
 
-/// A client, and strace with `more` arguments on every thread of every store.
+/// Connects a client and attaches strace, with `more` arguments, to all threads of every store.
 async fn trace(cluster: &Cluster, more: &[&str]) -> (RawClient, Vec<Tracer>) {
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = client.await.unwrap().raw();
@@ -101,7 +103,7 @@ async fn trace(cluster: &Cluster, more: &[&str]) -> (RawClient, Vec<Tracer>) {
     (raw, tracers)
 }
 
-/// A sync that began before a write, or ended after its answer, was not for it.
+/// Only a sync that lies between a write's request and its response counts for that write.
 fn assert_a_majority_synced(writes: &[Span], tracers: Vec<Tracer>) {
     let traces: Vec<_> = tracers.into_iter().map(Tracer::end).collect();
     for (number, write) in writes.iter().enumerate() {
@@ -132,11 +134,11 @@ async fn so_it_does_on_a_slow_disk_whose_syncs_overlap() {
     let (raw, tracers) = trace(&cluster, &["-e", "inject=fdatasync:delay_enter=20ms"]).await;
     let mut writes = Vec::new();
     while writes.len() < 10 * WRITES || !tracers.iter().all(Tracer::saw_overlap) {
-        assert!(writes.len() < 100 * WRITES, "syncs follow each other");
+        assert!(writes.len() < 100 * WRITES, "syncs never overlapped");
         let mut puts = JoinSet::new();
         for _ in 0..WRITES {
             puts.spawn(put(raw.clone()));
-            // Spread over the time of a sync: together they would need one.
+            // Stagger the writes, because simultaneous ones would share a single sync.
             tokio::time::sleep(Duration::from_millis(3)).await;
         }
         writes.extend(puts.join_all().await);

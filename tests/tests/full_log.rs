@@ -1,4 +1,5 @@
-//! Raft logs at their size limit: writes are refused with the setting's name, everything else goes on.
+//! When the Raft logs reach their size limit, writes fail with an error that names the setting, and
+//! everything else keeps working.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
@@ -21,7 +22,7 @@ fn value(number: usize) -> Vec<u8> {
     vec![number as u8; VALUE_BYTES]
 }
 
-/// Writes `1 MiB` values from number `from` on until one is refused; the number of that one.
+/// Writes 1 MiB values, starting at key `from`, and returns the first key that is rejected.
 async fn fill(raw: &RawClient, from: usize) -> usize {
     for number in from..from + 10 * LIMIT_MIB {
         if let Err(error) = raw.put(number.to_string(), value(number)).await {
@@ -33,7 +34,7 @@ async fn fill(raw: &RawClient, from: usize) -> usize {
     panic!("no write was refused");
 }
 
-/// A store that is away keeps the logs long; when it is back and has caught up, they are shortened.
+/// A store that is down prevents log truncation until it has restarted and caught up.
 #[tokio::test(flavor = "multi_thread")]
 async fn full_logs_refuse_writes_and_lose_nothing_until_the_missing_store_is_back() {
     let limit = format!("store.log_size={LIMIT_MIB}MiB");
@@ -52,7 +53,7 @@ async fn full_logs_refuse_writes_and_lose_nothing_until_the_missing_store_is_bac
         store.start();
     }
     patient.get("0").await.unwrap();
-    // The start wrote the logs anew, without what was there twice: there may be room again.
+    // Restarting rewrote the logs without duplicates, which may have freed some space.
     let written = fill(&hasty, written).await;
     for number in 0..written {
         let found = patient.get(number.to_string()).await.unwrap();
@@ -64,7 +65,10 @@ async fn full_logs_refuse_writes_and_lose_nothing_until_the_missing_store_is_bac
     let mut tries = 0;
     while hasty.put("again", "1").await.is_err() {
         tries += 1;
-        assert!(tries < 20, "there is no room although all stores are back");
+        assert!(
+            tries < 20,
+            "the logs are still full although all stores are back"
+        );
     }
     let most = written + 3 * LIMIT_MIB;
     for number in written..most {

@@ -1,4 +1,4 @@
-//! What transactions have replaced goes by itself, unless somebody needs it.
+//! MVCC garbage collection removes old versions automatically, unless a GC barrier protects them.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::time::Duration;
@@ -27,7 +27,7 @@ async fn write(client: &TransactionClient, time: u64) {
     transaction.commit().await.unwrap();
 }
 
-/// States and leftovers that are stored of a key.
+/// Counts the lock and write records of a key.
 fn past(cluster: &Cluster, number: u64) -> usize {
     cluster.ctl(&["mvcc", &key(number)]).len()
 }
@@ -65,13 +65,15 @@ async fn old_states_go_and_a_barrier_keeps_them() {
     write(&transactions, TIMES).await;
 
     let kept = |number| past(&cluster, number);
-    eventually("what is before the barrier goes", PATIENCE, || {
-        (0..KEYS).all(|number| kept(number) == 2).then_some(())
-    });
+    eventually(
+        "versions before the barrier are collected",
+        PATIENCE,
+        || (0..KEYS).all(|number| kept(number) == 2).then_some(()),
+    );
     let snapshot = transactions.snapshot(then);
     let value = snapshot.get(key(2)).await.unwrap().unwrap();
     assert_eq!(value, format!("{} ", TIMES - 1));
-    let held = eventually("who keeps it is told", PATIENCE, || {
+    let held = eventually("ctl reports what blocks GC", PATIENCE, || {
         let gc = cluster.ctl(&["gc"]).remove(0);
         (!gc["held_by"].is_null()).then_some(gc)
     });
@@ -89,7 +91,7 @@ async fn old_states_go_and_a_barrier_keeps_them() {
         ..Default::default()
     };
     pd.delete_gc_barrier(delete).await.unwrap();
-    eventually("the rest goes", PATIENCE, || {
+    eventually("the remaining old versions are collected", PATIENCE, || {
         (0..KEYS).all(|number| kept(number) == 1).then_some(())
     });
     let missed = snapshot.get(key(2)).await;
@@ -105,14 +107,15 @@ async fn old_states_go_and_a_barrier_keeps_them() {
         .await
         .unwrap();
     assert_eq!(found.unwrap(), format!("{TIMES} ").repeat(200));
-    eventually("nothing is left to be swept", PATIENCE, || {
+    eventually("no garbage is left", PATIENCE, || {
         (cluster.ctl(&["gc"])[0]["garbage_rows"] == 0).then_some(())
     });
     println!("{}", cluster.run(&["ctl", "--pd", &cluster.pd(), "gc"]));
     cluster.nobody_crashed();
 }
 
-/// A client that is slow may ask for a lock when all have forgotten the transaction: its primary too, though not yet the key itself.
+/// A slow client may try to resolve a lock after GC has removed the transaction's record from the
+/// primary, while the secondary still has its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_asks_late_for_a_lock_learns_that_it_is_gone() {
     let cluster = Cluster::start(&["gc.life=2s"]);
@@ -128,7 +131,7 @@ async fn who_asks_late_for_a_lock_learns_that_it_is_gone() {
     let alone = transactions.begin().await.unwrap();
     alone.put(key(0), "alone").unwrap();
     alone.commit().await.unwrap();
-    eventually("the primary forgets it", PATIENCE, || {
+    eventually("the primary's old version is collected", PATIENCE, || {
         (past(&cluster, 0) == 1).then_some(())
     });
     let stored = |number| [b"x\0\0\0", key(number).as_bytes()].concat().into();

@@ -1,4 +1,5 @@
-//! Files go in and come out again byte for byte, also when somebody pulls the plug in between.
+//! `raw import` and `raw export` round-trip files byte for byte, even if they are killed and
+//! resumed.
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Write;
@@ -14,15 +15,15 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// What a command says when it fails.
+/// Runs a command that must fail, and returns its error message.
 fn failure(cluster: &Cluster, args: &[&str]) -> String {
     let output = cluster.yadkv(args);
     let said = String::from_utf8(output.stderr).unwrap();
-    assert!(!output.status.success(), "{args:?} is taken: {said}");
+    assert!(!output.status.success(), "{args:?} must fail: {said}");
     said
 }
 
-/// Sorted records, some of them with bytes that need an escape, spread over all regions.
+/// Returns sorted records that span several regions and contain escaped bytes.
 fn records() -> String {
     let mut file = String::new();
     for number in 0..RECORDS {
@@ -49,7 +50,7 @@ impl Import {
         ["raw", "--pd", &self.pd, "import", text(&self.file)]
     }
 
-    /// Kills an import when it has written down how far it is.
+    /// Starts an import and kills it after its first checkpoint.
     fn interrupt(&self) {
         let mut running = Command::new(binary())
             .args(self.args())
@@ -58,13 +59,13 @@ impl Import {
             .unwrap();
         let mark = self.file.with_extension("tsv.progress");
         let patience = Duration::from_secs(60);
-        let ended = eventually("a mark, or the end", patience, || {
+        let ended = eventually("the import checkpoints or exits", patience, || {
             let ended = running.try_wait().unwrap();
             ended.map(Some).or_else(|| mark.exists().then_some(None))
         });
         assert!(
             ended.is_none(),
-            "it was over before it could be interrupted"
+            "the command finished before it could be interrupted"
         );
         running.kill().unwrap();
         running.wait().unwrap();
@@ -97,7 +98,7 @@ fn what_was_imported_is_exported_byte_for_byte() {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
-    // The cluster's own first write.
+    // The harness's readiness probe wrote this key.
     let own = "ready\t1\n";
     interrupt_export(pd, &out);
     assert!(export(&[]).contains("resuming after the"));
@@ -107,10 +108,10 @@ fn what_was_imported_is_exported_byte_for_byte() {
         .lines()
         .zip(all.lines())
         .find(|(one, other)| one != other);
-    assert_eq!(differs, None, "found, and put");
+    assert_eq!(differs, None, "exported and imported lines differ");
     assert_eq!(rest.len(), all.len());
 
-    // Each time it is a whole one, of the range that was asked for.
+    // Every export is complete and covers exactly the requested range.
     cluster.run(&["raw", "--pd", pd, "put", "zz", "later"]);
     export(&[]);
     let later = fs::read_to_string(&out).unwrap();
@@ -118,7 +119,7 @@ fn what_was_imported_is_exported_byte_for_byte() {
     interrupt_export(pd, &out);
     assert!(export(&["zz", "zzz"]).contains("another range"));
     assert_eq!(fs::read_to_string(&out).unwrap(), "zz\tlater\n");
-    // One that the release before has begun.
+    // Simulate an export that the previous release left incomplete.
     fs::write(&out, &exported[..exported.len() / 2]).unwrap();
     export(&[]);
     assert_eq!(fs::read_to_string(&out).unwrap(), later);
@@ -133,7 +134,7 @@ fn what_was_imported_is_exported_byte_for_byte() {
     assert_eq!(output.stdout, b"");
 }
 
-/// Kills an export of everything when a part of it is there.
+/// Starts a full export and kills it once it has written some data.
 fn interrupt_export(pd: &str, out: &Path) {
     let mut running = Command::new(binary())
         .args(["raw", "--pd", pd, "export", "--out", text(out)])
@@ -149,7 +150,7 @@ fn interrupt_export(pd: &str, out: &Path) {
     running.wait().unwrap();
     assert!(
         partial.exists(),
-        "it was over before it could be interrupted"
+        "the command finished before it could be interrupted"
     );
 }
 
@@ -167,7 +168,7 @@ fn a_wrong_line_is_named_before_anything_is_imported() {
     assert_eq!(cluster.run(&import), "4 records imported\n");
     let scan = |start: &str, end: &str| cluster.run(&["raw", "--pd", &pd, "scan", start, end]);
     assert_eq!(scan("a", "d"), "a\t2\nb\t3\nc\t5\n", "the later line wins");
-    // Over means over: the same command puts all again.
+    // A finished import leaves no checkpoint, so repeating it writes everything again.
     cluster.run(&["raw", "--pd", &pd, "put", "b", "changed"]);
     assert_eq!(cluster.run(&import), "4 records imported\n");
     assert_eq!(scan("b", "c"), "b\t3\n");
@@ -194,7 +195,7 @@ fn files_that_were_saved_elsewhere_are_understood() {
         cluster.run(&import);
         let scanned = cluster.run(&["raw", "--pd", &pd, "scan", "", "c"]);
         assert_eq!(scanned, expected, "{}", form.escape_ascii());
-        // Nothing else came in.
+        // No other keys were imported.
         let sum = cluster.run(&["raw", "--pd", &pd, "checksum"]);
         assert_eq!(sum.split('\t').nth(1), Some("3"), "{sum}");
         cluster.run(&["raw", "--pd", &pd, "delete-range", "a", "c"]);
@@ -211,7 +212,7 @@ fn files_that_were_saved_elsewhere_are_understood() {
     assert_eq!(cluster.run(&["raw", "--pd", &pd, "scan", "", "c"]), "");
 }
 
-/// A batch that fails in the middle: what comes behind it is in, but an import that goes on must not pass over it.
+/// Batches after a failed one may succeed, but a resumed import must not skip the failed batch.
 #[test]
 fn nothing_is_passed_over_behind_a_batch_that_failed() {
     let cluster = Cluster::start(&[&borders(2)]);
@@ -234,7 +235,7 @@ fn nothing_is_passed_over_behind_a_batch_that_failed() {
         "{}",
         &said[..said.len().min(400)]
     );
-    // Another key space is another import.
+    // The checkpoint is not valid for another key space.
     let v1 = ["raw", "--pd", &pd, "--api", "v1", "import", text(&file)];
     let said = failure(&cluster, &v1);
     assert!(said.contains("another cluster or key space"), "{said}");

@@ -1,4 +1,4 @@
-//! Replicas of real processes move, by hand and by themselves, while clients go on.
+//! Manual and automatic membership changes of regions, while clients keep running.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use serde_json::Value;
@@ -9,28 +9,28 @@ use yadkv_tests::load::Load;
 use yadkv_tests::{Cluster, borders, eventually};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Nothing moves that these tests do not move.
+/// Keeps PD from moving replicas for balance.
 const BY_HAND: &str = "schedule.balance_data=false";
 
-/// An id as arguments have it.
+/// Formats an id as a command-line argument.
 fn text(id: &Value) -> String {
     id.to_string()
 }
 
-/// What `ctl` says when it refuses.
+/// Runs a `ctl` command that must fail, and returns its error message.
 fn refusal(cluster: &Cluster, args: &[&str]) -> String {
     let pd = cluster.pd();
     let output = cluster.yadkv(&[&["ctl", "--pd", &pd], args].concat());
-    assert!(!output.status.success(), "{args:?} is taken");
+    assert!(!output.status.success(), "{args:?} must fail");
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// The id of a store, when it has registered and lives.
+/// Waits until a store is up, and returns its id.
 fn store_id(cluster: &Cluster, place: usize) -> String {
     cluster.store_id(place).to_string()
 }
 
-/// The stores of each region's peers.
+/// Returns each region's id and the stores of its peers.
 fn places(cluster: &Cluster) -> Vec<(String, Vec<String>)> {
     let regions = cluster.ctl(&["region"]);
     let place = |region: Value| {
@@ -41,7 +41,7 @@ fn places(cluster: &Cluster) -> Vec<(String, Vec<String>)> {
     regions.into_iter().map(place).collect()
 }
 
-/// Waits until every region has three voters that keep up, none of them on the store.
+/// Waits until every region has three caught-up voters, none of them on `store`.
 fn leaves(cluster: &Cluster, store: &str, limit: Duration) {
     eventually("replicas are elsewhere", limit, || {
         let good = |region: &Value| {
@@ -84,14 +84,14 @@ async fn replicas_move_to_a_new_store_and_back_under_load() {
     let (region, _) = places(&cluster).swap_remove(0);
     cluster.transfer_leader(&region, &new);
 
-    // One voter too many goes again, by itself.
+    // PD removes the surplus voter automatically.
     cluster.ctl(&["region", "add-peer", &region, &old]);
     eventually("the operator ends", PATIENCE, || {
         let operators = cluster.ctl(&["operator", "list"]);
         let mut ended = operators.iter().filter(|operator| {
             text(&operator["region_id"]) == region && operator["status"] == "SUCCESS"
         });
-        // The region has moved before.
+        // The region has earlier operators, so match this one by its steps.
         let added = |step: &Value| {
             let step = step.as_str().unwrap_or_default();
             step.starts_with("add learner") && step.ends_with(&format!("on store {old}"))
@@ -109,7 +109,7 @@ async fn replicas_move_to_a_new_store_and_back_under_load() {
         }
     }
     leaves(&cluster, &new, PATIENCE);
-    load.goes_on(500, "after the way back");
+    load.goes_on(500, "after moving back");
     println!("{} writes", load.stop().await);
     eventually("nothing is left on the new store", PATIENCE, || {
         let store = cluster.ctl(&["store", &new]).swap_remove(0);
@@ -142,13 +142,14 @@ async fn a_store_that_is_gone_for_good_is_replaced_and_its_leftovers_go() {
     let killed = Instant::now();
     leaves(&cluster, &gone, PATIENCE);
     println!("replaced after {:?}", killed.elapsed());
-    // Nobody else is taken for dead, and replaced on the store that comes back, because the machine is busy.
+    // On a busy machine another store could be declared dead and have its replicas moved to the
+    // returning one.
     cluster.ctl(&["config", "set", "schedule.store_dead_time=1h"]);
     load.goes_on(500, "without the store");
 
-    // It comes back with replicas that nobody knows any more: they go, and it may be given new ones.
+    // The store returns with stale replicas. It destroys them and can then receive new ones.
     cluster.stores[1].start();
-    eventually("the leftovers are gone", PATIENCE, || {
+    eventually("the stale replicas are destroyed", PATIENCE, || {
         let store = cluster.ctl(&["store", &gone]).swap_remove(0);
         (store["state"] == "Up" && store["peer_count"] == 0).then_some(())
     });
@@ -160,7 +161,7 @@ async fn a_store_that_is_gone_for_good_is_replaced_and_its_leftovers_go() {
         let found = places.iter().find(|(id, _)| *id == region).unwrap();
         found.1.contains(&gone).then_some(())
     });
-    load.goes_on(500, "with its return");
+    load.goes_on(500, "after the store returned");
     println!("{} writes", load.stop().await);
 }
 
@@ -197,7 +198,7 @@ async fn orders_that_make_no_sense_are_refused() {
     let new = cluster.add_store();
     let id = store_id(&cluster, new);
     cluster.stores[new].kill();
-    eventually("its silence is noticed", PATIENCE, || {
+    eventually("the store is Disconnected", PATIENCE, || {
         let store = cluster.ctl(&["store", &id]).swap_remove(0);
         (store["state"] == "Disconnected").then_some(())
     });
@@ -224,7 +225,7 @@ async fn stores_leave_and_lost_ones_are_replaced_at_the_same_address() {
     leaves(&cluster, &leaves_now, PATIENCE);
     load.goes_on(300, "after it left");
 
-    // A disk is lost: the store comes back empty, at the address that it had.
+    // Simulate a lost disk: the store restarts empty at its old address.
     let lost = store_id(&cluster, 1);
     cluster.stores[1].kill();
     fs::remove_dir_all(cluster.stores[1].data()).unwrap();
@@ -235,7 +236,7 @@ async fn stores_leave_and_lost_ones_are_replaced_at_the_same_address() {
         log.contains(&format!("yadkv ctl store remove {lost}")),
         "{log}"
     );
-    eventually("a silent store may be removed", PATIENCE, || {
+    eventually("a disconnected store may be removed", PATIENCE, || {
         let pd = cluster.pd();
         let output = cluster.yadkv(&["ctl", "--pd", &pd, "store", "remove", &lost]);
         output.status.success().then_some(())

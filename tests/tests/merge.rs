@@ -1,4 +1,4 @@
-//! Regions of real processes become one, while clients go on and a store is killed.
+//! Manual and automatic region merges, while clients keep running and a store is killed.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use rustix::process::Signal;
@@ -13,33 +13,34 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Regions of keyspace DEFAULT.
 const REGIONS: u32 = 16;
 
-/// What `ctl` says when it refuses, once the regions have reported.
+/// Runs a `ctl` command that must fail, and returns its error once the regions have sent
+/// heartbeats.
 fn refusal(cluster: &Cluster, args: &[&str]) -> String {
     let pd = cluster.pd();
     eventually("regions report", PATIENCE, || {
         let output = cluster.yadkv(&[&["ctl", "--pd", &pd], args].concat());
-        assert!(!output.status.success(), "{args:?} is taken");
+        assert!(!output.status.success(), "{args:?} must fail");
         let reason = String::from_utf8(output.stderr).unwrap();
         (!reason.contains("reported yet")).then_some(reason)
     })
 }
 
-/// The ids of all regions, in the order of their keys.
+/// Returns the ids of all regions in key order.
 fn regions(cluster: &Cluster) -> Vec<String> {
     let regions = cluster.ctl(&["region"]);
     let ids = regions.iter().map(|region| region["id"].to_string());
     ids.collect()
 }
 
-/// Orders a merge and waits for it; ordered again if it was given up because somebody was in the way.
+/// Requests a merge and waits for it, retrying if a conflicting change cancels it.
 fn merge(cluster: &Cluster, source: &str, target: &str) {
     let pd = cluster.pd();
     let order = ["ctl", "--pd", &pd, "region", "merge", source, target];
-    eventually(&format!("{source} is part of {target}"), PATIENCE, || {
+    eventually(&format!("{source} merges into {target}"), PATIENCE, || {
         if !regions(cluster).iter().any(|region| region == source) {
             return Some(());
         }
-        // Refused while the order before is under way.
+        // PD rejects this while the previous operator is running.
         cluster.yadkv(&order);
         None
     });
@@ -59,11 +60,11 @@ async fn regions_become_one_under_load() {
     let load = Load::start(&client.raw(), 16, spread);
     load.goes_on(500, "before");
     let before = regions(&cluster);
-    // What is left of the keyspace, and what is right of it, stays.
+    // The regions before and after the keyspace are not merged.
     let first = before.len() - REGIONS as usize - 4;
     let own = &before[first..first + REGIONS as usize];
     let began = Instant::now();
-    // To the right, to the left, and with a store away that was killed in the middle of it.
+    // Merge to the right, then to the left, then with a store killed during the merge.
     for pair in own[..8].chunks(2) {
         merge(&cluster, &pair[0], &pair[1]);
     }
@@ -103,7 +104,8 @@ fn merges_that_make_no_sense_are_refused() {
     assert_eq!(regions(&cluster), all);
 }
 
-/// Deleted data leaves no empty regions behind. What a person has cut stays, and so does what clients rely on.
+/// Regions that a deletion has emptied are merged. Manual splits and the boundaries that clients
+/// rely on are kept.
 #[tokio::test(flavor = "multi_thread")]
 async fn small_regions_become_one_by_themselves() {
     let cluster = Cluster::start(&[
@@ -121,13 +123,13 @@ async fn small_regions_become_one_by_themselves() {
         let pairs = (first..first + 1000).map(|number| (key(number), "1"));
         raw.batch_put(pairs).await.unwrap();
     }
-    eventually("regions are cut", PATIENCE, || {
+    eventually("regions split", PATIENCE, || {
         (regions(&cluster).len() >= before + 10).then_some(())
     });
     raw.delete_range(key(100), key(19_900)).await.unwrap();
     let began = Instant::now();
-    // A region is read once in half a minute to see what is left of it.
-    eventually("small regions are one", 3 * PATIENCE, || {
+    // A region's size check runs at most every 30 s.
+    eventually("small regions merge", 3 * PATIENCE, || {
         (regions(&cluster).len() == before).then_some(())
     });
     println!("merged after {:?}", began.elapsed());
@@ -139,7 +141,7 @@ async fn small_regions_become_one_by_themselves() {
     );
 }
 
-/// The replicas of all stores.
+/// Returns the replicas of all stores.
 fn replicas(cluster: &Cluster) -> Option<Vec<Value>> {
     let mut all = Vec::new();
     for address in &cluster.status {
@@ -149,9 +151,9 @@ fn replicas(cluster: &Cluster) -> Option<Vec<Value>> {
     Some(all)
 }
 
-/// Stops all stores, which puts what they hold into tables, and starts them.
+/// Restarts all stores gracefully, which flushes their memtables.
 fn restart(cluster: &mut Cluster) {
-    // One that applies a write after its start knows of it.
+    // A store that applied a write after the restart would learn of the size change from it.
     eventually("all replicas have applied their logs", PATIENCE, || {
         let all = replicas(cluster)?;
         let agree = |one: &Value, other: &Value| {
@@ -170,7 +172,7 @@ fn restart(cluster: &mut Cluster) {
     cluster.stores.iter_mut().for_each(Process::start);
 }
 
-/// The pairs of all regions, once their leaders know.
+/// Sums the approximate key counts, once every leader has one.
 fn pairs_by_leaders(cluster: &Cluster) -> u64 {
     let count = regions(cluster).len();
     eventually("leaders know their sizes", PATIENCE, || {
@@ -180,7 +182,8 @@ fn pairs_by_leaders(cluster: &Cluster) -> u64 {
     })
 }
 
-/// Tables hold deleted pairs until they are merged, and a store that starts does not know what was deleted.
+/// SST files contain deleted keys until compaction, and a restarted store does not remember the
+/// deletion.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_emptied_region_is_small_after_a_restart() {
     let mut cluster = Cluster::start(&[]);
@@ -192,12 +195,12 @@ async fn an_emptied_region_is_small_after_a_restart() {
         raw.batch_put(pairs).await.unwrap();
     }
     restart(&mut cluster);
-    eventually("the pairs count", PATIENCE, || {
+    eventually("the estimate includes the keys", PATIENCE, || {
         (pairs_by_leaders(&cluster) > 10_000).then_some(())
     });
     raw.delete_range("", key(19_900)).await.unwrap();
     restart(&mut cluster);
-    eventually("what is left counts", PATIENCE, || {
+    eventually("the estimate excludes deleted keys", PATIENCE, || {
         (pairs_by_leaders(&cluster) == 100).then_some(())
     });
 }

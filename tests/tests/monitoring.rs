@@ -1,5 +1,5 @@
-//! A real Prometheus watches a cluster: everything that dashboards and rules ask for is there, and what is described is
-//! exported.
+//! A real Prometheus scrapes a cluster. Every dashboard and alert query must find its series, and
+//! every documented metric must be exported.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -21,13 +21,13 @@ use yadkv_tests::prometheus::Prometheus;
 use yadkv_tests::{Cluster, borders, eventually};
 
 const PATIENCE: Duration = Duration::from_secs(90);
-/// Ten scrapes: what dashboards take rates over.
+/// The window for the dashboards' rates: ten scrapes.
 const RATE_INTERVAL: &str = "10s";
 
-/// Questions without an answer in a cluster that is well, and why.
+/// The panels that have no data in a healthy cluster, each with the reason.
 const EMPTY: [(&str, &str); 1] = [("Which alerts fire?", "none does")];
 
-/// An application's page of metrics, for as long as this lives.
+/// An application's metrics endpoint, served until this value is dropped.
 struct Page {
     address: String,
     serving: JoinHandle<()>,
@@ -41,7 +41,7 @@ impl Page {
         let serving = tokio::spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                // Whatever is asked for, there is one page.
+                // Every request gets the same response.
                 let _ = stream.read(&mut [0; 4096]).await;
                 let text = meters.text().unwrap();
                 let head = "HTTP/1.1 200 OK\r\nContent-Type: text/plain; version=0.0.4\r\nConnection: close\r\n\r\n";
@@ -68,7 +68,7 @@ fn alerts() -> Vec<Alert> {
     groups.flat_map(|group| group.alerts).collect()
 }
 
-/// Every question of every dashboard is answered; with data, but for those of [`EMPTY`].
+/// Checks that every dashboard query succeeds and, except for [`EMPTY`], returns data.
 fn ask_dashboards(prometheus: &Prometheus) {
     let mut unknown: BTreeSet<&str> = EMPTY.iter().map(|(title, _)| *title).collect();
     for dashboard in dashboards::all() {
@@ -95,11 +95,11 @@ fn ask_dashboards(prometheus: &Prometheus) {
     );
 }
 
-/// Every rule is judged without an error, nobody is called, and whatever a rule looks at is there.
+/// Checks that every alert rule evaluates, none fires, and every selector matches a series.
 fn ask_rules(prometheus: &Prometheus) {
     let judged = prometheus.rules().unwrap();
     assert_eq!(judged.len(), alerts().len());
-    eventually("every rule is judged", PATIENCE, || {
+    eventually("every rule is evaluated", PATIENCE, || {
         let mut judged = prometheus.rules().unwrap().into_iter();
         judged.all(|rule| rule["health"] == "ok").then_some(())
     });
@@ -110,17 +110,21 @@ fn ask_rules(prometheus: &Prometheus) {
         prometheus.query(alert.expr).unwrap();
         for selector in selectors(alert.expr).unwrap() {
             let found = prometheus.query(&selector).unwrap();
-            assert!(!found.is_empty(), "{}: nothing is {selector}", alert.name);
+            assert!(
+                !found.is_empty(),
+                "{}: no series matches {selector}",
+                alert.name
+            );
         }
     }
 }
 
-/// Whatever is described is on somebody's page.
+/// Checks that a server or the SDK exports every documented metric.
 fn look_at_pages(cluster: &Cluster, clients: &Page) {
     let pds = cluster.pds.iter().map(|pd| pd.address());
     let mut text = String::new();
     for address in pds.chain(cluster.status.iter().map(String::as_str)) {
-        // Two stores of three are gone by now.
+        // Two of the three stores are down by now.
         if let Ok((200, more)) = page(address, "/metrics") {
             text += &more;
         }
@@ -131,7 +135,7 @@ fn look_at_pages(cluster: &Cluster, clients: &Page) {
     for one in catalogue::descriptions().unwrap() {
         assert!(
             names.contains(one.name.as_str()),
-            "nobody exports {}",
+            "{} is not exported",
             one.name
         );
     }
@@ -158,7 +162,7 @@ async fn prometheus_answers_what_dashboards_and_rules_ask() {
     let client = client.await.unwrap();
     let raw = client.raw();
     let load = Load::start(&raw, 8, spread);
-    load.goes_on(200, "under the eyes of Prometheus");
+    load.goes_on(200, "while Prometheus scrapes");
     client.timestamp().await.unwrap();
     raw.scan_all("", "", ScanOptions::default()).await.unwrap();
     ask_dashboards(&prometheus);
@@ -175,7 +179,7 @@ async fn prometheus_answers_what_dashboards_and_rules_ask() {
             .into_iter()
             .find(|alert| alert.name == name)
             .unwrap();
-        eventually(&format!("{name} sees it"), PATIENCE, || {
+        eventually(&format!("{name} detects the outage"), PATIENCE, || {
             let found = prometheus.query(alert.expr).unwrap();
             (!found.is_empty()).then_some(())
         });
@@ -183,7 +187,7 @@ async fn prometheus_answers_what_dashboards_and_rules_ask() {
     look_at_pages(&cluster, &clients);
 }
 
-/// A command of a runbook is one that there is: its words and flags are taken.
+/// The CLI must accept the subcommands and flags of every command in a runbook.
 #[test]
 fn runbooks_name_commands_that_there_are() {
     let mut commands = BTreeSet::new();

@@ -1,9 +1,11 @@
-//! The published Go, Java and Python clients walk all keys over many regions, in the API versions that they know: raw ones, and with Go
-//! and Python in transactions.
+//! The upstream Go, Java and Python clients scan keys across many regions, in each API version that
+//! they support. All use the raw API; Go and Python also scan in transactions.
 //!
-//! Their programs are in `tests/clients`; each takes steps from its standard input and answers each with a line of JSON.
-//! The first client has put the keys when there were few regions; a fresh one knows nothing yet, and then has all in its
-//! cache. `make setup-test` installs Go, Maven, a JDK and Python; without them the tests fail.
+//! The client programs are in `tests/clients`. Each reads commands from standard input and responds
+//! with one line of JSON. It counts keys three ways: with the client that wrote them, whose region
+//! cache is stale; with a fresh client; and again with that client's warm cache.
+//!
+//! `make setup-test` installs Go, Maven, a JDK and Python. The tests fail without them.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::{Value, json};
@@ -15,10 +17,10 @@ use yadkv_tests::{Cluster, eventually, tools};
 
 const APIS: [&str; 2] = ["v1", "v2"];
 const KEYS: u64 = 6000;
-/// At least that many borders lie between them then.
+/// The minimum number of splits that writing the keys causes.
 const REGIONS: usize = 6;
 
-/// A program that runs and waits for its next step.
+/// A running client program.
 struct Walker {
     child: Child,
     steps: ChildStdin,
@@ -57,7 +59,7 @@ fn sources(name: &str) -> PathBuf {
         .join(name)
 }
 
-/// Where programs are built: beside the tests, for the next run.
+/// Returns a build directory that persists across test runs.
 fn built(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     std::fs::create_dir_all(&folder).unwrap();
@@ -77,11 +79,12 @@ fn regions(cluster: &Cluster) -> usize {
     regions.lines().count()
 }
 
-/// Every key is found once by whoever walks, and what is deleted is gone. `cuts` is for clients that cut regions, too.
+/// Checks that every scan finds each key exactly once, before and after a range deletion. With
+/// `splits`, the client also splits regions.
 fn walk(start: impl Fn(&str, &str) -> Walker, apis: &[&str], counts: &[&str], cuts: bool) {
     let cluster = Cluster::start(&["region.split_keys=500"]);
     let pd = cluster.endpoints.join(",");
-    // What the cluster was asked for its first answer with.
+    // Remove the key that the harness's readiness probe wrote.
     cluster.run(&["raw", "--pd", &pd, "delete", "ready"]);
     let all = |keys: u64| {
         let counts = counts
@@ -93,11 +96,11 @@ fn walk(start: impl Fn(&str, &str) -> Walker, apis: &[&str], counts: &[&str], cu
         let before = regions(&cluster);
         let mut walker = start(&pd, api);
         walker.ask(&format!("put {KEYS}"));
-        eventually("the regions are cut", Duration::from_secs(60), || {
+        eventually("the regions split", Duration::from_secs(60), || {
             (regions(&cluster) >= before + REGIONS).then_some(())
         });
         assert_eq!(walker.ask("count"), all(KEYS), "{api}");
-        // Over several borders, neither end at one.
+        // The range spans several regions, and neither end is a region boundary.
         walker.ask("delete user00000700 user00005200");
         assert_eq!(walker.ask("count"), all(KEYS - 4500), "{api}");
         if cuts {
@@ -125,13 +128,13 @@ fn go() {
     let mut cluster = Cluster::start(&[]);
     let pd = cluster.pd();
     let mut walker = start("transactions")(&pd, "v2");
-    // One region has both keys: each of these is committed by one call.
+    // Both keys are in one region, so these transactions use 1PC.
     assert_eq!(walker.ask("contend"), json!({ "number": 200 }));
     let border = yadkv_tests::transactional_border("m");
     cluster.run(&["ctl", "--pd", &pd, "region", "split", &border]);
-    // Each is committed by its locks.
+    // After the split they use async commit.
     assert_eq!(walker.ask("contend"), json!({ "number": 400 }));
-    // Each holds the number before it adds to it: nobody adds in vain.
+    // Pessimistic transactions lock the counter first, so no increment has to be retried.
     assert_eq!(walker.ask("contend locked"), json!({ "number": 600 }));
     assert_eq!(walker.ask("cross"), json!({ "deadlocks": 1 }));
     reads_are_spread(&cluster, &mut walker);
@@ -141,7 +144,7 @@ fn go() {
     assert_eq!(walker.ask("outlive"), json!({ "refused": true }));
 }
 
-/// Transactional gets that a store has answered, by its status address.
+/// Returns the number of transactional gets served by the store with this status address.
 fn gets(status: &str) -> u64 {
     let (_, page) = yadkv_tests::http::page(status, "/metrics").unwrap();
     let mut lines = page.lines();
@@ -150,7 +153,7 @@ fn gets(status: &str) -> u64 {
     count.unwrap().parse().unwrap()
 }
 
-/// Whoever may read from any replica does a third of it at each store, and never finds less than was there before.
+/// Checks that replica reads are spread evenly over the three stores and are never stale.
 fn reads_are_spread(cluster: &Cluster, walker: &mut Walker) {
     let before: Vec<u64> = cluster.status.iter().map(|one| gets(one)).collect();
     assert_eq!(walker.ask("spread"), json!({ "old": 0 }));
@@ -164,7 +167,7 @@ fn reads_are_spread(cluster: &Cluster, walker: &mut Walker) {
     );
 }
 
-/// A replica that does not vote, on a store of its own, answers whoever asks for such, and never with less than was there.
+/// Checks that a learner on its own store serves learner reads, and that they are never stale.
 fn a_learner_answers(cluster: &mut Cluster, client: impl Fn() -> Walker) {
     let far = cluster.add_store();
     cluster.stores[far].kill();
@@ -240,7 +243,7 @@ fn python() {
         &counts,
         false,
     );
-    // It meets parts the moment they are cut off, and keeps for good what it is told of them.
+    // This client looks up new regions right after a split and never refreshes what it has cached.
     let cluster = Cluster::start(&[]);
     let pd = cluster.pd();
     let mut walker = start(&pd, "transactions");

@@ -1,4 +1,5 @@
-//! Programs that run on TiKV and take longer to build than yadkv: `make programs`.
+//! Third-party TiKV applications that are too slow to build for `make test`. Run them with
+//! `make programs`.
 #![allow(clippy::unwrap_used)]
 
 use std::path::Path;
@@ -6,7 +7,7 @@ use std::process::Command;
 use yadkv_tests::Cluster;
 
 #[test]
-#[ignore = "a quarter of an hour to build: make programs"]
+#[ignore = "slow to build: run `make programs`"]
 fn surrealdb_keeps_its_records_here() {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("programs/surrealdb");
     let built = Path::new(env!("CARGO_TARGET_TMPDIR")).join("surrealdb");
@@ -16,7 +17,7 @@ fn surrealdb_keeps_its_records_here() {
     assert!(status.success(), "SurrealDB does not build");
     let cluster = Cluster::start(&[]);
     let program = built.join("debug/yadkv-test-surrealdb");
-    // It takes one address, as a URL, and learns of the others there.
+    // SurrealDB takes a single address and discovers the other PD members from it.
     let members = cluster.pd();
     let pd = members.split(',').next().unwrap();
     let ran = Command::new(program).arg(pd).output().unwrap();

@@ -1,4 +1,4 @@
-//! Regions of real processes are cut by size and by hand while clients go on.
+//! Size-based and manual region splits, while clients keep running.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use yadkv_proto::api::CUTS_MAX;
 use yadkv_tests::demo::{import, packages, read_back, scan_both_ways};
 use yadkv_tests::{Cluster, eventually, scatter};
 
-/// How long a store lets those wait who asked for a cut, until the placement driver knows of it.
+/// The longest time that a store delays a split response while it reports the split to PD.
 const REPORT_WAIT: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -26,7 +26,7 @@ fn user(number: u64) -> String {
     format!("user{number:016}")
 }
 
-/// The borders of raw V1 regions, as the placement driver knows them.
+/// Returns the start keys of all regions that PD knows.
 async fn borders(client: &Client) -> Vec<Vec<u8>> {
     let regions = client.admin().regions("", 0).await.unwrap();
     let descriptors = regions.into_iter().filter_map(|found| found.region);
@@ -35,7 +35,7 @@ async fn borders(client: &Client) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Package names share long prefixes; keys of both API versions lie in one map of regions.
+/// Package names share long prefixes, and keys of both API versions share one region map.
 #[tokio::test(flavor = "multi_thread")]
 async fn packages_are_cut_by_number_while_a_store_is_gone() {
     let records = packages();
@@ -51,7 +51,7 @@ async fn packages_are_cut_by_number_while_a_store_is_gone() {
         cluster.stores[victim].start();
         scan_both_ways(&raw, &records).await;
         read_back(&raw, &records).await;
-        // A part is cut at 3000 records, so each has at most that many and what came before it was looked at.
+        // A region splits at 3000 keys. Allow for writes that arrive before its size check.
         let least = records.len() / 4000;
         let mut after = 0;
         for _ in 0..500 {
@@ -69,7 +69,7 @@ async fn packages_are_cut_by_number_while_a_store_is_gone() {
     }
 }
 
-/// Writers and readers that never hear of a split but by a little delay.
+/// A workload that must see splits only as short delays.
 struct Load {
     stop: AtomicBool,
     calls: AtomicU64,
@@ -93,7 +93,8 @@ impl Load {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cuts_by_hand_go_unnoticed_under_load() {
-    // A caller whose leader goes a round or more before it applies the split learns of it from any store, at any time.
+    // If leadership moves before the split is applied, the client may learn of the split from any
+    // store at any time. Balancing is off to prevent that.
     let cluster = Cluster::start(&[
         "store.memory=256MiB",
         "schedule.balance_leaders=false",
@@ -109,7 +110,7 @@ async fn cuts_by_hand_go_unnoticed_under_load() {
         .collect();
     let enough = |more: u64| {
         let from = load.calls.load(Ordering::Relaxed);
-        eventually("calls go on", Duration::from_secs(10), || {
+        eventually("requests continue", Duration::from_secs(10), || {
             (load.calls.load(Ordering::Relaxed) >= from + more).then_some(())
         });
     };
@@ -132,12 +133,13 @@ async fn cuts_by_hand_go_unnoticed_under_load() {
         assert_eq!(regions.len(), 2);
         assert_eq!(regions[0].end_key, key.as_bytes());
         assert_eq!(regions[1].start_key, key.as_bytes());
-        // The placement driver is told before the caller, who does not wait longer than that for it.
+        // PD learns of the split before the client does, unless the report takes longer than
+        // `REPORT_WAIT`.
         let is_in_time = begun.elapsed() < REPORT_WAIT;
         let border = key.into_bytes();
         while !borders(&client).await.contains(&border) {
-            assert!(!is_in_time, "the caller was told first");
-            assert!(begun.elapsed() < PATIENCE, "the map has no such border");
+            assert!(!is_in_time, "the client learned of the split before PD");
+            assert!(begun.elapsed() < PATIENCE, "PD lacks the boundary");
         }
         let value = published.get("user-published".to_owned()).await.unwrap();
         assert_eq!(value, Some(b"1".to_vec()));
@@ -146,7 +148,7 @@ async fn cuts_by_hand_go_unnoticed_under_load() {
         .map(|number| user(number * 100 + 7).into())
         .collect();
     let regions = client.admin().split_regions(many, None).await.unwrap();
-    assert_eq!(regions.len(), 99 + 4, "four regions were cut");
+    assert_eq!(regions.len(), 99 + 4, "four regions were split");
     enough(2000);
     load.stop.store(true, Ordering::Relaxed);
     for writer in writers {
@@ -184,10 +186,10 @@ async fn bad_cuts_are_refused_by_name() {
     assert_eq!(String::from_utf8_lossy(&regions.stdout).lines().count(), 8);
 }
 
-/// Somebody who is about to fill a range asks the placement driver for borders in it.
+/// A client pre-splits and scatters a range before a bulk load.
 #[tokio::test(flavor = "multi_thread")]
 async fn borders_that_were_asked_for_are_there_and_led_everywhere() {
-    // Nothing else spreads them.
+    // Balancing is off, so only the scatter can spread the leaders.
     let cluster = Cluster::start(&["schedule.balance_leaders=false"]);
     let client = client(&cluster, Api::default()).await;
     let wanted: Vec<_> = (0..60).map(scatter::border).collect();

@@ -1,4 +1,5 @@
-//! Servers that are asked to stop: they hand over, nobody sees an error, and what they say of themselves is true.
+//! Graceful shutdown: servers transfer leadership, clients see no errors, and the health probes are
+//! accurate.
 #![allow(clippy::unwrap_used)]
 
 use rustix::process::Signal;
@@ -8,7 +9,6 @@ use yadkv_tests::http::page;
 use yadkv_tests::load::Load;
 use yadkv_tests::{Cluster, borders, eventually};
 
-/// How long a server may take to stop.
 const STOP_MAX: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -42,17 +42,17 @@ async fn servers_that_are_asked_to_stop_hand_over() {
     let leads = members.iter().find(|member| member["leader"] == true);
     let url = leads.unwrap()["client_urls"].to_string();
     let leader = cluster.pds.iter().position(|pd| url.contains(pd.address()));
-    let leader = leader.expect("it is one of ours");
+    let leader = leader.expect("the leader is a known member");
 
     let status = cluster.status[0].clone();
     is_ready(&status);
     cluster.stores[0].signal(Signal::TERM);
-    assert!(cluster.stores[0].wait(STOP_MAX), "it ended with an error");
+    assert!(cluster.stores[0].wait(STOP_MAX), "the server failed");
     let said = cluster.stores[0].log();
     let handed_over = said
         .lines()
         .rfind(|line| line.contains("leadership handed over"));
-    let handed_over = handed_over.expect("it says so");
+    let handed_over = handed_over.expect("the store logs the transfer");
     assert!(handed_over.contains("left=0"), "{handed_over}");
     load.goes_on(200, "without a store");
     cluster.stores[0].start();
@@ -62,7 +62,7 @@ async fn servers_that_are_asked_to_stop_hand_over() {
     is_ready(&address);
     let before = client.timestamp().await.unwrap();
     cluster.pds[leader].signal(Signal::TERM);
-    assert!(cluster.pds[leader].wait(STOP_MAX), "it ended with an error");
+    assert!(cluster.pds[leader].wait(STOP_MAX), "the server failed");
     assert!(client.timestamp().await.unwrap() > before);
     load.goes_on(200, "without a placement driver");
     cluster.pds[leader].start();
@@ -70,16 +70,16 @@ async fn servers_that_are_asked_to_stop_hand_over() {
     load.stop().await;
 }
 
-/// Nobody can take over: it stops nevertheless, in time.
+/// A store shuts down in time even if it cannot transfer leadership.
 #[test]
 fn a_store_that_is_alone_stops_in_time() {
     let mut cluster = Cluster::start(&[&borders(2)]);
     cluster.wait_until_leaders_are_spread();
     cluster.stores[1].kill();
     cluster.stores[2].kill();
-    // It leads for as long as it does not know that it is alone, and knows nobody who could take over.
+    // The store remains leader until it notices the lost quorum, but has no transfer target.
     let began = Instant::now();
     cluster.stores[0].signal(Signal::TERM);
-    assert!(cluster.stores[0].wait(STOP_MAX), "it ended with an error");
+    assert!(cluster.stores[0].wait(STOP_MAX), "the server failed");
     assert!(began.elapsed() < STOP_MAX);
 }

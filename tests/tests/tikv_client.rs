@@ -1,4 +1,4 @@
-//! The published `tikv-client`, unmodified, in both API versions.
+//! The unmodified upstream Rust `tikv-client`, with both API versions.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::time::{Duration, Instant};
@@ -109,7 +109,7 @@ async fn raw_calls_in_both_versions() {
     every_call(&v2).await;
 }
 
-/// Transactions of the published client: two keys change together, the past stays, and who comes second is told so.
+/// Checks atomic commits, snapshot reads and write conflicts.
 async fn transactions(endpoints: Vec<String>, config: Config) {
     use tikv_client::{CheckLevel, TransactionClient, TransactionOptions};
     let client = TransactionClient::new_with_config(endpoints, config)
@@ -137,9 +137,7 @@ async fn transactions(endpoints: Vec<String>, config: Config) {
     one.insert("b".to_owned(), "2").await.unwrap();
     two.put("a".to_owned(), "lost").await.unwrap();
     one.commit().await.unwrap();
-    two.commit()
-        .await
-        .expect_err("it began before the other one ended");
+    two.commit().await.expect_err("write conflict");
 
     let mut reader = client.begin_with_options(options()).await.unwrap();
     assert_eq!(reader.get("a".to_owned()).await.unwrap(), None);
@@ -157,7 +155,7 @@ async fn transactions(endpoints: Vec<String>, config: Config) {
     assert_eq!(past.get("a".to_owned()).await.unwrap(), Some(b"1".to_vec()));
     assert_eq!(past.get("b".to_owned()).await.unwrap(), None);
 
-    // Committed in one round trip: by one call where one region has all keys, else by its locks.
+    // Use 1PC if one region has all keys, and async commit otherwise.
     let (near, far) = (["a", "b"], ["a", "q"]);
     for (keys, value, options) in [
         (near, "near", options().try_one_pc()),
@@ -182,7 +180,7 @@ async fn transactions(endpoints: Vec<String>, config: Config) {
         }
     }
 
-    // On both sides of a border, and to the end of all keys.
+    // Destroy an unbounded range that crosses a region boundary.
     let mut last = client.begin_with_options(options()).await.unwrap();
     last.put("a".to_owned(), "stays").await.unwrap();
     last.put("z".to_owned(), "goes").await.unwrap();
@@ -203,7 +201,7 @@ async fn all(client: &tikv_client::TransactionClient) -> Vec<String> {
 async fn the_published_client_changes_keys_together_over_borders() {
     let cluster = Cluster::start(&[]);
     let pd = cluster.pd();
-    // Between the keys of the transactions.
+    // Split between the keys that the transactions use.
     cluster.run(&[
         "ctl",
         "--pd",
@@ -218,7 +216,7 @@ async fn the_published_client_changes_keys_together_over_borders() {
     let v2 = Config::default().with_default_keyspace();
     transactions(endpoints(), v2.clone()).await;
 
-    // The space of API V1 is theirs from now on, on every store.
+    // This makes transactions the owner of the API V1 key space on every store.
     transactions(endpoints(), Config::default()).await;
     let client = |config| tikv_client::TransactionClient::new_with_config(endpoints(), config);
     let client_v1 = client(Config::default()).await.unwrap();
@@ -237,7 +235,7 @@ async fn the_published_client_changes_keys_together_over_borders() {
     assert!(shown.contains("transactions"), "{shown}");
 }
 
-/// The default kind of transaction of the published client: it holds what it is about to change, and others come later.
+/// A pessimistic transaction locks keys before it changes them, and other writers wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_published_client_locks_before_it_changes() {
     let cluster = Cluster::start(&[]);
@@ -261,8 +259,8 @@ async fn the_published_client_locks_before_it_changes() {
         async move {
             loop {
                 let mut two = client.begin_pessimistic().await.unwrap();
-                // It has the key once the first one has let go of it. A client that has waited for long may be told that the
-                // first one is gone, and begins again.
+                // The lock is granted once the first transaction releases it. After a long wait the
+                // client may instead get an error that the first transaction is gone, and retries.
                 let Ok(seats) = two.get_for_update("seats".to_owned()).await else {
                     two.rollback().await.unwrap();
                     continue;
@@ -282,7 +280,7 @@ async fn the_published_client_locks_before_it_changes() {
     again.rollback().await.unwrap();
 }
 
-/// Tenants have the same keys and do not meet, whatever client they use.
+/// Keyspaces isolate identical keys from each other, for raw and transactional clients.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_keyspace_has_keys_of_its_own() {
     use tikv_client::{BoundRange, TransactionClient, TransactionOptions};
@@ -335,7 +333,7 @@ async fn a_keyspace_has_keys_of_its_own() {
     let disabled = &cluster.ctl(&["keyspace", "disable", "tenant"])[0];
     assert_eq!(disabled["state"], "DISABLED");
     let refused = RawClient::new_with_config(endpoints(), config(Some("tenant"))).await;
-    assert!(refused.is_err(), "this client does not look at the state");
+    assert!(refused.is_err(), "PD must reject a disabled keyspace");
     cluster.ctl(&["keyspace", "enable", "tenant"]);
     let again = RawClient::new_with_config(endpoints(), config(Some("tenant"))).await;
     assert!(again.is_ok());
@@ -370,13 +368,13 @@ async fn the_async_commit_of_a_dead_client_is_visible_after_its_ttl() {
                 }
                 transaction.commit().await.unwrap()
             });
-            // What it would have done in the background is not done.
+            // Cancel the background commit of the locks.
             runtime.shutdown_background();
             committed
         });
         assert!(
             dies.join().unwrap().is_some(),
-            "it was told that it is committed"
+            "the commit was acknowledged"
         );
         left += usize::from(cluster.run(&["ctl", "--pd", &pd, "locks"]) != "no locks\n");
         let begun = Instant::now();

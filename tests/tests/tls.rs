@@ -1,4 +1,4 @@
-//! A cluster whose every port speaks TLS, and asks who connects.
+//! A cluster with mutual TLS on every port.
 #![allow(clippy::unwrap_used)]
 
 use std::io::{BufRead, BufReader};
@@ -34,7 +34,8 @@ fn certificates(cluster: &mut Cluster) -> &mut Certificates {
     cluster.certificates.as_mut().unwrap()
 }
 
-/// What a command with nothing in its environment says when it fails; `None` if it does not.
+/// Runs a command without the TLS environment variables. Returns its error message, or `None` if it
+/// succeeds.
 fn refusal(args: &[&str], flags: &[String]) -> Option<String> {
     let output = Command::new(binary())
         .args(args)
@@ -73,12 +74,12 @@ async fn everybody_talks_with_certificates() {
         0,
         "{whole:?}"
     );
-    // Each member is asked: all but one pass the question on.
+    // Query every member, so that followers forward the request to the leader.
     for member in &cluster.endpoints {
         let stores = cluster.run(&["ctl", "--json", "--pd", member, "store"]);
         assert_eq!(stores.lines().count(), 3, "{stores}");
     }
-    // The stores' status ports are asked for every peer.
+    // This command queries the status port of each peer's store.
     let regions = cluster.rows(&["region"]).unwrap();
     let id = regions[0]["id"].to_string();
     let region = cluster.rows(&["region", &id]).unwrap();
@@ -150,7 +151,7 @@ fn who_cannot_prove_itself_is_told_so() {
         ),
         (&ctl, Vec::new(), "speaks TLS only"),
     ];
-    // Side by side: the SDK goes on trying for a while.
+    // Run the cases in parallel, because the SDK retries for a while.
     std::thread::scope(|scope| {
         for (args, flags, words) in &cases {
             scope.spawn(move || {
@@ -166,7 +167,8 @@ fn who_cannot_prove_itself_is_told_so() {
     assert!(cluster.succeeds_within(&["raw", "--pd", &pd, "put", "a", "1"], PATIENCE));
 }
 
-/// One with a foreign certificate waits and says why, one with an expired one does not start.
+/// A store with an untrusted certificate keeps retrying and logs why. One with an expired
+/// certificate does not start.
 fn a_server_says_what_is_wrong(cluster: &Cluster, stranger: &TlsFiles, expired: &TlsFiles) {
     let data = cluster.folder.path().join("stray").display().to_string();
     let pd = cluster.pd();
@@ -214,7 +216,7 @@ async fn certificates_are_exchanged_under_load() {
     let load = Load::start(&raw, 4, |writer, number| format!("{writer}/{number}"));
     load.goes_on(100, "at first");
 
-    // Both CAs are trusted, then there are new certificates, then the old CA is forgotten.
+    // Rotate in three steps: trust both CAs, issue new certificates, then drop the old CA.
     let next = authority("the next CA");
     let all = certificates(&mut cluster);
     all.trust(&[all.authority(), &next]);
@@ -248,27 +250,27 @@ async fn certificates_are_exchanged_under_load() {
     let all = certificates(&mut cluster);
     all.trust(&[all.authority()]);
     let pd = cluster.endpoints[0].clone();
-    eventually("the old CA is forgotten", PATIENCE, || {
+    eventually("the old CA is rejected", PATIENCE, || {
         refusal(&["ctl", "--pd", &pd, "store"], &Certificates::flags(&old))
     });
 
-    // What begins anew knows nothing but the new ones.
+    // Restarted servers have only the new certificates.
     for number in 0..3 {
         cluster.stores[number].kill();
         cluster.stores[number].start();
-        load.goes_on(100, "after a store began anew");
+        load.goes_on(100, "after a store restarted");
         cluster.pds[number].kill();
         cluster.pds[number].start();
-        load.goes_on(100, "after a placement driver began anew");
+        load.goes_on(100, "after a placement driver restarted");
     }
     load.stop().await;
     cluster.nobody_crashed();
 }
 
-/// Waits until each of these addresses answers a client with such certificates.
+/// Waits until every address accepts a client with these certificates.
 fn everybody_takes(cluster: &Cluster, files: &TlsFiles, addresses: &[String]) {
     for address in addresses {
-        let what = format!("{address} takes {files:?}");
+        let what = format!("{address} accepts {files:?}");
         eventually(&what, PATIENCE, || {
             let args = ["ctl", "log", address];
             refusal(&args, &Certificates::flags(files))
@@ -279,7 +281,7 @@ fn everybody_takes(cluster: &Cluster, files: &TlsFiles, addresses: &[String]) {
     cluster.nobody_crashed();
 }
 
-/// The code of a page, asked for without a certificate.
+/// Returns the HTTP status code of a GET request.
 async fn page(tls: &Tls, address: &str, path: &str) -> String {
     let mut connection = tls.pages().dial(address).await.unwrap();
     let asked = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n");
@@ -290,7 +292,8 @@ async fn page(tls: &Tls, address: &str, path: &str) -> String {
     answer.split(' ').nth(1).unwrap().to_owned()
 }
 
-/// Waits until all is well. A store that was given a replica just now is not ready, which is an answer too.
+/// Waits until a probe returns 200. A store that has just received a replica may briefly return 503
+/// for `/ready`.
 async fn becomes_well(tls: &Tls, address: &str, path: &str) {
     loop {
         match (page(tls, address, path).await.as_str(), path) {
@@ -321,7 +324,7 @@ async fn probes_are_answered_without_a_certificate_and_nothing_else_is() {
     for address in [&cluster.endpoints[..], &cluster.status[..]].concat() {
         for path in PROBES {
             let well = timeout(PATIENCE, becomes_well(&tls, &address, path)).await;
-            well.unwrap_or_else(|_| panic!("{address}{path} is never well"));
+            well.unwrap_or_else(|_| panic!("{address}{path} never returned 200"));
         }
         for path in [
             "/config",
@@ -336,7 +339,7 @@ async fn probes_are_answered_without_a_certificate_and_nothing_else_is() {
     let flags = Certificates::flags(&nobody);
     let said = refusal(&["ctl", "--pd", &pd, "store"], &flags).unwrap();
     assert!(said.contains("set tls.cert and tls.key"), "{said}");
-    // A store's own port has no pages: it does not even talk.
+    // A store's gRPC port has no probes, so it rejects the handshake.
     let store = cluster.stores[0].address();
     let dialled = tls.connector().dial(store).await;
     let heard = match dialled {

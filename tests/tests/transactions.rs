@@ -1,4 +1,5 @@
-//! Transactions over real processes: by the command line, while stores die, and by clients that die themselves.
+//! Transactions on real processes: through the CLI, while stores are killed, and with clients that
+//! die during a commit.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use futures::TryStreamExt;
@@ -21,7 +22,7 @@ async fn connect(cluster: &Cluster) -> TransactionClient {
     client.await.unwrap().transactions()
 }
 
-/// A cluster whose transactional keys lie in four regions.
+/// Starts a cluster with the accounts spread over four regions.
 fn cluster() -> Cluster {
     let cluster = Cluster::start(&[]);
     for number in [15, 30, 45] {
@@ -41,7 +42,7 @@ fn amount(value: Option<&bytes::Bytes>) -> u64 {
     })
 }
 
-/// What is in all accounts together at one moment.
+/// Returns the total balance of all accounts in one snapshot.
 async fn total(bank: &TransactionClient) -> u64 {
     let look = bank.begin().await.unwrap();
     let pairs: Vec<_> = look
@@ -97,7 +98,7 @@ async fn money_stays_in_the_bank_while_a_store_dies() {
             Instant::now() + Duration::from_secs(40),
         );
         while done.load(Ordering::Relaxed) < target {
-            assert!(Instant::now() < deadline, "transactions stand still {when}");
+            assert!(Instant::now() < deadline, "transactions stall {when}");
             assert_eq!(total(&bank).await, ACCOUNTS * FIRST, "{when}");
         }
     };
@@ -105,7 +106,7 @@ async fn money_stays_in_the_bank_while_a_store_dies() {
     cluster.stores[1].kill();
     goes_on(200, "without a store").await;
     cluster.stores[1].start();
-    goes_on(200, "with it again").await;
+    goes_on(200, "after the restart").await;
     stop.store(true, Ordering::Relaxed);
     for clerk in clerks {
         clerk.await.unwrap();
@@ -114,7 +115,8 @@ async fn money_stays_in_the_bank_while_a_store_dies() {
     cluster.nobody_crashed();
 }
 
-/// Each transaction writes its number to three keys in different regions; its client stops at some moment of the commit.
+/// Each transaction writes its number to three keys in different regions, and is cancelled at a
+/// random point of the commit.
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_dies_in_a_commit_leaves_all_of_it_or_nothing() {
     let cluster = cluster();
@@ -135,7 +137,8 @@ async fn whoever_dies_in_a_commit_leaves_all_of_it_or_nothing() {
                 >> 33)
                 % 9000,
         );
-        // The task that makes the other keys follow dies with its client as well, if it was not begun yet.
+        // Cancelling also prevents the background commit of the secondaries, unless it has already
+        // started.
         let _ = tokio::time::timeout(life, transaction.commit()).await;
         let begun = Instant::now();
         let found = others.begin().await.unwrap().batch_get(keys).await.unwrap();
@@ -145,7 +148,7 @@ async fn whoever_dies_in_a_commit_leaves_all_of_it_or_nothing() {
             "round {round}: {found:?}"
         );
     }
-    // Locks stand for 3 s.
+    // The lock TTL is 3 s.
     assert!(
         slowest < Duration::from_secs(10),
         "others waited for {slowest:?}"
@@ -201,7 +204,8 @@ fn statements_of_a_shell_are_one_transaction() {
     assert_eq!(said(&["scan", "--keys-only"]), "b\n");
 }
 
-/// Locks count from when a transaction began: one that was open for longer than they stand lives all the same.
+/// A lock's TTL counts from `start_ts`. Readers must not roll back a transaction just because it
+/// was open for longer than the default TTL.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_was_open_for_long_is_committed_among_readers() {
     const OLD: Duration = Duration::from_secs(4);
@@ -227,7 +231,7 @@ async fn a_transaction_that_was_open_for_long_is_committed_among_readers() {
                 let look = bank.begin().await.unwrap();
                 let both = keys(now.load(Ordering::Relaxed));
                 let found = look.batch_get(both).await.unwrap();
-                assert_eq!(found[0], found[1], "all of it or nothing");
+                assert_eq!(found[0], found[1], "the commit is atomic");
             }
         })
     });
@@ -244,7 +248,7 @@ async fn a_transaction_that_was_open_for_long_is_committed_among_readers() {
     readers.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
-/// The leader of a key, and what it wants to be told with each request.
+/// Returns a gRPC client for the leader of a key's region, and the request context.
 async fn by_hand(client: &Client, key: &[u8]) -> (TikvClient<Channel>, Option<Box<Context>>) {
     let admin = client.admin();
     let found = admin.region_by_key(yadkv_proto::codec::encode(key)).await;
@@ -263,7 +267,7 @@ async fn by_hand(client: &Client, key: &[u8]) -> (TikvClient<Channel>, Option<Bo
     (TikvClient::connect(address).await.unwrap(), context)
 }
 
-/// What a large transaction has left is ended at once, not lock by lock.
+/// The locks of a large transaction are resolved in bulk instead of one by one.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_locks_of_one_dead_client_are_one_obstacle() {
     let cluster = Cluster::start(&[]);
@@ -311,11 +315,12 @@ async fn many_locks_of_one_dead_client_are_one_obstacle() {
         count.unwrap().parse::<u64>().unwrap()
     };
     let calls: u64 = cluster.status.iter().map(ended).sum();
-    // Some for each part of the prewrite.
+    // Allow a few calls per prewrite batch.
     assert!((1..20).contains(&calls), "{calls}");
 }
 
-/// Requests made by hand, as by a client that has a clock of its own; and what an operator sees of them.
+/// Sends handcrafted requests with future timestamps, and checks the output of `ctl locks` and
+/// `ctl mvcc`.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_future_is_refused_and_locks_are_shown() {
     const HOUR: u64 = 3_600_000 << 18;
@@ -395,9 +400,9 @@ async fn who_waits_for_a_lock_no_longer_gives_back_what_it_holds() {
     let patience = Duration::from_millis(100);
     let waited = tokio::time::timeout(patience, two.get_for_update("account/01")).await;
     assert!(waited.is_err(), "the key is held");
-    // Long before its time is over.
+    // The lock is released well before its TTL expires.
     let free = tokio::time::timeout(Duration::from_secs(2), one.get_for_update("account/50"));
-    assert_eq!(free.await.expect("it is free").unwrap(), None);
+    assert_eq!(free.await.expect("the lock was released").unwrap(), None);
     let ended = two.commit().await.unwrap_err().to_string();
     assert!(ended.contains("has ended"), "{ended}");
     one.put("account/50", "7").unwrap();

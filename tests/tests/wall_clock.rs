@@ -36,7 +36,7 @@ async fn assert_timestamps_advance(client: &Client) {
         let ahead_ms = (next >> 18).saturating_sub(real_ms.as_millis() as u64);
         assert!(ahead_ms < 60_000, "a timestamp is {ahead_ms} ms ahead");
         assert!(next > last);
-        assert!(started.elapsed() < TIMEOUT, "timestamps stand still");
+        assert!(started.elapsed() < TIMEOUT, "timestamps do not advance");
         last = next;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -1,4 +1,4 @@
-// Walks the keys of a cluster with the published Go client; see tests/tests/other_clients.rs for what it is asked.
+// Runs the commands of tests/tests/other_clients.rs with the upstream Go client.
 package main
 
 import (
@@ -14,10 +14,10 @@ import (
 
 const page = 1000
 
-// One kind of client.
+// keys is implemented by the raw and the transactional client.
 type keys interface {
 	put(pairs [][2][]byte)
-	// The number of keys: as the first client sees them, and as a fresh one does, twice.
+	// count scans all keys with the original client, and twice with a fresh one.
 	count(answer map[string]any)
 	remove(start, end []byte)
 }
@@ -31,7 +31,7 @@ func must(err error) {
 
 func main() {
 	pd, v2 := strings.Split(os.Args[1], ","), os.Args[2] == "v2"
-	// Its own log goes to standard output otherwise, where the answers belong.
+	// The client logs to standard output, which is reserved for responses.
 	log.SetLevel(zapcore.FatalLevel)
 	var walked keys
 	if os.Args[3] == "transactions" {

@@ -34,7 +34,7 @@ func (r raw) put(pairs [][2][]byte) {
 }
 
 func (r raw) count(answer map[string]any) {
-	// Page after page.
+	// Scan one page at a time.
 	count := func(client *rawkv.Client) int {
 		found, start := 0, []byte{}
 		for {

@@ -34,7 +34,7 @@ func newTransactional(pd []string, v2 bool) keys {
 	return transactional{connect, connect()}
 }
 
-// A transaction that wants to be committed in one round trip.
+// quick begins a transaction with 1PC and async commit enabled.
 func quick(client *txnkv.Client) *txnkv.KVTxn {
 	change, err := client.Begin()
 	must(err)
@@ -43,7 +43,7 @@ func quick(client *txnkv.Client) *txnkv.KVTxn {
 	return change
 }
 
-// All in one transaction.
+// put writes all pairs in one transaction.
 func (t transactional) put(pairs [][2][]byte) {
 	change := quick(t.first)
 	for _, pair := range pairs {
@@ -86,7 +86,7 @@ func number(value []byte) int {
 	return number
 }
 
-// What a key is, locked by a transaction from then on.
+// hold acquires a pessimistic lock on a key and returns its value.
 func (t transactional) hold(change *txnkv.KVTxn, name []byte) ([]byte, error) {
 	change.SetPessimistic(true)
 	for {
@@ -98,14 +98,15 @@ func (t transactional) hold(change *txnkv.KVTxn, name []byte) ([]byte, error) {
 		if err == nil {
 			return wait.Values[string(name)].Value, nil
 		}
-		// Somebody was quicker: the statement is done again, later.
+		// After a write conflict, retry with a later for_update_ts.
 		if !tikverr.IsErrWriteConflict(err) {
 			return nil, err
 		}
 	}
 }
 
-// Many clients add to one number, each some times, and write it down under another key as well; what it is in the end.
+// contend increments a counter concurrently and mirrors it to a second key. It returns the final
+// value, or -1 if the two keys differ.
 func (t transactional) contend(clients, times int, holds bool) int {
 	ctx, name, other := context.Background(), []byte("number"), []byte("copy")
 	read := func(change *txnkv.KVTxn, name []byte) int {
@@ -147,11 +148,11 @@ func (t transactional) contend(clients, times int, holds bool) int {
 	return -1
 }
 
-// Two transactions lock two keys each, in opposite orders; how many of them are told that they cannot go on.
+// cross makes two transactions lock two keys in opposite orders, and counts the deadlock errors.
 func (t transactional) cross() int {
 	names := [][]byte{[]byte("copy"), []byte("number")}
 	var began, all sync.WaitGroup
-	var told atomic.Int32
+	var deadlocks atomic.Int32
 	began.Add(len(names))
 	for place, name := range names {
 		all.Go(func() {
@@ -163,7 +164,7 @@ func (t transactional) cross() int {
 			_, err = t.hold(change, names[1-place])
 			var deadlock *tikverr.ErrDeadlock
 			if errors.As(err, &deadlock) {
-				told.Add(1)
+				deadlocks.Add(1)
 			} else {
 				must(err)
 			}
@@ -171,10 +172,10 @@ func (t transactional) cross() int {
 		})
 	}
 	all.Wait()
-	return int(told.Load())
+	return int(deadlocks.Load())
 }
 
-// Clients write a number each, and read it from whichever replica is next, or from learners; how often that was an older one.
+// spread reads each write back from any replica, or from learners, and counts the stale reads.
 func (t transactional) spread(clients, times int, learners bool) int {
 	ctx, from := context.Background(), kv.ReplicaReadMixed
 	if learners {
@@ -205,15 +206,15 @@ func (t transactional) spread(clients, times int, learners bool) int {
 	return int(old.Load())
 }
 
-// A transaction that reads again and again until what it looks for may be gone; whether it is told so.
+// A transaction that reads again and again until what it looks for may be gone; whether it is deadlocks so.
 func (t transactional) outlive() bool {
 	change := quick(t.first)
 	for look := range 600 {
 		time.Sleep(100 * time.Millisecond)
-		// What it has read once it does not ask for again.
+		// Read a new key each time, because the client caches earlier reads.
 		_, err := change.Get(context.Background(), []byte("number"+strconv.Itoa(look)))
 		if err != nil && !tikverr.IsErrNotFound(err) {
-			// The store and the client have the same words for it.
+			// The store and the client use the same error text.
 			return strings.Contains(err.Error(), "GC life time is shorter than transaction duration")
 		}
 	}

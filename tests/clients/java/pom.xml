@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The published Java client against a cluster; see tests/tests/other_clients.rs. `out` is where everything is put. -->
+<!-- The upstream Java client against a cluster; see tests/tests/other_clients.rs. `out` is the build directory. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>yadkv.tests</groupId>
@@ -17,7 +17,7 @@
       <artifactId>tikv-client-java</artifactId>
       <version>3.3.5</version>
     </dependency>
-    <!-- The client's log goes nowhere. -->
+    <!-- Discard the client's log. -->
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-nop</artifactId>

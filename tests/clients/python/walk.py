@@ -1,4 +1,4 @@
-"""Walks the keys of a cluster with a published Python client; see tests/tests/other_clients.rs for what it is asked."""
+"""Runs the commands of tests/tests/other_clients.rs with an upstream Python client."""
 
 import json
 import sys
@@ -8,7 +8,7 @@ PD = sys.argv[1].split(",")
 
 
 def paged(scan_keys):
-    """All keys, page after page."""
+    """Returns all keys, scanning one page at a time."""
     found, start = [], b""
     while True:
         keys = scan_keys(start, b"v", PAGE)
@@ -45,7 +45,7 @@ class Transactional:
         self.client = tikv_client.TransactionClient.connect(PD)
 
     def put(self, pairs):
-        # One after the other, so that regions are cut meanwhile.
+        # Use many small transactions, so that regions split between them.
         for at in range(0, len(pairs), 20):
             transaction = self.client.begin()
             for key, value in pairs[at : at + 20]:

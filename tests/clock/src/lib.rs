@@ -1,53 +1,52 @@
-//! A wall clock that a test sets while servers run: loaded into a server before the C library (`LD_PRELOAD`), whose functions
-//! of the same names it stands in front of.
+//! An `LD_PRELOAD` library that lets a test shift the wall clock of a running server.
 //!
-//! *Life of a question for the time*: the kernel is asked → for clocks of the day, the file that [`FILE`] names says how many
-//! seconds are added. It is read for each question anew, so that a test sets a clock by renaming a file into its place.
-//! Clocks that only go forward, by which leases are judged, are left alone, as they are by an operator who sets the time.
+//! It wraps the C library's time functions and adds an offset in seconds to the real-time clocks.
+//! The offset is read on every call from the file named by [`FILE`], so a test changes it with an
+//! atomic rename. Monotonic clocks, which leases use, are unaffected, just as when an operator sets
+//! the time.
 //!
-//! *Why not libfaketime*: it allocates when it is first asked, and the allocator of the server, which stands behind `malloc`,
-//! asks for the time while it starts: both wait for each other. So nothing here may allocate.
+//! Nothing here may allocate: the server's allocator reads the clock while it initialises.
+//! libfaketime deadlocks for that reason, because it allocates on its first call.
 //!
-//! *Limits*: a wait for a moment of the day is not cut short or drawn out by a clock that is set meanwhile: it takes as long as
-//! it seemed to when it began. Every question is a system call, and those for the day read a file. Glibc from 2.30 on.
-//!
-//! *Failure*: a process whose clock cannot be read ends at once, with status 127 and the reason: a test must not pass with
-//! right clocks.
+//! A clock change does not shorten or extend a timed wait that has already started. Every clock
+//! read is a system call, and real-time reads also open a file. The library needs glibc 2.30 or
+//! later. If the offset cannot be read, the process prints why and exits with status 127, so that a
+//! test cannot pass with unshifted clocks.
 #![cfg(target_os = "linux")]
-#![allow(unsafe_code)] // Functions of the C library are what this is.
+#![allow(unsafe_code)] // This crate overrides C library functions.
 
 use libc::{c_int, c_long, c_void, clockid_t, time_t, timespec, timeval};
 use std::ffi::CStr;
 use std::mem::MaybeUninit;
 
-/// The environment variable with the path of the file.
+/// The environment variable that holds the path of the offset file.
 const FILE: &CStr = c"YADKV_TEST_CLOCK";
 
-/// Longest text of a file.
 const TEXT_BYTES_MAX: usize = 32;
 
 const NANOSECONDS_OF_MICROSECOND: c_long = 1000;
 
 fn fail(why: &[u8]) -> ! {
-    // SAFETY: the bytes are valid for reads, and a process may end at any time.
+    // SAFETY: The slice is valid for reads, and `_exit` may be called at any time.
     unsafe {
         libc::write(libc::STDERR_FILENO, why.as_ptr().cast(), why.len());
         libc::_exit(127)
     }
 }
 
-/// How many seconds the clock is ahead of the time; negative if it is behind.
+/// Returns the clock offset in seconds. A negative offset means that the clock is behind.
 fn ahead() -> time_t {
     let mut text = [0_u8; TEXT_BYTES_MAX];
-    // SAFETY: names are ended by zero, and the buffer is as long as said. The descriptor is closed once, and nobody else has it.
+    // SAFETY: The strings are NUL-terminated, and the length passed is that of the buffer. The
+    // descriptor is local and closed once.
     let length = unsafe {
         let path = libc::getenv(FILE.as_ptr());
         if path.is_null() {
-            fail(b"test clock: YADKV_TEST_CLOCK names no file\n");
+            fail(b"test clock: YADKV_TEST_CLOCK is not set\n");
         }
         let file = libc::open(path, libc::O_RDONLY | libc::O_CLOEXEC);
         if file < 0 {
-            fail(b"test clock: the file that YADKV_TEST_CLOCK names cannot be opened\n");
+            fail(b"test clock: cannot open the YADKV_TEST_CLOCK file\n");
         }
         let length = libc::read(file, text.as_mut_ptr().cast::<c_void>(), text.len());
         libc::close(file);
@@ -59,26 +58,24 @@ fn ahead() -> time_t {
     let read = read.and_then(|text| str::from_utf8(text).ok());
     match read.and_then(|text| text.trim_ascii().parse().ok()) {
         Some(seconds) => seconds,
-        None => {
-            fail(b"test clock: the file that YADKV_TEST_CLOCK names holds no number of seconds\n")
-        }
+        None => fail(b"test clock: the YADKV_TEST_CLOCK file must contain a number of seconds\n"),
     }
 }
 
-/// The time of a clock as a server sees it.
+/// Reads a clock, and adds the offset if it is a real-time clock.
 ///
 /// # Safety
 ///
-/// As for the function of that name in POSIX: `time` points to a place for the answer.
+/// As in POSIX, `time` must be valid for writes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
-    // SAFETY: the kernel writes where the caller allows it.
+    // SAFETY: The caller guarantees that `time` is valid for writes.
     let status = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) };
     if status != 0 {
         return -1;
     }
     if clock == libc::CLOCK_REALTIME || clock == libc::CLOCK_REALTIME_COARSE {
-        // SAFETY: the kernel has just written there.
+        // SAFETY: The kernel has just initialised `*time`.
         unsafe { (*time).tv_sec += ahead() };
     }
     0
@@ -86,23 +83,23 @@ pub unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) ->
 
 fn now() -> timespec {
     let mut time = MaybeUninit::uninit();
-    // SAFETY: it is written before it is read: the kernel knows this clock.
+    // SAFETY: `CLOCK_REALTIME` always exists, so the call initialises `time`.
     unsafe {
         clock_gettime(libc::CLOCK_REALTIME, time.as_mut_ptr());
         time.assume_init()
     }
 }
 
-/// The time of the day in microseconds.
+/// Reads the shifted wall clock with microsecond precision.
 ///
 /// # Safety
 ///
-/// As for the function of that name in POSIX: `time` is null or points to a place for the answer.
+/// As in POSIX, `time` must be null or valid for writes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn gettimeofday(time: *mut timeval, _zone: *mut c_void) -> c_int {
     let now = now();
     if !time.is_null() {
-        // SAFETY: the caller has a place there.
+        // SAFETY: The caller guarantees that a non-null `time` is valid for writes.
         unsafe {
             time.write(timeval {
                 tv_sec: now.tv_sec,
@@ -113,16 +110,16 @@ pub unsafe extern "C" fn gettimeofday(time: *mut timeval, _zone: *mut c_void) ->
     0
 }
 
-/// The time in seconds.
+/// Returns the shifted wall clock in seconds.
 ///
 /// # Safety
 ///
-/// As for the function of that name in POSIX: `time` is null or points to a place for the answer too.
+/// As in POSIX, `time` must be null or valid for writes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn time(time: *mut time_t) -> time_t {
     let seconds = now().tv_sec;
     if !time.is_null() {
-        // SAFETY: the caller has a place there.
+        // SAFETY: The caller guarantees that a non-null `time` is valid for writes.
         unsafe { time.write(seconds) };
     }
     seconds
@@ -137,19 +134,21 @@ unsafe extern "C" {
     ) -> c_int;
 }
 
-/// Waits for a condition until a moment of the clock that this library shows: RocksDB's timers do. A condition with another
-/// clock (`pthread_condattr_setclock`) would be misunderstood; nothing in the servers has one.
+/// Waits on a condition variable until a deadline on the shifted clock, as RocksDB's timers do.
+/// This would be wrong for a condition variable with another clock (`pthread_condattr_setclock`),
+/// but the servers have none.
 ///
 /// # Safety
 ///
-/// As for the function of that name in POSIX.
+/// The requirements are those of the POSIX function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pthread_cond_timedwait(
     condition: *mut libc::pthread_cond_t,
     mutex: *mut libc::pthread_mutex_t,
     until: *const timespec,
 ) -> c_int {
-    // SAFETY: the caller's promises are those of the function that is called; the moment is copied.
+    // SAFETY: The callee has the same requirements as this function, and only a copy of the
+    // deadline is changed.
     unsafe {
         let mut until = until.read();
         until.tv_sec -= ahead();

@@ -1,16 +1,12 @@
-//! `make soak`: faults of every kind for half an hour, under clients whose calls are written down and judged.
+//! `make soak`: injects every kind of fault for half an hour under a recorded workload.
 //!
-//! *Place*: starts the release build of `yadkv`, which must lie beside this program. `soak MINUTES` takes another time,
-//! `SEED=7` repeats the choices.
+//! The test runs the release build of `yadkv`, which must be next to this binary. `soak MINUTES`
+//! sets the duration, and `SEED=7` repeats the random choices.
 //!
-//! *Life of a soak*: a cluster with its own network, clocks and disks → rounds: clients, [`FAULTS_OF_A_ROUND`] faults, calm →
-//! every region has all its replicas, equal; every key of the round is linearizable; no store has more memory than it may →
-//! after the last round, what was done.
-//!
-//! *Limits and failure*: anything that must not happen ends it at once, with the logs' ends and the seed. Faults that this
-//! machine does not allow (mounts) are named at the start and left out.
-//!
-//! *Next stop*: `yadkv_tests::storm`.
+//! Each round injects [`FAULTS_OF_A_ROUND`] faults and then checks that the history is
+//! linearizable, all replicas are present and consistent, and no store exceeds its memory limit. A
+//! violation ends the run with the seed and the tails of the logs. Without permission to mount,
+//! disk-full and disk-stall faults are skipped with a notice.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -24,12 +20,12 @@ use yadkv_tests::{Cluster, MakesDisks, Setup, borders, seed};
 
 const MINUTES: u64 = 30;
 const CLIENTS: usize = 16;
-/// Faults between two judgements: more, and the histories of single keys become long.
+/// The number of faults between checks. More would make the histories too long.
 const FAULTS_OF_A_ROUND: usize = 20;
-/// Size of the disks that fill and hang, MiB.
+/// The size of the disks that are filled and frozen.
 const DISK_MIB: u64 = 1500;
-/// Resident memory that a store may have, MiB: half as much again as `store.memory` of the test cluster, for what an
-/// allocator keeps, and what the process itself has.
+/// A store's resident memory limit: 1.5 times the test cluster's `store.memory` to allow for the
+/// allocator, plus the process's fixed overhead.
 const RESIDENT_MIB_MAX: f64 = 128.0 * 1.5 + 64.0;
 
 fn main() -> ExitCode {
@@ -41,19 +37,19 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     };
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    // Whatever is mounted and runs is let go of, also if somebody has seen enough.
+    // Handle Ctrl-C, so that destructors stop the servers and unmount the disks.
     runtime.block_on(async {
         tokio::select! {
             () = soak(Duration::from_secs(60 * minutes)) => ExitCode::SUCCESS,
             _ = tokio::signal::ctrl_c() => {
-                println!("ended early");
+                println!("interrupted");
                 ExitCode::FAILURE
             }
         }
     })
 }
 
-/// The faults that are possible here.
+/// Returns the faults that this machine supports.
 fn faults() -> Vec<Fault> {
     let mut faults = vec![
         Fault::Kill,
@@ -62,11 +58,11 @@ fn faults() -> Vec<Fault> {
         Fault::Flip,
         Fault::Clock,
     ];
-    // Regions change as often as everything else together.
+    // Region changes are about as frequent as all other faults together.
     faults.extend([Fault::Churn; 6]);
     match Disk::may_mount() {
         true => faults.extend([Fault::Fill, Fault::Hang]),
-        false => println!("NOT TRIED: disks that fill and hang, which needs the right to mount"),
+        false => println!("SKIPPED: disk-full and disk-stall faults need permission to mount"),
     }
     faults
 }
@@ -88,7 +84,7 @@ async fn soak(time: Duration) {
         "schedule.interval=200ms",
         "schedule.store_disconnect_time=3s",
         "store.heartbeat_interval=1s",
-        // Logs are shortened, and laggards get snapshots.
+        // Truncate logs early, so that lagging replicas need snapshots.
         "region.log_entries=500",
         "region.lag_entries=2000",
         "log.keep_entries=64",
@@ -116,21 +112,21 @@ async fn soak(time: Duration) {
         gap = gap.max(recorded.gap);
         most = most.max(look_at_memory(&cluster));
         println!(
-            "{:.1} min: {answered} answers, longest wait {gap:.2?}, largest store {most:.0} MiB, {:?}",
+            "{:.1} min: {answered} operations, longest wait {gap:.2?}, largest store {most:.0} MiB, {:?}",
             began.elapsed().as_secs_f64() / 60.0,
             storm.done
         );
     }
 }
 
-/// The resident memory of the largest store, MiB.
+/// Checks the stores' memory limit and returns the largest resident set size in MiB.
 fn look_at_memory(cluster: &Cluster) -> f64 {
     let mut most = 0.0_f64;
     for store in &cluster.stores {
         let mib = store.id().and_then(resident_mib).unwrap_or(0.0);
         assert!(
             mib <= RESIDENT_MIB_MAX,
-            "{} has {mib:.0} MiB, at most {RESIDENT_MIB_MAX} are right",
+            "{} uses {mib:.0} MiB; the limit is {RESIDENT_MIB_MAX}",
             store.name()
         );
         most = most.max(mib);

@@ -116,7 +116,7 @@ impl Fixture {
         assert_eq!((response.region_error, response.error), (None, None));
     }
 
-    /// Returns the locked keys, as the published client's `scan_locks` reports them.
+    /// Returns the locked keys, as the upstream client's `scan_locks` reports them.
     pub(crate) async fn locked_keys(&self) -> BTreeSet<String> {
         let now = self.now().await;
         let locks = self.client.scan_locks(&now, self.range(), 1024).await;
@@ -129,7 +129,7 @@ impl Fixture {
         wait_for("all locks are gone", unlocked).await;
     }
 
-    /// Runs the published client's `cleanup_locks` on all of the fixture's keys.
+    /// Runs the upstream client's `cleanup_locks` on all of the fixture's keys.
     pub(crate) async fn clean_up(&self, async_commit_only: bool) {
         let options = ResolveLocksOptions {
             async_commit_only,

@@ -1,4 +1,4 @@
-//! Stops the published Rust client at a chosen point of its commit, without changing it or enabling its failpoints.
+//! Stops the upstream Rust client at a chosen point of its commit, without changing it or enabling its failpoints.
 
 use std::future::poll_fn;
 use std::pin::Pin;

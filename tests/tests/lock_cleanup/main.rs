@@ -1,4 +1,4 @@
-//! The published Rust client, unmodified, lists and resolves the locks that dead clients of its own kind have left.
+//! The upstream Rust client, unmodified, lists and resolves the locks that dead clients of its own kind have left.
 //!
 //! Its `cleanup_locks` has two bugs against which the stores must protect committed data. It takes the commit timestamp from
 //! the secondary locks alone, so it would roll back an async commit of one key. It also ignores a missing secondary lock, so

@@ -56,7 +56,7 @@ impl fmt::Display for Value {
 
 pub(crate) type Values = BTreeMap<String, Value>;
 
-/// What the client told its application about a transaction.
+/// The result of a transaction, as the client reported it to the application.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The commit succeeded, with this commit timestamp.

@@ -12,7 +12,7 @@ use tikv_client::{Timestamp, TimestampExt};
 
 /// The age of the locks to resolve. It exceeds the 3 s TTL of most locks, which leaves those to the clients that meet them.
 const LOCK_AGE_MS: i64 = 4000;
-/// How many groups before the current one can have locks that have just reached that age.
+/// The number of groups before the current one that can have locks that have just reached that age.
 const GROUPS: u64 = 6;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// One call resolves the old transactions of a region one after another, each with retries of its own.

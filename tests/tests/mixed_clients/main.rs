@@ -1,4 +1,4 @@
-//! A fault test in which the unmodified client-go, the published Rust client and our SDK share the same keys.
+//! A fault test in which the unmodified client-go, the upstream Rust client and our SDK share the same keys.
 //!
 //! Sessions run bank transfers, list appends, batch gets and scans in every commit mode. They cancel calls, let lock waits time
 //! out and kill their clients, while the nemesis splits and merges regions, kills stores and lets regions hibernate. Every call
@@ -40,7 +40,7 @@ const SESSIONS: [fn(&Run, u64); 7] = [
     run_session::<SdkClient>,
     run_session::<SdkClient>,
 ];
-/// How long a run may continue beyond its duration until every event has occurred, which takes longer on a loaded machine.
+/// The extra time that a run may take until every event has occurred, which takes longer on a loaded machine.
 const OVERTIME: Duration = Duration::from_secs(240);
 
 #[test]

@@ -33,7 +33,7 @@ pub(crate) struct Attempt<'a, C> {
     pub(crate) record: Transaction,
     pub(crate) commit_time: Duration,
     pub(crate) kill: Option<Kill>,
-    /// Whether the kill has happened. The session must then drop the client without another call.
+    /// True once the kill has happened. The session must then drop the client without another call.
     pub(crate) is_killed: bool,
 }
 

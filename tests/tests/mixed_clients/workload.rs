@@ -100,9 +100,9 @@ pub(crate) struct Plan {
     pub(crate) protocol: Protocol,
     /// The limit of one lock wait.
     pub(crate) lock_wait: Duration,
-    /// Whether client-go uses fair locking. The SDK always does, and the Rust client never.
+    /// True if client-go uses fair locking. The SDK always does, and the Rust client never.
     pub(crate) fair_locking: bool,
-    /// How long the transaction holds its pessimistic locks before it commits.
+    /// The time for which the transaction holds its pessimistic locks before it commits.
     pub(crate) hold: Duration,
 }
 

@@ -36,7 +36,7 @@ func insertAndDelete(txn *txnkv.KVTxn, key []byte) {
 
 // preventFallback keeps a slow machine from turning async commit into 2PC by exceeding max_commit_ts.
 func preventFallback() {
-	config.UpdateGlobal(func(config *config.Config) { config.TiKVClient.AsyncCommit.SafeWindow = patience })
+	config.UpdateGlobal(func(config *config.Config) { config.TiKVClient.AsyncCommit.SafeWindow = waitTimeout })
 }
 
 // failedExistenceCheck has a reader meet a fully prewritten transaction whose CheckNotExists fails afterwards.
@@ -70,11 +70,11 @@ func failedExistenceCheck(read func(key []byte) string) {
 	// Nothing may happen in this time, so there is no condition to wait for.
 	time.Sleep(1500 * time.Millisecond)
 	release.fire()
-	must(within(patience, "the rival commits", holderCommit))
+	must(within(waitTimeout, "the rival commits", holderCommit))
 
-	err := within(patience, "the commit returns", commit)
+	err := within(waitTimeout, "the commit returns", commit)
 	expect(tikverr.IsErrWriteConflict(err) || tikverr.IsErrKeyExist(err), "the commit must fail, but returned %v", err)
-	found := within(patience, "the reader returns", reader)
+	found := within(waitTimeout, "the reader returns", reader)
 	expect(found == "old", "the reader saw %.20q, written by a transaction that failed", found)
 	expectValue(rival, "old", a)
 }
@@ -161,7 +161,7 @@ func tryLatePrimaryPrewrite(primary, secondary []byte, remove lockRemover) (push
 
 	remove(writer, primary)
 	reachable.fire()
-	err := within(patience, "the commit returns", commit)
+	err := within(waitTimeout, "the commit returns", commit)
 
 	found := readAt(reader, snapshot, primary)
 	expect(found == "old", "one snapshot shows the old secondary and the %s primary", found)
@@ -181,9 +181,9 @@ func removeWhenExpired(writer *hooked.Client, key []byte) {
 		if lock == nil {
 			return true
 		}
-		// The resolver judges expiry by the last timestamp that its client has fetched.
+		// The resolver checks expiry against the last timestamp that its client has fetched.
 		now(writer)
-		backoffer := tikv.NewBackoffer(ctx, int(patience.Milliseconds()))
+		backoffer := tikv.NewBackoffer(ctx, int(waitTimeout.Milliseconds()))
 		_, err := writer.GetLockResolver().ResolveLocks(backoffer, 0, []*txnlock.Lock{lock})
 		must(err)
 		return false

@@ -51,7 +51,7 @@ func fairLocking() {
 	}
 	set(holder, "holder", a)
 	must(holder.Commit(ctx))
-	must(within(patience, "the waiter gets the lock", wait))
+	must(within(waitTimeout, "the waiter gets the lock", wait))
 	found := request.Values[string(a)]
 	expect(string(found.Value) == "holder", "the lock returned the value %q", found.Value)
 	expect(found.LockedWithConflictTS != 0, "the lock did not report the holder's newer commit")

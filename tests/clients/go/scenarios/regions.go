@@ -49,10 +49,10 @@ func leaderStepsDown(commit protocol) {
 	txn.SetVars(kv.NewVariables(&killed))
 	set(txn, "new", a)
 	result := inBackground(func() error { return txn.Commit(ctx) })
-	within(patience, "the deciding request is sent", isolated.fired)
+	within(waitTimeout, "the deciding request is sent", isolated.fired)
 	askDriver("heal-after-election", a, []byte(oldLeader))
 
-	switch err := within(patience, "the commit returns", result); {
+	switch err := within(waitTimeout, "the commit returns", result); {
 	case err == nil:
 		expectValue(observer, "new", a)
 	case tikverr.IsErrorUndetermined(err):

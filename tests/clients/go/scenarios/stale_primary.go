@@ -88,10 +88,10 @@ func stalePrimary(old oldPrimary, resolve resolver) {
 	lock(txn, time.Second, secondary)
 	set(txn, "new", d, secondary)
 	commit := inBackground(func() error { return txn.Commit(ctx) })
-	within(patience, "the transaction commits its primary", committing.fired)
+	within(waitTimeout, "the transaction commits its primary", committing.fired)
 	waitUntilExpired(observer, waitUntilPrewritten(observer, secondary))
 	resolve(observer, b, secondary)
 	resolved.fire()
-	must(within(patience, "the commit returns", commit))
+	must(within(waitTimeout, "the commit returns", commit))
 	expectValue(observer, "new", d, secondary)
 }

@@ -25,8 +25,8 @@ import (
 )
 
 const (
-	// patience bounds the wait for a condition that is certain to come true.
-	patience = 60 * time.Second
+	// waitTimeout bounds the wait for a condition that is certain to come true.
+	waitTimeout = 60 * time.Second
 	// longTTL is a lock TTL that does not expire during a scenario.
 	longTTL = 2 * time.Minute
 )
@@ -113,12 +113,12 @@ func expectValue(client *hooked.Client, expected string, keys ...[]byte) {
 
 // lockOn returns the key's lock, or nil. It does not resolve the lock.
 func lockOn(client *hooked.Client, key []byte) *txnlock.Lock {
-	backoffer := tikv.NewBackoffer(ctx, int(patience.Milliseconds()))
+	backoffer := tikv.NewBackoffer(ctx, int(waitTimeout.Milliseconds()))
 	for {
 		location, err := client.GetRegionCache().LocateKey(backoffer, key)
 		must(err)
 		scan := &kvrpcpb.ScanLockRequest{MaxVersion: math.MaxUint64, StartKey: key, EndKey: kv.NextKey(key), Limit: 1}
-		response, err := client.SendReq(backoffer, tikvrpc.NewRequest(tikvrpc.CmdScanLock, scan), location.Region, patience)
+		response, err := client.SendReq(backoffer, tikvrpc.NewRequest(tikvrpc.CmdScanLock, scan), location.Region, waitTimeout)
 		must(err)
 		found := response.Resp.(*kvrpcpb.ScanLockResponse)
 		if found.RegionError != nil {
@@ -151,9 +151,9 @@ func waitUntilExpired(client *hooked.Client, lock *txnlock.Lock) {
 }
 
 func waitUntil(what string, condition func() bool) {
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	for !condition() {
-		expect(time.Now().Before(deadline), "not within %v: %s", patience, what)
+		expect(time.Now().Before(deadline), "not within %v: %s", waitTimeout, what)
 		time.Sleep(20 * time.Millisecond)
 	}
 }

@@ -1,4 +1,4 @@
-//! One interface over client-go, the published Rust client and our SDK, so that all three run the same workload.
+//! One interface over client-go, the upstream Rust client and our SDK, so that all three run the same workload.
 
 mod go;
 mod rust;
@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What a client needs in order to connect.
+/// The connection parameters of a client.
 #[derive(Debug)]
 pub(crate) struct Target {
     pub(crate) endpoints: Vec<String>,
@@ -37,7 +37,7 @@ pub(crate) enum Cause {
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) cause: Cause,
-    /// Whether a commit that failed in this way may have taken effect.
+    /// Returns whether a commit that failed in this way may have taken effect.
     pub(crate) undetermined: bool,
     pub(crate) message: String,
 }

@@ -1,4 +1,4 @@
-//! Drives the published Rust client, `tikv-client` 0.4.
+//! Drives the upstream Rust client, `tikv-client` 0.4.
 
 use super::{Cancel, Cause, Client, Commit, Failure, Pairs, Result, Target, abandon_after, text};
 use crate::workload::{ClientKind, Locking, Plan, Protocol};
@@ -11,7 +11,7 @@ use tikv_client::{
 };
 use yadkv_tests::regions::wait_for;
 
-/// How long a store holds one lock request of this client, which has no setting for it.
+/// The time for which a store holds one lock request of this client, which has no setting for it.
 const STORE_LOCK_WAIT: Duration = Duration::from_secs(1);
 /// More keys than any scanned range has.
 const SCAN_LIMIT: u32 = 1000;

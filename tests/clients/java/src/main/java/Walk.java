@@ -15,16 +15,16 @@ import org.tikv.shade.com.google.protobuf.ByteString;
 import org.tikv.txn.KVClient;
 import org.tikv.txn.TwoPhaseCommitter;
 
-/** Walks the raw keys of a cluster with the published Java client; see tests/tests/other_clients.rs. */
+/** Runs the commands of tests/tests/other_clients.rs with the upstream Java client. */
 public class Walk {
-  /** For a whole call. The client's own two seconds pass on a busy machine while regions are cut under a batch. */
-  private static final int PATIENCE_MS = 60_000;
+  /** The default of 2 s per call is too short if regions split during a batch on a busy machine. */
+  private static final int TIMEOUT_MS = 60_000;
 
   private static TiSession connect(String pd, String api) {
     TiConfiguration configuration = TiConfiguration.createRawDefault(pd);
     configuration.setApiVersion(api.equals("v2") ? ApiVersion.V2 : ApiVersion.V1);
-    configuration.setRawKVBatchWriteTimeoutInMS(PATIENCE_MS);
-    configuration.setRawKVScanTimeoutInMS(PATIENCE_MS);
+    configuration.setRawKVBatchWriteTimeoutInMS(TIMEOUT_MS);
+    configuration.setRawKVScanTimeoutInMS(TIMEOUT_MS);
     return TiSession.create(configuration);
   }
 
@@ -36,23 +36,23 @@ public class Walk {
     return client.get(ByteString.copyFromUtf8(key), at).toStringUtf8();
   }
 
-  /** Two keys change together; what they were before, and are after. */
+  /** Writes two keys with 2PC, and returns their values before and after the commit. */
   private static String transact(String pd, String api) throws Exception {
     TiConfiguration configuration = TiConfiguration.createDefault(pd);
     configuration.setApiVersion(api.equals("v2") ? ApiVersion.V2 : ApiVersion.V1);
     byte[] ada = "ada".getBytes(), bob = "bob".getBytes();
-    int patience = 5000;
+    int backoffMs = 5000;
     try (TiSession session = TiSession.create(configuration);
         KVClient client = session.createKVClient()) {
       long start = session.getTimestamp().getVersion();
       try (TwoPhaseCommitter committer = new TwoPhaseCommitter(session, start)) {
-        BackOffer backOffer = ConcreteBackOffer.newCustomBackOff(patience);
+        BackOffer backOffer = ConcreteBackOffer.newCustomBackOff(backoffMs);
         committer.prewritePrimaryKey(backOffer, ada, "1".getBytes());
         BytePairWrapper other = new BytePairWrapper(bob, "2".getBytes());
-        committer.prewriteSecondaryKeys(ada, List.of(other).iterator(), patience);
+        committer.prewriteSecondaryKeys(ada, List.of(other).iterator(), backoffMs);
         long commit = session.getTimestamp().getVersion();
         committer.commitPrimaryKey(backOffer, ada, commit);
-        committer.commitSecondaryKeys(List.of(new ByteWrapper(bob)).iterator(), commit, patience);
+        committer.commitSecondaryKeys(List.of(new ByteWrapper(bob)).iterator(), commit, backoffMs);
       }
       long now = session.getTimestamp().getVersion();
       return String.format(
