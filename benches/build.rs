@@ -1,4 +1,4 @@
-//! Compiles the echo service that shows what gRPC alone costs, and the calls of etcd that are made.
+//! Compiles the protobufs of the echo service and of the etcd API subset that the benchmark uses.
 
 use std::error::Error;
 

@@ -1,6 +1,7 @@
-//! The pure parts that every request passes, each alone: `cargo bench -p yadkv-benches`. A regression shows in seconds.
+//! Microbenchmarks of the request hot path: key encoding, protobuf and Raft proposals. Run them
+//! with `cargo bench -p yadkv-benches`.
 //!
-//! *Source of the shapes*: values of 1 KiB; frames of 128 requests, as busy clients fill them.
+//! They use 1 KiB values and batches of 128 requests, which is what busy clients send.
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
@@ -65,7 +66,7 @@ fn frames(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A group of one voter that leads.
+/// The leader of a single-voter Raft group.
 struct Leader {
     node: Node,
     disk: Arc<Memory>,
@@ -92,7 +93,7 @@ impl Leader {
         leader
     }
 
-    /// Rounds until there is nothing to do; how many entries were committed.
+    /// Handles `Ready`s until none is left, and returns the number of committed entries.
     fn rounds(&mut self) -> usize {
         let mut committed = 0;
         while self.node.has_ready() {

@@ -1,13 +1,7 @@
-//! Which record an operation is about.
+//! Key distributions. They never pick a record whose insert may still be in flight.
 //!
-//! *Place*: part of [`crate::workload`].
-//!
-//! *Invariants*: nobody is sent to a record that may not be there yet ([`Inserted::there`]).
-//!
-//! *Source*: Gray and others, "Quickly Generating Billion-Record Synthetic Databases", 1994 (the zipfian law); the
-//! published YCSB for its constant, and for scattering its popular numbers over all records.
-//!
-//! *Next stop*: [`crate::values`].
+//! The Zipfian distribution follows Gray et al., "Quickly Generating Billion-Record Synthetic
+//! Databases" (1994). Its constant and the scrambling of popular ranks follow YCSB.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -20,32 +14,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// YCSB's skew.
+/// YCSB's Zipfian constant.
 const SKEW: f64 = 0.99;
-/// Items of the law whose popular ones are scattered, as in YCSB: the skew does not depend on the number of records.
+/// The item count of the scrambled Zipfian distribution. As in YCSB it is fixed, so that the skew
+/// is independent of the number of records.
 const SCATTERED_ITEMS: f64 = 1e10;
 
-/// Behind the keys of all records.
+/// A key that sorts after all record keys.
 const BEHIND_ALL: &[u8] = b"userg";
 
-/// How records are chosen.
+/// A key distribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keys {
-    /// Each as often as any other.
+    /// Every record is equally likely.
     Uniform,
-    /// One after another, all clients together, round and round; keys rise with their numbers.
+    /// All clients share one cursor, which moves through the keys in ascending order and wraps
+    /// around.
     Sequential,
-    /// Some far more often than others, anywhere.
+    /// A few records, scattered over the key space, get most requests.
     Zipfian,
-    /// The later one was inserted, the more often.
+    /// Recently inserted records are the most likely.
     Latest,
 }
 
 impl Keys {
-    /// Those that a load can be given.
     pub const ALL: [Self; 4] = [Self::Uniform, Self::Sequential, Self::Zipfian, Self::Latest];
 
-    /// Its name on the command line.
+    /// Returns the value for `--keys`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Uniform => "uniform",
@@ -56,7 +51,7 @@ impl Keys {
     }
 }
 
-/// Chooses.
+/// Picks record numbers and maps them to keys.
 #[derive(Clone, Debug)]
 pub(crate) struct Choice {
     keys: Keys,
@@ -64,11 +59,11 @@ pub(crate) struct Choice {
     turn: Arc<AtomicU64>,
 }
 
-/// Records that are there, and those that are being inserted.
+/// Tracks completed and in-flight inserts.
 #[derive(Debug)]
 pub(crate) struct Inserted {
     pending: Mutex<Pending>,
-    /// All records below are there.
+    /// All records below this number exist.
     there: AtomicU64,
 }
 
@@ -76,7 +71,7 @@ pub(crate) struct Inserted {
 struct Pending {
     next: u64,
     under_way: BTreeSet<u64>,
-    /// Those of them that could not be written, for who inserts next.
+    /// Failed inserts, which later inserts retry.
     again: Vec<u64>,
 }
 
@@ -88,16 +83,15 @@ impl Choice {
         };
         Self {
             keys,
-            law: Zipf::new(items, SKEW)
-                .expect("invariant: a skew and a number of items that the law knows"),
+            law: Zipf::new(items, SKEW).expect("invariant: valid Zipfian parameters"),
             turn: Arc::default(),
         }
     }
 
-    /// The number of a record that is there.
+    /// Returns the number of an existing record.
     pub(crate) fn pick(&self, inserted: &Inserted, random: &mut StdRng) -> u64 {
         let records = inserted.there();
-        // The law counts from 1.
+        // Zipfian ranks start at 1.
         let rank = |random: &mut StdRng| self.law.sample(random) as u64 - 1;
         match self.keys {
             Keys::Uniform => random.random_range(0..records),
@@ -107,14 +101,14 @@ impl Choice {
         }
     }
 
-    /// The key of a record: `user` and 16 hexadecimal digits, scattered so that neighbours share no region, unless the
-    /// load is sequential.
+    /// Returns a record's key: `user` and 16 hexadecimal digits. Unless the distribution is
+    /// sequential, the number is hashed to spread consecutive records over regions.
     pub(crate) fn key(&self, number: u64) -> Bytes {
         Bytes::from(format!("user{:016x}", self.place(number)))
     }
 
-    /// Before this key there are half as many more records as are counted from a number's on, about, if the load began with
-    /// so many `records`.
+    /// Returns the end key of a scan from record `number`, such that the range holds about 1.5 ×
+    /// `count` of the initial `records`.
     pub(crate) fn end(&self, number: u64, count: u32, records: u64) -> Bytes {
         let apart = match self.keys {
             Keys::Sequential => 1,
@@ -128,7 +122,8 @@ impl Choice {
         }
     }
 
-    /// How many records at least are found from a number's on before `end`, if so many are asked for.
+    /// Returns the minimum number of records that a scan from `number` to `end` with limit `count`
+    /// must find.
     pub(crate) fn least(&self, number: u64, count: u32, records: u64, end: &[u8]) -> u64 {
         let count = u64::from(count);
         match self.keys {
@@ -163,7 +158,7 @@ impl Inserted {
         self.there.load(Ordering::Acquire)
     }
 
-    /// The number of a new record.
+    /// Starts an insert and returns its record number.
     pub(crate) fn begin(&self) -> u64 {
         let mut pending = self.pending.lock();
         if let Some(number) = pending.again.pop() {
@@ -175,7 +170,7 @@ impl Inserted {
         number
     }
 
-    /// It is there, or nobody knows.
+    /// Finishes an insert. If `written` is false, its outcome is unknown and it is retried.
     pub(crate) fn end(&self, number: u64, written: bool) {
         let mut pending = self.pending.lock();
         if !written {
@@ -250,7 +245,8 @@ mod tests {
         assert_eq!((inserted.there(), inserted.begin()), (12, 12));
     }
 
-    /// With a skew of 0.99 the most popular of 10^10 items gets 1 of 26.5 requests, of 1,000 items 1 of 7.7.
+    /// With a skew of 0.99, the top item gets 1 in 26.5 requests among 10^10 items, and 1 in 7.7
+    /// among 1,000.
     #[test]
     fn popular_records_are_as_popular_as_the_law_says() {
         let counts = drawn(Keys::Zipfian, 1_000_000);

@@ -1,20 +1,14 @@
-//! The load generator and the targets that yadkv is compared with, all under the same load.
+//! The load generator behind `yadkv bench`, and the systems that yadkv is compared with.
 //!
-//! *Place*: `yadkv bench` calls [`run`]; it starts and stops the servers it compares.
+//! [`run`] drives a [`targets::Target`] according to [`Options`] and returns a [`report::Report`].
+//! It preloads the records if the [`workload`] reads, warms up, and then measures. Each client has
+//! one request in flight. In a closed loop it sends the next request as soon as it has a response.
+//! In an open loop requests follow a fixed schedule, and latency is measured from the scheduled
+//! start, which avoids coordinated omission.
 //!
-//! *Types to know*: [`Options`] what to do, [`targets::Target`] to whom, [`report::Report`] what came out.
-//!
-//! *Life of a run*: connect → preload (loads that read) → warm up → N clients until the time is over, each with its next
-//! request as soon as the last one is answered (closed loop), or at the request's own moment (open loop) → what all
-//! of them saw → [`report::Report`].
-//!
-//! *Invariants*: every target gets the same distribution of keys, the same incompressible values and the same number of
-//! clients; an operation counts when its answer is there, and has brought all that it should. In an open loop the latency counts from the moment that the
-//! operation was meant to begin, so that a stall shows in every operation that it delayed.
-//!
-//! *Limits*: one operation a client at a time; latencies from 1 µs to 60 s.
-//!
-//! *Next stop*: [`workload`].
+//! Every target gets the same key distribution, incompressible values and number of clients. An
+//! operation counts only if its response contains the expected records. Latencies are recorded from
+//! 1 µs to 60 s.
 
 mod keys;
 pub mod load;
@@ -37,38 +31,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use workload::{Shape, Workload};
 
-/// One measurement.
+/// The parameters of one run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// What the clients do.
     pub workload: Workload,
-    /// Its numbers.
     pub shape: Shape,
-    /// Whether all records are written before a load that reads; else they are there already.
+    /// Writes all records before a read workload. If false, they must exist already.
     pub preload: bool,
-    /// Clients that wait for one answer each.
+    /// The number of concurrent clients.
     pub clients: usize,
-    /// Operations a second, all clients together; as fast as answers come if not given.
+    /// The total operations per second of an open loop, or `None` for a closed loop.
     pub rate: Option<f64>,
-    /// How long the load runs before it is measured.
+    /// The unmeasured time at the start of the run.
     pub warm_up: Duration,
-    /// How long to measure.
+    /// The measured time.
     pub time: Duration,
 }
 
-/// A measurement that could not be made; the words say what to do.
+/// A failure to run a benchmark.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A server could not be started or reached.
     #[error("{target}: {reason}")]
-    Target {
-        /// Which target.
-        target: String,
-        /// What happened.
-        reason: String,
-    },
-    /// The operating system has no thread for the schedule of an open loop.
-    #[error("the schedule of the open loop: {0}")]
+    Target { target: String, reason: String },
+    /// The pacing thread of an open loop could not be spawned.
+    #[error("cannot start the open loop's pacing thread: {0}")]
     Schedule(String),
 }
 
@@ -80,7 +67,7 @@ pub async fn run(
     if !target.serves(options.workload) {
         return Err(Error::Target {
             target: target.name().into(),
-            reason: format!("has no {}", options.workload.name()),
+            reason: format!("does not support workload {}", options.workload.name()),
         });
     }
     load::run(target, options).await

@@ -1,15 +1,10 @@
-//! The clients of a run.
+//! Runs the client tasks and collects their statistics. Each client has at most one operation in
+//! flight.
 //!
-//! *Life of an operation*: its turn comes (closed loop: at once; open loop: [`crate::pace`] gives it at the next moment of
-//! all clients' common schedule) → asked → answered → judged → counted.
-//!
-//! *Invariants*: what came in the time that is measured is counted as throughput, whenever it began; latencies are those of
-//! operations that were to begin in it, however long they take. In an open loop they count from the moment that was meant,
-//! those that nobody could begin in time included.
-//!
-//! *Limits*: the operations under way are never more than the clients.
-//!
-//! *Next stop*: [`crate::pace`], [`crate::report`].
+//! Throughput counts the responses that arrive in the measured interval, whenever their requests
+//! started. Latency covers the operations that were scheduled to start in it, however long they
+//! take. In an open loop ([`crate::pace`]) that includes operations that never started because all
+//! clients were busy.
 
 use crate::pace::Schedule;
 use crate::processor;
@@ -27,7 +22,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Records written at a time while preloading.
+/// The number of concurrent writes while preloading.
 const PRELOADERS: u64 = 128;
 
 /// Preloads, warms up and measures.
@@ -83,12 +78,12 @@ async fn preload(target: &dyn Target, requests: &Requests, records: u64) -> Resu
     })
 }
 
-/// When operations begin.
+/// Decides when operations start.
 #[derive(Clone)]
 struct Turns {
     measured: Instant,
     end: Instant,
-    /// Of an open loop.
+    /// The schedule of an open loop.
     schedule: Option<Schedule>,
 }
 
@@ -109,7 +104,8 @@ impl Turns {
         })
     }
 
-    /// Waits for the next operation's moment; `None` if the time is over.
+    /// Waits until the next operation is due and returns its scheduled start, or `None` at the end
+    /// of the run.
     async fn next(&self) -> Option<Instant> {
         if let Some(schedule) = &self.schedule {
             return schedule.next().await.map(Instant::from_std);
@@ -119,8 +115,8 @@ impl Turns {
     }
 }
 
-/// What all clients saw, in as many places as there are cores, the clients spread over them: places of their own would be
-/// megabytes together, and each note a miss of the cache that the servers feel.
+/// Client statistics with one shard per core. A histogram per client would take megabytes in total,
+/// and its cache misses would slow the servers down.
 struct Notes {
     time: Duration,
     places: Vec<Mutex<Seen>>,
@@ -194,7 +190,7 @@ mod tests {
     const VALUE_BYTES: usize = 16;
     const WARM_UP: Duration = Duration::from_millis(200);
 
-    /// One that takes its time, and fails for a while.
+    /// A target with a fixed latency that fails for an initial period.
     struct Slow {
         begun: Instant,
         takes: Duration,
@@ -282,20 +278,21 @@ mod tests {
         assert_eq!(report.errors_by_kind["not yet"], report.errors);
     }
 
-    /// A client that needs 10 ms for each can begin 70 of 700.
+    /// One client at 10 ms per operation can start only 70 of the 700 scheduled ones.
     #[tokio::test]
     async fn an_open_loop_that_cannot_keep_up_says_so() {
         let report = measure(10, Duration::ZERO, 1, Some(1000.0)).await;
         assert!(report.ops_per_s <= 102.0, "{}", report.ops_per_s);
         assert!(report.not_begun >= 400, "{}", report.not_begun);
-        // The last one to be begun was due about the time when a tenth of all were; half of the others waited longer.
+        // Only the first tenth of the schedule is started, so the others wait until the end of the
+        // run.
         assert!(report.p50_us >= 200_000, "{}", report.p50_us);
     }
 
     #[tokio::test]
     async fn an_open_loop_goes_no_faster_than_it_is_asked_to() {
         let report = measure(0, Duration::ZERO, 8, Some(100.0)).await;
-        // All 70 turns, if a pause of the machine has moved those of the warm-up.
+        // The bound allows all 70 operations, in case a pause has delayed those of the warm-up.
         assert!(report.ops_per_s <= 140.0, "{}", report.ops_per_s);
         assert_eq!(report.errors, 0);
     }

@@ -1,29 +1,23 @@
-//! The machine that was measured.
-//!
-//! *Source*: proc(5).
-//!
-//! *Next stop*: [`crate::results`].
+//! Describes the hardware and software of a benchmark run, from proc(5) and `--version`.
 
 use serde::Serialize;
 use std::fmt::{Display, Formatter};
 use std::fs::read_to_string;
 use std::process::Command;
 
-/// What figures depend on.
+/// The hardware and kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Machine {
-    /// The processor's name.
+    /// The CPU model.
     pub processor: String,
-    /// Processors that this process may use.
+    /// The number of CPUs available to this process.
     pub cores: usize,
-    /// Main memory, GiB.
     pub memory_gib: u64,
-    /// The kernel's release.
     pub kernel: String,
 }
 
 impl Machine {
-    /// This one.
+    /// Describes the current machine.
     pub fn this() -> Self {
         let read = |path: &str| read_to_string(path).unwrap_or_default();
         Self {
@@ -35,7 +29,7 @@ impl Machine {
     }
 }
 
-/// The value of the first line `name : value`.
+/// Returns the value of the first `name : value` line.
 fn field(text: &str, name: &str) -> String {
     let lines = text.lines().filter_map(|line| line.split_once(':'));
     let mut values = lines.filter(|(key, _)| key.trim() == name);
@@ -50,19 +44,19 @@ fn gib(kib: &str) -> u64 {
     (kib + (1 << 19)) >> 20
 }
 
-/// What was compared, of which version.
+/// The versions of the compared systems.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Programs {
-    /// This one, and how it was built.
+    /// The version and build type of this binary.
     pub yadkv: String,
-    /// Its first line of `--version`; empty if it is not here.
+    /// The first line of `etcd --version`, or empty if etcd is not installed.
     pub etcd: String,
-    /// The same.
+    /// The first line of `redis-server --version`, or empty if Redis is not installed.
     pub redis: String,
 }
 
 impl Programs {
-    /// Those that are here.
+    /// Detects the installed versions.
     pub fn here() -> Self {
         let built = option_env!("YADKV_BUILD").unwrap_or(match cfg!(debug_assertions) {
             true => "not optimised at all",
@@ -76,7 +70,7 @@ impl Programs {
     }
 }
 
-/// The first line that a program says of itself.
+/// Returns the first line of a program's `--version` output.
 fn version(program: &str) -> String {
     let output = Command::new(program).arg("--version").output();
     let output = output.map(|output| output.stdout).unwrap_or_default();
@@ -101,7 +95,7 @@ impl Display for Machine {
         } = self;
         write!(
             formatter,
-            "{cores} cores of {processor}, {memory_gib} GiB, Linux {kernel}; servers and load on this one machine"
+            "{cores} cores of {processor}, {memory_gib} GiB, Linux {kernel}; servers and clients share this machine"
         )
     }
 }

@@ -1,29 +1,24 @@
-//! Turns at a fixed rate, for an open loop.
+//! The fixed-rate schedule of an open loop, for up to 10^9 operations per second.
 //!
-//! *Place*: [`crate::load`]'s clients wait here.
+//! A dedicated thread releases each slot when it is due. It is accurate to about 0.1 ms, whereas
+//! tokio's timer can be 1 ms late. The longest-waiting client takes the slot as soon as one is
+//! free.
 //!
-//! *Life of a turn*: its moment comes → a thread of its own notices, within a tenth of a millisecond or so (tokio's timer
-//! would be late by up to one) → the client that has waited longest takes it, at once or as soon as one is free.
-//!
-//! *Invariants*: turns are taken in order, each with the moment that was meant for it, however late it is; none after the
-//! end.
-//!
-//! *Limits*: up to 10^9 turns a second; those that nobody takes are only counted.
-//!
-//! *Next stop*: [`crate::report`].
+//! Slots are taken in order and keep their scheduled time, however late they are taken. None is
+//! taken after the end of the run; the remainder is only counted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
-/// Moments of a load. Cheap to clone.
+/// The start times of an open loop's operations. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Schedule {
     times: Times,
-    /// A permit for each turn that has come and that nobody has taken.
+    /// One permit for each slot that is due and not yet taken.
     due: Arc<Semaphore>,
-    /// Turns that were taken.
+    /// The number of slots taken.
     taken: Arc<AtomicU64>,
 }
 
@@ -31,11 +26,11 @@ pub(crate) struct Schedule {
 struct Times {
     begin: Instant,
     end: Instant,
-    /// Turns a second.
+    /// Slots per second.
     rate: f64,
 }
 
-/// Turns that nobody has taken.
+/// The range of slots that no client has taken.
 #[derive(Debug)]
 pub(crate) struct Left {
     times: Times,
@@ -44,10 +39,10 @@ pub(crate) struct Left {
 }
 
 impl Schedule {
-    /// Begins to give turns.
+    /// Starts the pacing thread.
     ///
     /// # Errors
-    /// The operating system has no thread for it.
+    /// Fails if the thread cannot be spawned.
     pub(crate) fn begin(begin: Instant, end: Instant, rate: f64) -> std::io::Result<Self> {
         let this = Self {
             times: Times { begin, end, rate },
@@ -60,9 +55,9 @@ impl Schedule {
         Ok(this)
     }
 
-    /// Waits for a turn, and says when it was to be; `None` if the time is over.
+    /// Waits for a slot and returns its scheduled time, or `None` at the end of the run.
     pub(crate) async fn next(&self) -> Option<Instant> {
-        // It is closed at the end.
+        // The semaphore is closed at the end of the run.
         self.due.acquire().await.ok()?.forget();
         if Instant::now() >= self.times.end {
             return None;
@@ -73,7 +68,7 @@ impl Schedule {
         )
     }
 
-    /// What is left at the end.
+    /// Returns the slots that were not taken.
     pub(crate) fn left(&self) -> Left {
         let first = self.taken.load(Ordering::Relaxed);
         Left {
@@ -89,7 +84,7 @@ impl Times {
         self.begin + Duration::from_secs_f64(turn as f64 / self.rate)
     }
 
-    /// Turns whose moment is before the end.
+    /// Returns the number of slots in the run.
     fn all(&self) -> u64 {
         ((self.end - self.begin).as_secs_f64() * self.rate).ceil() as u64
     }
@@ -97,7 +92,7 @@ impl Times {
     fn give(self, due: &Weak<Semaphore>) {
         let mut given = 0;
         loop {
-            // Nobody waits any more.
+            // Stop once the schedule has been dropped.
             let Some(due) = due.upgrade() else {
                 return;
             };
@@ -117,8 +112,8 @@ impl Times {
 }
 
 impl Left {
-    /// How long those that were to begin from a moment on had waited at the end, and how many so long: a few groups of
-    /// them.
+    /// Returns how long the slots from `from` onwards had waited at the end of the run, as a
+    /// bounded number of (delay, count) groups.
     pub(crate) fn waited(&self, from: Instant) -> impl Iterator<Item = (Duration, u64)> + '_ {
         const GROUPS: u64 = 10_000;
         let before = from
@@ -147,7 +142,7 @@ mod tests {
         let schedule = Schedule::begin(begin, end, 100.0).expect("a thread");
         let mut turns = Vec::new();
         while let Some(moment) = schedule.next().await {
-            assert!(Instant::now() >= moment, "not before its moment");
+            assert!(Instant::now() >= moment, "the slot came early");
             turns.push(moment);
         }
         assert!(Instant::now() >= end);

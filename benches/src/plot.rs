@@ -1,8 +1,4 @@
-//! Measurements as pictures.
-//!
-//! *Place*: the suite of `yadkv bench` writes them beside its table.
-//!
-//! *Next stop*: [`crate::targets`].
+//! Draws SVG line charts for the benchmark suite.
 
 use plotters::prelude::*;
 use plotters::style::FontStyle;
@@ -17,13 +13,13 @@ const LABELS_Y: u32 = 70;
 /// One curve.
 #[derive(Clone, Debug)]
 pub struct Line {
-    /// What it shows.
+    /// The label in the legend.
     pub name: String,
-    /// Its points, in the order of x.
+    /// The points, sorted by x.
     pub points: Vec<(f64, f64)>,
 }
 
-/// A picture that could not be written.
+/// A failure to write a chart.
 #[derive(Debug, thiserror::Error)]
 #[error("{path}: {reason}")]
 pub struct PlotError {
@@ -31,27 +27,25 @@ pub struct PlotError {
     reason: String,
 }
 
-/// Axes of a picture: what they show, and the names of places on x if they are not numbers.
+/// The title and axes of a chart.
 #[derive(Clone, Copy, Debug)]
 pub struct Axes<'a> {
-    /// Above the picture.
     pub title: &'a str,
-    /// Along x, on a logarithmic scale, or the names of x = 0, 1, …
     pub x: X<'a>,
-    /// Along y, on a logarithmic scale.
+    /// The label of the logarithmic y axis.
     pub y: &'a str,
 }
 
-/// What is along x.
+/// The kind of x axis.
 #[derive(Clone, Copy, Debug)]
 pub enum X<'a> {
-    /// Numbers, on a logarithmic scale.
+    /// A logarithmic axis with this label.
     Log(&'a str),
-    /// Places 0, 1, … with names.
+    /// A categorical axis with labels for x = 0, 1, ….
     Names(&'a [&'a str]),
 }
 
-/// Writes a picture as SVG. Without a point there is none.
+/// Writes an SVG chart, unless there are no points.
 pub fn lines(path: &Path, axes: Axes<'_>, lines: &[Line]) -> Result<(), PlotError> {
     draw(path, axes, lines).map_err(|error| PlotError {
         path: path.display().to_string(),
@@ -69,7 +63,7 @@ fn draw(path: &Path, axes: Axes<'_>, lines: &[Line]) -> Result<(), Box<dyn std::
         least = (least.0.min(*x), least.1.min(*y));
         most = (most.0.max(*x), most.1.max(*y));
     }
-    // Nothing is below a microsecond or one operation.
+    // Clamp the logarithmic scale at one microsecond or operation.
     let y = (least.1.max(1.0) / 2.0..most.1.max(2.0) * 2.0).log_scale();
     let root = SVGBackend::new(path, SIZE).into_drawing_area();
     root.fill(&WHITE)?;

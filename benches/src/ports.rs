@@ -1,26 +1,22 @@
-//! Ports for servers that are told their addresses before they start.
+//! Reserves ports for servers that need their addresses before they start.
 //!
-//! *Place*: for the servers of [`crate::targets`], and for a playground on ports that the system chooses.
-//!
-//! *Why*: a port that is only closed may be given to another program before the server listens on it. One whose last
-//! connection lingers (`TIME_WAIT`) goes to nobody who does not name it.
-//!
-//! *Limits*: on Linux that lasts for a minute. The server has to set `SO_REUSEADDR`, as tokio, Go and Redis do.
-//!
-//! *Source*: socket(7); tcp(7).
+//! The kernel may give a port that was merely closed to another process before the server binds it.
+//! A port with a connection in `TIME_WAIT` is available only to a process that asks for it
+//! explicitly. On Linux that state lasts a minute. The server must set `SO_REUSEADDR`, as tokio, Go
+//! and Redis do. See socket(7) and tcp(7).
 
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 
-/// An address on the loopback interface at which nobody listens, and that the system gives to nobody else for now.
+/// Returns a free loopback address that the kernel will not assign automatically for a minute.
 pub fn reserve() -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
     let mut caller = TcpStream::connect(address)?;
-    // The end that closes first is the one that lingers.
+    // The side that closes first enters `TIME_WAIT`.
     drop(listener.accept()?);
     drop(listener);
-    // An error says as well that the other end is closed.
+    // An error also means that the other side has closed.
     let _ = caller.read(&mut [0]);
     Ok(address)
 }
@@ -32,7 +28,7 @@ mod tests {
 
     #[test]
     fn a_reserved_port_goes_to_who_names_it_and_to_nobody_else() -> io::Result<()> {
-        // Of ports that are only closed, some dozens would be given again.
+        // Without the reservation, dozens of these ports would be reassigned.
         let reserved: BTreeSet<_> = (0..200).map(|_| reserve()).collect::<Result<_, _>>()?;
         assert_eq!(reserved.len(), 200);
         for _ in 0..2000 {

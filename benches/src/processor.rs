@@ -1,13 +1,9 @@
-//! Processor time of the load generator and of the servers.
-//!
-//! *Source*: proc(5), `/proc/PID/stat`.
-//!
-//! *Next stop*: [`crate::report`].
+//! Reads the CPU time of processes from `/proc/PID/stat`; see proc(5).
 
-/// Kernel ticks a second in `/proc/PID/stat`, the same on every Linux.
+/// The unit of times in `/proc/PID/stat`, which is the same on every Linux system.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Seconds that some processes have used so far; none of one that is gone.
+/// Returns the total CPU seconds of the processes. One that has exited counts as zero.
 pub(crate) fn seconds(processes: &[u32]) -> f64 {
     let stat = |process| std::fs::read_to_string(format!("/proc/{process}/stat"));
     let used = processes
@@ -16,7 +12,7 @@ pub(crate) fn seconds(processes: &[u32]) -> f64 {
     used.sum::<f64>() / TICKS_PER_SECOND
 }
 
-/// Fields 14 and 15; the name before them, in parentheses, may hold spaces.
+/// Sums fields 14 and 15. The process name before them is in parentheses and may contain spaces.
 fn ticks(stat: &str) -> f64 {
     let fields = stat.rsplit(')').next().unwrap_or_default();
     let fields = fields.split_whitespace().skip(11).take(2);

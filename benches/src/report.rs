@@ -1,8 +1,4 @@
-//! What a measurement found.
-//!
-//! *Place*: [`crate::load`] fills a [`Seen`] for some clients each; the command line prints the [`Report`].
-//!
-//! *Next stop*: [`crate::targets`].
+//! Client statistics ([`Seen`]) and the [`Report`] that summarises a run.
 
 use crate::Options;
 use crate::pace::Left;
@@ -12,70 +8,63 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Kinds of errors that are told apart; further ones are counted together.
+/// Error kinds beyond this number are counted together.
 const KINDS_MAX: usize = 16;
 const OTHERS: &str = "others";
 
-/// Numbers of one run, by the names that `--json` prints.
+/// The results of one run. The field names are those of the `--json` output.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Who was measured.
     pub target: String,
-    /// What the clients did.
     pub workload: &'static str,
-    /// How many there were.
     pub clients: usize,
-    /// Operations a second that were asked for, in an open loop.
+    /// The requested operations per second of an open loop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<f64>,
-    /// Answers without error that came while it was measured, a second.
+    /// Successful operations per second in the measured interval.
     pub ops_per_s: f64,
-    /// Records in them.
+    /// Records per second that those operations read or wrote.
     pub records_per_s: f64,
-    /// Operations of an open loop that were due and that no client was free to begin before the end.
+    /// Open-loop operations that were due but never started, because all clients were busy.
     pub not_begun: u64,
-    /// Half of the answers came within this many microseconds. An operation that was not begun counts with what it had
-    /// waited by the end.
+    /// The median latency. In all percentiles, an operation that never started counts with its wait
+    /// until the end of the run.
     pub p50_us: u64,
-    /// 95 %.
     pub p95_us: u64,
-    /// 99 %.
     pub p99_us: u64,
-    /// 99.9 %.
     pub p999_us: u64,
-    /// The slowest one.
     pub max_us: u64,
-    /// Answers with an error.
+    /// The number of failed operations.
     pub errors: u64,
-    /// How many of which kind.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub errors_by_kind: BTreeMap<String, u64>,
-    /// Processor time of the load generator, microseconds an answer.
+    /// The load generator's CPU time per operation.
     pub client_us_per_op: f64,
-    /// That of the servers together; none if they are not known.
+    /// The servers' total CPU time per operation, if their processes are known.
     pub server_us_per_op: Option<f64>,
-    /// Of a cluster under a load that only writes, if its stores tell.
+    /// The write path's timings, for a write-only workload on a cluster whose metrics are
+    /// reachable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rounds: Option<Rounds>,
-    /// Answers of each second, one after the other.
+    /// The number of successful operations in each second.
     pub per_second: Vec<u64>,
 }
 
-/// What clients saw.
+/// The statistics of a group of clients.
 pub struct Seen {
-    /// Microseconds of answers without error.
+    /// The latencies of successful operations, in microseconds.
     latency: Histogram<u64>,
     errors: BTreeMap<String, u64>,
     time: Duration,
-    /// Answers without error that came in each second of it.
+    /// The number of successful operations in each second.
     per_second: Vec<u64>,
-    /// Records in them.
+    /// The number of records in those operations.
     records: u64,
     not_begun: u64,
 }
 
 impl Seen {
-    /// Nothing yet, of a measurement of so long.
+    /// Creates empty statistics for a measured interval of length `time`.
     pub fn new(time: Duration) -> Self {
         let latency =
             Histogram::new_with_bounds(1, 60_000_000, 3).expect("invariant: valid bounds");
@@ -90,12 +79,12 @@ impl Seen {
         }
     }
 
-    /// An answer that was to be counted took so long.
+    /// Records the latency of a successful operation.
     pub fn took(&mut self, after: Duration) {
         self.waited(after, 1);
     }
 
-    /// An answer about so many records came, `at` so long into the measurement.
+    /// Counts a response that arrived at offset `at` in the measured interval.
     pub fn came(&mut self, at: Duration, records: u64) {
         if at >= self.time {
             return;
@@ -106,12 +95,12 @@ impl Seen {
         }
     }
 
-    /// An operation that was to be counted failed.
+    /// Counts a failed operation.
     pub fn failed(&mut self, kind: String) {
         self.error(kind, 1);
     }
 
-    /// What nobody began; counted if it was to begin from a moment on.
+    /// Records the operations that were scheduled from `from` onwards but never started.
     pub(crate) fn not_begun(&mut self, left: &Left, from: Instant) {
         for (waited, count) in left.waited(from) {
             self.not_begun += count;
@@ -130,7 +119,7 @@ impl Seen {
         *self.errors.entry(kind).or_default() += count;
     }
 
-    /// Adds what other clients saw.
+    /// Adds the statistics of other clients.
     pub fn merge(&mut self, other: &Self) {
         self.latency
             .add(&other.latency)
@@ -147,7 +136,7 @@ impl Seen {
 }
 
 impl Report {
-    /// Sums up; client and servers have used the processor for so many seconds.
+    /// Summarises a run. `client` and `server` are CPU seconds.
     pub(crate) fn new(
         target: &str,
         options: &Options,

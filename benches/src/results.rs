@@ -1,10 +1,4 @@
-//! Measurements of several targets side by side.
-//!
-//! *Place*: the suite of `yadkv bench` fills [`Results`] and writes what they render.
-//!
-//! *Invariants*: ratios are within one run.
-//!
-//! *Next stop*: [`crate::plot`].
+//! Renders the results of `yadkv bench --suite` as Markdown. Ratios compare targets within one run.
 
 use crate::machine::{Machine, Programs};
 use crate::report::Report;
@@ -12,53 +6,52 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// Who ratios are to.
+/// The baseline target for ratios.
 const BASE: &str = "etcd";
 
-/// What was measured.
+/// The results of a whole suite.
 #[derive(Debug, Serialize)]
 pub struct Results {
-    /// Where.
     pub machine: Machine,
-    /// Of which versions.
     pub programs: Programs,
-    /// How long each load was measured.
+    /// The measured time per case.
     pub seconds: u64,
-    /// Different keys, unless a load's name says otherwise.
+    /// The number of distinct keys, unless a case overrides it.
     pub records: u64,
-    /// Bytes of a value, unless a load's name says otherwise.
+    /// The value size, unless a case overrides it.
     pub value_bytes: usize,
-    /// In the order of the run.
+    /// The measurements in execution order.
     pub rows: Vec<Row>,
 }
 
 /// One measurement.
 #[derive(Debug, Serialize)]
 pub struct Row {
-    /// What was asked of all targets; ratios are between rows of one case.
+    /// The name of the case. Ratios compare rows of the same case.
     pub case: String,
-    /// Whether records and rate are as usual.
+    /// True if the case uses the default records and a closed loop.
     pub usual: bool,
-    /// Regions that the load spreads over, of a cluster.
+    /// The number of regions, or 0 if the target is not a yadkv cluster.
     pub regions: u32,
-    /// What came out.
     pub report: Report,
 }
 
 impl Results {
-    /// As a document, with links to the plots beside it.
+    /// Renders a Markdown document that links to plots in the same directory.
     pub fn document(&self, plots: &[&str]) -> String {
         let mut text = String::from("# Results of the last full run\n\n");
         let _ = writeln!(
             text,
-            "`yadkv bench --suite`, {} s a load, 1 second of warm-up; {} records of {} bytes, which all memories hold, \
-             and uniform keys, unless a load says otherwise (a to f are YCSB's loads, with its distributions of keys); {}. \
-             {}.\n\n\
-             Everything is synced to disk before it is answered. Redis is one server without replicas; floor is what three \
-             replicas have to write, without network or agreement, in the client's process; tikv-client is the published client \
-             on yadkv, tikv-client-null the same on stores that do nothing. Clients of etcd go to its leader. A scan has an \
-             end with half as many more records before it than it may give back; echoes of reads carry back as many bytes as \
-             a value has. Latencies of an open loop count from the moment that was meant.\n",
+            "`yadkv bench --suite`, {} s per case after 1 s of warm-up. Unless noted otherwise, \
+             there are {} records of {} bytes, which fit in memory, and keys are uniform. \
+             Workloads a to f are YCSB's, with its key distributions. Machine: {}. Versions: {}.\n\n\
+             Every write is synced to disk before it is acknowledged. Redis is one unreplicated \
+             server. floor performs only the storage writes of three replicas, in the client's \
+             process, without network or consensus. tikv-client is the upstream Rust client on \
+             yadkv, and tikv-client-null is that client on no-op stores. etcd clients connect to \
+             the leader. A scan's range holds 1.5 times its limit. The echo service responds to a \
+             read with one value's worth of bytes. Open-loop latency is measured from the \
+             scheduled start.\n",
             self.seconds, self.records, self.value_bytes, self.machine, self.programs
         );
         text.push_str(&self.table());
@@ -68,10 +61,10 @@ impl Results {
         text
     }
 
-    /// As a Markdown table, case by case.
+    /// Renders a Markdown table, grouped by case.
     pub fn table(&self) -> String {
         let mut text = format!(
-            "| load | target | regions | ops/s | × {BASE} | p50 µs | p99 µs | p99.9 µs | CPU µs an answer: client, servers | errors |\n\
+            "| workload | target | regions | ops/s | × {BASE} | p50 µs | p99 µs | p99.9 µs | CPU µs/op: client, servers | errors |\n\
              |---|---|---|---|---|---|---|---|---|---|\n"
         );
         let mut cases: BTreeMap<usize, Vec<&Row>> = BTreeMap::new();

@@ -1,29 +1,26 @@
-//! Where the time of a write goes in the stores, by their own metrics.
-//!
-//! *Place*: the command line fetches their pages before and after a load that only writes, and adds this to its [`crate::report`].
-//!
-//! *Next stop*: `storage-node/server/src/threads/worker.rs`.
+//! Breaks down the stores' write latency, from metrics scraped before and after a write-only
+//! workload.
 
 use serde::Serialize;
 use std::fmt;
 
-/// Means of all stores during a load, its warm-up included.
+/// Means over all stores during a run, including its warm-up.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Rounds {
-    /// Regions that a round writes for.
+    /// The number of regions per Raft log batch.
     pub regions: f64,
-    /// Microseconds to add its entries to the log.
+    /// The time to append a batch to the log.
     pub write_us: f64,
-    /// Until the disk has them.
+    /// The time to sync the log.
     pub sync_us: f64,
-    /// From a proposal to its commit.
+    /// The time from a proposal to its commit.
     pub commit_us: f64,
-    /// To apply what was committed together.
+    /// The time to apply a batch of committed entries.
     pub apply_us: f64,
 }
 
 impl Rounds {
-    /// By the pages of metrics of all stores; none if nothing was written between them.
+    /// Computes the means between two scrapes of all stores, or `None` if nothing was written.
     pub fn between(before: &str, after: &str) -> Option<Self> {
         let mean = |histogram: &str| {
             let [sum, count] = ["sum", "count"].map(|part| {
@@ -51,7 +48,7 @@ impl fmt::Display for Rounds {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             out,
-            "rounds of {:.1} regions: write {:.0} µs, sync {:.0} µs, commit {:.0} µs, apply {:.0} µs",
+            "Raft batches of {:.1} regions: write {:.0} µs, sync {:.0} µs, commit {:.0} µs, apply {:.0} µs",
             self.regions, self.write_us, self.sync_us, self.commit_us, self.apply_us
         )
     }
@@ -61,7 +58,7 @@ impl fmt::Display for Rounds {
 mod tests {
     use super::*;
 
-    /// Of a store whose every step took twice as long as the one before.
+    /// Returns the metrics of a store in which each stage takes twice as long as the previous one.
     fn page(sum: f64, count: u32) -> String {
         let names = [
             ("raft_batch_regions", 16.0),

@@ -1,30 +1,25 @@
-//! Servers that do nothing, in a process of their own, so that their processor time is told from the load generator's.
+//! `yadkv bench --serve NAME`: runs a baseline service in its own process, so that its CPU time is
+//! separate from the load generator's.
 //!
-//! *Place*: `yadkv bench --serve NAME`, started by `targets::process`.
-//!
-//! *Life of a server*: listens → prints where, its first address on one line → serves until its standard input ends.
-//!
-//! *Next stop*: [`crate::targets::echo`].
+//! The service prints its first address on one line and runs until standard input closes.
 
 use crate::targets::{echo, null};
 use std::io::{Read, Write};
 use tokio::net::TcpListener;
 use tonic::transport::server::TcpIncoming;
 
-/// A server by name.
+/// The values of `--serve`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
-    /// Sends back what it gets.
+    /// The gRPC echo service.
     Echo,
-    /// A cluster that does nothing.
+    /// A no-op cluster.
     Null,
 }
 
 impl Service {
-    /// All of them.
     pub const ALL: [Self; 2] = [Self::Echo, Self::Null];
 
-    /// Its name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Echo => echo::NAME,
@@ -59,7 +54,7 @@ impl Service {
             served = futures::future::try_join_all(served) => {
                 served.map(drop).map_err(std::io::Error::other)
             }
-            // An input that cannot be read has ended too.
+            // A read error also counts as the end of the input.
             _ = end => Ok(()),
         }
     }

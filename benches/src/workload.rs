@@ -1,16 +1,11 @@
-//! What clients ask for, and how often.
+//! Workload definitions and the request generator.
 //!
-//! *Place*: [`crate::load`] asks a [`Requests`] of each client for its next request.
+//! A [`Workload`] names a [`Mix`] of operations, from which [`Requests`] draws each [`Request`].
+//! Every target gets the same key distribution, and reads ask only for records that were written
+//! before.
 //!
-//! *Types to know*: [`Workload`] the name, [`Mix`] its shares, [`Request`] what a target has to do.
-//!
-//! *Invariants*: two targets under the same workload get the same distribution of keys; a record that is asked for was
-//! written before.
-//!
-//! *Source*: Cooper and others, "Benchmarking Cloud Serving Systems with YCSB", 2010, table 2; the core workloads of the
-//! published benchmark for the lengths of scans.
-//!
-//! *Next stop*: [`crate::keys`].
+//! Workloads A to F follow Cooper et al., "Benchmarking Cloud Serving Systems with YCSB" (2010),
+//! table 2. Scan lengths follow YCSB's core workload files.
 
 use crate::keys::{Choice, Inserted, Keys};
 use crate::values::Values;
@@ -20,23 +15,22 @@ use rand::rngs::StdRng;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What an operation has read.
+/// The amount of data that an operation has read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// How many records.
     pub records: u64,
-    /// Bytes of their values.
+    /// The total size of the values.
     pub bytes: u64,
 }
 
 impl Found {
-    /// Nothing: it has written.
+    /// The result of a write.
     pub const NOTHING: Self = Self {
         records: 0,
         bytes: 0,
     };
 
-    /// These values.
+    /// Counts the given values and their bytes.
     pub fn values<V: AsRef<[u8]>>(values: impl IntoIterator<Item = V>) -> Self {
         let mut found = Self::NOTHING;
         for value in values {
@@ -47,36 +41,37 @@ impl Found {
     }
 }
 
-/// Longest scan of workload E; its lengths are uniform from 1 on.
+/// Workload E draws scan lengths uniformly from 1 to this value.
 const SCAN_MAX: u32 = 100;
 
-/// What one operation does.
+/// One operation for a target.
 #[derive(Clone, Debug)]
 pub enum Request {
     /// Writes a record.
     Put(Bytes, Bytes),
     /// Reads a record.
     Get(Bytes),
-    /// Writes many records at once; not one of them alone.
+    /// Writes several records in one request.
     BatchPut(Vec<(Bytes, Bytes)>),
-    /// Reads many records at once.
+    /// Reads several records in one request.
     BatchGet(Vec<Bytes>),
-    /// Reads records in order; at least one is there.
+    /// Reads records in key order. The range contains at least one.
     Scan {
-        /// From this key on.
+        /// The inclusive start key.
         start: Bytes,
-        /// Before this key: half as many more are there than are wanted, about. Some targets count them all.
+        /// The exclusive end key. The range holds about 1.5 × `count` records, because some targets
+        /// count all records in it.
         end: Bytes,
-        /// How many.
+        /// The maximum number of records to return.
         count: u32,
     },
     /// Reads a record, then writes it.
     Modify(Bytes, Bytes),
-    /// Reads records and writes them, all or none, as moving money does.
+    /// Reads and writes several records atomically, like a bank transfer.
     Transfer(Vec<(Bytes, Bytes)>),
 }
 
-/// A load by name.
+/// The values of `--workload`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Workload {
     /// Each operation writes one record.
@@ -85,9 +80,9 @@ pub enum Workload {
     Get,
     /// Each operation writes [`Shape::batch`] records, or all if there are fewer.
     BatchPut,
-    /// Each operation reads so many.
+    /// Each operation reads [`Shape::batch`] records.
     BatchGet,
-    /// Each operation reads so many in order.
+    /// Each operation scans [`Shape::batch`] records.
     Scan,
     /// YCSB, update heavy: half reads, half writes.
     A,
@@ -95,17 +90,17 @@ pub enum Workload {
     B,
     /// YCSB, read only.
     C,
-    /// YCSB, read latest: 95 % reads, most of records just inserted, 5 % inserts.
+    /// YCSB, read latest: 95 % reads, mostly of recent inserts, and 5 % inserts.
     D,
     /// YCSB, short ranges: 95 % scans, 5 % inserts.
     E,
     /// YCSB, read-modify-write: half reads, half a read and then a write.
     F,
-    /// Each operation reads two records and writes both, all or none.
+    /// Each operation reads and writes two records atomically.
     Transfer,
 }
 
-/// How often of 100 an operation is what.
+/// The percentage of each kind of operation.
 #[derive(Clone, Copy, Debug, Default)]
 struct Mix {
     gets: u32,
@@ -115,21 +110,19 @@ struct Mix {
     modifies: u32,
 }
 
-/// Numbers of a load beside its name.
+/// The data set and request sizes of a workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
-    /// Different keys at the start, at least 1.
+    /// The initial number of distinct keys, at least 1.
     pub records: u64,
-    /// Bytes of a value.
     pub value_bytes: usize,
-    /// Records of a batch or a scan, at least 1.
+    /// The number of records per batch or scan, at least 1.
     pub batch: u32,
-    /// How keys are chosen; the YCSB loads bring their own.
+    /// The key distribution. YCSB workloads use their own.
     pub keys: Keys,
 }
 
 impl Workload {
-    /// All of them.
     pub const ALL: [Self; 12] = [
         Self::Put,
         Self::Get,
@@ -145,7 +138,7 @@ impl Workload {
         Self::Transfer,
     ];
 
-    /// Its name on the command line.
+    /// Returns the value for `--workload`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Put => "put",
@@ -163,12 +156,12 @@ impl Workload {
         }
     }
 
-    /// Whether all records are written before.
+    /// Returns whether the workload reads, and therefore needs preloaded records.
     pub fn reads(self) -> bool {
         !matches!(self, Self::Put | Self::BatchPut)
     }
 
-    /// Whether it reads ranges.
+    /// Returns whether the workload scans ranges.
     pub fn scans(self) -> bool {
         matches!(self, Self::Scan | Self::E)
     }
@@ -189,7 +182,7 @@ impl Workload {
         mix
     }
 
-    /// How it chooses keys, of a shape.
+    /// Returns the effective key distribution.
     pub fn keys(self, shape: &Shape) -> Keys {
         match self {
             Self::A | Self::B | Self::C | Self::E | Self::F => Keys::Zipfian,
@@ -199,7 +192,7 @@ impl Workload {
     }
 }
 
-/// What all clients of a load share.
+/// The request generator that all clients of a run share.
 #[derive(Clone, Debug)]
 pub struct Requests {
     workload: Workload,
@@ -210,29 +203,28 @@ pub struct Requests {
     inserted: Arc<Inserted>,
 }
 
-/// The next operation of a client.
+/// A generated request and its expected result.
 pub struct Next {
-    /// What to ask for.
     pub request: Request,
-    /// What the answer has to bring.
     pub wanted: Wanted,
-    /// The record that it inserts: to be named to [`Requests::inserted`] once it is there.
+    /// The number of the inserted record, to be passed to [`Requests::inserted`] when the request
+    /// completes.
     pub inserts: Option<u64>,
 }
 
-/// What an operation has to find.
+/// The expected result of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// So many records are there, at least.
+    /// The minimum number of records read.
     least: u64,
-    /// Bytes of their values together, where it is known which they are.
+    /// The total size of the values read, if it is known in advance.
     bytes: Option<u64>,
-    /// So many records are written.
+    /// The number of records written.
     written: u64,
 }
 
 impl Wanted {
-    /// Records that the operation was about, or what is wrong with its answer.
+    /// Validates a response and returns the number of records that the operation read or wrote.
     pub fn judge(&self, found: Found) -> Result<u64, String> {
         if found.records < self.least {
             return Err("a record that was written is missing".into());
@@ -245,7 +237,6 @@ impl Wanted {
 }
 
 impl Requests {
-    /// A load's requests.
     pub fn new(workload: Workload, shape: Shape) -> Self {
         let inserted = Arc::new(Inserted::new(shape.records));
         Self {
@@ -258,7 +249,7 @@ impl Requests {
         }
     }
 
-    /// The next one.
+    /// Draws the next operation.
     pub fn next(&self, random: &mut StdRng) -> Next {
         let mut at = random.random_range(0..100);
         let mut is = |share: u32| {
@@ -285,12 +276,12 @@ impl Requests {
         self.wanting(request, None)
     }
 
-    /// A record was inserted, or could not be: then another insert is about it.
+    /// Completes an insert. If it failed, a later insert retries the record.
     pub fn inserted(&self, number: u64, written: bool) {
         self.inserted.end(number, written);
     }
 
-    /// Anything but a scan.
+    /// Adds the expected result to any request except a scan.
     fn wanting(&self, request: Request, inserts: Option<u64>) -> Next {
         let (read, written) = match &request {
             Request::Put(..) => (0, 1),
@@ -312,7 +303,7 @@ impl Requests {
         }
     }
 
-    /// The record of a number, for preloading.
+    /// Returns the key and a value of record `number`, for preloading.
     pub fn record(&self, number: u64, random: &mut StdRng) -> (Bytes, Bytes) {
         (self.choice.key(number), self.values.pick(random))
     }
@@ -321,7 +312,7 @@ impl Requests {
         self.choice.key(self.choice.pick(&self.inserted, random))
     }
 
-    /// The keys of a batch, all different: some targets refuse a transaction that names one twice.
+    /// Picks distinct keys, because some targets reject a transaction that has a key twice.
     fn picks(&self, count: u32, random: &mut StdRng) -> BTreeSet<Bytes> {
         let count = u64::from(count).min(self.shape.records);
         let mut keys = BTreeSet::new();
@@ -331,7 +322,7 @@ impl Requests {
         keys
     }
 
-    /// The same with new values.
+    /// Pairs each key with a new value.
     fn records(&self, keys: BTreeSet<Bytes>, random: &mut StdRng) -> Vec<(Bytes, Bytes)> {
         let keys = keys.into_iter();
         keys.map(|key| (key, self.values.pick(random))).collect()

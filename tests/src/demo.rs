@@ -61,7 +61,9 @@ pub async fn import(raw: &RawClient, records: &Records, mut at_half: impl FnMut(
         let pairs = batch
             .iter()
             .map(|(key, value)| ((*key).clone(), (*value).clone()));
-        raw.batch_put(pairs).await.expect("the cluster answers");
+        raw.batch_put(pairs)
+            .await
+            .expect("the cluster is available");
     }
 }
 
@@ -72,7 +74,7 @@ pub async fn read_back(raw: &RawClient, records: &Records) {
         let values = raw
             .batch_get(batch.iter().map(|(key, _)| (*key).clone()))
             .await
-            .expect("the cluster answers");
+            .expect("the cluster is available");
         for ((key, expected), value) in batch.iter().zip(values) {
             assert_eq!(
                 value.as_deref(),
@@ -104,7 +106,7 @@ pub async fn scan_both_ways(raw: &RawClient, records: &Records) {
             let found = raw
                 .scan_all(start, end, options)
                 .await
-                .expect("the cluster answers");
+                .expect("the cluster is available");
             assert_eq!(
                 found.len(),
                 expected.len(),

@@ -44,7 +44,9 @@ impl Readers {
     pub async fn start(raw: &RawClient, clients: u64, records: u64) -> Self {
         for first in (0..records).step_by(BATCH as usize) {
             let pairs = (first..records.min(first + BATCH)).map(|at| (key(at), vec![1_u8; 100]));
-            raw.batch_put(pairs).await.expect("the cluster serves");
+            raw.batch_put(pairs)
+                .await
+                .expect("the cluster is available");
         }
         let stop = Arc::new(AtomicBool::new(false));
         let next = Arc::new(AtomicU64::new(0));
@@ -54,7 +56,7 @@ impl Readers {
             all.spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     let wanted = key(pick(records, next.fetch_add(1, Ordering::Relaxed)));
-                    let found = raw.get(wanted).await.expect("the cluster serves");
+                    let found = raw.get(wanted).await.expect("the cluster is available");
                     assert!(found.is_some(), "a record is missing");
                 }
             });
@@ -74,7 +76,7 @@ impl Readers {
 /// Returns the number of gets that each store has served.
 fn answered(cluster: &Cluster) -> Vec<f64> {
     let count = |address: &String| {
-        let (_, text) = page(address, "/metrics").expect("the store answers");
+        let (_, text) = page(address, "/metrics").expect("the store responds");
         let lines = text.lines().filter(|line| {
             line.starts_with("yadkv_store_request_seconds_count") && line.contains("\"RawGet\"")
         });

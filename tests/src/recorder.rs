@@ -91,7 +91,7 @@ impl Recorder {
             let worker = Worker {
                 shared: shared.clone(),
                 seed,
-                raw: connected.expect("the cluster serves").raw(),
+                raw: connected.expect("the cluster is available").raw(),
                 client,
                 random: Random::derived(seed, [client as u64, 0, 0]),
                 known: BTreeMap::new(),

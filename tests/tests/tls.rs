@@ -100,7 +100,7 @@ async fn everybody_talks_with_certificates() {
     ];
     let measured = cluster.run(&[&bench[..], &["--clients", "4"]].concat());
     assert!(measured.contains(" 0 errors"), "{measured}");
-    assert!(measured.contains(" rounds of "), "{measured}");
+    assert!(measured.contains(" Raft batches of "), "{measured}");
     cluster.nobody_crashed();
 }
 

@@ -1,11 +1,8 @@
-//! Data that spreads by itself: two stores join three, one is drained, one is lost for good.
+//! Rebalancing time and cost when stores join, are drained or are lost.
 //!
-//! *Life*: three stores are filled → two more join, and all is even → nothing moves any more → one is drained and used again →
-//! one is killed, and the others take its replicas over.
-//!
-//! *Invariants*: clients read and write all the time; no call fails, no record is missing.
-//!
-//! *Next stop*: [`super::replicas`].
+//! Two stores join three loaded ones. Once they are balanced, no replica may move for five minutes.
+//! Then one store is drained and returned to service, and another is killed and replaced. Clients
+//! run during each change, and must see no errors or missing records.
 
 use super::records::{Foreground, Load, PATIENCE, at_rest, fill, mib};
 use crate::Figure;
@@ -16,7 +13,7 @@ use yadkv_client::{Client, Options};
 use yadkv_tests::{Cluster, NODES, borders, eventually};
 
 const REGIONS: u32 = 200;
-/// 8 MiB a region.
+/// This gives 8 MiB per region.
 const RECORDS: u32 = 102_400;
 const LOAD: Load = Load {
     clients: 32,
@@ -26,7 +23,7 @@ const LOAD: Load = Load {
 const AT_REST: Duration = Duration::from_secs(10);
 const JOINING: usize = 2;
 const DEAD: f64 = 20.0;
-/// After this nothing may move.
+/// The time after balancing during which no replica may move.
 const STILL: Duration = Duration::from_secs(300);
 const EVEN_SECONDS_MAX: f64 = 180.0;
 const DATA_MAX: f64 = 0.05;
@@ -44,10 +41,12 @@ pub(crate) fn measure() -> Vec<Figure> {
     ];
     let mut cluster = Cluster::start(&[&borders(REGIONS), dead[0], dead[1]]);
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-    let client = runtime.block_on(connecting).expect("the cluster serves");
+    let client = runtime
+        .block_on(connecting)
+        .expect("the cluster is available");
     runtime.block_on(fill(&client.raw(), RECORDS));
     cluster.wait_until_leaders_are_spread();
-    eventually("what was loaded is merged", PATIENCE, || at_rest(&cluster));
+    eventually("compaction has finished", PATIENCE, || at_rest(&cluster));
     let load = || Foreground::start(&runtime, &client.raw(), LOAD);
     let before = load();
     std::thread::sleep(AT_REST);
@@ -58,17 +57,17 @@ pub(crate) fn measure() -> Vec<Figure> {
     for _ in 0..JOINING {
         cluster.add_store();
     }
-    eventually("all is even", PATIENCE, || {
+    eventually("the stores are balanced", PATIENCE, || {
         is_even(&cluster, NODES + JOINING)
     });
     let even = begun.elapsed().as_secs_f64();
     let during = during.stop(&runtime);
     let (copies, sent) = (copies(&cluster), sent(&cluster));
-    // What the new stores have now had to come.
+    // At least the new stores' share of the data has to be copied.
     let replicas = NODES as f64 * mib(RECORDS);
     let least = replicas * JOINING as f64 / (NODES + JOINING) as f64;
     eprintln!(
-        "  even after {even:.0} s, {copies} copies, {sent:.0} MiB; p99 {before:.2} ms, then {during:.2} ms"
+        "  balanced after {even:.0} s, {copies} copies, {sent:.0} MiB; p99 {before:.2} ms, then {during:.2} ms"
     );
     std::thread::sleep(STILL);
     let moved = self::copies(&cluster) - copies;
@@ -81,7 +80,7 @@ pub(crate) fn measure() -> Vec<Figure> {
     });
     let killed = Instant::now();
     cluster.stores[0].kill();
-    // Until it is missed, its replicas still count.
+    // The store's replicas count as live until PD notices that it is down.
     eventually("three live replicas everywhere", PATIENCE, || {
         (up(&cluster)? < NODES + JOINING).then_some(())?;
         is_whole(&cluster)
@@ -98,13 +97,13 @@ pub(crate) fn measure() -> Vec<Figure> {
             "s",
         ),
         Figure::at_most(
-            "clients' p99 meanwhile, of that before",
+            "client p99 relative to baseline",
             P99_TIMES_MAX,
             during / before,
             "times",
         ),
         Figure::at_most(
-            "bytes copied, of the least possible",
+            "bytes copied, relative to the minimum",
             SURPLUS_MAX,
             sent / least,
             "times",
@@ -117,7 +116,7 @@ pub(crate) fn measure() -> Vec<Figure> {
         ),
         Figure::at_most("one of 5 stores drained", DRAINED_SECONDS_MAX, drained, "s"),
         Figure::at_most(
-            "store lost for good: three live replicas everywhere after its dead time",
+            "lost store: re-replicated after its dead time",
             MENDED_SECONDS_MAX,
             mended,
             "s",
@@ -125,7 +124,7 @@ pub(crate) fn measure() -> Vec<Figure> {
     ]
 }
 
-/// Whether so many stores have their shares.
+/// Succeeds if `count` stores are up and balanced, and no operator is running.
 fn is_even(cluster: &Cluster, count: usize) -> Option<()> {
     let stores = cluster.rows(&["store"])?;
     let leaders = |store: &Value| store["leader_count"].as_f64();
@@ -148,13 +147,13 @@ fn is_even(cluster: &Cluster, count: usize) -> Option<()> {
     (even && still && up.len() == count).then_some(())
 }
 
-/// How many stores answer their placement driver.
+/// Counts the stores that are up.
 fn up(cluster: &Cluster) -> Option<usize> {
     let stores = cluster.rows(&["store"])?;
     Some(stores.iter().filter(|store| store["state"] == "Up").count())
 }
 
-/// Whether every region has three voters on living stores.
+/// Succeeds if every region has three healthy voters on live stores.
 fn is_whole(cluster: &Cluster) -> Option<()> {
     let whole = |region: &Value| {
         let peers = region["peers"].as_array().into_iter().flatten();
@@ -169,7 +168,7 @@ fn is_whole(cluster: &Cluster) -> Option<()> {
     regions.iter().all(whole).then_some(())
 }
 
-/// Drains a store; the seconds until it is empty.
+/// Drains a store and returns the seconds until it is empty.
 fn order(cluster: &Cluster, store: usize, what: &str) -> f64 {
     let id = id(cluster, store);
     let begun = Instant::now();
@@ -188,24 +187,23 @@ fn order_back(cluster: &Cluster, store: usize) {
 
 fn id(cluster: &Cluster, store: usize) -> String {
     let address = cluster.stores[store].address();
-    let stores = cluster
-        .rows(&["store"])
-        .expect("the placement driver answers");
+    let stores = cluster.rows(&["store"]).expect("PD responds");
     let mut stores = stores.iter().filter(|store| store["address"] == address);
     stores.next().expect("it has registered")["id"].to_string()
 }
 
-/// Replicas that were installed on all stores.
+/// Returns the number of snapshots applied on all stores.
 fn copies(cluster: &Cluster) -> f64 {
     metric(cluster, "yadkv_store_replica_moves_total{kind=\"install\"}")
 }
 
-/// MiB that were sent in snapshots.
+/// Returns the MiB sent in snapshots.
 fn sent(cluster: &Cluster) -> f64 {
     metric(cluster, "yadkv_store_snapshot_sent_bytes_total") / 1_048_576.0
 }
 
-/// A counter of all stores.
 fn metric(cluster: &Cluster, name: &str) -> f64 {
-    cluster.metric(name).expect("all stores show it")
+    cluster
+        .metric(name)
+        .expect("every store exports the metric")
 }

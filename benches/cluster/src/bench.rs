@@ -1,34 +1,30 @@
-//! One run of `yadkv bench`.
-//!
-//! *Next stop*: [`super::speed`], [`super::sustained`].
+//! Runs `yadkv bench` and parses its JSON report.
 
 use serde_json::Value;
 use std::process::{Command, Stdio};
 use yadkv_tests::binary;
 
-/// What a run says.
+/// The results of one run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Run {
-    /// Answers a second.
+    /// Operations per second.
     pub(crate) rate: f64,
-    /// Microseconds that half of the answers took at most.
     pub(crate) p50_us: f64,
-    /// The same of 99 %.
     pub(crate) p99_us: f64,
-    /// Processor time of the client for an answer, microseconds.
+    /// Client CPU time per operation.
     pub(crate) client_us: f64,
-    /// The same of the servers; NaN if they are not known.
+    /// Server CPU time per operation, or NaN if it is unknown.
     pub(crate) server_us: f64,
-    /// Microseconds of a round's write, sync, commit and apply, if they are known.
+    /// The mean durations of log write, log sync, commit and apply, if the stores reported them.
     pub(crate) round_us: Option<[f64; 4]>,
 }
 
-/// Runs it; panics if it fails or a client saw an error.
+/// Runs a benchmark, and panics if it fails or any request fails.
 pub(crate) fn run(arguments: &[String]) -> Run {
     run_on(0, arguments)
 }
 
-/// Likewise on a disk whose every sync takes so many milliseconds longer.
+/// Runs a benchmark with `slower_ms` added to every fsync.
 pub(crate) fn run_on(slower_ms: u32, arguments: &[String]) -> Run {
     let program = binary();
     let mut command = match slower_ms {

@@ -1,11 +1,7 @@
-//! Thousands of clients at once: what they get done beside fewer, and what they cost the stores.
+//! Put throughput and store memory with thousands of concurrent clients.
 //!
-//! *Life*: [`APPLICATIONS`] with connections of their own, each with so many clients → rounds with few, more and all of
-//! them, in turn → the medians are compared.
-//!
-//! *Invariants*: no call fails.
-//!
-//! *Next stop*: [`super::slow`].
+//! Each of [`APPLICATIONS`] applications has its own connections. The benchmark cycles through
+//! three levels of concurrency and compares their median throughput. No request may fail.
 
 use crate::Figure;
 use std::sync::Arc;
@@ -17,7 +13,7 @@ use yadkv_tests::process::resident_mib;
 use yadkv_tests::{Cluster, borders};
 
 const APPLICATIONS: usize = 64;
-/// Clients of an application, round by round.
+/// The levels of concurrency per application.
 const CLIENTS: [usize; 3] = [4, 16, 64];
 const ROUNDS: usize = 3;
 const ROUND: Duration = Duration::from_secs(8);
@@ -34,13 +30,13 @@ pub(crate) fn measure() -> Vec<Figure> {
     let all = APPLICATIONS * CLIENTS[CLIENTS.len() - 1];
     vec![
         Figure::at_least(
-            format!("puts of {all} clients, of the best of fewer (medians of {ROUNDS})"),
+            format!("puts of {all} clients, relative to the peak (medians of {ROUNDS})"),
             RATIO_MIN,
             rates[CLIENTS.len() - 1] / best,
             "times",
         ),
         Figure::at_most(
-            format!("resident memory of a store with {all} clients, more than before"),
+            format!("growth of a store's RSS with {all} clients"),
             MORE_MIB_MAX,
             more,
             "MiB",
@@ -48,15 +44,16 @@ pub(crate) fn measure() -> Vec<Figure> {
     ]
 }
 
-/// Puts a second with so many clients, and what a store grew by with the most of them, MiB.
+/// Returns the median puts per second at each level, and the largest growth of a store's memory in
+/// MiB.
 async fn compare() -> ([f64; 3], f64) {
     let cluster = Cluster::start(&[&borders(REGIONS), "store.memory=512MiB"]);
     let mut applications = Vec::new();
     for _ in 0..APPLICATIONS {
         let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-        applications.push(connecting.await.expect("the cluster serves").raw());
+        applications.push(connecting.await.expect("the cluster is available").raw());
     }
-    // Whatever fills with data and not with clients is full before anything is compared.
+    // Warm up, so that memtables and caches are full before memory is compared.
     round(&applications, CLIENTS[1]).await;
     let (mut rates, mut more) = ([const { Vec::new() }; 3], 0.0_f64);
     for _ in 0..ROUNDS {
@@ -79,13 +76,13 @@ async fn compare() -> ([f64; 3], f64) {
     (rates.map(median), more)
 }
 
-/// Most of any store, MiB.
+/// Returns the largest resident set size of any store, in MiB.
 fn resident(cluster: &Cluster) -> f64 {
     let ids = cluster.stores.iter().filter_map(|store| store.id());
     ids.filter_map(resident_mib).fold(0.0, f64::max)
 }
 
-/// Puts a second with so many clients in every application.
+/// Returns the puts per second with `clients` clients per application.
 async fn round(applications: &[RawClient], clients: usize) -> f64 {
     let (done, begun) = (Arc::new(AtomicU64::new(0)), Instant::now());
     let mut running = JoinSet::new();
@@ -112,7 +109,7 @@ async fn put(raw: RawClient, client: u64, done: Arc<AtomicU64>, until: Instant) 
         let mut name = ((key * 0x1_0000 / KEYS) as u16).to_be_bytes().to_vec();
         name.extend(key.to_be_bytes());
         let value = state.to_le_bytes().repeat(VALUE_BYTES / 8);
-        raw.put(name, value).await.expect("no error surfaces");
+        raw.put(name, value).await.expect("no request fails");
         done.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -1,7 +1,5 @@
-//! What the console costs a browser that looks at many regions, and the placement driver that many browsers ask. The fleet is
-//! made up.
-//!
-//! *Next stop*: [`yadkv_tests::made_up`].
+//! The console's responsiveness with many regions, and its CPU cost to PD with many browsers. The
+//! stores are mocks.
 
 use crate::Figure;
 use fantoccini::Client;
@@ -18,17 +16,17 @@ const MANY_REGIONS: u64 = 100_000;
 const BROWSERS: usize = 10;
 const WINDOW: Duration = Duration::from_secs(30);
 const SETTLE: Duration = Duration::from_secs(60);
-/// Share of a core that all those browsers cost.
+/// The limit on PD's CPU use for all browsers together, in cores.
 const CORES_MAX: f64 = 0.02;
-/// What lasts longer delays a frame that people notice.
+/// A longer JavaScript task causes a noticeable delay.
 const TASK_MS_MAX: f64 = 50.0;
 const OPEN_MS_MAX: f64 = 1000.0;
-/// Keeps the longest time in which the page did not answer.
+/// A script that records the longest task on the page's main thread.
 const WATCH: &str = "window.longest = 0;
     new PerformanceObserver((list) => {
         for (const task of list.getEntries()) window.longest = Math.max(window.longest, task.duration);
     }).observe({ type: 'longtask' });";
-/// Looks at other regions, in other colours, and closer.
+/// A script that selects regions, switches the colouring, and opens and closes details.
 const USE: &str = "const map = document.getElementById('map');
     const press = (key) => map.dispatchEvent(new KeyboardEvent('keydown', { key }));
     press('ArrowRight');
@@ -46,16 +44,16 @@ pub(crate) fn measure() -> Vec<Figure> {
     figures
 }
 
-/// What browsers cost the placement driver.
+/// Measures PD's additional CPU use while browsers show the console.
 fn cost(driver: &Driver, runtime: &Runtime) -> Figure {
     let fleet = MadeUp::start(STORES, REGIONS);
-    let id = fleet.pd.id().expect("it runs");
+    let id = fleet.pd.id().expect("the process is running");
     let cores = || {
         let (begun, before) = (Instant::now(), processor_seconds(id));
         std::thread::sleep(WINDOW);
         (processor_seconds(id) - before) / begun.elapsed().as_secs_f64()
     };
-    // Who leads all those regions is news at first.
+    // Wait until PD has persisted the initial leaders.
     std::thread::sleep(SETTLE);
     let alone = cores();
     let browsers = runtime.block_on(async {
@@ -72,9 +70,7 @@ fn cost(driver: &Driver, runtime: &Runtime) -> Figure {
         let _ = runtime.block_on(browser.close());
     }
     Figure::at_most(
-        format!(
-            "{REGIONS} regions, {BROWSERS} browsers show the console: the placement driver's processor"
-        ),
+        format!("{REGIONS} regions, {BROWSERS} browsers show the console: PD CPU"),
         CORES_MAX,
         looked_at - alone,
         "of a core",
@@ -87,7 +83,7 @@ async fn open(browser: &Client, address: &str) {
     says(browser, "#total", |text| text.contains("regions")).await;
 }
 
-/// What somebody notices who uses the page.
+/// Measures the page's load time and its longest stall during use.
 async fn use_it(driver: &Driver, address: &str) -> Vec<Figure> {
     let browser = driver.browser().await;
     let begun = Instant::now();
@@ -105,11 +101,11 @@ async fn use_it(driver: &Driver, address: &str) -> Vec<Figure> {
     let _ = browser.close().await;
     let of = format!("{MANY_REGIONS} regions in the console");
     vec![
-        Figure::at_most(format!("{of}: opens"), OPEN_MS_MAX, opened, "ms"),
+        Figure::at_most(format!("{of}: load time"), OPEN_MS_MAX, opened, "ms"),
         Figure::at_most(
-            format!("{of}: longest time without an answer to a key"),
+            format!("{of}: longest input delay"),
             TASK_MS_MAX,
-            longest.expect("it was watched"),
+            longest.expect("the observer is installed"),
             "ms",
         ),
     ]

@@ -1,9 +1,7 @@
-//! One store's disk hangs, or has no room left: how long a client waits at most, and what it is told.
+//! Client stalls and errors while one store's disk is stalled or full.
 //!
-//! *Place*: the same faults as `tests/faults_disk.rs`, over the release build; without the right to mount neither is
-//! measured, and the table says so.
-//!
-//! *Next stop*: [`super::store_kill`].
+//! These are the faults of `tests/tests/faults_disk.rs`, run against the release build. They are
+//! skipped with a notice without permission to mount.
 
 use crate::Figure;
 use std::path::Path;
@@ -16,16 +14,16 @@ const CLIENTS: usize = 64;
 const DISK_MIB: u64 = 1200;
 const SECONDS_MAX: f64 = 4.0;
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The store with a disk of its own.
+/// The index of the store with the faulty disk.
 const STORE: usize = 1;
-/// Less than a store keeps free, MiB.
+/// Free space below the store's reserve.
 const RESERVE_MIB: u64 = 220;
-/// How long the disk is out of order.
+/// The duration of the fault.
 const STRUCK: Duration = Duration::from_secs(8);
 
 pub(crate) fn measure() -> Vec<Figure> {
     if !Disk::may_mount() {
-        eprintln!("  NOT MEASURED: this needs the right to mount");
+        eprintln!("  NOT MEASURED: this needs permission to mount");
         return Vec::new();
     }
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -35,35 +33,30 @@ pub(crate) fn measure() -> Vec<Figure> {
     let gap = |what: &str, seen: &Recorded| {
         let seconds = seen.gap.as_secs_f64();
         Figure::at_most(
-            format!("{what}: a client's longest wait"),
+            format!("{what}: longest client stall"),
             SECONDS_MAX,
             seconds,
             "s",
         )
     };
     let errors = |what: &str, seen: &Recorded| {
-        // Writes whose answer was lost are repeated by the SDK, unless it is told not to, as here.
-        eprintln!("  {what}: {} writes never heard of", seen.unknown);
+        // The SDK normally resends a write whose response was lost, but the recorder disables that.
+        eprintln!("  {what}: {} writes with unknown outcome", seen.unknown);
         let not_done = seen.not_done as f64;
-        Figure::at_most(
-            format!("{what}: calls that were not done"),
-            0.0,
-            not_done,
-            "",
-        )
+        Figure::at_most(format!("{what}: failed requests"), 0.0, not_done, "")
     };
     vec![
         gap("one store's disk hangs", &hung),
         Figure::at_most(
-            "one store's disk hangs: it leads nothing after",
+            "one store's disk hangs: leaders evicted after",
             5.0,
             led_for.as_secs_f64(),
             "s",
         ),
-        gap("one store's disk has only its reserve", &scarce),
-        errors("one store's disk has only its reserve", &scarce),
-        gap("one store's disk is full to the last byte", &full),
-        errors("one store's disk is full to the last byte", &full),
+        gap("one store's disk is nearly full", &scarce),
+        errors("one store's disk is nearly full", &scarce),
+        gap("one store's disk is completely full", &full),
+        errors("one store's disk is completely full", &full),
     ]
 }
 
@@ -86,7 +79,7 @@ fn place(folder: &Path) -> std::path::PathBuf {
     folder.join(format!("store-{STORE}"))
 }
 
-/// What clients saw, and for how long the store still led something.
+/// Freezes the disk. Returns the clients' statistics and the time until the store has no leaders.
 async fn hangs() -> (Recorded, Duration) {
     let disk = |folder: &Path| vec![Disk::in_file(place(folder), DISK_MIB)];
     let cluster = cluster(Box::new(disk));
@@ -95,7 +88,7 @@ async fn hangs() -> (Recorded, Duration) {
     let id = cluster.store_id(STORE);
     let begun = Instant::now();
     cluster.disks[0].freeze();
-    let led_for = eventually("others lead", PATIENCE, || {
+    let led_for = eventually("the leaders have moved", PATIENCE, || {
         let regions = cluster.rows(&["region"])?;
         let mut leaders = regions.iter().map(|region| &region["leader"]["store_id"]);
         leaders.all(|leader| leader != id).then(|| begun.elapsed())
@@ -107,7 +100,7 @@ async fn hangs() -> (Recorded, Duration) {
     (recorder.stop().await, led_for)
 }
 
-/// Nobody restarts the store: it is the same process afterwards.
+/// Fills the disk and frees it again. The store must recover within the same process.
 async fn fills(fill: impl FnOnce(&Disk)) -> Recorded {
     let disk = |folder: &Path| vec![Disk::in_memory(place(folder), DISK_MIB)];
     let cluster = cluster(Box::new(disk));
@@ -118,10 +111,10 @@ async fn fills(fill: impl FnOnce(&Disk)) -> Recorded {
     tokio::time::sleep(STRUCK).await;
     recorder.goes_on(1000, "on a disk that is full");
     cluster.disks[0].empty();
-    eventually("the store is there again", PATIENCE, || {
+    eventually("the store recovers", PATIENCE, || {
         let log = cluster.stores[STORE].log();
         let says = |words: &str| log.contains(words);
-        (says("writes are taken again") || says("there is room again")).then_some(())
+        (says("writes are taken again") || says("disk space was freed")).then_some(())
     });
     recorder.goes_on(1000, "afterwards");
     let seen = recorder.stop().await;

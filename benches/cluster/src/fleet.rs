@@ -1,6 +1,4 @@
-//! What the placement driver moves when stores join a large fleet, which is made up.
-//!
-//! *Next stop*: `yadkv_simulation::fleet`.
+//! The data that PD moves when stores join a large simulated cluster.
 
 use crate::Figure;
 use yadkv_simulation::fleet::scenario::Scenario;
@@ -18,7 +16,7 @@ pub(crate) fn measure() -> Vec<Figure> {
             what("bytes copied"),
             SURPLUS_MAX,
             report.surplus,
-            "× the least possible",
+            "× the minimum",
         ),
         Figure::at_most(what("copied back"), 0.0, report.back as f64, "regions"),
         Figure::at_most(

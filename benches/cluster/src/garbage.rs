@@ -1,6 +1,4 @@
-//! How soon old states are gone once nobody may ask for them, and what scans gain by it.
-//!
-//! *Next stop*: [`super::sweep`].
+//! The time that MVCC GC takes to remove old versions, and its effect on scan speed.
 
 use crate::Figure;
 use futures::TryStreamExt;
@@ -12,11 +10,11 @@ use yadkv_tests::{Cluster, eventually};
 
 const KEYS: u32 = 10_000;
 const TIMES: u32 = 200;
-/// Keys of one transaction.
+/// The number of keys per transaction.
 const TOGETHER: u32 = 500;
 const OLD: u64 = KEYS as u64 * (TIMES as u64 - 1);
 const LOOK: Duration = Duration::from_secs(3);
-/// Time for the last deletions to be merged away.
+/// The time allowed for compaction to remove the last tombstones.
 const MERGED: Duration = Duration::from_secs(30);
 const SCANS: usize = 15;
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -27,29 +25,32 @@ async fn write(client: &TransactionClient, name: &str, times: u32) {
         let (client, name) = (client.clone(), name.to_owned());
         writers.spawn(async move {
             for time in 0..times {
-                let transaction = client.begin().await.expect("nobody is asked yet");
+                let transaction = client.begin().await.expect("begin sends no request");
                 for number in first..first + TOGETHER {
                     let value = format!("{time:0100}");
                     let put = transaction.put(format!("{name}/{number:06}"), value);
-                    put.expect("it is small");
+                    put.expect("within the size limit");
                 }
-                transaction.commit().await.expect("the cluster serves");
+                transaction
+                    .commit()
+                    .await
+                    .expect("the cluster is available");
             }
         });
     }
     while let Some(ended) = writers.join_next().await {
-        ended.expect("no error surfaces");
+        ended.expect("no request fails");
     }
 }
 
-/// The median time of a scan of all keys.
+/// Returns the median duration of a full scan, in seconds.
 async fn scan(client: &TransactionClient, name: &str) -> f64 {
     let mut times = Vec::new();
     for _ in 0..SCANS {
         let begun = Instant::now();
-        let look = client.begin().await.expect("nobody is asked yet");
+        let look = client.begin().await.expect("begin sends no request");
         let pairs = look.scan(format!("{name}/"), format!("{name}0"), Default::default());
-        let pairs: Vec<_> = pairs.try_collect().await.expect("the cluster serves");
+        let pairs: Vec<_> = pairs.try_collect().await.expect("the cluster is available");
         assert_eq!(pairs.len(), KEYS as usize);
         times.push(begun.elapsed().as_secs_f64());
     }
@@ -63,20 +64,22 @@ fn garbage(cluster: &Cluster) -> u64 {
     shown["garbage_rows"].as_u64().expect("a number")
 }
 
-/// A cluster whose keys have a long past.
+/// Starts a cluster and writes many versions of each key.
 pub(super) fn overwritten(runtime: &Runtime, settings: &[&str]) -> (Cluster, Client) {
     let cluster = Cluster::start(&[&["gc.life=1h"], settings].concat());
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-    let client = runtime.block_on(connecting).expect("the cluster serves");
+    let client = runtime
+        .block_on(connecting)
+        .expect("the cluster is available");
     runtime.block_on(write(&client.transactions(), "old", TIMES));
-    eventually("all is counted", PATIENCE, || {
+    eventually("the garbage is counted", PATIENCE, || {
         std::thread::sleep(LOOK);
         (garbage(&cluster) >= OLD).then_some(())
     });
     (cluster, client)
 }
 
-/// The safe point passes what is older than `life`.
+/// Sets the GC life time, so that the safe point passes older versions.
 pub(super) fn let_go(cluster: &Cluster, life: &str) {
     let (pd, life) = (cluster.pd(), format!("gc.life={life}"));
     cluster.run(&["ctl", "--pd", &pd, "config", "set", &life]);
@@ -91,25 +94,25 @@ pub(crate) fn measure() -> Vec<Figure> {
     let (cluster, client) = overwritten(&runtime, &[]);
     let transactions = client.transactions();
     runtime.block_on(write(&transactions, "fresh", 1));
-    scanned(&runtime, &transactions, "with all old states");
+    scanned(&runtime, &transactions, "before GC");
     let began = Instant::now();
     let_go(&cluster, "5s");
-    eventually("nothing is left", PATIENCE, || {
+    eventually("GC has finished", PATIENCE, || {
         std::thread::sleep(LOOK);
         is_swept(&cluster).then_some(())
     });
     let gone = began.elapsed().as_secs_f64();
     std::thread::sleep(MERGED);
-    let after = scanned(&runtime, &transactions, "without them");
+    let after = scanned(&runtime, &transactions, "after GC");
     vec![
         Figure::at_most(
-            "10,000 keys overwritten 200 times: old states are gone after",
+            "10,000 keys overwritten 200 times: GC finished after",
             300.0,
             gone,
             "s",
         ),
         Figure::at_least(
-            "scans afterwards, of those of fresh keys",
+            "scan speed after GC, relative to fresh keys",
             0.8,
             after,
             "times",
@@ -117,7 +120,7 @@ pub(crate) fn measure() -> Vec<Figure> {
     ]
 }
 
-/// How quick scans of keys with a past are beside those of fresh ones.
+/// Returns the scan speed of overwritten keys relative to fresh keys.
 fn scanned(runtime: &Runtime, client: &TransactionClient, when: &str) -> f64 {
     let old = runtime.block_on(scan(client, "old"));
     let fresh = runtime.block_on(scan(client, "fresh"));

@@ -1,6 +1,5 @@
-//! All clients want keys of one region: it is cut, and its parts go to all stores.
-//!
-//! *Next stop*: [`super::balance`].
+//! The time that load-based splitting and hot-leader scheduling take to spread a hot region over
+//! all stores.
 
 use crate::Figure;
 use std::time::{Duration, Instant};
@@ -19,18 +18,20 @@ pub(crate) fn measure() -> Vec<Figure> {
     let runtime = Runtime::new().expect("a runtime");
     let cluster = Cluster::start(&[]);
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-    let client = runtime.block_on(connecting).expect("the cluster serves");
+    let client = runtime
+        .block_on(connecting)
+        .expect("the cluster is available");
     let readers = runtime.block_on(Readers::start(&client.raw(), CLIENTS, RECORDS));
     let begun = Instant::now();
     let (percent, seconds) = eventually("the load is spread", PATIENCE, || {
         let at = begun.elapsed().as_secs_f64();
         let percent = 100.0 * busiest(&cluster, Duration::from_secs(3));
-        eprintln!("  after {at:.0} s the busiest store answers {percent:.0} %");
+        eprintln!("  after {at:.0} s the busiest store serves {percent:.0} %");
         (percent <= BUSIEST_PERCENT_MAX).then_some((percent, at))
     });
     runtime.block_on(readers.stop());
     let what = format!(
-        "{CLIENTS} clients read one region, some keys far more often than others: until the busiest of 3 stores answers \
+        "{CLIENTS} clients read one region with Zipfian keys: until the busiest of 3 stores serves \
          at most {BUSIEST_PERCENT_MAX} % ({percent:.0} %)"
     );
     vec![Figure::at_most(what, SECONDS_MAX, seconds, "s")]

@@ -1,6 +1,4 @@
-//! What a store costs that has nothing to do: memory and processor with 100 regions.
-//!
-//! *Next stop*: [`super::store_kill`].
+//! The memory and CPU use of an idle store with 100 regions.
 
 use crate::Figure;
 use std::time::{Duration, Instant};
@@ -11,7 +9,7 @@ use yadkv_tests::process::{processor_seconds, resident_mib};
 const REGIONS: u32 = 100;
 const RESIDENT_MIB_MAX: f64 = 150.0;
 const PERCENT_OF_A_CORE_MAX: f64 = 2.0;
-/// Time for the first elections and heartbeats to be over.
+/// The time allowed for the initial elections and heartbeats.
 const SETTLE: Duration = Duration::from_secs(10);
 const WINDOW: Duration = Duration::from_secs(30);
 
@@ -39,9 +37,9 @@ pub(crate) fn measure() -> Vec<Figure> {
         .fold(0.0, f64::max);
     let of = format!("idle store with {REGIONS} regions");
     vec![
-        Figure::at_most(format!("{of}: resident"), RESIDENT_MIB_MAX, resident, "MiB"),
+        Figure::at_most(format!("{of}: RSS"), RESIDENT_MIB_MAX, resident, "MiB"),
         Figure::at_most(
-            format!("{of}: processor"),
+            format!("{of}: CPU"),
             PERCENT_OF_A_CORE_MAX,
             percent,
             "% of a core",

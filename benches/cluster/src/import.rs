@@ -1,8 +1,5 @@
-//! How fast `yadkv raw import` and `export` are, with records of about 100 bytes.
-//!
-//! *Invariants*: what comes out is what went in.
-//!
-//! *Next stop*: [`super::clients`].
+//! The throughput of `yadkv raw import` and `export` with records of about 100 bytes. The export
+//! must have as many records as the import.
 
 use crate::Figure;
 use std::fmt::Write;
@@ -49,7 +46,7 @@ pub(crate) fn measure() -> Vec<Figure> {
             format!("{what} records of 100 bytes"),
             RECORDS_PER_SECOND_MIN,
             reached,
-            "a second",
+            "per second",
         )
     };
     vec![rate("imported", imported), rate("exported", exported)]

@@ -1,6 +1,4 @@
-//! Transactions over several regions, a number that everybody wants to change, and timestamps.
-//!
-//! *Next stop*: [`super::transactions`].
+//! Multi-region commit latency, throughput and fairness on a contended counter, and TSO throughput.
 
 use crate::Figure;
 use std::time::{Duration, Instant};
@@ -9,7 +7,7 @@ use tokio::task::JoinSet;
 use yadkv_client::{Client, Options};
 use yadkv_tests::{Cluster, transactional_border};
 
-/// In three regions.
+/// These keys span three regions.
 const KEYS: [&str; 5] = ["a", "b", "h", "i", "q"];
 const BORDERS: [&str; 2] = ["g", "p"];
 const CALLS: u32 = 1000;
@@ -33,7 +31,9 @@ pub(crate) fn measure() -> Vec<Figure> {
         cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &border]);
     }
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-    let client = runtime.block_on(connecting).expect("the cluster serves");
+    let client = runtime
+        .block_on(connecting)
+        .expect("the cluster is available");
     let mut figures = vec![runtime.block_on(several_regions(&client))];
     figures.extend(runtime.block_on(one_number(&client)));
     figures.extend(runtime.block_on(timestamps(&client)));
@@ -45,7 +45,8 @@ fn median(mut times: Vec<f64>) -> f64 {
     times[times.len() / 2]
 }
 
-/// What one client waits for a transaction, and for a raw put, in turn.
+/// Compares the latency of a multi-region transaction with that of a raw put, alternating between
+/// them.
 async fn several_regions(client: &Client) -> Figure {
     let (raw_client, mut ratios) = (client.raw(), Vec::new());
     for _ in 0..ROUNDS {
@@ -53,19 +54,21 @@ async fn several_regions(client: &Client) -> Figure {
         for call in 0..CALLS {
             let begun = Instant::now();
             let put = raw_client.put("k", call.to_string());
-            put.await.expect("it is written");
+            put.await.expect("the put succeeds");
             raw.push(begun.elapsed().as_secs_f64());
             let begun = Instant::now();
-            let transaction = client.transactions().begin().await.expect("it begins");
+            let transaction = client.transactions().begin().await.expect("begin succeeds");
             for key in KEYS {
-                transaction.put(key, call.to_string()).expect("it is small");
+                transaction
+                    .put(key, call.to_string())
+                    .expect("within the size limit");
             }
-            transaction.commit().await.expect("it commits");
+            transaction.commit().await.expect("the commit succeeds");
             together.push(begun.elapsed().as_secs_f64());
         }
         ratios.push(median(together) / median(raw));
     }
-    let what = "one client's transaction of 5 keys in 3 regions, median, of that of a raw put";
+    let what = "p50 of a transaction with 5 keys in 3 regions, relative to a raw put";
     Figure::at_most(what, TIMES_MAX, median(ratios), "times")
 }
 
@@ -85,7 +88,7 @@ async fn one_number(client: &Client) -> [Figure; 2] {
                     let number: u64 = text.parse().expect("a number");
                     transaction.put("number", (number + 1).to_string())
                 });
-                counted.await.expect("it counts");
+                counted.await.expect("the increment succeeds");
                 done += 1;
             }
             done
@@ -93,17 +96,17 @@ async fn one_number(client: &Client) -> [Figure; 2] {
     }
     let counts = writers.join_all().await;
     let all: u32 = counts.iter().sum();
-    let last = client.transactions().begin().await.expect("it begins");
-    let last = last.get("number").await.expect("it reads");
-    assert_eq!(last, Some(all.to_string().into()), "nobody counts in vain");
+    let last = client.transactions().begin().await.expect("begin succeeds");
+    let last = last.get("number").await.expect("the get succeeds");
+    assert_eq!(last, Some(all.to_string().into()), "no increment is lost");
     let (all, least) = (f64::from(all), counts.into_iter().min().unwrap_or(0));
     let share = f64::from(least) * WRITERS as f64 / all;
-    let what = format!("one number, {WRITERS} clients that count it up");
+    let what = format!("{WRITERS} clients increment one counter");
     let rate = all / WRITING.as_secs_f64();
     [
-        Figure::at_least(what.clone(), COUNTS_MIN, rate, "a second"),
+        Figure::at_least(what.clone(), COUNTS_MIN, rate, "per second"),
         Figure::at_least(
-            format!("{what}: the slowest"),
+            format!("{what}: slowest client"),
             SHARE_MIN,
             share,
             "of its share",
@@ -120,7 +123,7 @@ async fn timestamps(client: &Client) -> [Figure; 2] {
             let mut times = Vec::new();
             while Instant::now() < until {
                 let begun = Instant::now();
-                client.timestamp().await.expect("it is given");
+                client.timestamp().await.expect("a timestamp");
                 times.push(begun.elapsed().as_secs_f64() * 1000.0);
             }
             times
@@ -130,7 +133,7 @@ async fn timestamps(client: &Client) -> [Figure; 2] {
     let what = format!("timestamps, {TASKS} tasks");
     let rate = times.len() as f64 / STAMPING.as_secs_f64();
     [
-        Figure::at_least(what.clone(), STAMPS_MIN, rate, "a second"),
+        Figure::at_least(what.clone(), STAMPS_MIN, rate, "per second"),
         Figure::at_most(format!("{what}: median"), STAMP_MS_MAX, median(times), "ms"),
     ]
 }

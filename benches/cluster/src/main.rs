@@ -1,15 +1,11 @@
-//! `make figures`: what yadkv reaches on this machine, printed beside its targets.
+//! `make figures`: benchmarks whole clusters of real processes, and prints a Markdown table of the
+//! results and their targets.
 //!
-//! *Place*: starts the release build of `yadkv` and of `yadkv-simulation`, which must lie beside this program.
+//! `figures NAME…` runs only the named benchmarks of [`MEASURES`]. The release builds of `yadkv`
+//! and `yadkv-simulation` must be next to this binary.
 //!
-//! *Life of a figure*: a real cluster → load and faults → [`Figure`]s → one Markdown table. `figures NAME…` takes
-//! only the named ones.
-//!
-//! *Limits and failure*: a figure that is not reached is printed as such and makes the exit code 1; whatever must
-//! never happen (an error that surfaces, a lost write, a timestamp that steps back) ends the run at once.
-//!
-//! *Next stop*: [`ready`], [`idle`], [`regions`], [`scrape`], [`replicas`], [`balance`], [`hot`], [`million`], [`console`], [`restart`],
-//! [`clients`], [`slow`], [`disks`], [`store_kill`], [`pd_kill`], [`rolling`], [`import`], [`metrics`], [`tls`], [`speed`], [`syncs`], [`transactions`], [`locks`], [`garbage`], [`sustained`], [`simulation`].
+//! A missed target is marked in the table and makes the exit code 1. A correctness violation, such
+//! as a client error, a lost write or a timestamp regression, aborts the run.
 #![allow(clippy::print_stdout)]
 
 mod balance;
@@ -48,7 +44,7 @@ mod writers;
 
 use std::process::ExitCode;
 
-/// One promise.
+/// One measured value and its target.
 pub(crate) struct Figure {
     what: String,
     target: String,
@@ -57,7 +53,7 @@ pub(crate) struct Figure {
 }
 
 impl Figure {
-    /// At most `target`, both in `unit`.
+    /// Creates a result whose target is an upper bound.
     pub(crate) fn at_most(what: impl Into<String>, target: f64, reached: f64, unit: &str) -> Self {
         Self {
             what: what.into(),
@@ -67,7 +63,7 @@ impl Figure {
         }
     }
 
-    /// At least `target`, both in `unit`.
+    /// Creates a result whose target is a lower bound.
     pub(crate) fn at_least(what: impl Into<String>, target: f64, reached: f64, unit: &str) -> Self {
         Self {
             what: what.into(),
@@ -121,7 +117,7 @@ fn main() -> ExitCode {
         .find(|name| MEASURES.iter().all(|(known, _)| known != name))
     {
         let known = MEASURES.map(|(name, _)| name).join(", ");
-        eprintln!("{unknown}: no such figure; use any of {known}, or none for all");
+        eprintln!("{unknown}: no such benchmark; use any of {known}, or none for all");
         return ExitCode::FAILURE;
     }
     let mut figures = Vec::new();
@@ -131,13 +127,9 @@ fn main() -> ExitCode {
             figures.extend(measure());
         }
     }
-    println!("| figure | target | reached | |\n|---|---|---|---|");
+    println!("| benchmark | target | measured | |\n|---|---|---|---|");
     for figure in &figures {
-        let sign = if figure.holds {
-            "reached"
-        } else {
-            "NOT reached"
-        };
+        let sign = if figure.holds { "met" } else { "MISSED" };
         println!(
             "| {} | {} | {} | {sign} |",
             figure.what, figure.target, figure.reached

@@ -1,11 +1,12 @@
-//! What puts cost that go to many regions, beside those that go to few.
+//! Put throughput with many regions, relative to few regions.
 //!
-//! *Two ways*, both by many pairs, since the rate of a machine drifts by more within a minute than many regions cost:
-//! - each load has a new cluster of its own, as those of [`super::speed`];
-//! - both are in one cluster, and the same clients go from one to the other every few seconds. Its tables have had minutes to grow, but
-//!   each load also bears the flushes and merges of what the other has written.
+//! A machine's speed drifts more within a minute than the effect being measured, so both methods
+//! take the median of many paired runs:
 //!
-//! *Next stop*: `storage-node/core/src/store/mod.rs`, where a round is made.
+//! - Each run has a fresh cluster, as in [`super::speed`].
+//! - One cluster has both key ranges, and its clients switch between them every few seconds. The
+//!   LSM tree has time to grow, but each run also pays for the flushes and compactions of the
+//!   other.
 
 use super::bench;
 use super::records::value;
@@ -22,15 +23,16 @@ use yadkv_client::{Client, Options, RawClient};
 use yadkv_simulation::random::Random;
 use yadkv_tests::{Cluster, eventually};
 
-/// A store's default. With that of tests, flushes and merges take a third of the time, whatever the regions.
+/// The store's default. With the harness's smaller setting, flushes and compactions would mask the
+/// effect.
 const MEMORY: &str = "store.memory=1GiB";
 const KEYS: u64 = 50_000;
 const VALUE_BYTES: usize = 1 << 10;
 const FEW: u64 = 8;
 const MANY: u64 = 500;
-/// Long enough for leaders to be where they have the least to do.
+/// Long enough for PD to balance the leaders by load.
 const WARM_UP: Duration = Duration::from_secs(40);
-/// After the clients have gone to the others.
+/// The unmeasured time after the clients switch ranges.
 const TURN: Duration = Duration::from_millis(500);
 const SLICE: Duration = Duration::from_secs(3);
 const PAIRS: usize = 15;
@@ -51,10 +53,10 @@ fn each_by_itself() -> Figure {
     };
     let pair = |_| {
         let (many, few) = (rate(MANY), rate(FEW));
-        eprintln!("  {many:.0} puts a second into {MANY} regions, {few:.0} into {FEW}");
+        eprintln!("  {many:.0} puts/s into {MANY} regions, {few:.0} into {FEW}");
         many / few
     };
-    let what = format!("puts into {MANY} regions, of those into {FEW}, 256 clients");
+    let what = format!("puts into {MANY} regions, relative to {FEW}, 256 clients");
     Figure::at_least(what, 0.7, median((0..PAIRS).map(pair).collect()), "×")
 }
 
@@ -73,7 +75,9 @@ fn in_one_cluster() -> [Figure; 2] {
     cluster.wait_until_leaders_are_spread();
     spread_the_few(&cluster);
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-    let raw = runtime.block_on(connecting).expect("the cluster serves");
+    let raw = runtime
+        .block_on(connecting)
+        .expect("the cluster is available");
     [(256, 0.7), (2048, 0.8)].map(|(clients, target)| {
         let reached = compare(&runtime, &raw.raw(), clients);
         let what = format!("the same in one cluster, {clients} clients");
@@ -81,7 +85,8 @@ fn in_one_cluster() -> [Figure; 2] {
     })
 }
 
-/// Spread with the many, they may be led by one store: then they would be slow, not the many quick.
+/// Spreads the leaders of the few regions evenly. PD balances them together with the many, so one
+/// store could lead them all and distort the baseline.
 fn spread_the_few(cluster: &Cluster) {
     let id = |row: &Value| row["id"].as_u64().expect("an id");
     let mut stores: Vec<u64> = cluster.ctl(&["store"]).iter().map(id).collect();
@@ -96,12 +101,12 @@ fn spread_the_few(cluster: &Cluster) {
                 &id(&region).to_string(),
                 &store.to_string(),
             ];
-            // Refused while another one is under way.
+            // PD rejects this while another operator is running.
             cluster.rows(&[&["region"], &order[..]].concat());
         }
         there
     };
-    eventually("the few are led by all stores alike", PATIENCE, || {
+    eventually("the leaders are spread evenly", PATIENCE, || {
         let places = (0..FEW).zip(stores.iter().cycle());
         let away = places.filter(|place| !is_there(*place)).count();
         (away == 0).then_some(())
@@ -119,7 +124,7 @@ struct Writers {
     puts: AtomicU64,
 }
 
-/// The median of what comes out of neighbouring slices.
+/// Returns the median ratio between adjacent time slices.
 fn compare(runtime: &Runtime, raw: &RawClient, clients: u32) -> f64 {
     let shared = Arc::new(Writers::default());
     let mut writers = JoinSet::new();
@@ -150,7 +155,7 @@ fn compare(runtime: &Runtime, raw: &RawClient, clients: u32) -> f64 {
     runtime.block_on(writers.join_all());
     ratios.sort_by(f64::total_cmp);
     eprintln!(
-        "  {clients} clients: {:.0} puts a second into {FEW} regions; of them into {MANY} from {:.2} to {:.2}",
+        "  {clients} clients: {:.0} puts/s into {FEW} regions; ratio with {MANY} from {:.2} to {:.2}",
         median(rates),
         ratios[0],
         ratios[PAIRS - 1]
@@ -158,7 +163,7 @@ fn compare(runtime: &Runtime, raw: &RawClient, clients: u32) -> f64 {
     ratios[PAIRS / 2]
 }
 
-/// Keys by chance: writers that went through them in step would meet in few regions.
+/// Writes random keys. Writers that advanced in lockstep would touch only a few regions at a time.
 async fn write(shared: Arc<Writers>, raw: RawClient, writer: u32) {
     let mut random = Random::new(writer.into());
     let value = Bytes::copy_from_slice(&value(writer)[..VALUE_BYTES]);
@@ -168,7 +173,7 @@ async fn write(shared: Arc<Writers>, raw: RawClient, writer: u32) {
             false => "few",
         };
         let put = raw.put(key(name, random.below(KEYS)), value.clone());
-        put.await.expect("no error surfaces");
+        put.await.expect("no request fails");
         shared.puts.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -1,8 +1,7 @@
-//! What counting costs: the meters of one get, on two threads at once, beside all the processor time that it takes.
+//! The overhead of metrics as a share of a get's CPU time.
 //!
-//! A switch that turns the meters off would be one that nobody sets; so the part is measured alone, many times over.
-//!
-//! *Next stop*: [`super::bench`].
+//! Metrics cannot be switched off, so their updates are timed in isolation, on two contending
+//! threads.
 
 use super::Figure;
 use super::bench::run;
@@ -14,7 +13,6 @@ const THREADS: u32 = 2;
 const GETS: u32 = 5_000_000;
 const ASKED_PERCENT: f64 = 2.0;
 
-/// Measures it.
 pub(crate) fn measure() -> Vec<Figure> {
     let arguments = [
         "--workload",
@@ -33,12 +31,12 @@ pub(crate) fn measure() -> Vec<Figure> {
     let get = run(&arguments);
     let whole = Duration::from_secs_f64((get.client_us + get.server_us) / 1e6);
     let percent = 100.0 * counting().as_secs_f64() / whole.as_secs_f64();
-    let what =
-        format!("counting and timing a get, of the {whole:?} of processor time that it takes");
+    let what = format!("metrics overhead in the {whole:?} of CPU time per get");
     vec![Figure::at_most(what, ASKED_PERCENT, percent, "%")]
 }
 
-/// What the meters of one get take: one time, one counter. The clock is read for the lease anyway.
+/// Returns the time for one histogram and one counter update. Reading the clock is excluded,
+/// because the lease check needs it anyway.
 fn counting() -> Duration {
     let meters = Meters::new("figures");
     let seconds = meters.times(about("get_seconds", "Gets.", "How long?"));

@@ -1,6 +1,5 @@
-//! What a large fleet costs its placement driver: a million regions on a thousand stores, all made up, over real connections.
-//!
-//! *Next stop*: [`yadkv_tests::made_up`].
+//! PD's CPU, memory, lookup latency and restart time with a million regions on a thousand mock
+//! stores, over real connections.
 
 use crate::Figure;
 use std::time::{Duration, Instant};
@@ -9,9 +8,9 @@ use yadkv_tests::process::{processor_seconds, resident_mib};
 
 const STORES: u64 = 1000;
 const REGIONS: u64 = 1_000_000;
-/// Every region reports once in it.
+/// One region heartbeat interval.
 const WINDOW: Duration = Duration::from_secs(60);
-/// Who leads a million regions is news at first, and written down.
+/// The time allowed for PD to persist the initial leaders.
 const SETTLE: Duration = WINDOW;
 const LOOK_UPS: u64 = 5000;
 const CORES_MAX: f64 = 0.5;
@@ -21,18 +20,18 @@ const READY_SECONDS_MAX: f64 = 3.0;
 
 pub(crate) fn measure() -> Vec<Figure> {
     let mut fleet = MadeUp::start(STORES, REGIONS);
-    let id = fleet.pd.id().expect("it runs");
+    let id = fleet.pd.id().expect("the process is running");
     std::thread::sleep(SETTLE);
     let (begun, before) = (Instant::now(), processor_seconds(id));
     std::thread::sleep(WINDOW);
     let cores = (processor_seconds(id) - before) / begun.elapsed().as_secs_f64();
     let [took, refused] = fleet.look_up(LOOK_UPS);
     let slow = took[took.len() * 99 / 100].as_secs_f64() * 1e3;
-    for (what, took) in [("look-ups", took), ("calls that are not served", refused)] {
+    for (what, took) in [("GetRegion", took), ("unimplemented call", refused)] {
         let times = [500, 900, 990, 999].map(|nth| took[took.len() * nth / 1000]);
-        eprintln!("  of 1,000 {what} the 500th, 900th, 990th and 999th: {times:.2?}");
+        eprintln!("  {what} p50, p90, p99, p99.9: {times:.2?}");
     }
-    let resident = resident_mib(id).expect("it runs");
+    let resident = resident_mib(id).expect("the process is running");
     fleet.pd.kill();
     fleet.pd.start();
     let begun = Instant::now();
@@ -40,16 +39,11 @@ pub(crate) fn measure() -> Vec<Figure> {
     let ready = begun.elapsed().as_secs_f64();
     let of = format!("{REGIONS} regions on {STORES} stores");
     vec![
-        Figure::at_most(format!("{of}: processor"), CORES_MAX, cores, "of a core"),
-        Figure::at_most(format!("{of}: resident"), RESIDENT_MIB_MAX, resident, "MiB"),
+        Figure::at_most(format!("{of}: CPU"), CORES_MAX, cores, "of a core"),
+        Figure::at_most(format!("{of}: RSS"), RESIDENT_MIB_MAX, resident, "MiB"),
+        Figure::at_most(format!("{of}: GetRegion p99"), LOOK_UP_MS_MAX, slow, "ms"),
         Figure::at_most(
-            format!("{of}: where a key is, 99th of 100"),
-            LOOK_UP_MS_MAX,
-            slow,
-            "ms",
-        ),
-        Figure::at_most(
-            format!("{of}: answers after a kill and a start"),
+            format!("{of}: restart time after SIGKILL"),
             READY_SECONDS_MAX,
             ready,
             "s",

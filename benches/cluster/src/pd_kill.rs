@@ -1,8 +1,7 @@
-//! `kill -9` of the placement driver that leads, ten times: how long timestamps and look-ups are away.
+//! PD failover: kills the PD leader ten times and measures how long TSO and region lookups are
+//! unavailable.
 //!
-//! *Invariants*: no call fails, and no timestamp is below one that was given before it was asked for.
-//!
-//! *Next stop*: [`super::speed`].
+//! No request may fail, and timestamps must keep increasing.
 
 use crate::Figure;
 use std::sync::Arc;
@@ -14,11 +13,11 @@ use yadkv_tests::{Cluster, borders, eventually};
 
 const KILLS: usize = 10;
 const AWAY_SECONDS_MAX: f64 = 3.0;
-/// Answers after which a service is back.
+/// The number of responses after which a service counts as recovered.
 const GOES_ON: u64 = 200;
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// One service under constant questions.
+/// The progress of a client that calls one service continuously.
 #[derive(Default)]
 struct Service {
     answers: AtomicU64,
@@ -39,7 +38,9 @@ pub(crate) fn measure() -> Vec<Figure> {
     let mut cluster = Cluster::start(&[&borders(32)]);
     cluster.wait_until_leaders_are_spread();
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-    let client = runtime.block_on(connecting).expect("the cluster serves");
+    let client = runtime
+        .block_on(connecting)
+        .expect("the cluster is available");
     let stop = Arc::new(AtomicBool::new(false));
     let (stamps, lookups) = (Arc::new(Service::default()), Arc::new(Service::default()));
     let tasks = [
@@ -50,11 +51,7 @@ pub(crate) fn measure() -> Vec<Figure> {
         for service in [&stamps, &lookups] {
             let goal = service.answers.load(Ordering::Relaxed) + GOES_ON;
             let back = || (service.answers.load(Ordering::Relaxed) >= goal).then_some(());
-            eventually(
-                &format!("the placement driver answers {when}"),
-                PATIENCE,
-                back,
-            );
+            eventually(&format!("PD responds {when}"), PATIENCE, back);
         }
     };
     go_on("at first");
@@ -65,9 +62,9 @@ pub(crate) fn measure() -> Vec<Figure> {
             service.gap_us.store(0, Ordering::Relaxed);
         }
         cluster.pds[leader].kill();
-        go_on("while its leader is away");
+        go_on("while its leader is down");
         cluster.pds[leader].start();
-        go_on("after its return");
+        go_on("after the restart");
         for (longest, service) in longest.iter_mut().zip([&stamps, &lookups]) {
             let away = service.gap_us.load(Ordering::Relaxed) as f64 / 1e6;
             *longest = longest.max(away);
@@ -76,18 +73,18 @@ pub(crate) fn measure() -> Vec<Figure> {
     }
     stop.store(true, Ordering::Relaxed);
     for task in tasks {
-        runtime.block_on(task).expect("no error surfaces");
+        runtime.block_on(task).expect("no request fails");
     }
-    let of = format!("over {KILLS} kills of the leading placement driver");
+    let of = format!("over {KILLS} kills of the PD leader");
     vec![
         Figure::at_most(
-            format!("timestamps away, {of}"),
+            format!("longest TSO outage, {of}"),
             AWAY_SECONDS_MAX,
             longest[0],
             "s",
         ),
         Figure::at_most(
-            format!("look-ups away, {of}"),
+            format!("longest GetRegion outage, {of}"),
             AWAY_SECONDS_MAX,
             longest[1],
             "s",
@@ -95,22 +92,22 @@ pub(crate) fn measure() -> Vec<Figure> {
     ]
 }
 
-/// Which of the cluster's processes leads.
+/// Returns the index of the PD leader.
 async fn leader(client: &Client, cluster: &Cluster) -> usize {
-    let members = client.admin().members().await.expect("a majority lives");
-    let leader = members.leader.expect("somebody answers timestamps");
+    let members = client.admin().members().await.expect("PD has a quorum");
+    let leader = members.leader.expect("PD has a leader");
     let urls = leader.client_urls.join(" ");
     let mut addresses = cluster.endpoints.iter();
     addresses
         .position(|address| urls.contains(address.as_str()))
-        .expect("one of ours")
+        .expect("a known member")
 }
 
 async fn ask_stamps(client: Client, service: Arc<Service>, stop: Arc<AtomicBool>) {
     let mut last = Instant::now();
-    let mut before = client.timestamp().await.expect("no error surfaces");
+    let mut before = client.timestamp().await.expect("no request fails");
     while !stop.load(Ordering::Relaxed) {
-        let stamp = client.timestamp().await.expect("no error surfaces");
+        let stamp = client.timestamp().await.expect("no request fails");
         assert!(stamp > before, "{stamp:?} after {before:?}");
         before = stamp;
         service.answered(&mut last);
@@ -124,7 +121,7 @@ async fn ask_regions(client: Client, service: Arc<Service>, stop: Arc<AtomicBool
         let region = admin
             .region_by_key("r\0\0\0key")
             .await
-            .expect("no error surfaces");
+            .expect("no request fails");
         assert!(region.is_some(), "every key has a region");
         service.answered(&mut last);
     }

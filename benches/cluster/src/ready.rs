@@ -1,6 +1,4 @@
-//! How soon a playground is ready, and how large the binary is.
-//!
-//! *Next stop*: [`super::idle`].
+//! The playground's startup time and the size of the binary.
 
 use crate::Figure;
 use rustix::process::{Pid, Signal, kill_process};
@@ -33,7 +31,7 @@ pub(crate) fn measure() -> Vec<Figure> {
     ]
 }
 
-/// Seconds until a playground says that it is ready.
+/// Returns the seconds until a playground prints its `ready:` line.
 fn ready() -> f64 {
     let folder = tempfile::tempdir().expect("a folder");
     let begun = Instant::now();
@@ -48,7 +46,7 @@ fn ready() -> f64 {
     let mut lines = BufReader::new(output).lines().map_while(Result::ok);
     let ready = lines.any(|line| line.starts_with("ready: "));
     let seconds = begun.elapsed().as_secs_f64();
-    // It ends its servers before itself, so that nobody writes to the folder any more.
+    // On SIGTERM the playground stops its servers first, so the directory can be removed safely.
     let pid = Pid::from_child(&playground);
     kill_process(pid, Signal::TERM).expect("our own process");
     playground.wait().expect("our own process");

@@ -1,10 +1,7 @@
-//! Records of 16 KiB that no compression makes smaller, spread over regions, and clients that use them meanwhile.
+//! A data set of incompressible 16 KiB records, and a foreground workload for measuring the impact
+//! of background work.
 //!
-//! *Place*: the figures about replicas that move.
-//!
-//! *Invariants*: no call fails, and no record is ever missing: else the figure ends at once.
-//!
-//! *Next stop*: [`super::replicas`], [`super::balance`].
+//! A failed request or a missing record aborts the benchmark.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,24 +14,24 @@ use yadkv_tests::{Cluster, eventually};
 
 const VALUE_BYTES: usize = 16 << 10;
 const LOADERS: u32 = 8;
-/// Bytes a second of stores that have nothing to do.
+/// Stores that write less than this per second count as idle.
 const REST_BYTES_MAX: u64 = 4 << 20;
-/// How long replicas may take to move.
+/// The time allowed for moving replicas.
 pub(super) const PATIENCE: Duration = Duration::from_secs(600);
 
-/// So many records in MiB.
+/// Returns the size of `records` values in MiB.
 pub(super) fn mib(records: u32) -> f64 {
     f64::from(records) * VALUE_BYTES as f64 / 1_048_576.0
 }
 
-/// Whether the stores write next to nothing for a second.
+/// Succeeds if the stores write almost nothing during the next second.
 pub(super) fn at_rest(cluster: &Cluster) -> Option<()> {
     let before = written(cluster);
     std::thread::sleep(Duration::from_secs(1));
     (written(cluster) - before < REST_BYTES_MAX).then_some(())
 }
 
-/// Bytes that the stores had the disk write so far.
+/// Returns the total bytes that the stores have written to disk.
 fn written(cluster: &Cluster) -> u64 {
     let stores = cluster.stores.iter();
     let running = stores.filter_map(|store| store.id());
@@ -51,14 +48,14 @@ fn written(cluster: &Cluster) -> u64 {
     counts.sum()
 }
 
-/// Keys spread evenly over the regions.
+/// Returns the key of a record. Keys are spread evenly over the regions.
 fn key(number: u32) -> Vec<u8> {
     let mut key = (number as u16).to_be_bytes().to_vec();
     key.extend(number.to_be_bytes());
     key
 }
 
-/// Bytes that no compression makes smaller.
+/// Returns an incompressible value.
 pub(super) fn value(number: u32) -> Vec<u8> {
     let mut state = u64::from(number) + 1;
     let mut value = Vec::with_capacity(VALUE_BYTES);
@@ -78,18 +75,18 @@ pub(super) async fn fill(raw: &RawClient, records: u32) {
         loaders.spawn(async move {
             for number in (loader..records).step_by(LOADERS as usize) {
                 let put = raw.put(key(number), value(number));
-                put.await.expect("the cluster serves");
+                put.await.expect("the cluster is available");
             }
         });
     }
     while let Some(ended) = loaders.join_next().await {
-        ended.expect("no error surfaces");
+        ended.expect("no request fails");
     }
 }
 
-/// Waits until every region has three voters that keep up, none of them on the store.
+/// Waits until every region has three caught-up voters, none of them on `store`.
 pub(super) fn whole_without(runtime: &Runtime, client: &Client, store: u64) {
-    eventually("all regions are whole", PATIENCE, || {
+    eventually("all regions are fully replicated", PATIENCE, || {
         let regions = runtime.block_on(client.admin().regions("", 0)).ok()?;
         let whole = regions.iter().all(|found| {
             let peers = found.region.iter().flat_map(|region| &region.peers);
@@ -102,18 +99,16 @@ pub(super) fn whole_without(runtime: &Runtime, client: &Client, store: u64) {
     });
 }
 
-/// What clients do.
+/// The parameters of the foreground workload.
 #[derive(Clone, Copy)]
 pub(super) struct Load {
-    /// How many there are.
     pub(super) clients: u32,
-    /// How many records there are.
     pub(super) records: u32,
-    /// Whether each waits as long after a call as that took.
+    /// Halves the load by sleeping after each request for as long as it took.
     pub(super) half: bool,
 }
 
-/// Clients that read and write, and how long each call takes.
+/// Clients that alternate between reads and writes and record their latencies.
 pub(super) struct Foreground {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicU64>,
@@ -136,12 +131,12 @@ impl Foreground {
         }
     }
 
-    /// How many calls there were so far.
+    /// Returns the number of completed requests.
     pub(super) fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// The 99th percentile of all calls, in milliseconds.
+    /// Stops the clients and returns their p99 latency in milliseconds.
     pub(super) fn stop(self, runtime: &Runtime) -> f64 {
         self.stop.store(true, Ordering::Relaxed);
         let mut calls: Vec<Duration> = runtime.block_on(self.clients.join_all()).concat();
@@ -161,13 +156,13 @@ async fn work(
     while !stop.load(Ordering::Relaxed) {
         let begun = Instant::now();
         if calls.len() % 2 == 0 {
-            let found = raw.get(key(number)).await.expect("no error surfaces");
+            let found = raw.get(key(number)).await.expect("no request fails");
             assert!(found.is_some(), "record {number} is lost");
         } else {
             let mut key = key(number);
             key.extend(client.to_be_bytes());
             let put = raw.put(key, vec![b'x'; 1000]);
-            put.await.expect("no error surfaces");
+            put.await.expect("no request fails");
         }
         let took = begun.elapsed();
         calls.push(took);

@@ -1,9 +1,8 @@
-//! A thousand regions that a small split size makes of 200,000 records: all found, and what they cost at rest.
+//! Splits 200,000 records into a thousand regions, verifies the data and measures the regions' idle
+//! cost.
 //!
-//! *Life*: a new cluster is looked at, then one that cuts regions while records are imported → the difference counts
-//! as what the regions cost, though some of it is the records' own.
-//!
-//! *Next stop*: [`super::scrape`].
+//! The memory per region is the difference from an empty cluster, so it includes some memory for
+//! the records themselves.
 
 use crate::Figure;
 use std::time::{Duration, Instant};
@@ -14,18 +13,17 @@ use yadkv_tests::process::{processor_seconds, resident_mib};
 
 const RECORDS: u64 = 200_000;
 const BATCH: u64 = 512;
-/// Pairs of a region: it is cut at half as many again.
+/// The target keys per region. A region splits at 1.5 times this.
 const SPLIT_KEYS: u64 = 160;
 const REGIONS_MIN: usize = 1000;
 const PERCENT_OF_A_CORE_MAX: f64 = 10.0;
 const KIB_A_REGION_MAX: f64 = 60.0;
-/// How long regions may go on being cut after the last record.
+/// The time allowed for the import and its splits.
 const CUT_MAX: Duration = Duration::from_secs(120);
-/// Time for elections and heartbeats to be over.
+/// The time allowed for elections and heartbeats.
 const SETTLE: Duration = Duration::from_secs(15);
 const WINDOW: Duration = Duration::from_secs(30);
 
-/// What was seen of one cluster.
 struct Seen {
     regions: usize,
     seconds: f64,
@@ -42,7 +40,7 @@ pub(crate) fn measure() -> Vec<Figure> {
         "imported in {:.1} s; a store takes {before_mib:.1} MiB without records, {:.1} MiB with all regions",
         many.seconds, many.resident_mib
     );
-    let of = format!("{} regions at rest", many.regions);
+    let of = format!("{} idle regions", many.regions);
     vec![
         Figure::at_least(
             format!("{RECORDS} records, all found and scanned: regions"),
@@ -51,13 +49,13 @@ pub(crate) fn measure() -> Vec<Figure> {
             "",
         ),
         Figure::at_most(
-            format!("{of}: processor of a store"),
+            format!("{of}: CPU per store"),
             PERCENT_OF_A_CORE_MAX,
             many.percent,
             "% of a core",
         ),
         Figure::at_most(
-            format!("{of}: resident a region"),
+            format!("{of}: RSS per region"),
             KIB_A_REGION_MAX,
             kib,
             "KiB",
@@ -69,14 +67,14 @@ fn key(number: u64) -> String {
     format!("user{number:016}")
 }
 
-/// What the stores of a new cluster cost.
+/// Measures the stores of an empty cluster.
 async fn new_cluster() -> (f64, f64) {
     let cluster = Cluster::start(&["store.memory=256MiB"]);
     tokio::time::sleep(SETTLE).await;
     cost(&cluster).await
 }
 
-/// Imports, waits for as many regions, reads everything back, and looks at the stores.
+/// Imports the records, waits for the splits, verifies the data and measures the stores.
 async fn import() -> Seen {
     let split = format!("region.split_keys={SPLIT_KEYS}");
     let cluster = Cluster::start(&["store.memory=256MiB", &split]);
@@ -87,33 +85,35 @@ async fn import() -> Seen {
     let endpoints = cluster.endpoints.clone();
     let client = Client::connect(endpoints, options)
         .await
-        .expect("the cluster answers");
+        .expect("the cluster is available");
     let raw = client.raw();
     let begun = Instant::now();
     for first in (0..RECORDS).step_by(BATCH as usize) {
         let numbers = first..(first + BATCH).min(RECORDS);
         let pairs = numbers.map(|number| (key(number), format!("value-{number}")));
-        raw.batch_put(pairs).await.expect("the cluster answers");
+        raw.batch_put(pairs)
+            .await
+            .expect("the cluster is available");
     }
     let seconds = begun.elapsed().as_secs_f64();
     let mut regions = 0;
     while begun.elapsed() < CUT_MAX {
         let found = client.admin().regions("", 0).await;
-        regions = found.expect("the placement driver answers").len();
+        regions = found.expect("PD responds").len();
         if regions >= REGIONS_MIN {
             break;
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let all = raw.scan_all(key(0), key(RECORDS), ScanOptions::default());
-    let all = all.await.expect("the cluster answers");
+    let all = all.await.expect("the cluster is available");
     assert_eq!(all.len() as u64, RECORDS, "records are missing");
     for (number, pair) in (0..).zip(&all) {
         assert_eq!(pair.key, key(number));
         assert_eq!(pair.value, format!("value-{number}"));
     }
     let sum = raw.checksum(key(0), key(RECORDS)).await;
-    assert_eq!(sum.expect("the cluster answers").total_kvs, RECORDS);
+    assert_eq!(sum.expect("the cluster is available").total_kvs, RECORDS);
     drop(client);
     tokio::time::sleep(SETTLE).await;
     let (resident_mib, percent) = cost(&cluster).await;
@@ -125,7 +125,7 @@ async fn import() -> Seen {
     }
 }
 
-/// Most of any store: resident memory, and percent of a core.
+/// Returns the highest resident memory (MiB) and CPU use (percent of a core) of any store.
 pub(super) async fn cost(cluster: &Cluster) -> (f64, f64) {
     let stores = cluster.stores.iter().filter_map(|store| store.id());
     let stores: Vec<u32> = stores.collect();

@@ -1,9 +1,9 @@
-//! Replicas that move: a store is emptied under load, and one that is lost for good is made good.
+//! Snapshot throughput while a store is decommissioned under load, and the time to replace a lost
+//! store.
 //!
-//! *Life*: three stores hold all regions, a fourth none → what was loaded is merged → clients are measured at
-//! rest → a store is ordered to leave: all its replicas become the fourth's, by snapshots → another store is killed, and a fifth takes its place.
-//!
-//! *Next stop*: [`super::restart`].
+//! Three stores hold all regions and a fourth is empty. After compaction has finished and the
+//! baseline latency is measured, one store is decommissioned, which moves all its replicas to the
+//! fourth. Then another store is killed, and a fifth replaces it.
 
 use super::records::{Foreground, Load, PATIENCE, at_rest, fill, mib, whole_without};
 use crate::Figure;
@@ -13,7 +13,7 @@ use yadkv_client::{Client, Options};
 use yadkv_tests::{Cluster, borders, eventually};
 
 const REGIONS: u32 = 200;
-/// 1 GiB in all, 5.2 MiB a region.
+/// This gives 1 GiB in total, about 5 MiB per region.
 const RECORDS: u32 = 65_536;
 const LOAD: Load = Load {
     clients: 16,
@@ -35,16 +35,18 @@ pub(crate) fn measure() -> Vec<Figure> {
         &borders(REGIONS),
         dead[0],
         dead[1],
-        // The fourth store shall be empty when it is needed.
+        // Keep the fourth store empty until the decommission.
         "schedule.balance_data=false",
     ]);
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-    let client = runtime.block_on(connecting).expect("the cluster serves");
+    let client = runtime
+        .block_on(connecting)
+        .expect("the cluster is available");
     runtime.block_on(fill(&client.raw(), RECORDS));
     cluster.add_store();
     let (leaving, lost) = (cluster.store_id(0), cluster.store_id(1));
     cluster.wait_until_leaders_are_spread();
-    eventually("what was loaded is merged", PATIENCE, || at_rest(&cluster));
+    eventually("compaction has finished", PATIENCE, || at_rest(&cluster));
 
     let mib = mib(RECORDS);
     let before = Foreground::start(&runtime, &client.raw(), LOAD);
@@ -80,13 +82,13 @@ pub(crate) fn measure() -> Vec<Figure> {
             "MiB/s",
         ),
         Figure::at_most(
-            "clients' p99 meanwhile, of that before",
+            "client p99 relative to baseline",
             P99_TIMES_MAX,
             during / before,
             "times",
         ),
         Figure::at_most(
-            format!("store lost for good, dead time 20 s: {REGIONS} regions whole again"),
+            format!("lost store, dead time 20 s: {REGIONS} regions re-replicated"),
             REPLACED_SECONDS_MAX,
             replaced,
             "s",

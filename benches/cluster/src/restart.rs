@@ -1,10 +1,7 @@
-//! All stores are killed and started again, with a million records in five hundred regions: how long until every region
-//! serves.
+//! Crash recovery time with a million records in 500 regions.
 //!
-//! *Life*: import → every region has a leader → `kill -9` of all stores → all start at once → a read and a write in every
-//! region → the records are counted.
-//!
-//! *Next stop*: [`super::clients`].
+//! All stores are killed with SIGKILL and restarted together. The benchmark measures the time until
+//! every region has served a write and a read, then verifies the checksum.
 
 use crate::Figure;
 use std::time::Instant;
@@ -31,7 +28,7 @@ pub(crate) fn measure() -> Vec<Figure> {
     )]
 }
 
-/// Record `number` of a region.
+/// Returns the key of record `number` in a region.
 fn key(region: u32, number: u32) -> Vec<u8> {
     let first = region * 0x1_0000 / REGIONS;
     let mut key = (first as u16).to_be_bytes().to_vec();
@@ -42,18 +39,23 @@ fn key(region: u32, number: u32) -> Vec<u8> {
 async fn restart() -> f64 {
     let mut cluster = Cluster::start(&[&borders(REGIONS), "store.memory=256MiB"]);
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-    let raw = connecting.await.expect("the cluster serves").raw();
+    let raw = connecting.await.expect("the cluster is available").raw();
     let begun = Instant::now();
     for region in 0..REGIONS {
         for first in (0..RECORDS / REGIONS).step_by(BATCH as usize) {
             let numbers = first..first + BATCH;
             let pairs = numbers.map(|number| (key(region, number), vec![b'x'; VALUE_BYTES]));
-            raw.batch_put(pairs).await.expect("the cluster serves");
+            raw.batch_put(pairs)
+                .await
+                .expect("the cluster is available");
         }
     }
     eprintln!("  imported in {:.1} s", begun.elapsed().as_secs_f64());
-    // Those of others included: whoever started the cluster looked whether it serves.
-    let before = raw.checksum("", "").await.expect("the cluster serves");
+    // The total includes the key of the harness's readiness probe.
+    let before = raw
+        .checksum("", "")
+        .await
+        .expect("the cluster is available");
     assert!(before.total_kvs >= u64::from(RECORDS));
     cluster.stores.iter_mut().for_each(|store| store.kill());
     let begun = Instant::now();
@@ -64,7 +66,10 @@ async fn restart() -> f64 {
     }
     regions.join_all().await;
     let seconds = begun.elapsed().as_secs_f64();
-    let after = raw.checksum("", "").await.expect("the cluster serves");
+    let after = raw
+        .checksum("", "")
+        .await
+        .expect("the cluster is available");
     assert_eq!(
         (after.checksum, after.total_kvs),
         (before.checksum, before.total_kvs),
@@ -73,11 +78,11 @@ async fn restart() -> f64 {
     seconds
 }
 
-/// Waits until a region takes a write and gives what was written before.
+/// Waits until a region accepts a write and returns an earlier record.
 async fn serves(raw: RawClient, region: u32) {
     let value = vec![b'x'; VALUE_BYTES];
     let put = raw.put(key(region, 0), value.clone());
-    put.await.expect("no error surfaces");
-    let found = raw.get(key(region, 1)).await.expect("no error surfaces");
+    put.await.expect("no request fails");
+    let found = raw.get(key(region, 1)).await.expect("no request fails");
     assert_eq!(found.as_deref(), Some(&value[..]), "a record is lost");
 }

@@ -1,7 +1,5 @@
-//! Ten thousand regions that nobody uses: how soon the first thousand are cut and scattered, what all cost, and how soon they are
-//! led again when a store dies.
-//!
-//! *Next stop*: `storage-node/core/src/store/sleep.rs`.
+//! Ten thousand hibernating regions: the time to split and scatter the first thousand, their idle
+//! cost, and failover when a store dies.
 
 use super::regions::cost;
 use crate::Figure;
@@ -15,7 +13,7 @@ use yadkv_tests::scatter::{border, key, leaders, split_and_scatter, wait_until_e
 
 const REGIONS: usize = 10_000;
 const TOGETHER: usize = 1000;
-/// Until all have been measured, and rest.
+/// The time allowed for all regions to finish their size checks and hibernate.
 const SETTLE: Duration = Duration::from_secs(45);
 const LOOK: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -27,7 +25,7 @@ pub(crate) fn measure() -> Vec<Figure> {
 async fn run() -> Vec<Figure> {
     let mut cluster = Cluster::start(&[]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default()).await;
-    let client = client.expect("the cluster serves");
+    let client = client.expect("the cluster is available");
     let (before_mib, _) = cost(&cluster).await;
     let borders: Vec<_> = (0..REGIONS).map(border).collect();
     let mut took = Vec::new();
@@ -37,31 +35,32 @@ async fn run() -> Vec<Figure> {
         wait_until_even(&cluster, &client, some).await;
         took.push(begun.elapsed().as_secs_f64());
     }
-    eprintln!("  seconds for each {TOGETHER} borders: {took:.1?}");
+    eprintln!("  seconds for each {TOGETHER} splits: {took:.1?}");
     sleep(SETTLE).await;
     let (mib, percent) = cost(&cluster).await;
     let kib = (mib - before_mib) * 1024.0 / REGIONS as f64;
     let [written, led] = kill(&mut cluster, &client, &borders).await;
-    let scattered = format!("{TOGETHER} borders: cut, and their leaders even within a tenth");
-    let of = |what: &str| format!("{REGIONS} regions at rest: {what}");
+    let scattered = format!("{TOGETHER} regions split, with leaders balanced within 10 %");
+    let of = |what: &str| format!("{REGIONS} idle regions: {what}");
     vec![
         Figure::at_most(scattered, 30.0, took[0], "s"),
-        Figure::at_most(of("processor of a store"), 3.0, percent, "% of a core"),
-        Figure::at_most(of("resident a region"), 20.0, kib, "KiB"),
+        Figure::at_most(of("CPU per store"), 3.0, percent, "% of a core"),
+        Figure::at_most(of("RSS per region"), 20.0, kib, "KiB"),
         Figure::at_most(of("a store dies, first write"), 3.0, written, "s"),
-        Figure::at_most(of("a store dies, all are led"), 10.0, led, "s"),
+        Figure::at_most(of("a store dies, all have a leader"), 10.0, led, "s"),
     ]
 }
 
-/// Seconds until a region takes a write that a killed store has led, and until others lead all of them.
+/// Kills a store. Returns the seconds until one of its regions accepts a write, and until all of
+/// them have new leaders.
 async fn kill(cluster: &mut Cluster, client: &Client, borders: &[Bytes]) -> [f64; 2] {
     let dead = cluster.store_id(0);
-    let before = leaders(client, borders).await.expect("all are led");
+    let before = leaders(client, borders).await.expect("all have a leader");
     let last = before.iter().rposition(|store| *store == dead);
-    let key = key(last.expect("it leads a third"));
+    let key = key(last.expect("the store has leaders"));
     cluster.stores[0].kill();
     let begun = Instant::now();
-    client.raw().put(key, "1").await.expect("no error surfaces");
+    client.raw().put(key, "1").await.expect("no request fails");
     let written = begun.elapsed();
     while (leaders(client, borders).await).is_none_or(|now| now.contains(&dead)) {
         assert!(begun.elapsed() < PATIENCE, "some regions have no leader");

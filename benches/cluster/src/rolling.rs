@@ -1,14 +1,11 @@
-//! Every server is stopped (SIGTERM) and started again, one after the other, under writers: how long one of them waits, and
-//! that none sees an error. Likewise with an upgrade: the servers run an earlier release before, and this one after.
+//! Write stalls during a rolling restart, and during a rolling upgrade from an earlier release.
 //!
-//! *Life of a round*: leaders are spread → a server is told to stop, hands over and ends by itself → it starts again → it
-//! says that it is ready → the next one.
+//! Each server in turn is stopped with SIGTERM, restarted and awaited until it is ready. It must
+//! exit cleanly within [`STOP_SECONDS_MAX`]. No write may fail, and every acknowledged write is
+//! read back at the end.
 //!
-//! *Invariants*: no call of a writer fails; at the end every acknowledged write is read back; a server that stops needs no
-//! more than [`STOP_SECONDS_MAX`] and ends without an error. Replicas move between stores of both releases; transactions begin
-//! when all servers are of this one.
-//!
-//! *Next stop*: [`super::writers`].
+//! The upgrade also checks that replicas move between stores of both releases, and that a cluster
+//! without transactions gains them only when all servers are upgraded.
 
 use super::writers::Writers;
 use crate::Figure;
@@ -21,23 +18,21 @@ use yadkv_tests::{Cluster, NODES, Process, Setup, borders, eventually};
 const REGIONS: u32 = 32;
 const GAP_SECONDS_MAX: f64 = 1.5;
 const STOP_SECONDS_MAX: u64 = 10;
-/// How long a server may take to be ready again.
+/// The time allowed for a server to become ready.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Names the program of an earlier release.
+/// The environment variable with the path of an earlier release's binary.
 const OLDER: &str = "OLDER";
 
 pub(crate) fn measure() -> Vec<Figure> {
     let mut cluster = Cluster::start(&[&borders(REGIONS)]);
-    renew_all(&mut cluster, "renewed", |_, _| {})
+    renew_all(&mut cluster, "restarted", |_, _| {})
 }
 
-/// From an earlier release to this one.
+/// Measures a rolling upgrade to this release.
 pub(crate) fn upgrade() -> Vec<Figure> {
     let Some(older) = std::env::var_os(OLDER).filter(|older| !older.is_empty()) else {
-        eprintln!(
-            "  left out: make rolling-upgrade {OLDER}=PROGRAM names that of an earlier release"
-        );
+        eprintln!("  skipped: run `make rolling-upgrade {OLDER}=BINARY` with an earlier release");
         return Vec::new();
     };
     let mut cluster = Cluster::start_as(Setup {
@@ -71,7 +66,8 @@ fn transact(cluster: &Cluster) -> bool {
     )
 }
 
-/// A replica moves from a store of the earlier release to one of this release, which then leads, and back again.
+/// Moves a replica from an old-release store to a new one and makes it the leader, then moves a
+/// replica back to the old store.
 fn exchange_replicas(cluster: &mut Cluster) {
     let new = cluster.add_store();
     let place = |place: usize| {
@@ -94,19 +90,21 @@ fn exchange_replicas(cluster: &mut Cluster) {
         (peers.len() == NODES && here).then_some(())
     };
     let order = |args: &[&str]| {
-        eventually(&format!("{args:?} is taken"), PATIENCE, || {
+        eventually(&format!("{args:?} is accepted"), PATIENCE, || {
             cluster.rows(&[&["region"], args].concat())
         });
     };
     order(&["move-peer", &region, &old, &new]);
-    eventually("the new store has it", PATIENCE, || has(&new));
+    eventually("the new store has the replica", PATIENCE, || has(&new));
     cluster.transfer_leader(&region, &new);
     let other = place(NODES - 2);
     order(&["move-peer", &region, &other, &old]);
-    eventually("the old store has it again", PATIENCE, || has(&old));
+    eventually("the old store has the replica again", PATIENCE, || {
+        has(&old)
+    });
 }
 
-/// Renews every server; `between` is told how many are done.
+/// Restarts every server. After each store, calls `between` with the number of restarted stores.
 fn renew_all(
     cluster: &mut Cluster,
     how: &str,
@@ -136,7 +134,7 @@ fn renew_all(
             "s",
         ),
         Figure::at_most(
-            format!("longest time that a server took to stop when they are {how}"),
+            format!("slowest shutdown while all servers are {how}"),
             STOP_SECONDS_MAX as f64,
             slowest,
             "s",
@@ -144,7 +142,7 @@ fn renew_all(
     ]
 }
 
-/// Stops and starts a server, and waits until it is ready; the seconds that it took to stop.
+/// Restarts a server and waits until it is ready. Returns the seconds that it took to stop.
 fn renew(writers: &Writers, server: &mut Process, status: &str) -> f64 {
     writers.begin();
     let began = Instant::now();
@@ -152,7 +150,7 @@ fn renew(writers: &Writers, server: &mut Process, status: &str) -> f64 {
     let fine = server.wait(Duration::from_secs(STOP_SECONDS_MAX));
     assert!(fine, "{} ended with an error", server.name());
     let stopped = began.elapsed().as_secs_f64();
-    writers.go_on("while a server is away");
+    writers.go_on("while a server is down");
     server.upgrade();
     server.start();
     let ready = || page(status, "/ready").is_ok_and(|(code, _)| code == 200);
@@ -160,7 +158,7 @@ fn renew(writers: &Writers, server: &mut Process, status: &str) -> f64 {
     eventually(&format!("{name} is ready"), PATIENCE, || {
         ready().then_some(())
     });
-    writers.go_on("after its return");
+    writers.go_on("after the restart");
     eprintln!(
         "  {name}: stopped in {stopped:.2} s, longest wait {:.2} s",
         worst(writers)

@@ -1,6 +1,4 @@
-//! What it takes to look at a store that has a thousand regions.
-//!
-//! *Next stop*: [`super::replicas`].
+//! The latency of scraping the metrics of a store with a thousand regions.
 
 use crate::Figure;
 use std::time::{Duration, Instant};
@@ -9,11 +7,11 @@ use yadkv_tests::{Cluster, borders};
 
 const REGIONS: u32 = 1000;
 const MILLIS_MAX: f64 = 50.0;
-/// How often each store is looked at.
+/// The number of scrapes per store.
 const TIMES: usize = 20;
-/// Time between two looks: they are not to find everything in the processor's caches.
+/// The pause between scrapes, which lets the CPU caches go cold.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Time for elections and heartbeats to be over.
+/// The time allowed for elections and heartbeats.
 const SETTLE: Duration = Duration::from_secs(15);
 
 pub(crate) fn measure() -> Vec<Figure> {
@@ -24,14 +22,14 @@ pub(crate) fn measure() -> Vec<Figure> {
     for _ in 0..TIMES {
         for status in &cluster.status {
             let began = Instant::now();
-            let (code, text) = page(status, "/metrics").expect("the store answers");
+            let (code, text) = page(status, "/metrics").expect("the store responds");
             slowest = slowest.max(began.elapsed().as_secs_f64() * 1000.0);
             largest = largest.max(text.len());
             assert_eq!(code, 200, "{text}");
         }
         std::thread::sleep(PAUSE);
     }
-    eprintln!("the largest page has {} KiB", largest / 1024);
+    eprintln!("the largest response has {} KiB", largest / 1024);
     vec![Figure::at_most(
         format!(
             "{REGIONS} regions: slowest of {} scrapes of a store",

@@ -1,6 +1,4 @@
-//! Seeds of the simulation that one core runs in a minute.
-//!
-//! *Next stop*: `tests/simulation/`.
+//! The simulation's speed, in seeds per minute on one core.
 
 use crate::Figure;
 use std::process::{Command, Stdio};
@@ -17,7 +15,7 @@ pub(crate) fn measure() -> Vec<Figure> {
         .expect("`make figures` builds it");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "a seed fails: {text}");
-    // The last line: "60 seeds, 0 failed, 123.4 seeds a minute".
+    // The last line looks like "60 seeds, 0 failed, 123.4 seeds per minute".
     let words: Vec<&str> = text.split_whitespace().collect();
     let rate = words.len().checked_sub(4).map(|at| words[at]);
     let rate = rate.and_then(|word| word.parse().ok());
@@ -25,6 +23,6 @@ pub(crate) fn measure() -> Vec<Figure> {
         "simulation, one core",
         SEEDS_A_MINUTE_MIN,
         rate.expect("the rate is printed last"),
-        "seeds a minute",
+        "seeds per minute",
     )]
 }

@@ -1,12 +1,7 @@
-//! One store gets a tenth of the time for two minutes, under load: what the others hold for it, how long clients wait, and
-//! how soon it has caught up.
+//! Pauses one store for 90 % of every second, for two minutes under load.
 //!
-//! *Life*: writers → the store stands still nine tenths of every second → it may go on → every region has all its replicas,
-//! equal, again.
-//!
-//! *Invariants*: what clients saw is linearizable.
-//!
-//! *Next stop*: [`super::disks`].
+//! The benchmark measures the memory that the other stores buffer for it, client stalls, and the
+//! time until all replicas are consistent again. The history must be linearizable.
 
 use crate::Figure;
 use rustix::process::Signal;
@@ -20,9 +15,9 @@ const REGIONS: u32 = 16;
 const SLOW: Duration = Duration::from_secs(120);
 const STANDS: Duration = Duration::from_millis(900);
 const GOES: Duration = Duration::from_millis(100);
-/// The store that is slow.
+/// The index of the slow store.
 const STORE: usize = 1;
-/// Half as much again as `store.memory`, for what an allocator keeps, and what the process itself has.
+/// 1.5 times `store.memory` to allow for the allocator, plus the process's fixed overhead.
 const RESIDENT_MIB_MAX: f64 = 128.0 * 1.5 + 64.0;
 const SECONDS_MAX: f64 = 4.0;
 const CAUGHT_UP_SECONDS_MAX: f64 = 60.0;
@@ -56,7 +51,7 @@ async fn slow() -> Vec<Figure> {
     let caught_up = released.elapsed().as_secs_f64();
     cluster.nobody_crashed();
     eprintln!(
-        "  {} answers while a store was slow, {} writes of which this recorder, which repeats none, never heard",
+        "  {} operations while a store was slow, {} writes with unknown outcome",
         seen.answered, seen.unknown
     );
     let of = "a store at a tenth of its speed for 2 min";
@@ -68,19 +63,19 @@ async fn slow() -> Vec<Figure> {
             "MiB",
         ),
         Figure::at_most(
-            format!("{of}: a client's longest wait"),
+            format!("{of}: longest client stall"),
             SECONDS_MAX,
             seen.gap.as_secs_f64(),
             "s",
         ),
         Figure::at_most(
-            format!("{of}: calls that were not done"),
+            format!("{of}: failed requests"),
             0.0,
             seen.not_done as f64,
             "",
         ),
         Figure::at_most(
-            format!("{of}: whole again after"),
+            format!("{of}: caught up after"),
             CAUGHT_UP_SECONDS_MAX,
             caught_up,
             "s",

@@ -1,11 +1,8 @@
-//! Loads beside etcd, the echo service and others: medians of three ratios, each of two runs soon after one another.
+//! Throughput and latency relative to etcd, the echo service and other baselines.
 //!
-//! *Life of a round*: every pair of [`LINES`] is measured, a run that two lines share once → three rounds → the median of
-//! each line's ratios.
-//!
-//! *Limits*: a round takes about six minutes.
-//!
-//! *Next stop*: [`super::sustained`].
+//! Each result is the median of three ratios, each from two runs that are close in time. One round
+//! measures all of [`LINES`] and takes about six minutes. A case that several comparisons share
+//! runs once per round.
 
 use super::bench::{Run, run_on};
 use crate::Figure;
@@ -16,13 +13,13 @@ const SECONDS: &str = "6";
 const RECORDS: &str = "50000";
 const REGIONS: &str = "8";
 
-/// One target under one load.
+/// One target with one workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Case {
     target: &'static str,
     load: &'static str,
     clients: u32,
-    /// Milliseconds that each sync takes longer.
+    /// The latency added to every fsync.
     slower_ms: u32,
 }
 
@@ -44,7 +41,7 @@ impl Case {
     }
 }
 
-/// What of two runs is compared.
+/// The quantity that is compared.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum What {
     Rate,
@@ -62,7 +59,7 @@ impl What {
     }
 }
 
-/// A promise: so many times as much, or of latencies as long, at most.
+/// Two cases and the goal for their ratio: a minimum for throughput, a maximum for latency.
 pub(super) struct Line {
     what: What,
     ours: Case,
@@ -80,7 +77,7 @@ pub(super) const fn case(target: &'static str, load: &'static str, clients: u32)
 }
 
 impl Case {
-    /// The same on a slower disk.
+    /// Adds fsync latency to this case.
     pub(super) const fn slower(self, slower_ms: u32) -> Self {
         Self { slower_ms, ..self }
     }
@@ -95,7 +92,7 @@ pub(super) const fn line(what: What, ours: Case, theirs: Case, asked: f64) -> Li
     }
 }
 
-/// Beside etcd under the same load.
+/// Compares throughput with etcd under the same workload.
 const fn beside_etcd(load: &'static str, clients: u32, asked: f64) -> Line {
     let theirs = case("etcd", load, clients);
     line(What::Rate, case("yadkv", load, clients), theirs, asked)
@@ -154,7 +151,7 @@ const LINES: [Line; 16] = [
     beside_etcd("e", 64, 4.0),
     beside_etcd("f", 64, 4.0),
 ];
-/// Processor time of the client for a get, microseconds.
+/// The limit on the client's CPU time per get.
 const CLIENT_US_MAX: f64 = 5.0;
 
 pub(crate) fn measure() -> Vec<Figure> {
@@ -162,7 +159,7 @@ pub(crate) fn measure() -> Vec<Figure> {
     let mut figures = rounds(&LINES, |runs| {
         client_us.push(runs[&case("yadkv", "get", 256)].client_us);
     });
-    let what = "client's processor time for a get, 256 clients";
+    let what = "client CPU time per get, 256 clients";
     figures.push(Figure::at_most(
         what,
         CLIENT_US_MAX,
@@ -172,12 +169,11 @@ pub(crate) fn measure() -> Vec<Figure> {
     figures
 }
 
-/// Measures these lines.
 pub(super) fn compare(lines: &[Line]) -> Vec<Figure> {
     rounds(lines, |_| {})
 }
 
-/// Likewise, and shows the runs of each round.
+/// Runs the comparisons, and passes the runs of each round to a callback.
 pub(super) fn rounds(lines: &[Line], mut look: impl FnMut(&BTreeMap<Case, Run>)) -> Vec<Figure> {
     let mut ratios = vec![Vec::new(); lines.len()];
     for round in 1..=ROUNDS {
@@ -209,16 +205,16 @@ impl Line {
             slower_ms,
         } = self.ours;
         let what = match self.what {
-            What::Rate => "a second",
+            What::Rate => "throughput",
             What::P50 => "p50",
             What::P99 => "p99",
         };
         let other = self.theirs.target;
         let disk = match slower_ms {
             0 => String::new(),
-            more => format!(", {more} ms more a sync"),
+            more => format!(", fsync +{more} ms"),
         };
-        format!("{load}, {clients} clients{disk}, {target} beside {other}: {what}")
+        format!("{load}, {clients} clients{disk}, {target} vs {other}: {what}")
     }
 
     fn figure(&self, ratios: Vec<f64>) -> Figure {

@@ -1,11 +1,7 @@
-//! `kill -9` of a store under 64 writers, ten times: how long a writer waits, and that nothing is lost.
+//! Store failover: kills a store ten times under 64 writers and measures their stalls.
 //!
-//! *Life of a round*: leaders spread over all stores → a store is killed → every writer goes on → the store
-//! starts again → its replicas catch up and get leaders back.
-//!
-//! *Invariants*: no call of a writer fails; at the end every acknowledged write is read back.
-//!
-//! *Next stop*: [`super::pd_kill`].
+//! Before each kill, the previous victim has caught up and regained its leaders. No write may fail,
+//! and every acknowledged write is read back at the end.
 
 use super::writers::Writers;
 use crate::Figure;
@@ -25,9 +21,9 @@ pub(crate) fn measure() -> Vec<Figure> {
         writers.begin();
         let victim = round % NODES;
         cluster.stores[victim].kill();
-        writers.go_on("while a store is away");
+        writers.go_on("while a store is down");
         cluster.stores[victim].start();
-        writers.go_on("after its return");
+        writers.go_on("after the restart");
         let of_round = writers.gaps();
         let longest = of_round.iter().copied().fold(0.0, f64::max);
         eprintln!("  kill {}: longest wait {longest:.2} s", round + 1);

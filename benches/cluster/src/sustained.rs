@@ -1,11 +1,9 @@
-//! Puts until four gigabytes were written over a gigabyte of records: what is left of the speed when tables are merged
-//! beside it, and how much the stores write for it.
+//! Sustained put throughput and write amplification, including compaction: 4 GiB of puts over 1 GB
+//! of records.
 //!
-//! *Life of the figure*: etcd for half a minute, in which it has nothing to tidy up yet → a cluster of ours, its records
-//! written once (a load that reads does that first) → puts of random records for [`TRIAL_SECONDS`], then at full speed until
-//! about [`USER_BYTES`] were put; `/proc/PID/io` says what the stores gave to the disk meanwhile.
-//!
-//! *Next stop*: [`super::bench`].
+//! The baseline is etcd for 30 s, before it has any cleanup to do. A read workload preloads yadkv's
+//! records. A trial of [`TRIAL_SECONDS`] then estimates how long it takes to write [`USER_BYTES`],
+//! and the main run lasts that long. Disk writes come from `/proc/PID/io`.
 
 use super::bench::run;
 use crate::Figure;
@@ -19,7 +17,6 @@ const CLIENTS: &str = "--clients=256";
 const REGIONS: u32 = 8;
 const RATIO_MIN: f64 = 2.5;
 const WRITTEN_MAX: f64 = 16.0;
-/// Seconds of a run that says how long the long one has to be.
 const TRIAL_SECONDS: u32 = 10;
 
 pub(crate) fn measure() -> Vec<Figure> {
@@ -52,7 +49,7 @@ pub(crate) fn measure() -> Vec<Figure> {
             "× etcd",
         ),
         Figure::at_most(
-            "bytes written to disk for a byte put, three replicas",
+            "write amplification, three replicas",
             WRITTEN_MAX,
             stores / user,
             "",
@@ -60,7 +57,7 @@ pub(crate) fn measure() -> Vec<Figure> {
     ]
 }
 
-/// Bytes that the stores have given to their disks.
+/// Returns the total bytes that the stores have written to disk.
 fn written(cluster: &Cluster) -> f64 {
     let ids = cluster.stores.iter().filter_map(|store| store.id());
     ids.map(|id| {

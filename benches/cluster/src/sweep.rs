@@ -1,12 +1,11 @@
-//! What clients feel while old states go.
+//! The impact of MVCC GC on foreground throughput.
 //!
-//! *Place*: the rate of a machine drifts by more within minutes than a sweep costs. So two equal clusters take turns of [`TURN`],
-//! while all processes of the other one stand still, its compactions too. One of them sweeps; how the two compare without that is
-//! measured before and afterwards.
+//! A machine's speed drifts more within minutes than GC costs. Two identical clusters therefore
+//! alternate in slices of [`TURN`], while the other one is paused with SIGSTOP, compactions
+//! included. Only one of them runs GC. Their ratio without GC is measured before and afterwards.
 //!
-//! *Limits*: the pauses of a sweep also pass while it stands still, so clients meet somewhat more of it than they would otherwise.
-//!
-//! *Next stop*: `storage-node/server/src/pd/garbage.rs`.
+//! GC's own pauses also elapse while its cluster is stopped, so the result slightly overstates the
+//! impact.
 
 use super::garbage::{is_swept, let_go, overwritten};
 use super::records::{Foreground, Load, fill};
@@ -21,13 +20,14 @@ const LOAD: Load = Load {
     records: 2000,
     half: false,
 };
-/// Cuts for the sake of load would make them differ. The memory is a store's default: with less, deletions are merged more often.
+/// Load-based splits would make the clusters differ. The memory is the store's default; less would
+/// cause more compactions.
 const SETTINGS: [&str; 2] = ["schedule.balance_load=false", "store.memory=1GiB"];
-/// Too short for anybody to miss a leader.
+/// Short enough not to trigger an election.
 const TURN: Duration = Duration::from_millis(300);
-/// Turns of each between two looks at what is left.
+/// The number of slices per cluster in one comparison.
 const TURNS: usize = 25;
-/// So many times as many make the comparison before, and the one afterwards.
+/// The number of baseline comparisons before GC, and again after it.
 const AT_REST: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(900);
 
@@ -43,7 +43,7 @@ impl Twin {
         servers.for_each(|server| server.signal(signal));
     }
 
-    /// Calls a second while it has the machine for itself.
+    /// Returns this cluster's throughput for one slice, during which `other` is paused.
     fn turn(&self, other: &Self) -> f64 {
         other.signal(Signal::STOP);
         let (began, before) = (Instant::now(), self.clients.count());
@@ -53,7 +53,7 @@ impl Twin {
         rate
     }
 
-    /// Its calls for each of the other one.
+    /// Returns this cluster's throughput relative to `other`.
     fn beside(&self, other: &Self) -> f64 {
         let (mut own, mut others) = (0.0, 0.0);
         for _ in 0..TURNS {
@@ -74,27 +74,27 @@ pub(crate) fn measure() -> Vec<Figure> {
         Twin { cluster, clients }
     });
     let at_rest = || {
-        eprint!("\n  at rest, beside the other cluster:");
-        // What came before has left compactions to do.
+        eprint!("\n  without GC, relative to the other cluster:");
+        // Discard the first comparison, because compactions are still pending.
         sweeps.beside(&keeps);
         [(); AT_REST].map(|()| sweeps.beside(&keeps))
     };
     let before = at_rest();
-    eprint!("\n  while it sweeps:");
+    eprint!("\n  during GC:");
     let_go(&sweeps.cluster, "1m");
     let (began, mut during) = (Instant::now(), Vec::new());
     while !is_swept(&sweeps.cluster) {
-        assert!(began.elapsed() < PATIENCE, "old states are left");
+        assert!(began.elapsed() < PATIENCE, "GC did not finish");
         during.push(sweeps.beside(&keeps));
     }
     let after = at_rest();
-    assert!(!is_swept(&keeps.cluster), "both have swept");
+    assert!(!is_swept(&keeps.cluster), "the control cluster ran GC");
     for twin in [sweeps, keeps] {
         twin.clients.stop(&runtime);
     }
     eprintln!();
     let mean = |all: &[f64]| all.iter().sum::<f64>() / all.len() as f64;
     let reached = mean(&during) / mean(&[before, after].concat());
-    let what = "calls while 2 million old states go, of those without";
+    let what = "throughput during GC of 2 million versions, relative to baseline";
     vec![Figure::at_least(what, 0.9, reached, "×")]
 }

@@ -1,13 +1,12 @@
-//! Puts beside etcd on disks whose syncs take longer, for both: what a quick disk hides, and where a round's time goes.
+//! Put throughput relative to etcd with added fsync latency, and a breakdown of the write path's
+//! time.
 //!
-//! *Place*: everything runs under `slow-disk`, which must lie beside this program.
-//!
-//! *Next stop*: `storage-node/server/src/threads/log_sync.rs`.
+//! Both systems run under `slow-disk`, which must be next to this binary.
 
 use super::speed::{Case, What, case, line, median, rounds};
 use crate::Figure;
 
-/// Milliseconds that a sync takes longer.
+/// The latencies added to every fsync.
 const SLOWER_MS: [u32; 3] = [0, 1, 5];
 
 fn puts(target: &'static str, slower_ms: u32) -> Case {
@@ -19,12 +18,12 @@ pub(crate) fn measure() -> Vec<Figure> {
     let mut all = Vec::new();
     let figures = rounds(&lines, |runs| all.push(runs.clone()));
     println!(
-        "| more a sync | write µs | sync µs | proposal to commit µs | apply µs |\n|---|---|---|---|---|"
+        "| added fsync latency | write µs | sync µs | proposal to commit µs | apply µs |\n|---|---|---|---|---|"
     );
     for ms in SLOWER_MS {
         let times = all
             .iter()
-            .map(|runs| runs[&puts("yadkv", ms)].round_us.expect("stores tell"));
+            .map(|runs| runs[&puts("yadkv", ms)].round_us.expect("store metrics"));
         let [write, sync, commit, apply] =
             std::array::from_fn(|step| median(times.clone().map(|us| us[step]).collect()));
         println!("| {ms} ms | {write:.0} | {sync:.0} | {commit:.0} | {apply:.0} |");

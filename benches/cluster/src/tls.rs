@@ -1,13 +1,11 @@
-//! What encryption costs: the same loads on a plain cluster and on one with mutual TLS, in turn.
-//!
-//! *Next stop*: [`super::bench`].
+//! The cost of mutual TLS, from alternating runs with and without it.
 
 use super::Figure;
 use super::bench::run;
 
 const ROUNDS: usize = 3;
 const SECONDS: &str = "8";
-/// Part of the plain throughput that has to be left.
+/// The minimum throughput relative to plaintext.
 const LEFT: f64 = 0.75;
 
 /// Measures puts and gets of 256 clients.
@@ -28,6 +26,6 @@ fn figure(workload: &str) -> Figure {
     };
     let mut ratios: Vec<f64> = (0..ROUNDS).map(|_| rate(&["--tls"]) / rate(&[])).collect();
     ratios.sort_by(f64::total_cmp);
-    let what = format!("{workload} with TLS, 256 clients, of the same without; median of three");
+    let what = format!("{workload} with TLS, 256 clients, relative to plaintext; median of three");
     Figure::at_least(what, LEFT, ratios[ROUNDS / 2], "×")
 }

@@ -1,6 +1,5 @@
-//! What a transaction costs beside raw calls, and a very large one beside other clients.
-//!
-//! *Next stop*: [`super::speed`].
+//! The cost of transactions relative to raw requests, and the impact of a very large transaction on
+//! other clients.
 
 use super::records::{Foreground, Load, fill};
 use super::speed::{Line, What, case, compare, line};
@@ -59,7 +58,7 @@ pub(crate) fn measure() -> Vec<Figure> {
     compare(&LINES)
 }
 
-/// One transaction of 100 MB.
+/// Measures one transaction of 100 MB.
 pub(crate) fn large() -> Vec<Figure> {
     let runtime = Runtime::new().expect("a runtime");
     let cluster = Cluster::start(&[]);
@@ -68,7 +67,9 @@ pub(crate) fn large() -> Vec<Figure> {
         ..Options::default()
     };
     let connecting = Client::connect(cluster.endpoints.clone(), options);
-    let client = runtime.block_on(connecting).expect("the cluster serves");
+    let client = runtime
+        .block_on(connecting)
+        .expect("the cluster is available");
     runtime.block_on(fill(&client.raw(), LOAD.records));
     let load = || Foreground::start(&runtime, &client.raw(), LOAD);
     let before = load();
@@ -88,7 +89,7 @@ pub(crate) fn large() -> Vec<Figure> {
         }
         transaction.commit().await
     });
-    committed.expect("it commits");
+    committed.expect("the commit succeeds");
     let seconds = begun.elapsed().as_secs_f64();
     let during = during.stop(&runtime);
     let grown = resident_mib(&cluster)
@@ -101,13 +102,13 @@ pub(crate) fn large() -> Vec<Figure> {
     vec![
         Figure::at_most(format!("{what}: committed"), SECONDS_MAX, seconds, "s"),
         Figure::at_most(
-            format!("{what}: a store's peak memory, above that before"),
+            format!("{what}: growth of a store's peak RSS"),
             GROWTH_MIB_MAX,
             grown,
             "MiB",
         ),
         Figure::at_most(
-            format!("{what}: other clients' p99 meanwhile, of that before"),
+            format!("{what}: other clients' p99 relative to baseline"),
             P99_TIMES_MAX,
             during / before,
             "times",
@@ -115,11 +116,12 @@ pub(crate) fn large() -> Vec<Figure> {
     ]
 }
 
-/// The most that each store has had in memory so far.
+/// Returns each store's peak resident set size.
 fn resident_mib(cluster: &Cluster) -> Vec<f64> {
     let stores = cluster.stores.iter();
     let peak = |id: u32| {
-        let status = std::fs::read_to_string(format!("/proc/{id}/status")).expect("it runs");
+        let status =
+            std::fs::read_to_string(format!("/proc/{id}/status")).expect("the process is running");
         let field = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         let kib = field.and_then(|field| field.split_whitespace().next()?.parse().ok());
         kib.map_or(f64::NAN, |kib: f64| kib / 1024.0)

@@ -1,11 +1,7 @@
-//! Writers that never see an error while servers come and go, and how long each of them has to wait.
+//! Closed-loop writers that measure their stalls while servers fail or restart. No write may fail.
 //!
-//! *Life of the writers*: they write as fast as answers come → [`Writers::begin`] starts a round → servers go and come →
-//! [`Writers::gaps`] says how long each waited in it → [`Writers::end`] reads every acknowledged write back.
-//!
-//! *Invariants*: no call of a writer fails.
-//!
-//! *Next stop*: [`super::store_kill`], [`super::rolling`].
+//! [`Writers::begin`] starts a measurement, [`Writers::gaps`] returns its result, and
+//! [`Writers::end`] verifies every acknowledged write.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,18 +11,16 @@ use tokio::task::JoinHandle;
 use yadkv_client::{Client, Options, RawClient};
 use yadkv_tests::{Cluster, eventually};
 
-/// How many there are.
 const WRITERS: u32 = 64;
-/// Acknowledged writes after which a writer has got over a fault.
+/// The number of acknowledged writes after which a writer counts as recovered.
 const GOES_ON: u64 = 20;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What one writer has done.
 #[derive(Default)]
 struct Progress {
-    /// Acknowledged writes; the next one's number.
+    /// The number of acknowledged writes, which is also the index of the next one.
     written: AtomicU64,
-    /// Longest time between two acknowledgements in this round, microseconds.
+    /// The longest time between two acknowledgements in this measurement.
     gap_us: AtomicU64,
 }
 
@@ -39,11 +33,12 @@ pub(crate) struct Writers {
 }
 
 impl Writers {
-    /// Starts them.
     pub(crate) fn start(cluster: &Cluster) -> Self {
         let runtime = Runtime::new().expect("a runtime");
         let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-        let raw = runtime.block_on(connecting).expect("the cluster serves");
+        let raw = runtime
+            .block_on(connecting)
+            .expect("the cluster is available");
         let (raw, stop) = (raw.raw(), Arc::new(AtomicBool::new(false)));
         let start = |number| {
             let progress = Arc::new(Progress::default());
@@ -59,14 +54,14 @@ impl Writers {
         }
     }
 
-    /// Forgets how long they have waited so far.
+    /// Resets the recorded stalls.
     pub(crate) fn begin(&self) {
         for (progress, _) in &self.running {
             progress.gap_us.store(0, Ordering::Relaxed);
         }
     }
 
-    /// Waits until each of them has had more writes acknowledged.
+    /// Waits until every writer has made progress.
     pub(crate) fn go_on(&self, when: &str) {
         let written = |progress: &Progress| progress.written.load(Ordering::Relaxed);
         let goals: Vec<u64> = self
@@ -74,14 +69,18 @@ impl Writers {
             .iter()
             .map(|(progress, _)| written(progress) + GOES_ON)
             .collect();
-        eventually(&format!("every writer goes on {when}"), PATIENCE, || {
-            let mut all = self.running.iter().zip(&goals);
-            all.all(|((progress, _), goal)| written(progress) >= *goal)
-                .then_some(())
-        });
+        eventually(
+            &format!("every writer makes progress {when}"),
+            PATIENCE,
+            || {
+                let mut all = self.running.iter().zip(&goals);
+                all.all(|((progress, _), goal)| written(progress) >= *goal)
+                    .then_some(())
+            },
+        );
     }
 
-    /// How long each of them has waited for one answer at most since [`Self::begin`], seconds.
+    /// Returns each writer's longest stall since [`Self::begin`], in seconds.
     pub(crate) fn gaps(&self) -> Vec<f64> {
         let gap = |(progress, _): &(Arc<Progress>, _)| {
             progress.gap_us.load(Ordering::Relaxed) as f64 / 1e6
@@ -89,11 +88,11 @@ impl Writers {
         self.running.iter().map(gap).collect()
     }
 
-    /// Ends them, and reads back what was acknowledged.
+    /// Stops the writers and reads back every acknowledged write.
     pub(crate) fn end(self) {
         self.stop.store(true, Ordering::Relaxed);
         for (number, (progress, task)) in (0..).zip(self.running) {
-            self.runtime.block_on(task).expect("no error surfaces");
+            self.runtime.block_on(task).expect("no request fails");
             let written = progress.written.load(Ordering::Relaxed);
             self.runtime
                 .block_on(read_back(self.raw.clone(), number, written));
@@ -101,7 +100,7 @@ impl Writers {
     }
 }
 
-/// The regions divide the first two bytes evenly; consecutive writes of a writer go to different regions.
+/// Builds a key whose first two bytes send a writer's consecutive writes to different regions.
 fn key(writer: u32, number: u64) -> Vec<u8> {
     let mut key = (writer as u16 * 1021)
         .wrapping_add((number as u16).wrapping_mul(2063))
@@ -117,7 +116,7 @@ async fn write(raw: RawClient, writer: u32, progress: Arc<Progress>, stop: Arc<A
         let number = progress.written.load(Ordering::Relaxed);
         raw.put(key(writer, number), number.to_string())
             .await
-            .expect("no error surfaces");
+            .expect("no request fails");
         let gap = u64::try_from(last.elapsed().as_micros()).unwrap_or(u64::MAX);
         last = Instant::now();
         progress.gap_us.fetch_max(gap, Ordering::Relaxed);
@@ -129,7 +128,7 @@ async fn read_back(raw: RawClient, writer: u32, written: u64) {
     let numbers: Vec<u64> = (0..written).collect();
     for some in numbers.chunks(1000) {
         let keys = some.iter().map(|number| key(writer, *number));
-        let values = raw.batch_get(keys).await.expect("the cluster serves");
+        let values = raw.batch_get(keys).await.expect("the cluster is available");
         for (number, value) in some.iter().zip(values) {
             let expected = number.to_string();
             assert_eq!(

@@ -1,19 +1,15 @@
-//! `slow-disk 1ms PROGRAM…`: runs a program, and all that it starts, on a disk whose every sync takes longer by that time.
+//! `slow-disk 1ms PROGRAM…` runs a program and its descendants with added fsync latency, so that
+//! benchmarks of any system can emulate a slower disk.
 //!
-//! *Place*: before anything that is measured, ours or not: how much a disk matters differs from machine to machine.
+//! A seccomp filter suspends each `fsync` and `fdatasync` and notifies this process, which lets the
+//! call continue after the delay; see seccomp_unotify(2). Concurrent syncs wait in parallel, and
+//! other system calls are unaffected. strace can also delay calls, but it slows the traced program
+//! down too much.
 //!
-//! *Life of a sync*: the program calls `fsync` or `fdatasync` → the kernel asks here first → after the time it may go on. All other
-//! calls go to the kernel as always, and syncs of several threads wait side by side.
-//!
-//! *Why not strace, which can delay calls as well*: it slows down what it watches by a factor of two to three.
-//!
-//! *Limits*: on busy cores a sync takes longer than is asked for, by the time until the threads here and its caller run again: 1.5 ms
-//! for 1 ms beside 256 clients on two. Writes that sync by themselves (`O_DSYNC`) are not seen.
-//! Linux from 5.5 on; what is run gets no new privileges.
-//!
-//! *Source*: seccomp_unotify(2).
+//! On busy cores, scheduling adds to the requested delay. Writes with `O_DSYNC` are not delayed.
+//! The tool needs Linux 5.5 or later, and the program runs with `no_new_privs`.
 #![cfg(target_os = "linux")]
-#![allow(unsafe_code)] // The kernel's interface for this has no safe wrapper.
+#![allow(unsafe_code)] // Seccomp notifications have no safe wrapper.
 
 use libc::{c_int, c_long, c_uint, seccomp_notif, seccomp_notif_resp, sock_filter};
 use std::io::{Error, Result};
@@ -45,16 +41,17 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the program; its exit code.
+/// Runs the program and returns its exit code.
 fn run(time: Duration, command: &mut Command) -> Result<u8> {
-    // The filter is of this thread and of what it starts: those that answer must not wait for themselves.
+    // Spawn the supervisor before installing the filter, so that it does not inherit the filter and
+    // wait for itself.
     let (tell, told) = channel::<Arc<OwnedFd>>();
     thread::spawn(move || {
         if let Ok(calls) = told.recv() {
             delay(&calls, time);
         }
     });
-    // Whoever answers has to be there before the first call waits.
+    // The supervisor must have the listener before the program's first sync.
     let _ = tell.send(Arc::new(filter()?));
     let status = command.status()?;
     let signal = status.signal().map(|signal| 128 + signal);
@@ -62,7 +59,8 @@ fn run(time: Duration, command: &mut Command) -> Result<u8> {
     Ok(u8::try_from(code).unwrap_or(1))
 }
 
-/// Has the kernel ask before this thread, or whatever it starts, syncs.
+/// Installs the seccomp filter on this thread and its future children, and returns the notification
+/// listener.
 fn filter() -> Result<OwnedFd> {
     const NUMBER_OF_CALL: c_uint = 0;
     let load = (
@@ -97,9 +95,9 @@ fn filter() -> Result<OwnedFd> {
         len: steps.len() as u16,
         filter: steps.as_mut_ptr(),
     };
-    // SAFETY: the numbers are those of prctl(2).
+    // SAFETY: These are the integer arguments that prctl(2) specifies.
     check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) }.into())?;
-    // SAFETY: the program lives until the call returns, and has as many steps as it says.
+    // SAFETY: `program` and its instructions outlive the call, and `len` is their count.
     let listener = check(unsafe {
         libc::syscall(
             libc::SYS_seccomp,
@@ -108,7 +106,7 @@ fn filter() -> Result<OwnedFd> {
             &raw const program,
         )
     })?;
-    // SAFETY: the kernel has just made it, and nobody else knows it.
+    // SAFETY: The kernel has just created the descriptor, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(listener as c_int) })
 }
 
@@ -119,7 +117,7 @@ fn check(returned: c_long) -> Result<c_long> {
     }
 }
 
-/// Lets each call go on after the time, until no program is left.
+/// Delays every intercepted call by `time`, until no filtered process is left.
 fn delay(calls: &Arc<OwnedFd>, time: Duration) {
     let (wait, waiting) = channel();
     let answers = calls.clone();
@@ -129,9 +127,9 @@ fn delay(calls: &Arc<OwnedFd>, time: Duration) {
 
 fn take(calls: &OwnedFd, wait: &Sender<(u64, Instant)>, time: Duration) {
     loop {
-        // SAFETY: all zeros are a value of it, and the kernel wants them.
+        // SAFETY: All zeros is a valid `seccomp_notif`, and the kernel requires a zeroed buffer.
         let mut call: seccomp_notif = unsafe { std::mem::zeroed() };
-        // SAFETY: the kernel writes one notification into it.
+        // SAFETY: The kernel writes one notification to `call`.
         let taken = unsafe {
             libc::ioctl(
                 calls.as_raw_fd(),
@@ -141,14 +139,14 @@ fn take(calls: &OwnedFd, wait: &Sender<(u64, Instant)>, time: Duration) {
         };
         match check(taken.into()) {
             Ok(_) if wait.send((call.id, Instant::now() + time)).is_ok() => {}
-            // Whoever has called is gone.
+            // The caller has exited, or a signal interrupted the wait.
             Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::EINTR)) => {}
             _ => return,
         }
     }
 }
 
-/// All wait equally long, so the first is the next.
+/// Resumes each call when it is due. All have the same delay, so the queue is in deadline order.
 fn answer(calls: &OwnedFd, waiting: &Receiver<(u64, Instant)>) {
     for (id, due) in waiting {
         thread::sleep(due.saturating_duration_since(Instant::now()));
@@ -158,7 +156,8 @@ fn answer(calls: &OwnedFd, waiting: &Receiver<(u64, Instant)>) {
             error: 0,
             flags: libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32,
         };
-        // SAFETY: the kernel reads one answer. That its caller is gone is no error.
+        // SAFETY: The kernel reads one response. The call fails harmlessly if the caller has
+        // exited.
         unsafe {
             libc::ioctl(
                 calls.as_raw_fd(),

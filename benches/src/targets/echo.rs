@@ -1,14 +1,10 @@
-//! An echo service: what gRPC costs without a store behind it.
+//! A gRPC echo service, which measures the cost of gRPC without a store.
 //!
-//! *Life of a message* (streamed): a client's message → one queue → whatever waits becomes a frame → echoed →
-//! each answer finds its client by id.
+//! Each operation is one message of a realistic size: a write sends its value and gets it back, and
+//! a read sends its key and gets one value's worth of bytes.
 //!
-//! *Invariants*: a request brings what the load's request would, one message whatever it is about, and an answer what the
-//! load's answer would: a write's its own bytes, a read's as many as a value has.
-//!
-//! *Limits*: [`QUEUE`] messages may wait; beyond, clients wait.
-//!
-//! *Next stop*: [`super::null`].
+//! The streaming variant batches all queued messages into one frame and matches responses by id.
+//! Clients wait once [`QUEUE`] messages are queued.
 
 use super::process::{Process, failed};
 use super::{Answer, Target};
@@ -37,18 +33,18 @@ mod echo {
     tonic::include_proto!("echo");
 }
 
-/// Its name in [`crate::serve`].
+/// The service's name in [`crate::serve`].
 pub(crate) const NAME: &str = "echo";
-/// Messages that may wait for the stream.
+/// The capacity of the stream's send queue.
 const QUEUE: usize = 4096;
-/// Messages in one frame.
+/// The maximum number of messages per frame.
 const FRAME_MAX: usize = 128;
 
-/// Longest answer to a read.
+/// The maximum size of a response to a read.
 const ANSWER_MAX: usize = 1 << 20;
 
 struct Service {
-    /// What reads are answered with.
+    /// The payload of responses to reads.
     value: Bytes,
 }
 
@@ -62,7 +58,6 @@ impl Service {
     }
 }
 
-/// The service.
 pub(crate) fn services() -> Router {
     let value = vec![7; ANSWER_MAX].into();
     let service = EchoServer::new(Service { value }).max_decoding_message_size(usize::MAX);
@@ -104,7 +99,7 @@ async fn connect() -> Result<(EchoClient<Channel>, Process), Error> {
     Ok((client, process))
 }
 
-/// What of a request travels in one message; batches and scans are not echoed.
+/// Converts a request to a message. Batches and scans are not supported.
 fn message(id: u64, request: Request, value_bytes: u32) -> Message {
     let (payload, answer_bytes) = match request {
         Request::Put(_, value) | Request::Modify(_, value) => (value, 0),
@@ -121,7 +116,7 @@ fn message(id: u64, request: Request, value_bytes: u32) -> Message {
     }
 }
 
-/// What a message has brought back, if it was a read's.
+/// Converts a response to the result of a read or write.
 fn found(message: &Message, reads: bool) -> Found {
     match reads {
         true => Found::values([&message.payload]),
@@ -137,7 +132,7 @@ fn serves(workload: Workload) -> bool {
     matches!(workload, Workload::Put | Workload::Get)
 }
 
-/// One call a message.
+/// The target that makes one unary call per message.
 pub struct Unary {
     client: EchoClient<Channel>,
     value_bytes: u32,
@@ -145,7 +140,7 @@ pub struct Unary {
 }
 
 impl Unary {
-    /// Starts the service; reads are answered with `value_bytes`, at most 1 MiB.
+    /// Starts the service. Reads return `value_bytes` bytes, at most 1 MiB.
     pub async fn start(value_bytes: usize) -> Result<Self, Error> {
         let (client, server) = connect().await?;
         Ok(Self {
@@ -184,7 +179,7 @@ impl Target for Unary {
 
 type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<Message>>>>;
 
-/// Frames over one stream.
+/// The target that batches messages on one stream.
 pub struct Streamed {
     queue: mpsc::Sender<Message>,
     waiting: Waiting,
@@ -194,7 +189,7 @@ pub struct Streamed {
 }
 
 impl Streamed {
-    /// Starts the service and the stream; reads are answered with `value_bytes`, at most 1 MiB.
+    /// Starts the service and opens the stream. Reads return `value_bytes` bytes, at most 1 MiB.
     pub async fn start(value_bytes: usize) -> Result<Self, Error> {
         let (mut client, server) = connect().await?;
         let (queue, mut messages) = mpsc::channel::<Message>(QUEUE);

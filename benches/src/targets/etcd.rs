@@ -1,17 +1,12 @@
-//! Three etcd members on this machine, started and stopped here.
+//! A local three-member etcd cluster in a temporary directory. It needs Debian's `etcd-server` and
+//! is killed on drop.
 //!
-//! *Place*: needs Debian's `etcd-server`; data goes into a temporary folder.
+//! fsync stays on and reads are linearizable, which matches yadkv's guarantees. Batches are
+//! transactions without conditions. All clients share one connection to the leader, which on one
+//! machine is faster than letting followers forward. A scan in etcd counts all keys in its range,
+//! whatever the limit.
 //!
-//! *Invariants*: fsync stays on, reads are linearizable: the same promises as yadkv's. Batches are transactions without
-//! a condition.
-//!
-//! *Limits and failure*: etcd counts the keys up to the end of a scan, whatever the limit. All clients go to the leader,
-//! over one connection: on one machine that is quicker than to spread over members which forward (2 to 7 % more puts and 6
-//! to 12 % more gets with 256 clients). Members are killed when this is dropped.
-//!
-//! *Source*: etcd API reference v3.4, KV and Maintenance services.
-//!
-//! *Next stop*: [`super::redis`].
+//! The calls follow the etcd v3.4 API reference for the KV and Maintenance services.
 
 use super::process::{Process, failed, free_ports};
 use super::{Answer, Target};
@@ -41,9 +36,9 @@ const NAME: &str = "etcd";
 const MEMBERS: usize = 3;
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(100);
-/// Not the default of 2 GiB: a long run must not end in its space quota.
+/// A long run would exhaust the default space quota of 2 GiB.
 const QUOTA_BYTES: &str = "34359738368";
-/// Operations of a transaction; the default is 128.
+/// The maximum operations per transaction. etcd's default is 128.
 const BATCH_MAX: &str = "4096";
 
 /// A running cluster and its client.
@@ -54,7 +49,7 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts three members and waits until they answer.
+    /// Starts three members and waits until they serve requests.
     pub async fn start() -> Result<Self, Error> {
         let data = TempDir::new().map_err(|error| failed(NAME, error))?;
         let ports = free_ports(2 * MEMBERS).map_err(|error| failed(NAME, error))?;
@@ -89,7 +84,7 @@ impl Etcd {
             let (client, leads) = connect(*port, deadline).await?;
             leader = leader.or(leads.then_some(client));
         }
-        let leader = leader.ok_or_else(|| failed(NAME, "no member leads: try again"))?;
+        let leader = leader.ok_or_else(|| failed(NAME, "the cluster has no leader: try again"))?;
         Ok(Self {
             leader,
             members,
@@ -102,7 +97,7 @@ fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-/// A client of a member, and whether that leads.
+/// Connects to a member, and also returns whether it is the leader.
 async fn connect(port: u16, deadline: Instant) -> Result<(KvClient<Channel>, bool), Error> {
     loop {
         let tried = async {
@@ -110,7 +105,7 @@ async fn connect(port: u16, deadline: Instant) -> Result<(KvClient<Channel>, boo
             let channel = endpoint.tcp_nodelay(true).connect().await;
             let channel = channel.map_err(|error| error.to_string())?;
             let mut kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-            // Answered only if there is a leader.
+            // A linearizable read succeeds only once there is a leader.
             kv.range(get(Bytes::from_static(b"ready")))
                 .await
                 .map_err(kind)?;

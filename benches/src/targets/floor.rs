@@ -1,16 +1,13 @@
-//! The storage floor: what a replicated store has to write, and nothing else.
+//! The storage floor: only the engine writes of three replicas, without network or consensus. A
+//! three-replica cluster on one machine must do at least this work.
 //!
-//! *Life of a batch*: asked → whatever waits becomes one entry → each of three replicas, a thread each: one synced write to
-//! its log, then one to its data, whose batches are no more durable than a store's → written by all three → all that waited
-//! are answered. A replica may write its log while the others still write what was before.
+//! Queued requests are combined into one log entry. Each replica's thread syncs the entry to its
+//! log and then writes the data without syncing, as a store does. Requests are acknowledged when
+//! all three have finished; a replica may run ahead of the others. The engines are those of a
+//! store, with the same [`Shares`].
 //!
-//! *Invariants*: engines are those of a store, with a store's [`Shares`]. No network, no agreement, no messages: a
-//! store of three replicas on one machine has to do all of this as well.
-//!
-//! *Limits*: [`QUEUE`] requests may wait; beyond, clients wait. Its processor time is the load generator's, whose process it
-//! lives in; its threads are usual ones, those of stores the kernel's batch kind.
-//!
-//! *Next stop*: [`super::etcd`].
+//! Clients wait once [`QUEUE`] requests are queued. The target runs inside the load generator, so
+//! its CPU time counts as the client's, and unlike a store it does not use `SCHED_BATCH`.
 
 use super::process::failed;
 use super::{Answer, Target};
@@ -33,26 +30,27 @@ use yadkv_engine::{Durability, Family, LogEngine, WriteBatch};
 const NAME: &str = "floor";
 const REPLICAS: usize = 3;
 const FAMILY: Family = Family(0);
-/// RocksDB's threads are the process's: a quarter of them, one for each replica as in a store of its own, flush.
+/// RocksDB's background threads are shared by the process, and a quarter of them flush. This gives
+/// each replica one flush thread, as in a store.
 const BACKGROUND_JOBS: u16 = 4 * REPLICAS as u16;
 const QUEUE: usize = 4096;
-/// Requests written together.
+/// The maximum number of requests per batch.
 const TOGETHER_MAX: usize = 256;
-/// Batches that wait for a replica.
+/// The capacity of each replica's queue of batches.
 const BEHIND_MAX: usize = 2;
 
-/// What the engines of a store may take.
+/// The resource limits of a store's engines.
 #[derive(Clone, Copy, Debug)]
 pub struct Shares {
-    /// The block cache.
+    /// The size of the block cache.
     pub cache_bytes: usize,
-    /// Memtables; the log keeps as much, until the memtables that have it are flushed.
+    /// The size of the memtables. The log retains as much, to cover unflushed data.
     pub memtable_bytes: usize,
-    /// One file of the log.
+    /// The size of a log segment.
     pub segment_bytes: u64,
-    /// Files of the log that are kept for later.
+    /// The total size of the log segments that are kept for recycling.
     pub kept_bytes: u64,
-    /// Bytes that flushes and merges write in a second.
+    /// The rate limit of flushes and compactions, in bytes per second.
     pub background_rate: u64,
 }
 
@@ -63,12 +61,12 @@ struct Write {
     written: oneshot::Sender<Answer>,
 }
 
-/// One entry, for each replica.
+/// The writes that each replica performs for one log entry.
 #[derive(Clone)]
 struct Batch {
     entry: WriteBatch,
     data: WriteBatch,
-    /// Answers whoever waits when the last replica lets go of it.
+    /// Acknowledges the requests when the last replica drops it.
     waiting: Arc<Waiting>,
 }
 
@@ -84,14 +82,14 @@ struct Replica {
 
 /// Three replicas and the threads that write them.
 pub struct Floor {
-    /// Taken when it is dropped: then the threads end.
+    /// Dropping this sender stops the threads.
     writes: Option<mpsc::Sender<Write>>,
     threads: Vec<JoinHandle<()>>,
     _folder: TempDir,
 }
 
 impl Floor {
-    /// Opens them in a temporary folder, each with the shares of a store.
+    /// Opens three replicas in a temporary directory.
     pub fn start(shares: Shares) -> Result<Self, Error> {
         let folder = TempDir::new().map_err(|error| failed(NAME, error))?;
         let (mut replicas, mut threads) = (Vec::new(), Vec::new());
@@ -99,7 +97,7 @@ impl Floor {
             let replica = Replica::open(&folder.path().join(number.to_string()), shares);
             let replica = replica.map_err(|error| failed(NAME, error))?;
             let (batches, waiting) = mpsc::channel(BEHIND_MAX);
-            // Ends when the gatherer does.
+            // The thread exits when the batching thread does.
             threads.push(std::thread::spawn(move || replica.serve(waiting)));
             replicas.push(batches);
         }
@@ -124,11 +122,11 @@ impl Floor {
 }
 
 impl Drop for Floor {
-    /// Nobody writes any more when the folder goes.
+    /// Joins the threads before the directory is removed.
     fn drop(&mut self) {
         self.writes = None;
         for thread in self.threads.drain(..) {
-            // One that has panicked has ended as well.
+            // A thread that has panicked has also stopped writing.
             let _ = thread.join();
         }
     }
@@ -181,7 +179,7 @@ impl Drop for Waiting {
     }
 }
 
-/// Makes batches of what waits, for all replicas.
+/// Batches queued requests and sends each batch to all replicas.
 fn gather(mut log: Log, replicas: &[mpsc::Sender<Batch>], mut waiting: mpsc::Receiver<Write>) {
     let mut together = Vec::new();
     while waiting.blocking_recv_many(&mut together, TOGETHER_MAX) > 0 {
@@ -203,12 +201,12 @@ fn gather(mut log: Log, replicas: &[mpsc::Sender<Batch>], mut waiting: mpsc::Rec
     }
 }
 
-/// What the logs hold.
+/// Tracks the entries in the replicas' logs.
 struct Log {
-    /// What is older than so many bytes is taken out.
+    /// The log is truncated to this size.
     bytes_max: usize,
     index: u64,
-    /// Index and bytes of each entry.
+    /// The index and size of each entry.
     entries: VecDeque<(u64, usize)>,
     bytes: usize,
 }
@@ -223,7 +221,7 @@ impl Log {
         }
     }
 
-    /// What a log gets, one entry, and what the data does.
+    /// Builds the log batch, which has one entry, and the data batch.
     fn batches(&mut self, together: &[Write]) -> (WriteBatch, WriteBatch) {
         let (mut entries, mut data) = (WriteBatch::new(), WriteBatch::new());
         let mut entry = BytesMut::new();
@@ -250,7 +248,7 @@ impl Log {
     }
 }
 
-/// The key of an entry: as a store has it, with the number of a region before.
+/// Returns an entry's key in a store's format: region id, then log index.
 fn place(index: u64) -> Bytes {
     Bytes::from([1_u64.to_be_bytes(), index.to_be_bytes()].concat())
 }
@@ -260,7 +258,7 @@ impl Target for Floor {
         NAME
     }
 
-    /// Reads of a library in the load generator's process say nothing.
+    /// Supports only writes, because in-process reads would not be comparable.
     fn serves(&self, workload: Workload) -> bool {
         matches!(workload, Workload::Put | Workload::BatchPut)
     }
@@ -276,7 +274,7 @@ impl Target for Floor {
         .boxed()
     }
 
-    /// It lives in the load generator's process.
+    /// Returns no processes, because this target runs inside the load generator.
     fn processes(&self) -> Vec<u32> {
         Vec::new()
     }

@@ -1,11 +1,7 @@
-//! Who is measured.
+//! The systems that can be benchmarked, each a [`Target`].
 //!
-//! *Types to know*: [`Target`].
-//!
-//! *Invariants*: an answer without error means that the target did what it promises: a write is as durable as it ever
-//! gets; whether a read found what was written is judged by [`crate::workload::Wanted`].
-//!
-//! *Next stop*: [`echo`], [`null`], [`floor`], [`etcd`], [`redis`], [`tikv`], [`yadkv`], [`transactions`].
+//! A successful write must be as durable as the target can make it. The load generator checks reads
+//! against [`crate::workload::Wanted`].
 
 pub mod echo;
 pub mod etcd;
@@ -22,20 +18,21 @@ use crate::workload::{Found, Request, Workload};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-/// What became of an operation; an error is a few words that say of which kind it is.
+/// The result of an operation. An error is a short name for its kind.
 pub type Answer<T = Found> = Result<T, String>;
 
-/// A server under load.
+/// A system under test.
 pub trait Target: Send + Sync {
-    /// Its name in reports.
+    /// Returns the name used in reports.
     fn name(&self) -> &'static str;
 
-    /// Whether it can do what the load asks for.
+    /// Returns whether the target supports a workload.
     fn serves(&self, workload: Workload) -> bool {
         workload != Workload::Transfer
     }
 
-    /// Does it, and says what it read. `session` is the number of the client that asks, for targets that keep several connections.
+    /// Executes a request and returns what it read. `session` is the client's index, for targets
+    /// with several connections.
     fn call(&self, session: usize, request: Request) -> BoxFuture<'_, Answer>;
 
     /// Writes one record.
@@ -43,6 +40,6 @@ pub trait Target: Send + Sync {
         self.call(session, Request::Put(key, value))
     }
 
-    /// Its servers, where they are processes of their own.
+    /// Returns the process ids of the target's local servers.
     fn processes(&self) -> Vec<u32>;
 }

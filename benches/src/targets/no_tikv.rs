@@ -1,9 +1,8 @@
-//! In place of the published client, in a program that was built without it: says which one has it.
+//! A stub for builds without the `published-client` feature, whose error says how to get the real
+//! target.
 //!
-//! *Why*: that client brings its own versions of half the network's crates, two minutes of building that a first look at a
-//! cluster does not need.
-//!
-//! *Next stop*: [`super::yadkv`].
+//! The upstream client depends on its own versions of many networking crates, which would slow down
+//! the first build of a playground.
 
 use super::process::failed;
 use super::{Answer, Target};
@@ -12,18 +11,18 @@ use crate::workload::Request;
 use futures::future::BoxFuture;
 use yadkv_client::TlsFiles;
 
-/// A client that no program with this module has.
+/// An uninhabited stand-in for the client.
 pub enum Tikv {}
 
 impl Tikv {
-    /// Refuses.
+    /// Always fails.
     pub async fn connect(_: &str, _: Vec<u32>, _: Option<TlsFiles>) -> Result<Self, Error> {
         Self::null().await
     }
 
-    /// Refuses.
+    /// Always fails.
     pub async fn null() -> Result<Self, Error> {
-        let advice = "this program was built without it, for a first look; `cargo build --release --package yadkv` has it";
+        let advice = "not included in this build: use `cargo build --release --package yadkv`";
         Err(failed("tikv-client", advice))
     }
 }

@@ -1,14 +1,9 @@
-//! A cluster that does nothing: what is left of a call is the client's work and the wire protocol's.
+//! A no-op cluster, against which [`super::tikv`] measures the cost of the client and the wire
+//! protocol alone.
 //!
-//! *Place*: [`super::tikv`] measures against it; [`crate::serve`] runs it.
-//!
-//! *Life of a request*: routing says which of three stores has the region, as in a cluster of three → the store answers at
-//! once; every record is there, with the value that was put last by anybody.
-//!
-//! *Limits*: the stores are one process, each with an address and a connection of its own; their HTTP/2 has the windows
-//! and pieces of yadkv's.
-//!
-//! *Next stop*: [`super::floor`].
+//! PD routes keys to three stores, which respond immediately. Every key exists and has the value of
+//! the most recent put to any key. The stores share one process, but each has its own address and
+//! connection, with yadkv's HTTP/2 window and frame sizes.
 
 #[cfg(feature = "published-client")]
 use super::process::Process;
@@ -35,20 +30,19 @@ use yadkv_proto::pdpb::{
 };
 use yadkv_proto::tikvpb::tikv_server::{Tikv, TikvServer};
 
-/// Its name in [`crate::serve`].
+/// The service's name in [`crate::serve`].
 pub(crate) const NAME: &str = "null";
 const CLUSTER: u64 = 1;
-/// Where regions begin, by the first digit behind `user` that divides the keys in as many parts as there are stores.
+/// Region boundaries that divide the keys between the stores by their first hexadecimal digit.
 const BORDERS: [&[u8]; STORES - 1] = [b"r\0\0\0user5", b"r\0\0\0usera"];
-/// How many stores there are.
 pub(crate) const STORES: usize = 3;
 const PAGE: Bytes = Bytes::from_static(b"a record");
 
-/// A running one.
+/// A running no-op cluster.
 #[cfg(feature = "published-client")]
 pub(super) struct Null {
     process: Process,
-    /// Where its placement driver listens.
+    /// PD's address.
     pub(super) address: String,
 }
 
@@ -64,16 +58,16 @@ impl Null {
     }
 }
 
-/// Placement driver and stores in one.
+/// The state behind the PD and store services.
 #[derive(Clone)]
 pub(crate) struct Everything {
-    /// Of the stores; the first one's is the placement driver's as well.
+    /// The stores' addresses. The first also serves as PD.
     addresses: Arc<[String]>,
     value: Arc<Mutex<Bytes>>,
 }
 
 impl Everything {
-    /// One whose stores will listen there: as many as [`STORES`].
+    /// Takes one address for each of the [`STORES`] stores.
     pub(crate) fn new(addresses: Vec<String>) -> Self {
         Self {
             addresses: addresses.into(),
@@ -81,7 +75,7 @@ impl Everything {
         }
     }
 
-    /// The region that a key, as it is sorted, is in.
+    /// Returns the region that contains an encoded key, and its leader.
     fn region(&self, key: &[u8]) -> (Region, Peer) {
         let number = BORDERS
             .iter()
@@ -113,7 +107,7 @@ impl Everything {
     }
 }
 
-/// Services of one address.
+/// Returns the gRPC services for one address.
 pub(crate) fn services(all: Everything) -> Router {
     tonic::transport::Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)

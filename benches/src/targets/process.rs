@@ -1,33 +1,29 @@
-//! Servers that the benchmark starts, as processes of their own, and ends.
+//! Child processes of the benchmark, which are killed on drop.
 //!
-//! *Limits and failure*: whatever is dropped is killed. When this program is killed or aborts, the kernel kills what
-//! [`Process::start`] has started (`setpriv` asks for that, then becomes the server), and what [`Process::serve`] has
-//! started ends with its standard input; temporary folders stay then. The kernel watches the thread that starts a server,
-//! not the whole program: it has to be one that lives as long, like that of `main`.
-//!
-//! *Source*: setpriv(1); prctl(2), `PR_SET_PDEATHSIG`.
-//!
-//! *Next stop*: [`crate::serve`].
+//! They also exit if the benchmark is killed or aborts, although temporary directories then remain.
+//! [`Process::serve`] children exit when their standard input closes. [`Process::start`] runs its
+//! child through setpriv(1), which sets `PR_SET_PDEATHSIG`; see prctl(2). That signal is tied to
+//! the spawning thread, so the thread must live as long as the benchmark, as the main thread does.
 
 use crate::{Error, ports};
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
-/// Of Debian's util-linux.
+/// Part of Debian's util-linux package.
 const SETPRIV: &str = "setpriv";
-/// Its options: whoever starts it is not outlived.
+/// The `setpriv` options that kill the child when its parent dies.
 const NOT_OUTLIVED: [&str; 3] = ["--pdeathsig", "KILL", "--"];
 
 /// A running server.
 pub(super) struct Process(Child);
 
 impl Process {
-    /// Starts a program with its arguments, whose output nobody reads; `package` is the Debian package that has it.
+    /// Starts a program and discards its output. `package` is the Debian package that provides it.
     pub(super) fn start(command: &mut Command, package: &str) -> Result<Self, Error> {
         let program = command.get_program();
-        // Whether it was missing would not be known later: then setpriv itself has started.
+        // Check first, because spawning `setpriv` succeeds even if the program is missing.
         if which::which(program).is_err() {
-            let reason = format!("it is not in PATH: install Debian's {package}");
+            let reason = format!("not found in PATH: install Debian's {package}");
             return Err(failed(&program.to_string_lossy(), reason));
         }
         let spawned = Command::new(SETPRIV)
@@ -45,7 +41,7 @@ impl Process {
         Ok(Self(child))
     }
 
-    /// Starts one of [`crate::serve`]'s, in a process of this program; also says where it listens.
+    /// Starts a service of [`crate::serve`] in a copy of this binary, and returns its address too.
     pub(super) fn serve(name: &'static str) -> Result<(Self, String), Error> {
         let program = std::env::current_exe().map_err(|error| failed(name, error))?;
         let mut child = Command::new(program)
@@ -60,7 +56,7 @@ impl Process {
         let this = Self(child);
         match read {
             Ok(1..) => Ok((this, address.trim().to_owned())),
-            Ok(0) => Err(failed(name, "it ended before it listened")),
+            Ok(0) => Err(failed(name, "the service exited before listening")),
             Err(error) => Err(failed(name, error)),
         }
     }
@@ -72,13 +68,12 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// An error of a target.
 pub(super) fn failed(target: &str, reason: impl std::fmt::Display) -> Error {
     Error::Target {
         target: target.into(),
@@ -86,7 +81,7 @@ pub(super) fn failed(target: &str, reason: impl std::fmt::Display) -> Error {
     }
 }
 
-/// Ports that are kept for a server.
+/// Reserves `count` ports.
 pub(super) fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
     (0..count).map(|_| Ok(ports::reserve()?.port())).collect()
 }
@@ -100,7 +95,7 @@ mod tests {
     fn a_program_that_is_missing_is_named_with_its_package() {
         let started = Process::start(&mut Command::new("no-such-program"), "a-package");
         let error = started.err().map(|error| error.to_string());
-        let expected = "no-such-program: it is not in PATH: install Debian's a-package";
+        let expected = "no-such-program: not found in PATH: install Debian's a-package";
         assert_eq!(error.as_deref(), Some(expected));
     }
 

@@ -1,12 +1,7 @@
-//! One Redis server with its log synced before every answer (`appendfsync always`): durable, not replicated.
+//! One unreplicated Redis server in a temporary directory. It needs Debian's `redis-server`.
 //!
-//! *Place*: needs Debian's `redis-server`; data goes into a temporary folder.
-//!
-//! *Invariants*: batches are MSET and MGET; there are no scans in the order of keys.
-//!
-//! *Source*: redis.io, "Redis persistence".
-//!
-//! *Next stop*: [`super::tikv`].
+//! With `appendfsync always` it syncs its log before every response; see "Redis persistence" on
+//! redis.io. Batches use MSET and MGET. Redis has no ordered scans.
 
 use super::process::{Process, failed, free_ports};
 use super::{Answer, Target};
@@ -23,7 +18,7 @@ use tempfile::TempDir;
 
 const NAME: &str = "redis";
 const PROGRAM: &str = "redis-server";
-/// Clients share these connections, and their pipelines.
+/// The number of pipelined connections that the clients share.
 const CONNECTIONS: usize = 4;
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);
@@ -36,7 +31,7 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts it and waits until it answers.
+    /// Starts the server and waits until it accepts connections.
     pub async fn start() -> Result<Self, Error> {
         let data = TempDir::new().map_err(|error| failed(NAME, error))?;
         let ports = free_ports(1).map_err(|error| failed(NAME, error))?;

@@ -1,8 +1,7 @@
-//! The published `tikv-client`, one object for all clients: against a yadkv cluster, or the store that does nothing.
+//! The upstream Rust `tikv-client`, against a yadkv cluster or the no-op cluster.
 //!
-//! *Invariants*: it uses the same keyspace as the SDK, so both meet the same regions.
-//!
-//! *Next stop*: [`super::yadkv`].
+//! All benchmark clients share one instance. It uses the same keyspace as the SDK target, and
+//! therefore the same regions.
 
 use super::null::Null;
 use super::process::failed;
@@ -26,7 +25,8 @@ pub struct Tikv {
 }
 
 impl Tikv {
-    /// Connects to a running cluster, as [`super::yadkv::Yadkv::connect`] does. With TLS it has to have a certificate.
+    /// Connects to a running cluster, like [`super::yadkv::Yadkv::connect`]. TLS requires a client
+    /// certificate.
     pub async fn connect(
         pd: &str,
         servers: Vec<u32>,
@@ -36,12 +36,7 @@ impl Tikv {
         let config = match tls {
             None => config,
             Some(files) => {
-                let none = || {
-                    failed(
-                        TIKV_CLIENT,
-                        "it connects only with a certificate of its own",
-                    )
-                };
+                let none = || failed(TIKV_CLIENT, "TLS requires --tls-cert and --tls-key");
                 let (cert, key) = files.identity.ok_or_else(none)?;
                 config.with_security(files.ca, cert, key)
             }
@@ -49,7 +44,7 @@ impl Tikv {
         Self::open((TIKV_CLIENT, config), pd, servers, None).await
     }
 
-    /// Starts a store that does nothing, and connects to it.
+    /// Starts a no-op cluster and connects to it.
     pub async fn null() -> Result<Self, Error> {
         let null = Null::start()?;
         let (pd, servers) = (null.address.clone(), vec![null.id()]);
@@ -125,7 +120,7 @@ impl Target for Tikv {
     }
 }
 
-/// The name of the variant: the rest differs from call to call.
+/// Returns only the name of the error's variant, because its details differ between calls.
 fn kind(error: &tikv_client::Error) -> String {
     let shown = format!("{error:?}");
     let name = shown.split(|letter: char| !letter.is_alphanumeric()).next();

@@ -1,7 +1,6 @@
-//! The same cluster with each operation in a transaction of its own, begun again while others are quicker; or with reads that
-//! share a snapshot, as those of a page or a report do.
+//! A yadkv cluster with one transaction per operation, retried on conflict.
 //!
-//! *Next stop*: `yadkv_client::txn`.
+//! Optionally, point reads share a snapshot, as the reads for one web page or report would.
 
 use super::process::failed;
 use super::{Answer, Target};
@@ -19,15 +18,15 @@ use yadkv_client::{
 
 const NAME: &str = "yadkv-txn";
 const OF_SNAPSHOTS: &str = "yadkv-snapshot";
-/// How long reads share a snapshot.
+/// The time after which a shared snapshot is replaced.
 const KEPT: Duration = Duration::from_secs(1);
 
-/// What single reads are part of.
+/// The snapshot that point reads use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reads {
-    /// A transaction each.
+    /// Each read begins its own transaction.
     Alone,
-    /// A snapshot that all use for [`KEPT`].
+    /// All reads share a snapshot for [`KEPT`].
     Shared,
 }
 
@@ -112,7 +111,7 @@ impl Transactions {
         }
     }
 
-    /// Reads records and writes them.
+    /// Reads and overwrites the records in one transaction.
     async fn modify(&self, records: &[(Bytes, Bytes)]) -> TransactionResult<Found> {
         let modified = self.client.retry(|transaction| async move {
             let keys = records.iter().map(|(key, _)| key.clone());

@@ -1,6 +1,4 @@
-//! A yadkv cluster, through its SDK: all clients are tasks on one client object.
-//!
-//! *Next stop*: `yadkv_client`.
+//! A yadkv cluster through the SDK's raw API. All benchmark clients share one SDK client.
 
 use super::process::failed;
 use super::{Answer, Target};
@@ -19,8 +17,8 @@ pub struct Yadkv {
 }
 
 impl Yadkv {
-    /// Connects to a running cluster; `pd` lists its placement drivers, comma separated, `servers` its processes as far
-    /// as they are on this machine, `tls` certificates if it is to be encrypted.
+    /// Connects to a running cluster. `pd` holds comma-separated PD addresses, and `servers` the
+    /// process ids of its local servers.
     pub async fn connect(
         pd: &str,
         servers: Vec<u32>,
