@@ -52,7 +52,7 @@ fn main() {
         // Each example gets its own boxed future. Inlined into one function, all of them together overflow the stack.
         writeln!(
             calls,
-            "Box::pin(async {{ const PLACE: &str = {place:?}; println!(\"{{PLACE}}\"); super::begin_anew(client).await; {name}::run({argument}){awaited}{checked}; }}).await; count += 1;"
+            "Box::pin(async {{ const PLACE: &str = {place:?}; println!(\"{{PLACE}}\"); super::reset_data(client).await; {name}::run({argument}){awaited}{checked}; }}).await; count += 1;"
         )
         .expect("writing to a string");
     }

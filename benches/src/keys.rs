@@ -21,7 +21,7 @@ const SKEW: f64 = 0.99;
 const SCATTERED_ITEMS: f64 = 1e10;
 
 /// A key that sorts after all record keys.
-const BEHIND_ALL: &[u8] = b"userg";
+const AFTER_ALL_KEYS: &[u8] = b"userg";
 
 /// A key distribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,29 +53,29 @@ impl Keys {
 
 /// Picks record numbers and maps them to keys.
 #[derive(Clone, Debug)]
-pub(crate) struct Choice {
+pub(crate) struct KeyChooser {
     keys: Keys,
-    law: Zipf<f64>,
+    zipf: Zipf<f64>,
     turn: Arc<AtomicU64>,
 }
 
 /// Tracks completed and in-flight inserts.
 #[derive(Debug)]
-pub(crate) struct Inserted {
+pub(crate) struct InsertTracker {
     pending: Mutex<Pending>,
     /// All records below this number exist.
-    there: AtomicU64,
+    completed: AtomicU64,
 }
 
 #[derive(Debug)]
 struct Pending {
     next: u64,
-    under_way: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
     /// Failed inserts, which later inserts retry.
     again: Vec<u64>,
 }
 
-impl Choice {
+impl KeyChooser {
     pub(crate) fn new(keys: Keys, records: u64) -> Self {
         let items = match keys {
             Keys::Zipfian => SCATTERED_ITEMS,
@@ -83,16 +83,16 @@ impl Choice {
         };
         Self {
             keys,
-            law: Zipf::new(items, SKEW).expect("invariant: valid Zipfian parameters"),
+            zipf: Zipf::new(items, SKEW).expect("invariant: valid Zipfian parameters"),
             turn: Arc::default(),
         }
     }
 
     /// Returns the number of an existing record.
-    pub(crate) fn pick(&self, inserted: &Inserted, random: &mut StdRng) -> u64 {
-        let records = inserted.there();
+    pub(crate) fn pick(&self, inserted: &InsertTracker, random: &mut StdRng) -> u64 {
+        let records = inserted.completed();
         // Zipfian ranks start at 1.
-        let rank = |random: &mut StdRng| self.law.sample(random) as u64 - 1;
+        let rank = |random: &mut StdRng| self.zipf.sample(random) as u64 - 1;
         match self.keys {
             Keys::Uniform => random.random_range(0..records),
             Keys::Sequential => self.turn.fetch_add(1, Ordering::Relaxed) % records,
@@ -118,7 +118,7 @@ impl Choice {
         let end = self.place(number).checked_add(all.saturating_mul(apart));
         match end {
             Some(end) => Bytes::from(format!("user{end:016x}")),
-            None => Bytes::from_static(BEHIND_ALL),
+            None => Bytes::from_static(AFTER_ALL_KEYS),
         }
     }
 
@@ -128,7 +128,7 @@ impl Choice {
         let count = u64::from(count);
         match self.keys {
             Keys::Sequential => count.min(records.saturating_sub(number)),
-            _ if end == BEHIND_ALL => 1,
+            _ if end == AFTER_ALL_KEYS => 1,
             _ => count,
         }
     }
@@ -141,21 +141,21 @@ impl Choice {
     }
 }
 
-impl Inserted {
+impl InsertTracker {
     pub(crate) fn new(records: u64) -> Self {
         let pending = Pending {
             next: records,
-            under_way: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
             again: Vec::new(),
         };
         Self {
             pending: Mutex::new(pending),
-            there: AtomicU64::new(records),
+            completed: AtomicU64::new(records),
         }
     }
 
-    fn there(&self) -> u64 {
-        self.there.load(Ordering::Acquire)
+    fn completed(&self) -> u64 {
+        self.completed.load(Ordering::Acquire)
     }
 
     /// Starts an insert and returns its record number.
@@ -166,7 +166,7 @@ impl Inserted {
         }
         let number = pending.next;
         pending.next += 1;
-        pending.under_way.insert(number);
+        pending.in_flight.insert(number);
         number
     }
 
@@ -176,9 +176,9 @@ impl Inserted {
         if !written {
             return pending.again.push(number);
         }
-        pending.under_way.remove(&number);
-        let there = pending.under_way.first().copied().unwrap_or(pending.next);
-        self.there.store(there, Ordering::Release);
+        pending.in_flight.remove(&number);
+        let completed = pending.in_flight.first().copied().unwrap_or(pending.next);
+        self.completed.store(completed, Ordering::Release);
     }
 }
 
@@ -190,40 +190,40 @@ mod tests {
     use std::collections::BTreeMap;
 
     fn drawn(keys: Keys, records: u64) -> BTreeMap<u64, u32> {
-        let (choice, inserted) = (Choice::new(keys, records), Inserted::new(records));
+        let (chooser, inserted) = (KeyChooser::new(keys, records), InsertTracker::new(records));
         let mut random = StdRng::seed_from_u64(7);
         let mut counts = BTreeMap::new();
         for _ in 0..100_000 {
             *counts
-                .entry(choice.pick(&inserted, &mut random))
+                .entry(chooser.pick(&inserted, &mut random))
                 .or_default() += 1;
         }
         counts
     }
 
     #[test]
-    fn sequential_keys_rise_and_come_round() {
+    fn sequential_keys_ascend_and_wrap_around() {
         let counts = drawn(Keys::Sequential, 1000);
         assert!((0..1000).all(|number| counts[&number] == 100));
-        let choice = Choice::new(Keys::Sequential, 1000);
-        assert!((0..999).all(|number| choice.key(number) < choice.key(number + 1)));
+        let chooser = KeyChooser::new(Keys::Sequential, 1000);
+        assert!((0..999).all(|number| chooser.key(number) < chooser.key(number + 1)));
     }
 
     #[test]
-    fn a_scan_has_an_end_with_enough_and_not_many_more_records_before_it() {
+    fn scan_range_holds_slightly_more_than_its_limit() {
         for (keys, records) in [
             (Keys::Sequential, 1000),
             (Keys::Uniform, 1000),
             (Keys::Uniform, 7919),
         ] {
-            let choice = Choice::new(keys, records);
-            let all: BTreeSet<_> = (0..records).map(|number| choice.key(number)).collect();
+            let chooser = KeyChooser::new(keys, records);
+            let all: BTreeSet<_> = (0..records).map(|number| chooser.key(number)).collect();
             for (number, count) in
                 (0..records).flat_map(|number| [1, 2, 3, 10, 100].map(|count| (number, count)))
             {
-                let (start, end) = (choice.key(number), choice.end(number, count, records));
+                let (start, end) = (chooser.key(number), chooser.end(number, count, records));
                 let found = all.range(start..end.clone()).count() as u64;
-                let least = choice.least(number, count, records, &end);
+                let least = chooser.least(number, count, records, &end);
                 let most = 2 * u64::from(count) + 2;
                 assert!(
                     (least..=most).contains(&found),
@@ -234,21 +234,21 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_inserted_is_nobody_s_until_it_is() {
-        let inserted = Inserted::new(10);
+    fn failed_insert_is_retried_before_it_is_read() {
+        let inserted = InsertTracker::new(10);
         let (first, second) = (inserted.begin(), inserted.begin());
         inserted.end(second, true);
         inserted.end(first, false);
-        assert_eq!(inserted.there(), 10);
+        assert_eq!(inserted.completed(), 10);
         assert_eq!(inserted.begin(), first);
         inserted.end(first, true);
-        assert_eq!((inserted.there(), inserted.begin()), (12, 12));
+        assert_eq!((inserted.completed(), inserted.begin()), (12, 12));
     }
 
     /// With a skew of 0.99, the top item gets 1 in 26.5 requests among 10^10 items, and 1 in 7.7
     /// among 1,000.
     #[test]
-    fn popular_records_are_as_popular_as_the_law_says() {
+    fn zipfian_frequencies_match_the_theory() {
         let counts = drawn(Keys::Zipfian, 1_000_000);
         let most = counts.values().max().copied().unwrap_or_default();
         assert!((3600..4000).contains(&most), "{most}");
@@ -262,7 +262,7 @@ mod tests {
             ends in Just((0..20_u64).collect::<Vec<_>>()).prop_shuffle(),
             first in 1..50_u64,
         ) {
-            let inserted = Inserted::new(first);
+            let inserted = InsertTracker::new(first);
             let numbers: Vec<u64> = (0..20).map(|_| inserted.begin()).collect();
             let mut open: BTreeSet<u64> = numbers.iter().copied().collect();
             for at in ends {
@@ -270,7 +270,7 @@ mod tests {
                 open.remove(&number);
                 inserted.end(number, true);
                 let expected = open.first().copied().unwrap_or(first + 20);
-                prop_assert_eq!(inserted.there(), expected);
+                prop_assert_eq!(inserted.completed(), expected);
             }
         }
     }

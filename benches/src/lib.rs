@@ -64,7 +64,7 @@ pub async fn run(
     target: Arc<dyn targets::Target>,
     options: Options,
 ) -> Result<report::Report, Error> {
-    if !target.serves(options.workload) {
+    if !target.supports(options.workload) {
         return Err(Error::Target {
             target: target.name().into(),
             reason: format!("does not support workload {}", options.workload.name()),

@@ -8,9 +8,9 @@
 
 use crate::pace::Schedule;
 use crate::processor;
-use crate::report::{Report, Seen};
+use crate::report::{Report, Stats};
 use crate::targets::Target;
-use crate::workload::Requests;
+use crate::workload::RequestGenerator;
 use crate::{Error, Options};
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
@@ -27,32 +27,32 @@ const PRELOADERS: u64 = 128;
 
 /// Preloads, warms up and measures.
 pub async fn run(target: Arc<dyn Target>, options: Options) -> Result<Report, Error> {
-    let requests = Requests::new(options.workload, options.shape);
+    let requests = RequestGenerator::new(options.workload, options.shape);
     if options.preload && options.workload.reads() {
         preload(&*target, &requests, options.shape.records).await?;
     }
-    let turns = Turns::begin(options)?;
-    let notes = Arc::new(Notes::new(options.time));
+    let pacer = Pacer::begin(options)?;
+    let sharded = Arc::new(ShardedStats::new(options.time));
     let mut clients = JoinSet::new();
     for number in 0..options.clients {
         clients.spawn(client(
             target.clone(),
             requests.clone(),
-            turns.clone(),
-            notes.clone(),
+            pacer.clone(),
+            sharded.clone(),
             number,
         ));
     }
     let servers = target.processes();
-    tokio::time::sleep_until(turns.measured).await;
+    tokio::time::sleep_until(pacer.measured).await;
     let used = || [&[std::process::id()][..], &servers].map(processor::seconds);
     let before = used();
-    tokio::time::sleep_until(turns.end).await;
+    tokio::time::sleep_until(pacer.end).await;
     let after = used();
     clients.join_all().await;
-    let mut all = notes.sum();
-    if let Some(schedule) = &turns.schedule {
-        all.not_begun(&schedule.left(), turns.measured.into_std());
+    let mut all = sharded.sum();
+    if let Some(schedule) = &pacer.schedule {
+        all.not_begun(&schedule.backlog(), pacer.measured.into_std());
     }
     let client = after[0] - before[0];
     let server = (!servers.is_empty()).then(|| after[1] - before[1]);
@@ -60,7 +60,11 @@ pub async fn run(target: Arc<dyn Target>, options: Options) -> Result<Report, Er
 }
 
 /// Writes every record once.
-async fn preload(target: &dyn Target, requests: &Requests, records: u64) -> Result<(), Error> {
+async fn preload(
+    target: &dyn Target,
+    requests: &RequestGenerator,
+    records: u64,
+) -> Result<(), Error> {
     let writers = (0..PRELOADERS.min(records)).map(|writer| async move {
         let mut random = StdRng::seed_from_u64(writer);
         let session = usize::try_from(writer).unwrap_or(0);
@@ -80,14 +84,14 @@ async fn preload(target: &dyn Target, requests: &Requests, records: u64) -> Resu
 
 /// Decides when operations start.
 #[derive(Clone)]
-struct Turns {
+struct Pacer {
     measured: Instant,
     end: Instant,
     /// The schedule of an open loop.
     schedule: Option<Schedule>,
 }
 
-impl Turns {
+impl Pacer {
     fn begin(options: Options) -> Result<Self, Error> {
         let begin = Instant::now();
         let measured = begin + options.warm_up;
@@ -117,28 +121,28 @@ impl Turns {
 
 /// Client statistics with one shard per core. A histogram per client would take megabytes in total,
 /// and its cache misses would slow the servers down.
-struct Notes {
+struct ShardedStats {
     time: Duration,
-    places: Vec<Mutex<Seen>>,
+    shards: Vec<Mutex<Stats>>,
 }
 
-impl Notes {
+impl ShardedStats {
     fn new(time: Duration) -> Self {
-        let places = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let shards = std::thread::available_parallelism().map_or(1, NonZero::get);
         Self {
             time,
-            places: (0..places).map(|_| Mutex::new(Seen::new(time))).collect(),
+            shards: (0..shards).map(|_| Mutex::new(Stats::new(time))).collect(),
         }
     }
 
-    fn of(&self, client: usize) -> MutexGuard<'_, Seen> {
-        self.places[client % self.places.len()].lock()
+    fn of(&self, client: usize) -> MutexGuard<'_, Stats> {
+        self.shards[client % self.shards.len()].lock()
     }
 
-    fn sum(&self) -> Seen {
-        let mut sum = Seen::new(self.time);
-        for place in &self.places {
-            sum.merge(&place.lock());
+    fn sum(&self) -> Stats {
+        let mut sum = Stats::new(self.time);
+        for shard in &self.shards {
+            sum.merge(&shard.lock());
         }
         sum
     }
@@ -146,32 +150,32 @@ impl Notes {
 
 async fn client(
     target: Arc<dyn Target>,
-    requests: Requests,
-    turns: Turns,
-    notes: Arc<Notes>,
+    requests: RequestGenerator,
+    pacer: Pacer,
+    sharded: Arc<ShardedStats>,
     number: usize,
 ) {
     let mut random = StdRng::seed_from_u64(number as u64 ^ 0x00C1_1E27);
-    while let Some(moment) = turns.next().await {
+    while let Some(scheduled) = pacer.next().await {
         let next = requests.next(&mut random);
         let answer = target.call(number, next.request).await;
         let now = Instant::now();
         if let Some(inserted) = next.inserts {
             requests.inserted(inserted, answer.is_ok());
         }
-        let counts = moment >= turns.measured;
-        let judged = answer.and_then(|found| next.wanted.judge(found));
-        let mut seen = notes.of(number);
-        match judged {
+        let counts = scheduled >= pacer.measured;
+        let verified = answer.and_then(|found| next.expectation.verify(found));
+        let mut stats = sharded.of(number);
+        match verified {
             Ok(records) => {
                 if counts {
-                    seen.took(now - moment);
+                    stats.record_latency(now - scheduled);
                 }
-                if let Some(at) = now.checked_duration_since(turns.measured) {
-                    seen.came(at, records);
+                if let Some(at) = now.checked_duration_since(pacer.measured) {
+                    stats.record_response(at, records);
                 }
             }
-            Err(kind) if counts => seen.failed(kind),
+            Err(kind) if counts => stats.failed(kind),
             Err(_) => {}
         }
     }
@@ -181,7 +185,7 @@ async fn client(
 mod tests {
     use super::*;
     use crate::Keys;
-    use crate::targets::Answer;
+    use crate::targets::CallResult;
     use crate::workload::Found;
     use crate::workload::{Request, Shape, Workload};
     use futures::FutureExt;
@@ -202,7 +206,7 @@ mod tests {
             "slow"
         }
 
-        fn call(&self, _: usize, _: Request) -> BoxFuture<'_, Answer> {
+        fn call(&self, _: usize, _: Request) -> BoxFuture<'_, CallResult> {
             let fails = self.begun.elapsed() < self.fails_for;
             async move {
                 tokio::time::sleep(self.takes).await;
@@ -248,22 +252,22 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_a_client_saw_is_lost_or_counted_twice() {
-        let notes = Notes::new(Duration::from_secs(1));
-        let clients = 3 * notes.places.len() + 1;
+    fn shards_add_up_exactly() {
+        let sharded = ShardedStats::new(Duration::from_secs(1));
+        let clients = 3 * sharded.shards.len() + 1;
         for client in 0..clients {
-            notes.of(client).came(Duration::ZERO, 2);
-            notes.of(client).failed("not yet".into());
+            sharded.of(client).record_response(Duration::ZERO, 2);
+            sharded.of(client).failed("not yet".into());
         }
         let options = options(clients, None);
-        let report = Report::new("slow", &options, &notes.sum(), (0.0, None));
+        let report = Report::new("slow", &options, &sharded.sum(), (0.0, None));
         assert_eq!(report.per_second, [clients as u64]);
         assert_eq!(report.errors, clients as u64);
         assert!((report.records_per_s - 4.0 * clients as f64).abs() < 1e-6);
     }
 
     #[tokio::test]
-    async fn what_began_while_it_warmed_up_is_not_counted() {
+    async fn warm_up_is_not_counted() {
         let report = measure(1, WARM_UP / 2, 4, None).await;
         assert_eq!(report.errors, 0);
         assert!(report.ops_per_s > 0.0 && report.ops_per_s <= 4008.0);
@@ -271,7 +275,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn errors_are_no_throughput() {
+    async fn errors_do_not_count_as_throughput() {
         let report = measure(1, Duration::MAX, 4, None).await;
         assert_eq!((report.ops_per_s, report.records_per_s), (0.0, 0.0));
         assert!(report.errors > 0);
@@ -280,7 +284,7 @@ mod tests {
 
     /// One client at 10 ms per operation can start only 70 of the 700 scheduled ones.
     #[tokio::test]
-    async fn an_open_loop_that_cannot_keep_up_says_so() {
+    async fn overloaded_open_loop_reports_its_backlog() {
         let report = measure(10, Duration::ZERO, 1, Some(1000.0)).await;
         assert!(report.ops_per_s <= 102.0, "{}", report.ops_per_s);
         assert!(report.not_begun >= 400, "{}", report.not_begun);
@@ -290,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_open_loop_goes_no_faster_than_it_is_asked_to() {
+    async fn open_loop_does_not_exceed_its_rate() {
         let report = measure(0, Duration::ZERO, 8, Some(100.0)).await;
         // The bound allows all 70 operations, in case a pause has delayed those of the warm-up.
         assert!(report.ops_per_s <= 140.0, "{}", report.ops_per_s);

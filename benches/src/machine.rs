@@ -46,7 +46,7 @@ fn gib(kib: &str) -> u64 {
 
 /// The versions of the compared systems.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Programs {
+pub struct Versions {
     /// The version and build type of this binary.
     pub yadkv: String,
     /// The first line of `etcd --version`, or empty if etcd is not installed.
@@ -55,7 +55,7 @@ pub struct Programs {
     pub redis: String,
 }
 
-impl Programs {
+impl Versions {
     /// Detects the installed versions.
     pub fn here() -> Self {
         let built = option_env!("YADKV_BUILD").unwrap_or(match cfg!(debug_assertions) {
@@ -78,7 +78,7 @@ fn version(program: &str) -> String {
     text.lines().next().unwrap_or_default().trim().to_owned()
 }
 
-impl Display for Programs {
+impl Display for Versions {
     fn fmt(&self, formatter: &mut Formatter<'_>) -> std::fmt::Result {
         let Self { yadkv, etcd, redis } = self;
         write!(formatter, "{yadkv}; {etcd}; {redis}")

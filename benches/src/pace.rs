@@ -32,10 +32,10 @@ struct Times {
 
 /// The range of slots that no client has taken.
 #[derive(Debug)]
-pub(crate) struct Left {
+pub(crate) struct Backlog {
     times: Times,
     first: u64,
-    behind: u64,
+    end_slot: u64,
 }
 
 impl Schedule {
@@ -51,7 +51,7 @@ impl Schedule {
         };
         let (times, due) = (this.times, Arc::downgrade(&this.due));
         let thread = std::thread::Builder::new().name("pace".into());
-        thread.spawn(move || times.give(&due))?;
+        thread.spawn(move || times.release_slots(&due))?;
         Ok(this)
     }
 
@@ -64,24 +64,24 @@ impl Schedule {
         }
         Some(
             self.times
-                .moment(self.taken.fetch_add(1, Ordering::Relaxed)),
+                .scheduled(self.taken.fetch_add(1, Ordering::Relaxed)),
         )
     }
 
     /// Returns the slots that were not taken.
-    pub(crate) fn left(&self) -> Left {
+    pub(crate) fn backlog(&self) -> Backlog {
         let first = self.taken.load(Ordering::Relaxed);
-        Left {
+        Backlog {
             times: self.times,
             first,
-            behind: self.times.all().max(first),
+            end_slot: self.times.all().max(first),
         }
     }
 }
 
 impl Times {
-    fn moment(&self, turn: u64) -> Instant {
-        self.begin + Duration::from_secs_f64(turn as f64 / self.rate)
+    fn scheduled(&self, slot: u64) -> Instant {
+        self.begin + Duration::from_secs_f64(slot as f64 / self.rate)
     }
 
     /// Returns the number of slots in the run.
@@ -89,7 +89,7 @@ impl Times {
         ((self.end - self.begin).as_secs_f64() * self.rate).ceil() as u64
     }
 
-    fn give(self, due: &Weak<Semaphore>) {
+    fn release_slots(self, due: &Weak<Semaphore>) {
         let mut given = 0;
         loop {
             // Stop once the schedule has been dropped.
@@ -105,13 +105,13 @@ impl Times {
             due.add_permits((reached - given) as usize);
             given = reached;
             drop(due);
-            let next = self.moment(given).min(self.end);
+            let next = self.scheduled(given).min(self.end);
             std::thread::sleep(next.saturating_duration_since(now));
         }
     }
 }
 
-impl Left {
+impl Backlog {
     /// Returns how long the slots from `from` onwards had waited at the end of the run, as a
     /// bounded number of (delay, count) groups.
     pub(crate) fn waited(&self, from: Instant) -> impl Iterator<Item = (Duration, u64)> + '_ {
@@ -120,13 +120,13 @@ impl Left {
             .saturating_duration_since(self.times.begin)
             .as_secs_f64();
         let first = self.first.max((before * self.times.rate).ceil() as u64);
-        let step = self.behind.saturating_sub(first).div_ceil(GROUPS).max(1);
-        (first..self.behind)
+        let step = self.end_slot.saturating_sub(first).div_ceil(GROUPS).max(1);
+        (first..self.end_slot)
             .step_by(step as usize)
-            .map(move |turn| {
-                let moment = self.times.moment(turn);
-                let waited = self.times.end.saturating_duration_since(moment);
-                (waited, step.min(self.behind - turn))
+            .map(move |slot| {
+                let scheduled = self.times.scheduled(slot);
+                let waited = self.times.end.saturating_duration_since(scheduled);
+                (waited, step.min(self.end_slot - slot))
             })
     }
 }
@@ -136,39 +136,39 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn turns_come_in_order_each_with_its_moment() {
+    async fn slots_come_in_order_with_their_scheduled_times() {
         let begin = Instant::now();
         let end = begin + Duration::from_millis(100);
         let schedule = Schedule::begin(begin, end, 100.0).expect("a thread");
-        let mut turns = Vec::new();
-        while let Some(moment) = schedule.next().await {
-            assert!(Instant::now() >= moment, "the slot came early");
-            turns.push(moment);
+        let mut slots = Vec::new();
+        while let Some(scheduled) = schedule.next().await {
+            assert!(Instant::now() >= scheduled, "the slot came early");
+            slots.push(scheduled);
         }
         assert!(Instant::now() >= end);
-        let left = schedule.left();
-        assert_eq!((turns.len() as u64, left.behind), (left.first, 10));
-        for (number, moment) in (0..).zip(&turns) {
-            assert_eq!(*moment, begin + Duration::from_millis(10 * number));
+        let backlog = schedule.backlog();
+        assert_eq!((slots.len() as u64, backlog.end_slot), (backlog.first, 10));
+        for (number, scheduled) in (0..).zip(&slots) {
+            assert_eq!(*scheduled, begin + Duration::from_millis(10 * number));
         }
     }
 
     #[test]
-    fn what_nobody_takes_has_waited_until_the_end() {
+    fn backlog_waits_until_the_end() {
         let begin = Instant::now();
-        let left = Left {
+        let backlog = Backlog {
             times: Times {
                 begin,
                 end: begin + Duration::from_secs(10),
                 rate: 1e6,
             },
             first: 1_000_000,
-            behind: 10_000_000,
+            end_slot: 10_000_000,
         };
-        let all: Vec<_> = left.waited(begin).collect();
+        let all: Vec<_> = backlog.waited(begin).collect();
         assert_eq!(all.iter().map(|(_, count)| count).sum::<u64>(), 9_000_000);
         assert_eq!(all[0], (Duration::from_secs(9), 900));
-        let late = left.waited(begin + Duration::from_secs(9));
+        let late = backlog.waited(begin + Duration::from_secs(9));
         assert_eq!(late.map(|(_, count)| count).sum::<u64>(), 1_000_000);
     }
 }

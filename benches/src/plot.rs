@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_picture_names_its_lines() {
+    fn chart_has_a_title_and_legend() {
         let folder = tempfile::tempdir().expect("a folder");
         let line = |name: &str, factor: f64| Line {
             name: name.into(),

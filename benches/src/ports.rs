@@ -27,7 +27,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn a_reserved_port_goes_to_who_names_it_and_to_nobody_else() -> io::Result<()> {
+    fn reserved_port_can_only_be_bound_explicitly() -> io::Result<()> {
         // Without the reservation, dozens of these ports would be reassigned.
         let reserved: BTreeSet<_> = (0..200).map(|_| reserve()).collect::<Result<_, _>>()?;
         assert_eq!(reserved.len(), 200);

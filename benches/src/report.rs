@@ -1,8 +1,8 @@
-//! Client statistics ([`Seen`]) and the [`Report`] that summarises a run.
+//! Client statistics ([`Stats`]) and the [`Report`] that summarises a run.
 
 use crate::Options;
-use crate::pace::Left;
-use crate::rounds::Rounds;
+use crate::pace::Backlog;
+use crate::rounds::WriteTimings;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -45,13 +45,13 @@ pub struct Report {
     /// The write path's timings, for a write-only workload on a cluster whose metrics are
     /// reachable.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub rounds: Option<Rounds>,
+    pub rounds: Option<WriteTimings>,
     /// The number of successful operations in each second.
     pub per_second: Vec<u64>,
 }
 
 /// The statistics of a group of clients.
-pub struct Seen {
+pub struct Stats {
     /// The latencies of successful operations, in microseconds.
     latency: Histogram<u64>,
     errors: BTreeMap<String, u64>,
@@ -63,7 +63,7 @@ pub struct Seen {
     not_begun: u64,
 }
 
-impl Seen {
+impl Stats {
     /// Creates empty statistics for a measured interval of length `time`.
     pub fn new(time: Duration) -> Self {
         let latency =
@@ -80,12 +80,12 @@ impl Seen {
     }
 
     /// Records the latency of a successful operation.
-    pub fn took(&mut self, after: Duration) {
+    pub fn record_latency(&mut self, after: Duration) {
         self.waited(after, 1);
     }
 
     /// Counts a response that arrived at offset `at` in the measured interval.
-    pub fn came(&mut self, at: Duration, records: u64) {
+    pub fn record_response(&mut self, at: Duration, records: u64) {
         if at >= self.time {
             return;
         }
@@ -101,7 +101,7 @@ impl Seen {
     }
 
     /// Records the operations that were scheduled from `from` onwards but never started.
-    pub(crate) fn not_begun(&mut self, left: &Left, from: Instant) {
+    pub(crate) fn not_begun(&mut self, left: &Backlog, from: Instant) {
         for (waited, count) in left.waited(from) {
             self.not_begun += count;
             self.waited(waited, count);
@@ -140,12 +140,12 @@ impl Report {
     pub(crate) fn new(
         target: &str,
         options: &Options,
-        seen: &Seen,
+        stats: &Stats,
         (client, server): (f64, Option<f64>),
     ) -> Self {
-        let at = |quantile| seen.latency.value_at_quantile(quantile);
+        let at = |quantile| stats.latency.value_at_quantile(quantile);
         let seconds = options.time.as_secs_f64();
-        let answers = seen.per_second.iter().sum::<u64>() as f64;
+        let answers = stats.per_second.iter().sum::<u64>() as f64;
         let micros = |seconds: f64| seconds * 1e6 / answers.max(1.0);
         Self {
             target: target.into(),
@@ -153,19 +153,19 @@ impl Report {
             clients: options.clients,
             rate: options.rate,
             ops_per_s: answers / seconds,
-            records_per_s: seen.records as f64 / seconds,
-            not_begun: seen.not_begun,
+            records_per_s: stats.records as f64 / seconds,
+            not_begun: stats.not_begun,
             p50_us: at(0.5),
             p95_us: at(0.95),
             p99_us: at(0.99),
             p999_us: at(0.999),
-            max_us: seen.latency.max(),
-            errors: seen.errors.values().sum(),
-            errors_by_kind: seen.errors.clone(),
+            max_us: stats.latency.max(),
+            errors: stats.errors.values().sum(),
+            errors_by_kind: stats.errors.clone(),
             client_us_per_op: micros(client),
             server_us_per_op: server.map(micros),
             rounds: None,
-            per_second: seen.per_second.clone(),
+            per_second: stats.per_second.clone(),
         }
     }
 }
@@ -177,13 +177,13 @@ mod tests {
     #[test]
     fn kinds_of_errors_are_counted_and_bounded() {
         let second = Duration::from_secs(1);
-        let (mut one, mut other) = (Seen::new(second), Seen::new(second));
+        let (mut one, mut other) = (Stats::new(second), Stats::new(second));
         for number in 0..100 {
             one.failed(format!("kind {number}"));
         }
         other.failed("kind 3".into());
-        other.came(Duration::ZERO, 7);
-        other.came(second, 7);
+        other.record_response(Duration::ZERO, 7);
+        other.record_response(second, 7);
         one.merge(&other);
         assert_eq!(one.errors["kind 3"], 2);
         assert_eq!(one.errors[OTHERS], 100 - KINDS_MAX as u64);

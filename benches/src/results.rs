@@ -1,6 +1,6 @@
 //! Renders the results of `yadkv bench --suite` as Markdown. Ratios compare targets within one run.
 
-use crate::machine::{Machine, Programs};
+use crate::machine::{Machine, Versions};
 use crate::report::Report;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ const BASE: &str = "etcd";
 #[derive(Debug, Serialize)]
 pub struct Results {
     pub machine: Machine,
-    pub programs: Programs,
+    pub programs: Versions,
     /// The measured time per case.
     pub seconds: u64,
     /// The number of distinct keys, unless a case overrides it.

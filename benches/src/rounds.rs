@@ -6,7 +6,7 @@ use std::fmt;
 
 /// Means over all stores during a run, including its warm-up.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Rounds {
+pub struct WriteTimings {
     /// The number of regions per Raft log batch.
     pub regions: f64,
     /// The time to append a batch to the log.
@@ -19,7 +19,7 @@ pub struct Rounds {
     pub apply_us: f64,
 }
 
-impl Rounds {
+impl WriteTimings {
     /// Computes the means between two scrapes of all stores, or `None` if nothing was written.
     pub fn between(before: &str, after: &str) -> Option<Self> {
         let mean = |histogram: &str| {
@@ -44,7 +44,7 @@ fn total(pages: &str, series: &str) -> f64 {
     values.filter_map(|value| value.parse::<f64>().ok()).sum()
 }
 
-impl fmt::Display for Rounds {
+impl fmt::Display for WriteTimings {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             out,
@@ -75,17 +75,17 @@ mod tests {
     }
 
     #[test]
-    fn what_all_stores_did_meanwhile_counts() {
+    fn means_cover_all_stores_between_scrapes() {
         let before = page(100.0, 7) + &page(0.0, 0);
         let after = page(100.5, 13) + &page(1.5, 2);
-        let expected = Rounds {
+        let expected = WriteTimings {
             regions: 4.0,
             write_us: 0.25e6,
             sync_us: 0.5e6,
             commit_us: 1e6,
             apply_us: 2e6,
         };
-        assert_eq!(Rounds::between(&before, &after), Some(expected));
-        assert_eq!(Rounds::between(&after, &after), None);
+        assert_eq!(WriteTimings::between(&before, &after), Some(expected));
+        assert_eq!(WriteTimings::between(&after, &after), None);
     }
 }

@@ -41,7 +41,7 @@ impl Service {
         let mut output = std::io::stdout();
         writeln!(output, "{}", addresses[0])?;
         output.flush()?;
-        let all = null::Everything::new(addresses);
+        let all = null::NullCluster::new(addresses);
         let served = listeners.into_iter().map(|listener| {
             let services = match self {
                 Self::Echo => echo::services(),

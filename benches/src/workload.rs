@@ -1,13 +1,13 @@
 //! Workload definitions and the request generator.
 //!
-//! A [`Workload`] names a [`Mix`] of operations, from which [`Requests`] draws each [`Request`].
+//! A [`Workload`] names a [`Mix`] of operations, from which [`RequestGenerator`] draws each [`Request`].
 //! Every target gets the same key distribution, and reads ask only for records that were written
 //! before.
 //!
 //! Workloads A to F follow Cooper et al., "Benchmarking Cloud Serving Systems with YCSB" (2010),
 //! table 2. Scan lengths follow YCSB's core workload files.
 
-use crate::keys::{Choice, Inserted, Keys};
+use crate::keys::{InsertTracker, KeyChooser, Keys};
 use crate::values::Values;
 use bytes::Bytes;
 use rand::Rng;
@@ -194,27 +194,27 @@ impl Workload {
 
 /// The request generator that all clients of a run share.
 #[derive(Clone, Debug)]
-pub struct Requests {
+pub struct RequestGenerator {
     workload: Workload,
     shape: Shape,
     mix: Mix,
-    choice: Choice,
+    chooser: KeyChooser,
     values: Values,
-    inserted: Arc<Inserted>,
+    inserted: Arc<InsertTracker>,
 }
 
 /// A generated request and its expected result.
-pub struct Next {
+pub struct NextOperation {
     pub request: Request,
-    pub wanted: Wanted,
-    /// The number of the inserted record, to be passed to [`Requests::inserted`] when the request
+    pub expectation: Expectation,
+    /// The number of the inserted record, to be passed to [`RequestGenerator::inserted`] when the request
     /// completes.
     pub inserts: Option<u64>,
 }
 
 /// The expected result of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct Expectation {
     /// The minimum number of records read.
     least: u64,
     /// The total size of the values read, if it is known in advance.
@@ -223,9 +223,9 @@ pub struct Wanted {
     written: u64,
 }
 
-impl Wanted {
+impl Expectation {
     /// Validates a response and returns the number of records that the operation read or wrote.
-    pub fn judge(&self, found: Found) -> Result<u64, String> {
+    pub fn verify(&self, found: Found) -> Result<u64, String> {
         if found.records < self.least {
             return Err("a record that was written is missing".into());
         }
@@ -236,21 +236,21 @@ impl Wanted {
     }
 }
 
-impl Requests {
+impl RequestGenerator {
     pub fn new(workload: Workload, shape: Shape) -> Self {
-        let inserted = Arc::new(Inserted::new(shape.records));
+        let inserted = Arc::new(InsertTracker::new(shape.records));
         Self {
             workload,
             shape,
             mix: workload.mix(),
-            choice: Choice::new(workload.keys(&shape), shape.records),
+            chooser: KeyChooser::new(workload.keys(&shape), shape.records),
             values: Values::new(shape.value_bytes),
             inserted,
         }
     }
 
     /// Draws the next operation.
-    pub fn next(&self, random: &mut StdRng) -> Next {
+    pub fn next(&self, random: &mut StdRng) -> NextOperation {
         let mut at = random.random_range(0..100);
         let mut is = |share: u32| {
             let hit = at < share;
@@ -259,8 +259,8 @@ impl Requests {
         };
         if is(self.mix.inserts) {
             let number = self.inserted.begin();
-            let request = Request::Put(self.choice.key(number), self.values.pick(random));
-            return self.wanting(request, Some(number));
+            let request = Request::Put(self.chooser.key(number), self.values.pick(random));
+            return self.with_expectation(request, Some(number));
         }
         let request = if is(self.mix.gets) {
             self.get(random)
@@ -273,7 +273,7 @@ impl Requests {
         } else {
             Request::Modify(self.pick(random), self.values.pick(random))
         };
-        self.wanting(request, None)
+        self.with_expectation(request, None)
     }
 
     /// Completes an insert. If it failed, a later insert retries the record.
@@ -282,7 +282,7 @@ impl Requests {
     }
 
     /// Adds the expected result to any request except a scan.
-    fn wanting(&self, request: Request, inserts: Option<u64>) -> Next {
+    fn with_expectation(&self, request: Request, inserts: Option<u64>) -> NextOperation {
         let (read, written) = match &request {
             Request::Put(..) => (0, 1),
             Request::BatchPut(records) => (0, records.len()),
@@ -291,25 +291,25 @@ impl Requests {
             Request::BatchGet(keys) => (keys.len(), 0),
             Request::Get(_) | Request::Scan { .. } => (1, 0),
         };
-        let wanted = Wanted {
+        let expectation = Expectation {
             least: read as u64,
             bytes: Some((read * self.shape.value_bytes) as u64),
             written: written as u64,
         };
-        Next {
+        NextOperation {
             request,
-            wanted,
+            expectation,
             inserts,
         }
     }
 
     /// Returns the key and a value of record `number`, for preloading.
     pub fn record(&self, number: u64, random: &mut StdRng) -> (Bytes, Bytes) {
-        (self.choice.key(number), self.values.pick(random))
+        (self.chooser.key(number), self.values.pick(random))
     }
 
     fn pick(&self, random: &mut StdRng) -> Bytes {
-        self.choice.key(self.choice.pick(&self.inserted, random))
+        self.chooser.key(self.chooser.pick(&self.inserted, random))
     }
 
     /// Picks distinct keys, because some targets reject a transaction that has a key twice.
@@ -346,26 +346,26 @@ impl Requests {
         }
     }
 
-    fn scan(&self, random: &mut StdRng) -> Next {
-        let first = self.choice.pick(&self.inserted, random);
+    fn scan(&self, random: &mut StdRng) -> NextOperation {
+        let first = self.chooser.pick(&self.inserted, random);
         let count = match self.workload {
             Workload::E => random.random_range(1..=SCAN_MAX),
             _ => self.shape.batch,
         };
-        let end = self.choice.end(first, count, self.shape.records);
-        let wanted = Wanted {
-            least: self.choice.least(first, count, self.shape.records, &end),
+        let end = self.chooser.end(first, count, self.shape.records);
+        let expectation = Expectation {
+            least: self.chooser.least(first, count, self.shape.records, &end),
             bytes: None,
             written: 0,
         };
         let request = Request::Scan {
-            start: self.choice.key(first),
+            start: self.chooser.key(first),
             end,
             count,
         };
-        Next {
+        NextOperation {
             request,
-            wanted,
+            expectation,
             inserts: None,
         }
     }
@@ -384,14 +384,14 @@ mod tests {
     };
 
     fn count(workload: Workload, is: fn(&Request) -> bool) -> usize {
-        let requests = Requests::new(workload, SHAPE);
+        let requests = RequestGenerator::new(workload, SHAPE);
         let mut random = StdRng::seed_from_u64(1);
         let drawn = (0..10_000).map(|_| requests.next(&mut random).request);
         drawn.filter(is).count()
     }
 
     #[test]
-    fn shares_are_those_of_the_paper() {
+    fn operation_mix_matches_ycsb() {
         let get = |request: &Request| matches!(request, Request::Get(_));
         let scan = |request: &Request| matches!(request, Request::Scan { .. });
         let modify = |request: &Request| matches!(request, Request::Modify(..));
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn every_load_asks_for_what_its_name_says() {
+    fn workloads_generate_their_request_type() {
         let batch = |request: &Request| matches!(request, Request::BatchPut(all) if all.len() == 7);
         assert_eq!(count(Workload::BatchPut, batch), 10_000);
         let batch = |request: &Request| matches!(request, Request::BatchGet(all) if all.len() == 7);
@@ -422,29 +422,34 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_lack_something_are_seen() {
+    fn incomplete_responses_are_detected() {
         let found = |records, bytes| Found { records, bytes };
-        let wanted = |workload| {
+        let expectation = |workload| {
             let mut random = StdRng::seed_from_u64(1);
-            Requests::new(workload, SHAPE).next(&mut random).wanted
+            RequestGenerator::new(workload, SHAPE)
+                .next(&mut random)
+                .expectation
         };
-        let get = wanted(Workload::Get);
-        assert_eq!(get.judge(found(1, 16)), Ok(1));
-        assert!(get.judge(Found::NOTHING).is_err());
-        assert!(get.judge(found(1, 15)).is_err());
-        let batch = wanted(Workload::BatchGet);
-        assert_eq!(batch.judge(found(7, 7 * 16)), Ok(7));
-        assert!(batch.judge(found(6, 6 * 16)).is_err());
-        let scan = wanted(Workload::Scan);
-        assert_eq!(scan.judge(found(7, 100)), Ok(7));
-        assert!(scan.judge(found(6, 6 * 16)).is_err());
-        assert_eq!(wanted(Workload::BatchPut).judge(Found::NOTHING), Ok(7));
-        assert_eq!(wanted(Workload::Put).judge(Found::NOTHING), Ok(1));
+        let get = expectation(Workload::Get);
+        assert_eq!(get.verify(found(1, 16)), Ok(1));
+        assert!(get.verify(Found::NOTHING).is_err());
+        assert!(get.verify(found(1, 15)).is_err());
+        let batch = expectation(Workload::BatchGet);
+        assert_eq!(batch.verify(found(7, 7 * 16)), Ok(7));
+        assert!(batch.verify(found(6, 6 * 16)).is_err());
+        let scan = expectation(Workload::Scan);
+        assert_eq!(scan.verify(found(7, 100)), Ok(7));
+        assert!(scan.verify(found(6, 6 * 16)).is_err());
+        assert_eq!(
+            expectation(Workload::BatchPut).verify(Found::NOTHING),
+            Ok(7)
+        );
+        assert_eq!(expectation(Workload::Put).verify(Found::NOTHING), Ok(1));
     }
 
     #[test]
-    fn what_is_inserted_is_new() {
-        let requests = Requests::new(Workload::D, SHAPE);
+    fn inserts_use_new_record_numbers() {
+        let requests = RequestGenerator::new(Workload::D, SHAPE);
         let mut random = StdRng::seed_from_u64(1);
         let drawn = (0..10_000).filter_map(|_| requests.next(&mut random).inserts);
         let numbers: Vec<u64> = drawn.collect();

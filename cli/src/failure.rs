@@ -3,18 +3,18 @@
 /// A one-line message that says what failed, where, and what to do.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Failure(pub(crate) String);
+pub(crate) struct CliError(pub(crate) String);
 
-pub(crate) type Outcome<T = ()> = Result<T, Failure>;
+pub(crate) type CliResult<T = ()> = Result<T, CliError>;
 
 /// Adds context to an error.
 pub(crate) trait Context<T> {
     /// Converts the error to the message `what: error`.
-    fn context(self, what: impl std::fmt::Display) -> Outcome<T>;
+    fn context(self, what: impl std::fmt::Display) -> CliResult<T>;
 }
 
 impl<T, E: std::fmt::Display> Context<T> for Result<T, E> {
-    fn context(self, what: impl std::fmt::Display) -> Outcome<T> {
-        self.map_err(|error| Failure(format!("{what}: {error}")))
+    fn context(self, what: impl std::fmt::Display) -> CliResult<T> {
+        self.map_err(|error| CliError(format!("{what}: {error}")))
     }
 }

@@ -12,7 +12,7 @@ mod text;
 mod tls;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use failure::Outcome;
+use failure::CliResult;
 use server::pages::LogFilter;
 use std::process::ExitCode;
 
@@ -117,7 +117,7 @@ fn abort_on_panic() {
     }));
 }
 
-async fn run(command: Command, log: LogFilter) -> Outcome {
+async fn run(command: Command, log: LogFilter) -> CliResult {
     match command {
         Command::Pd(args) => server::pd::run(args, log).await,
         Command::Store(args) => server::store::run(args, log).await,
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_flag_that_is_given_twice_the_last_one_counts() {
+    fn last_occurrence_of_a_flag_wins() {
         let flags = [
             "--data-dir",
             "a",

@@ -3,13 +3,13 @@
 //! Overrides apply in order. The server's own configuration type then rejects unknown names and
 //! out-of-range values.
 
-use crate::failure::{Context, Outcome};
+use crate::failure::{CliResult, Context};
 use std::path::Path;
 use toml::Table;
 use yadkv_settings::written::{self, Written};
 
 /// Reads the file, if there is one, and applies the overrides.
-pub(crate) fn table(file: Option<&Path>, overrides: &[String]) -> Outcome<Table> {
+pub(crate) fn table(file: Option<&Path>, overrides: &[String]) -> CliResult<Table> {
     let mut table = match file {
         None => Table::new(),
         Some(path) => {
@@ -25,7 +25,7 @@ pub(crate) fn table(file: Option<&Path>, overrides: &[String]) -> Outcome<Table>
 }
 
 /// Splits `KEY=VALUE` into key and value.
-pub(crate) fn split(one: &str) -> Outcome<(&str, &str)> {
+pub(crate) fn split(one: &str) -> CliResult<(&str, &str)> {
     written::split(one).context("--set")
 }
 
@@ -45,12 +45,12 @@ mod tests {
             table.to_string(),
             "[store]\nmemory = \"1GiB\"\nworkers = 2\n"
         );
-        for (bad, said) in [
+        for (bad, message) in [
             ("store", "--set: store: use KEY=VALUE"),
             ("store=1", "--set: store=1: names look like section.field"),
         ] {
-            let refusal = super::table(None, &[bad.into()]).expect_err("no setting");
-            assert_eq!(refusal.to_string(), said);
+            let error = super::table(None, &[bad.into()]).expect_err("no setting");
+            assert_eq!(error.to_string(), message);
         }
     }
 }

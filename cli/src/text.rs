@@ -5,7 +5,7 @@
 //! ASCII and is used for JSON. [`unescape`] reverses both. Their output never contains tabs, line
 //! breaks, terminal control codes, bidirectional controls or invisible characters.
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CliError, CliResult};
 use std::fmt::Write;
 
 /// Escapes everything except printable ASCII.
@@ -63,9 +63,9 @@ fn is_readable(one: char, is_first: bool) -> bool {
 }
 
 /// Decodes escapes. The error gives the position of an invalid one.
-pub(crate) fn unescape(text: &str) -> Outcome<Vec<u8>> {
+pub(crate) fn unescape(text: &str) -> CliResult<Vec<u8>> {
     unescape_bytes(text.as_bytes()).map_err(|position| {
-        Failure(format!(
+        CliError(format!(
             "{text:?}: bad escape at byte {position}: use \\t \\n \\r \\\\ or \\xNN"
         ))
     })
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_read_is_shown_and_reads_back() {
+    fn printable_text_is_kept_and_round_trips() {
         for (text, shown) in [
             ("naïve Ωмир 殿 ✅", "naïve Ωмир 殿 ✅"),
             ("\"it's\" \\", "\"it's\" \\\\"),

@@ -4,7 +4,7 @@
 //! file. Client commands fall back to `YADKV_TLS_CA`, `YADKV_TLS_CERT` and `YADKV_TLS_KEY`; servers
 //! ignore these variables.
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CliError, CliResult};
 use clap::Args;
 use std::path::PathBuf;
 use yadkv_client::TlsFiles;
@@ -40,7 +40,7 @@ impl TlsArgs {
     }
 
     /// Returns a client's TLS files from the flags or the environment, or `None` for plaintext.
-    pub(crate) fn files(&self) -> Outcome<Option<TlsFiles>> {
+    pub(crate) fn files(&self) -> CliResult<Option<TlsFiles>> {
         let or_environment = |given: &Option<PathBuf>, name: &str| {
             let named = || std::env::var_os(name).map(PathBuf::from);
             let path = given.clone().or_else(named);
@@ -56,11 +56,11 @@ impl TlsArgs {
                 ca,
                 identity: Some((cert, key)),
             })),
-            (None, ..) => Err(Failure(
+            (None, ..) => Err(CliError(
                 "--tls-ca is missing: a client certificate requires a CA to verify the server"
                     .into(),
             )),
-            _ => Err(Failure(
+            _ => Err(CliError(
                 "--tls-cert and --tls-key must be given together".into(),
             )),
         }

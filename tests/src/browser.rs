@@ -13,7 +13,7 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 use tonic::codegen::http::Request;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A `chromedriver` process.
 #[derive(Debug)]
@@ -31,9 +31,9 @@ impl Driver {
             .stderr(Stdio::null())
             .spawn();
         let mut child = found.expect("chromedriver starts");
-        let words = BufReader::new(child.stdout.take().expect("the output is piped"));
+        let output = BufReader::new(child.stdout.take().expect("the output is piped"));
         // "… was started successfully on port 12345."
-        let mut ports = words.lines().map_while(Result::ok).filter_map(|line| {
+        let mut ports = output.lines().map_while(Result::ok).filter_map(|line| {
             let (_, port) = line.rsplit_once("on port ")?;
             Some(port.trim_end_matches('.').to_owned())
         });
@@ -81,11 +81,15 @@ impl Driver {
         let body = json!({ "cmd": name, "params": parameters }).to_string();
         let request = Request::post(url).body(Full::<Bytes>::from(body));
         let client = Client::builder(TokioExecutor::new()).build_http();
-        let answer = client.request(request.expect("a request"));
-        let answer = answer.await.expect("the driver answers").into_body();
-        let answer = answer.collect().await.expect("a complete body").to_bytes();
-        let answer: Value = serde_json::from_slice(&answer).expect("a JSON response");
-        answer["value"].clone()
+        let response = client.request(request.expect("a request"));
+        let response = response.await.expect("the driver answers").into_body();
+        let response = response
+            .collect()
+            .await
+            .expect("a complete body")
+            .to_bytes();
+        let response: Value = serde_json::from_slice(&response).expect("a JSON response");
+        response["value"].clone()
     }
 }
 
@@ -97,18 +101,22 @@ impl Drop for Driver {
 }
 
 /// Waits until the text of the element at a CSS selector satisfies a condition, and returns it.
-pub async fn says(browser: &Browser, place: &str, so: impl Fn(&str) -> bool) -> String {
-    let begun = Instant::now();
+pub async fn wait_for_text(
+    browser: &Browser,
+    selector: &str,
+    condition: impl Fn(&str) -> bool,
+) -> String {
+    let started = Instant::now();
     loop {
-        let found = browser.find(Locator::Css(place)).await;
+        let found = browser.find(Locator::Css(selector)).await;
         let text = match found {
             Ok(element) => element.text().await.unwrap_or_default(),
             Err(_) => String::new(),
         };
-        if so(&text) {
+        if condition(&text) {
             return text;
         }
-        assert!(begun.elapsed() < PATIENCE, "{place} contains {text:?}");
+        assert!(started.elapsed() < TIMEOUT, "{selector} contains {text:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -38,10 +38,13 @@ impl Certificates {
     }
 
     /// Returns the file paths of the named identity.
-    pub fn files(&self, who: &str) -> TlsFiles {
+    pub fn files(&self, identity_name: &str) -> TlsFiles {
         TlsFiles {
             ca: self.path("ca"),
-            identity: Some((self.path(who), self.path(&format!("{who}-key")))),
+            identity: Some((
+                self.path(identity_name),
+                self.path(&format!("{identity_name}-key")),
+            )),
         }
     }
 
@@ -87,8 +90,8 @@ impl Certificates {
     }
 
     /// Replaces the certificate of the named identity with a new one from the current CA.
-    pub fn issue(&self, who: &str) {
-        self.write(who, &self.pair(&self.authority));
+    pub fn issue(&self, identity_name: &str) {
+        self.write(identity_name, &self.pair(&self.authority));
     }
 
     /// Returns a new certificate and key signed by `authority`.
@@ -99,8 +102,8 @@ impl Certificates {
     }
 
     /// Writes a certificate and key to the files of the named identity.
-    pub fn write(&self, who: &str, pair: &Pair) -> TlsFiles {
-        let files = self.files(who);
+    pub fn write(&self, identity_name: &str, pair: &Pair) -> TlsFiles {
+        let files = self.files(identity_name);
         let (cert, key) = files.identity.clone().unwrap_or_default();
         pair.write(&cert, &key).expect("files");
         files
@@ -112,7 +115,7 @@ impl Certificates {
     }
 
     /// Makes `next` the current CA and returns the previous one.
-    pub fn succeed(&mut self, next: Authority) -> Authority {
+    pub fn rotate_authority(&mut self, next: Authority) -> Authority {
         std::mem::replace(&mut self.authority, next)
     }
 }

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_is_as_wrong_as_a_test_says() {
+    fn offset_shifts_the_wall_clock() {
         let folder = tempfile::tempdir().unwrap();
         let clocks = Clocks::new(folder.path());
         let right = seconds(&clocks);

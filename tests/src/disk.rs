@@ -12,7 +12,7 @@ use std::process::Command;
 /// A mounted file system.
 #[derive(Debug)]
 pub struct Disk {
-    place: PathBuf,
+    mount_point: PathBuf,
 }
 
 fn run(program: &str, args: &[&str]) {
@@ -33,29 +33,29 @@ impl Disk {
     }
 
     /// Mounts a tmpfs.
-    pub fn in_memory(place: PathBuf, mebibytes: u64) -> Self {
-        fs::create_dir_all(&place).expect("a folder");
+    pub fn in_memory(mount_point: PathBuf, mebibytes: u64) -> Self {
+        fs::create_dir_all(&mount_point).expect("a folder");
         let size = format!("size={mebibytes}m");
         run(
             "mount",
-            &["-t", "tmpfs", "-o", &size, "tmpfs", text(&place)],
+            &["-t", "tmpfs", "-o", &size, "tmpfs", text(&mount_point)],
         );
-        Self { place }
+        Self { mount_point }
     }
 
     /// Mounts an ext4 image on a loop device. Unlike a tmpfs, it can be frozen.
-    pub fn in_file(place: PathBuf, mebibytes: u64) -> Self {
-        fs::create_dir_all(&place).expect("a folder");
-        let image = place.with_extension("image");
+    pub fn in_file(mount_point: PathBuf, mebibytes: u64) -> Self {
+        fs::create_dir_all(&mount_point).expect("a folder");
+        let image = mount_point.with_extension("image");
         let file = File::create(&image).expect("a file");
         file.set_len(mebibytes << 20).expect("space for the disk");
         run("mkfs.ext4", &["-q", text(&image)]);
-        run("mount", &["-o", "loop", text(&image), text(&place)]);
-        Self { place }
+        run("mount", &["-o", "loop", text(&image), text(&mount_point)]);
+        Self { mount_point }
     }
 
     fn filler(&self) -> PathBuf {
-        self.place.join("filler")
+        self.mount_point.join("filler")
     }
 
     /// Fills the disk until `left_mebibytes` remain free.
@@ -67,7 +67,7 @@ impl Disk {
 
     /// Grows `file` until `left` bytes remain free.
     fn extend(&self, file: &File, left: u64) -> Result<(), rustix::io::Errno> {
-        let space = rustix::fs::statvfs(&self.place).expect("a file system");
+        let space = rustix::fs::statvfs(&self.mount_point).expect("a file system");
         let size = (space.f_bavail * space.f_frsize).saturating_sub(left);
         let end = file.metadata().expect("a file").len();
         rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), end, size)
@@ -95,29 +95,29 @@ impl Disk {
 
     /// Blocks all writes until the disk is thawed.
     pub fn freeze(&self) {
-        run("fsfreeze", &["--freeze", text(&self.place)]);
+        run("fsfreeze", &["--freeze", text(&self.mount_point)]);
     }
 
-    pub(crate) fn let_go(&self) {
+    pub(crate) fn thaw_if_frozen(&self) {
         // The command fails harmlessly if the disk is not frozen.
-        let thaw = ["--unfreeze", text(&self.place)];
+        let thaw = ["--unfreeze", text(&self.mount_point)];
         let _ = Command::new("fsfreeze").args(thaw).output();
     }
 
     /// Unblocks writes, and panics if the disk is not frozen.
     pub fn thaw(&self) {
-        run("fsfreeze", &["--unfreeze", text(&self.place)]);
+        run("fsfreeze", &["--unfreeze", text(&self.mount_point)]);
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        self.let_go();
+        self.thaw_if_frozen();
         let unmounted = Command::new("umount")
-            .args(["--lazy", text(&self.place)])
+            .args(["--lazy", text(&self.mount_point)])
             .status();
         if !unmounted.is_ok_and(|status| status.success()) {
-            eprintln!("{} stays mounted", self.place.display());
+            eprintln!("{} stays mounted", self.mount_point.display());
         }
     }
 }

@@ -4,19 +4,22 @@ use std::io::{Read, Result, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends a GET request and returns the status code and body.
 pub fn page(address: &str, path: &str) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     // HTTP/1.0 rules out a chunked response.
     let request = format!("GET {path} HTTP/1.0\r\nHost: server\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let code = answer.split(' ').nth(1).and_then(|code| code.parse().ok());
-    let parts = code.zip(answer.split_once("\r\n\r\n"));
-    let (code, (_, body)) = parts.ok_or_else(|| std::io::Error::other(answer.clone()))?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let code = response
+        .split(' ')
+        .nth(1)
+        .and_then(|code| code.parse().ok());
+    let parts = code.zip(response.split_once("\r\n\r\n"));
+    let (code, (_, body)) = parts.ok_or_else(|| std::io::Error::other(response.clone()))?;
     Ok((code, body.to_owned()))
 }

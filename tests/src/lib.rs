@@ -59,12 +59,12 @@ pub struct Process {
 }
 
 /// Mounts disks in the cluster's directory.
-pub type MakesDisks<'a> = Box<dyn FnOnce(&Path) -> Vec<Disk> + 'a>;
+pub type DiskFactory<'a> = Box<dyn FnOnce(&Path) -> Vec<Disk> + 'a>;
 
 /// The prefixes of store settings.
-const FOR_STORES: &[&str] = &["store.", "region.", "tls."];
+const STORE_SECTIONS: &[&str] = &["store.", "region.", "tls."];
 /// The prefixes of PD settings.
-const FOR_PDS: &[&str] = &["gc.", "bootstrap.", "schedule.", "log.", "tls."];
+const PD_SECTIONS: &[&str] = &["gc.", "bootstrap.", "schedule.", "log.", "tls."];
 
 /// The options for starting a cluster.
 #[derive(Default)]
@@ -79,7 +79,7 @@ pub struct Setup<'a> {
     /// Enables mutual TLS on every port.
     pub tls: bool,
     /// Mounts disks before the servers start.
-    pub disks: Option<MakesDisks<'a>>,
+    pub disks: Option<DiskFactory<'a>>,
     /// The binary that the initial servers run instead of the one under test.
     pub program: Option<PathBuf>,
 }
@@ -124,15 +124,15 @@ pub fn binary() -> PathBuf {
 /// Returns a setting that pre-splits keyspace DEFAULT evenly into `regions` regions, by the first
 /// two key bytes.
 pub fn borders(regions: u32) -> String {
-    let border = |number: u32| format!("\"hex:72000000{:04x}\"", number * 0x1_0000 / regions);
-    let borders: Vec<String> = (1..regions).map(border).collect();
+    let boundary = |number: u32| format!("\"hex:72000000{:04x}\"", number * 0x1_0000 / regions);
+    let borders: Vec<String> = (1..regions).map(boundary).collect();
     format!("bootstrap.borders=[{}]", borders.join(","))
 }
 
 /// Encodes a transactional key of keyspace DEFAULT as an argument for `ctl region split`.
-pub fn transactional_border(key: &str) -> String {
-    let border = yadkv_proto::codec::encode(&[b"x\0\0\0", key.as_bytes()].concat());
-    border.escape_ascii().to_string()
+pub fn txn_split_key(key: &str) -> String {
+    let boundary = yadkv_proto::codec::encode(&[b"x\0\0\0", key.as_bytes()].concat());
+    boundary.escape_ascii().to_string()
 }
 
 /// Returns this process's random seed, from the `SEED` environment variable or else from the clock.
@@ -250,7 +250,7 @@ impl Process {
     }
 
     /// Starts the process unless it is running.
-    pub fn start_again(&mut self) {
+    pub fn ensure_started(&mut self) {
         if self.child.is_none() {
             self.start();
         }
@@ -273,7 +273,7 @@ impl Process {
     }
 
     /// Returns whether the process is no longer running, and reaps it if so.
-    pub fn has_ended(&mut self) -> bool {
+    pub fn has_exited(&mut self) -> bool {
         let child = self.child.as_mut();
         let ended = child.is_some_and(|child| child.try_wait().expect("our own process").is_some());
         if ended {
@@ -331,7 +331,7 @@ impl Drop for Process {
 impl Drop for Cluster {
     fn drop(&mut self) {
         // A process that is blocked on a frozen disk cannot be killed.
-        self.disks.iter().for_each(Disk::let_go);
+        self.disks.iter().for_each(Disk::thaw_if_frozen);
         if std::thread::panicking() {
             eprintln!("{}", self.logs());
         }
@@ -341,15 +341,15 @@ impl Drop for Cluster {
 impl Cluster {
     /// Starts a cluster with these settings.
     pub fn start(settings: &[&str]) -> Self {
-        Self::start_as(Setup {
+        Self::start_with(Setup {
             settings,
             ..Setup::default()
         })
     }
 
     /// Starts a cluster whose network the test can partition.
-    pub fn start_behind_network(settings: &[&str]) -> Self {
-        Self::start_as(Setup {
+    pub fn start_with_proxies(settings: &[&str]) -> Self {
+        Self::start_with(Setup {
             settings,
             network: true,
             ..Setup::default()
@@ -357,7 +357,7 @@ impl Cluster {
     }
 
     /// Starts a cluster and waits until every region has a leader.
-    pub fn start_as(setup: Setup<'_>) -> Self {
+    pub fn start_with(setup: Setup<'_>) -> Self {
         let folder = TempDir::new().expect("a temporary folder");
         let settings = setup.settings;
         let disks = setup.disks.map(|make| make(folder.path()));
@@ -381,17 +381,17 @@ impl Cluster {
             network,
             clocks,
             certificates: None,
-            settings: of(FOR_STORES),
+            settings: of(STORE_SECTIONS),
             program: setup.program.unwrap_or_else(binary),
             disks,
             folder,
         };
         for (number, listens) in addresses[..NODES].iter().enumerate() {
-            let address = cluster.reached(&format!("pd-{number}"), listens);
+            let address = cluster.advertised_address(&format!("pd-{number}"), listens);
             cluster.endpoints.push(address);
         }
-        let (pd, mut pd_settings) = (cluster.pd(), of(FOR_PDS));
-        let all = of(&[FOR_STORES, FOR_PDS].concat());
+        let (pd, mut pd_settings) = (cluster.pd(), of(PD_SECTIONS));
+        let all = of(&[STORE_SECTIONS, PD_SECTIONS].concat());
         assert_eq!(
             all.len(),
             settings.len(),
@@ -415,7 +415,7 @@ impl Cluster {
             cluster.pds.push(member);
         }
         for number in 0..NODES {
-            cluster.place_store(&addresses[NODES + number], &addresses[2 * NODES + number]);
+            cluster.start_store(&addresses[NODES + number], &addresses[2 * NODES + number]);
         }
         cluster.wait_until_ready();
         // Stores that are added later run the binary under test.
@@ -425,28 +425,28 @@ impl Cluster {
 
     /// Returns the address that a server advertises, starting a proxy for it if the cluster uses
     /// them.
-    fn reached(&self, name: &str, listens: &str) -> String {
+    fn advertised_address(&self, name: &str, listens: &str) -> String {
         let network = self.network.as_ref();
         network.map_or(listens.to_owned(), |network| {
-            network.stand_before(name, listens, self.folder.path())
+            network.start_proxy(name, listens, self.folder.path())
         })
     }
 
     /// Starts another store and returns its index in `stores`.
     pub fn add_store(&mut self) -> usize {
         let addresses = free_addresses(2);
-        self.place_store(&addresses[0], &addresses[1]);
+        self.start_store(&addresses[0], &addresses[1]);
         self.stores.len() - 1
     }
 
-    fn place_store(&mut self, listens: &str, status: &str) {
+    fn start_store(&mut self, listens: &str, status: &str) {
         let mut settings = vec![
             format!("store.status_addr={status}"),
             "store.memory=128MiB".into(),
         ];
         settings.extend(self.settings.iter().cloned());
         let name = format!("store-{}", self.stores.len());
-        let address = self.reached(&name, listens);
+        let address = self.advertised_address(&name, listens);
         let place = (self.folder.path(), name);
         let at = (listens, address.as_str());
         let mut store = Process::server("store", place, at, &self.pd(), &settings);
@@ -468,7 +468,7 @@ impl Cluster {
     }
 
     /// Panics if a server has exited unexpectedly or logged a panic.
-    pub fn nobody_crashed(&self) {
+    pub fn assert_no_crashes(&self) {
         for server in self.pds.iter().chain(&self.stores) {
             let fine = !server.has_crashed() && !server.log().contains("panicked at");
             assert!(fine, "{} has crashed: see its log", server.name);
@@ -541,12 +541,12 @@ impl Cluster {
         Command::new(binary())
             .args(args)
             .env("YADKV_LOG", "error")
-            .envs(self.certificates_of_commands())
+            .envs(self.client_tls_environment())
             .output()
             .expect("the binary starts")
     }
 
-    fn certificates_of_commands(&self) -> Vec<(&'static str, PathBuf)> {
+    fn client_tls_environment(&self) -> Vec<(&'static str, PathBuf)> {
         let certificates = self.certificates.as_ref();
         certificates.map_or(Vec::new(), Certificates::environment)
     }
@@ -555,7 +555,7 @@ impl Cluster {
     pub fn succeeds_within(&self, args: &[&str], limit: Duration) -> bool {
         let mut command = Command::new(binary());
         command.args(args).env("YADKV_LOG", "error");
-        command.envs(self.certificates_of_commands());
+        command.envs(self.client_tls_environment());
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let mut child = command
             .stderr(Stdio::null())
@@ -602,9 +602,9 @@ impl Cluster {
     }
 
     /// Waits until every region has a leader and leaders are roughly balanced across stores.
-    pub fn wait_until_leaders_are_spread(&self) {
-        let patience = Duration::from_secs(90);
-        eventually("leaders are spread over the stores", patience, || {
+    pub fn wait_for_leader_balance(&self) {
+        let timeout = Duration::from_secs(90);
+        eventually("leaders are spread over the stores", timeout, || {
             let regions = self.rows(&["region"])?;
             let mut led: BTreeMap<u64, usize> = BTreeMap::new();
             for region in &regions {

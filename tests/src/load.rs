@@ -15,7 +15,7 @@ use yadkv_client::RawClient;
 /// The number of keys per writer.
 const KEYS: u64 = 200;
 /// The workload counts as stalled if it does not make the expected progress in this time.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Written = BTreeMap<String, String>;
 
@@ -48,7 +48,7 @@ impl Load {
     /// Waits for `more` writes.
     pub fn goes_on(&self, more: u64, when: &str) {
         let target = self.shared.writes.load(Ordering::Relaxed) + more;
-        eventually(&format!("writes continue {when}"), PATIENCE, || {
+        eventually(&format!("writes continue {when}"), TIMEOUT, || {
             let failed = self.writers.iter().any(JoinHandle::is_finished);
             assert!(!failed, "a writer failed {when}");
             (self.shared.writes.load(Ordering::Relaxed) >= target).then_some(())

@@ -27,25 +27,25 @@ use yadkv_proto::pdpb::{
 use yadkv_proto::work::Counts;
 
 /// The region heartbeat interval. It and the store heartbeat interval match those of real stores.
-const REPORT: Duration = Duration::from_secs(60);
-const BEAT: Duration = Duration::from_secs(3);
+const REGION_HEARTBEAT: Duration = Duration::from_secs(60);
+const STORE_HEARTBEAT: Duration = Duration::from_secs(3);
 /// The interval at which a store sends the region heartbeats that are due.
-const TURN: Duration = Duration::from_millis(500);
+const SEND_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of new regions per split report.
-const PARTS: u64 = 500;
+const SPLIT_BATCH: u64 = 500;
 const REPLICAS: u64 = 3;
 const REGION_BYTES: u64 = 64 << 20;
 const CAPACITY: u64 = 4 << 40;
 /// The reported gets per second of each region.
 const GETS: u64 = 10;
 const LOOK_UP_PAUSE: Duration = Duration::from_millis(2);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The capacity of each store's queue of region heartbeats.
 const QUEUE: usize = 64;
 
 /// The ids and placement of all regions.
 #[derive(Debug)]
-struct Plan {
+struct Layout {
     cluster_id: u64,
     stores: Vec<u64>,
     regions: u64,
@@ -57,21 +57,21 @@ struct Plan {
 
 /// A PD process with mock stores. Dropping it stops both.
 #[derive(Debug)]
-pub struct MadeUp {
+pub struct MockCluster {
     pub pd: Process,
     /// PD's address.
     pub address: String,
-    plan: Arc<Plan>,
+    layout: Arc<Layout>,
     tasks: JoinSet<()>,
     runtime: Runtime,
     _folder: TempDir,
 }
 
-fn border(number: u64) -> String {
+fn boundary(number: u64) -> String {
     format!("k{number:09}")
 }
 
-impl Plan {
+impl Layout {
     fn header(&self) -> Option<RequestHeader> {
         header(self.cluster_id)
     }
@@ -84,20 +84,20 @@ impl Plan {
     }
 
     fn region(&self, number: u64) -> Region {
-        let (report, place) = (number / PARTS, number % PARTS);
+        let (report, place) = (number / SPLIT_BATCH, number % SPLIT_BATCH);
         let id = self.ids[report as usize] + place * (REPLICAS + 1);
         let peers = self.placed(number).zip(id + 1..);
         let start = match number {
             0 => String::new(),
-            _ => border(number),
+            _ => boundary(number),
         };
         Region {
             id,
             start_key: start.into(),
-            end_key: border(number + 1).into(),
+            end_key: boundary(number + 1).into(),
             region_epoch: Some(RegionEpoch {
                 conf_ver: 10,
-                version: 1 + (report + 1) * PARTS,
+                version: 1 + (report + 1) * SPLIT_BATCH,
             }),
             peers: peers.map(|(store_id, id)| peer(id, store_id)).collect(),
             ..Region::default()
@@ -117,12 +117,12 @@ impl Plan {
             ..RegionHeartbeatRequest::default()
         };
         let counts = Counts {
-            reads: GETS * REPORT.as_secs(),
+            reads: GETS * REGION_HEARTBEAT.as_secs(),
             ..Counts::default()
         };
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = now.expect("the clock is right").as_millis() as u64;
-        counts.tell(&mut heartbeat, REPORT, now);
+        counts.tell(&mut heartbeat, REGION_HEARTBEAT, now);
         heartbeat
     }
 }
@@ -147,7 +147,7 @@ fn channel(address: &str) -> Channel {
     endpoint.expect("an address").connect_lazy()
 }
 
-impl MadeUp {
+impl MockCluster {
     /// Starts `stores` stores with about `regions` regions, and returns once every region has sent
     /// a heartbeat.
     pub fn start(stores: u64, regions: u64) -> Self {
@@ -158,11 +158,11 @@ impl MadeUp {
         let mut pd = Process::server("pd", place, at, &address, &[]);
         pd.start();
         let runtime = Runtime::new().expect("a runtime");
-        let plan = Arc::new(runtime.block_on(cut(&address, stores, regions)));
+        let layout = Arc::new(runtime.block_on(create_regions(&address, stores, regions)));
         let mut fleet = Self {
             pd,
             address,
-            plan,
+            layout,
             tasks: JoinSet::new(),
             runtime,
             _folder: folder,
@@ -171,12 +171,15 @@ impl MadeUp {
         let handle = fleet.runtime.handle().clone();
         let _entered = handle.enter();
         let (done, mut first) = mpsc::channel(1);
-        for (number, store) in fleet.plan.stores.iter().enumerate() {
-            let (plan, pd) = (fleet.plan.clone(), PdClient::new(channel(&fleet.address)));
-            let reports = report_all(plan.clone(), pd.clone(), number as u64, done.clone());
+        for (number, store) in fleet.layout.stores.iter().enumerate() {
+            let (layout, pd) = (fleet.layout.clone(), PdClient::new(channel(&fleet.address)));
+            let reports =
+                send_region_heartbeats(layout.clone(), pd.clone(), number as u64, done.clone());
             fleet.tasks.spawn(reports);
-            let beats = apart(BEAT, number as u64, plan.stores.len());
-            fleet.tasks.spawn(beat(plan, pd, *store, beats));
+            let ticks = staggered(STORE_HEARTBEAT, number as u64, layout.stores.len());
+            fleet
+                .tasks
+                .spawn(send_store_heartbeats(layout, pd, *store, ticks));
         }
         drop(done);
         // The channel closes when every store has finished its first round of heartbeats.
@@ -186,35 +189,37 @@ impl MadeUp {
 
     /// Times `count` sequential `GetRegion` calls, alternating with an unimplemented call that
     /// measures the overhead of gRPC and the machine. Returns both sets of latencies, sorted.
-    pub fn look_up(&self, count: u64) -> [Vec<Duration>; 2] {
+    pub fn time_lookups(&self, count: u64) -> [Vec<Duration>; 2] {
         let asks = async {
             let mut pd = PdClient::new(channel(&self.address));
             let (mut took, mut refused) = (Vec::new(), Vec::new());
             for number in 0..count {
-                let begun = Instant::now();
-                let found = self.find(&mut pd, number * 7919 % self.plan.regions).await;
-                took.push(begun.elapsed());
+                let started = Instant::now();
+                let found = self
+                    .find(&mut pd, number * 7919 % self.layout.regions)
+                    .await;
+                took.push(started.elapsed());
                 assert!(found, "every region has a leader");
                 tokio::time::sleep(LOOK_UP_PAUSE).await;
-                let begun = Instant::now();
-                let answer = pd
+                let started = Instant::now();
+                let response = pd
                     .get_cluster_config(GetClusterConfigRequest::default())
                     .await;
-                refused.push(begun.elapsed());
-                assert!(answer.is_err_and(|status| status.code() == tonic::Code::Unimplemented));
+                refused.push(started.elapsed());
+                assert!(response.is_err_and(|status| status.code() == tonic::Code::Unimplemented));
                 tokio::time::sleep(LOOK_UP_PAUSE).await;
             }
             [took, refused]
         };
         // A separate runtime keeps this client from queueing behind the mock stores' tasks.
-        let apart = Builder::new_current_thread().enable_all().build();
-        let mut took = apart.expect("a runtime").block_on(asks);
+        let staggered = Builder::new_current_thread().enable_all().build();
+        let mut took = staggered.expect("a runtime").block_on(asks);
         took.iter_mut().for_each(|times| times.sort_unstable());
         took
     }
 
     /// Waits until PD can route a key to a leader.
-    pub fn wait_until_answered(&self) {
+    pub fn wait_until_serving(&self) {
         self.runtime.block_on(async {
             let mut pd = PdClient::new(channel(&self.address));
             eventually(async || self.find(&mut pd, 0).await.then_some(())).await;
@@ -224,17 +229,17 @@ impl MadeUp {
     /// Returns whether PD knows a leader for the region.
     async fn find(&self, pd: &mut PdClient<Channel>, number: u64) -> bool {
         let request = GetRegionRequest {
-            header: self.plan.header(),
-            region_key: border(number).into(),
+            header: self.layout.header(),
+            region_key: boundary(number).into(),
             ..GetRegionRequest::default()
         };
-        let answer = pd.get_region(request).await;
-        answer.is_ok_and(|answer| answer.into_inner().leader.is_some())
+        let response = pd.get_region(request).await;
+        response.is_ok_and(|response| response.into_inner().leader.is_some())
     }
 }
 
 /// Registers the stores and creates the regions by reporting splits of the first region.
-async fn cut(address: &str, stores: u64, regions: u64) -> Plan {
+async fn create_regions(address: &str, stores: u64, regions: u64) -> Layout {
     let mut pd = PdClient::new(channel(address));
     let cluster_id = eventually(async || {
         let members = pd.get_members(GetMembersRequest::default()).await.ok()?;
@@ -246,10 +251,10 @@ async fn cut(address: &str, stores: u64, regions: u64) -> Plan {
         (id != 0 && pd.alloc_id(request).await.is_ok()).then_some(id)
     })
     .await;
-    let mut plan = Plan {
+    let mut layout = Layout {
         cluster_id,
         stores: Vec::new(),
-        regions: regions.next_multiple_of(PARTS),
+        regions: regions.next_multiple_of(SPLIT_BATCH),
         ids: Vec::new(),
         rest: Region::default(),
     };
@@ -261,13 +266,13 @@ async fn cut(address: &str, stores: u64, regions: u64) -> Plan {
             ..Store::default()
         };
         let request = PutStoreRequest {
-            header: plan.header(),
+            header: layout.header(),
             store: Some(store),
         };
         pd.put_store(request).await.expect("a store registers");
-        plan.stores.push(id);
+        layout.stores.push(id);
     }
-    plan.rest = eventually(async || {
+    layout.rest = eventually(async || {
         let request = GetRegionRequest {
             header: header(cluster_id),
             ..GetRegionRequest::default()
@@ -275,23 +280,26 @@ async fn cut(address: &str, stores: u64, regions: u64) -> Plan {
         pd.get_region(request).await.ok()?.into_inner().region
     })
     .await;
-    for report in 0..plan.regions / PARTS {
-        let first = ids(&mut pd, cluster_id, PARTS * (REPLICAS + 1)).await;
-        plan.ids.push(first);
-        let numbers = report * PARTS..(report + 1) * PARTS;
-        let mut parts: Vec<Region> = numbers.clone().map(|number| plan.region(number)).collect();
-        plan.rest.start_key = border(numbers.end).into();
-        plan.rest.region_epoch = parts[0].region_epoch;
-        parts.push(plan.rest.clone());
+    for report in 0..layout.regions / SPLIT_BATCH {
+        let first = ids(&mut pd, cluster_id, SPLIT_BATCH * (REPLICAS + 1)).await;
+        layout.ids.push(first);
+        let numbers = report * SPLIT_BATCH..(report + 1) * SPLIT_BATCH;
+        let mut parts: Vec<Region> = numbers
+            .clone()
+            .map(|number| layout.region(number))
+            .collect();
+        layout.rest.start_key = boundary(numbers.end).into();
+        layout.rest.region_epoch = parts[0].region_epoch;
+        parts.push(layout.rest.clone());
         let request = ReportBatchSplitRequest {
-            header: plan.header(),
+            header: layout.header(),
             regions: parts,
         };
-        let answer = pd.report_batch_split(request).await.expect("an answer");
-        let refused = answer.into_inner().header.and_then(|header| header.error);
+        let response = pd.report_batch_split(request).await.expect("an answer");
+        let refused = response.into_inner().header.and_then(|header| header.error);
         assert_eq!(refused, None);
     }
-    plan
+    layout
 }
 
 async fn ids(pd: &mut PdClient<Channel>, cluster_id: u64, count: u64) -> u64 {
@@ -303,13 +311,13 @@ async fn ids(pd: &mut PdClient<Channel>, cluster_id: u64, count: u64) -> u64 {
 }
 
 async fn eventually<T>(mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         if let Some(found) = ask().await {
             return found;
         }
         assert!(
-            begun.elapsed() < PATIENCE,
+            started.elapsed() < TIMEOUT,
             "the placement driver is not ready"
         );
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -317,31 +325,36 @@ async fn eventually<T>(mut ask: impl AsyncFnMut() -> Option<T>) -> T {
 }
 
 /// Returns an interval timer with a per-store phase, because real stores do not run in lockstep.
-fn apart(period: Duration, store: u64, stores: usize) -> Interval {
+fn staggered(period: Duration, store: u64, stores: usize) -> Interval {
     let shift = period * store as u32 / stores as u32;
     interval_at(tokio::time::Instant::now() + shift, period)
 }
 
 /// Sends a heartbeat once a minute for each region that the store leads, and reopens the stream if
 /// it breaks.
-async fn report_all(plan: Arc<Plan>, pd: PdClient<Channel>, store: u64, done: mpsc::Sender<()>) {
+async fn send_region_heartbeats(
+    layout: Arc<Layout>,
+    pd: PdClient<Channel>,
+    store: u64,
+    done: mpsc::Sender<()>,
+) {
     let mut done = Some(done);
     let led = |turn: u32| {
-        let stores = plan.stores.len() as u64;
-        let turns = REPORT.as_millis() / TURN.as_millis();
-        let mine = (store..plan.regions).step_by(stores as usize);
+        let stores = layout.stores.len() as u64;
+        let turns = REGION_HEARTBEAT.as_millis() / SEND_INTERVAL.as_millis();
+        let mine = (store..layout.regions).step_by(stores as usize);
         mine.skip(turn as usize).step_by(turns as usize)
     };
     loop {
         let (sender, receiver) = mpsc::channel(QUEUE);
         let mut pd = pd.clone();
-        let answers = tokio::spawn(async move {
+        let responses = tokio::spawn(async move {
             let stream = pd.region_heartbeat(ReceiverStream::new(receiver)).await;
-            let mut answers = stream?.into_inner();
-            while answers.message().await?.is_some() {}
+            let mut responses = stream?.into_inner();
+            while responses.message().await?.is_some() {}
             Ok::<(), tonic::Status>(())
         });
-        let mut turns = apart(TURN, store, plan.stores.len());
+        let mut turns = staggered(SEND_INTERVAL, store, layout.stores.len());
         let mut turn = 0;
         'stream: loop {
             // The first round is sent without pauses.
@@ -349,26 +362,31 @@ async fn report_all(plan: Arc<Plan>, pd: PdClient<Channel>, store: u64, done: mp
                 turns.tick().await;
             }
             for number in led(turn) {
-                if sender.send(plan.heartbeat(number)).await.is_err() {
+                if sender.send(layout.heartbeat(number)).await.is_err() {
                     break 'stream;
                 }
             }
             turn += 1;
-            if turn == (REPORT.as_millis() / TURN.as_millis()) as u32 {
+            if turn == (REGION_HEARTBEAT.as_millis() / SEND_INTERVAL.as_millis()) as u32 {
                 (turn, done) = (0, None);
             }
         }
-        answers.abort();
-        tokio::time::sleep(TURN).await;
+        responses.abort();
+        tokio::time::sleep(SEND_INTERVAL).await;
     }
 }
 
 /// Sends store heartbeats.
-async fn beat(plan: Arc<Plan>, mut pd: PdClient<Channel>, store: u64, mut beats: Interval) {
-    let replicas = plan.regions * REPLICAS / plan.stores.len() as u64;
+async fn send_store_heartbeats(
+    layout: Arc<Layout>,
+    mut pd: PdClient<Channel>,
+    store: u64,
+    mut ticks: Interval,
+) {
+    let replicas = layout.regions * REPLICAS / layout.stores.len() as u64;
     let used = replicas * REGION_BYTES;
     loop {
-        beats.tick().await;
+        ticks.tick().await;
         let stats = StoreStats {
             store_id: store,
             capacity: CAPACITY,
@@ -378,7 +396,7 @@ async fn beat(plan: Arc<Plan>, mut pd: PdClient<Channel>, store: u64, mut beats:
             ..StoreStats::default()
         };
         let request = StoreHeartbeatRequest {
-            header: plan.header(),
+            header: layout.header(),
             stats: Some(stats),
             ..StoreHeartbeatRequest::default()
         };

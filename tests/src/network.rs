@@ -1,6 +1,6 @@
 //! TCP proxies that let a test partition the network, in one direction or both. Linux only.
 //!
-//! [`crate::Cluster::start_behind_network`] puts a proxy in front of each server. A proxy forwards
+//! [`crate::Cluster::start_with_proxies`] puts a proxy in front of each server. A proxy forwards
 //! each connection with one thread per direction, and closes both sides when either ends.
 //!
 //! To identify a connection's source, the proxy finds the socket's inode in `/proc/net/tcp` and
@@ -24,49 +24,64 @@ use std::time::Duration;
 /// The name of every process that is not a server of the cluster.
 pub const CLIENT: &str = "client";
 /// A connection belongs to a client after this many lookups have found no server that owns it.
-const LOOKS_MIN: usize = 3;
+const LOOKUPS_MIN: usize = 3;
 /// A connection whose source is still unknown after this many lookups is dropped.
-const LOOKS_MAX: usize = 30;
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const LOOKUPS_MAX: usize = 30;
+const LOOKUP_INTERVAL: Duration = Duration::from_millis(5);
 
-type Cuts = BTreeSet<(String, String)>;
+type BlockedLinks = BTreeSet<(String, String)>;
 
 /// The set of blocked directions, shared by all proxies.
 #[derive(Clone, Debug, Default)]
 pub struct Network {
-    cuts: Arc<(Mutex<Cuts>, Condvar)>,
+    blocked: Arc<(Mutex<BlockedLinks>, Condvar)>,
 }
 
 impl Network {
     /// Blocks traffic in one direction.
-    pub fn cut(&self, from: &str, to: &str) {
-        let mut cuts = self.cuts.0.lock().unwrap_or_else(PoisonError::into_inner);
-        cuts.insert((from.to_owned(), to.to_owned()));
+    pub fn block(&self, from: &str, to: &str) {
+        let mut blocked = self
+            .blocked
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        blocked.insert((from.to_owned(), to.to_owned()));
     }
 
     /// Blocks traffic in both directions.
-    pub fn part(&self, one: &str, other: &str) {
-        self.cut(one, other);
-        self.cut(other, one);
+    pub fn partition(&self, one: &str, other: &str) {
+        self.block(one, other);
+        self.block(other, one);
     }
 
     /// Unblocks all traffic.
-    pub fn mend(&self) {
-        let mut cuts = self.cuts.0.lock().unwrap_or_else(PoisonError::into_inner);
-        cuts.clear();
-        self.cuts.1.notify_all();
+    pub fn heal(&self) {
+        let mut blocked = self
+            .blocked
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        blocked.clear();
+        self.blocked.1.notify_all();
     }
 
     /// Waits until a direction is not blocked.
-    fn pass(&self, way: &(String, String)) {
-        let cuts = self.cuts.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.cuts.1.wait_while(cuts, |cuts| cuts.contains(way));
+    fn wait_until_open(&self, direction: &(String, String)) {
+        let blocked = self
+            .blocked
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let waited = self
+            .blocked
+            .1
+            .wait_while(blocked, |blocked| blocked.contains(direction));
         drop(waited);
     }
 
     /// Starts a proxy for the server `name` and returns its address. `folder` is the cluster's
     /// directory.
-    pub(crate) fn stand_before(&self, name: &str, listens: &str, folder: &Path) -> String {
+    pub(crate) fn start_proxy(&self, name: &str, listens: &str, folder: &Path) -> String {
         let listener = listeners(1).remove(0);
         let address = listener.local_addr().expect("bound").to_string();
         let (network, server) = (self.clone(), (name.to_owned(), listens.to_owned()));
@@ -86,8 +101,8 @@ impl Network {
             return;
         };
         let (there, back) = ((from.clone(), name.clone()), (name, from));
-        self.pass(&there);
-        self.pass(&back);
+        self.wait_until_open(&there);
+        self.wait_until_open(&back);
         // If the server is down, closing the connection stands in for refusing it.
         let Ok(far) = TcpStream::connect(listens) else {
             return;
@@ -99,19 +114,19 @@ impl Network {
         // Disable Nagle's algorithm, which would delay small messages.
         let _ = (near.set_nodelay(true), far.set_nodelay(true));
         let network = self.clone();
-        thread::spawn(move || network.carry(far, near_out, &back));
-        self.carry(near, far_out, &there);
+        thread::spawn(move || network.forward(far, near_out, &back));
+        self.forward(near, far_out, &there);
     }
 
-    fn carry(&self, mut from: TcpStream, mut to: TcpStream, way: &(String, String)) {
+    fn forward(&self, mut from: TcpStream, mut to: TcpStream, direction: &(String, String)) {
         let mut bytes = vec![0; 64 * 1024];
         while let Ok(count @ 1..) = from.read(&mut bytes) {
-            self.pass(way);
+            self.wait_until_open(direction);
             if to.write_all(&bytes[..count]).is_err() {
                 break;
             }
         }
-        self.pass(way);
+        self.wait_until_open(direction);
         // Either end may be gone already.
         let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
     }
@@ -122,18 +137,18 @@ impl Network {
 /// The lookup is repeated because the kernel's table can skip a row while it changes, and can list
 /// a socket before it appears among the process's open files.
 fn source(socket: SocketAddr, folder: &Path) -> Option<String> {
-    let mut strange = 0;
-    for _ in 0..LOOKS_MAX {
+    let mut misses = 0;
+    for _ in 0..LOOKUPS_MAX {
         if let Some(inode) = inode(socket).filter(|inode| *inode != 0) {
             if let Some(server) = owner(inode, folder) {
                 return Some(server);
             }
-            strange += 1;
-            if strange == LOOKS_MIN {
+            misses += 1;
+            if misses == LOOKUPS_MIN {
                 return Some(CLIENT.to_owned());
             }
         }
-        thread::sleep(LOOK_AGAIN);
+        thread::sleep(LOOKUP_INTERVAL);
     }
     None
 }

@@ -15,7 +15,7 @@ pub fn resident_mib(id: u32) -> Option<f64> {
 }
 
 /// Returns the user and system CPU time since the process started.
-pub fn processor_seconds(id: u32) -> f64 {
+pub fn cpu_seconds(id: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{id}/stat")).expect("the process runs");
     // The name in parentheses may contain spaces, so locate fields 14 and 15 from its end.
     let fields = stat.rsplit(')').next().expect("a name in parentheses");

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// The startup timeout.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A Prometheus process, which is killed on drop.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl Prometheus {
             child,
             folder,
         };
-        eventually("Prometheus is ready", PATIENCE, || {
+        eventually("Prometheus is ready", TIMEOUT, || {
             let ready = page(&started.address, "/-/ready").ok()?;
             (ready.0 == 200).then_some(())
         });
@@ -73,8 +73,8 @@ impl Prometheus {
     /// Runs an instant query and returns one value per series.
     pub fn query(&self, query: &str) -> Result<Vec<Value>, String> {
         let query = utf8_percent_encode(query, NON_ALPHANUMERIC);
-        let mut answer = self.ask(&format!("/api/v1/query?query={query}"))?;
-        match answer["result"].take() {
+        let mut response = self.ask(&format!("/api/v1/query?query={query}"))?;
+        match response["result"].take() {
             Value::Array(series) => Ok(series),
             other => Err(format!("no series: {other}")),
         }
@@ -82,19 +82,19 @@ impl Prometheus {
 
     /// Returns the loaded rules with their evaluation state.
     pub fn rules(&self) -> Result<Vec<Value>, String> {
-        let answer = self.ask("/api/v1/rules")?;
-        let groups = answer["groups"].as_array().into_iter().flatten();
+        let response = self.ask("/api/v1/rules")?;
+        let groups = response["groups"].as_array().into_iter().flatten();
         let rules = groups.flat_map(|group| group["rules"].as_array().into_iter().flatten());
         Ok(rules.cloned().collect())
     }
 
     fn ask(&self, path: &str) -> Result<Value, String> {
         let (code, body) = page(&self.address, path).map_err(|error| error.to_string())?;
-        let mut answer: Value =
+        let mut response: Value =
             serde_json::from_str(&body).map_err(|error| format!("{code}: {error}: {body}"))?;
-        match answer["status"] == "success" {
-            true => Ok(answer["data"].take()),
-            false => Err(format!("{code}: {}", answer["error"])),
+        match response["status"] == "success" {
+            true => Ok(response["data"].take()),
+            false => Err(format!("{code}: {}", response["error"])),
         }
     }
 

@@ -28,14 +28,14 @@ pub const KEYS: usize = 8;
 /// The number of operations after which a key is replaced.
 pub const CALLS_MAX: u64 = 150;
 /// The workload counts as stalled if it does not make the expected progress in this time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Running workers.
 #[derive(Debug)]
 pub struct Recorder {
     seed: u64,
     shared: Arc<Shared>,
-    workers: Vec<JoinHandle<Worked>>,
+    workers: Vec<JoinHandle<WorkerHistory>>,
 }
 
 #[derive(Debug)]
@@ -49,22 +49,22 @@ struct Shared {
 
 /// The history and statistics of one worker.
 #[derive(Debug)]
-struct Worked {
+struct WorkerHistory {
     operations: Vec<Operation>,
-    not_done: u64,
+    failed: u64,
     gap: Duration,
     last_error: Option<Error>,
 }
 
 /// The statistics of all workers.
 #[derive(Debug)]
-pub struct Recorded {
+pub struct Summary {
     /// Operations that succeeded.
     pub answered: u64,
     /// Writes with an unknown outcome.
     pub unknown: u64,
     /// Operations that timed out and certainly had no effect.
-    pub not_done: u64,
+    pub failed: u64,
     /// The longest time that any worker went without a successful operation.
     pub gap: Duration,
     /// One of the errors, if there were any.
@@ -108,7 +108,7 @@ impl Recorder {
     /// Waits for `more` successful operations.
     pub fn goes_on(&self, more: u64, when: &str) {
         let target = self.shared.answered.load(Ordering::Relaxed) + more;
-        eventually(&format!("clients make progress {when}"), PATIENCE, || {
+        eventually(&format!("clients make progress {when}"), TIMEOUT, || {
             let failed = self.workers.iter().any(JoinHandle::is_finished);
             assert!(!failed, "a worker failed {when}");
             (self.shared.answered.load(Ordering::Relaxed) >= target).then_some(())
@@ -116,20 +116,20 @@ impl Recorder {
     }
 
     /// Stops the workers and asserts that the history is linearizable.
-    pub async fn stop(self) -> Recorded {
+    pub async fn stop(self) -> Summary {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut operations = Vec::new();
-        let mut recorded = Recorded {
+        let mut recorded = Summary {
             answered: self.shared.answered.load(Ordering::Relaxed),
             unknown: 0,
-            not_done: 0,
+            failed: 0,
             gap: Duration::ZERO,
             error: None,
         };
         for worker in self.workers {
             let worked = worker.await.expect("a worker sees no unexpected error");
             operations.extend(worked.operations);
-            recorded.not_done += worked.not_done;
+            recorded.failed += worked.failed;
             recorded.gap = recorded.gap.max(worked.gap);
             recorded.error = recorded.error.or(worked.last_error);
         }
@@ -163,10 +163,10 @@ struct Worker {
 }
 
 impl Worker {
-    async fn work(mut self) -> Worked {
-        let mut worked = Worked {
+    async fn work(mut self) -> WorkerHistory {
+        let mut worked = WorkerHistory {
             operations: Vec::new(),
-            not_done: 0,
+            failed: 0,
             gap: Duration::ZERO,
             last_error: None,
         };
@@ -184,8 +184,8 @@ impl Worker {
                 outcome: Outcome::Unknown,
                 copies: Vec::new(),
             });
-            let answer = self.call(&key, kind).await;
-            match answer {
+            let response = self.call(&key, kind).await;
+            match response {
                 Ok(outcome) => {
                     let operation = &mut worked.operations[number];
                     operation.ended = self.now();
@@ -198,7 +198,7 @@ impl Worker {
                 Err(error @ Error::Unavailable { .. }) => {
                     worked.last_error = Some(error);
                     worked.operations.pop();
-                    worked.not_done += 1;
+                    worked.failed += 1;
                 }
                 Err(error) => panic!("client {}: {error}", self.client),
             }

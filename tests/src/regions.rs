@@ -8,7 +8,7 @@ use yadkv_client::{AdminClient, Client, Options};
 use yadkv_proto::{codec, metapb};
 
 /// The longest wait for a condition that is certain to come true.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the key as requests carry it, with the prefix of the keyspace.
 pub fn wire_key(key: &str) -> Bytes {
@@ -20,14 +20,14 @@ pub fn boundary(key: &str) -> Bytes {
     codec::encode(&wire_key(key))
 }
 
-/// Polls until `condition` returns a value, and panics after [`PATIENCE`].
+/// Polls until `condition` returns a value, and panics after [`TIMEOUT`].
 pub async fn wait_for<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = condition().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

@@ -10,27 +10,29 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 /// The time allowed for the cluster to become healthy.
-pub const PATIENCE: Duration = Duration::from_secs(180);
+pub const TIMEOUT: Duration = Duration::from_secs(180);
 /// The timeout of one consistency check of all regions.
-const CHECK_MAX: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The log message with which a store asks to be replaced.
-const GIVES_UP: &str = "cannot be taken away: remove this store";
+const UNRECOVERABLE: &str = "cannot be taken away: remove this store";
 
 /// Waits until the cluster is healthy, replacing the store if necessary.
-pub fn repair(cluster: &mut Cluster, place: usize) {
-    let deadline = Instant::now() + PATIENCE;
-    let said = cluster.stores[place].log().len();
+pub fn repair(cluster: &mut Cluster, index: usize) {
+    let deadline = Instant::now() + TIMEOUT;
+    let log_offset = cluster.stores[index].log().len();
     loop {
-        let ended = cluster.stores[place].has_ended();
-        let log = cluster.stores[place].log();
-        let gives_up = log.get(said..).is_some_and(|log| log.contains(GIVES_UP));
+        let ended = cluster.stores[index].has_exited();
+        let log = cluster.stores[index].log();
+        let gives_up = log
+            .get(log_offset..)
+            .is_some_and(|log| log.contains(UNRECOVERABLE));
         if ended || gives_up {
             let last = log.lines().last().unwrap_or_default();
-            println!("replacing {}: {last}", cluster.stores[place].name());
-            begin_anew(cluster, place);
+            println!("replacing {}: {last}", cluster.stores[index].name());
+            replace_store(cluster, index);
             return;
         }
-        if is_whole(cluster) {
+        if is_healthy(cluster) {
             return;
         }
         assert!(
@@ -43,11 +45,11 @@ pub fn repair(cluster: &mut Cluster, place: usize) {
 }
 
 /// Restarts a store with an empty directory and a new id.
-fn begin_anew(cluster: &mut Cluster, place: usize) {
-    cluster.stores[place].kill();
-    let address = cluster.stores[place].address().to_owned();
+fn replace_store(cluster: &mut Cluster, index: usize) {
+    cluster.stores[index].kill();
+    let address = cluster.stores[index].address().to_owned();
     let pd = cluster.pd();
-    eventually("the old store may be removed", PATIENCE, || {
+    eventually("the old store may be removed", TIMEOUT, || {
         let stores = cluster.rows(&["store"])?;
         let mut here = stores
             .iter()
@@ -60,7 +62,7 @@ fn begin_anew(cluster: &mut Cluster, place: usize) {
         removed.status.success().then_some(())
     });
     // Remove only the contents, because the directory may be a mount point.
-    let data = cluster.stores[place].data();
+    let data = cluster.stores[index].data();
     for entry in fs::read_dir(data).expect("its directory").flatten() {
         let path = entry.path();
         let removed = match path.is_dir() {
@@ -69,14 +71,14 @@ fn begin_anew(cluster: &mut Cluster, place: usize) {
         };
         removed.expect("its own files");
     }
-    cluster.stores[place].start();
-    eventually("every region is healthy again", PATIENCE, || {
-        is_whole(cluster).then_some(())
+    cluster.stores[index].start();
+    eventually("every region is healthy again", TIMEOUT, || {
+        is_healthy(cluster).then_some(())
     });
 }
 
 /// Returns whether every region has three voters on live stores and passes the consistency check.
-pub fn is_whole(cluster: &Cluster) -> bool {
+pub fn is_healthy(cluster: &Cluster) -> bool {
     let Some(regions) = cluster.rows(&["region"]) else {
         return false;
     };
@@ -88,6 +90,6 @@ pub fn is_whole(cluster: &Cluster) -> bool {
     };
     let pd = cluster.pd();
     // Without a timeout, the check would wait minutes for a store that has just exited.
-    let equal = || cluster.succeeds_within(&["ctl", "--pd", &pd, "region", "check"], CHECK_MAX);
+    let equal = || cluster.succeeds_within(&["ctl", "--pd", &pd, "region", "check"], CHECK_TIMEOUT);
     !regions.is_empty() && regions.iter().all(whole) && equal()
 }

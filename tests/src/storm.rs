@@ -1,7 +1,7 @@
 //! Injects seeded random faults into a cluster of real processes, one at a time.
 //!
 //! Each fault test uses one kind of [`Fault`], and the soak test uses all of them. Crashes, pauses,
-//! partitions and disk faults are healed before [`Storm::strike`] returns, but the cluster may
+//! partitions and disk faults are healed before [`FaultInjector::inject`] returns, but the cluster may
 //! still be recovering.
 #![allow(clippy::print_stdout)]
 
@@ -22,17 +22,17 @@ pub enum Fault {
     /// Kills one or two processes with SIGKILL and restarts them.
     Kill,
     /// Pauses a process with SIGSTOP for up to 4 s.
-    Stop,
+    Pause,
     /// Partitions the network in one direction or both. Needs [`Cluster::network`].
-    Cut,
+    Partition,
     /// Shifts a wall clock by up to five minutes. Needs [`Cluster::clocks`].
-    Clock,
+    ClockJump,
     /// Flips a bit in one of a store's files.
-    Flip,
+    BitFlip,
     /// Fills a disk for a while. Needs an in-memory disk as the first of [`Cluster::disks`].
-    Fill,
+    DiskFull,
     /// Freezes a disk for a while. Needs a file-backed disk as the second.
-    Hang,
+    DiskStall,
     /// Splits a region, merges it or transfers its leadership.
     Churn,
 }
@@ -42,13 +42,13 @@ const JUMP_SECONDS_MAX: u64 = 300;
 const SCARCE_MIB: u64 = 180;
 
 #[derive(Debug)]
-pub struct Storm {
+pub struct FaultInjector {
     random: Random,
     /// The number of injected faults by kind.
     pub done: BTreeMap<Fault, u32>,
 }
 
-impl Storm {
+impl FaultInjector {
     pub fn new(seed: u64) -> Self {
         Self {
             random: Random::new(seed),
@@ -59,24 +59,24 @@ impl Storm {
     /// Injects a random one of `faults`.
     pub async fn any(&mut self, cluster: &mut Cluster, faults: &[Fault]) {
         let fault = self.random.pick(faults);
-        self.strike(cluster, fault).await;
+        self.inject(cluster, fault).await;
     }
 
     /// Injects one fault, then gives the cluster a moment to recover.
-    pub async fn strike(&mut self, cluster: &mut Cluster, fault: Fault) {
+    pub async fn inject(&mut self, cluster: &mut Cluster, fault: Fault) {
         *self.done.entry(fault).or_default() += 1;
         match fault {
             Fault::Kill => self.kill(cluster).await,
-            Fault::Stop => self.stop(cluster).await,
-            Fault::Cut => self.cut(cluster).await,
-            Fault::Clock => self.set_clock(cluster),
-            Fault::Flip => self.flip(cluster),
-            Fault::Fill => self.fill(cluster).await,
-            Fault::Hang => self.hang(cluster).await,
+            Fault::Pause => self.stop(cluster).await,
+            Fault::Partition => self.block(cluster).await,
+            Fault::ClockJump => self.set_clock(cluster),
+            Fault::BitFlip => self.flip(cluster),
+            Fault::DiskFull => self.fill(cluster).await,
+            Fault::DiskStall => self.hang(cluster).await,
             Fault::Churn => self.churn(cluster),
         }
         sleep(self.random.millis(100, 1200)).await;
-        cluster.nobody_crashed();
+        cluster.assert_no_crashes();
     }
 
     /// Returns the index of a random server.
@@ -93,7 +93,7 @@ impl Storm {
         }
         sleep(self.random.millis(50, 900)).await;
         for place in places {
-            cluster.servers()[place].start_again();
+            cluster.servers()[place].ensure_started();
         }
     }
 
@@ -110,7 +110,7 @@ impl Storm {
         cluster.servers()[place].signal(Signal::CONT);
     }
 
-    async fn cut(&mut self, cluster: &Cluster) {
+    async fn block(&mut self, cluster: &Cluster) {
         let Some(network) = &cluster.network else {
             return;
         };
@@ -120,20 +120,22 @@ impl Storm {
         match self.random.below(4) {
             // Block the server's outgoing traffic, its incoming traffic, or everything including
             // clients.
-            0 => others.iter().for_each(|other| network.cut(one, other)),
-            1 => others.iter().for_each(|other| network.cut(other, one)),
+            0 => others.iter().for_each(|other| network.block(one, other)),
+            1 => others.iter().for_each(|other| network.block(other, one)),
             2 => {
-                others.iter().for_each(|other| network.part(one, other));
-                network.part(one, CLIENT);
+                others
+                    .iter()
+                    .for_each(|other| network.partition(one, other));
+                network.partition(one, CLIENT);
             }
             // Partition a single pair of servers.
             _ => {
                 let other = self.random.below(others.len() as u64) as usize;
-                network.part(one, others.swap_remove(other));
+                network.partition(one, others.swap_remove(other));
             }
         }
         sleep(self.random.millis(300, 4000)).await;
-        network.mend();
+        network.heal();
     }
 
     fn set_clock(&mut self, cluster: &Cluster) {
@@ -244,9 +246,9 @@ impl Storm {
     }
 
     /// Waits until all replicas are present and consistent.
-    pub fn calm(&self, cluster: &Cluster) {
-        eventually("the cluster is healthy", repair::PATIENCE, || {
-            repair::is_whole(cluster).then_some(())
+    pub fn wait_until_healthy(&self, cluster: &Cluster) {
+        eventually("the cluster is healthy", repair::TIMEOUT, || {
+            repair::is_healthy(cluster).then_some(())
         });
     }
 }

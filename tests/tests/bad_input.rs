@@ -17,15 +17,15 @@ use yadkv_tests::http::page;
 use yadkv_tests::{Cluster, eventually, free_addresses};
 
 /// Runs a command that must fail, and returns its standard error.
-fn refused(cluster: &Cluster, args: &[&str]) -> String {
+fn expect_failure(cluster: &Cluster, args: &[&str]) -> String {
     let output = cluster.yadkv(args);
-    let words = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success(), "{args:?} must fail: {words}");
-    words
+    let error_text = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(!output.status.success(), "{args:?} must fail: {error_text}");
+    error_text
 }
 
 #[test]
-fn a_port_or_a_folder_that_is_not_ours() {
+fn busy_ports_and_foreign_directories_are_rejected() {
     let mut cluster = Cluster::start(&["bootstrap.borders=[]"]);
     let folder = |name: &str| cluster.folder.path().join(name).display().to_string();
     let (pd, new) = (cluster.pd(), folder("new"));
@@ -33,10 +33,10 @@ fn a_port_or_a_folder_that_is_not_ours() {
     let in_use = &cluster.endpoints[0];
     for kind in ["store", "pd"] {
         let args = [kind, "--addr", in_use, "--data-dir", &new, "--pd", &pd];
-        let words = refused(&cluster, &args);
+        let error_text = expect_failure(&cluster, &args);
         assert!(
-            words.contains(in_use) && words.contains("in use"),
-            "{kind}: {words}"
+            error_text.contains(in_use) && error_text.contains("in use"),
+            "{kind}: {error_text}"
         );
         let taken = folder(&format!("{kind}-0"));
         // A PD member must appear in its own member list.
@@ -45,10 +45,10 @@ fn a_port_or_a_folder_that_is_not_ours() {
         let pd = if kind == "pd" { &members } else { &pd };
         let args = [kind, "--addr", &free, "--data-dir", &taken, "--pd", pd];
         let more: &[&str] = if kind == "store" { &no_status } else { &[] };
-        let words = refused(&cluster, &[&args, more].concat());
+        let error_text = expect_failure(&cluster, &[&args, more].concat());
         assert!(
-            words.contains(&taken) && words.contains("another process"),
-            "{kind}: {words}"
+            error_text.contains(&taken) && error_text.contains("another process"),
+            "{kind}: {error_text}"
         );
     }
     cluster.run(&["raw", "--pd", &pd, "put", "kept", "1"]);
@@ -66,8 +66,8 @@ fn a_port_or_a_folder_that_is_not_ours() {
         "--pd",
         &pd_of_other,
     ];
-    let words = refused(&cluster, &[&args[..], &no_status].concat());
-    assert!(words.contains("cluster"), "{words}");
+    let error_text = expect_failure(&cluster, &[&args[..], &no_status].concat());
+    assert!(error_text.contains("cluster"), "{error_text}");
     cluster.stores[2].start();
     cluster.stores[0].kill();
     let pd = cluster.pd();
@@ -76,10 +76,10 @@ fn a_port_or_a_folder_that_is_not_ours() {
         "1\n",
         "nothing is lost"
     );
-    let words = refused(&cluster, &["ctl", "--pd", &pd, "store", "999"]);
+    let error_text = expect_failure(&cluster, &["ctl", "--pd", &pd, "store", "999"]);
     assert!(
-        words.contains("999") && words.contains("not found"),
-        "{words}"
+        error_text.contains("999") && error_text.contains("not found"),
+        "{error_text}"
     );
 }
 
@@ -117,7 +117,7 @@ async fn keys_values_and_ranges_out_of_bounds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_answers_are_served_up_to_a_limit_and_a_scan_asks_for_less() {
+async fn responses_are_limited_and_scans_use_smaller_pages() {
     let cluster = Cluster::start(&["bootstrap.borders=[]", "store.memory=64MiB"]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = client.await.unwrap().raw();
@@ -148,7 +148,7 @@ async fn large_answers_are_served_up_to_a_limit_and_a_scan_asks_for_less() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn garbage_on_every_port_harms_nobody() {
+async fn garbage_on_every_port_is_harmless() {
     let cluster = Cluster::start(&[]);
     let pd = cluster.pd();
     cluster.run(&["raw", "--pd", &pd, "put", "kept", "1"]);
@@ -165,7 +165,7 @@ async fn garbage_on_every_port_harms_nobody() {
             b"YADKV\x01\0\0\0\x04\xff\xff\xff\xff",
             b"POST /pd/api/v1/regions HTTP/1.1\r\nContent-Length: 99999999999999999999\r\n\r\n",
         ] {
-            shout(address, garbage);
+            send_bytes(address, garbage);
         }
     }
     for address in &grpc {
@@ -183,7 +183,7 @@ async fn garbage_on_every_port_harms_nobody() {
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let id = client.await.unwrap().cluster_id();
     for store in &cluster.stores {
-        send_as_stranger(store.address(), id);
+        send_as_unknown_store(store.address(), id);
     }
     let dropped = || {
         let metrics = page(&cluster.status[0], "/metrics").unwrap().1;
@@ -201,7 +201,7 @@ async fn garbage_on_every_port_harms_nobody() {
 }
 
 /// Writes bytes to a port and ignores the response.
-fn shout(address: &str, bytes: &[u8]) {
+fn send_bytes(address: &str, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream
         .set_read_timeout(Some(Duration::from_millis(200)))
@@ -224,8 +224,8 @@ async fn call_with_garbage(address: &str, path: &'static str) {
         grpc.ready().await.unwrap();
         let request = Request::new(tokio_stream::iter([Bytes::copy_from_slice(garbage)]));
         let uri = tonic::codegen::http::uri::PathAndQuery::from_static(path);
-        if let Ok(answer) = grpc.streaming(request, uri, Raw).await {
-            match answer.into_inner().message().await {
+        if let Ok(response) = grpc.streaming(request, uri, Raw).await {
+            match response.into_inner().message().await {
                 Ok(Some(_)) => panic!("{path} answers garbage"),
                 Ok(None) => assert!(!path.starts_with("/tikvpb"), "{path} gives no reason"),
                 Err(_) => {}
@@ -235,7 +235,7 @@ async fn call_with_garbage(address: &str, path: &'static str) {
 }
 
 /// Sends Raft messages from an unknown store for a region that does not exist.
-fn send_as_stranger(address: &str, cluster: u64) {
+fn send_as_unknown_store(address: &str, cluster: u64) {
     let peer = |id, store_id| Peer {
         id,
         store_id,
@@ -267,35 +267,38 @@ fn send_as_stranger(address: &str, cluster: u64) {
         let length = u32::try_from(bytes.len()).unwrap().to_be_bytes();
         [&length[..], &bytes].concat()
     };
-    let begun = b"YADKV\x01";
-    for (begin, sent, words) in [
-        (begun, framed(&foreign), "frame of cluster"),
-        (begun, framed(&later), "frame format 2 is not known"),
-        (begun, b"\0\0\0\x02\xff\xff".to_vec(), "no frame"),
-        (begun, b"\xff\xff\xff\xff".to_vec(), "frame size too big"),
+    let preamble = b"YADKV\x01";
+    for (begin, sent, error_text) in [
+        (preamble, framed(&foreign), "frame of cluster"),
+        (preamble, framed(&later), "frame format 2 is not known"),
+        (preamble, b"\0\0\0\x02\xff\xff".to_vec(), "no frame"),
+        (preamble, b"\xff\xff\xff\xff".to_vec(), "frame size too big"),
         (b"YADKV\x02", framed(&ours), "upgrade it"),
         (b"Yellow", framed(&ours), "upgrade it"),
     ] {
-        let heard = say_as_peer(address, &[&begin[..], &sent].concat(), None);
-        let heard = String::from_utf8_lossy(&heard);
-        assert!(heard.contains(words), "{heard:?} without {words:?}");
+        let received = send_as_peer(address, &[&begin[..], &sent].concat(), None);
+        let received = String::from_utf8_lossy(&received);
+        assert!(
+            received.contains(error_text),
+            "{received:?} without {error_text:?}"
+        );
     }
     // A well-formed frame is accepted: the connection stays open and the following ping is
     // answered.
-    let sent = [&begun[..], &framed(&ours), &[0; 4]].concat();
-    assert_eq!(say_as_peer(address, &sent, Some(4)), [0; 4]);
+    let sent = [&preamble[..], &framed(&ours), &[0; 4]].concat();
+    assert_eq!(send_as_peer(address, &sent, Some(4)), [0; 4]);
 }
 
 /// Sends bytes on the Raft transport, and reads the response to its end or up to the given length.
-fn say_as_peer(address: &str, bytes: &[u8], answer_bytes: Option<u64>) -> Vec<u8> {
+fn send_as_peer(address: &str, bytes: &[u8], answer_bytes: Option<u64>) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).unwrap();
-    let patience = Some(Duration::from_secs(10));
-    stream.set_read_timeout(patience).unwrap();
+    let time_limit = Some(Duration::from_secs(10));
+    stream.set_read_timeout(time_limit).unwrap();
     stream.write_all(bytes).unwrap();
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     let mut read = stream.take(answer_bytes.unwrap_or(u64::MAX));
-    read.read_to_end(&mut heard).unwrap();
-    heard
+    read.read_to_end(&mut received).unwrap();
+    received
 }
 
 /// A codec that passes bytes through unchanged.

@@ -10,7 +10,7 @@ use yadkv_tests::hot::{Readers, busiest};
 use yadkv_tests::load::Load;
 use yadkv_tests::{Cluster, borders, eventually};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 fn spread(writer: u64, number: u64) -> String {
     let first = (writer * 31 + number * 7) as u8 as char;
@@ -23,15 +23,15 @@ fn store(cluster: &Cluster, id: &str) -> Value {
 }
 
 /// Returns the human-readable output and errors of a `ctl` command.
-fn said(cluster: &Cluster, args: &[&str]) -> String {
+fn ctl_text(cluster: &Cluster, args: &[&str]) -> String {
     let pd = cluster.pd();
     let output = cluster.yadkv(&[&["ctl", "--pd", &pd], args].concat());
-    let said = [output.stdout, output.stderr].concat();
-    String::from_utf8(said).unwrap()
+    let ctl_text = [output.stdout, output.stderr].concat();
+    String::from_utf8(ctl_text).unwrap()
 }
 
 /// Succeeds if replica counts differ by at most two and no operator is running.
-fn is_even(cluster: &Cluster) -> Option<()> {
+fn is_balanced(cluster: &Cluster) -> Option<()> {
     let stores = cluster.rows(&["store"])?;
     let up = stores.iter().filter(|store| store["state"] == "Up");
     let counts: Option<Vec<u64>> = up.map(|store| store["region_count"].as_u64()).collect();
@@ -42,13 +42,13 @@ fn is_even(cluster: &Cluster) -> Option<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stores_fill_when_they_come_and_are_emptied_when_they_are_drained() {
+async fn replicas_move_to_new_stores_and_off_drained_ones() {
     let regions = borders(12);
     let mut cluster = Cluster::start(&[&regions, "schedule.interval=200ms"]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let load = Load::start(&client.await.unwrap().raw(), 8, spread);
     let first = cluster.store_id(0).to_string();
-    let refused = said(&cluster, &["store", "drain", &first]);
+    let refused = ctl_text(&cluster, &["store", "drain", &first]);
     assert!(refused.contains("add a store first"), "{refused}");
 
     let new: Vec<usize> = (0..2).map(|_| cluster.add_store()).collect();
@@ -56,15 +56,15 @@ async fn stores_fill_when_they_come_and_are_emptied_when_they_are_drained() {
         .into_iter()
         .map(|new| cluster.store_id(new).to_string())
         .collect();
-    eventually("the new stores have their share", PATIENCE, || {
+    eventually("the new stores have their share", TIMEOUT, || {
         let has = |id: &String| store(&cluster, id)["region_count"].as_u64() > Some(5);
-        new.iter().all(has).then(|| is_even(&cluster))?
+        new.iter().all(has).then(|| is_balanced(&cluster))?
     });
     load.goes_on(300, "while data moved");
-    let operators = said(&cluster, &["operator", "list"]);
+    let operators = ctl_text(&cluster, &["operator", "list"]);
     assert!(operators.contains("balance data: store "), "{operators}");
     let moved = cluster.rows(&["region", "--store", &new[0]]).unwrap();
-    let why = said(&cluster, &["region", "why", &moved[0]["id"].to_string()]);
+    let why = ctl_text(&cluster, &["region", "why", &moved[0]["id"].to_string()]);
     assert!(
         why.contains("  placed: ") && why.contains(": balance "),
         "{why}"
@@ -72,12 +72,12 @@ async fn stores_fill_when_they_come_and_are_emptied_when_they_are_drained() {
     assert!(why.contains("benefit/cost "), "{why}");
 
     cluster.run(&["ctl", "--pd", &cluster.pd(), "store", "drain", &first]);
-    eventually("the drained store is empty", PATIENCE, || {
+    eventually("the drained store is empty", TIMEOUT, || {
         let store = store(&cluster, &first);
         let empty = store["region_count"] == 0 && store["peer_count"] == 0;
         (empty && store["state"] == "Draining").then_some(())
     });
-    let shown = said(&cluster, &["store", &first]);
+    let shown = ctl_text(&cluster, &["store", &first]);
     assert!(shown.contains("drain complete"), "{shown}");
     // The Draining state survives a restart.
     cluster.stores[0].kill();
@@ -86,15 +86,15 @@ async fn stores_fill_when_they_come_and_are_emptied_when_they_are_drained() {
     assert_eq!(store(&cluster, &first)["state"], "Draining");
 
     cluster.run(&["ctl", "--pd", &cluster.pd(), "store", "keep", &first]);
-    eventually("the store gets replicas again", PATIENCE, || {
+    eventually("the store gets replicas again", TIMEOUT, || {
         let count = store(&cluster, &first)["region_count"].as_u64();
-        (count > Some(5)).then(|| is_even(&cluster))?
+        (count > Some(5)).then(|| is_balanced(&cluster))?
     });
     println!("{} writes", load.stop().await);
 }
 
 #[test]
-fn replicas_part_when_their_zones_are_known_and_go_where_rules_want_them() {
+fn replicas_spread_over_zones_and_follow_placement_rules() {
     let settings = [
         "schedule.interval=200ms",
         "schedule.store_disconnect_time=5s",
@@ -106,10 +106,7 @@ fn replicas_part_when_their_zones_are_known_and_go_where_rules_want_them() {
     cluster.stores[wrong].kill();
     cluster.stores[wrong].set("store.labels=room=7");
     cluster.stores[wrong].start();
-    assert!(
-        !cluster.stores[wrong].wait(PATIENCE),
-        "the label is unknown"
-    );
+    assert!(!cluster.stores[wrong].wait(TIMEOUT), "the label is unknown");
     let log = cluster.stores[wrong].log();
     assert!(
         log.contains("room=7") && log.contains("zone, rack, host"),
@@ -132,15 +129,15 @@ fn replicas_part_when_their_zones_are_known_and_go_where_rules_want_them() {
         };
         cluster.rows(&["region"])?.iter().all(apart).then_some(())
     };
-    eventually("every region is in three zones", PATIENCE, || {
+    eventually("every region is in three zones", TIMEOUT, || {
         in_three_zones(&cluster)
     });
     // A placement rule overrides the default for a key range.
-    let refused = said(&cluster, &["rule", "set", "far", "--stores", "zone=z"]);
+    let refused = ctl_text(&cluster, &["rule", "set", "far", "--stores", "zone=z"]);
     assert!(refused.contains("0 stores are where"), "{refused}");
     let near = "rule set near --from k --to m --replicas 1 --stores zone=b";
     cluster.ctl(&near.split(' ').collect::<Vec<_>>());
-    eventually("their only replica is in zone b", PATIENCE, || {
+    eventually("their only replica is in zone b", TIMEOUT, || {
         let region = cluster.rows(&["region", "--key", "k"])?.swap_remove(0);
         let peers = region["peers"].as_array()?;
         let there = zones.get(&peers[0]["store_id"].to_string()) == Some(&"b");
@@ -149,30 +146,30 @@ fn replicas_part_when_their_zones_are_known_and_go_where_rules_want_them() {
         (peers.len() == 1 && there && obeyed).then_some(())
     });
     cluster.ctl(&["rule", "remove", "near"]);
-    eventually("default placement is restored", PATIENCE, || {
+    eventually("default placement is restored", TIMEOUT, || {
         in_three_zones(&cluster)
     });
     // The other store in the same zone takes over the replicas of a lost store.
     cluster.stores[0].kill();
-    eventually("the lost replicas are replaced", PATIENCE, || {
+    eventually("the lost replicas are replaced", TIMEOUT, || {
         in_three_zones(&cluster)
     });
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_region_that_is_too_busy_is_cut_and_its_parts_spread() {
+async fn hot_region_is_split_and_its_load_balanced() {
     let cluster = Cluster::start(&["schedule.interval=200ms"]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = client.await.unwrap().raw();
     let before = cluster.rows(&["region"]).unwrap().len();
     let readers = Readers::start(&raw, 32, 5000).await;
-    eventually("no store answers half of all gets", PATIENCE, || {
+    eventually("no store answers half of all gets", TIMEOUT, || {
         (busiest(&cluster, Duration::from_secs(1)) < 0.5).then_some(())
     });
     assert!(cluster.rows(&["region"]).unwrap().len() > before);
     let busy = |store: &Value| store["load"].as_u64().unwrap() > 100;
     // A new leader measures its load for a few seconds before reporting it.
-    eventually("the load of every store is shown", PATIENCE, || {
+    eventually("the load of every store is shown", TIMEOUT, || {
         cluster.rows(&["store"])?.iter().all(busy).then_some(())
     });
     readers.stop().await;

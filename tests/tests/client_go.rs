@@ -53,7 +53,7 @@ async fn run_on(cluster: &Cluster, scenario: &str) {
     let output = output.expect("the scenario ends in time").unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{scenario}: {errors}");
-    cluster.nobody_crashed();
+    cluster.assert_no_crashes();
 }
 
 /// Performs one action for a scenario, and returns its result, if it has one.
@@ -116,7 +116,7 @@ async fn deafen_leader(cluster: &Cluster, admin: &AdminClient, key: &str) -> u64
     let (leaders, followers): (Vec<_>, Vec<_>) = cluster.stores.iter().partition(is_leader);
     for follower in followers {
         let network = cluster.network.as_ref().unwrap();
-        network.cut(follower.name(), leaders[0].name());
+        network.block(follower.name(), leaders[0].name());
     }
     leader.store_id
 }
@@ -126,7 +126,7 @@ async fn heal_after_election(cluster: &Cluster, admin: &AdminClient, key: &str, 
         (regions::locate(admin, key).await.1.store_id != old_store).then_some(())
     })
     .await;
-    cluster.network.as_ref().unwrap().mend();
+    cluster.network.as_ref().unwrap().heal();
 }
 
 #[tokio::test]
@@ -212,7 +212,7 @@ async fn rc_check_ts_reads_fail_on_a_newer_version() {
 
 #[tokio::test]
 async fn a_commit_in_flight_when_the_leader_steps_down_is_not_reported_as_failed() {
-    let cluster = Cluster::start_behind_network(&[NO_BALANCING]);
+    let cluster = Cluster::start_with_proxies(&[NO_BALANCING]);
     run_on(&cluster, "leader-steps-down-2pc").await;
     run_on(&cluster, "leader-steps-down-1pc").await;
 }

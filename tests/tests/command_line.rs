@@ -61,7 +61,7 @@ fn raw_and_ctl() {
 fn a_keyspace_is_read_and_written_by_its_name() {
     let cluster = Cluster::start(&[]);
     let pd = cluster.pd();
-    let refusal = |args: &[&str]| {
+    let error_of = |args: &[&str]| {
         let output = cluster.yadkv(args);
         assert!(!output.status.success(), "{args:?}");
         String::from_utf8(output.stderr).unwrap()
@@ -77,9 +77,9 @@ fn a_keyspace_is_read_and_written_by_its_name() {
         );
         assert_eq!(run(&["--keyspace", "DEFAULT", "get", "a"]), "other\n");
     }
-    let unknown = refusal(&["raw", "--pd", &pd, "--keyspace", "nobody", "get", "a"]);
+    let unknown = error_of(&["raw", "--pd", &pd, "--keyspace", "nobody", "get", "a"]);
     assert!(unknown.contains("nobody"), "{unknown}");
-    let none = refusal(&["raw", "--api", "v1", "--keyspace", "tenant", "get", "a"]);
+    let none = error_of(&["raw", "--api", "v1", "--keyspace", "tenant", "get", "a"]);
     assert!(none.contains("has no keyspaces"), "{none}");
 }
 
@@ -96,7 +96,7 @@ fn with_input(args: &[&str], input: &[u8]) -> Output {
 }
 
 #[test]
-fn values_are_stored_as_they_are_given() {
+fn values_are_stored_verbatim() {
     let cluster = Cluster::start(&[]);
     let pd = cluster.pd();
     let raw = |args: &[&str]| cluster.yadkv(&[&["raw", "--pd", &pd], args].concat());
@@ -144,13 +144,13 @@ fn values_are_stored_as_they_are_given() {
     assert!(!raw(&["cas", "t1", "2", "--absent"]).status.success());
     assert!(!raw(&["cas", "t1", "1"]).status.success());
     run(&["put", "path", r"C:\new"]);
-    let said = raw(&["cas", "path", r"C:\\new", "1"]).stderr;
-    assert!(String::from_utf8(said).unwrap().contains("--escaped"));
+    let message = raw(&["cas", "path", r"C:\\new", "1"]).stderr;
+    assert!(String::from_utf8(message).unwrap().contains("--escaped"));
     run(&["cas", "path", r"C:\new", "1"]);
 }
 
 #[test]
-fn a_region_is_cut_where_the_key_lies() {
+fn split_encodes_its_key_like_put() {
     let cluster = Cluster::start(&[]);
     let pd = cluster.pd();
     let region = |args: &[&str]| cluster.yadkv(&[&["ctl", "--pd", &pd, "region"], args].concat());
@@ -162,49 +162,49 @@ fn a_region_is_cut_where_the_key_lies() {
         lines.collect::<Result<_, _>>().unwrap()
     };
     let parts = rows(&["split", "m"]);
-    let border = parts[1]["start_key"].as_str().unwrap();
-    assert_eq!(border, r"r\x00\x00\x00m\x00\x00\x00\xfc");
+    let boundary = parts[1]["start_key"].as_str().unwrap();
+    assert_eq!(boundary, r"r\x00\x00\x00m\x00\x00\x00\xfc");
     let holder = |args: &[&str]| rows(&[&["--key"], args].concat())[0]["id"].clone();
     assert_eq!(holder(&["m"]), parts[1]["id"]);
     assert_eq!(holder(&["lz"]), parts[0]["id"]);
     // A printed boundary is recognised and not encoded again.
-    assert_eq!(holder(&[border]), parts[1]["id"]);
-    let said = String::from_utf8(region(&["split", border]).stderr).unwrap();
+    assert_eq!(holder(&[boundary]), parts[1]["id"]);
+    let message = String::from_utf8(region(&["split", boundary]).stderr).unwrap();
     assert!(
-        said.contains("raw DEFAULT: m") && said.contains("border already"),
-        "{said}"
+        message.contains("raw DEFAULT: m") && message.contains("border already"),
+        "{message}"
     );
     assert_ne!(holder(&["m", "--api", "v1"]), parts[1]["id"]);
     let parts = rows(&["split", "m", "--api", "v1"]);
     assert_eq!(parts[1]["start_key"], "m");
     let shown = String::from_utf8(region(&[]).stdout).unwrap();
-    for words in [
+    for expected in [
         "raw DEFAULT begins",
         "raw DEFAULT: m",
         " m ",
         "raw DEFAULT ends",
     ] {
-        assert!(shown.contains(words), "{words}: {shown}");
+        assert!(shown.contains(expected), "{expected}: {shown}");
     }
 }
 
 /// Uses one address that accepts connections but never responds, and one without a listener.
 #[test]
-fn a_placement_driver_that_is_silent_does_not_keep_anybody_waiting() {
+fn unresponsive_pd_does_not_block_commands() {
     let cluster = Cluster::start(&[]);
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap().to_string();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let nobody = listener.local_addr().unwrap().to_string();
+    let closed = listener.local_addr().unwrap().to_string();
     drop(listener);
     let pd = format!("{silent},{}", cluster.pd());
-    let both = format!("{silent},{nobody}");
+    let both = format!("{silent},{closed}");
     // Allow twice the promised time, for busy machines.
     let within = |args: &[&str]| {
-        let begun = Instant::now();
+        let started = Instant::now();
         let output = cluster.yadkv(args);
         assert!(
-            begun.elapsed() < Duration::from_secs(6),
+            started.elapsed() < Duration::from_secs(6),
             "{args:?}: {output:?}"
         );
         output
@@ -220,19 +220,19 @@ fn a_placement_driver_that_is_silent_does_not_keep_anybody_waiting() {
         let args = |pd| [&[*first, "--pd", pd], rest].concat();
         let answered = within(&args(&pd));
         assert!(answered.status.success(), "{command:?}: {answered:?}");
-        for pd in [&silent, &nobody, &both] {
+        for pd in [&silent, &closed, &both] {
             let output = within(&args(pd));
-            let said = String::from_utf8(output.stderr).unwrap();
+            let message = String::from_utf8(output.stderr).unwrap();
             assert!(
-                !output.status.success() && said.contains(pd.split(',').next().unwrap()),
-                "{said}"
+                !output.status.success() && message.contains(pd.split(',').next().unwrap()),
+                "{message}"
             );
         }
     }
 }
 
 #[test]
-fn the_playground_says_when_it_is_ready_and_stops_with_its_signal() {
+fn playground_reports_ready_and_stops_on_sigint() {
     let mut playground = Command::new(binary())
         .args(["playground", "--port-base", "0"])
         .stdout(Stdio::piped())

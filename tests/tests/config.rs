@@ -10,7 +10,7 @@ use yadkv_tests::http::page;
 use yadkv_tests::load::Load;
 use yadkv_tests::{Cluster, NODES, borders, eventually};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a `ctl` command that must fail, and returns its rows and error message.
 fn failure(cluster: &Cluster, args: &[&str]) -> (Vec<Value>, String) {
@@ -25,7 +25,7 @@ fn failure(cluster: &Cluster, args: &[&str]) -> (Vec<Value>, String) {
 }
 
 /// Returns each server's effective value of a setting, and its startup value if that differs.
-fn in_force(cluster: &Cluster, name: &str) -> Vec<(Value, Value)> {
+fn effective(cluster: &Cluster, name: &str) -> Vec<(Value, Value)> {
     let rows = cluster.ctl(&["config", "show"]).into_iter();
     let named = rows.filter(|row| row["name"] == name);
     named
@@ -38,7 +38,7 @@ fn regions(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn a_setting_of_stores_takes_effect_and_lasts_until_they_start_anew() {
+fn store_setting_applies_until_restart() {
     let mut cluster = Cluster::start(&[&borders(1)]);
     let pd = cluster.pd();
     let value = "x".repeat(60 << 10);
@@ -48,17 +48,17 @@ fn a_setting_of_stores_takes_effect_and_lasts_until_they_start_anew() {
     }
     let before = regions(&cluster);
     let set = ["config", "set", "region.split_size=256KiB"];
-    let said = cluster.run(&[&["ctl", "--pd", &pd][..], &set].concat());
+    let message = cluster.run(&[&["ctl", "--pd", &pd][..], &set].concat());
     for expected in ["256KiB", "256MiB", "put it in its file to keep it"] {
-        assert!(said.contains(expected), "{said}");
+        assert!(message.contains(expected), "{message}");
     }
     // The split must happen without further writes.
-    eventually("the region splits", PATIENCE, || {
+    eventually("the region splits", TIMEOUT, || {
         (regions(&cluster) >= before + 3).then_some(())
     });
     let changed = (json!("256KiB"), json!("256MiB"));
     assert_eq!(
-        in_force(&cluster, "region.split_size"),
+        effective(&cluster, "region.split_size"),
         vec![changed.clone(); NODES]
     );
 
@@ -74,17 +74,17 @@ fn a_setting_of_stores_takes_effect_and_lasts_until_they_start_anew() {
     let changed_on: Vec<_> = rows.iter().filter(|row| row["value"] == 5000).collect();
     assert_eq!(changed_on.len(), NODES - 1, "{rows:?}");
     cluster.stores[0].start();
-    eventually("the store responds again", PATIENCE, || {
+    eventually("the store responds again", TIMEOUT, || {
         cluster.rows(&["config", "show"])
     });
-    let mut found = in_force(&cluster, "region.split_size");
+    let mut found = effective(&cluster, "region.split_size");
     found.sort_by_key(|(value, _)| value.to_string());
     let own = (json!("256MiB"), Value::Null);
     assert_eq!(found, [changed.clone(), changed, own]);
 }
 
 #[test]
-fn a_setting_of_placement_drivers_takes_effect_on_all_of_them() {
+fn pd_setting_is_replicated_to_all_members() {
     let settings = ["schedule.balance_leaders=false", &borders(8)];
     let mut cluster = Cluster::start(&settings);
     // Move all leaders to one store, where they stay while balancing is off.
@@ -92,7 +92,7 @@ fn a_setting_of_placement_drivers_takes_effect_on_all_of_them() {
     for region in cluster.ctl(&["region"]) {
         cluster.transfer_leader(&region["id"].to_string(), &store.to_string());
     }
-    eventually("one store has all leaders", PATIENCE, || {
+    eventually("one store has all leaders", TIMEOUT, || {
         let is_there = |region: &Value| region["leader"]["store_id"] == store;
         cluster.ctl(&["region"]).iter().all(is_there).then_some(())
     });
@@ -102,28 +102,28 @@ fn a_setting_of_placement_drivers_takes_effect_on_all_of_them() {
         .map(|row| (&row["value"], &row["start"]))
         .collect();
     assert_eq!(changed, vec![(&json!(true), &json!(false)); NODES]);
-    cluster.wait_until_leaders_are_spread();
+    cluster.wait_for_leader_balance();
 
     // A member that was down gets the replicated setting, which overrides its own configuration.
     cluster.pds[0].kill();
     let wanted = "schedule.merge_pause=7m";
-    eventually("the other members apply the change", PATIENCE, || {
+    eventually("the other members apply the change", TIMEOUT, || {
         let (rows, _) = failure(&cluster, &["config", "set", wanted]);
         let taken = rows.iter().filter(|row| row["value"] == "7m");
         (taken.count() == NODES - 1).then_some(())
     });
     cluster.pds[0].start();
-    eventually("all members agree", PATIENCE, || {
+    eventually("all members agree", TIMEOUT, || {
         cluster.rows(&["config", "show"])?;
-        let pause = in_force(&cluster, "schedule.merge_pause");
-        let leaders = in_force(&cluster, "schedule.balance_leaders");
+        let pause = effective(&cluster, "schedule.merge_pause");
+        let leaders = effective(&cluster, "schedule.balance_leaders");
         let all = pause == vec![(json!("7m"), json!("5m")); NODES];
         (all && leaders == vec![(json!(true), json!(false)); NODES]).then_some(())
     });
 }
 
 #[test]
-fn what_is_refused_says_why_and_changes_nothing() {
+fn rejected_settings_give_a_reason_and_change_nothing() {
     let cluster = Cluster::start(&[&borders(1)]);
     let before = cluster.ctl(&["config", "show"]);
     for (settings, reason) in [
@@ -166,8 +166,8 @@ fn what_is_refused_says_why_and_changes_nothing() {
             "there is no store 77",
         ),
     ] {
-        let (_, said) = failure(&cluster, &[&["config", "set"], settings].concat());
-        assert!(said.contains(reason), "{settings:?}: {said}");
+        let (_, message) = failure(&cluster, &[&["config", "set"], settings].concat());
+        assert!(message.contains(reason), "{settings:?}: {message}");
     }
     assert_eq!(cluster.ctl(&["config", "show"]), before);
 }
@@ -177,7 +177,7 @@ fn key(writer: u64, number: u64) -> String {
 }
 
 /// Returns a non-loopback address of this machine, if it has one.
-fn outside() -> Option<String> {
+fn external_address() -> Option<String> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     // Connecting a UDP socket only looks up the route and sends nothing.
     socket.connect("192.0.2.1:9").ok()?;
@@ -186,7 +186,7 @@ fn outside() -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn profiles_are_taken_one_at_a_time_by_who_is_near() {
+async fn profiling_is_exclusive_and_loopback_only() {
     let cluster = Cluster::start(&["store.status_addr=0.0.0.0:0", &borders(1)]);
     let connected = Client::connect(cluster.endpoints.clone(), Options::default()).await;
     let load = Load::start(&connected.unwrap().raw(), 4, key);
@@ -206,10 +206,10 @@ async fn profiles_are_taken_one_at_a_time_by_who_is_near() {
             "second is not a parameter of this endpoint: use seconds",
         ),
     ] {
-        let (code, said) = page(&status, &format!("/debug/pprof/{path}")).unwrap();
+        let (code, message) = page(&status, &format!("/debug/pprof/{path}")).unwrap();
         assert!(
-            code == 400 && said.contains(reason),
-            "{path}: {code} {said}"
+            code == 400 && message.contains(reason),
+            "{path}: {code} {message}"
         );
     }
 
@@ -218,20 +218,23 @@ async fn profiles_are_taken_one_at_a_time_by_who_is_near() {
         let status = status.clone();
         // The competing request may start first.
         move || {
-            eventually("a profile", PATIENCE, || {
-                page(&status, long).ok().filter(|said| said.0 == 200)
+            eventually("a profile", TIMEOUT, || {
+                page(&status, long).ok().filter(|message| message.0 == 200)
             })
         }
     });
-    eventually("a second one is refused", PATIENCE, || {
-        let (code, said) = page(&status, "/debug/pprof/profile?seconds=1").ok()?;
-        assert!(code == 200 || said.contains("another profile"), "{said}");
+    eventually("a second one is refused", TIMEOUT, || {
+        let (code, message) = page(&status, "/debug/pprof/profile?seconds=1").ok()?;
+        assert!(
+            code == 200 || message.contains("another profile"),
+            "{message}"
+        );
         (code == 429).then_some(())
     });
-    let (_, picture) = first.join().unwrap();
-    assert!(picture.contains("<svg"), "{picture}");
+    let (_, svg) = first.join().unwrap();
+    assert!(svg.contains("<svg"), "{svg}");
     // Inlined functions have only the last segment of their name.
-    assert!(picture.contains("yadkv_"), "{picture}");
+    assert!(svg.contains("yadkv_"), "{svg}");
 
     let file = cluster.folder.path().join("profile");
     let output = file.to_str().unwrap();
@@ -241,23 +244,23 @@ async fn profiles_are_taken_one_at_a_time_by_who_is_near() {
         (&["cpu", "--member", "1"], &[0x0a]),
     ] {
         let profile = [&["profile"], args, &["--seconds", "1", "--output", output]].concat();
-        let said = cluster.ctl(&profile).remove(0);
+        let message = cluster.ctl(&profile).remove(0);
         let profile = std::fs::read(&file).unwrap();
         assert!(profile.starts_with(begins), "{args:?}");
-        assert_eq!(said["bytes"], profile.len());
+        assert_eq!(message["bytes"], profile.len());
     }
-    if let Some(outside) = outside() {
+    if let Some(external_address) = external_address() {
         let port = status.rsplit_once(':').unwrap().1;
-        let away = format!("{outside}:{port}");
+        let away = format!("{external_address}:{port}");
         assert_eq!(page(&away, "/config").unwrap().0, 200);
         for path in [long, "/debug/pprof/heap"] {
-            let (code, said) = page(&away, path).unwrap();
-            assert_eq!(code, 403, "{said}");
-            assert!(said.contains("store.open_pages = true"), "{said}");
+            let (code, message) = page(&away, path).unwrap();
+            assert_eq!(code, 403, "{message}");
+            assert!(message.contains("store.open_pages = true"), "{message}");
         }
     }
     load.stop().await;
-    cluster.nobody_crashed();
+    cluster.assert_no_crashes();
 }
 
 /// Counts a process's threads by scheduling policy, which is field 41 in proc_pid_stat(5).
@@ -276,7 +279,7 @@ fn policies(process: Option<u32>) -> BTreeMap<u32, usize> {
 }
 
 #[test]
-fn threads_of_stores_are_of_the_batch_kind_unless_that_is_not_wanted() {
+fn store_threads_use_sched_batch_unless_disabled() {
     const BATCH: u32 = 3;
     // Servers inherit the test's policy.
     let usual = policies(Some(std::process::id()));
@@ -310,15 +313,15 @@ fn a_store_registers_with_its_labels_whenever_it_starts() {
     cluster.stores[0].set("store.labels=zone=a, rack=3");
     cluster.stores[0].start();
     let expected = json!([{"key": "zone", "value": "a"}, {"key": "rack", "value": "3"}]);
-    eventually("PD has the labels", PATIENCE, || {
+    eventually("PD has the labels", TIMEOUT, || {
         (labels(&cluster)? == expected).then_some(())
     });
 
     cluster.stores[0].kill();
     cluster.stores[0].set("store.labels=zone=a,rack");
     cluster.stores[0].start();
-    assert!(!cluster.stores[0].wait(PATIENCE), "one label is wrong");
+    assert!(!cluster.stores[0].wait(TIMEOUT), "one label is wrong");
     let log = cluster.stores[0].log();
-    let refusal = "store.labels = \"rack\" is not allowed: use NAME=VALUE";
-    assert!(log.contains(refusal), "{log}");
+    let error_of = "store.labels = \"rack\" is not allowed: use NAME=VALUE";
+    assert!(log.contains(error_of), "{log}");
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 use yadkv_client::Options;
-use yadkv_tests::browser::{Driver, says};
+use yadkv_tests::browser::{Driver, wait_for_text};
 use yadkv_tests::hot::Readers;
 use yadkv_tests::{Cluster, borders};
 
@@ -17,13 +17,13 @@ const SCRIPT: &str =
     "\"'><script>document.title='taken'</script><img src=x onerror=document.title='taken'>";
 
 /// Saves a screenshot for manual inspection.
-async fn picture(browser: &Client, name: &str) {
+async fn screenshot(browser: &Client, name: &str) {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("console-{name}.png"));
     std::fs::write(path, browser.screenshot().await.unwrap()).unwrap();
 }
 
 /// Returns the role and name of each node that a screen reader announces.
-async fn heard(driver: &Driver, browser: &Client) -> Vec<(String, String)> {
+async fn accessibility_tree(driver: &Driver, browser: &Client) -> Vec<(String, String)> {
     let tree = driver.command(browser, "Accessibility.getFullAXTree", json!({}));
     let tree = tree.await;
     let nodes = tree["nodes"].as_array().unwrap().iter();
@@ -40,7 +40,7 @@ async fn turns(browser: &Client) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn people_see_the_cluster() {
+async fn console_shows_cluster_health_and_escapes_keys() {
     let driver = Driver::start();
     let settings = [&borders(24)[..], "schedule.store_disconnect_time=5s"];
     let mut cluster = Cluster::start(&settings);
@@ -54,17 +54,17 @@ async fn people_see_the_cluster() {
     let browser = driver.browser().await;
     let url = format!("http://{}/", cluster.endpoints[0]);
     browser.goto(&url).await.unwrap();
-    says(&browser, "#state", |text| text == "all is well").await;
-    let stores = says(&browser, "#stores", |text| text.matches("Up").count() == 3).await;
+    wait_for_text(&browser, "#state", |text| text == "all is well").await;
+    let stores = wait_for_text(&browser, "#stores", |text| text.matches("Up").count() == 3).await;
     assert!(stores.contains("fine"), "{stores}");
-    says(&browser, "#total", |text| !text.contains("\n0\nreads")).await;
+    wait_for_text(&browser, "#total", |text| !text.contains("\n0\nreads")).await;
 
     // Navigate by keyboard to the region whose boundary contains the script.
     let map = browser.find(Locator::Id("map")).await.unwrap();
     map.send_keys(&Key::Home.to_string()).await.unwrap();
     let mut met = false;
     for _ in 0..64 {
-        let place = says(&browser, "#place", |text| !text.is_empty()).await;
+        let place = wait_for_text(&browser, "#place", |text| !text.is_empty()).await;
         met |= place.contains("<script>document.title='taken'</script>");
         if met {
             break;
@@ -73,26 +73,32 @@ async fn people_see_the_cluster() {
     }
     assert!(met, "no region starts at the script key");
     map.send_keys(&Key::Enter.to_string()).await.unwrap();
-    let region = says(&browser, "#region", |text| text.contains("Why it is there")).await;
+    let region = wait_for_text(&browser, "#region", |text| text.contains("Why it is there")).await;
     assert!(
         region.contains("leads") && region.contains("<script>"),
         "{region}"
     );
     assert_eq!(browser.title().await.unwrap(), "yadkv");
-    picture(&browser, "well").await;
+    screenshot(&browser, "well").await;
 
-    let heard = heard(&driver, &browser).await;
+    let accessibility_tree = accessibility_tree(&driver, &browser).await;
     let speaking = ["application", "button", "image", "link", "meter", "radio"];
-    for (role, name) in &heard {
+    for (role, name) in &accessibility_tree {
         let named = !speaking.contains(&role.as_str()) || !name.trim().is_empty();
-        assert!(named, "{role:?} has no accessible name: {heard:?}");
+        assert!(
+            named,
+            "{role:?} has no accessible name: {accessibility_tree:?}"
+        );
     }
     for role in speaking
         .iter()
         .chain(&["columnheader", "heading", "status"])
     {
-        let found = heard.iter().any(|(one, _)| one == role);
-        assert!(found || *role == "link", "there is no {role}: {heard:?}");
+        let found = accessibility_tree.iter().any(|(one, _)| one == role);
+        assert!(
+            found || *role == "link",
+            "there is no {role}: {accessibility_tree:?}"
+        );
     }
 
     // The console loads nothing from other origins.
@@ -106,12 +112,12 @@ async fn people_see_the_cluster() {
     );
 
     cluster.stores[2].kill();
-    let trouble = says(&browser, "#troubles", |text| {
+    let problem = wait_for_text(&browser, "#troubles", |text| {
         text.contains("has been silent for")
     })
     .await;
-    assert!(trouble.contains("what to do"), "{trouble}");
-    says(&browser, "#state", |text| text.contains("wrong")).await;
+    assert!(problem.contains("what to do"), "{problem}");
+    wait_for_text(&browser, "#state", |text| text.contains("wrong")).await;
     // A link keeps the focus across refreshes.
     let focus = "document.querySelector('#troubles a').focus()";
     browser.execute(focus, Vec::new()).await.unwrap();
@@ -124,9 +130,9 @@ async fn people_see_the_cluster() {
     assert_eq!(focused, "what to do");
     let page = browser.find(Locator::Css("#troubles a")).await.unwrap();
     let page = page.attr("href").await.unwrap().unwrap();
-    picture(&browser, "trouble").await;
+    screenshot(&browser, "trouble").await;
     browser.goto(&format!("{url}{page}")).await.unwrap();
-    says(&browser, "body", |text| text.contains("What to do")).await;
+    wait_for_text(&browser, "body", |text| text.contains("What to do")).await;
     browser.close().await.unwrap();
     readers.stop().await;
 }

@@ -16,7 +16,7 @@ use yadkv_proto::kvrpcpb::RawGetRequest;
 use yadkv_proto::pdpb::GetMembersRequest;
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::tikvpb::tikv_client::TikvClient;
-use yadkv_tests::browser::{Driver, says};
+use yadkv_tests::browser::{Driver, wait_for_text};
 use yadkv_tests::{Cluster, http};
 
 const KEYSPACES: &str = "/pd/api/v2/keyspaces";
@@ -166,11 +166,11 @@ async fn a_foreign_page_in_a_real_browser_changes_nothing() {
     // A link from that page opens the console, but no API endpoint.
     let follow = "location.href = arguments[0]";
     browser.execute(follow, vec![url.into()]).await.unwrap();
-    says(&browser, "body", |text| text.contains("cross-site")).await;
+    wait_for_text(&browser, "body", |text| text.contains("cross-site")).await;
     browser.goto(&format!("http://{store}/live")).await.unwrap();
     let console = vec![format!("http://{pd}/").into()];
     browser.execute(follow, console).await.unwrap();
-    says(&browser, "#stores", |text| text.matches("Up").count() == 3).await;
+    wait_for_text(&browser, "#stores", |text| text.matches("Up").count() == 3).await;
 
     let rebound = format!("http://foreign.test:{pd_port}");
     browser.goto(&format!("{rebound}/live")).await.unwrap();
@@ -178,7 +178,7 @@ async fn a_foreign_page_in_a_real_browser_changes_nothing() {
     assert!(!has_keyspace(&cluster, "rebound"));
     // The console only reads, so it works under any name.
     browser.goto(&rebound).await.unwrap();
-    says(&browser, "#stores", |text| text.matches("Up").count() == 3).await;
+    wait_for_text(&browser, "#stores", |text| text.matches("Up").count() == 3).await;
 
     // The same request succeeds from PD's own origin.
     browser.goto(&format!("http://{pd}/live")).await.unwrap();

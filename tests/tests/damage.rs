@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options, RawClient};
 use yadkv_tests::{Cluster, eventually};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const KEYS: u64 = 2000;
 /// Balancing is off so that the new store receives exactly one snapshot, from the test's own
 /// operator.
@@ -56,25 +56,25 @@ fn stores_of(region: &Value) -> Vec<u64> {
         .collect()
 }
 
-fn order(cluster: &Cluster, args: &[&str]) {
+fn run_operator(cluster: &Cluster, args: &[&str]) {
     let pd = cluster.pd();
-    let mut said = String::new();
-    eventually(&format!("{args:?} is accepted"), PATIENCE, || {
+    let mut last_error = String::new();
+    eventually(&format!("{args:?} is accepted"), TIMEOUT, || {
         let output = cluster.yadkv(&[&["ctl", "--pd", &pd, "region"], args].concat());
-        let words = String::from_utf8_lossy(&output.stderr);
-        if words != said {
-            println!("{args:?}: {words}");
-            said = words.to_string();
+        let error_text = String::from_utf8_lossy(&output.stderr);
+        if error_text != last_error {
+            println!("{args:?}: {error_text}");
+            last_error = error_text.to_string();
         }
         // The leader balancer may have made the same transfer already.
-        let done = words.contains("leads already");
+        let done = error_text.contains("leads already");
         (done || output.status.success()).then_some(())
     });
 }
 
 /// Returns the SST file that the snapshot ingested. There must be only one: a second would shadow
 /// the first and be in level 0, from which files cannot be deleted.
-fn table(data: &Path) -> PathBuf {
+fn sst_file(data: &Path) -> PathBuf {
     let entries = std::fs::read_dir(data.join("kv")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let tables = paths.filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
@@ -97,16 +97,16 @@ fn flip(path: &Path) {
 
 /// Corrupts the store's ingested SST file, transfers leadership to that store and returns the
 /// file's path.
-fn damage(cluster: &Cluster, place: usize) -> PathBuf {
+fn corrupt(cluster: &Cluster, place: usize) -> PathBuf {
     let (id, store) = (
         region(cluster)["id"].to_string(),
         cluster.store_id(place).to_string(),
     );
-    let table = table(cluster.stores[place].data());
-    flip(&table);
+    let sst_file = sst_file(cluster.stores[place].data());
+    flip(&sst_file);
     // The store may lead only briefly, but the later consistency check reads all its data.
-    order(cluster, &["transfer-leader", &id, &store]);
-    table
+    run_operator(cluster, &["transfer-leader", &id, &store]);
+    sst_file
 }
 
 /// Asserts that every key has the value that was written.
@@ -121,7 +121,7 @@ async fn read_all(raw: &RawClient) {
     }
 }
 
-fn is_whole(cluster: &Cluster, without: Option<u64>) -> Option<()> {
+fn is_healthy(cluster: &Cluster, without: Option<u64>) -> Option<()> {
     let region = region(cluster);
     let voters = region["peers"].as_array()?.iter();
     let voters = voters.filter(|peer| peer["role"] == "Voter").count();
@@ -132,14 +132,14 @@ fn is_whole(cluster: &Cluster, without: Option<u64>) -> Option<()> {
 fn check(cluster: &Cluster) {
     let pd = cluster.pd();
     let id = region(cluster)["id"].to_string();
-    eventually("all replicas are the same", PATIENCE, || {
+    eventually("all replicas are the same", TIMEOUT, || {
         let output = cluster.yadkv(&["ctl", "--pd", &pd, "region", "check", &id]);
         output.status.success().then_some(())
     });
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_replica_is_replaced_on_another_store() {
+async fn corrupt_replica_is_replaced_on_another_store() {
     let mut cluster = Cluster::start(SETTINGS);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = client.await.unwrap().raw();
@@ -147,11 +147,11 @@ async fn a_damaged_replica_is_replaced_on_another_store() {
     let new = cluster.add_store();
     let (from, to) = (cluster.store_id(0).to_string(), cluster.store_id(new));
     let id = region(&cluster)["id"].to_string();
-    order(&cluster, &["move-peer", &id, &from, &to.to_string()]);
-    eventually("the replica moves", PATIENCE, || {
-        is_whole(&cluster, Some(from.parse().unwrap()))
+    run_operator(&cluster, &["move-peer", &id, &from, &to.to_string()]);
+    eventually("the replica moves", TIMEOUT, || {
+        is_healthy(&cluster, Some(from.parse().unwrap()))
     });
-    let table = damage(&cluster, new);
+    let sst_file = corrupt(&cluster, new);
     let began = Instant::now();
     read_all(&raw).await;
     let pd = cluster.pd();
@@ -163,11 +163,11 @@ async fn a_damaged_replica_is_replaced_on_another_store() {
         "check",
         &region(&cluster)["id"].to_string(),
     ]);
-    eventually("the replica is elsewhere", PATIENCE, || {
-        is_whole(&cluster, Some(to))
+    eventually("the replica is elsewhere", TIMEOUT, || {
+        is_healthy(&cluster, Some(to))
     });
-    eventually("the file is gone", PATIENCE, || {
-        (!table.exists()).then_some(())
+    eventually("the file is gone", TIMEOUT, || {
+        (!sst_file.exists()).then_some(())
     });
     println!("replaced after {:?}", began.elapsed());
     assert!(cluster.stores[new].log().contains("a data file is damaged"));
@@ -177,7 +177,7 @@ async fn a_damaged_replica_is_replaced_on_another_store() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_replica_is_made_anew_where_there_is_no_other_store() {
+async fn corrupt_replica_is_recreated_without_a_spare_store() {
     let mut cluster = Cluster::start(SETTINGS);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = client.await.unwrap().raw();
@@ -193,17 +193,17 @@ async fn a_damaged_replica_is_made_anew_where_there_is_no_other_store() {
         "remove",
         &old.to_string(),
     ]);
-    assert!(cluster.stores[0].wait(PATIENCE) || cluster.stores[0].id().is_none());
+    assert!(cluster.stores[0].wait(TIMEOUT) || cluster.stores[0].id().is_none());
     let peer = |region: &Value| {
         let mut peers = region["peers"].as_array().unwrap().iter();
         let found = peers.find(|peer| peer["store_id"] == store);
         found.map(|peer| peer["id"].clone())
     };
-    eventually("the region has three replicas", PATIENCE, || {
-        is_whole(&cluster, Some(old))
+    eventually("the region has three replicas", TIMEOUT, || {
+        is_healthy(&cluster, Some(old))
     });
     let before = peer(&region(&cluster)).unwrap();
-    let table = damage(&cluster, new);
+    let sst_file = corrupt(&cluster, new);
     let began = Instant::now();
     read_all(&raw).await;
     let pd = cluster.pd();
@@ -215,12 +215,12 @@ async fn a_damaged_replica_is_made_anew_where_there_is_no_other_store() {
         "check",
         &region(&cluster)["id"].to_string(),
     ]);
-    eventually("the file is gone", PATIENCE, || {
-        (!table.exists()).then_some(())
+    eventually("the file is gone", TIMEOUT, || {
+        (!sst_file.exists()).then_some(())
     });
-    eventually("the replica is re-created", PATIENCE, || {
+    eventually("the replica is re-created", TIMEOUT, || {
         let other = peer(&region(&cluster)).is_some_and(|now| now != before);
-        (other && is_whole(&cluster, Some(old)).is_some()).then_some(())
+        (other && is_healthy(&cluster, Some(old)).is_some()).then_some(())
     });
     println!("re-created after {:?}", began.elapsed());
     check(&cluster);

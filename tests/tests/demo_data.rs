@@ -24,9 +24,9 @@ async fn every_package_survives_a_killed_store() {
         // Remove the key that the harness's readiness probe wrote.
         raw.delete("ready").await.unwrap();
         let victim = cluster.stores.len() - 1;
-        let begun = Instant::now();
+        let started = Instant::now();
         import(&raw, &records, || cluster.stores[victim].kill()).await;
-        let took: Duration = begun.elapsed();
+        let took: Duration = started.elapsed();
         println!(
             "{api:?}: {} records imported in {took:?}, a store killed half way",
             records.len()

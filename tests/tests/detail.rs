@@ -7,7 +7,7 @@ use std::time::Duration;
 use yadkv_tests::http::page;
 use yadkv_tests::{Cluster, borders, eventually};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const REGIONS: u32 = 4;
 
 fn one(cluster: &Cluster, args: &[&str]) -> Value {
@@ -23,7 +23,7 @@ fn text(cluster: &Cluster, args: &[&str]) -> String {
 }
 
 /// Runs a `ctl` command that must fail, and returns its error message.
-fn refusal(cluster: &Cluster, args: &[&str]) -> String {
+fn error_of(cluster: &Cluster, args: &[&str]) -> String {
     let pd = cluster.pd();
     let output = cluster.yadkv(&[&["ctl", "--pd", &pd], args].concat());
     assert!(!output.status.success(), "{args:?} must fail");
@@ -49,10 +49,10 @@ fn peers(region: &Value) -> &Vec<Value> {
     region["peers"].as_array().unwrap()
 }
 
-fn is_fine(region: &Value) -> bool {
+fn is_healthy(region: &Value) -> bool {
     let fine = |peer: &Value| {
-        let said = &peer["replica"];
-        peer["state"] == "normal" && peer["lag"] == 0 && said["state"] == "normal"
+        let reported = &peer["replica"];
+        peer["state"] == "normal" && peer["lag"] == 0 && reported["state"] == "normal"
     };
     peers(region).iter().all(fine)
 }
@@ -64,8 +64,8 @@ fn summary(cluster: &Cluster, what: &str, expected: Value) {
         let fields = expected.as_object().unwrap();
         fields.iter().all(|(name, value)| found[name] == *value)
     };
-    let deadline = std::time::Instant::now() + PATIENCE;
-    eventually(what, PATIENCE * 2, || {
+    let deadline = std::time::Instant::now() + TIMEOUT;
+    eventually(what, TIMEOUT * 2, || {
         last = cluster.rows(&["cluster"])?.pop()?;
         assert!(
             fits(&last) || std::time::Instant::now() < deadline,
@@ -77,7 +77,7 @@ fn summary(cluster: &Cluster, what: &str, expected: Value) {
 }
 
 #[test]
-fn a_killed_store_shows_until_it_is_back() {
+fn killed_store_is_reported_until_it_restarts() {
     let parts = borders(REGIONS);
     let quick = [
         "schedule.store_disconnect_time=3s",
@@ -115,9 +115,9 @@ fn a_killed_store_shows_until_it_is_back() {
         start.starts_with("r\\x00\\x00\\x00")
     };
     let region = all.iter().find(has_key).unwrap()["id"].to_string();
-    let before = eventually("every replica has caught up", PATIENCE, || {
+    let before = eventually("every replica has caught up", TIMEOUT, || {
         let region = one(&cluster, &["region", &region]);
-        is_fine(&region).then_some(region)
+        is_healthy(&region).then_some(region)
     });
     check_replicas(&before);
 
@@ -128,21 +128,21 @@ fn a_killed_store_shows_until_it_is_back() {
         "stores": silent, "no_leader_regions": 0, "down_regions": count, "undersized_regions": 0,
     });
     summary(&cluster, "the store is reported as down", expected);
-    check_silence(&cluster, &region, &killed, count);
+    check_down_store(&cluster, &region, &killed, count);
 
     cluster.stores[0].start();
     summary(&cluster, "the cluster is healthy again", fine);
-    eventually("the replica has caught up", PATIENCE, || {
-        is_fine(&one(&cluster, &["region", &region])).then_some(())
+    eventually("the replica has caught up", TIMEOUT, || {
+        is_healthy(&one(&cluster, &["region", &region])).then_some(())
     });
     assert!(cluster.ctl(&["region", "--state", "down"]).is_empty());
-    lose_the_majority(&mut cluster, count);
+    lose_quorum(&mut cluster, count);
 }
 
 /// Checks the sizes and addresses that the stores report.
 fn check_stores(cluster: &Cluster) {
     for (place, status) in cluster.status.iter().enumerate() {
-        let found = eventually("the store has sent a heartbeat", PATIENCE, || {
+        let found = eventually("the store has sent a heartbeat", TIMEOUT, || {
             let found = store(cluster, place);
             found["bytes_written"].is_u64().then_some(found)
         });
@@ -174,9 +174,9 @@ fn check_status_port(cluster: &Cluster, all: &[Value]) {
     while !from.is_null() {
         let (code, body) = page(address, &format!("/regions?limit=2&from={from}")).unwrap();
         assert_eq!(code, 200, "{body}");
-        let mut answer: Value = serde_json::from_str(&body).unwrap();
-        from = answer["next"].take();
-        let regions = answer["regions"].as_array().unwrap();
+        let mut response: Value = serde_json::from_str(&body).unwrap();
+        from = response["next"].take();
+        let regions = response["regions"].as_array().unwrap();
         assert!(regions.len() <= 2, "{body}");
         seen.extend(
             regions
@@ -200,16 +200,16 @@ fn check_status_port(cluster: &Cluster, all: &[Value]) {
         ("/regions?form=1", 400, "up to 256"),
         ("/regions?from=18446744073709551615", 200, "\"count\":0"),
     ] {
-        let (answered, said) = page(address, path).unwrap();
+        let (answered, reported) = page(address, path).unwrap();
         assert!(
-            answered == code && said.contains(sign),
-            "{path}: {answered} {said}"
+            answered == code && reported.contains(sign),
+            "{path}: {answered} {reported}"
         );
     }
 }
 
 #[test]
-fn what_a_server_logs_is_shown_and_changed() {
+fn log_filter_can_be_read_and_changed() {
     let cluster = Cluster::start(&[&borders(1)]);
     for (server, process) in [
         (&*cluster.status[0], &cluster.stores[0]),
@@ -220,8 +220,8 @@ fn what_a_server_logs_is_shown_and_changed() {
         let set = one(&cluster, &["log", server, "warn,yadkv=info"]);
         assert!(filter(set).contains("yadkv=info"));
         assert!(process.log().contains("log filter changed"));
-        let said = refusal(&cluster, &["log", server, "info,=x="]);
-        assert!(said.contains("for example"), "{said}");
+        let reported = error_of(&cluster, &["log", server, "info,=x="]);
+        assert!(reported.contains("for example"), "{reported}");
         assert!(filter(one(&cluster, &["log", server])).contains("warn"));
     }
 }
@@ -230,25 +230,25 @@ fn what_a_server_logs_is_shown_and_changed() {
 fn check_replicas(region: &Value) {
     let leader = &region["leader"];
     for peer in peers(region) {
-        let said = &peer["replica"];
+        let reported = &peer["replica"];
         let role = match peer["id"] == leader["id"] {
             true => "Leader",
             false => "Follower",
         };
         assert_eq!(
-            (&said["role"], &said["peer_id"]),
+            (&reported["role"], &reported["peer_id"]),
             (&json!(role), &peer["id"]),
             "{region}"
         );
         assert_eq!(
-            (&said["term"], &said["leader_peer_id"]),
+            (&reported["term"], &reported["leader_peer_id"]),
             (&leader["term"], &leader["id"])
         );
-        let place = |field: &str| said[field].as_u64().unwrap();
+        let place = |field: &str| reported[field].as_u64().unwrap();
         let rising = ["first_index", "last_index"].map(place);
         assert!(
             rising.is_sorted() && place("applied_index") <= place("commit_index"),
-            "{said}"
+            "{reported}"
         );
         assert_eq!(
             (&peer["unreachable"], &peer["error"]),
@@ -258,8 +258,8 @@ fn check_replicas(region: &Value) {
     }
 }
 
-fn check_silence(cluster: &Cluster, region: &str, killed: &Value, count: usize) {
-    let found = eventually("the others keep up", PATIENCE, || {
+fn check_down_store(cluster: &Cluster, region: &str, killed: &Value, count: usize) {
+    let found = eventually("the others keep up", TIMEOUT, || {
         let found = one(cluster, &["region", region]);
         let others = peers(&found)
             .iter()
@@ -327,13 +327,13 @@ fn check_silence(cluster: &Cluster, region: &str, killed: &Value, count: usize) 
             "is in region",
         ),
     ] {
-        let said = refusal(cluster, args);
-        assert!(said.contains(sign), "{args:?}: {said}");
+        let reported = error_of(cluster, args);
+        assert!(reported.contains(sign), "{args:?}: {reported}");
     }
 }
 
 /// With two stores and one PD member down, `ctl` reports the outage and does not hang.
-fn lose_the_majority(cluster: &mut Cluster, count: usize) {
+fn lose_quorum(cluster: &mut Cluster, count: usize) {
     cluster.stores[0].kill();
     cluster.stores[1].kill();
     cluster.pds[2].kill();
@@ -364,7 +364,7 @@ fn lose_the_majority(cluster: &mut Cluster, count: usize) {
 }
 
 #[test]
-fn a_snapshot_on_its_way_is_seen() {
+fn snapshot_progress_is_reported() {
     let mut cluster = Cluster::start(&[
         "bootstrap.borders=[]",
         "region.log_entries=16",
@@ -394,7 +394,7 @@ fn a_snapshot_on_its_way_is_seen() {
         peers.find(|peer| peer["id"] == lost["id"]).unwrap().clone()
     };
     let mut more = 0;
-    eventually("the missing entries are truncated", PATIENCE, || {
+    eventually("the missing entries are truncated", TIMEOUT, || {
         (more..more + 8).for_each(put);
         more += 8;
         let region = one(&cluster, &["region", &id]);
@@ -405,7 +405,7 @@ fn a_snapshot_on_its_way_is_seen() {
         (firsts.filter(|first| *first > held + 20).count() == 2).then_some(())
     });
     cluster.stores[place].start();
-    eventually("some of the snapshot is sent", PATIENCE, || {
+    eventually("some of the snapshot is sent", TIMEOUT, || {
         let peer = own(&one(&cluster, &["region", &id]));
         let snapshot = &peer["snapshot"];
         let sent = snapshot["sent_bytes"].as_u64().filter(|sent| *sent > 0)?;
@@ -417,7 +417,7 @@ fn a_snapshot_on_its_way_is_seen() {
         assert!(peer["lag"].as_u64().unwrap() > 0, "{peer}");
         (peer["state"] == "pending").then_some(())
     });
-    eventually("both stores count it", PATIENCE, || {
+    eventually("both stores count it", TIMEOUT, || {
         let stores = cluster.ctl(&["store"]);
         let count = |field: &str| stores.iter().filter(|store| store[field] == 1).count();
         ((count("sending_snap_count"), count("receiving_snap_count")) == (1, 1)).then_some(())
@@ -427,9 +427,9 @@ fn a_snapshot_on_its_way_is_seen() {
         "only one region is pending",
         json!({ "pending_regions": 1 }),
     );
-    eventually("the snapshot is applied", PATIENCE, || {
+    eventually("the snapshot is applied", TIMEOUT, || {
         let region = one(&cluster, &["region", &id]);
-        (is_fine(&region) && own(&region)["snapshot"].is_null()).then_some(())
+        (is_healthy(&region) && own(&region)["snapshot"].is_null()).then_some(())
     });
     summary(
         &cluster,

@@ -80,7 +80,7 @@ fn scanned(flags: &[&str]) -> String {
 }
 
 #[test]
-fn a_killed_cluster_with_transactions_opens_whole_and_goes_on() {
+fn killed_cluster_with_transactions_opens_intact() {
     let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let folder = unpack("format-2.tar.gz");
     let contents = || {
@@ -112,7 +112,7 @@ fn a_killed_cluster_with_transactions_opens_whole_and_goes_on() {
 }
 
 #[test]
-fn data_of_release_0_1_opens_whole_and_goes_on() {
+fn data_of_release_0_1_opens_intact() {
     let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let folder = unpack("format-1.tar.gz");
     let sums = |pd: &str| {

@@ -15,7 +15,7 @@ mod examples {
 }
 
 /// Empties the cluster before each example, except for the account `ada` that transfers draw on.
-async fn begin_anew(client: &Client) {
+async fn reset_data(client: &Client) {
     client.raw().delete_range("", "").await.unwrap();
     let transaction = client.transactions().begin().await.unwrap();
     let left = transaction.scan("", "", Default::default());
@@ -27,7 +27,7 @@ async fn begin_anew(client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_examples_do_what_they_say() {
+async fn sdk_examples_succeed() {
     let cluster = Cluster::start(&[]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let client = client.await.unwrap();

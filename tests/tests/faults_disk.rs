@@ -14,15 +14,15 @@ use std::time::Duration;
 use yadkv_tests::disk::Disk;
 use yadkv_tests::http::page;
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::storm::{Fault, Storm};
+use yadkv_tests::storm::{Fault, FaultInjector};
 use yadkv_tests::{Cluster, Setup, borders, eventually, seed};
 
 const CLIENTS: usize = 16;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest stall that a client may see.
 const GAP_MAX: Duration = Duration::from_secs(4);
 /// The approximate sync latency of the slow disk.
-const CRAWLS: Duration = Duration::from_millis(200);
+const SLOW_SYNC: Duration = Duration::from_millis(200);
 const FLIPS: usize = 2;
 /// The index of the store with the faulty disk.
 const STORE: usize = 1;
@@ -39,17 +39,17 @@ fn cluster(disk: impl FnOnce(&Path) -> Disk) -> Cluster {
         "store.heartbeat_interval=1s",
     ];
     let make = |folder: &Path| vec![disk(&folder.join(format!("store-{STORE}")))];
-    let cluster = Cluster::start_as(Setup {
+    let cluster = Cluster::start_with(Setup {
         settings: &settings,
         disks: Some(Box::new(make)),
         ..Setup::default()
     });
-    cluster.wait_until_leaders_are_spread();
+    cluster.wait_for_leader_balance();
     cluster
 }
 
 /// Counts the regions that a store leads.
-fn led(cluster: &Cluster, place: usize) -> Option<usize> {
+fn leader_count(cluster: &Cluster, place: usize) -> Option<usize> {
     let stores = cluster.rows(&["store"])?;
     let own = stores
         .iter()
@@ -59,17 +59,17 @@ fn led(cluster: &Cluster, place: usize) -> Option<usize> {
     Some(regions.iter().filter(leads).count())
 }
 
-fn leads_nothing(cluster: &Cluster) {
-    eventually("the store has no leaders", PATIENCE, || {
-        (led(cluster, STORE)? == 0).then_some(())
+fn wait_for_leader_eviction(cluster: &Cluster) {
+    eventually("the store has no leaders", TIMEOUT, || {
+        (leader_count(cluster, STORE)? == 0).then_some(())
     });
 }
 
-fn keeps_up_again(cluster: &Cluster) {
+fn wait_for_consistency(cluster: &Cluster) {
     let pd = cluster.pd();
     eventually(
         "every region has all its replicas up to date",
-        PATIENCE,
+        TIMEOUT,
         || {
             let output = cluster.yadkv(&["ctl", "--pd", &pd, "region", "check"]);
             output.status.success().then_some(())
@@ -85,25 +85,25 @@ async fn a_disk_that_fills() {
     recorder.goes_on(500, "before");
     cluster.disks[0].fill(220);
     recorder.goes_on(1000, "on a disk that is nearly full");
-    leads_nothing(&cluster);
+    wait_for_leader_eviction(&cluster);
     let log = || cluster.stores[STORE].log();
     assert!(
         log().contains("writes are refused"),
         "no warning was logged"
     );
     cluster.disks[0].empty();
-    eventually("writes are taken again", PATIENCE, || {
+    eventually("writes are taken again", TIMEOUT, || {
         log().contains("writes are taken again").then_some(())
     });
     recorder.goes_on(1000, "afterwards");
     let recorded = recorder.stop().await;
     assert!(recorded.gap <= GAP_MAX, "{recorded:?}");
-    assert_eq!(recorded.not_done + recorded.unknown, 0, "no error at all");
-    keeps_up_again(&cluster);
+    assert_eq!(recorded.failed + recorded.unknown, 0, "no error at all");
+    wait_for_consistency(&cluster);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_is_full_at_once() {
+async fn a_disk_that_is_suddenly_full() {
     let disk = |place: &Path| Disk::in_memory(place.into(), 1200);
     let cluster = cluster(disk);
     let process = cluster.stores[STORE].id();
@@ -113,22 +113,22 @@ async fn a_disk_that_is_full_at_once() {
     recorder.goes_on(2000, "on a full disk");
     // Either a write fails and the store waits for space, or the disk monitor notices first and the
     // store rejects writes.
-    let says = |words: [&str; 2]| {
+    let logged = |words: [&str; 2]| {
         let log = cluster.stores[STORE].log();
         words.iter().find_map(|words| log.rfind(words))
     };
-    eventually("the store stops writing", PATIENCE, || {
-        says(["waiting for free disk space", "writes are refused"])
+    eventually("the store stops writing", TIMEOUT, || {
+        logged(["waiting for free disk space", "writes are refused"])
     });
     cluster.disks[0].empty();
-    eventually("the store recovers", PATIENCE, || {
-        says(["disk space was freed", "writes are taken again"])
+    eventually("the store recovers", TIMEOUT, || {
+        logged(["disk space was freed", "writes are taken again"])
     });
     recorder.goes_on(1000, "afterwards");
     let recorded = recorder.stop().await;
     assert!(recorded.gap <= GAP_MAX, "{recorded:?}");
-    assert_eq!(recorded.not_done, 0);
-    keeps_up_again(&cluster);
+    assert_eq!(recorded.failed, 0);
+    wait_for_consistency(&cluster);
     assert_eq!(cluster.stores[STORE].id(), process);
 }
 
@@ -140,32 +140,32 @@ async fn a_disk_that_hangs() {
     recorder.goes_on(500, "before");
     cluster.disks[0].freeze();
     recorder.goes_on(3000, "while a disk hangs");
-    leads_nothing(&cluster);
-    let is_told = |hangs: bool| {
-        eventually("ctl and metrics report the disk state", PATIENCE, || {
+    wait_for_leader_eviction(&cluster);
+    let wait_for_report = |hangs: bool| {
+        eventually("ctl and metrics report the disk state", TIMEOUT, || {
             let shown = cluster.run(&["ctl", "--pd", &cluster.pd(), "cluster"]);
             let (_, metrics) = page(&cluster.status[STORE], "/metrics").ok()?;
             let mut lines = metrics.lines();
             let seconds =
                 lines.find_map(|line| line.strip_prefix("yadkv_store_disk_hung_seconds "))?;
-            let told = [shown.contains("its disk is stalled"), seconds != "0"];
-            (told == [hangs; 2]).then_some(())
+            let reported = [shown.contains("its disk is stalled"), seconds != "0"];
+            (reported == [hangs; 2]).then_some(())
         });
     };
-    is_told(true);
+    wait_for_report(true);
     cluster.disks[0].thaw();
     recorder.goes_on(1000, "afterwards");
-    is_told(false);
+    wait_for_report(false);
     let recorded = recorder.stop().await;
     assert!(recorded.gap <= GAP_MAX, "{recorded:?}");
-    assert_eq!(recorded.not_done, 0);
-    keeps_up_again(&cluster);
+    assert_eq!(recorded.failed, 0);
+    wait_for_consistency(&cluster);
 }
 
 /// Every write waits for the leader's disk, so PD evicts the slow store's leaders. It remains a
 /// follower.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_crawls() {
+async fn a_disk_that_is_slow() {
     let disk = |place: &Path| Disk::in_file(place.into(), 1200);
     let cluster = cluster(disk);
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
@@ -176,12 +176,12 @@ async fn a_disk_that_crawls() {
         scope.spawn(|| {
             while !ends.load(Ordering::Relaxed) {
                 disk.freeze();
-                std::thread::sleep(CRAWLS);
+                std::thread::sleep(SLOW_SYNC);
                 disk.thaw();
             }
         });
-        let _end = Ends(&ends);
-        leads_nothing(&cluster);
+        let _end = StopOnDrop(&ends);
+        wait_for_leader_eviction(&cluster);
         recorder.goes_on(1000, "while a disk is slow");
         let pd = cluster.pd();
         let shown = cluster.run(&["ctl", "--pd", &pd, "cluster"]);
@@ -192,20 +192,20 @@ async fn a_disk_that_crawls() {
     });
     let recorded = recorder.stop().await;
     assert!(recorded.gap <= GAP_MAX, "{recorded:?}");
-    keeps_up_again(&cluster);
+    wait_for_consistency(&cluster);
 }
 
 /// Stops a background thread, even if the test panics.
-struct Ends<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Ends<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_that_flip() {
+async fn random_bit_flips() {
     let settings = [
         &*borders(8),
         "schedule.interval=200ms",
@@ -213,13 +213,13 @@ async fn bytes_that_flip() {
         "store.heartbeat_interval=500ms",
     ];
     let mut cluster = Cluster::start(&settings);
-    let mut storm = Storm::new(seed());
+    let mut storm = FaultInjector::new(seed());
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
     recorder.goes_on(5000, "before");
     for _ in 0..FLIPS {
-        storm.strike(&mut cluster, Fault::Flip).await;
+        storm.inject(&mut cluster, Fault::BitFlip).await;
         recorder.goes_on(500, "after a flipped byte");
     }
     recorder.stop().await;
-    storm.calm(&cluster);
+    storm.wait_until_healthy(&cluster);
 }

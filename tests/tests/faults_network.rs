@@ -7,14 +7,14 @@
 use std::time::Duration;
 use yadkv_client::{Client, Error, Options};
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::storm::{Fault, Storm};
+use yadkv_tests::storm::{Fault, FaultInjector};
 use yadkv_tests::{Cluster, borders, seed};
 
 const CLIENTS: usize = 16;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cut_holds_what_is_sent() {
-    let cluster = Cluster::start_behind_network(&[]);
+async fn isolated_stores_serve_nothing_until_healed() {
+    let cluster = Cluster::start_with_proxies(&[]);
     let network = cluster.network.clone().unwrap();
     // While servers start, the proxies may need seconds to identify the source of a connection.
     let patient = Client::connect(cluster.endpoints.clone(), Options::default());
@@ -28,7 +28,7 @@ async fn a_cut_holds_what_is_sent() {
     let raw = client.await.unwrap().raw();
     // No store can reach a quorum.
     for (one, other) in [(0, 1), (1, 2), (2, 0)] {
-        network.part(&format!("store-{one}"), &format!("store-{other}"));
+        network.partition(&format!("store-{one}"), &format!("store-{other}"));
     }
     let meanwhile = raw.put("key", "meanwhile").await;
     assert!(
@@ -40,7 +40,7 @@ async fn a_cut_holds_what_is_sent() {
     );
     // The isolated leader's lease has expired by now, so it must not serve reads.
     assert!(raw.get("key").await.is_err(), "a read needs a quorum");
-    network.mend();
+    network.heal();
     let mut after = raw.put("key", "after").await;
     for _ in 0..10 {
         if after.is_err() {
@@ -55,14 +55,14 @@ async fn a_cut_holds_what_is_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_network_in_parts() {
+async fn random_partitions() {
     let settings = [&*borders(8), "schedule.interval=200ms"];
-    let mut cluster = Cluster::start_behind_network(&settings);
-    let mut storm = Storm::new(seed());
+    let mut cluster = Cluster::start_with_proxies(&settings);
+    let mut storm = FaultInjector::new(seed());
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
     recorder.goes_on(500, "before");
     for _ in 0..8 {
-        storm.strike(&mut cluster, Fault::Cut).await;
+        storm.inject(&mut cluster, Fault::Partition).await;
     }
     recorder.goes_on(1000, "after the partitions");
     recorder.stop().await;

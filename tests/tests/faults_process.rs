@@ -8,84 +8,84 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options};
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::storm::{Fault, Storm};
+use yadkv_tests::storm::{Fault, FaultInjector};
 use yadkv_tests::{Cluster, Setup, borders, eventually, seed};
 
 const CLIENTS: usize = 16;
-const STORM: Duration = Duration::from_secs(12);
-const PATIENCE: Duration = Duration::from_secs(60);
+const FAULT_DURATION: Duration = Duration::from_secs(12);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Injects one kind of fault repeatedly. The worker count is explicit because its default depends
 /// on the machine: a single worker reads Raft connections itself, while with several the runtime
 /// does.
-async fn strikes(fault: Fault, workers: u8, puts_off: bool) {
+async fn run_with_faults(fault: Fault, workers: u8, is_thrifty: bool) {
     let settings = [
         &*borders(8),
         &*format!("store.workers={workers}"),
-        &*format!("region.thrifty_from={}", u8::from(puts_off)),
+        &*format!("region.thrifty_from={}", u8::from(is_thrifty)),
         "schedule.interval=200ms",
         // PD truncates its log early, so that lagging members need snapshots.
         "log.keep_entries=16",
     ];
-    let mut cluster = Cluster::start_as(Setup {
+    let mut cluster = Cluster::start_with(Setup {
         settings: &settings,
-        clocks: matches!(fault, Fault::Clock),
+        clocks: matches!(fault, Fault::ClockJump),
         ..Setup::default()
     });
-    let mut storm = Storm::new(seed());
+    let mut storm = FaultInjector::new(seed());
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
     let connected = Client::connect(cluster.endpoints.clone(), Options::default()).await;
     let client = connected.unwrap();
     recorder.goes_on(500, "before");
     let began = Instant::now();
     let mut last = client.timestamp().await.unwrap();
-    while began.elapsed() < STORM {
-        storm.strike(&mut cluster, fault).await;
-        if let Ok(stamp) = client.timestamp().await {
+    while began.elapsed() < FAULT_DURATION {
+        storm.inject(&mut cluster, fault).await;
+        if let Ok(timestamp) = client.timestamp().await {
             assert!(
-                stamp > last,
-                "a timestamp went backwards: {last:?}, then {stamp:?}"
+                timestamp > last,
+                "a timestamp went backwards: {last:?}, then {timestamp:?}"
             );
-            last = stamp;
+            last = timestamp;
         }
     }
     recorder.goes_on(1000, "afterwards");
     println!("{:?}", storm.done);
-    eventually("thrifty replication follows its setting", PATIENCE, || {
-        let put_off = cluster.metric("yadkv_store_raft_put_off_proposals_total")?;
-        ((put_off > 0.0) == puts_off).then_some(())
+    eventually("thrifty replication follows its setting", TIMEOUT, || {
+        let deferred = cluster.metric("yadkv_store_raft_put_off_proposals_total")?;
+        ((deferred > 0.0) == is_thrifty).then_some(())
     });
     recorder.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_storm_of_kills() {
-    strikes(Fault::Kill, 1, true).await;
+async fn random_kills() {
+    run_with_faults(Fault::Kill, 1, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_storm_of_kills_among_several_workers() {
-    strikes(Fault::Kill, 3, false).await;
+async fn random_kills_with_several_workers() {
+    run_with_faults(Fault::Kill, 3, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn processes_that_stand_still() {
-    strikes(Fault::Stop, 1, true).await;
+async fn random_pauses() {
+    run_with_faults(Fault::Pause, 1, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn processes_of_several_workers_that_stand_still() {
-    strikes(Fault::Stop, 3, true).await;
+async fn random_pauses_with_several_workers() {
+    run_with_faults(Fault::Pause, 3, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clocks_that_jump() {
-    strikes(Fault::Clock, 1, false).await;
+async fn random_clock_jumps() {
+    run_with_faults(Fault::ClockJump, 1, false).await;
 }
 
 /// RocksDB keeps every SST file open, and shells often set a soft limit of 1024 files.
 #[test]
-fn a_store_takes_as_many_files_as_the_system_allows() {
+fn store_raises_its_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let current = limit
         .maximum

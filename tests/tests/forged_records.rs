@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options};
 use yadkv_tests::{Cluster, Process, eventually};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// With the size of [`filler`], this makes 40 MB.
 const FILLERS_MIN: usize = 80;
 
@@ -65,7 +65,7 @@ async fn stores_restart_after_a_value_of_forged_records() {
     while writes < FILLERS_MIN || !restarted_with_value {
         if writes >= FILLERS_MIN {
             // Log truncation runs on a timer, so it can lag behind a fast writer.
-            assert!(began.elapsed() < PATIENCE, "no store recycled a segment");
+            assert!(began.elapsed() < TIMEOUT, "no store recycled a segment");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         writes += 1;
@@ -87,12 +87,12 @@ fn restart(cluster: &mut Cluster) {
         .iter()
         .for_each(|store| store.signal(Signal::TERM));
     for store in &mut cluster.stores {
-        assert!(store.wait(PATIENCE), "{}", store.log());
+        assert!(store.wait(TIMEOUT), "{}", store.log());
     }
     cluster.stores.iter_mut().for_each(Process::start);
     for (store, status) in cluster.stores.iter_mut().zip(&cluster.status) {
-        eventually("the store is ready", PATIENCE, || {
-            assert!(!store.has_ended(), "{} refuses to start", store.name());
+        eventually("the store is ready", TIMEOUT, || {
+            assert!(!store.has_exited(), "{} refuses to start", store.name());
             yadkv_tests::http::page(status, "/ready")
                 .ok()
                 .filter(|(code, _)| *code == 200)

@@ -79,9 +79,9 @@ fn now() -> f64 {
 }
 
 async fn put(raw: RawClient) -> Span {
-    let begun = now();
+    let started = now();
     raw.put("key", "value").await.unwrap();
-    begun..now()
+    started..now()
 }
 
 /// Connects a client and attaches strace, with `more` arguments, to all threads of every store.
@@ -129,7 +129,7 @@ async fn a_majority_syncs_before_each_acknowledgement() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn so_it_does_on_a_slow_disk_whose_syncs_overlap() {
+async fn a_majority_syncs_first_even_if_syncs_overlap() {
     let cluster = Cluster::start(&[]);
     let (raw, tracers) = trace(&cluster, &["-e", "inject=fdatasync:delay_enter=20ms"]).await;
     let mut writes = Vec::new();

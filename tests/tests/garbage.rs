@@ -8,11 +8,11 @@ use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::{
     DeleteGcBarrierRequest, GetGcStateRequest, RequestHeader, SetGcBarrierRequest,
 };
-use yadkv_tests::{Cluster, eventually, transactional_border};
+use yadkv_tests::{Cluster, eventually, txn_split_key};
 
 const KEYS: u64 = 40;
 const TIMES: u64 = 30;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn key(number: u64) -> String {
     format!("k{number:02}")
@@ -28,15 +28,15 @@ async fn write(client: &TransactionClient, time: u64) {
 }
 
 /// Counts the lock and write records of a key.
-fn past(cluster: &Cluster, number: u64) -> usize {
+fn version_count(cluster: &Cluster, number: u64) -> usize {
     cluster.ctl(&["mvcc", &key(number)]).len()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn old_states_go_and_a_barrier_keeps_them() {
+async fn gc_collects_old_versions_up_to_a_barrier() {
     let cluster = Cluster::start(&["gc.life=2s"]);
-    let border = transactional_border(&key(KEYS / 2));
-    cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &border]);
+    let boundary = txn_split_key(&key(KEYS / 2));
+    cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &boundary]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let client = client.await.unwrap();
     let transactions = client.transactions();
@@ -64,16 +64,14 @@ async fn old_states_go_and_a_barrier_keeps_them() {
     assert_eq!(set.new_barrier_info.unwrap().barrier_id, "backup");
     write(&transactions, TIMES).await;
 
-    let kept = |number| past(&cluster, number);
-    eventually(
-        "versions before the barrier are collected",
-        PATIENCE,
-        || (0..KEYS).all(|number| kept(number) == 2).then_some(()),
-    );
+    let kept = |number| version_count(&cluster, number);
+    eventually("versions before the barrier are collected", TIMEOUT, || {
+        (0..KEYS).all(|number| kept(number) == 2).then_some(())
+    });
     let snapshot = transactions.snapshot(then);
     let value = snapshot.get(key(2)).await.unwrap().unwrap();
     assert_eq!(value, format!("{} ", TIMES - 1));
-    let held = eventually("ctl reports what blocks GC", PATIENCE, || {
+    let held = eventually("ctl reports what blocks GC", TIMEOUT, || {
         let gc = cluster.ctl(&["gc"]).remove(0);
         (!gc["held_by"].is_null()).then_some(gc)
     });
@@ -91,7 +89,7 @@ async fn old_states_go_and_a_barrier_keeps_them() {
         ..Default::default()
     };
     pd.delete_gc_barrier(delete).await.unwrap();
-    eventually("the remaining old versions are collected", PATIENCE, || {
+    eventually("the remaining old versions are collected", TIMEOUT, || {
         (0..KEYS).all(|number| kept(number) == 1).then_some(())
     });
     let missed = snapshot.get(key(2)).await;
@@ -107,17 +105,17 @@ async fn old_states_go_and_a_barrier_keeps_them() {
         .await
         .unwrap();
     assert_eq!(found.unwrap(), format!("{TIMES} ").repeat(200));
-    eventually("no garbage is left", PATIENCE, || {
+    eventually("no garbage is left", TIMEOUT, || {
         (cluster.ctl(&["gc"])[0]["garbage_rows"] == 0).then_some(())
     });
     println!("{}", cluster.run(&["ctl", "--pd", &cluster.pd(), "gc"]));
-    cluster.nobody_crashed();
+    cluster.assert_no_crashes();
 }
 
 /// A slow client may try to resolve a lock after GC has removed the transaction's record from the
 /// primary, while the secondary still has its own.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_late_for_a_lock_learns_that_it_is_gone() {
+async fn resolving_a_lock_after_gc_keeps_the_committed_value() {
     let cluster = Cluster::start(&["gc.life=2s"]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let transactions = client.await.unwrap().transactions();
@@ -131,8 +129,8 @@ async fn who_asks_late_for_a_lock_learns_that_it_is_gone() {
     let alone = transactions.begin().await.unwrap();
     alone.put(key(0), "alone").unwrap();
     alone.commit().await.unwrap();
-    eventually("the primary's old version is collected", PATIENCE, || {
-        (past(&cluster, 0) == 1).then_some(())
+    eventually("the primary's old version is collected", TIMEOUT, || {
+        (version_count(&cluster, 0) == 1).then_some(())
     });
     let stored = |number| [b"x\0\0\0", key(number).as_bytes()].concat().into();
     let lock = LockInfo {

@@ -18,9 +18,9 @@ fn text(path: &Path) -> &str {
 /// Runs a command that must fail, and returns its error message.
 fn failure(cluster: &Cluster, args: &[&str]) -> String {
     let output = cluster.yadkv(args);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(!output.status.success(), "{args:?} must fail: {said}");
-    said
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(!output.status.success(), "{args:?} must fail: {message}");
+    message
 }
 
 /// Returns sorted records that span several regions and contain escaped bytes.
@@ -57,11 +57,13 @@ impl Import {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let mark = self.file.with_extension("tsv.progress");
-        let patience = Duration::from_secs(60);
-        let ended = eventually("the import checkpoints or exits", patience, || {
+        let checkpoint = self.file.with_extension("tsv.progress");
+        let time_limit = Duration::from_secs(60);
+        let ended = eventually("the import checkpoints or exits", time_limit, || {
             let ended = running.try_wait().unwrap();
-            ended.map(Some).or_else(|| mark.exists().then_some(None))
+            ended
+                .map(Some)
+                .or_else(|| checkpoint.exists().then_some(None))
         });
         assert!(
             ended.is_none(),
@@ -69,12 +71,12 @@ impl Import {
         );
         running.kill().unwrap();
         running.wait().unwrap();
-        assert!(mark.exists());
+        assert!(checkpoint.exists());
     }
 }
 
 #[test]
-fn what_was_imported_is_exported_byte_for_byte() {
+fn import_and_export_round_trip() {
     let cluster = Cluster::start(&[&borders(8)]);
     let import = Import {
         pd: cluster.pd(),
@@ -86,9 +88,9 @@ fn what_was_imported_is_exported_byte_for_byte() {
     fs::write(file, &all).unwrap();
     import.interrupt();
     let output = cluster.yadkv(&import.args());
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success(), "{said}");
-    assert!(said.contains("resuming after line"), "{said}");
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success(), "{message}");
+    assert!(message.contains("resuming after line"), "{message}");
     assert!(!file.with_extension("tsv.progress").exists());
 
     let out = file.with_file_name("out.tsv");
@@ -155,14 +157,17 @@ fn interrupt_export(pd: &str, out: &Path) {
 }
 
 #[test]
-fn a_wrong_line_is_named_before_anything_is_imported() {
+fn invalid_line_is_reported_before_anything_is_imported() {
     let cluster = Cluster::start(&[&borders(2)]);
     let (pd, file) = (cluster.pd(), cluster.folder.path().join("in.tsv"));
     let import = ["raw", "--pd", &pd, "import", text(&file)];
     fs::write(&file, "a\t1\na\t2\nb\t3\t4\nc\t5\n").unwrap();
-    let said = failure(&cluster, &import);
-    assert!(said.contains("in.tsv, line 3: found 3 fields"), "{said}");
-    assert!(said.contains("nothing was imported"), "{said}");
+    let message = failure(&cluster, &import);
+    assert!(
+        message.contains("in.tsv, line 3: found 3 fields"),
+        "{message}"
+    );
+    assert!(message.contains("nothing was imported"), "{message}");
     failure(&cluster, &["raw", "--pd", &pd, "get", "a"]);
     fs::write(&file, "a\t1\na\t2\nb\t3\nc\t5\n").unwrap();
     assert_eq!(cluster.run(&import), "4 records imported\n");
@@ -175,7 +180,7 @@ fn a_wrong_line_is_named_before_anything_is_imported() {
 }
 
 #[test]
-fn files_that_were_saved_elsewhere_are_understood() {
+fn import_detects_encodings_line_endings_and_quotes() {
     let cluster = Cluster::start(&[]);
     let (pd, file) = (cluster.pd(), cluster.folder.path().join("in.tsv"));
     let import = ["raw", "--pd", &pd, "import", text(&file)];
@@ -206,15 +211,18 @@ fn files_that_were_saved_elsewhere_are_understood() {
         (b"a;1\n", "semicolons"),
     ] {
         fs::write(&file, form).unwrap();
-        let said = failure(&cluster, &import);
-        assert!(said.contains("line 1: ") && said.contains(help), "{said}");
+        let message = failure(&cluster, &import);
+        assert!(
+            message.contains("line 1: ") && message.contains(help),
+            "{message}"
+        );
     }
     assert_eq!(cluster.run(&["raw", "--pd", &pd, "scan", "", "c"]), "");
 }
 
 /// Batches after a failed one may succeed, but a resumed import must not skip the failed batch.
 #[test]
-fn nothing_is_passed_over_behind_a_batch_that_failed() {
+fn resumed_import_does_not_skip_a_failed_batch() {
     let cluster = Cluster::start(&[&borders(2)]);
     let (pd, file) = (cluster.pd(), cluster.folder.path().join("in.tsv"));
     let import = ["raw", "--pd", &pd, "import", text(&file)];
@@ -224,21 +232,24 @@ fn nothing_is_passed_over_behind_a_batch_that_failed() {
         lines
     };
     fs::write(&file, many(&"v".repeat(9 << 20))).unwrap();
-    let said = failure(&cluster, &import);
+    let message = failure(&cluster, &import);
     assert!(
-        said.contains("lines 1 to 2"),
+        message.contains("lines 1 to 2"),
         "{}",
-        &said[..said.len().min(400)]
+        &message[..message.len().min(400)]
     );
     assert!(
-        said.contains("the first 0 lines are imported"),
+        message.contains("the first 0 lines are imported"),
         "{}",
-        &said[..said.len().min(400)]
+        &message[..message.len().min(400)]
     );
     // The checkpoint is not valid for another key space.
     let v1 = ["raw", "--pd", &pd, "--api", "v1", "import", text(&file)];
-    let said = failure(&cluster, &v1);
-    assert!(said.contains("another cluster or key space"), "{said}");
+    let message = failure(&cluster, &v1);
+    assert!(
+        message.contains("another cluster or key space"),
+        "{message}"
+    );
     fs::write(&file, many("2")).unwrap();
     assert_eq!(cluster.run(&import), "40002 records imported\n");
     let get = |key: &str| cluster.run(&["raw", "--pd", &pd, "get", key]);

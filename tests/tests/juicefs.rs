@@ -16,9 +16,9 @@ const FILES: usize = 800;
 
 fn run(command: &mut Command) -> String {
     let output = command.output().unwrap();
-    let words = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{command:?}: {words}");
-    words
+    let error_text = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{command:?}: {error_text}");
+    error_text
 }
 
 /// Returns the JuiceFS binary, downloading it on first use.
@@ -118,8 +118,8 @@ fn a_tree_survives_a_killed_store() {
     });
     cluster.stores[0].kill();
     let copied = copying.wait_with_output().unwrap();
-    let words = String::from_utf8_lossy(&copied.stderr);
-    assert!(copied.status.success(), "{words}");
+    let error_text = String::from_utf8_lossy(&copied.stderr);
+    assert!(copied.status.success(), "{error_text}");
 
     let to = format!("{}/", place("out").display());
     run(&mut command(&["sync", "jfs://volume/tree/", &to]));

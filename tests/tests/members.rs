@@ -8,9 +8,9 @@ use yadkv_client::{Client, Options};
 use yadkv_tests::load::Load;
 use yadkv_tests::{Cluster, borders, eventually};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Keeps PD from moving replicas for balance.
-const BY_HAND: &str = "schedule.balance_data=false";
+const NO_BALANCING: &str = "schedule.balance_data=false";
 
 /// Formats an id as a command-line argument.
 fn text(id: &Value) -> String {
@@ -18,7 +18,7 @@ fn text(id: &Value) -> String {
 }
 
 /// Runs a `ctl` command that must fail, and returns its error message.
-fn refusal(cluster: &Cluster, args: &[&str]) -> String {
+fn error_of(cluster: &Cluster, args: &[&str]) -> String {
     let pd = cluster.pd();
     let output = cluster.yadkv(&[&["ctl", "--pd", &pd], args].concat());
     assert!(!output.status.success(), "{args:?} must fail");
@@ -31,7 +31,7 @@ fn store_id(cluster: &Cluster, place: usize) -> String {
 }
 
 /// Returns each region's id and the stores of its peers.
-fn places(cluster: &Cluster) -> Vec<(String, Vec<String>)> {
+fn placements(cluster: &Cluster) -> Vec<(String, Vec<String>)> {
     let regions = cluster.ctl(&["region"]);
     let place = |region: Value| {
         let peers = region["peers"].as_array().unwrap();
@@ -42,7 +42,7 @@ fn places(cluster: &Cluster) -> Vec<(String, Vec<String>)> {
 }
 
 /// Waits until every region has three caught-up voters, none of them on `store`.
-fn leaves(cluster: &Cluster, store: &str, limit: Duration) {
+fn wait_until_moved_off(cluster: &Cluster, store: &str, limit: Duration) {
     eventually("replicas are elsewhere", limit, || {
         let good = |region: &Value| {
             let peers = region["peers"].as_array().unwrap();
@@ -69,24 +69,24 @@ fn spread(writer: u64, number: u64) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_move_to_a_new_store_and_back_under_load() {
     let regions = borders(6);
-    let mut cluster = Cluster::start(&[&regions, "schedule.interval=200ms", BY_HAND]);
+    let mut cluster = Cluster::start(&[&regions, "schedule.interval=200ms", NO_BALANCING]);
     let client = connect(&cluster).await;
     let load = Load::start(&client.raw(), 16, spread);
     let new = cluster.add_store();
     let (old, new) = (store_id(&cluster, 0), store_id(&cluster, new));
     load.goes_on(500, "before the moves");
 
-    for (region, _) in places(&cluster) {
+    for (region, _) in placements(&cluster) {
         cluster.ctl(&["region", "move-peer", &region, &old, &new]);
     }
-    leaves(&cluster, &old, PATIENCE);
+    wait_until_moved_off(&cluster, &old, TIMEOUT);
     load.goes_on(500, "on the new store");
-    let (region, _) = places(&cluster).swap_remove(0);
+    let (region, _) = placements(&cluster).swap_remove(0);
     cluster.transfer_leader(&region, &new);
 
     // PD removes the surplus voter automatically.
     cluster.ctl(&["region", "add-peer", &region, &old]);
-    eventually("the operator ends", PATIENCE, || {
+    eventually("the operator ends", TIMEOUT, || {
         let operators = cluster.ctl(&["operator", "list"]);
         let mut ended = operators.iter().filter(|operator| {
             text(&operator["region_id"]) == region && operator["status"] == "SUCCESS"
@@ -100,25 +100,25 @@ async fn replicas_move_to_a_new_store_and_back_under_load() {
             .any(|operator| operator["steps"].as_array().unwrap().iter().any(added))
             .then_some(())
     });
-    leaves(&cluster, "none", PATIENCE);
+    wait_until_moved_off(&cluster, "none", TIMEOUT);
     let all: Vec<String> = (0..4).map(|place| store_id(&cluster, place)).collect();
-    for (region, stores) in places(&cluster) {
+    for (region, stores) in placements(&cluster) {
         let free = all.iter().find(|store| !stores.contains(store)).unwrap();
         if stores.contains(&new) {
             cluster.ctl(&["region", "move-peer", &region, &new, free]);
         }
     }
-    leaves(&cluster, &new, PATIENCE);
+    wait_until_moved_off(&cluster, &new, TIMEOUT);
     load.goes_on(500, "after moving back");
     println!("{} writes", load.stop().await);
-    eventually("nothing is left on the new store", PATIENCE, || {
+    eventually("nothing is left on the new store", TIMEOUT, || {
         let store = cluster.ctl(&["store", &new]).swap_remove(0);
         (store["peer_count"] == 0).then_some(())
     });
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_is_gone_for_good_is_replaced_and_its_leftovers_go() {
+async fn dead_store_is_replaced_and_destroys_its_stale_replicas() {
     let dead = [
         "schedule.store_disconnect_time=3s",
         "schedule.store_dead_time=3s",
@@ -129,7 +129,7 @@ async fn a_store_that_is_gone_for_good_is_replaced_and_its_leftovers_go() {
         dead[0],
         dead[1],
         "schedule.interval=200ms",
-        BY_HAND,
+        NO_BALANCING,
     ];
     let mut cluster = Cluster::start(&settings);
     let client = connect(&cluster).await;
@@ -140,7 +140,7 @@ async fn a_store_that_is_gone_for_good_is_replaced_and_its_leftovers_go() {
 
     cluster.stores[1].kill();
     let killed = Instant::now();
-    leaves(&cluster, &gone, PATIENCE);
+    wait_until_moved_off(&cluster, &gone, TIMEOUT);
     println!("replaced after {:?}", killed.elapsed());
     // On a busy machine another store could be declared dead and have its replicas moved to the
     // returning one.
@@ -149,16 +149,16 @@ async fn a_store_that_is_gone_for_good_is_replaced_and_its_leftovers_go() {
 
     // The store returns with stale replicas. It destroys them and can then receive new ones.
     cluster.stores[1].start();
-    eventually("the stale replicas are destroyed", PATIENCE, || {
+    eventually("the stale replicas are destroyed", TIMEOUT, || {
         let store = cluster.ctl(&["store", &gone]).swap_remove(0);
         (store["state"] == "Up" && store["peer_count"] == 0).then_some(())
     });
-    let (region, stores) = places(&cluster).swap_remove(0);
+    let (region, stores) = placements(&cluster).swap_remove(0);
     cluster.ctl(&["region", "move-peer", &region, &stores[0], &gone]);
-    leaves(&cluster, "none", PATIENCE);
-    eventually("it has a replica", PATIENCE, || {
-        let places = places(&cluster);
-        let found = places.iter().find(|(id, _)| *id == region).unwrap();
+    wait_until_moved_off(&cluster, "none", TIMEOUT);
+    eventually("it has a replica", TIMEOUT, || {
+        let placements = placements(&cluster);
+        let found = placements.iter().find(|(id, _)| *id == region).unwrap();
         found.1.contains(&gone).then_some(())
     });
     load.goes_on(500, "after the store returned");
@@ -166,20 +166,20 @@ async fn a_store_that_is_gone_for_good_is_replaced_and_its_leftovers_go() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn orders_that_make_no_sense_are_refused() {
-    let mut cluster = Cluster::start(&["schedule.store_disconnect_time=2s", BY_HAND]);
-    let (region, stores) = eventually("a region has reported", PATIENCE, || {
-        let found = places(&cluster).swap_remove(0);
+async fn invalid_operators_are_rejected() {
+    let mut cluster = Cluster::start(&["schedule.store_disconnect_time=2s", NO_BALANCING]);
+    let (region, stores) = eventually("a region has reported", TIMEOUT, || {
+        let found = placements(&cluster).swap_remove(0);
         let store = found.1[0].clone();
         let args = ["region", "remove-peer", &found.0, "999"];
-        refusal(&cluster, &args)
+        error_of(&cluster, &args)
             .contains("no peer")
             .then_some((found, store))
             .map(|one| one.0)
     });
     let refused = |args: &[&str], sign: &str| {
-        let said = refusal(&cluster, args);
-        assert!(said.contains(sign), "{args:?}: {said}");
+        let message = error_of(&cluster, args);
+        assert!(message.contains(sign), "{args:?}: {message}");
     };
     refused(
         &["region", "add-peer", "99999", &stores[0]],
@@ -193,36 +193,36 @@ async fn orders_that_make_no_sense_are_refused() {
     );
     refused(&["region", "transfer-leader", &region, "99999"], "no peer");
     refused(&["operator", "cancel", &region], "not asked");
-    assert_eq!(places(&cluster).swap_remove(0).1, stores);
+    assert_eq!(placements(&cluster).swap_remove(0).1, stores);
 
     let new = cluster.add_store();
     let id = store_id(&cluster, new);
     cluster.stores[new].kill();
-    eventually("the store is Disconnected", PATIENCE, || {
+    eventually("the store is Disconnected", TIMEOUT, || {
         let store = cluster.ctl(&["store", &id]).swap_remove(0);
         (store["state"] == "Disconnected").then_some(())
     });
-    let said = refusal(&cluster, &["region", "add-peer", &region, &id]);
-    assert!(said.contains("Disconnected"), "{said}");
+    let message = error_of(&cluster, &["region", "add-peer", &region, &id]);
+    assert!(message.contains("Disconnected"), "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stores_leave_and_lost_ones_are_replaced_at_the_same_address() {
+async fn stores_are_decommissioned_and_replaced_at_the_same_address() {
     let regions = borders(6);
-    let mut cluster = Cluster::start(&[&regions, "schedule.interval=200ms", BY_HAND]);
+    let mut cluster = Cluster::start(&[&regions, "schedule.interval=200ms", NO_BALANCING]);
     let client = connect(&cluster).await;
     let load = Load::start(&client.raw(), 8, spread);
-    let said = refusal(&cluster, &["store", "remove", &store_id(&cluster, 0)]);
-    assert!(said.contains("add a store first"), "{said}");
+    let message = error_of(&cluster, &["store", "remove", &store_id(&cluster, 0)]);
+    assert!(message.contains("add a store first"), "{message}");
     cluster.add_store();
     let leaves_now = store_id(&cluster, 0);
     load.goes_on(300, "before a store leaves");
 
     cluster.ctl(&["store", "remove", &leaves_now]);
-    assert!(!cluster.stores[0].wait(PATIENCE), "a removed store ends");
+    assert!(!cluster.stores[0].wait(TIMEOUT), "a removed store ends");
     let log = cluster.stores[0].log();
     assert!(log.contains("was removed from the cluster"), "{log}");
-    leaves(&cluster, &leaves_now, PATIENCE);
+    wait_until_moved_off(&cluster, &leaves_now, TIMEOUT);
     load.goes_on(300, "after it left");
 
     // Simulate a lost disk: the store restarts empty at its old address.
@@ -230,19 +230,19 @@ async fn stores_leave_and_lost_ones_are_replaced_at_the_same_address() {
     cluster.stores[1].kill();
     fs::remove_dir_all(cluster.stores[1].data()).unwrap();
     cluster.stores[1].start();
-    assert!(!cluster.stores[1].wait(PATIENCE), "the address is taken");
+    assert!(!cluster.stores[1].wait(TIMEOUT), "the address is taken");
     let log = cluster.stores[1].log();
     assert!(
         log.contains(&format!("yadkv ctl store remove {lost}")),
         "{log}"
     );
-    eventually("a disconnected store may be removed", PATIENCE, || {
+    eventually("a disconnected store may be removed", TIMEOUT, || {
         let pd = cluster.pd();
         let output = cluster.yadkv(&["ctl", "--pd", &pd, "store", "remove", &lost]);
         output.status.success().then_some(())
     });
     cluster.stores[1].start();
-    leaves(&cluster, &lost, PATIENCE);
+    wait_until_moved_off(&cluster, &lost, TIMEOUT);
     assert_ne!(store_id(&cluster, 1), lost);
     load.goes_on(300, "with the new store");
     println!("{} writes", load.stop().await);

@@ -9,15 +9,15 @@ use yadkv_tests::http::page;
 use yadkv_tests::load::Load;
 use yadkv_tests::{Cluster, Process, borders, eventually};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Regions of keyspace DEFAULT.
 const REGIONS: u32 = 16;
 
 /// Runs a `ctl` command that must fail, and returns its error once the regions have sent
 /// heartbeats.
-fn refusal(cluster: &Cluster, args: &[&str]) -> String {
+fn error_of(cluster: &Cluster, args: &[&str]) -> String {
     let pd = cluster.pd();
-    eventually("regions report", PATIENCE, || {
+    eventually("regions report", TIMEOUT, || {
         let output = cluster.yadkv(&[&["ctl", "--pd", &pd], args].concat());
         assert!(!output.status.success(), "{args:?} must fail");
         let reason = String::from_utf8(output.stderr).unwrap();
@@ -36,7 +36,7 @@ fn regions(cluster: &Cluster) -> Vec<String> {
 fn merge(cluster: &Cluster, source: &str, target: &str) {
     let pd = cluster.pd();
     let order = ["ctl", "--pd", &pd, "region", "merge", source, target];
-    eventually(&format!("{source} merges into {target}"), PATIENCE, || {
+    eventually(&format!("{source} merges into {target}"), TIMEOUT, || {
         if !regions(cluster).iter().any(|region| region == source) {
             return Some(());
         }
@@ -52,7 +52,7 @@ fn spread(writer: u64, number: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn regions_become_one_under_load() {
+async fn regions_merge_under_load() {
     let borders = borders(REGIONS);
     let mut cluster = Cluster::start(&[&borders, "schedule.interval=200ms"]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
@@ -86,11 +86,11 @@ async fn regions_become_one_under_load() {
 }
 
 #[test]
-fn merges_that_make_no_sense_are_refused() {
+fn invalid_merges_are_rejected() {
     let cluster = Cluster::start(&[&borders(3)]);
     let all = regions(&cluster);
     let refused =
-        |source: &str, target: &str| refusal(&cluster, &["region", "merge", source, target]);
+        |source: &str, target: &str| error_of(&cluster, &["region", "merge", source, target]);
     let reason = refused(&all[0], &all[2]);
     assert!(reason.contains("are no neighbours"), "{reason}");
     let reason = refused(&all[0], &all[1]);
@@ -107,7 +107,7 @@ fn merges_that_make_no_sense_are_refused() {
 /// Regions that a deletion has emptied are merged. Manual splits and the boundaries that clients
 /// rely on are kept.
 #[tokio::test(flavor = "multi_thread")]
-async fn small_regions_become_one_by_themselves() {
+async fn small_regions_merge_automatically() {
     let cluster = Cluster::start(&[
         "region.split_keys=1000",
         "schedule.merge_pause=1s",
@@ -123,13 +123,13 @@ async fn small_regions_become_one_by_themselves() {
         let pairs = (first..first + 1000).map(|number| (key(number), "1"));
         raw.batch_put(pairs).await.unwrap();
     }
-    eventually("regions split", PATIENCE, || {
+    eventually("regions split", TIMEOUT, || {
         (regions(&cluster).len() >= before + 10).then_some(())
     });
     raw.delete_range(key(100), key(19_900)).await.unwrap();
     let began = Instant::now();
     // A region's size check runs at most every 30 s.
-    eventually("small regions merge", 3 * PATIENCE, || {
+    eventually("small regions merge", 3 * TIMEOUT, || {
         (regions(&cluster).len() == before).then_some(())
     });
     println!("merged after {:?}", began.elapsed());
@@ -154,7 +154,7 @@ fn replicas(cluster: &Cluster) -> Option<Vec<Value>> {
 /// Restarts all stores gracefully, which flushes their memtables.
 fn restart(cluster: &mut Cluster) {
     // A store that applied a write after the restart would learn of the size change from it.
-    eventually("all replicas have applied their logs", PATIENCE, || {
+    eventually("all replicas have applied their logs", TIMEOUT, || {
         let all = replicas(cluster)?;
         let agree = |one: &Value, other: &Value| {
             one["region_id"] != other["region_id"]
@@ -167,7 +167,7 @@ fn restart(cluster: &mut Cluster) {
         store.signal(Signal::TERM);
     }
     for store in &mut cluster.stores {
-        assert!(store.wait(PATIENCE));
+        assert!(store.wait(TIMEOUT));
     }
     cluster.stores.iter_mut().for_each(Process::start);
 }
@@ -175,7 +175,7 @@ fn restart(cluster: &mut Cluster) {
 /// Sums the approximate key counts, once every leader has one.
 fn pairs_by_leaders(cluster: &Cluster) -> u64 {
     let count = regions(cluster).len();
-    eventually("leaders know their sizes", PATIENCE, || {
+    eventually("leaders know their sizes", TIMEOUT, || {
         let pairs = |replica: &Value| replica["approximate_keys"].as_u64();
         let known: Vec<u64> = replicas(cluster)?.iter().filter_map(pairs).collect();
         (known.len() == count).then(|| known.iter().sum())
@@ -195,12 +195,12 @@ async fn an_emptied_region_is_small_after_a_restart() {
         raw.batch_put(pairs).await.unwrap();
     }
     restart(&mut cluster);
-    eventually("the estimate includes the keys", PATIENCE, || {
+    eventually("the estimate includes the keys", TIMEOUT, || {
         (pairs_by_leaders(&cluster) > 10_000).then_some(())
     });
     raw.delete_range("", key(19_900)).await.unwrap();
     restart(&mut cluster);
-    eventually("the estimate excludes deleted keys", PATIENCE, || {
+    eventually("the estimate excludes deleted keys", TIMEOUT, || {
         (pairs_by_leaders(&cluster) == 100).then_some(())
     });
 }

@@ -20,7 +20,7 @@ use yadkv_tests::load::Load;
 use yadkv_tests::prometheus::Prometheus;
 use yadkv_tests::{Cluster, borders, eventually};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// The window for the dashboards' rates: ten scrapes.
 const RATE_INTERVAL: &str = "10s";
 
@@ -28,12 +28,12 @@ const RATE_INTERVAL: &str = "10s";
 const EMPTY: [(&str, &str); 1] = [("Which alerts fire?", "none does")];
 
 /// An application's metrics endpoint, served until this value is dropped.
-struct Page {
+struct MetricsEndpoint {
     address: String,
     serving: JoinHandle<()>,
 }
 
-impl Page {
+impl MetricsEndpoint {
     async fn serve(registry: Registry) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -52,7 +52,7 @@ impl Page {
     }
 }
 
-impl Drop for Page {
+impl Drop for MetricsEndpoint {
     fn drop(&mut self) {
         self.serving.abort();
     }
@@ -69,7 +69,7 @@ fn alerts() -> Vec<Alert> {
 }
 
 /// Checks that every dashboard query succeeds and, except for [`EMPTY`], returns data.
-fn ask_dashboards(prometheus: &Prometheus) {
+fn check_dashboards(prometheus: &Prometheus) {
     let mut unknown: BTreeSet<&str> = EMPTY.iter().map(|(title, _)| *title).collect();
     for dashboard in dashboards::all() {
         for panel in &dashboard.panels {
@@ -82,7 +82,7 @@ fn ask_dashboards(prometheus: &Prometheus) {
                     assert!(found.is_empty(), "{place}: {found:?}");
                     continue;
                 }
-                eventually(&place, PATIENCE, || {
+                eventually(&place, TIMEOUT, || {
                     let found = prometheus.query(&query).unwrap();
                     (!found.is_empty()).then_some(())
                 });
@@ -96,12 +96,12 @@ fn ask_dashboards(prometheus: &Prometheus) {
 }
 
 /// Checks that every alert rule evaluates, none fires, and every selector matches a series.
-fn ask_rules(prometheus: &Prometheus) {
-    let judged = prometheus.rules().unwrap();
-    assert_eq!(judged.len(), alerts().len());
-    eventually("every rule is evaluated", PATIENCE, || {
-        let mut judged = prometheus.rules().unwrap().into_iter();
-        judged.all(|rule| rule["health"] == "ok").then_some(())
+fn check_rules(prometheus: &Prometheus) {
+    let evaluated = prometheus.rules().unwrap();
+    assert_eq!(evaluated.len(), alerts().len());
+    eventually("every rule is evaluated", TIMEOUT, || {
+        let mut evaluated = prometheus.rules().unwrap().into_iter();
+        evaluated.all(|rule| rule["health"] == "ok").then_some(())
     });
     for rule in prometheus.rules().unwrap() {
         assert_ne!(rule["state"], "firing", "{rule}");
@@ -120,7 +120,7 @@ fn ask_rules(prometheus: &Prometheus) {
 }
 
 /// Checks that a server or the SDK exports every documented metric.
-fn look_at_pages(cluster: &Cluster, clients: &Page) {
+fn check_exported_metrics(cluster: &Cluster, clients: &MetricsEndpoint) {
     let pds = cluster.pds.iter().map(|pd| pd.address());
     let mut text = String::new();
     for address in pds.chain(cluster.status.iter().map(String::as_str)) {
@@ -142,7 +142,7 @@ fn look_at_pages(cluster: &Cluster, clients: &Page) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn prometheus_answers_what_dashboards_and_rules_ask() {
+async fn dashboard_and_alert_queries_find_their_series() {
     let quick = [
         "schedule.store_disconnect_time=3s",
         "store.heartbeat_interval=500ms",
@@ -155,7 +155,7 @@ async fn prometheus_answers_what_dashboards_and_rules_ask() {
         timeout,
         ..Options::default()
     };
-    let clients = Page::serve(registry).await;
+    let clients = MetricsEndpoint::serve(registry).await;
     let rules = root().join(rules::PATH);
     let prometheus = Prometheus::start(&cluster, &clients.address, &rules);
     let client = Client::connect(cluster.endpoints.clone(), options(Duration::from_secs(20)));
@@ -165,8 +165,8 @@ async fn prometheus_answers_what_dashboards_and_rules_ask() {
     load.goes_on(200, "while Prometheus scrapes");
     client.timestamp().await.unwrap();
     raw.scan_all("", "", ScanOptions::default()).await.unwrap();
-    ask_dashboards(&prometheus);
-    ask_rules(&prometheus);
+    check_dashboards(&prometheus);
+    check_rules(&prometheus);
     load.stop().await;
 
     cluster.stores[0].kill();
@@ -179,17 +179,17 @@ async fn prometheus_answers_what_dashboards_and_rules_ask() {
             .into_iter()
             .find(|alert| alert.name == name)
             .unwrap();
-        eventually(&format!("{name} detects the outage"), PATIENCE, || {
+        eventually(&format!("{name} detects the outage"), TIMEOUT, || {
             let found = prometheus.query(alert.expr).unwrap();
             (!found.is_empty()).then_some(())
         });
     }
-    look_at_pages(&cluster, &clients);
+    check_exported_metrics(&cluster, &clients);
 }
 
 /// The CLI must accept the subcommands and flags of every command in a runbook.
 #[test]
-fn runbooks_name_commands_that_there_are() {
+fn runbook_commands_exist() {
     let mut commands = BTreeSet::new();
     for entry in std::fs::read_dir(root().join(rules::RUNBOOKS)).unwrap() {
         let text = std::fs::read_to_string(entry.unwrap().path()).unwrap();
@@ -206,7 +206,7 @@ fn runbooks_name_commands_that_there_are() {
         words.push("--help");
         let mut yadkv = std::process::Command::new(yadkv_tests::binary());
         let output = yadkv.args(&words).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "yadkv {command}: {said}");
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "yadkv {command}: {message}");
     }
 }

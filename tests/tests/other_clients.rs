@@ -21,32 +21,32 @@ const KEYS: u64 = 6000;
 const REGIONS: usize = 6;
 
 /// A running client program.
-struct Walker {
+struct ClientProcess {
     child: Child,
     steps: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    responses: BufReader<ChildStdout>,
 }
 
-impl Walker {
+impl ClientProcess {
     fn start(command: &mut Command) -> Self {
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = piped.spawn().unwrap();
         Self {
             steps: child.stdin.take().unwrap(),
-            answers: BufReader::new(child.stdout.take().unwrap()),
+            responses: BufReader::new(child.stdout.take().unwrap()),
             child,
         }
     }
 
     fn ask(&mut self, step: &str) -> Value {
         writeln!(self.steps, "{step}").unwrap();
-        let mut answer = String::new();
-        self.answers.read_line(&mut answer).unwrap();
-        serde_json::from_str(&answer).unwrap_or_else(|_| panic!("{step}: {answer:?}"))
+        let mut response = String::new();
+        self.responses.read_line(&mut response).unwrap();
+        serde_json::from_str(&response).unwrap_or_else(|_| panic!("{step}: {response:?}"))
     }
 }
 
-impl Drop for Walker {
+impl Drop for ClientProcess {
     fn drop(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -68,9 +68,9 @@ fn built(name: &str) -> PathBuf {
 
 fn run(command: &mut Command) {
     let output = command.output().unwrap();
-    let words = String::from_utf8_lossy(&output.stderr);
+    let error_text = String::from_utf8_lossy(&output.stderr);
     let more = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{command:?}: {words}{more}");
+    assert!(output.status.success(), "{command:?}: {error_text}{more}");
 }
 
 fn regions(cluster: &Cluster) -> usize {
@@ -81,7 +81,12 @@ fn regions(cluster: &Cluster) -> usize {
 
 /// Checks that every scan finds each key exactly once, before and after a range deletion. With
 /// `splits`, the client also splits regions.
-fn walk(start: impl Fn(&str, &str) -> Walker, apis: &[&str], counts: &[&str], cuts: bool) {
+fn check_scans(
+    start: impl Fn(&str, &str) -> ClientProcess,
+    apis: &[&str],
+    counts: &[&str],
+    splits: bool,
+) {
     let cluster = Cluster::start(&["region.split_keys=500"]);
     let pd = cluster.endpoints.join(",");
     // Remove the key that the harness's readiness probe wrote.
@@ -94,20 +99,20 @@ fn walk(start: impl Fn(&str, &str) -> Walker, apis: &[&str], counts: &[&str], cu
     };
     for api in apis {
         let before = regions(&cluster);
-        let mut walker = start(&pd, api);
-        walker.ask(&format!("put {KEYS}"));
+        let mut process = start(&pd, api);
+        process.ask(&format!("put {KEYS}"));
         eventually("the regions split", Duration::from_secs(60), || {
             (regions(&cluster) >= before + REGIONS).then_some(())
         });
-        assert_eq!(walker.ask("count"), all(KEYS), "{api}");
+        assert_eq!(process.ask("count"), all(KEYS), "{api}");
         // The range spans several regions, and neither end is a region boundary.
-        walker.ask("delete user00000700 user00005200");
-        assert_eq!(walker.ask("count"), all(KEYS - 4500), "{api}");
-        if cuts {
+        process.ask("delete user00000700 user00005200");
+        assert_eq!(process.ask("count"), all(KEYS - 4500), "{api}");
+        if splits {
             let before = regions(&cluster);
-            walker.ask("cut user00000100x user00005900x");
+            process.ask("cut user00000100x user00005900x");
             assert_eq!(regions(&cluster), before + 2, "{api}");
-            assert_eq!(walker.ask("count"), all(KEYS - 4500), "{api}");
+            assert_eq!(process.ask("count"), all(KEYS - 4500), "{api}");
         }
     }
 }
@@ -120,28 +125,30 @@ fn go() {
     run(build.current_dir(sources("go")));
     let start = |kind| {
         let program = program.clone();
-        move |pd: &str, api: &str| Walker::start(Command::new(&program).args([pd, api, kind]))
+        move |pd: &str, api: &str| {
+            ClientProcess::start(Command::new(&program).args([pd, api, kind]))
+        }
     };
     let counts = ["first", "fresh", "cached", "checksum"];
-    walk(start("raw"), &APIS, &counts, false);
-    walk(start("transactions"), &APIS, &counts[..3], false);
+    check_scans(start("raw"), &APIS, &counts, false);
+    check_scans(start("transactions"), &APIS, &counts[..3], false);
     let mut cluster = Cluster::start(&[]);
     let pd = cluster.pd();
-    let mut walker = start("transactions")(&pd, "v2");
+    let mut process = start("transactions")(&pd, "v2");
     // Both keys are in one region, so these transactions use 1PC.
-    assert_eq!(walker.ask("contend"), json!({ "number": 200 }));
-    let border = yadkv_tests::transactional_border("m");
-    cluster.run(&["ctl", "--pd", &pd, "region", "split", &border]);
+    assert_eq!(process.ask("contend"), json!({ "number": 200 }));
+    let boundary = yadkv_tests::txn_split_key("m");
+    cluster.run(&["ctl", "--pd", &pd, "region", "split", &boundary]);
     // After the split they use async commit.
-    assert_eq!(walker.ask("contend"), json!({ "number": 400 }));
+    assert_eq!(process.ask("contend"), json!({ "number": 400 }));
     // Pessimistic transactions lock the counter first, so no increment has to be retried.
-    assert_eq!(walker.ask("contend locked"), json!({ "number": 600 }));
-    assert_eq!(walker.ask("cross"), json!({ "deadlocks": 1 }));
-    reads_are_spread(&cluster, &mut walker);
+    assert_eq!(process.ask("contend locked"), json!({ "number": 600 }));
+    assert_eq!(process.ask("cross"), json!({ "deadlocks": 1 }));
+    check_replica_reads(&cluster, &mut process);
     let fresh = || start("transactions")(&pd, "v2");
-    a_learner_answers(&mut cluster, fresh);
+    check_learner_reads(&mut cluster, fresh);
     cluster.run(&["ctl", "--pd", &pd, "config", "set", "gc.life=1s"]);
-    assert_eq!(walker.ask("outlive"), json!({ "refused": true }));
+    assert_eq!(process.ask("outlive"), json!({ "refused": true }));
 }
 
 /// Returns the number of transactional gets served by the store with this status address.
@@ -154,9 +161,9 @@ fn gets(status: &str) -> u64 {
 }
 
 /// Checks that replica reads are spread evenly over the three stores and are never stale.
-fn reads_are_spread(cluster: &Cluster, walker: &mut Walker) {
+fn check_replica_reads(cluster: &Cluster, process: &mut ClientProcess) {
     let before: Vec<u64> = cluster.status.iter().map(|one| gets(one)).collect();
-    assert_eq!(walker.ask("spread"), json!({ "old": 0 }));
+    assert_eq!(process.ask("spread"), json!({ "old": 0 }));
     let now = cluster.status.iter().map(|one| gets(one)).zip(before);
     let answered: Vec<u64> = now.map(|(now, before)| now - before).collect();
     let share = answered.iter().sum::<u64>() / 3;
@@ -168,18 +175,18 @@ fn reads_are_spread(cluster: &Cluster, walker: &mut Walker) {
 }
 
 /// Checks that a learner on its own store serves learner reads, and that they are never stale.
-fn a_learner_answers(cluster: &mut Cluster, client: impl Fn() -> Walker) {
+fn check_learner_reads(cluster: &mut Cluster, client: impl Fn() -> ClientProcess) {
     let far = cluster.add_store();
     cluster.stores[far].kill();
     cluster.stores[far].set("store.labels=zone=far");
     cluster.stores[far].start();
     let rule = "rule set far --learners 1 --learner-stores zone=far";
     let rule: Vec<_> = rule.split(' ').collect();
-    let patience = Duration::from_secs(60);
-    eventually("the store is known by its zone", patience, || {
+    let time_limit = Duration::from_secs(60);
+    eventually("the store is known by its zone", time_limit, || {
         cluster.rows(&rule)
     });
-    eventually("every region has a learner", patience, || {
+    eventually("every region has a learner", time_limit, || {
         let rule = cluster.rows(&["rule"])?.swap_remove(0);
         let obeyed = rule["region_count"] != 0 && rule["astray_count"] == 0;
         obeyed.then_some(())
@@ -203,20 +210,23 @@ fn java() {
     run(build.current_dir(sources("java")));
     let libraries = std::fs::read_to_string(classpath).unwrap();
     let classes = format!("{}:{libraries}", out.join("classes").display());
-    walk(
-        |pd, api| Walker::start(tools::command("java").args(["-cp", &classes, "Walk", pd, api])),
+    check_scans(
+        |pd, api| {
+            ClientProcess::start(tools::command("java").args(["-cp", &classes, "Walk", pd, api]))
+        },
         &APIS,
         &["first", "fresh", "cached"],
         true,
     );
     let cluster = Cluster::start(&[]);
-    let border = yadkv_tests::transactional_border("b");
-    cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &border]);
+    let boundary = yadkv_tests::txn_split_key("b");
+    cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &boundary]);
     for api in APIS {
         let mut java = tools::command("java");
-        let mut walker = Walker::start(java.args(["-cp", &classes, "Walk", &cluster.pd(), api]));
+        let mut process =
+            ClientProcess::start(java.args(["-cp", &classes, "Walk", &cluster.pd(), api]));
         let changed = json!({ "before": "", "after": "12" });
-        assert_eq!(walker.ask("transact"), changed, "{api}");
+        assert_eq!(process.ask("transact"), changed, "{api}");
     }
 }
 
@@ -229,15 +239,15 @@ fn python() {
     let start = |pd: &str, kind: &str| {
         let mut python = tools::command("python3");
         python.arg(sources.join("walk.py")).args([pd, kind]);
-        Walker::start(python.env("PYTHONPATH", &packages))
+        ClientProcess::start(python.env("PYTHONPATH", &packages))
     };
     let counts = ["first", "fresh", "cached"];
-    walk(|pd, _| start(pd, "raw"), &APIS[..1], &counts, false);
+    check_scans(|pd, _| start(pd, "raw"), &APIS[..1], &counts, false);
     assert!(
         packages.join("tikv_client").exists(),
         "tikv-client is published only for Python 3.11 on x86-64: run `make setup-test` on such a machine"
     );
-    walk(
+    check_scans(
         |pd, _| start(pd, "transactions"),
         &APIS[..1],
         &counts,
@@ -246,19 +256,19 @@ fn python() {
     // This client looks up new regions right after a split and never refreshes what it has cached.
     let cluster = Cluster::start(&[]);
     let pd = cluster.pd();
-    let mut walker = start(&pd, "transactions");
-    walker.ask("put 100");
+    let mut process = start(&pd, "transactions");
+    process.ask("put 100");
     std::thread::scope(|scope| {
-        let cuts = scope.spawn(|| {
+        let splits = scope.spawn(|| {
             for number in 1..40 {
                 let key = yadkv_proto::codec::encode(format!("user{number:08}").as_bytes());
                 let key = key.escape_ascii().to_string();
                 cluster.run(&["ctl", "--pd", &pd, "region", "split", "--api", "v1", &key]);
             }
         });
-        while !cuts.is_finished() {
-            walker.ask("put 100");
+        while !splits.is_finished() {
+            process.ask("put 100");
         }
     });
-    assert_eq!(walker.ask("count")["first"], 100);
+    assert_eq!(process.ask("count")["first"], 100);
 }

@@ -8,7 +8,7 @@ use yadkv_tests::Cluster;
 
 #[test]
 #[ignore = "slow to build: run `make programs`"]
-fn surrealdb_keeps_its_records_here() {
+fn surrealdb_runs_on_yadkv() {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("programs/surrealdb");
     let built = Path::new(env!("CARGO_TARGET_TMPDIR")).join("surrealdb");
     let mut build = Command::new("cargo");
@@ -21,6 +21,6 @@ fn surrealdb_keeps_its_records_here() {
     let members = cluster.pd();
     let pd = members.split(',').next().unwrap();
     let ran = Command::new(program).arg(pd).output().unwrap();
-    let words = String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.success(), "{words}");
+    let error_text = String::from_utf8_lossy(&ran.stderr);
+    assert!(ran.status.success(), "{error_text}");
 }

@@ -11,7 +11,7 @@ use yadkv_tests::{Cluster, eventually, scatter};
 
 /// The longest time that a store delays a split response while it reports the split to PD.
 const REPORT_WAIT: Duration = Duration::from_millis(200);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn client(cluster: &Cluster, api: Api) -> Client {
     let options = Options {
@@ -27,7 +27,7 @@ fn user(number: u64) -> String {
 }
 
 /// Returns the start keys of all regions that PD knows.
-async fn borders(client: &Client) -> Vec<Vec<u8>> {
+async fn boundaries(client: &Client) -> Vec<Vec<u8>> {
     let regions = client.admin().regions("", 0).await.unwrap();
     let descriptors = regions.into_iter().filter_map(|found| found.region);
     descriptors
@@ -37,14 +37,14 @@ async fn borders(client: &Client) -> Vec<Vec<u8>> {
 
 /// Package names share long prefixes, and keys of both API versions share one region map.
 #[tokio::test(flavor = "multi_thread")]
-async fn packages_are_cut_by_number_while_a_store_is_gone() {
+async fn regions_split_by_key_count_while_a_store_is_down() {
     let records = packages();
     let mut cluster = Cluster::start(&["region.split_keys=2000", "store.memory=256MiB"]);
     for api in [Api::V1, Api::default()] {
         let client = client(&cluster, api.clone()).await;
         let raw = client.raw();
         raw.delete("ready").await.unwrap();
-        let before = borders(&client).await.len();
+        let before = boundaries(&client).await.len();
         let victim = cluster.stores.len() - 1;
         import(&raw, &records, || cluster.stores[victim].kill()).await;
         read_back(&raw, &records).await;
@@ -55,7 +55,7 @@ async fn packages_are_cut_by_number_while_a_store_is_gone() {
         let least = records.len() / 4000;
         let mut after = 0;
         for _ in 0..500 {
-            after = borders(&client).await.len() - before;
+            after = boundaries(&client).await.len() - before;
             if after >= least {
                 break;
             }
@@ -92,7 +92,7 @@ impl Load {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cuts_by_hand_go_unnoticed_under_load() {
+async fn manual_splits_cause_no_client_errors() {
     // If leadership moves before the split is applied, the client may learn of the split from any
     // store at any time. Balancing is off to prevent that.
     let cluster = Cluster::start(&[
@@ -114,17 +114,17 @@ async fn cuts_by_hand_go_unnoticed_under_load() {
             (load.calls.load(Ordering::Relaxed) >= from + more).then_some(())
         });
     };
-    let published = tikv_client::RawClient::new(cluster.endpoints.clone())
+    let upstream = tikv_client::RawClient::new(cluster.endpoints.clone())
         .await
         .unwrap();
-    published
+    upstream
         .put("user-published".to_owned(), "1")
         .await
         .unwrap();
     for number in [5000, 2500, 7500] {
         enough(200);
         let key = user(number);
-        let begun = Instant::now();
+        let started = Instant::now();
         let regions = client
             .admin()
             .split_regions([key.clone().into()], None)
@@ -135,13 +135,13 @@ async fn cuts_by_hand_go_unnoticed_under_load() {
         assert_eq!(regions[1].start_key, key.as_bytes());
         // PD learns of the split before the client does, unless the report takes longer than
         // `REPORT_WAIT`.
-        let is_in_time = begun.elapsed() < REPORT_WAIT;
-        let border = key.into_bytes();
-        while !borders(&client).await.contains(&border) {
+        let is_in_time = started.elapsed() < REPORT_WAIT;
+        let boundary = key.into_bytes();
+        while !boundaries(&client).await.contains(&boundary) {
             assert!(!is_in_time, "the client learned of the split before PD");
-            assert!(begun.elapsed() < PATIENCE, "PD lacks the boundary");
+            assert!(started.elapsed() < TIMEOUT, "PD lacks the boundary");
         }
-        let value = published.get("user-published".to_owned()).await.unwrap();
+        let value = upstream.get("user-published".to_owned()).await.unwrap();
         assert_eq!(value, Some(b"1".to_vec()));
     }
     let many: Vec<_> = (1..100)
@@ -154,14 +154,14 @@ async fn cuts_by_hand_go_unnoticed_under_load() {
     for writer in writers {
         writer.await.unwrap();
     }
-    let scanned = published.scan(user(0)..user(9999), 10_000).await.unwrap();
+    let scanned = upstream.scan(user(0)..user(9999), 10_000).await.unwrap();
     let raw = client.raw();
     let own = raw.scan_all(user(0), user(9999), Default::default());
     assert_eq!(scanned.len(), own.await.unwrap().len());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_cuts_are_refused_by_name() {
+async fn invalid_split_keys_are_rejected() {
     let cluster = Cluster::start(&[]);
     let pd = cluster.pd();
     let ctl = |args: &[&str]| cluster.yadkv(&[&["ctl", "--pd", &pd, "region"], args].concat());
@@ -188,27 +188,35 @@ async fn bad_cuts_are_refused_by_name() {
 
 /// A client pre-splits and scatters a range before a bulk load.
 #[tokio::test(flavor = "multi_thread")]
-async fn borders_that_were_asked_for_are_there_and_led_everywhere() {
+async fn split_and_scatter_spreads_leaders() {
     // Balancing is off, so only the scatter can spread the leaders.
     let cluster = Cluster::start(&["schedule.balance_leaders=false"]);
     let client = client(&cluster, Api::default()).await;
-    let wanted: Vec<_> = (0..60).map(scatter::border).collect();
+    let wanted: Vec<_> = (0..60).map(scatter::boundary).collect();
     scatter::split_and_scatter(&cluster, &wanted).await;
-    let there = borders(&client).await;
-    assert!(wanted.iter().all(|border| there.contains(&border.to_vec())));
-    scatter::wait_until_even(&cluster, &client, &wanted).await;
+    let there = boundaries(&client).await;
+    assert!(
+        wanted
+            .iter()
+            .all(|boundary| there.contains(&boundary.to_vec()))
+    );
+    scatter::wait_until_balanced(&cluster, &client, &wanted).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_region_gets_more_borders_than_one_split_makes() {
+async fn split_keys_beyond_one_batch_are_applied() {
     let cluster = Cluster::start(&["schedule.balance_leaders=false", "region.rest_after=1s"]);
     let client = client(&cluster, Api::default()).await;
-    let wanted: Vec<_> = (0..2 * (CUTS_MAX + 2)).map(scatter::border).collect();
+    let wanted: Vec<_> = (0..2 * (CUTS_MAX + 2)).map(scatter::boundary).collect();
     let (of_stores, of_pd) = wanted.split_at(wanted.len() / 2);
     let parts = client.admin().split_regions(of_stores.to_vec(), None).await;
     let starts = parts.unwrap().into_iter().map(|part| part.start_key);
     assert!(starts.skip(1).eq(of_stores.iter().cloned()));
     scatter::split_and_scatter(&cluster, of_pd).await;
-    let there = borders(&client).await;
-    assert!(wanted.iter().all(|border| there.contains(&border.to_vec())));
+    let there = boundaries(&client).await;
+    assert!(
+        wanted
+            .iter()
+            .all(|boundary| there.contains(&boundary.to_vec()))
+    );
 }

@@ -9,8 +9,8 @@ use yadkv_tests::http::page;
 use yadkv_tests::load::Load;
 use yadkv_tests::{Cluster, borders, eventually};
 
-const STOP_MAX: Duration = Duration::from_secs(10);
-const PATIENCE: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn key(writer: u64, number: u64) -> String {
     format!(
@@ -19,24 +19,24 @@ fn key(writer: u64, number: u64) -> String {
     )
 }
 
-fn says(address: &str, path: &str) -> Option<u16> {
+fn status_code(address: &str, path: &str) -> Option<u16> {
     page(address, path).ok().map(|(code, _)| code)
 }
 
 fn is_ready(address: &str) {
-    eventually(&format!("{address} is ready"), PATIENCE, || {
-        (says(address, "/ready") == Some(200)).then_some(())
+    eventually(&format!("{address} is ready"), TIMEOUT, || {
+        (status_code(address, "/ready") == Some(200)).then_some(())
     });
-    assert_eq!(says(address, "/live"), Some(200));
+    assert_eq!(status_code(address, "/live"), Some(200));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn servers_that_are_asked_to_stop_hand_over() {
+async fn graceful_shutdown_transfers_leadership() {
     let mut cluster = Cluster::start(&[&borders(8)]);
     let connected = Client::connect(cluster.endpoints.clone(), Options::default()).await;
     let client = connected.unwrap();
     let load = Load::start(&client.raw(), 8, key);
-    cluster.wait_until_leaders_are_spread();
+    cluster.wait_for_leader_balance();
     load.goes_on(200, "before");
     let members = cluster.rows(&["member"]).unwrap();
     let leads = members.iter().find(|member| member["leader"] == true);
@@ -47,9 +47,9 @@ async fn servers_that_are_asked_to_stop_hand_over() {
     let status = cluster.status[0].clone();
     is_ready(&status);
     cluster.stores[0].signal(Signal::TERM);
-    assert!(cluster.stores[0].wait(STOP_MAX), "the server failed");
-    let said = cluster.stores[0].log();
-    let handed_over = said
+    assert!(cluster.stores[0].wait(STOP_TIMEOUT), "the server failed");
+    let message = cluster.stores[0].log();
+    let handed_over = message
         .lines()
         .rfind(|line| line.contains("leadership handed over"));
     let handed_over = handed_over.expect("the store logs the transfer");
@@ -62,7 +62,7 @@ async fn servers_that_are_asked_to_stop_hand_over() {
     is_ready(&address);
     let before = client.timestamp().await.unwrap();
     cluster.pds[leader].signal(Signal::TERM);
-    assert!(cluster.pds[leader].wait(STOP_MAX), "the server failed");
+    assert!(cluster.pds[leader].wait(STOP_TIMEOUT), "the server failed");
     assert!(client.timestamp().await.unwrap() > before);
     load.goes_on(200, "without a placement driver");
     cluster.pds[leader].start();
@@ -72,14 +72,14 @@ async fn servers_that_are_asked_to_stop_hand_over() {
 
 /// A store shuts down in time even if it cannot transfer leadership.
 #[test]
-fn a_store_that_is_alone_stops_in_time() {
+fn store_without_a_quorum_stops_in_time() {
     let mut cluster = Cluster::start(&[&borders(2)]);
-    cluster.wait_until_leaders_are_spread();
+    cluster.wait_for_leader_balance();
     cluster.stores[1].kill();
     cluster.stores[2].kill();
     // The store remains leader until it notices the lost quorum, but has no transfer target.
     let began = Instant::now();
     cluster.stores[0].signal(Signal::TERM);
-    assert!(cluster.stores[0].wait(STOP_MAX), "the server failed");
-    assert!(began.elapsed() < STOP_MAX);
+    assert!(cluster.stores[0].wait(STOP_TIMEOUT), "the server failed");
+    assert!(began.elapsed() < STOP_TIMEOUT);
 }

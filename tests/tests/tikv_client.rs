@@ -198,7 +198,7 @@ async fn all(client: &tikv_client::TransactionClient) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_published_client_changes_keys_together_over_borders() {
+async fn transactions_are_atomic_across_regions() {
     let cluster = Cluster::start(&[]);
     let pd = cluster.pd();
     // Split between the keys that the transactions use.
@@ -208,7 +208,7 @@ async fn the_published_client_changes_keys_together_over_borders() {
         &pd,
         "region",
         "split",
-        &yadkv_tests::transactional_border("c"),
+        &yadkv_tests::txn_split_key("c"),
     ]);
     let v1 = yadkv_proto::codec::encode(b"c").escape_ascii().to_string();
     cluster.run(&["ctl", "--pd", &pd, "region", "split", &v1]);
@@ -226,8 +226,11 @@ async fn the_published_client_changes_keys_together_over_borders() {
     let raw = RawClient::new(endpoints()).await.unwrap();
     for key in ["a", "z"] {
         let denied = raw.put(key.to_owned(), "lost").await.unwrap_err();
-        let words = denied.to_string();
-        assert!(words.contains("belongs to transactions"), "{words}");
+        let error_text = denied.to_string();
+        assert!(
+            error_text.contains("belongs to transactions"),
+            "{error_text}"
+        );
     }
     let raw = RawClient::new_with_config(endpoints(), v2).await.unwrap();
     raw.put("a".to_owned(), "kept").await.unwrap();
@@ -237,7 +240,7 @@ async fn the_published_client_changes_keys_together_over_borders() {
 
 /// A pessimistic transaction locks keys before it changes them, and other writers wait.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_published_client_locks_before_it_changes() {
+async fn pessimistic_locks_block_other_writers() {
     let cluster = Cluster::start(&[]);
     let config = Config::default().with_default_keyspace();
     let client = tikv_client::TransactionClient::new_with_config(cluster.endpoints.clone(), config);
@@ -282,7 +285,7 @@ async fn the_published_client_locks_before_it_changes() {
 
 /// Keyspaces isolate identical keys from each other, for raw and transactional clients.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_keyspace_has_keys_of_its_own() {
+async fn keyspaces_are_isolated() {
     use tikv_client::{BoundRange, TransactionClient, TransactionOptions};
     let cluster = Cluster::start(&[]);
     let made = &cluster.ctl(&["keyspace", "create", "tenant"])[0];
@@ -346,8 +349,8 @@ async fn the_async_commit_of_a_dead_client_is_visible_after_its_ttl() {
     use tikv_client::{Backoff, RetryOptions, TransactionClient, TransactionOptions};
     let cluster = Cluster::start(&[]);
     let pd = cluster.pd();
-    let border = yadkv_tests::transactional_border("c");
-    cluster.run(&["ctl", "--pd", &pd, "region", "split", &border]);
+    let boundary = yadkv_tests::txn_split_key("c");
+    cluster.run(&["ctl", "--pd", &pd, "region", "split", &boundary]);
     let config = || Config::default().with_default_keyspace();
     let endpoints = || cluster.endpoints.clone();
     let reader = TransactionClient::new_with_config(endpoints(), config());
@@ -360,8 +363,8 @@ async fn the_async_commit_of_a_dead_client_is_visible_after_its_ttl() {
             let committed = runtime.block_on(async {
                 let client = TransactionClient::new_with_config(endpoints, config);
                 let options = TransactionOptions::new_optimistic().use_async_commit();
-                let begun = client.await.unwrap().begin_with_options(options).await;
-                let mut transaction = begun.unwrap();
+                let started = client.await.unwrap().begin_with_options(options).await;
+                let mut transaction = started.unwrap();
                 for key in ["a", "q"] {
                     let value = round.to_string();
                     transaction.put(key.to_owned(), value).await.unwrap();
@@ -377,7 +380,7 @@ async fn the_async_commit_of_a_dead_client_is_visible_after_its_ttl() {
             "the commit was acknowledged"
         );
         left += usize::from(cluster.run(&["ctl", "--pd", &pd, "locks"]) != "no locks\n");
-        let begun = Instant::now();
+        let started = Instant::now();
         // The default lock backoff ends after 1.5 s, which is before the TTL of 3 s.
         let retries = RetryOptions {
             lock_backoff: Backoff::no_jitter_backoff(2, 500, 100),
@@ -390,22 +393,22 @@ async fn the_async_commit_of_a_dead_client_is_visible_after_its_ttl() {
             let found = look.get(key.to_owned()).await.unwrap();
             assert_eq!(found, Some(round.to_string().into_bytes()), "{key}");
         }
-        slowest = slowest.max(begun.elapsed());
+        slowest = slowest.max(started.elapsed());
     }
     println!("{left} of 4 left locks, the slowest reader waited {slowest:?}");
     assert!(left > 0, "no client died in time");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transactions_leave_the_keys_of_raw_calls_alone() {
+async fn transactions_are_rejected_if_raw_owns_api_v1() {
     use tikv_client::{TransactionClient, TransactionOptions};
     let cluster = Cluster::start(&[]);
     let raw = RawClient::new(cluster.endpoints.clone()).await.unwrap();
     raw.put("a".to_owned(), "1").await.unwrap();
     let client = TransactionClient::new(cluster.endpoints.clone());
     let client = client.await.unwrap();
-    let begun = client.begin_with_options(TransactionOptions::new_optimistic());
-    let mut transaction = begun.await.unwrap();
+    let started = client.begin_with_options(TransactionOptions::new_optimistic());
+    let mut transaction = started.await.unwrap();
     transaction.put("b".to_owned(), "2").await.unwrap();
     let denied = transaction.commit().await.unwrap_err().to_string();
     assert!(denied.contains("belongs to raw calls"), "{denied}");

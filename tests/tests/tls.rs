@@ -14,10 +14,10 @@ use yadkv_tests::{Cluster, Setup, binary, eventually};
 use yadkv_tls::admit::PROBES;
 use yadkv_tls::{Settings, Tls};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start() -> Cluster {
-    Cluster::start_as(Setup {
+    Cluster::start_with(Setup {
         tls: true,
         ..Setup::default()
     })
@@ -36,19 +36,19 @@ fn certificates(cluster: &mut Cluster) -> &mut Certificates {
 
 /// Runs a command without the TLS environment variables. Returns its error message, or `None` if it
 /// succeeds.
-fn refusal(args: &[&str], flags: &[String]) -> Option<String> {
+fn error_of(args: &[&str], flags: &[String]) -> Option<String> {
     let output = Command::new(binary())
         .args(args)
         .args(flags)
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    (!output.status.success()).then_some(said)
+    let message = String::from_utf8_lossy(&output.stderr).into_owned();
+    (!output.status.success()).then_some(message)
 }
 
 #[tokio::test]
-async fn everybody_talks_with_certificates() {
+async fn all_clients_work_over_tls() {
     let cluster = start();
     let files = cluster.certificates.as_ref().unwrap().files("client");
     let client = Client::connect(cluster.endpoints.clone(), options(files.clone())).await;
@@ -57,10 +57,10 @@ async fn everybody_talks_with_certificates() {
     let (cert, key) = files.identity.clone().unwrap();
     let config = Config::default().with_default_keyspace();
     let config = config.with_security(files.ca, cert, key);
-    let published = RawClient::new_with_config(cluster.endpoints.clone(), config).await;
-    let published = published.unwrap();
-    assert_eq!(published.get("a".to_owned()).await.unwrap().unwrap(), b"1");
-    published.put("b".to_owned(), "2").await.unwrap();
+    let upstream = RawClient::new_with_config(cluster.endpoints.clone(), config).await;
+    let upstream = upstream.unwrap();
+    assert_eq!(upstream.get("a".to_owned()).await.unwrap().unwrap(), b"1");
+    upstream.put("b".to_owned(), "2").await.unwrap();
     assert_eq!(raw.get("b").await.unwrap().as_deref(), Some(&b"2"[..]));
 
     let members = cluster.rows(&["member"]).unwrap();
@@ -101,36 +101,36 @@ async fn everybody_talks_with_certificates() {
     let measured = cluster.run(&[&bench[..], &["--clients", "4"]].concat());
     assert!(measured.contains(" 0 errors"), "{measured}");
     assert!(measured.contains(" Raft batches of "), "{measured}");
-    cluster.nobody_crashed();
+    cluster.assert_no_crashes();
 }
 
 #[test]
-fn who_cannot_prove_itself_is_told_so() {
+fn certificate_errors_are_explained() {
     let cluster = start();
     let certificates = cluster.certificates.as_ref().unwrap();
     let pd = cluster.pd();
-    let stranger = certificates.pair(&authority("another CA"));
-    let stranger = certificates.write("stranger", &stranger);
+    let untrusted = certificates.pair(&authority("another CA"));
+    let untrusted = certificates.write("stranger", &untrusted);
     let expired = certificates.authority();
     let expired = expired
-        .issue_expired("late", &["127.0.0.1"], PATIENCE)
+        .issue_expired("late", &["127.0.0.1"], TIMEOUT)
         .unwrap();
     let expired = certificates.write("expired", &expired);
-    let nobody = TlsFiles {
+    let anonymous = TlsFiles {
         identity: None,
-        ..stranger.clone()
+        ..untrusted.clone()
     };
     let get = ["raw", "--pd", &pd, "get", "a"];
     let ctl = ["ctl", "--pd", &pd, "store"];
     let cases = [
         (
             &get[..],
-            Certificates::flags(&stranger),
+            Certificates::flags(&untrusted),
             "refuses our certificate: it is not signed by the CA there",
         ),
         (
             &get,
-            Certificates::flags(&nobody),
+            Certificates::flags(&anonymous),
             "asks for a certificate and we have none",
         ),
         (&get, Vec::new(), "speaks TLS only"),
@@ -141,35 +141,35 @@ fn who_cannot_prove_itself_is_told_so() {
         ),
         (
             &ctl,
-            Certificates::flags(&stranger),
+            Certificates::flags(&untrusted),
             "refuses our certificate: it is not signed by the CA there",
         ),
         (
             &ctl,
-            Certificates::flags(&nobody),
+            Certificates::flags(&anonymous),
             "asks for a certificate and we have none",
         ),
         (&ctl, Vec::new(), "speaks TLS only"),
     ];
     // Run the cases in parallel, because the SDK retries for a while.
     std::thread::scope(|scope| {
-        for (args, flags, words) in &cases {
+        for (args, flags, expected) in &cases {
             scope.spawn(move || {
-                let said = refusal(args, flags).unwrap();
+                let message = error_of(args, flags).unwrap();
                 assert!(
-                    said.contains(words),
-                    "{args:?} {flags:?}: {said:?} without {words:?}"
+                    message.contains(expected),
+                    "{args:?} {flags:?}: {message:?} without {expected:?}"
                 );
             });
         }
     });
-    a_server_says_what_is_wrong(&cluster, &stranger, &expired);
-    assert!(cluster.succeeds_within(&["raw", "--pd", &pd, "put", "a", "1"], PATIENCE));
+    check_server_certificate_errors(&cluster, &untrusted, &expired);
+    assert!(cluster.succeeds_within(&["raw", "--pd", &pd, "put", "a", "1"], TIMEOUT));
 }
 
 /// A store with an untrusted certificate keeps retrying and logs why. One with an expired
 /// certificate does not start.
-fn a_server_says_what_is_wrong(cluster: &Cluster, stranger: &TlsFiles, expired: &TlsFiles) {
+fn check_server_certificate_errors(cluster: &Cluster, untrusted: &TlsFiles, expired: &TlsFiles) {
     let data = cluster.folder.path().join("stray").display().to_string();
     let pd = cluster.pd();
     let store = [
@@ -182,23 +182,23 @@ fn a_server_says_what_is_wrong(cluster: &Cluster, stranger: &TlsFiles, expired: 
         &pd,
     ];
     let store = [&store[..], &["--data-dir", &data]].concat();
-    let said = refusal(&store, &Certificates::flags(expired)).unwrap();
+    let message = error_of(&store, &Certificates::flags(expired)).unwrap();
     assert!(
-        said.contains("expired.pem: the certificate expired on"),
-        "{said}"
+        message.contains("expired.pem: the certificate expired on"),
+        "{message}"
     );
-    let lacking = ["--tls-ca".to_owned(), stranger.ca.display().to_string()];
-    let said = refusal(&store, &lacking).unwrap();
-    assert!(said.contains("tls.cert"), "{said}");
+    let lacking = ["--tls-ca".to_owned(), untrusted.ca.display().to_string()];
+    let message = error_of(&store, &lacking).unwrap();
+    assert!(message.contains("tls.cert"), "{message}");
     let log = cluster.folder.path().join("stray.log");
     let mut waiting = Command::new(binary())
         .args(&store)
-        .args(Certificates::flags(stranger))
+        .args(Certificates::flags(untrusted))
         .stdin(Stdio::null())
         .stderr(std::fs::File::create(&log).unwrap())
         .spawn()
         .unwrap();
-    eventually("the store says why it waits", PATIENCE, || {
+    eventually("the store says why it waits", TIMEOUT, || {
         let log = std::fs::read_to_string(&log).unwrap();
         log.contains("refuses our certificate: it is not signed by the CA there")
             .then_some(())
@@ -208,7 +208,7 @@ fn a_server_says_what_is_wrong(cluster: &Cluster, stranger: &TlsFiles, expired: 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificates_are_exchanged_under_load() {
+async fn certificates_rotate_under_load() {
     let mut cluster = start();
     let files = certificates(&mut cluster).files("client");
     let client = Client::connect(cluster.endpoints.clone(), options(files.clone())).await;
@@ -231,17 +231,17 @@ async fn certificates_are_exchanged_under_load() {
         ca: only_next,
         ..new.clone()
     };
-    everybody_takes(
+    wait_until_accepted(
         &cluster,
         &new,
         &[&cluster.endpoints[..], &cluster.status[..]].concat(),
     );
     load.goes_on(100, "while both are trusted");
     let all = certificates(&mut cluster);
-    let _first = all.succeed(next);
+    let _first = all.rotate_authority(next);
     all.issue("server");
     all.issue("client");
-    everybody_takes(
+    wait_until_accepted(
         &cluster,
         &demanding,
         &[&cluster.endpoints[..], &cluster.status[..]].concat(),
@@ -250,8 +250,8 @@ async fn certificates_are_exchanged_under_load() {
     let all = certificates(&mut cluster);
     all.trust(&[all.authority()]);
     let pd = cluster.endpoints[0].clone();
-    eventually("the old CA is rejected", PATIENCE, || {
-        refusal(&["ctl", "--pd", &pd, "store"], &Certificates::flags(&old))
+    eventually("the old CA is rejected", TIMEOUT, || {
+        error_of(&["ctl", "--pd", &pd, "store"], &Certificates::flags(&old))
     });
 
     // Restarted servers have only the new certificates.
@@ -264,21 +264,21 @@ async fn certificates_are_exchanged_under_load() {
         load.goes_on(100, "after a placement driver restarted");
     }
     load.stop().await;
-    cluster.nobody_crashed();
+    cluster.assert_no_crashes();
 }
 
 /// Waits until every address accepts a client with these certificates.
-fn everybody_takes(cluster: &Cluster, files: &TlsFiles, addresses: &[String]) {
+fn wait_until_accepted(cluster: &Cluster, files: &TlsFiles, addresses: &[String]) {
     for address in addresses {
         let what = format!("{address} accepts {files:?}");
-        eventually(&what, PATIENCE, || {
+        eventually(&what, TIMEOUT, || {
             let args = ["ctl", "log", address];
-            refusal(&args, &Certificates::flags(files))
+            error_of(&args, &Certificates::flags(files))
                 .is_none()
                 .then_some(())
         });
     }
-    cluster.nobody_crashed();
+    cluster.assert_no_crashes();
 }
 
 /// Returns the HTTP status code of a GET request.
@@ -286,15 +286,15 @@ async fn page(tls: &Tls, address: &str, path: &str) -> String {
     let mut connection = tls.pages().dial(address).await.unwrap();
     let asked = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n");
     connection.write_all(asked.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    connection.read_to_end(&mut answer).await.unwrap();
-    let answer = String::from_utf8(answer).unwrap();
-    answer.split(' ').nth(1).unwrap().to_owned()
+    let mut response = Vec::new();
+    connection.read_to_end(&mut response).await.unwrap();
+    let response = String::from_utf8(response).unwrap();
+    response.split(' ').nth(1).unwrap().to_owned()
 }
 
 /// Waits until a probe returns 200. A store that has just received a replica may briefly return 503
 /// for `/ready`.
-async fn becomes_well(tls: &Tls, address: &str, path: &str) {
+async fn wait_for_probe(tls: &Tls, address: &str, path: &str) {
     loop {
         match (page(tls, address, path).await.as_str(), path) {
             ("200", _) => return,
@@ -307,23 +307,23 @@ async fn becomes_well(tls: &Tls, address: &str, path: &str) {
 
 #[tokio::test]
 async fn probes_are_answered_without_a_certificate_and_nothing_else_is() {
-    let cluster = Cluster::start_as(Setup {
+    let cluster = Cluster::start_with(Setup {
         tls: true,
         settings: &["tls.client_auth=except-probes"],
         ..Setup::default()
     });
-    let nobody = TlsFiles {
+    let anonymous = TlsFiles {
         identity: None,
         ..cluster.certificates.as_ref().unwrap().files("client")
     };
     let settings = Settings {
-        ca: nobody.ca.clone(),
+        ca: anonymous.ca.clone(),
         ..Settings::default()
     };
     let tls = Tls::client(&settings).unwrap();
     for address in [&cluster.endpoints[..], &cluster.status[..]].concat() {
         for path in PROBES {
-            let well = timeout(PATIENCE, becomes_well(&tls, &address, path)).await;
+            let well = timeout(TIMEOUT, wait_for_probe(&tls, &address, path)).await;
             well.unwrap_or_else(|_| panic!("{address}{path} never returned 200"));
         }
         for path in [
@@ -336,19 +336,22 @@ async fn probes_are_answered_without_a_certificate_and_nothing_else_is() {
         }
     }
     let pd = cluster.pd();
-    let flags = Certificates::flags(&nobody);
-    let said = refusal(&["ctl", "--pd", &pd, "store"], &flags).unwrap();
-    assert!(said.contains("set tls.cert and tls.key"), "{said}");
+    let flags = Certificates::flags(&anonymous);
+    let message = error_of(&["ctl", "--pd", &pd, "store"], &flags).unwrap();
+    assert!(message.contains("set tls.cert and tls.key"), "{message}");
     // A store's gRPC port has no probes, so it rejects the handshake.
     let store = cluster.stores[0].address();
     let dialled = tls.connector().dial(store).await;
-    let heard = match dialled {
+    let error_text = match dialled {
         Ok(mut connection) => connection.read_u8().await.unwrap_err().to_string(),
         Err(error) => error.to_string(),
     };
-    assert!(heard.contains("asks for a certificate"), "{heard}");
-    assert!(cluster.succeeds_within(&["raw", "--pd", &pd, "put", "a", "1"], PATIENCE));
-    cluster.nobody_crashed();
+    assert!(
+        error_text.contains("asks for a certificate"),
+        "{error_text}"
+    );
+    assert!(cluster.succeeds_within(&["raw", "--pd", &pd, "put", "a", "1"], TIMEOUT));
+    cluster.assert_no_crashes();
 }
 
 #[test]
@@ -364,12 +367,12 @@ fn a_playground_makes_its_own_certificates_and_says_how_they_are_used() {
     let ready = lines.next().unwrap();
     let pd = ready.strip_prefix("ready: pd=").unwrap();
     let usage = lines.next().unwrap();
-    let (_, told) = usage.split_once(": yadkv raw ").unwrap();
-    let told: Vec<&str> = told
+    let (_, hint) = usage.split_once(": yadkv raw ").unwrap();
+    let hint: Vec<&str> = hint
         .split(' ')
         .map(|word| word.trim_matches('\''))
         .collect();
-    let flags = told.strip_suffix(&["get", "KEY"]).unwrap();
+    let flags = hint.strip_suffix(&["get", "KEY"]).unwrap();
     let raw = |args: &[&str]| {
         let command = Command::new(binary())
             .arg("raw")
@@ -383,8 +386,8 @@ fn a_playground_makes_its_own_certificates_and_says_how_they_are_used() {
     };
     raw(&["put", "a", "1"]);
     assert_eq!(raw(&["get", "a"]), "1\n");
-    let said = refusal(&["ctl", "--pd", pd, "store"], &[]).unwrap();
-    assert!(said.contains("speaks TLS only"), "{said}");
+    let message = error_of(&["ctl", "--pd", pd, "store"], &[]).unwrap();
+    assert!(message.contains("speaks TLS only"), "{message}");
     let id = playground.id().to_string();
     let stopped = Command::new("kill").args(["-INT", &id]).status();
     assert!(stopped.unwrap().success());

@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 use yadkv_client::{Client, Options, TransactionClient, TransactionError};
 use yadkv_proto::kvrpcpb::{ApiVersion, CommitRequest, Context, Mutation, PrewriteRequest};
 use yadkv_proto::tikvpb::tikv_client::TikvClient;
-use yadkv_tests::{Cluster, seed, transactional_border};
+use yadkv_tests::{Cluster, seed, txn_split_key};
 
 const ACCOUNTS: u64 = 60;
 const FIRST: u64 = 1000;
@@ -26,8 +26,8 @@ async fn connect(cluster: &Cluster) -> TransactionClient {
 fn cluster() -> Cluster {
     let cluster = Cluster::start(&[]);
     for number in [15, 30, 45] {
-        let border = transactional_border(&account(number));
-        cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &border]);
+        let boundary = txn_split_key(&account(number));
+        cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &boundary]);
     }
     cluster
 }
@@ -44,8 +44,8 @@ fn amount(value: Option<&bytes::Bytes>) -> u64 {
 
 /// Returns the total balance of all accounts in one snapshot.
 async fn total(bank: &TransactionClient) -> u64 {
-    let look = bank.begin().await.unwrap();
-    let pairs: Vec<_> = look
+    let reader = bank.begin().await.unwrap();
+    let pairs: Vec<_> = reader
         .scan("account/", "account0", Default::default())
         .try_collect()
         .await
@@ -59,7 +59,7 @@ async fn total(bank: &TransactionClient) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn money_stays_in_the_bank_while_a_store_dies() {
+async fn bank_total_is_preserved_while_a_store_dies() {
     let mut cluster = cluster();
     let bank = connect(&cluster).await;
     let (stop, done) = (
@@ -112,13 +112,13 @@ async fn money_stays_in_the_bank_while_a_store_dies() {
         clerk.await.unwrap();
     }
     assert_eq!(total(&bank).await, ACCOUNTS * FIRST);
-    cluster.nobody_crashed();
+    cluster.assert_no_crashes();
 }
 
 /// Each transaction writes its number to three keys in different regions, and is cancelled at a
 /// random point of the commit.
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_dies_in_a_commit_leaves_all_of_it_or_nothing() {
+async fn interrupted_commit_is_atomic() {
     let cluster = cluster();
     let seed = seed();
     println!("seed {seed}");
@@ -140,9 +140,9 @@ async fn whoever_dies_in_a_commit_leaves_all_of_it_or_nothing() {
         // Cancelling also prevents the background commit of the secondaries, unless it has already
         // started.
         let _ = tokio::time::timeout(life, transaction.commit()).await;
-        let begun = Instant::now();
+        let started = Instant::now();
         let found = others.begin().await.unwrap().batch_get(keys).await.unwrap();
-        slowest = slowest.max(begun.elapsed());
+        slowest = slowest.max(started.elapsed());
         assert!(
             found.iter().all(|value| *value == found[0]),
             "round {round}: {found:?}"
@@ -153,7 +153,7 @@ async fn whoever_dies_in_a_commit_leaves_all_of_it_or_nothing() {
         slowest < Duration::from_secs(10),
         "others waited for {slowest:?}"
     );
-    cluster.nobody_crashed();
+    cluster.assert_no_crashes();
 }
 
 #[test]
@@ -161,9 +161,9 @@ fn statements_of_a_shell_are_one_transaction() {
     let cluster = Cluster::start(&[]);
     let pd = cluster.pd();
     let txn = |args: &[&str]| cluster.yadkv(&[&["txn", "--pd", &pd], args].concat());
-    let said = |args: &[&str]| String::from_utf8(txn(args).stdout).unwrap();
+    let stdout_of = |args: &[&str]| String::from_utf8(txn(args).stdout).unwrap();
     assert!(txn(&["put", "a", "one two"]).status.success());
-    assert_eq!(said(&["get", "a"]), "one two\n");
+    assert_eq!(stdout_of(&["get", "a"]), "one two\n");
     assert_eq!(txn(&["get", "nothing"]).status.code(), Some(1));
     let shell = |statements: &str| {
         let mut command = std::process::Command::new(yadkv_tests::binary());
@@ -201,17 +201,17 @@ fn statements_of_a_shell_are_one_transaction() {
     assert!(!fine && errors.contains("ended before commit"), "{errors}");
     let (fine, _, errors) = shell("begin\nfetch c\ncommit\n");
     assert!(!fine && errors.contains("not a statement"), "{errors}");
-    assert_eq!(said(&["scan", "--keys-only"]), "b\n");
+    assert_eq!(stdout_of(&["scan", "--keys-only"]), "b\n");
 }
 
 /// A lock's TTL counts from `start_ts`. Readers must not roll back a transaction just because it
 /// was open for longer than the default TTL.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_that_was_open_for_long_is_committed_among_readers() {
+async fn long_running_transaction_commits_despite_readers() {
     const OLD: Duration = Duration::from_secs(4);
     let cluster = cluster();
     let bank = connect(&cluster).await;
-    let (begun, mut open) = (Instant::now(), Vec::new());
+    let (started, mut open) = (Instant::now(), Vec::new());
     for _ in 0..300 {
         let transaction = bank.begin().await.unwrap();
         transaction.start().await.unwrap();
@@ -228,15 +228,15 @@ async fn a_transaction_that_was_open_for_long_is_committed_among_readers() {
         let (bank, now) = (bank.clone(), now.clone());
         tokio::spawn(async move {
             loop {
-                let look = bank.begin().await.unwrap();
+                let reader = bank.begin().await.unwrap();
                 let both = keys(now.load(Ordering::Relaxed));
-                let found = look.batch_get(both).await.unwrap();
+                let found = reader.batch_get(both).await.unwrap();
                 assert_eq!(found[0], found[1], "the commit is atomic");
             }
         })
     });
     let readers: Vec<_> = readers.collect();
-    tokio::time::sleep(OLD.saturating_sub(begun.elapsed())).await;
+    tokio::time::sleep(OLD.saturating_sub(started.elapsed())).await;
     for (number, transaction) in (0_u64..).zip(open) {
         now.store(number, Ordering::Relaxed);
         for key in keys(number) {
@@ -249,7 +249,10 @@ async fn a_transaction_that_was_open_for_long_is_committed_among_readers() {
 }
 
 /// Returns a gRPC client for the leader of a key's region, and the request context.
-async fn by_hand(client: &Client, key: &[u8]) -> (TikvClient<Channel>, Option<Box<Context>>) {
+async fn connect_to_leader(
+    client: &Client,
+    key: &[u8],
+) -> (TikvClient<Channel>, Option<Box<Context>>) {
     let admin = client.admin();
     let found = admin.region_by_key(yadkv_proto::codec::encode(key)).await;
     let found = found.unwrap().unwrap();
@@ -269,11 +272,11 @@ async fn by_hand(client: &Client, key: &[u8]) -> (TikvClient<Channel>, Option<Bo
 
 /// The locks of a large transaction are resolved in bulk instead of one by one.
 #[tokio::test(flavor = "multi_thread")]
-async fn many_locks_of_one_dead_client_are_one_obstacle() {
+async fn locks_of_a_large_transaction_are_resolved_in_bulk() {
     let cluster = Cluster::start(&[]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let client = client.await.unwrap();
-    let (mut tikv, context) = by_hand(&client, b"x\0\0\0k").await;
+    let (mut tikv, context) = connect_to_leader(&client, b"x\0\0\0k").await;
     let keys: Vec<String> = (0..400).map(|number| format!("k{number:03}")).collect();
     let stored = |key: &String| bytes::Bytes::from(format!("x\0\0\0{key}"));
     let start_version = client.timestamp().await.unwrap().version();
@@ -322,7 +325,7 @@ async fn many_locks_of_one_dead_client_are_one_obstacle() {
 /// Sends handcrafted requests with future timestamps, and checks the output of `ctl locks` and
 /// `ctl mvcc`.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_future_is_refused_and_locks_are_shown() {
+async fn future_timestamps_are_rejected_and_locks_are_listed() {
     const HOUR: u64 = 3_600_000 << 18;
     let cluster = Cluster::start(&[]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
@@ -333,7 +336,7 @@ async fn the_future_is_refused_and_locks_are_shown() {
     first.commit().await.unwrap();
 
     let key = b"x\0\0\0k";
-    let (mut tikv, context) = by_hand(&client, key).await;
+    let (mut tikv, context) = connect_to_leader(&client, key).await;
     let now = client.timestamp().await.unwrap().version();
     let prewrite = |start_version| PrewriteRequest {
         context: context.clone(),
@@ -374,31 +377,31 @@ async fn the_future_is_refused_and_locks_are_shown() {
         (&locks[0]["key"], &locks[0]["start_ts"], &locks[0]["kind"]),
         (&"k".into(), &now.into(), &"put".into())
     );
-    let past = cluster.ctl(&["mvcc", "k"]);
-    assert_eq!(past.len(), 2, "{past:?}");
+    let versions = cluster.ctl(&["mvcc", "k"]);
+    assert_eq!(versions.len(), 2, "{versions:?}");
     assert_eq!(
-        (&past[0]["value"], &past[0]["commit_ts"]),
+        (&versions[0]["value"], &versions[0]["commit_ts"]),
         (&"late".into(), &serde_json::Value::Null)
     );
-    assert_eq!(past[1]["value"], "v".repeat(300));
+    assert_eq!(versions[1]["value"], "v".repeat(300));
     println!("{}\n{}", ctl(&["locks"]), ctl(&["mvcc", "k"]));
 
     let commit = commit(client.timestamp().await.unwrap().version());
     let committed = tikv.kv_commit(commit).await.unwrap();
     assert_eq!(committed.into_inner().error, None);
     assert!(ctl(&["mvcc", "other"]).contains("no transaction has written it"));
-    cluster.nobody_crashed();
+    cluster.assert_no_crashes();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_for_a_lock_no_longer_gives_back_what_it_holds() {
+async fn cancelled_lock_wait_releases_held_locks() {
     let cluster = cluster();
     let bank = connect(&cluster).await;
     let (one, two) = (bank.begin().await.unwrap(), bank.begin().await.unwrap());
     one.get_for_update("account/01").await.unwrap();
     two.get_for_update("account/50").await.unwrap();
-    let patience = Duration::from_millis(100);
-    let waited = tokio::time::timeout(patience, two.get_for_update("account/01")).await;
+    let time_limit = Duration::from_millis(100);
+    let waited = tokio::time::timeout(time_limit, two.get_for_update("account/01")).await;
     assert!(waited.is_err(), "the key is held");
     // The lock is released well before its TTL expires.
     let free = tokio::time::timeout(Duration::from_secs(2), one.get_for_update("account/50"));

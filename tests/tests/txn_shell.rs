@@ -7,7 +7,7 @@ use std::io::{Seek, Write};
 use std::process::{Command, Output};
 use yadkv_client::raw::ScanOptions;
 use yadkv_client::{Client, Options, TransactionClient};
-use yadkv_tests::{Cluster, binary, transactional_border};
+use yadkv_tests::{Cluster, binary, txn_split_key};
 
 fn shell(cluster: &Cluster, script: &str) -> Output {
     let mut input = tempfile::tempfile().unwrap();
@@ -91,8 +91,8 @@ fn tabs_and_quotes_separate_keys_and_an_ambiguous_line_changes_nothing() {
 #[test]
 fn no_lock_is_left_when_the_command_exits() {
     let cluster = Cluster::start(&[]);
-    let border = transactional_border("key0001");
-    cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &border]);
+    let boundary = txn_split_key("key0001");
+    cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &boundary]);
     // 2,000 keys use two-phase commit and 2 keys use async commit. The last script fails after its commit.
     for (keys, after) in [(2000, ""), (2, ""), (2000, "nonsense\n")] {
         let lines: Vec<_> = (0..keys).map(|key| format!("key{key:04} {keys}")).collect();

@@ -44,7 +44,7 @@ async fn assert_timestamps_advance(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_hour_long_jump_is_reported_and_not_followed() {
-    let cluster = Cluster::start_as(Setup {
+    let cluster = Cluster::start_with(Setup {
         clocks: true,
         ..Setup::default()
     });

@@ -4,8 +4,8 @@
 //! Then one store is drained and returned to service, and another is killed and replaced. Clients
 //! run during each change, and must see no errors or missing records.
 
-use super::records::{Foreground, Load, PATIENCE, at_rest, fill, mib};
-use crate::Figure;
+use super::records::{Foreground, Load, TIMEOUT, fill, is_idle, mib};
+use crate::Measurement;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -20,20 +20,20 @@ const LOAD: Load = Load {
     records: RECORDS,
     half: true,
 };
-const AT_REST: Duration = Duration::from_secs(10);
+const BASELINE: Duration = Duration::from_secs(10);
 const JOINING: usize = 2;
 const DEAD: f64 = 20.0;
 /// The time after balancing during which no replica may move.
-const STILL: Duration = Duration::from_secs(300);
-const EVEN_SECONDS_MAX: f64 = 180.0;
+const STABLE_PERIOD: Duration = Duration::from_secs(300);
+const BALANCE_SECONDS_MAX: f64 = 180.0;
 const DATA_MAX: f64 = 0.05;
 const LEADERS_MAX: f64 = 0.10;
 const P99_TIMES_MAX: f64 = 3.0;
 const SURPLUS_MAX: f64 = 1.3;
 const DRAINED_SECONDS_MAX: f64 = 120.0;
-const MENDED_SECONDS_MAX: f64 = 120.0;
+const REPAIR_SECONDS_MAX: f64 = 120.0;
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let runtime = Runtime::new().expect("a runtime");
     let dead = [
         "schedule.store_disconnect_time=20s",
@@ -45,22 +45,22 @@ pub(crate) fn measure() -> Vec<Figure> {
         .block_on(connecting)
         .expect("the cluster is available");
     runtime.block_on(fill(&client.raw(), RECORDS));
-    cluster.wait_until_leaders_are_spread();
-    eventually("compaction has finished", PATIENCE, || at_rest(&cluster));
+    cluster.wait_for_leader_balance();
+    eventually("compaction has finished", TIMEOUT, || is_idle(&cluster));
     let load = || Foreground::start(&runtime, &client.raw(), LOAD);
     let before = load();
-    std::thread::sleep(AT_REST);
+    std::thread::sleep(BASELINE);
     let before = before.stop(&runtime);
 
     let during = load();
-    let begun = Instant::now();
+    let started = Instant::now();
     for _ in 0..JOINING {
         cluster.add_store();
     }
-    eventually("the stores are balanced", PATIENCE, || {
-        is_even(&cluster, NODES + JOINING)
+    eventually("the stores are balanced", TIMEOUT, || {
+        is_balanced(&cluster, NODES + JOINING)
     });
-    let even = begun.elapsed().as_secs_f64();
+    let even = started.elapsed().as_secs_f64();
     let during = during.stop(&runtime);
     let (copies, sent) = (copies(&cluster), sent(&cluster));
     // At least the new stores' share of the data has to be copied.
@@ -69,63 +69,63 @@ pub(crate) fn measure() -> Vec<Figure> {
     eprintln!(
         "  balanced after {even:.0} s, {copies} copies, {sent:.0} MiB; p99 {before:.2} ms, then {during:.2} ms"
     );
-    std::thread::sleep(STILL);
+    std::thread::sleep(STABLE_PERIOD);
     let moved = self::copies(&cluster) - copies;
 
     let working = load();
-    let drained = order(&cluster, NODES, "drain");
-    order_back(&cluster, NODES);
-    eventually("the drained store is used again", PATIENCE, || {
-        is_even(&cluster, NODES + JOINING)
+    let drained = drain(&cluster, NODES, "drain");
+    recommission(&cluster, NODES);
+    eventually("the drained store is used again", TIMEOUT, || {
+        is_balanced(&cluster, NODES + JOINING)
     });
     let killed = Instant::now();
     cluster.stores[0].kill();
     // The store's replicas count as live until PD notices that it is down.
-    eventually("three live replicas everywhere", PATIENCE, || {
+    eventually("three live replicas everywhere", TIMEOUT, || {
         (up(&cluster)? < NODES + JOINING).then_some(())?;
-        is_whole(&cluster)
+        is_healthy(&cluster)
     });
-    let mended = killed.elapsed().as_secs_f64() - DEAD;
+    let repaired = killed.elapsed().as_secs_f64() - DEAD;
     working.stop(&runtime);
     vec![
-        Figure::at_most(
+        Measurement::at_most(
             format!(
                 "3 → 5 stores, {REGIONS} regions: data within ±5 %, leaders within ±10 % or ±2"
             ),
-            EVEN_SECONDS_MAX,
+            BALANCE_SECONDS_MAX,
             even,
             "s",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             "client p99 relative to baseline",
             P99_TIMES_MAX,
             during / before,
             "times",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             "bytes copied, relative to the minimum",
             SURPLUS_MAX,
             sent / least,
             "times",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             "copies in the five minutes after that",
             0.0,
             moved,
             "copies",
         ),
-        Figure::at_most("one of 5 stores drained", DRAINED_SECONDS_MAX, drained, "s"),
-        Figure::at_most(
+        Measurement::at_most("one of 5 stores drained", DRAINED_SECONDS_MAX, drained, "s"),
+        Measurement::at_most(
             "lost store: re-replicated after its dead time",
-            MENDED_SECONDS_MAX,
-            mended,
+            REPAIR_SECONDS_MAX,
+            repaired,
             "s",
         ),
     ]
 }
 
 /// Succeeds if `count` stores are up and balanced, and no operator is running.
-fn is_even(cluster: &Cluster, count: usize) -> Option<()> {
+fn is_balanced(cluster: &Cluster, count: usize) -> Option<()> {
     let stores = cluster.rows(&["store"])?;
     let leaders = |store: &Value| store["leader_count"].as_f64();
     let up: Vec<_> = stores
@@ -154,7 +154,7 @@ fn up(cluster: &Cluster) -> Option<usize> {
 }
 
 /// Succeeds if every region has three healthy voters on live stores.
-fn is_whole(cluster: &Cluster) -> Option<()> {
+fn is_healthy(cluster: &Cluster) -> Option<()> {
     let whole = |region: &Value| {
         let peers = region["peers"].as_array().into_iter().flatten();
         let lives = |peer: &&Value| peer["state"] == "normal" && peer["store_state"] == "Up";
@@ -169,18 +169,18 @@ fn is_whole(cluster: &Cluster) -> Option<()> {
 }
 
 /// Drains a store and returns the seconds until it is empty.
-fn order(cluster: &Cluster, store: usize, what: &str) -> f64 {
+fn drain(cluster: &Cluster, store: usize, what: &str) -> f64 {
     let id = id(cluster, store);
-    let begun = Instant::now();
+    let started = Instant::now();
     cluster.run(&["ctl", "--pd", &cluster.pd(), "store", what, &id]);
-    eventually("the store is empty", PATIENCE, || {
+    eventually("the store is empty", TIMEOUT, || {
         let store = cluster.rows(&["store", &id])?;
         (store[0]["region_count"] == 0 && store[0]["peer_count"] == 0).then_some(())
     });
-    begun.elapsed().as_secs_f64()
+    started.elapsed().as_secs_f64()
 }
 
-fn order_back(cluster: &Cluster, store: usize) {
+fn recommission(cluster: &Cluster, store: usize) {
     let id = id(cluster, store);
     cluster.run(&["ctl", "--pd", &cluster.pd(), "store", "keep", &id]);
 }

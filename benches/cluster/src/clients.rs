@@ -3,7 +3,7 @@
 //! Each of [`APPLICATIONS`] applications has its own connections. The benchmark cycles through
 //! three levels of concurrency and compares their median throughput. No request may fail.
 
-use crate::Figure;
+use crate::Measurement;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -23,19 +23,19 @@ const VALUE_BYTES: usize = 1024;
 const RATIO_MIN: f64 = 0.85;
 const MORE_MIB_MAX: f64 = 300.0;
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let (rates, more) = runtime.block_on(compare());
     let best = rates.iter().copied().fold(0.0, f64::max);
     let all = APPLICATIONS * CLIENTS[CLIENTS.len() - 1];
     vec![
-        Figure::at_least(
+        Measurement::at_least(
             format!("puts of {all} clients, relative to the peak (medians of {ROUNDS})"),
             RATIO_MIN,
             rates[CLIENTS.len() - 1] / best,
             "times",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             format!("growth of a store's RSS with {all} clients"),
             MORE_MIB_MAX,
             more,
@@ -84,7 +84,7 @@ fn resident(cluster: &Cluster) -> f64 {
 
 /// Returns the puts per second with `clients` clients per application.
 async fn round(applications: &[RawClient], clients: usize) -> f64 {
-    let (done, begun) = (Arc::new(AtomicU64::new(0)), Instant::now());
+    let (done, started) = (Arc::new(AtomicU64::new(0)), Instant::now());
     let mut running = JoinSet::new();
     for (number, raw) in applications
         .iter()
@@ -92,10 +92,15 @@ async fn round(applications: &[RawClient], clients: usize) -> f64 {
         .take(clients * applications.len())
         .enumerate()
     {
-        running.spawn(put(raw.clone(), number as u64, done.clone(), begun + ROUND));
+        running.spawn(put(
+            raw.clone(),
+            number as u64,
+            done.clone(),
+            started + ROUND,
+        ));
     }
     running.join_all().await;
-    done.load(Ordering::Relaxed) as f64 / begun.elapsed().as_secs_f64()
+    done.load(Ordering::Relaxed) as f64 / started.elapsed().as_secs_f64()
 }
 
 async fn put(raw: RawClient, client: u64, done: Arc<AtomicU64>, until: Instant) {

@@ -1,14 +1,14 @@
 //! The console's responsiveness with many regions, and its CPU cost to PD with many browsers. The
 //! stores are mocks.
 
-use crate::Figure;
+use crate::Measurement;
 use fantoccini::Client;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
-use yadkv_tests::browser::{Driver, says};
-use yadkv_tests::made_up::MadeUp;
-use yadkv_tests::process::processor_seconds;
+use yadkv_tests::browser::{Driver, logged};
+use yadkv_tests::made_up::MockCluster;
+use yadkv_tests::process::cpu_seconds;
 
 const STORES: u64 = 99;
 const REGIONS: u64 = 10_000;
@@ -35,23 +35,23 @@ const USE: &str = "const map = document.getElementById('map');
     if (turn % 70 === 0) press('Enter');
     if (turn % 100 === 0) press('Escape');";
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let driver = Driver::start();
     let runtime = Runtime::new().expect("a runtime");
-    let mut figures = vec![cost(&driver, &runtime)];
-    let fleet = MadeUp::start(STORES, MANY_REGIONS);
-    figures.extend(runtime.block_on(use_it(&driver, &fleet.address)));
-    figures
+    let mut results = vec![cost(&driver, &runtime)];
+    let fleet = MockCluster::start(STORES, MANY_REGIONS);
+    results.extend(runtime.block_on(responsiveness(&driver, &fleet.address)));
+    results
 }
 
 /// Measures PD's additional CPU use while browsers show the console.
-fn cost(driver: &Driver, runtime: &Runtime) -> Figure {
-    let fleet = MadeUp::start(STORES, REGIONS);
+fn cost(driver: &Driver, runtime: &Runtime) -> Measurement {
+    let fleet = MockCluster::start(STORES, REGIONS);
     let id = fleet.pd.id().expect("the process is running");
     let cores = || {
-        let (begun, before) = (Instant::now(), processor_seconds(id));
+        let (started, before) = (Instant::now(), cpu_seconds(id));
         std::thread::sleep(WINDOW);
-        (processor_seconds(id) - before) / begun.elapsed().as_secs_f64()
+        (cpu_seconds(id) - before) / started.elapsed().as_secs_f64()
     };
     // Wait until PD has persisted the initial leaders.
     std::thread::sleep(SETTLE);
@@ -69,7 +69,7 @@ fn cost(driver: &Driver, runtime: &Runtime) -> Figure {
     for browser in browsers {
         let _ = runtime.block_on(browser.close());
     }
-    Figure::at_most(
+    Measurement::at_most(
         format!("{REGIONS} regions, {BROWSERS} browsers show the console: PD CPU"),
         CORES_MAX,
         looked_at - alone,
@@ -80,19 +80,19 @@ fn cost(driver: &Driver, runtime: &Runtime) -> Figure {
 async fn open(browser: &Client, address: &str) {
     let url = format!("http://{address}/");
     browser.goto(&url).await.expect("the page opens");
-    says(browser, "#total", |text| text.contains("regions")).await;
+    logged(browser, "#total", |text| text.contains("regions")).await;
 }
 
 /// Measures the page's load time and its longest stall during use.
-async fn use_it(driver: &Driver, address: &str) -> Vec<Figure> {
+async fn responsiveness(driver: &Driver, address: &str) -> Vec<Measurement> {
     let browser = driver.browser().await;
-    let begun = Instant::now();
+    let started = Instant::now();
     open(&browser, address).await;
-    let opened = begun.elapsed().as_secs_f64() * 1000.0;
+    let opened = started.elapsed().as_secs_f64() * 1000.0;
     let run = async |script| browser.execute(script, Vec::new()).await;
     run(WATCH).await.expect("the page answers");
-    let begun = Instant::now();
-    while begun.elapsed() < WINDOW {
+    let started = Instant::now();
+    while started.elapsed() < WINDOW {
         run(USE).await.expect("the page answers");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -101,8 +101,8 @@ async fn use_it(driver: &Driver, address: &str) -> Vec<Figure> {
     let _ = browser.close().await;
     let of = format!("{MANY_REGIONS} regions in the console");
     vec![
-        Figure::at_most(format!("{of}: load time"), OPEN_MS_MAX, opened, "ms"),
-        Figure::at_most(
+        Measurement::at_most(format!("{of}: load time"), OPEN_MS_MAX, opened, "ms"),
+        Measurement::at_most(
             format!("{of}: longest input delay"),
             TASK_MS_MAX,
             longest.expect("the observer is installed"),

@@ -1,10 +1,10 @@
 //! The memory and CPU use of an idle store with 100 regions.
 
-use crate::Figure;
+use crate::Measurement;
 use std::time::{Duration, Instant};
 use yadkv_tests::Cluster;
 use yadkv_tests::borders;
-use yadkv_tests::process::{processor_seconds, resident_mib};
+use yadkv_tests::process::{cpu_seconds, resident_mib};
 
 const REGIONS: u32 = 100;
 const RESIDENT_MIB_MAX: f64 = 150.0;
@@ -13,19 +13,19 @@ const PERCENT_OF_A_CORE_MAX: f64 = 2.0;
 const SETTLE: Duration = Duration::from_secs(10);
 const WINDOW: Duration = Duration::from_secs(30);
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let cluster = Cluster::start(&[&borders(REGIONS)]);
-    cluster.wait_until_leaders_are_spread();
+    cluster.wait_for_leader_balance();
     std::thread::sleep(SETTLE);
     let stores: Vec<u32> = cluster
         .stores
         .iter()
         .filter_map(|store| store.id())
         .collect();
-    let used = || -> Vec<f64> { stores.iter().map(|id| processor_seconds(*id)).collect() };
-    let (begun, before) = (Instant::now(), used());
+    let used = || -> Vec<f64> { stores.iter().map(|id| cpu_seconds(*id)).collect() };
+    let (started, before) = (Instant::now(), used());
     std::thread::sleep(WINDOW);
-    let (after, seconds) = (used(), begun.elapsed().as_secs_f64());
+    let (after, seconds) = (used(), started.elapsed().as_secs_f64());
     let percent = before
         .iter()
         .zip(&after)
@@ -37,8 +37,8 @@ pub(crate) fn measure() -> Vec<Figure> {
         .fold(0.0, f64::max);
     let of = format!("idle store with {REGIONS} regions");
     vec![
-        Figure::at_most(format!("{of}: RSS"), RESIDENT_MIB_MAX, resident, "MiB"),
-        Figure::at_most(
+        Measurement::at_most(format!("{of}: RSS"), RESIDENT_MIB_MAX, resident, "MiB"),
+        Measurement::at_most(
             format!("{of}: CPU"),
             PERCENT_OF_A_CORE_MAX,
             percent,

@@ -1,7 +1,7 @@
 //! The throughput of `yadkv raw import` and `export` with records of about 100 bytes. The export
 //! must have as many records as the import.
 
-use crate::Figure;
+use crate::Measurement;
 use std::fmt::Write;
 use std::fs;
 use std::time::Instant;
@@ -12,7 +12,7 @@ const REGIONS: u32 = 8;
 const VALUE_BYTES: usize = 83;
 const RECORDS_PER_SECOND_MIN: f64 = 100_000.0;
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let cluster = Cluster::start(&[&borders(REGIONS)]);
     let path = |name| cluster.folder.path().join(name).display().to_string();
     let (file, out, pd) = (path("in.tsv"), path("out.tsv"), cluster.pd());
@@ -32,20 +32,20 @@ pub(crate) fn measure() -> Vec<Figure> {
     }
     fs::write(&file, &all).expect("our own folder");
     let timed = |args: &[&str]| {
-        let begun = Instant::now();
+        let started = Instant::now();
         cluster.run(&[&["raw", "--pd", &pd], args].concat());
-        RECORDS as f64 / begun.elapsed().as_secs_f64()
+        RECORDS as f64 / started.elapsed().as_secs_f64()
     };
     let imported = timed(&["import", &file]);
     let exported = timed(&["export", "--out", &out]);
     let lines = fs::read_to_string(&out).expect("our own folder");
     let own = lines.lines().filter(|line| *line != "ready\t1").count();
     assert_eq!(own as u64, RECORDS);
-    let rate = |what: &str, reached| {
-        Figure::at_least(
+    let rate = |what: &str, measured| {
+        Measurement::at_least(
             format!("{what} records of 100 bytes"),
             RECORDS_PER_SECOND_MIN,
-            reached,
+            measured,
             "per second",
         )
     };

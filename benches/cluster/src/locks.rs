@@ -1,43 +1,43 @@
 //! Multi-region commit latency, throughput and fairness on a contended counter, and TSO throughput.
 
-use crate::Figure;
+use crate::Measurement;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use yadkv_client::{Client, Options};
-use yadkv_tests::{Cluster, transactional_border};
+use yadkv_tests::{Cluster, txn_split_key};
 
 /// These keys span three regions.
 const KEYS: [&str; 5] = ["a", "b", "h", "i", "q"];
-const BORDERS: [&str; 2] = ["g", "p"];
+const SPLIT_KEYS: [&str; 2] = ["g", "p"];
 const CALLS: u32 = 1000;
 const ROUNDS: usize = 5;
 const WRITERS: usize = 64;
 const WRITING: Duration = Duration::from_secs(10);
 const TASKS: usize = 256;
-const STAMPING: Duration = Duration::from_secs(5);
+const TSO_DURATION: Duration = Duration::from_secs(5);
 
 const TIMES_MAX: f64 = 2.2;
 const COUNTS_MIN: f64 = 400.0;
 const SHARE_MIN: f64 = 0.5;
-const STAMPS_MIN: f64 = 500_000.0;
-const STAMP_MS_MAX: f64 = 0.5;
+const TSO_RATE_MIN: f64 = 500_000.0;
+const TSO_MS_MAX: f64 = 0.5;
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let runtime = Runtime::new().expect("a runtime");
     let cluster = Cluster::start(&[]);
-    for border in BORDERS {
-        let border = transactional_border(border);
-        cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &border]);
+    for boundary in SPLIT_KEYS {
+        let boundary = txn_split_key(boundary);
+        cluster.run(&["ctl", "--pd", &cluster.pd(), "region", "split", &boundary]);
     }
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
     let client = runtime
         .block_on(connecting)
         .expect("the cluster is available");
-    let mut figures = vec![runtime.block_on(several_regions(&client))];
-    figures.extend(runtime.block_on(one_number(&client)));
-    figures.extend(runtime.block_on(timestamps(&client)));
-    figures
+    let mut results = vec![runtime.block_on(several_regions(&client))];
+    results.extend(runtime.block_on(contended_counter(&client)));
+    results.extend(runtime.block_on(timestamps(&client)));
+    results
 }
 
 fn median(mut times: Vec<f64>) -> f64 {
@@ -47,16 +47,16 @@ fn median(mut times: Vec<f64>) -> f64 {
 
 /// Compares the latency of a multi-region transaction with that of a raw put, alternating between
 /// them.
-async fn several_regions(client: &Client) -> Figure {
+async fn several_regions(client: &Client) -> Measurement {
     let (raw_client, mut ratios) = (client.raw(), Vec::new());
     for _ in 0..ROUNDS {
         let (mut raw, mut together) = (Vec::new(), Vec::new());
         for call in 0..CALLS {
-            let begun = Instant::now();
+            let started = Instant::now();
             let put = raw_client.put("k", call.to_string());
             put.await.expect("the put succeeds");
-            raw.push(begun.elapsed().as_secs_f64());
-            let begun = Instant::now();
+            raw.push(started.elapsed().as_secs_f64());
+            let started = Instant::now();
             let transaction = client.transactions().begin().await.expect("begin succeeds");
             for key in KEYS {
                 transaction
@@ -64,15 +64,15 @@ async fn several_regions(client: &Client) -> Figure {
                     .expect("within the size limit");
             }
             transaction.commit().await.expect("the commit succeeds");
-            together.push(begun.elapsed().as_secs_f64());
+            together.push(started.elapsed().as_secs_f64());
         }
         ratios.push(median(together) / median(raw));
     }
     let what = "p50 of a transaction with 5 keys in 3 regions, relative to a raw put";
-    Figure::at_most(what, TIMES_MAX, median(ratios), "times")
+    Measurement::at_most(what, TIMES_MAX, median(ratios), "times")
 }
 
-async fn one_number(client: &Client) -> [Figure; 2] {
+async fn contended_counter(client: &Client) -> [Measurement; 2] {
     let mut writers = JoinSet::new();
     let until = Instant::now() + WRITING;
     for _ in 0..WRITERS {
@@ -104,8 +104,8 @@ async fn one_number(client: &Client) -> [Figure; 2] {
     let what = format!("{WRITERS} clients increment one counter");
     let rate = all / WRITING.as_secs_f64();
     [
-        Figure::at_least(what.clone(), COUNTS_MIN, rate, "per second"),
-        Figure::at_least(
+        Measurement::at_least(what.clone(), COUNTS_MIN, rate, "per second"),
+        Measurement::at_least(
             format!("{what}: slowest client"),
             SHARE_MIN,
             share,
@@ -114,26 +114,26 @@ async fn one_number(client: &Client) -> [Figure; 2] {
     ]
 }
 
-async fn timestamps(client: &Client) -> [Figure; 2] {
+async fn timestamps(client: &Client) -> [Measurement; 2] {
     let mut tasks = JoinSet::new();
-    let until = Instant::now() + STAMPING;
+    let until = Instant::now() + TSO_DURATION;
     for _ in 0..TASKS {
         let client = client.clone();
         tasks.spawn(async move {
             let mut times = Vec::new();
             while Instant::now() < until {
-                let begun = Instant::now();
+                let started = Instant::now();
                 client.timestamp().await.expect("a timestamp");
-                times.push(begun.elapsed().as_secs_f64() * 1000.0);
+                times.push(started.elapsed().as_secs_f64() * 1000.0);
             }
             times
         });
     }
     let times: Vec<f64> = tasks.join_all().await.into_iter().flatten().collect();
     let what = format!("timestamps, {TASKS} tasks");
-    let rate = times.len() as f64 / STAMPING.as_secs_f64();
+    let rate = times.len() as f64 / TSO_DURATION.as_secs_f64();
     [
-        Figure::at_least(what.clone(), STAMPS_MIN, rate, "per second"),
-        Figure::at_most(format!("{what}: median"), STAMP_MS_MAX, median(times), "ms"),
+        Measurement::at_least(what.clone(), TSO_RATE_MIN, rate, "per second"),
+        Measurement::at_most(format!("{what}: median"), TSO_MS_MAX, median(times), "ms"),
     ]
 }

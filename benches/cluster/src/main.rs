@@ -1,7 +1,7 @@
 //! `make figures`: benchmarks whole clusters of real processes, and prints a Markdown table of the
 //! results and their targets.
 //!
-//! `figures NAME…` runs only the named benchmarks of [`MEASURES`]. The release builds of `yadkv`
+//! `figures NAME…` runs only the named benchmarks of [`BENCHMARKS`]. The release builds of `yadkv`
 //! and `yadkv-simulation` must be next to this binary.
 //!
 //! A missed target is marked in the table and makes the exit code 1. A correctness violation, such
@@ -45,37 +45,42 @@ mod writers;
 use std::process::ExitCode;
 
 /// One measured value and its target.
-pub(crate) struct Figure {
+pub(crate) struct Measurement {
     what: String,
     target: String,
-    reached: String,
+    measured: String,
     holds: bool,
 }
 
-impl Figure {
+impl Measurement {
     /// Creates a result whose target is an upper bound.
-    pub(crate) fn at_most(what: impl Into<String>, target: f64, reached: f64, unit: &str) -> Self {
+    pub(crate) fn at_most(what: impl Into<String>, target: f64, measured: f64, unit: &str) -> Self {
         Self {
             what: what.into(),
             target: format!("≤ {target} {unit}"),
-            reached: format!("{reached:.2} {unit}"),
-            holds: reached <= target,
+            measured: format!("{measured:.2} {unit}"),
+            holds: measured <= target,
         }
     }
 
     /// Creates a result whose target is a lower bound.
-    pub(crate) fn at_least(what: impl Into<String>, target: f64, reached: f64, unit: &str) -> Self {
+    pub(crate) fn at_least(
+        what: impl Into<String>,
+        target: f64,
+        measured: f64,
+        unit: &str,
+    ) -> Self {
         Self {
             what: what.into(),
             target: format!("≥ {target} {unit}"),
-            reached: format!("{reached:.2} {unit}"),
-            holds: reached >= target,
+            measured: format!("{measured:.2} {unit}"),
+            holds: measured >= target,
         }
     }
 }
 
-type Measure = fn() -> Vec<Figure>;
-const MEASURES: [(&str, Measure); 32] = [
+type Measure = fn() -> Vec<Measurement>;
+const BENCHMARKS: [(&str, Measure); 32] = [
     ("ready", ready::measure),
     ("idle", idle::measure),
     ("regions", regions::measure),
@@ -114,28 +119,28 @@ fn main() -> ExitCode {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
     if let Some(unknown) = wanted
         .iter()
-        .find(|name| MEASURES.iter().all(|(known, _)| known != name))
+        .find(|name| BENCHMARKS.iter().all(|(known, _)| known != name))
     {
-        let known = MEASURES.map(|(name, _)| name).join(", ");
+        let known = BENCHMARKS.map(|(name, _)| name).join(", ");
         eprintln!("{unknown}: no such benchmark; use any of {known}, or none for all");
         return ExitCode::FAILURE;
     }
-    let mut figures = Vec::new();
-    for (name, measure) in MEASURES {
+    let mut results = Vec::new();
+    for (name, measure) in BENCHMARKS {
         if wanted.is_empty() || wanted.iter().any(|wanted| wanted == name) {
             eprintln!("measuring: {name}");
-            figures.extend(measure());
+            results.extend(measure());
         }
     }
     println!("| benchmark | target | measured | |\n|---|---|---|---|");
-    for figure in &figures {
-        let sign = if figure.holds { "met" } else { "MISSED" };
+    for result in &results {
+        let sign = if result.holds { "met" } else { "MISSED" };
         println!(
             "| {} | {} | {} | {sign} |",
-            figure.what, figure.target, figure.reached
+            result.what, result.target, result.measured
         );
     }
-    if figures.iter().all(|figure| figure.holds) {
+    if results.iter().all(|result| result.holds) {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE

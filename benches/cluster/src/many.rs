@@ -11,7 +11,7 @@
 use super::bench;
 use super::records::value;
 use super::speed::median;
-use crate::Figure;
+use crate::Measurement;
 use bytes::Bytes;
 use serde_json::Value;
 use std::sync::Arc;
@@ -36,15 +36,15 @@ const WARM_UP: Duration = Duration::from_secs(40);
 const TURN: Duration = Duration::from_millis(500);
 const SLICE: Duration = Duration::from_secs(3);
 const PAIRS: usize = 15;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) fn measure() -> Vec<Figure> {
-    let mut figures = vec![each_by_itself()];
-    figures.extend(in_one_cluster());
-    figures
+pub(crate) fn measure() -> Vec<Measurement> {
+    let mut results = vec![in_separate_clusters()];
+    results.extend(in_one_cluster());
+    results
 }
 
-fn each_by_itself() -> Figure {
+fn in_separate_clusters() -> Measurement {
     let rate = |regions: u64| {
         let load = "--workload=put --clients=256 --warm-up=1 --seconds=6";
         let flags = format!("{load} --records={KEYS} --regions={regions}");
@@ -57,31 +57,31 @@ fn each_by_itself() -> Figure {
         many / few
     };
     let what = format!("puts into {MANY} regions, relative to {FEW}, 256 clients");
-    Figure::at_least(what, 0.7, median((0..PAIRS).map(pair).collect()), "×")
+    Measurement::at_least(what, 0.7, median((0..PAIRS).map(pair).collect()), "×")
 }
 
-fn in_one_cluster() -> [Figure; 2] {
+fn in_one_cluster() -> [Measurement; 2] {
     let runtime = Runtime::new().expect("a runtime");
     let cluster = Cluster::start(&[MEMORY]);
     for (name, regions) in [("few", FEW), ("many", MANY)] {
-        let borders = (0..regions).map(|region| key(name, region * KEYS / regions));
-        let borders: Vec<String> = borders.collect();
+        let split_keys = (0..regions).map(|region| key(name, region * KEYS / regions));
+        let split_keys: Vec<String> = split_keys.collect();
         let pd = cluster.pd();
         let split = ["ctl", "--pd", &pd, "region", "split"];
-        let borders = borders.iter().map(String::as_str);
-        let split: Vec<&str> = split.into_iter().chain(borders).collect();
+        let split_keys = split_keys.iter().map(String::as_str);
+        let split: Vec<&str> = split.into_iter().chain(split_keys).collect();
         cluster.run(&split);
     }
-    cluster.wait_until_leaders_are_spread();
+    cluster.wait_for_leader_balance();
     spread_the_few(&cluster);
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = runtime
         .block_on(connecting)
         .expect("the cluster is available");
     [(256, 0.7), (2048, 0.8)].map(|(clients, target)| {
-        let reached = compare(&runtime, &raw.raw(), clients);
+        let measured = compare(&runtime, &raw.raw(), clients);
         let what = format!("the same in one cluster, {clients} clients");
-        Figure::at_least(what, target, reached, "×")
+        Measurement::at_least(what, target, measured, "×")
     })
 }
 
@@ -106,7 +106,7 @@ fn spread_the_few(cluster: &Cluster) {
         }
         there
     };
-    eventually("the leaders are spread evenly", PATIENCE, || {
+    eventually("the leaders are spread evenly", TIMEOUT, || {
         let places = (0..FEW).zip(stores.iter().cycle());
         let away = places.filter(|place| !is_there(*place)).count();
         (away == 0).then_some(())

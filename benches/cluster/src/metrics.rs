@@ -3,7 +3,7 @@
 //! Metrics cannot be switched off, so their updates are timed in isolation, on two contending
 //! threads.
 
-use super::Figure;
+use super::Measurement;
 use super::bench::run;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -11,9 +11,9 @@ use yadkv_metrics::{Histogram, IntCounter, Meters, about};
 
 const THREADS: u32 = 2;
 const GETS: u32 = 5_000_000;
-const ASKED_PERCENT: f64 = 2.0;
+const PERCENT_MAX: f64 = 2.0;
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let arguments = [
         "--workload",
         "get",
@@ -32,7 +32,7 @@ pub(crate) fn measure() -> Vec<Figure> {
     let whole = Duration::from_secs_f64((get.client_us + get.server_us) / 1e6);
     let percent = 100.0 * counting().as_secs_f64() / whole.as_secs_f64();
     let what = format!("metrics overhead in the {whole:?} of CPU time per get");
-    vec![Figure::at_most(what, ASKED_PERCENT, percent, "%")]
+    vec![Measurement::at_most(what, PERCENT_MAX, percent, "%")]
 }
 
 /// Returns the time for one histogram and one counter update. Reading the clock is excluded,

@@ -1,10 +1,10 @@
 //! PD's CPU, memory, lookup latency and restart time with a million regions on a thousand mock
 //! stores, over real connections.
 
-use crate::Figure;
+use crate::Measurement;
 use std::time::{Duration, Instant};
-use yadkv_tests::made_up::MadeUp;
-use yadkv_tests::process::{processor_seconds, resident_mib};
+use yadkv_tests::made_up::MockCluster;
+use yadkv_tests::process::{cpu_seconds, resident_mib};
 
 const STORES: u64 = 1000;
 const REGIONS: u64 = 1_000_000;
@@ -18,14 +18,14 @@ const RESIDENT_MIB_MAX: f64 = 1536.0;
 const LOOK_UP_MS_MAX: f64 = 1.0;
 const READY_SECONDS_MAX: f64 = 3.0;
 
-pub(crate) fn measure() -> Vec<Figure> {
-    let mut fleet = MadeUp::start(STORES, REGIONS);
+pub(crate) fn measure() -> Vec<Measurement> {
+    let mut fleet = MockCluster::start(STORES, REGIONS);
     let id = fleet.pd.id().expect("the process is running");
     std::thread::sleep(SETTLE);
-    let (begun, before) = (Instant::now(), processor_seconds(id));
+    let (started, before) = (Instant::now(), cpu_seconds(id));
     std::thread::sleep(WINDOW);
-    let cores = (processor_seconds(id) - before) / begun.elapsed().as_secs_f64();
-    let [took, refused] = fleet.look_up(LOOK_UPS);
+    let cores = (cpu_seconds(id) - before) / started.elapsed().as_secs_f64();
+    let [took, refused] = fleet.time_lookups(LOOK_UPS);
     let slow = took[took.len() * 99 / 100].as_secs_f64() * 1e3;
     for (what, took) in [("GetRegion", took), ("unimplemented call", refused)] {
         let times = [500, 900, 990, 999].map(|nth| took[took.len() * nth / 1000]);
@@ -34,15 +34,15 @@ pub(crate) fn measure() -> Vec<Figure> {
     let resident = resident_mib(id).expect("the process is running");
     fleet.pd.kill();
     fleet.pd.start();
-    let begun = Instant::now();
-    fleet.wait_until_answered();
-    let ready = begun.elapsed().as_secs_f64();
+    let started = Instant::now();
+    fleet.wait_until_serving();
+    let ready = started.elapsed().as_secs_f64();
     let of = format!("{REGIONS} regions on {STORES} stores");
     vec![
-        Figure::at_most(format!("{of}: CPU"), CORES_MAX, cores, "of a core"),
-        Figure::at_most(format!("{of}: RSS"), RESIDENT_MIB_MAX, resident, "MiB"),
-        Figure::at_most(format!("{of}: GetRegion p99"), LOOK_UP_MS_MAX, slow, "ms"),
-        Figure::at_most(
+        Measurement::at_most(format!("{of}: CPU"), CORES_MAX, cores, "of a core"),
+        Measurement::at_most(format!("{of}: RSS"), RESIDENT_MIB_MAX, resident, "MiB"),
+        Measurement::at_most(format!("{of}: GetRegion p99"), LOOK_UP_MS_MAX, slow, "ms"),
+        Measurement::at_most(
             format!("{of}: restart time after SIGKILL"),
             READY_SECONDS_MAX,
             ready,

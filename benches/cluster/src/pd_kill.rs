@@ -3,7 +3,7 @@
 //!
 //! No request may fail, and timestamps must keep increasing.
 
-use crate::Figure;
+use crate::Measurement;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -12,15 +12,15 @@ use yadkv_client::{Client, Options};
 use yadkv_tests::{Cluster, borders, eventually};
 
 const KILLS: usize = 10;
-const AWAY_SECONDS_MAX: f64 = 3.0;
+const OUTAGE_SECONDS_MAX: f64 = 3.0;
 /// The number of responses after which a service counts as recovered.
-const GOES_ON: u64 = 200;
-const PATIENCE: Duration = Duration::from_secs(30);
+const PROGRESS_MIN: u64 = 200;
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The progress of a client that calls one service continuously.
 #[derive(Default)]
 struct Service {
-    answers: AtomicU64,
+    responses: AtomicU64,
     gap_us: AtomicU64,
 }
 
@@ -29,43 +29,47 @@ impl Service {
         let gap = u64::try_from(last.elapsed().as_micros()).unwrap_or(u64::MAX);
         *last = Instant::now();
         self.gap_us.fetch_max(gap, Ordering::Relaxed);
-        self.answers.fetch_add(1, Ordering::Relaxed);
+        self.responses.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let runtime = Runtime::new().expect("a runtime");
     let mut cluster = Cluster::start(&[&borders(32)]);
-    cluster.wait_until_leaders_are_spread();
+    cluster.wait_for_leader_balance();
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
     let client = runtime
         .block_on(connecting)
         .expect("the cluster is available");
     let stop = Arc::new(AtomicBool::new(false));
-    let (stamps, lookups) = (Arc::new(Service::default()), Arc::new(Service::default()));
+    let (tso, lookups) = (Arc::new(Service::default()), Arc::new(Service::default()));
     let tasks = [
-        runtime.spawn(ask_stamps(client.clone(), stamps.clone(), stop.clone())),
-        runtime.spawn(ask_regions(client.clone(), lookups.clone(), stop.clone())),
+        runtime.spawn(fetch_timestamps(client.clone(), tso.clone(), stop.clone())),
+        runtime.spawn(look_up_regions(
+            client.clone(),
+            lookups.clone(),
+            stop.clone(),
+        )),
     ];
-    let go_on = |when: &str| {
-        for service in [&stamps, &lookups] {
-            let goal = service.answers.load(Ordering::Relaxed) + GOES_ON;
-            let back = || (service.answers.load(Ordering::Relaxed) >= goal).then_some(());
-            eventually(&format!("PD responds {when}"), PATIENCE, back);
+    let wait_for_progress = |when: &str| {
+        for service in [&tso, &lookups] {
+            let goal = service.responses.load(Ordering::Relaxed) + PROGRESS_MIN;
+            let back = || (service.responses.load(Ordering::Relaxed) >= goal).then_some(());
+            eventually(&format!("PD responds {when}"), TIMEOUT, back);
         }
     };
-    go_on("at first");
+    wait_for_progress("at first");
     let mut longest: [f64; 2] = [0.0; 2];
     for round in 0..KILLS {
         let leader = runtime.block_on(leader(&client, &cluster));
-        for service in [&stamps, &lookups] {
+        for service in [&tso, &lookups] {
             service.gap_us.store(0, Ordering::Relaxed);
         }
         cluster.pds[leader].kill();
-        go_on("while its leader is down");
+        wait_for_progress("while its leader is down");
         cluster.pds[leader].start();
-        go_on("after the restart");
-        for (longest, service) in longest.iter_mut().zip([&stamps, &lookups]) {
+        wait_for_progress("after the restart");
+        for (longest, service) in longest.iter_mut().zip([&tso, &lookups]) {
             let away = service.gap_us.load(Ordering::Relaxed) as f64 / 1e6;
             *longest = longest.max(away);
             eprintln!("  kill {}: {away:.2} s", round + 1);
@@ -77,15 +81,15 @@ pub(crate) fn measure() -> Vec<Figure> {
     }
     let of = format!("over {KILLS} kills of the PD leader");
     vec![
-        Figure::at_most(
+        Measurement::at_most(
             format!("longest TSO outage, {of}"),
-            AWAY_SECONDS_MAX,
+            OUTAGE_SECONDS_MAX,
             longest[0],
             "s",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             format!("longest GetRegion outage, {of}"),
-            AWAY_SECONDS_MAX,
+            OUTAGE_SECONDS_MAX,
             longest[1],
             "s",
         ),
@@ -103,18 +107,18 @@ async fn leader(client: &Client, cluster: &Cluster) -> usize {
         .expect("a known member")
 }
 
-async fn ask_stamps(client: Client, service: Arc<Service>, stop: Arc<AtomicBool>) {
+async fn fetch_timestamps(client: Client, service: Arc<Service>, stop: Arc<AtomicBool>) {
     let mut last = Instant::now();
     let mut before = client.timestamp().await.expect("no request fails");
     while !stop.load(Ordering::Relaxed) {
-        let stamp = client.timestamp().await.expect("no request fails");
-        assert!(stamp > before, "{stamp:?} after {before:?}");
-        before = stamp;
+        let timestamp = client.timestamp().await.expect("no request fails");
+        assert!(timestamp > before, "{timestamp:?} after {before:?}");
+        before = timestamp;
         service.answered(&mut last);
     }
 }
 
-async fn ask_regions(client: Client, service: Arc<Service>, stop: Arc<AtomicBool>) {
+async fn look_up_regions(client: Client, service: Arc<Service>, stop: Arc<AtomicBool>) {
     let admin = client.admin();
     let mut last = Instant::now();
     while !stop.load(Ordering::Relaxed) {

@@ -15,9 +15,9 @@ use yadkv_tests::{Cluster, eventually};
 const VALUE_BYTES: usize = 16 << 10;
 const LOADERS: u32 = 8;
 /// Stores that write less than this per second count as idle.
-const REST_BYTES_MAX: u64 = 4 << 20;
+const IDLE_BYTES_MAX: u64 = 4 << 20;
 /// The time allowed for moving replicas.
-pub(super) const PATIENCE: Duration = Duration::from_secs(600);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Returns the size of `records` values in MiB.
 pub(super) fn mib(records: u32) -> f64 {
@@ -25,10 +25,10 @@ pub(super) fn mib(records: u32) -> f64 {
 }
 
 /// Succeeds if the stores write almost nothing during the next second.
-pub(super) fn at_rest(cluster: &Cluster) -> Option<()> {
+pub(super) fn is_idle(cluster: &Cluster) -> Option<()> {
     let before = written(cluster);
     std::thread::sleep(Duration::from_secs(1));
-    (written(cluster) - before < REST_BYTES_MAX).then_some(())
+    (written(cluster) - before < IDLE_BYTES_MAX).then_some(())
 }
 
 /// Returns the total bytes that the stores have written to disk.
@@ -85,8 +85,8 @@ pub(super) async fn fill(raw: &RawClient, records: u32) {
 }
 
 /// Waits until every region has three caught-up voters, none of them on `store`.
-pub(super) fn whole_without(runtime: &Runtime, client: &Client, store: u64) {
-    eventually("all regions are fully replicated", PATIENCE, || {
+pub(super) fn wait_until_moved_off(runtime: &Runtime, client: &Client, store: u64) {
+    eventually("all regions are fully replicated", TIMEOUT, || {
         let regions = runtime.block_on(client.admin().regions("", 0)).ok()?;
         let whole = regions.iter().all(|found| {
             let peers = found.region.iter().flat_map(|region| &region.peers);
@@ -121,8 +121,8 @@ impl Foreground {
         let count = Arc::new(AtomicU64::new(0));
         let mut clients = JoinSet::new();
         for number in 0..of.clients {
-            let (raw, told) = (raw.clone(), (stop.clone(), count.clone()));
-            clients.spawn_on(work(raw, told, of, number), runtime.handle());
+            let (raw, shared) = (raw.clone(), (stop.clone(), count.clone()));
+            clients.spawn_on(work(raw, shared, of, number), runtime.handle());
         }
         Self {
             stop,
@@ -154,7 +154,7 @@ async fn work(
     let mut calls = Vec::new();
     let mut number = client;
     while !stop.load(Ordering::Relaxed) {
-        let begun = Instant::now();
+        let started = Instant::now();
         if calls.len() % 2 == 0 {
             let found = raw.get(key(number)).await.expect("no request fails");
             assert!(found.is_some(), "record {number} is lost");
@@ -164,7 +164,7 @@ async fn work(
             let put = raw.put(key, vec![b'x'; 1000]);
             put.await.expect("no request fails");
         }
-        let took = begun.elapsed();
+        let took = started.elapsed();
         calls.push(took);
         count.fetch_add(1, Ordering::Relaxed);
         number = (number + 2063 * of.clients) % of.records;

@@ -4,12 +4,12 @@
 //! The memory per region is the difference from an empty cluster, so it includes some memory for
 //! the records themselves.
 
-use crate::Figure;
+use crate::Measurement;
 use std::time::{Duration, Instant};
 use yadkv_client::raw::ScanOptions;
 use yadkv_client::{Api, Client, Options};
 use yadkv_tests::Cluster;
-use yadkv_tests::process::{processor_seconds, resident_mib};
+use yadkv_tests::process::{cpu_seconds, resident_mib};
 
 const RECORDS: u64 = 200_000;
 const BATCH: u64 = 512;
@@ -19,19 +19,19 @@ const REGIONS_MIN: usize = 1000;
 const PERCENT_OF_A_CORE_MAX: f64 = 10.0;
 const KIB_A_REGION_MAX: f64 = 60.0;
 /// The time allowed for the import and its splits.
-const CUT_MAX: Duration = Duration::from_secs(120);
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time allowed for elections and heartbeats.
 const SETTLE: Duration = Duration::from_secs(15);
 const WINDOW: Duration = Duration::from_secs(30);
 
-struct Seen {
+struct ImportResult {
     regions: usize,
     seconds: f64,
     resident_mib: f64,
     percent: f64,
 }
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let (before_mib, _) = runtime.block_on(new_cluster());
     let many = runtime.block_on(import());
@@ -42,19 +42,19 @@ pub(crate) fn measure() -> Vec<Figure> {
     );
     let of = format!("{} idle regions", many.regions);
     vec![
-        Figure::at_least(
+        Measurement::at_least(
             format!("{RECORDS} records, all found and scanned: regions"),
             REGIONS_MIN as f64,
             many.regions as f64,
             "",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             format!("{of}: CPU per store"),
             PERCENT_OF_A_CORE_MAX,
             many.percent,
             "% of a core",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             format!("{of}: RSS per region"),
             KIB_A_REGION_MAX,
             kib,
@@ -75,7 +75,7 @@ async fn new_cluster() -> (f64, f64) {
 }
 
 /// Imports the records, waits for the splits, verifies the data and measures the stores.
-async fn import() -> Seen {
+async fn import() -> ImportResult {
     let split = format!("region.split_keys={SPLIT_KEYS}");
     let cluster = Cluster::start(&["store.memory=256MiB", &split]);
     let options = Options {
@@ -87,7 +87,7 @@ async fn import() -> Seen {
         .await
         .expect("the cluster is available");
     let raw = client.raw();
-    let begun = Instant::now();
+    let started = Instant::now();
     for first in (0..RECORDS).step_by(BATCH as usize) {
         let numbers = first..(first + BATCH).min(RECORDS);
         let pairs = numbers.map(|number| (key(number), format!("value-{number}")));
@@ -95,9 +95,9 @@ async fn import() -> Seen {
             .await
             .expect("the cluster is available");
     }
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     let mut regions = 0;
-    while begun.elapsed() < CUT_MAX {
+    while started.elapsed() < SPLIT_TIMEOUT {
         let found = client.admin().regions("", 0).await;
         regions = found.expect("PD responds").len();
         if regions >= REGIONS_MIN {
@@ -117,7 +117,7 @@ async fn import() -> Seen {
     drop(client);
     tokio::time::sleep(SETTLE).await;
     let (resident_mib, percent) = cost(&cluster).await;
-    Seen {
+    ImportResult {
         regions,
         seconds,
         resident_mib,
@@ -129,10 +129,10 @@ async fn import() -> Seen {
 pub(super) async fn cost(cluster: &Cluster) -> (f64, f64) {
     let stores = cluster.stores.iter().filter_map(|store| store.id());
     let stores: Vec<u32> = stores.collect();
-    let used = || -> Vec<f64> { stores.iter().map(|id| processor_seconds(*id)).collect() };
-    let (begun, before) = (Instant::now(), used());
+    let used = || -> Vec<f64> { stores.iter().map(|id| cpu_seconds(*id)).collect() };
+    let (started, before) = (Instant::now(), used());
     tokio::time::sleep(WINDOW).await;
-    let (after, seconds) = (used(), begun.elapsed().as_secs_f64());
+    let (after, seconds) = (used(), started.elapsed().as_secs_f64());
     let percent = before.iter().zip(&after);
     let percent = percent.map(|(before, after)| (after - before) / seconds * 100.0);
     let resident = stores

@@ -5,8 +5,8 @@
 //! baseline latency is measured, one store is decommissioned, which moves all its replicas to the
 //! fourth. Then another store is killed, and a fifth replaces it.
 
-use super::records::{Foreground, Load, PATIENCE, at_rest, fill, mib, whole_without};
-use crate::Figure;
+use super::records::{Foreground, Load, TIMEOUT, fill, is_idle, mib, wait_until_moved_off};
+use crate::Measurement;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
@@ -20,12 +20,12 @@ const LOAD: Load = Load {
     records: RECORDS,
     half: false,
 };
-const AT_REST: Duration = Duration::from_secs(10);
+const BASELINE: Duration = Duration::from_secs(10);
 const MIB_A_SECOND_MIN: f64 = 60.0;
 const P99_TIMES_MAX: f64 = 3.0;
 const REPLACED_SECONDS_MAX: f64 = 60.0;
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let runtime = Runtime::new().expect("a runtime");
     let dead = [
         "schedule.store_disconnect_time=20s",
@@ -45,15 +45,15 @@ pub(crate) fn measure() -> Vec<Figure> {
     runtime.block_on(fill(&client.raw(), RECORDS));
     cluster.add_store();
     let (leaving, lost) = (cluster.store_id(0), cluster.store_id(1));
-    cluster.wait_until_leaders_are_spread();
-    eventually("compaction has finished", PATIENCE, || at_rest(&cluster));
+    cluster.wait_for_leader_balance();
+    eventually("compaction has finished", TIMEOUT, || is_idle(&cluster));
 
     let mib = mib(RECORDS);
     let before = Foreground::start(&runtime, &client.raw(), LOAD);
-    std::thread::sleep(AT_REST);
+    std::thread::sleep(BASELINE);
     let before = before.stop(&runtime);
     let during = Foreground::start(&runtime, &client.raw(), LOAD);
-    let begun = Instant::now();
+    let started = Instant::now();
     cluster.run(&[
         "ctl",
         "--pd",
@@ -62,8 +62,8 @@ pub(crate) fn measure() -> Vec<Figure> {
         "remove",
         &leaving.to_string(),
     ]);
-    whole_without(&runtime, &client, leaving);
-    let seconds = begun.elapsed().as_secs_f64();
+    wait_until_moved_off(&runtime, &client, leaving);
+    let seconds = started.elapsed().as_secs_f64();
     let during = during.stop(&runtime);
     eprintln!(
         "  {mib:.0} MiB moved in {seconds:.1} s; p99 {before:.2} ms before, {during:.2} ms meanwhile"
@@ -72,22 +72,22 @@ pub(crate) fn measure() -> Vec<Figure> {
     cluster.add_store();
     cluster.stores[1].kill();
     let killed = Instant::now();
-    whole_without(&runtime, &client, lost);
+    wait_until_moved_off(&runtime, &client, lost);
     let replaced = killed.elapsed().as_secs_f64();
     vec![
-        Figure::at_least(
+        Measurement::at_least(
             format!("{mib:.0} MiB of {REGIONS} regions moved by snapshots"),
             MIB_A_SECOND_MIN,
             mib / seconds,
             "MiB/s",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             "client p99 relative to baseline",
             P99_TIMES_MAX,
             during / before,
             "times",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             format!("lost store, dead time 20 s: {REGIONS} regions re-replicated"),
             REPLACED_SECONDS_MAX,
             replaced,

@@ -3,7 +3,7 @@
 //! All stores are killed with SIGKILL and restarted together. The benchmark measures the time until
 //! every region has served a write and a read, then verifies the checksum.
 
-use crate::Figure;
+use crate::Measurement;
 use std::time::Instant;
 use tokio::task::JoinSet;
 use yadkv_client::{Client, Options, RawClient};
@@ -15,10 +15,10 @@ const BATCH: u32 = 500;
 const VALUE_BYTES: usize = 100;
 const SECONDS_MAX: f64 = 5.0;
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let seconds = runtime.block_on(restart());
-    vec![Figure::at_most(
+    vec![Measurement::at_most(
         format!(
             "all stores killed and started with {RECORDS} records: all {REGIONS} regions serve"
         ),
@@ -40,7 +40,7 @@ async fn restart() -> f64 {
     let mut cluster = Cluster::start(&[&borders(REGIONS), "store.memory=256MiB"]);
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = connecting.await.expect("the cluster is available").raw();
-    let begun = Instant::now();
+    let started = Instant::now();
     for region in 0..REGIONS {
         for first in (0..RECORDS / REGIONS).step_by(BATCH as usize) {
             let numbers = first..first + BATCH;
@@ -50,7 +50,7 @@ async fn restart() -> f64 {
                 .expect("the cluster is available");
         }
     }
-    eprintln!("  imported in {:.1} s", begun.elapsed().as_secs_f64());
+    eprintln!("  imported in {:.1} s", started.elapsed().as_secs_f64());
     // The total includes the key of the harness's readiness probe.
     let before = raw
         .checksum("", "")
@@ -58,14 +58,14 @@ async fn restart() -> f64 {
         .expect("the cluster is available");
     assert!(before.total_kvs >= u64::from(RECORDS));
     cluster.stores.iter_mut().for_each(|store| store.kill());
-    let begun = Instant::now();
+    let started = Instant::now();
     cluster.stores.iter_mut().for_each(|store| store.start());
     let mut regions = JoinSet::new();
     for region in 0..REGIONS {
         regions.spawn(serves(raw.clone(), region));
     }
     regions.join_all().await;
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     let after = raw
         .checksum("", "")
         .await

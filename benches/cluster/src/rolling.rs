@@ -8,7 +8,7 @@
 //! without transactions gains them only when all servers are upgraded.
 
 use super::writers::Writers;
-use crate::Figure;
+use crate::Measurement;
 use rustix::process::Signal;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -19,43 +19,43 @@ const REGIONS: u32 = 32;
 const GAP_SECONDS_MAX: f64 = 1.5;
 const STOP_SECONDS_MAX: u64 = 10;
 /// The time allowed for a server to become ready.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The environment variable with the path of an earlier release's binary.
 const OLDER: &str = "OLDER";
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let mut cluster = Cluster::start(&[&borders(REGIONS)]);
-    renew_all(&mut cluster, "restarted", |_, _| {})
+    restart_all(&mut cluster, "restarted", |_, _| {})
 }
 
 /// Measures a rolling upgrade to this release.
-pub(crate) fn upgrade() -> Vec<Figure> {
+pub(crate) fn upgrade() -> Vec<Measurement> {
     let Some(older) = std::env::var_os(OLDER).filter(|older| !older.is_empty()) else {
         eprintln!("  skipped: run `make rolling-upgrade {OLDER}=BINARY` with an earlier release");
         return Vec::new();
     };
-    let mut cluster = Cluster::start_as(Setup {
+    let mut cluster = Cluster::start_with(Setup {
         settings: &[&borders(REGIONS)],
         program: Some(PathBuf::from(older)),
         ..Setup::default()
     });
-    cluster.wait_until_leaders_are_spread();
+    cluster.wait_for_leader_balance();
     let had_transactions = transact(&cluster);
-    let figures = renew_all(&mut cluster, "upgraded", |cluster, renewed| {
-        if renewed == 1 {
+    let results = restart_all(&mut cluster, "upgraded", |cluster, restarted| {
+        if restarted == 1 {
             exchange_replicas(cluster);
         }
-        if renewed == NODES {
+        if restarted == NODES {
             let reason = "the release of PD decides whether transactions are served";
             assert_eq!(transact(cluster), had_transactions, "{reason}");
         }
     });
-    eventually("transactions are served", PATIENCE, || {
+    eventually("transactions are served", TIMEOUT, || {
         transact(&cluster).then_some(())
     });
-    cluster.nobody_crashed();
-    figures
+    cluster.assert_no_crashes();
+    results
 }
 
 fn transact(cluster: &Cluster) -> bool {
@@ -72,7 +72,7 @@ fn exchange_replicas(cluster: &mut Cluster) {
     let new = cluster.add_store();
     let place = |place: usize| {
         let address = cluster.stores[place].address();
-        eventually("the store is known", PATIENCE, || {
+        eventually("the store is known", TIMEOUT, || {
             let stores = cluster.rows(&["store"])?;
             let store = stores.iter().find(|store| store["address"] == address)?;
             Some(store["id"].as_u64()?.to_string())
@@ -90,50 +90,48 @@ fn exchange_replicas(cluster: &mut Cluster) {
         (peers.len() == NODES && here).then_some(())
     };
     let order = |args: &[&str]| {
-        eventually(&format!("{args:?} is accepted"), PATIENCE, || {
+        eventually(&format!("{args:?} is accepted"), TIMEOUT, || {
             cluster.rows(&[&["region"], args].concat())
         });
     };
     order(&["move-peer", &region, &old, &new]);
-    eventually("the new store has the replica", PATIENCE, || has(&new));
+    eventually("the new store has the replica", TIMEOUT, || has(&new));
     cluster.transfer_leader(&region, &new);
     let other = place(NODES - 2);
     order(&["move-peer", &region, &other, &old]);
-    eventually("the old store has the replica again", PATIENCE, || {
-        has(&old)
-    });
+    eventually("the old store has the replica again", TIMEOUT, || has(&old));
 }
 
 /// Restarts every server. After each store, calls `between` with the number of restarted stores.
-fn renew_all(
+fn restart_all(
     cluster: &mut Cluster,
     how: &str,
     mut between: impl FnMut(&mut Cluster, usize),
-) -> Vec<Figure> {
+) -> Vec<Measurement> {
     let writers = Writers::start(cluster);
-    cluster.wait_until_leaders_are_spread();
+    cluster.wait_for_leader_balance();
     let (mut longest, mut slowest) = (0.0_f64, 0.0_f64);
     for store in 0..NODES {
         let status = cluster.status[store].clone();
-        let stopped = renew(&writers, &mut cluster.stores[store], &status);
-        cluster.wait_until_leaders_are_spread();
+        let stopped = restart_server(&writers, &mut cluster.stores[store], &status);
+        cluster.wait_for_leader_balance();
         (longest, slowest) = (longest.max(worst(&writers)), slowest.max(stopped));
         between(cluster, store + 1);
     }
     for pd in 0..NODES {
         let address = cluster.pds[pd].address().to_owned();
-        let stopped = renew(&writers, &mut cluster.pds[pd], &address);
+        let stopped = restart_server(&writers, &mut cluster.pds[pd], &address);
         (longest, slowest) = (longest.max(worst(&writers)), slowest.max(stopped));
     }
     writers.end();
     vec![
-        Figure::at_most(
+        Measurement::at_most(
             format!("writers' longest wait while all servers are {how}"),
             GAP_SECONDS_MAX,
             longest,
             "s",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             format!("slowest shutdown while all servers are {how}"),
             STOP_SECONDS_MAX as f64,
             slowest,
@@ -143,22 +141,22 @@ fn renew_all(
 }
 
 /// Restarts a server and waits until it is ready. Returns the seconds that it took to stop.
-fn renew(writers: &Writers, server: &mut Process, status: &str) -> f64 {
+fn restart_server(writers: &Writers, server: &mut Process, status: &str) -> f64 {
     writers.begin();
     let began = Instant::now();
     server.signal(Signal::TERM);
     let fine = server.wait(Duration::from_secs(STOP_SECONDS_MAX));
     assert!(fine, "{} ended with an error", server.name());
     let stopped = began.elapsed().as_secs_f64();
-    writers.go_on("while a server is down");
+    writers.wait_for_progress("while a server is down");
     server.upgrade();
     server.start();
     let ready = || page(status, "/ready").is_ok_and(|(code, _)| code == 200);
     let name = server.name().to_owned();
-    eventually(&format!("{name} is ready"), PATIENCE, || {
+    eventually(&format!("{name} is ready"), TIMEOUT, || {
         ready().then_some(())
     });
-    writers.go_on("after the restart");
+    writers.wait_for_progress("after the restart");
     eprintln!(
         "  {name}: stopped in {stopped:.2} s, longest wait {:.2} s",
         worst(writers)

@@ -1,6 +1,6 @@
 //! The latency of scraping the metrics of a store with a thousand regions.
 
-use crate::Figure;
+use crate::Measurement;
 use std::time::{Duration, Instant};
 use yadkv_tests::http::page;
 use yadkv_tests::{Cluster, borders};
@@ -14,9 +14,9 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// The time allowed for elections and heartbeats.
 const SETTLE: Duration = Duration::from_secs(15);
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let cluster = Cluster::start(&[&borders(REGIONS), "store.memory=256MiB"]);
-    cluster.wait_until_leaders_are_spread();
+    cluster.wait_for_leader_balance();
     std::thread::sleep(SETTLE);
     let (mut slowest, mut largest) = (0.0_f64, 0);
     for _ in 0..TIMES {
@@ -30,7 +30,7 @@ pub(crate) fn measure() -> Vec<Figure> {
         std::thread::sleep(PAUSE);
     }
     eprintln!("the largest response has {} KiB", largest / 1024);
-    vec![Figure::at_most(
+    vec![Measurement::at_most(
         format!(
             "{REGIONS} regions: slowest of {} scrapes of a store",
             TIMES * cluster.status.len()

@@ -1,13 +1,13 @@
 //! The simulation's speed, in seeds per minute on one core.
 
-use crate::Figure;
+use crate::Measurement;
 use std::process::{Command, Stdio};
 use yadkv_tests::binary;
 
 const SEEDS: &str = "60";
 const SEEDS_A_MINUTE_MIN: f64 = 20.0;
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let output = Command::new(binary().with_file_name("yadkv-simulation"))
         .args(["--seeds", SEEDS, "--jobs", "1"])
         .stderr(Stdio::inherit())
@@ -19,7 +19,7 @@ pub(crate) fn measure() -> Vec<Figure> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let rate = words.len().checked_sub(4).map(|at| words[at]);
     let rate = rate.and_then(|word| word.parse().ok());
-    vec![Figure::at_least(
+    vec![Measurement::at_least(
         "simulation, one core",
         SEEDS_A_MINUTE_MIN,
         rate.expect("the rate is printed last"),

@@ -1,11 +1,11 @@
 //! Throughput and latency relative to etcd, the echo service and other baselines.
 //!
 //! Each result is the median of three ratios, each from two runs that are close in time. One round
-//! measures all of [`LINES`] and takes about six minutes. A case that several comparisons share
+//! measures all of [`COMPARISONS`] and takes about six minutes. A case that several comparisons share
 //! runs once per round.
 
 use super::bench::{Run, run_on};
-use crate::Figure;
+use crate::Measurement;
 use std::collections::BTreeMap;
 
 const ROUNDS: usize = 3;
@@ -43,13 +43,13 @@ impl Case {
 
 /// The quantity that is compared.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum What {
+pub(super) enum Quantity {
     Rate,
     P50,
     P99,
 }
 
-impl What {
+impl Quantity {
     fn of(self, run: Run) -> f64 {
         match self {
             Self::Rate => run.rate,
@@ -60,11 +60,11 @@ impl What {
 }
 
 /// Two cases and the goal for their ratio: a minimum for throughput, a maximum for latency.
-pub(super) struct Line {
-    what: What,
+pub(super) struct Comparison {
+    what: Quantity,
     ours: Case,
     theirs: Case,
-    asked: f64,
+    goal: f64,
 }
 
 pub(super) const fn case(target: &'static str, load: &'static str, clients: u32) -> Case {
@@ -83,112 +83,120 @@ impl Case {
     }
 }
 
-pub(super) const fn line(what: What, ours: Case, theirs: Case, asked: f64) -> Line {
-    Line {
+pub(super) const fn comparison(what: Quantity, ours: Case, theirs: Case, goal: f64) -> Comparison {
+    Comparison {
         what,
         ours,
         theirs,
-        asked,
+        goal,
     }
 }
 
 /// Compares throughput with etcd under the same workload.
-const fn beside_etcd(load: &'static str, clients: u32, asked: f64) -> Line {
+const fn versus_etcd(load: &'static str, clients: u32, goal: f64) -> Comparison {
     let theirs = case("etcd", load, clients);
-    line(What::Rate, case("yadkv", load, clients), theirs, asked)
+    comparison(Quantity::Rate, case("yadkv", load, clients), theirs, goal)
 }
 
-const LINES: [Line; 16] = [
-    beside_etcd("put", 256, 5.0),
-    line(
-        What::Rate,
+const COMPARISONS: [Comparison; 16] = [
+    versus_etcd("put", 256, 5.0),
+    comparison(
+        Quantity::Rate,
         case("tikv-client", "put", 256),
         case("etcd", "put", 256),
         2.5,
     ),
-    line(
-        What::P50,
+    comparison(
+        Quantity::P50,
         case("yadkv", "put", 1),
         case("etcd", "put", 1),
         0.5,
     ),
-    line(
-        What::P99,
+    comparison(
+        Quantity::P99,
         case("yadkv", "put", 1),
         case("etcd", "put", 1),
         1.0,
     ),
-    beside_etcd("get", 256, 15.0),
-    line(
-        What::Rate,
+    versus_etcd("get", 256, 15.0),
+    comparison(
+        Quantity::Rate,
         case("yadkv", "get", 256),
         case("echo-stream", "get", 256),
         0.5,
     ),
-    line(
-        What::P50,
+    comparison(
+        Quantity::P50,
         case("yadkv", "get", 1),
         case("echo-stream", "get", 1),
         1.3,
     ),
-    line(
-        What::Rate,
+    comparison(
+        Quantity::Rate,
         case("tikv-client", "get", 256),
         case("tikv-client-null", "get", 256),
         0.75,
     ),
-    line(
-        What::Rate,
+    comparison(
+        Quantity::Rate,
         case("yadkv", "batch-put", 16),
         case("floor", "batch-put", 16),
         0.6,
     ),
-    beside_etcd("scan", 64, 4.0),
-    beside_etcd("a", 64, 4.0),
-    beside_etcd("b", 64, 10.0),
-    beside_etcd("c", 64, 10.0),
-    beside_etcd("d", 64, 10.0),
-    beside_etcd("e", 64, 4.0),
-    beside_etcd("f", 64, 4.0),
+    versus_etcd("scan", 64, 4.0),
+    versus_etcd("a", 64, 4.0),
+    versus_etcd("b", 64, 10.0),
+    versus_etcd("c", 64, 10.0),
+    versus_etcd("d", 64, 10.0),
+    versus_etcd("e", 64, 4.0),
+    versus_etcd("f", 64, 4.0),
 ];
 /// The limit on the client's CPU time per get.
 const CLIENT_US_MAX: f64 = 5.0;
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let mut client_us = Vec::new();
-    let mut figures = rounds(&LINES, |runs| {
+    let mut results = rounds(&COMPARISONS, |runs| {
         client_us.push(runs[&case("yadkv", "get", 256)].client_us);
     });
     let what = "client CPU time per get, 256 clients";
-    figures.push(Figure::at_most(
+    results.push(Measurement::at_most(
         what,
         CLIENT_US_MAX,
         median(client_us),
         "µs",
     ));
-    figures
+    results
 }
 
-pub(super) fn compare(lines: &[Line]) -> Vec<Figure> {
-    rounds(lines, |_| {})
+pub(super) fn compare(comparisons: &[Comparison]) -> Vec<Measurement> {
+    rounds(comparisons, |_| {})
 }
 
 /// Runs the comparisons, and passes the runs of each round to a callback.
-pub(super) fn rounds(lines: &[Line], mut look: impl FnMut(&BTreeMap<Case, Run>)) -> Vec<Figure> {
-    let mut ratios = vec![Vec::new(); lines.len()];
+pub(super) fn rounds(
+    comparisons: &[Comparison],
+    mut on_round: impl FnMut(&BTreeMap<Case, Run>),
+) -> Vec<Measurement> {
+    let mut ratios = vec![Vec::new(); comparisons.len()];
     for round in 1..=ROUNDS {
         let mut runs: BTreeMap<Case, Run> = BTreeMap::new();
-        for (line, ratios) in lines.iter().zip(&mut ratios) {
+        for (comparison, ratios) in comparisons.iter().zip(&mut ratios) {
             let mut once = |case: Case| *runs.entry(case).or_insert_with(|| case.run());
-            let (ours, theirs) = (once(line.ours), once(line.theirs));
-            let (ours, theirs) = (line.what.of(ours), line.what.of(theirs));
-            eprintln!("  round {round}: {}: {ours:.0}, {theirs:.0}", line.name());
+            let (ours, theirs) = (once(comparison.ours), once(comparison.theirs));
+            let (ours, theirs) = (comparison.what.of(ours), comparison.what.of(theirs));
+            eprintln!(
+                "  round {round}: {}: {ours:.0}, {theirs:.0}",
+                comparison.name()
+            );
             ratios.push(ours / theirs);
         }
-        look(&runs);
+        on_round(&runs);
     }
-    let figures = lines.iter().zip(ratios);
-    figures.map(|(line, ratios)| line.figure(ratios)).collect()
+    let results = comparisons.iter().zip(ratios);
+    results
+        .map(|(comparison, ratios)| comparison.result(ratios))
+        .collect()
 }
 
 pub(super) fn median(mut of: Vec<f64>) -> f64 {
@@ -196,7 +204,7 @@ pub(super) fn median(mut of: Vec<f64>) -> f64 {
     of[of.len() / 2]
 }
 
-impl Line {
+impl Comparison {
     fn name(&self) -> String {
         let Case {
             target,
@@ -205,9 +213,9 @@ impl Line {
             slower_ms,
         } = self.ours;
         let what = match self.what {
-            What::Rate => "throughput",
-            What::P50 => "p50",
-            What::P99 => "p99",
+            Quantity::Rate => "throughput",
+            Quantity::P50 => "p50",
+            Quantity::P99 => "p99",
         };
         let other = self.theirs.target;
         let disk = match slower_ms {
@@ -217,11 +225,13 @@ impl Line {
         format!("{load}, {clients} clients{disk}, {target} vs {other}: {what}")
     }
 
-    fn figure(&self, ratios: Vec<f64>) -> Figure {
-        let reached = median(ratios);
+    fn result(&self, ratios: Vec<f64>) -> Measurement {
+        let measured = median(ratios);
         match self.what {
-            What::Rate => Figure::at_least(self.name(), self.asked, reached, "×"),
-            What::P50 | What::P99 => Figure::at_most(self.name(), self.asked, reached, "×"),
+            Quantity::Rate => Measurement::at_least(self.name(), self.goal, measured, "×"),
+            Quantity::P50 | Quantity::P99 => {
+                Measurement::at_most(self.name(), self.goal, measured, "×")
+            }
         }
     }
 }

@@ -4,7 +4,7 @@
 //! and every acknowledged write is read back at the end.
 
 use super::writers::Writers;
-use crate::Figure;
+use crate::Measurement;
 use yadkv_tests::{Cluster, NODES, borders};
 
 const REGIONS: u32 = 32;
@@ -12,18 +12,18 @@ const KILLS: usize = 10;
 const P50_SECONDS_MAX: f64 = 2.0;
 const LONGEST_SECONDS_MAX: f64 = 4.0;
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let mut cluster = Cluster::start(&[&borders(REGIONS)]);
     let writers = Writers::start(&cluster);
     let mut gaps = Vec::new();
     for round in 0..KILLS {
-        cluster.wait_until_leaders_are_spread();
+        cluster.wait_for_leader_balance();
         writers.begin();
         let victim = round % NODES;
         cluster.stores[victim].kill();
-        writers.go_on("while a store is down");
+        writers.wait_for_progress("while a store is down");
         cluster.stores[victim].start();
-        writers.go_on("after the restart");
+        writers.wait_for_progress("after the restart");
         let of_round = writers.gaps();
         let longest = of_round.iter().copied().fold(0.0, f64::max);
         eprintln!("  kill {}: longest wait {longest:.2} s", round + 1);
@@ -33,13 +33,13 @@ pub(crate) fn measure() -> Vec<Figure> {
     gaps.sort_by(f64::total_cmp);
     let of = format!("writers' longest wait over {KILLS} kills of a store");
     vec![
-        Figure::at_most(
+        Measurement::at_most(
             format!("{of}: p50"),
             P50_SECONDS_MAX,
             gaps[gaps.len() / 2],
             "s",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             format!("{of}: longest"),
             LONGEST_SECONDS_MAX,
             gaps[gaps.len() - 1],

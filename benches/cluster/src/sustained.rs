@@ -6,7 +6,7 @@
 //! and the main run lasts that long. Disk writes come from `/proc/PID/io`.
 
 use super::bench::run;
-use crate::Figure;
+use crate::Measurement;
 use std::fs;
 use yadkv_tests::{Cluster, borders};
 
@@ -19,7 +19,7 @@ const RATIO_MIN: f64 = 2.5;
 const WRITTEN_MAX: f64 = 16.0;
 const TRIAL_SECONDS: u32 = 10;
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let etcd = ["--target=etcd", CLIENTS, "--records=50000", "--seconds=30"];
     let etcd = run(&etcd.map(str::to_owned)).rate;
     let cluster = Cluster::start(&[&borders(REGIONS), "store.memory=256MiB"]);
@@ -42,13 +42,13 @@ pub(crate) fn measure() -> Vec<Figure> {
     let stores = written(&cluster) - before;
     eprintln!("  {rate:.0} puts/s for {seconds} s, etcd {etcd:.0}/s");
     vec![
-        Figure::at_least(
+        Measurement::at_least(
             "put, 256 clients, over 4 GiB",
             RATIO_MIN,
             rate / etcd,
             "× etcd",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             "write amplification, three replicas",
             WRITTEN_MAX,
             stores / user,

@@ -1,15 +1,15 @@
 //! The impact of MVCC GC on foreground throughput.
 //!
 //! A machine's speed drifts more within minutes than GC costs. Two identical clusters therefore
-//! alternate in slices of [`TURN`], while the other one is paused with SIGSTOP, compactions
+//! alternate in slices of [`SLICE`], while the other one is paused with SIGSTOP, compactions
 //! included. Only one of them runs GC. Their ratio without GC is measured before and afterwards.
 //!
 //! GC's own pauses also elapse while its cluster is stopped, so the result slightly overstates the
 //! impact.
 
-use super::garbage::{is_swept, let_go, overwritten};
+use super::garbage::{is_collected, overwritten, set_gc_life};
 use super::records::{Foreground, Load, fill};
-use crate::Figure;
+use crate::Measurement;
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -24,12 +24,12 @@ const LOAD: Load = Load {
 /// cause more compactions.
 const SETTINGS: [&str; 2] = ["schedule.balance_load=false", "store.memory=1GiB"];
 /// Short enough not to trigger an election.
-const TURN: Duration = Duration::from_millis(300);
+const SLICE: Duration = Duration::from_millis(300);
 /// The number of slices per cluster in one comparison.
-const TURNS: usize = 25;
+const SLICES: usize = 25;
 /// The number of baseline comparisons before GC, and again after it.
-const AT_REST: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(900);
+const BASELINE: usize = 3;
+const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// A cluster under load.
 struct Twin {
@@ -44,57 +44,60 @@ impl Twin {
     }
 
     /// Returns this cluster's throughput for one slice, during which `other` is paused.
-    fn turn(&self, other: &Self) -> f64 {
+    fn run_slice(&self, other: &Self) -> f64 {
         other.signal(Signal::STOP);
         let (began, before) = (Instant::now(), self.clients.count());
-        std::thread::sleep(TURN);
+        std::thread::sleep(SLICE);
         let rate = (self.clients.count() - before) as f64 / began.elapsed().as_secs_f64();
         other.signal(Signal::CONT);
         rate
     }
 
     /// Returns this cluster's throughput relative to `other`.
-    fn beside(&self, other: &Self) -> f64 {
+    fn relative_to(&self, other: &Self) -> f64 {
         let (mut own, mut others) = (0.0, 0.0);
-        for _ in 0..TURNS {
-            own += self.turn(other);
-            others += other.turn(self);
+        for _ in 0..SLICES {
+            own += self.run_slice(other);
+            others += other.run_slice(self);
         }
         eprint!(" {:.2}", own / others);
         own / others
     }
 }
 
-pub(crate) fn measure() -> Vec<Figure> {
+pub(crate) fn measure() -> Vec<Measurement> {
     let runtime = Runtime::new().expect("a runtime");
     let clusters = [(); 2].map(|()| overwritten(&runtime, &SETTINGS));
-    let [sweeps, keeps] = clusters.map(|(cluster, client)| {
+    let [collecting, control] = clusters.map(|(cluster, client)| {
         runtime.block_on(fill(&client.raw(), LOAD.records));
         let clients = Foreground::start(&runtime, &client.raw(), LOAD);
         Twin { cluster, clients }
     });
-    let at_rest = || {
+    let baseline = || {
         eprint!("\n  without GC, relative to the other cluster:");
         // Discard the first comparison, because compactions are still pending.
-        sweeps.beside(&keeps);
-        [(); AT_REST].map(|()| sweeps.beside(&keeps))
+        collecting.relative_to(&control);
+        [(); BASELINE].map(|()| collecting.relative_to(&control))
     };
-    let before = at_rest();
+    let before = baseline();
     eprint!("\n  during GC:");
-    let_go(&sweeps.cluster, "1m");
+    set_gc_life(&collecting.cluster, "1m");
     let (began, mut during) = (Instant::now(), Vec::new());
-    while !is_swept(&sweeps.cluster) {
-        assert!(began.elapsed() < PATIENCE, "GC did not finish");
-        during.push(sweeps.beside(&keeps));
+    while !is_collected(&collecting.cluster) {
+        assert!(began.elapsed() < TIMEOUT, "GC did not finish");
+        during.push(collecting.relative_to(&control));
     }
-    let after = at_rest();
-    assert!(!is_swept(&keeps.cluster), "the control cluster ran GC");
-    for twin in [sweeps, keeps] {
+    let after = baseline();
+    assert!(
+        !is_collected(&control.cluster),
+        "the control cluster ran GC"
+    );
+    for twin in [collecting, control] {
         twin.clients.stop(&runtime);
     }
     eprintln!();
     let mean = |all: &[f64]| all.iter().sum::<f64>() / all.len() as f64;
-    let reached = mean(&during) / mean(&[before, after].concat());
+    let measured = mean(&during) / mean(&[before, after].concat());
     let what = "throughput during GC of 2 million versions, relative to baseline";
-    vec![Figure::at_least(what, 0.9, reached, "×")]
+    vec![Measurement::at_least(what, 0.9, measured, "×")]
 }

@@ -3,8 +3,8 @@
 //!
 //! Both systems run under `slow-disk`, which must be next to this binary.
 
-use super::speed::{Case, What, case, line, median, rounds};
-use crate::Figure;
+use super::speed::{Case, Quantity, case, comparison, median, rounds};
+use crate::Measurement;
 
 /// The latencies added to every fsync.
 const SLOWER_MS: [u32; 3] = [0, 1, 5];
@@ -13,10 +13,11 @@ fn puts(target: &'static str, slower_ms: u32) -> Case {
     case(target, "put", 256).slower(slower_ms)
 }
 
-pub(crate) fn measure() -> Vec<Figure> {
-    let lines = SLOWER_MS.map(|ms| line(What::Rate, puts("yadkv", ms), puts("etcd", ms), 5.0));
+pub(crate) fn measure() -> Vec<Measurement> {
+    let comparisons =
+        SLOWER_MS.map(|ms| comparison(Quantity::Rate, puts("yadkv", ms), puts("etcd", ms), 5.0));
     let mut all = Vec::new();
-    let figures = rounds(&lines, |runs| all.push(runs.clone()));
+    let results = rounds(&comparisons, |runs| all.push(runs.clone()));
     println!(
         "| added fsync latency | write µs | sync µs | proposal to commit µs | apply µs |\n|---|---|---|---|---|"
     );
@@ -29,5 +30,5 @@ pub(crate) fn measure() -> Vec<Figure> {
         println!("| {ms} ms | {write:.0} | {sync:.0} | {commit:.0} | {apply:.0} |");
     }
     println!();
-    figures
+    results
 }

@@ -1,19 +1,19 @@
 //! The cost of mutual TLS, from alternating runs with and without it.
 
-use super::Figure;
+use super::Measurement;
 use super::bench::run;
 
 const ROUNDS: usize = 3;
 const SECONDS: &str = "8";
 /// The minimum throughput relative to plaintext.
-const LEFT: f64 = 0.75;
+const RATIO_MIN: f64 = 0.75;
 
 /// Measures puts and gets of 256 clients.
-pub(crate) fn measure() -> Vec<Figure> {
-    ["put", "get"].map(figure).into()
+pub(crate) fn measure() -> Vec<Measurement> {
+    ["put", "get"].map(result).into()
 }
 
-fn figure(workload: &str) -> Figure {
+fn result(workload: &str) -> Measurement {
     let rate = |more: &[&str]| {
         let arguments = [
             &["--workload", workload, "--clients", "256"][..],
@@ -27,5 +27,5 @@ fn figure(workload: &str) -> Figure {
     let mut ratios: Vec<f64> = (0..ROUNDS).map(|_| rate(&["--tls"]) / rate(&[])).collect();
     ratios.sort_by(f64::total_cmp);
     let what = format!("{workload} with TLS, 256 clients, relative to plaintext; median of three");
-    Figure::at_least(what, LEFT, ratios[ROUNDS / 2], "×")
+    Measurement::at_least(what, RATIO_MIN, ratios[ROUNDS / 2], "×")
 }

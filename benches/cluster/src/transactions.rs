@@ -2,40 +2,40 @@
 //! other clients.
 
 use super::records::{Foreground, Load, fill};
-use super::speed::{Line, What, case, compare, line};
-use crate::Figure;
+use super::speed::{Comparison, Quantity, case, compare, line};
+use crate::Measurement;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
 use yadkv_tests::Cluster;
 
-const LINES: [Line; 5] = [
+const COMPARISONS: [Comparison; 5] = [
     line(
-        What::Rate,
+        Quantity::Rate,
         case("yadkv-snapshot", "get", 256),
         case("yadkv", "get", 256),
         0.6,
     ),
     line(
-        What::Rate,
+        Quantity::Rate,
         case("yadkv-txn", "get", 256),
         case("yadkv", "get", 256),
         0.6,
     ),
     line(
-        What::P50,
+        Quantity::P50,
         case("yadkv-txn", "get", 1),
         case("yadkv", "get", 1),
         2.5,
     ),
     line(
-        What::P50,
+        Quantity::P50,
         case("yadkv-txn", "put", 1),
         case("yadkv", "put", 1),
         1.35,
     ),
     line(
-        What::Rate,
+        Quantity::Rate,
         case("yadkv-txn", "put", 64),
         case("yadkv", "put", 64),
         0.5,
@@ -49,17 +49,17 @@ const LOAD: Load = Load {
     records: 2000,
     half: true,
 };
-const AT_REST: Duration = Duration::from_secs(5);
+const BASELINE: Duration = Duration::from_secs(5);
 const GROWTH_MIB_MAX: f64 = 500.0;
 const P99_TIMES_MAX: f64 = 3.0;
 const SECONDS_MAX: f64 = 60.0;
 
-pub(crate) fn measure() -> Vec<Figure> {
-    compare(&LINES)
+pub(crate) fn measure() -> Vec<Measurement> {
+    compare(&COMPARISONS)
 }
 
 /// Measures one transaction of 100 MB.
-pub(crate) fn large() -> Vec<Figure> {
+pub(crate) fn large() -> Vec<Measurement> {
     let runtime = Runtime::new().expect("a runtime");
     let cluster = Cluster::start(&[]);
     let options = Options {
@@ -73,12 +73,12 @@ pub(crate) fn large() -> Vec<Figure> {
     runtime.block_on(fill(&client.raw(), LOAD.records));
     let load = || Foreground::start(&runtime, &client.raw(), LOAD);
     let before = load();
-    std::thread::sleep(AT_REST);
+    std::thread::sleep(BASELINE);
     let before = before.stop(&runtime);
     let memory = resident_mib(&cluster);
 
     let during = load();
-    let begun = Instant::now();
+    let started = Instant::now();
     let committed = runtime.block_on(async {
         let transaction = client.transactions().begin().await?;
         for number in 0..KEYS {
@@ -90,7 +90,7 @@ pub(crate) fn large() -> Vec<Figure> {
         transaction.commit().await
     });
     committed.expect("the commit succeeds");
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     let during = during.stop(&runtime);
     let grown = resident_mib(&cluster)
         .into_iter()
@@ -100,14 +100,14 @@ pub(crate) fn large() -> Vec<Figure> {
     let what = "a transaction of 100,000 keys, 100 MB";
     eprintln!("  p99 {before:.2} ms, then {during:.2} ms");
     vec![
-        Figure::at_most(format!("{what}: committed"), SECONDS_MAX, seconds, "s"),
-        Figure::at_most(
+        Measurement::at_most(format!("{what}: committed"), SECONDS_MAX, seconds, "s"),
+        Measurement::at_most(
             format!("{what}: growth of a store's peak RSS"),
             GROWTH_MIB_MAX,
             grown,
             "MiB",
         ),
-        Figure::at_most(
+        Measurement::at_most(
             format!("{what}: other clients' p99 relative to baseline"),
             P99_TIMES_MAX,
             during / before,

@@ -13,8 +13,8 @@ use yadkv_tests::{Cluster, eventually};
 
 const WRITERS: u32 = 64;
 /// The number of acknowledged writes after which a writer counts as recovered.
-const GOES_ON: u64 = 20;
-const PATIENCE: Duration = Duration::from_secs(60);
+const PROGRESS_MIN: u64 = 20;
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Progress {
@@ -62,16 +62,16 @@ impl Writers {
     }
 
     /// Waits until every writer has made progress.
-    pub(crate) fn go_on(&self, when: &str) {
+    pub(crate) fn wait_for_progress(&self, when: &str) {
         let written = |progress: &Progress| progress.written.load(Ordering::Relaxed);
         let goals: Vec<u64> = self
             .running
             .iter()
-            .map(|(progress, _)| written(progress) + GOES_ON)
+            .map(|(progress, _)| written(progress) + PROGRESS_MIN)
             .collect();
         eventually(
             &format!("every writer makes progress {when}"),
-            PATIENCE,
+            TIMEOUT,
             || {
                 let mut all = self.running.iter().zip(&goals);
                 all.all(|((progress, _), goal)| written(progress) >= *goal)

@@ -45,14 +45,14 @@ fn main() -> ExitCode {
 fn run(time: Duration, command: &mut Command) -> Result<u8> {
     // Spawn the supervisor before installing the filter, so that it does not inherit the filter and
     // wait for itself.
-    let (tell, told) = channel::<Arc<OwnedFd>>();
+    let (sender, receiver) = channel::<Arc<OwnedFd>>();
     thread::spawn(move || {
-        if let Ok(calls) = told.recv() {
+        if let Ok(calls) = receiver.recv() {
             delay(&calls, time);
         }
     });
     // The supervisor must have the listener before the program's first sync.
-    let _ = tell.send(Arc::new(filter()?));
+    let _ = sender.send(Arc::new(filter()?));
     let status = command.status()?;
     let signal = status.signal().map(|signal| 128 + signal);
     let code = status.code().or(signal).unwrap_or(1);
@@ -121,11 +121,11 @@ fn check(returned: c_long) -> Result<c_long> {
 fn delay(calls: &Arc<OwnedFd>, time: Duration) {
     let (wait, waiting) = channel();
     let answers = calls.clone();
-    thread::spawn(move || answer(&answers, &waiting));
-    take(calls, &wait, time);
+    thread::spawn(move || resume_calls(&answers, &waiting));
+    receive_calls(calls, &wait, time);
 }
 
-fn take(calls: &OwnedFd, wait: &Sender<(u64, Instant)>, time: Duration) {
+fn receive_calls(calls: &OwnedFd, wait: &Sender<(u64, Instant)>, time: Duration) {
     loop {
         // SAFETY: All zeros is a valid `seccomp_notif`, and the kernel requires a zeroed buffer.
         let mut call: seccomp_notif = unsafe { std::mem::zeroed() };
@@ -147,10 +147,10 @@ fn take(calls: &OwnedFd, wait: &Sender<(u64, Instant)>, time: Duration) {
 }
 
 /// Resumes each call when it is due. All have the same delay, so the queue is in deadline order.
-fn answer(calls: &OwnedFd, waiting: &Receiver<(u64, Instant)>) {
+fn resume_calls(calls: &OwnedFd, waiting: &Receiver<(u64, Instant)>) {
     for (id, due) in waiting {
         thread::sleep(due.saturating_duration_since(Instant::now()));
-        let mut goes_on = seccomp_notif_resp {
+        let mut response = seccomp_notif_resp {
             id,
             val: 0,
             error: 0,
@@ -162,7 +162,7 @@ fn answer(calls: &OwnedFd, waiting: &Receiver<(u64, Instant)>) {
             libc::ioctl(
                 calls.as_raw_fd(),
                 libc::SECCOMP_IOCTL_NOTIF_SEND,
-                &raw mut goes_on,
+                &raw mut response,
             )
         };
     }

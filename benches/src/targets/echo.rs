@@ -7,7 +7,7 @@
 //! Clients wait once [`QUEUE`] messages are queued.
 
 use super::process::{Process, failed};
-use super::{Answer, Target};
+use super::{CallResult, Target};
 use crate::Error;
 use crate::workload::{Found, Request, Workload};
 use bytes::Bytes;
@@ -41,7 +41,7 @@ const QUEUE: usize = 4096;
 const FRAME_MAX: usize = 128;
 
 /// The maximum size of a response to a read.
-const ANSWER_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 struct Service {
     /// The payload of responses to reads.
@@ -51,7 +51,7 @@ struct Service {
 impl Service {
     fn answer(&self, mut message: Message) -> Message {
         if message.answer_bytes > 0 {
-            let bytes = ANSWER_MAX.min(message.answer_bytes as usize);
+            let bytes = RESPONSE_BYTES_MAX.min(message.answer_bytes as usize);
             message.payload = self.value.slice(..bytes);
         }
         message
@@ -59,7 +59,7 @@ impl Service {
 }
 
 pub(crate) fn services() -> Router {
-    let value = vec![7; ANSWER_MAX].into();
+    let value = vec![7; RESPONSE_BYTES_MAX].into();
     let service = EchoServer::new(Service { value }).max_decoding_message_size(usize::MAX);
     Server::builder().add_service(service)
 }
@@ -125,10 +125,10 @@ fn found(message: &Message, reads: bool) -> Found {
 }
 
 fn length(value_bytes: usize) -> u32 {
-    value_bytes.min(ANSWER_MAX) as u32
+    value_bytes.min(RESPONSE_BYTES_MAX) as u32
 }
 
-fn serves(workload: Workload) -> bool {
+fn supports(workload: Workload) -> bool {
     matches!(workload, Workload::Put | Workload::Get)
 }
 
@@ -156,11 +156,11 @@ impl Target for Unary {
         NAME
     }
 
-    fn serves(&self, workload: Workload) -> bool {
-        serves(workload)
+    fn supports(&self, workload: Workload) -> bool {
+        supports(workload)
     }
 
-    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, Answer> {
+    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, CallResult> {
         let mut client = self.client.clone();
         let message = message(0, request, self.value_bytes);
         let reads = message.answer_bytes > 0;
@@ -229,7 +229,7 @@ impl Streamed {
         })
     }
 
-    async fn echo(&self, request: Request) -> Answer {
+    async fn echo(&self, request: Request) -> CallResult {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock().insert(id, sender);
@@ -248,11 +248,11 @@ impl Target for Streamed {
         "echo-stream"
     }
 
-    fn serves(&self, workload: Workload) -> bool {
-        serves(workload)
+    fn supports(&self, workload: Workload) -> bool {
+        supports(workload)
     }
 
-    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, Answer> {
+    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, CallResult> {
         self.echo(request).boxed()
     }
 

@@ -9,7 +9,7 @@
 //! The calls follow the etcd v3.4 API reference for the KV and Maintenance services.
 
 use super::process::{Process, failed, free_ports};
-use super::{Answer, Target};
+use super::{CallResult, Target};
 use crate::Error;
 use crate::workload::{Found, Request};
 use bytes::Bytes;
@@ -144,7 +144,7 @@ fn kind(status: tonic::Status) -> String {
     status.code().to_string()
 }
 
-async fn all(kv: &mut KvClient<Channel>, all: Vec<Operation>) -> Answer<TxnResponse> {
+async fn all(kv: &mut KvClient<Channel>, all: Vec<Operation>) -> CallResult<TxnResponse> {
     let success = all.into_iter().map(|request| RequestOp {
         request: Some(request),
     });
@@ -157,7 +157,7 @@ async fn all(kv: &mut KvClient<Channel>, all: Vec<Operation>) -> Answer<TxnRespo
         .map_err(kind)
 }
 
-async fn call(mut kv: KvClient<Channel>, request: Request) -> Answer {
+async fn call(mut kv: KvClient<Channel>, request: Request) -> CallResult {
     match request {
         Request::Put(key, value) => {
             kv.put(PutRequest { key, value }).await.map_err(kind)?;
@@ -207,7 +207,7 @@ impl Target for Etcd {
         NAME
     }
 
-    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, Answer> {
+    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, CallResult> {
         call(self.leader.clone(), request).boxed()
     }
 

@@ -4,13 +4,13 @@
 //! Queued requests are combined into one log entry. Each replica's thread syncs the entry to its
 //! log and then writes the data without syncing, as a store does. Requests are acknowledged when
 //! all three have finished; a replica may run ahead of the others. The engines are those of a
-//! store, with the same [`Shares`].
+//! store, with the same [`EngineSizes`].
 //!
 //! Clients wait once [`QUEUE`] requests are queued. The target runs inside the load generator, so
 //! its CPU time counts as the client's, and unlike a store it does not use `SCHED_BATCH`.
 
 use super::process::failed;
-use super::{Answer, Target};
+use super::{CallResult, Target};
 use crate::Error;
 use crate::workload::{Found, Request, Workload};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -35,13 +35,13 @@ const FAMILY: Family = Family(0);
 const BACKGROUND_JOBS: u16 = 4 * REPLICAS as u16;
 const QUEUE: usize = 4096;
 /// The maximum number of requests per batch.
-const TOGETHER_MAX: usize = 256;
+const BATCH_REQUESTS_MAX: usize = 256;
 /// The capacity of each replica's queue of batches.
-const BEHIND_MAX: usize = 2;
+const REPLICA_QUEUE: usize = 2;
 
 /// The resource limits of a store's engines.
 #[derive(Clone, Copy, Debug)]
-pub struct Shares {
+pub struct EngineSizes {
     /// The size of the block cache.
     pub cache_bytes: usize,
     /// The size of the memtables. The log retains as much, to cover unflushed data.
@@ -58,7 +58,7 @@ type Records = Vec<(Bytes, Bytes)>;
 
 struct Write {
     records: Records,
-    written: oneshot::Sender<Answer>,
+    written: oneshot::Sender<CallResult>,
 }
 
 /// The writes that each replica performs for one log entry.
@@ -90,20 +90,22 @@ pub struct Floor {
 
 impl Floor {
     /// Opens three replicas in a temporary directory.
-    pub fn start(shares: Shares) -> Result<Self, Error> {
+    pub fn start(engine_sizes: EngineSizes) -> Result<Self, Error> {
         let folder = TempDir::new().map_err(|error| failed(NAME, error))?;
         let (mut replicas, mut threads) = (Vec::new(), Vec::new());
         for number in 0..REPLICAS {
-            let replica = Replica::open(&folder.path().join(number.to_string()), shares);
+            let replica = Replica::open(&folder.path().join(number.to_string()), engine_sizes);
             let replica = replica.map_err(|error| failed(NAME, error))?;
-            let (batches, waiting) = mpsc::channel(BEHIND_MAX);
+            let (batches, waiting) = mpsc::channel(REPLICA_QUEUE);
             // The thread exits when the batching thread does.
             threads.push(std::thread::spawn(move || replica.serve(waiting)));
             replicas.push(batches);
         }
         let (writes, waiting) = mpsc::channel(QUEUE);
-        let log = Log::new(shares.memtable_bytes);
-        threads.push(std::thread::spawn(move || gather(log, &replicas, waiting)));
+        let log = Log::new(engine_sizes.memtable_bytes);
+        threads.push(std::thread::spawn(move || {
+            batch_writes(log, &replicas, waiting)
+        }));
         Ok(Self {
             writes: Some(writes),
             threads,
@@ -111,7 +113,7 @@ impl Floor {
         })
     }
 
-    async fn write(&self, records: Records) -> Answer {
+    async fn write(&self, records: Records) -> CallResult {
         let (written, answer) = oneshot::channel();
         let gone = "the writer has ended";
         let writes = self.writes.as_ref().ok_or(gone)?;
@@ -133,17 +135,17 @@ impl Drop for Floor {
 }
 
 impl Replica {
-    fn open(folder: &Path, shares: Shares) -> yadkv_engine::Result<Self> {
+    fn open(folder: &Path, engine_sizes: EngineSizes) -> yadkv_engine::Result<Self> {
         let log = journal::Options {
             families: vec![Keys::Numbered],
-            segment_bytes: shares.segment_bytes,
-            kept_bytes: shares.kept_bytes,
+            segment_bytes: engine_sizes.segment_bytes,
+            kept_bytes: engine_sizes.kept_bytes,
             quiet: QUIET,
         };
         let families = vec![FamilyOptions::new("data")];
-        let mut data = Options::new(families, BlockCache::new(shares.cache_bytes)).unlogged();
-        data.write_buffer_bytes = shares.memtable_bytes;
-        data.background_rate = shares.background_rate;
+        let mut data = Options::new(families, BlockCache::new(engine_sizes.cache_bytes)).unlogged();
+        data.write_buffer_bytes = engine_sizes.memtable_bytes;
+        data.background_rate = engine_sizes.background_rate;
         data.background_jobs = BACKGROUND_JOBS;
         std::fs::create_dir_all(folder)
             .map_err(|error| yadkv_engine::Error::Read(error.to_string()))?;
@@ -180,9 +182,13 @@ impl Drop for Waiting {
 }
 
 /// Batches queued requests and sends each batch to all replicas.
-fn gather(mut log: Log, replicas: &[mpsc::Sender<Batch>], mut waiting: mpsc::Receiver<Write>) {
+fn batch_writes(
+    mut log: Log,
+    replicas: &[mpsc::Sender<Batch>],
+    mut waiting: mpsc::Receiver<Write>,
+) {
     let mut together = Vec::new();
-    while waiting.blocking_recv_many(&mut together, TOGETHER_MAX) > 0 {
+    while waiting.blocking_recv_many(&mut together, BATCH_REQUESTS_MAX) > 0 {
         let (entry, data) = log.batches(&together);
         let waiting = Waiting {
             writes: Mutex::new(std::mem::take(&mut together)),
@@ -233,23 +239,23 @@ impl Log {
         self.index += 1;
         self.bytes += entry.len();
         self.entries.push_back((self.index, entry.len()));
-        entries.put(FAMILY, place(self.index), entry.freeze());
-        let mut forgotten = None;
+        entries.put(FAMILY, entry_key(self.index), entry.freeze());
+        let mut truncated = None;
         while self.bytes > self.bytes_max
             && let Some((index, bytes)) = self.entries.pop_front()
         {
             self.bytes -= bytes;
-            forgotten = Some(index);
+            truncated = Some(index);
         }
-        if let Some(index) = forgotten {
-            entries.delete_range(FAMILY, place(0), place(index + 1));
+        if let Some(index) = truncated {
+            entries.delete_range(FAMILY, entry_key(0), entry_key(index + 1));
         }
         (entries, data)
     }
 }
 
 /// Returns an entry's key in a store's format: region id, then log index.
-fn place(index: u64) -> Bytes {
+fn entry_key(index: u64) -> Bytes {
     Bytes::from([1_u64.to_be_bytes(), index.to_be_bytes()].concat())
 }
 
@@ -259,11 +265,11 @@ impl Target for Floor {
     }
 
     /// Supports only writes, because in-process reads would not be comparable.
-    fn serves(&self, workload: Workload) -> bool {
+    fn supports(&self, workload: Workload) -> bool {
         matches!(workload, Workload::Put | Workload::BatchPut)
     }
 
-    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, Answer> {
+    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, CallResult> {
         async move {
             match request {
                 Request::Put(key, value) => self.write(vec![(key, value)]).await,
@@ -286,7 +292,7 @@ mod tests {
     use futures::future::join_all;
     use yadkv_engine::Operation;
 
-    const SHARES: Shares = Shares {
+    const SHARES: EngineSizes = EngineSizes {
         cache_bytes: 1 << 20,
         memtable_bytes: 1 << 20,
         segment_bytes: 1 << 20,
@@ -299,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_is_answered_is_in_all_three_logs() {
+    async fn acknowledged_writes_are_in_all_three_logs() {
         let mut floor = Floor::start(SHARES).expect("three replicas");
         let one = |number: u8| floor.call(0, Request::BatchPut(record(number)));
         for answer in join_all((0..100).map(one)).await {
@@ -314,7 +320,11 @@ mod tests {
             let (mut index, mut found) = (0, Vec::new());
             loop {
                 index += 1;
-                match replica.log.get(FAMILY, &place(index)).expect("readable") {
+                match replica
+                    .log
+                    .get(FAMILY, &entry_key(index))
+                    .expect("readable")
+                {
                     Some(entry) => found.extend(entry.chunks(1001).map(|one| one[0])),
                     None => break,
                 }
@@ -332,14 +342,14 @@ mod tests {
             let records = record(number);
             let (entries, data) = log.batches(&[Write { records, written }]);
             assert_eq!(data.operations().len(), 1);
-            let forgotten = entries.operations().iter().find_map(|one| match one {
+            let truncated = entries.operations().iter().find_map(|one| match one {
                 Operation::DeleteRange(_, _, end) => Some(end.clone()),
                 _ => None,
             });
             let expected = u64::from(number)
                 .checked_sub(3)
                 .filter(|oldest| *oldest > 0);
-            assert_eq!(forgotten, expected.map(|oldest| place(oldest + 1)));
+            assert_eq!(truncated, expected.map(|oldest| entry_key(oldest + 1)));
         }
     }
 }

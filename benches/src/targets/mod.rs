@@ -1,7 +1,7 @@
 //! The systems that can be benchmarked, each a [`Target`].
 //!
 //! A successful write must be as durable as the target can make it. The load generator checks reads
-//! against [`crate::workload::Wanted`].
+//! against [`crate::workload::Expectation`].
 
 pub mod echo;
 pub mod etcd;
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 /// The result of an operation. An error is a short name for its kind.
-pub type Answer<T = Found> = Result<T, String>;
+pub type CallResult<T = Found> = Result<T, String>;
 
 /// A system under test.
 pub trait Target: Send + Sync {
@@ -27,16 +27,16 @@ pub trait Target: Send + Sync {
     fn name(&self) -> &'static str;
 
     /// Returns whether the target supports a workload.
-    fn serves(&self, workload: Workload) -> bool {
+    fn supports(&self, workload: Workload) -> bool {
         workload != Workload::Transfer
     }
 
     /// Executes a request and returns what it read. `session` is the client's index, for targets
     /// with several connections.
-    fn call(&self, session: usize, request: Request) -> BoxFuture<'_, Answer>;
+    fn call(&self, session: usize, request: Request) -> BoxFuture<'_, CallResult>;
 
     /// Writes one record.
-    fn put(&self, session: usize, key: Bytes, value: Bytes) -> BoxFuture<'_, Answer> {
+    fn put(&self, session: usize, key: Bytes, value: Bytes) -> BoxFuture<'_, CallResult> {
         self.call(session, Request::Put(key, value))
     }
 

@@ -5,7 +5,7 @@
 //! the first build of a playground.
 
 use super::process::failed;
-use super::{Answer, Target};
+use super::{CallResult, Target};
 use crate::Error;
 use crate::workload::Request;
 use futures::future::BoxFuture;
@@ -32,7 +32,7 @@ impl Target for Tikv {
         match *self {}
     }
 
-    fn call(&self, _: usize, _: Request) -> BoxFuture<'_, Answer> {
+    fn call(&self, _: usize, _: Request) -> BoxFuture<'_, CallResult> {
         match *self {}
     }
 

@@ -34,7 +34,7 @@ use yadkv_proto::tikvpb::tikv_server::{Tikv, TikvServer};
 pub(crate) const NAME: &str = "null";
 const CLUSTER: u64 = 1;
 /// Region boundaries that divide the keys between the stores by their first hexadecimal digit.
-const BORDERS: [&[u8]; STORES - 1] = [b"r\0\0\0user5", b"r\0\0\0usera"];
+const BOUNDARIES: [&[u8]; STORES - 1] = [b"r\0\0\0user5", b"r\0\0\0usera"];
 pub(crate) const STORES: usize = 3;
 const PAGE: Bytes = Bytes::from_static(b"a record");
 
@@ -60,13 +60,13 @@ impl Null {
 
 /// The state behind the PD and store services.
 #[derive(Clone)]
-pub(crate) struct Everything {
+pub(crate) struct NullCluster {
     /// The stores' addresses. The first also serves as PD.
     addresses: Arc<[String]>,
     value: Arc<Mutex<Bytes>>,
 }
 
-impl Everything {
+impl NullCluster {
     /// Takes one address for each of the [`STORES`] stores.
     pub(crate) fn new(addresses: Vec<String>) -> Self {
         Self {
@@ -77,14 +77,14 @@ impl Everything {
 
     /// Returns the region that contains an encoded key, and its leader.
     fn region(&self, key: &[u8]) -> (Region, Peer) {
-        let number = BORDERS
+        let number = BOUNDARIES
             .iter()
-            .filter(|border| key >= &codec::encode(border)[..])
+            .filter(|boundary| key >= &codec::encode(boundary)[..])
             .count();
-        let border = |number: Option<usize>| {
-            let border = number.and_then(|number| BORDERS.get(number));
-            border
-                .map(|border| codec::encode(border))
+        let boundary = |number: Option<usize>| {
+            let boundary = number.and_then(|number| BOUNDARIES.get(number));
+            boundary
+                .map(|boundary| codec::encode(boundary))
                 .unwrap_or_default()
         };
         let peer = Peer {
@@ -94,8 +94,8 @@ impl Everything {
         };
         let region = Region {
             id: 20 + number as u64,
-            start_key: border(number.checked_sub(1)),
-            end_key: border(Some(number)),
+            start_key: boundary(number.checked_sub(1)),
+            end_key: boundary(Some(number)),
             region_epoch: Some(RegionEpoch {
                 conf_ver: 1,
                 version: 1,
@@ -108,7 +108,7 @@ impl Everything {
 }
 
 /// Returns the gRPC services for one address.
-pub(crate) fn services(all: Everything) -> Router {
+pub(crate) fn services(all: NullCluster) -> Router {
     tonic::transport::Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -118,9 +118,9 @@ pub(crate) fn services(all: Everything) -> Router {
         .add_service(TikvServer::new(all).max_decoding_message_size(usize::MAX))
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type CallResult<T> = Result<Response<T>, Status>;
 
-fn answer<T>(message: T) -> Answer<T> {
+fn answer<T>(message: T) -> CallResult<T> {
     Ok(Response::new(message))
 }
 
@@ -132,8 +132,8 @@ fn header() -> Option<ResponseHeader> {
 }
 
 #[tonic::async_trait]
-impl Pd for Everything {
-    async fn get_members(&self, _: Request<GetMembersRequest>) -> Answer<GetMembersResponse> {
+impl Pd for NullCluster {
+    async fn get_members(&self, _: Request<GetMembersRequest>) -> CallResult<GetMembersResponse> {
         let member = Member {
             name: NAME.into(),
             member_id: 1,
@@ -148,7 +148,10 @@ impl Pd for Everything {
         })
     }
 
-    async fn get_region(&self, request: Request<GetRegionRequest>) -> Answer<GetRegionResponse> {
+    async fn get_region(
+        &self,
+        request: Request<GetRegionRequest>,
+    ) -> CallResult<GetRegionResponse> {
         let (region, leader) = self.region(&request.into_inner().region_key);
         answer(GetRegionResponse {
             header: header(),
@@ -158,7 +161,7 @@ impl Pd for Everything {
         })
     }
 
-    async fn get_store(&self, request: Request<GetStoreRequest>) -> Answer<GetStoreResponse> {
+    async fn get_store(&self, request: Request<GetStoreRequest>) -> CallResult<GetStoreResponse> {
         let id = request.into_inner().store_id;
         let number = usize::try_from(id).ok().and_then(|id| id.checked_sub(1));
         let address = number.and_then(|number| self.addresses.get(number));
@@ -177,11 +180,11 @@ impl Pd for Everything {
 }
 
 #[tonic::async_trait]
-impl Keyspace for Everything {
+impl Keyspace for NullCluster {
     async fn load_keyspace(
         &self,
         request: Request<LoadKeyspaceRequest>,
-    ) -> Answer<LoadKeyspaceResponse> {
+    ) -> CallResult<LoadKeyspaceResponse> {
         let keyspace = KeyspaceMeta {
             name: request.into_inner().name,
             ..KeyspaceMeta::default()
@@ -194,15 +197,15 @@ impl Keyspace for Everything {
 }
 
 #[tonic::async_trait]
-impl Tikv for Everything {
-    async fn raw_get(&self, _: Request<RawGetRequest>) -> Answer<RawGetResponse> {
+impl Tikv for NullCluster {
+    async fn raw_get(&self, _: Request<RawGetRequest>) -> CallResult<RawGetResponse> {
         answer(RawGetResponse {
             value: self.value.lock().clone(),
             ..RawGetResponse::default()
         })
     }
 
-    async fn raw_put(&self, request: Request<RawPutRequest>) -> Answer<RawPutResponse> {
+    async fn raw_put(&self, request: Request<RawPutRequest>) -> CallResult<RawPutResponse> {
         *self.value.lock() = request.into_inner().value;
         answer(RawPutResponse::default())
     }
@@ -210,7 +213,7 @@ impl Tikv for Everything {
     async fn raw_batch_put(
         &self,
         request: Request<RawBatchPutRequest>,
-    ) -> Answer<RawBatchPutResponse> {
+    ) -> CallResult<RawBatchPutResponse> {
         if let Some(pair) = request.into_inner().pairs.pop() {
             *self.value.lock() = pair.value;
         }
@@ -220,7 +223,7 @@ impl Tikv for Everything {
     async fn raw_batch_get(
         &self,
         request: Request<RawBatchGetRequest>,
-    ) -> Answer<RawBatchGetResponse> {
+    ) -> CallResult<RawBatchGetResponse> {
         let value = self.value.lock().clone();
         let pair = |key| KvPair {
             key,
@@ -233,7 +236,7 @@ impl Tikv for Everything {
         })
     }
 
-    async fn raw_scan(&self, request: Request<RawScanRequest>) -> Answer<RawScanResponse> {
+    async fn raw_scan(&self, request: Request<RawScanRequest>) -> CallResult<RawScanResponse> {
         let pair = KvPair {
             key: PAGE,
             value: self.value.lock().clone(),
@@ -252,8 +255,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn its_regions_are_all_there_is_and_share_the_keys() {
-        let all = Everything::new(vec![String::new(); STORES]);
+    fn regions_cover_the_key_space_evenly() {
+        let all = NullCluster::new(vec![String::new(); STORES]);
         let mut found = [0; STORES];
         for digit in "0123456789abcdef".chars() {
             let key = format!("r\0\0\0user{digit}0123456789abcde");

@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 /// Part of Debian's util-linux package.
 const SETPRIV: &str = "setpriv";
 /// The `setpriv` options that kill the child when its parent dies.
-const NOT_OUTLIVED: [&str; 3] = ["--pdeathsig", "KILL", "--"];
+const KILL_WITH_PARENT: [&str; 3] = ["--pdeathsig", "KILL", "--"];
 
 /// A running server.
 pub(super) struct Process(Child);
@@ -27,7 +27,7 @@ impl Process {
             return Err(failed(&program.to_string_lossy(), reason));
         }
         let spawned = Command::new(SETPRIV)
-            .args(NOT_OUTLIVED)
+            .args(KILL_WITH_PARENT)
             .arg(program)
             .args(command.get_args())
             .stdin(Stdio::null())

@@ -4,7 +4,7 @@
 //! redis.io. Batches use MSET and MGET. Redis has no ordered scans.
 
 use super::process::{Process, failed, free_ports};
-use super::{Answer, Target};
+use super::{CallResult, Target};
 use crate::Error;
 use crate::workload::{Found, Request, Workload};
 use bytes::Bytes;
@@ -60,7 +60,7 @@ impl Redis {
     }
 }
 
-async fn ask(mut redis: MultiplexedConnection, request: Request) -> RedisResult<Found> {
+async fn execute(mut redis: MultiplexedConnection, request: Request) -> RedisResult<Found> {
     let set = |(key, value): (Bytes, Bytes)| (Vec::from(key), Vec::from(value));
     match request {
         Request::Put(key, value) => redis.set::<_, _, ()>(&key[..], &value[..]).await?,
@@ -92,14 +92,14 @@ impl Target for Redis {
         NAME
     }
 
-    fn serves(&self, workload: Workload) -> bool {
+    fn supports(&self, workload: Workload) -> bool {
         !workload.scans() && workload != Workload::Transfer
     }
 
-    fn call(&self, session: usize, request: Request) -> BoxFuture<'_, Answer> {
+    fn call(&self, session: usize, request: Request) -> BoxFuture<'_, CallResult> {
         let redis = self.connections[session % CONNECTIONS].clone();
         async move {
-            let answer = ask(redis, request).await;
+            let answer = execute(redis, request).await;
             answer.map_err(|error| error.category().to_owned())
         }
         .boxed()

@@ -5,7 +5,7 @@
 
 use super::null::Null;
 use super::process::failed;
-use super::{Answer, Target};
+use super::{CallResult, Target};
 use crate::Error;
 use crate::workload::{Found, Request};
 use bytes::Bytes;
@@ -69,7 +69,7 @@ impl Tikv {
         })
     }
 
-    async fn ask(&self, request: Request) -> tikv_client::Result<Found> {
+    async fn execute(&self, request: Request) -> tikv_client::Result<Found> {
         let owned = |bytes: Bytes| Vec::from(bytes);
         match request {
             Request::Put(key, value) => self.raw.put(owned(key), owned(value)).await?,
@@ -107,9 +107,9 @@ impl Target for Tikv {
         self.name
     }
 
-    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, Answer> {
+    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, CallResult> {
         async move {
-            let answer = self.ask(request).await;
+            let answer = self.execute(request).await;
             answer.map_err(|error| kind(&error))
         }
         .boxed()

@@ -3,7 +3,7 @@
 //! Optionally, point reads share a snapshot, as the reads for one web page or report would.
 
 use super::process::failed;
-use super::{Answer, Target};
+use super::{CallResult, Target};
 use crate::Error;
 use crate::workload::{Found, Request, Workload};
 use bytes::Bytes;
@@ -17,16 +17,16 @@ use yadkv_client::{
 };
 
 const NAME: &str = "yadkv-txn";
-const OF_SNAPSHOTS: &str = "yadkv-snapshot";
+const SNAPSHOT_NAME: &str = "yadkv-snapshot";
 /// The time after which a shared snapshot is replaced.
-const KEPT: Duration = Duration::from_secs(1);
+const SNAPSHOT_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The snapshot that point reads use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reads {
+pub enum ReadMode {
     /// Each read begins its own transaction.
-    Alone,
-    /// All reads share a snapshot for [`KEPT`].
+    PerTransaction,
+    /// All reads share a snapshot for [`SNAPSHOT_LIFETIME`].
     Shared,
 }
 
@@ -34,7 +34,7 @@ pub enum Reads {
 pub struct Transactions {
     client: TransactionClient,
     servers: Vec<u32>,
-    reads: Reads,
+    reads: ReadMode,
     shared: Mutex<Option<(Instant, Snapshot)>>,
 }
 
@@ -44,7 +44,7 @@ impl Transactions {
         pd: &str,
         servers: Vec<u32>,
         tls: Option<TlsFiles>,
-        reads: Reads,
+        reads: ReadMode,
     ) -> Result<Self, Error> {
         let options = Options {
             tls,
@@ -61,10 +61,10 @@ impl Transactions {
     }
 
     async fn get(&self, key: Bytes) -> TransactionResult<Option<Bytes>> {
-        if self.reads == Reads::Alone {
+        if self.reads == ReadMode::PerTransaction {
             return self.client.begin().await?.get(key).await;
         }
-        let young = |shared: &&(Instant, Snapshot)| shared.0.elapsed() < KEPT;
+        let young = |shared: &&(Instant, Snapshot)| shared.0.elapsed() < SNAPSHOT_LIFETIME;
         let shared = self.shared.lock().as_ref().filter(young).cloned();
         let snapshot = match shared {
             Some((_, snapshot)) => snapshot,
@@ -88,7 +88,7 @@ impl Transactions {
         written.await
     }
 
-    async fn ask(&self, request: Request) -> TransactionResult<Found> {
+    async fn execute(&self, request: Request) -> TransactionResult<Found> {
         match request {
             Request::Put(key, value) => self.write(&[(key, value)]).await,
             Request::BatchPut(records) => self.write(&records).await,
@@ -128,18 +128,18 @@ impl Transactions {
 impl Target for Transactions {
     fn name(&self) -> &'static str {
         match self.reads {
-            Reads::Alone => NAME,
-            Reads::Shared => OF_SNAPSHOTS,
+            ReadMode::PerTransaction => NAME,
+            ReadMode::Shared => SNAPSHOT_NAME,
         }
     }
 
-    fn serves(&self, _: Workload) -> bool {
+    fn supports(&self, _: Workload) -> bool {
         true
     }
 
-    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, Answer> {
+    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, CallResult> {
         async move {
-            let answer = self.ask(request).await;
+            let answer = self.execute(request).await;
             answer.map_err(|error| kind(&error).to_owned())
         }
         .boxed()

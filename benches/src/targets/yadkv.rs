@@ -1,7 +1,7 @@
 //! A yadkv cluster through the SDK's raw API. All benchmark clients share one SDK client.
 
 use super::process::failed;
-use super::{Answer, Target};
+use super::{CallResult, Target};
 use crate::Error;
 use crate::workload::{Found, Request};
 use futures::FutureExt;
@@ -36,7 +36,7 @@ impl Yadkv {
         })
     }
 
-    async fn ask(&self, request: Request) -> yadkv_client::Result<Found> {
+    async fn execute(&self, request: Request) -> yadkv_client::Result<Found> {
         match request {
             Request::Put(key, value) => self.raw.put(key, value).await?,
             Request::Get(key) => return Ok(Found::values(self.raw.get(key).await?)),
@@ -69,9 +69,9 @@ impl Target for Yadkv {
         NAME
     }
 
-    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, Answer> {
+    fn call(&self, _: usize, request: Request) -> BoxFuture<'_, CallResult> {
         async move {
-            let answer = self.ask(request).await;
+            let answer = self.execute(request).await;
             answer.map_err(|error| kind(&error).to_owned())
         }
         .boxed()

@@ -3,10 +3,10 @@
 //!
 //! The first request probes all PD members concurrently. The first member to respond gets that
 //! request and all later ones; the others are tried only if it fails or returns 503. Any other
-//! error status is final. If no member responds, the request fails after [`REACH_TIMEOUT`].
+//! error status is final. If no member responds, the request fails after [`PROBE_TIMEOUT`].
 
-use super::{Servers, waiting};
-use crate::failure::{Failure, Outcome};
+use super::{Endpoints, waiting};
+use crate::failure::{CliError, CliResult};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -19,75 +19,75 @@ use yadkv_tls::{Connector, host_and_port, words};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of the initial probe.
-const REACH_TIMEOUT: Duration = Duration::from_millis(2500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The timeout before trying the next member. Followers forward to the leader, so a hung leader
 /// stalls them too.
-const OTHERS_TIMEOUT: Duration = Duration::from_millis(800);
+const FAILOVER_TIMEOUT: Duration = Duration::from_millis(800);
 /// The response size limit, enough for several hundred thousand regions.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The timeout of a status query to a single server.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Sends a request to a responsive member and returns the JSON response.
-pub(crate) async fn ask(
-    pd: &Servers,
+pub(crate) async fn request_json(
+    pd: &Endpoints,
     method: Method,
     path: &str,
     body: Option<Value>,
-) -> Outcome<Value> {
+) -> CliResult<Value> {
     let body = body.map_or(Bytes::new(), |body| body.to_string().into());
-    let answer = async {
+    let response = async {
         let first = first(pd).await?;
-        ask_from(pd, &first, method, path, body).await
+        request_with_failover(pd, &first, method, path, body).await
     };
-    waiting::told(&pd.addresses, answer).await
+    waiting::with_notice(&pd.addresses, response).await
 }
 
 /// Returns the first member that responds to a probe. The result is cached.
-async fn first(pd: &Servers) -> Outcome<String> {
+async fn first(pd: &Endpoints) -> CliResult<String> {
     if let Some(first) = pd.first.get() {
         return Ok(first.clone());
     }
-    let ask = async |member| {
-        let asked = exchange((pd, member), Method::GET, "/health", Bytes::new());
-        match tokio::time::timeout(REACH_TIMEOUT, asked).await {
+    let request_json = async |member| {
+        let attempt = exchange((pd, member), Method::GET, "/health", Bytes::new());
+        match tokio::time::timeout(PROBE_TIMEOUT, attempt).await {
             Ok(Ok(_)) => Ok(member),
             Ok(Err(error)) => Err(format!("{member}: {}", words::cause(&*error))),
             Err(_) => Err(format!("{member} did not respond")),
         }
     };
-    let mut asked: FuturesUnordered<_> = pd.list().map(host_and_port).map(ask).collect();
-    let mut silent = Vec::new();
-    while let Some(answered) = asked.next().await {
-        match answered {
+    let mut attempt: FuturesUnordered<_> = pd.list().map(host_and_port).map(request_json).collect();
+    let mut errors = Vec::new();
+    while let Some(result) = attempt.next().await {
+        match result {
             Ok(member) => return Ok(pd.first.get_or_init(|| member.to_owned()).clone()),
-            Err(reason) => silent.push(reason),
+            Err(reason) => errors.push(reason),
         }
     }
-    Err(Failure(format!(
+    Err(CliError(format!(
         "{}: check the address and that the server is running",
-        silent.join("; ")
+        errors.join("; ")
     )))
 }
 
-async fn ask_from(
-    pd: &Servers,
+async fn request_with_failover(
+    pd: &Endpoints,
     first: &str,
     method: Method,
     path: &str,
     body: Bytes,
-) -> Outcome<Value> {
+) -> CliResult<Value> {
     let others = pd
         .list()
         .map(host_and_port)
         .filter(|member| *member != first);
-    let others: Vec<_> = others.map(|member| (member, OTHERS_TIMEOUT)).collect();
+    let others: Vec<_> = others.map(|member| (member, FAILOVER_TIMEOUT)).collect();
     // Only a GET may be sent twice: first with a short timeout, then with enough time for a large
     // response.
     let is_repeated = method == Method::GET && !others.is_empty();
-    let brief = is_repeated.then_some((first, OTHERS_TIMEOUT));
+    let brief = is_repeated.then_some((first, FAILOVER_TIMEOUT));
     let (before, after) = match is_repeated {
         true => (others, Vec::new()),
         false => (Vec::new(), others),
@@ -96,33 +96,33 @@ async fn ask_from(
     let order = brief.into_iter().chain(before).chain(last_try).chain(after);
     let mut last = String::new();
     for (member, limit) in order {
-        let asked = exchange((pd, member), method.clone(), path, body.clone());
-        match tokio::time::timeout(limit, asked).await {
-            Ok(Ok((StatusCode::OK, answer))) => {
-                return serde_json::from_slice(&answer)
-                    .map_err(|error| Failure(format!("{member}{path}: {error}")));
+        let attempt = exchange((pd, member), method.clone(), path, body.clone());
+        match tokio::time::timeout(limit, attempt).await {
+            Ok(Ok((StatusCode::OK, response))) => {
+                return serde_json::from_slice(&response)
+                    .map_err(|error| CliError(format!("{member}{path}: {error}")));
             }
-            Ok(Ok((StatusCode::SERVICE_UNAVAILABLE, answer))) => last = text(&answer),
-            Ok(Ok((_, answer))) => return Err(Failure(text(&answer))),
+            Ok(Ok((StatusCode::SERVICE_UNAVAILABLE, response))) => last = text(&response),
+            Ok(Ok((_, response))) => return Err(CliError(text(&response))),
             Ok(Err(error)) => last = format!("{member}: {}", words::cause(&*error)),
             Err(_) => last = format!("{member} did not respond"),
         }
     }
-    Err(Failure(last))
+    Err(CliError(last))
 }
 
 /// Fetches the unparsed response body from one server within `limit`.
-pub(crate) async fn fetch(servers: &Servers, path: &str, limit: Duration) -> Outcome<Bytes> {
+pub(crate) async fn fetch(servers: &Endpoints, path: &str, limit: Duration) -> CliResult<Bytes> {
     let server = host_and_port(&servers.addresses);
-    let asked = exchange((servers, server), Method::GET, path, Bytes::new());
-    match tokio::time::timeout(limit, asked).await {
-        Ok(Ok((StatusCode::OK, answer))) => Ok(answer),
-        Ok(Ok((_, answer))) => Err(Failure(text(&answer))),
+    let attempt = exchange((servers, server), Method::GET, path, Bytes::new());
+    match tokio::time::timeout(limit, attempt).await {
+        Ok(Ok((StatusCode::OK, response))) => Ok(response),
+        Ok(Ok((_, response))) => Err(CliError(text(&response))),
         Ok(Err(error)) => {
             let reason = words::cause(&*error);
-            Err(Failure(format!("{server}: {reason}")))
+            Err(CliError(format!("{server}: {reason}")))
         }
-        Err(_) => Err(Failure(format!(
+        Err(_) => Err(CliError(format!(
             "{server} did not respond within {limit:?}"
         ))),
     }
@@ -130,7 +130,7 @@ pub(crate) async fn fetch(servers: &Servers, path: &str, limit: Duration) -> Out
 
 /// The failure of a status query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Silence {
+pub(crate) enum QueryError {
     /// The connection failed or timed out.
     Unreachable(String),
     /// The server responded with an error or with invalid JSON.
@@ -138,35 +138,35 @@ pub(crate) enum Silence {
 }
 
 /// Fetches JSON from one server within [`STORE_TIMEOUT`].
-pub(crate) async fn look(server: &Servers, path: &str) -> Result<Value, Silence> {
+pub(crate) async fn query_status(server: &Endpoints, path: &str) -> Result<Value, QueryError> {
     let servers = server;
     let server = host_and_port(&servers.addresses);
-    let asked = exchange((servers, server), Method::GET, path, Bytes::new());
-    let answered = tokio::time::timeout(STORE_TIMEOUT, asked).await;
-    let (code, answer) = match answered {
-        Ok(Ok(answer)) => answer,
+    let attempt = exchange((servers, server), Method::GET, path, Bytes::new());
+    let result = tokio::time::timeout(STORE_TIMEOUT, attempt).await;
+    let (code, response) = match result {
+        Ok(Ok(response)) => response,
         Ok(Err(error)) => {
             let reason = words::cause(&*error);
-            return Err(Silence::Unreachable(format!("{server}: {reason}")));
+            return Err(QueryError::Unreachable(format!("{server}: {reason}")));
         }
         Err(_) => {
             let reason = format!("{server} did not respond within {STORE_TIMEOUT:?}");
-            return Err(Silence::Unreachable(reason));
+            return Err(QueryError::Unreachable(reason));
         }
     };
     if code != StatusCode::OK {
-        return Err(Silence::Refused(text(&answer)));
+        return Err(QueryError::Refused(text(&response)));
     }
-    serde_json::from_slice(&answer)
-        .map_err(|error| Silence::Refused(format!("{server}{path}: {error}")))
+    serde_json::from_slice(&response)
+        .map_err(|error| QueryError::Refused(format!("{server}{path}: {error}")))
 }
 
-fn text(answer: &[u8]) -> String {
-    String::from_utf8_lossy(answer).trim_end().to_owned()
+fn text(response: &[u8]) -> String {
+    String::from_utf8_lossy(response).trim_end().to_owned()
 }
 
 async fn exchange(
-    (servers, member): (&Servers, &str),
+    (servers, member): (&Endpoints, &str),
     method: Method,
     path: &str,
     body: Bytes,
@@ -195,8 +195,8 @@ async fn exchange_over(
         .header(header::HOST, member)
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(body))?;
-    let answer = sender.send_request(request).await?;
-    let status = answer.status();
-    let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX);
+    let response = sender.send_request(request).await?;
+    let status = response.status();
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX);
     Ok((status, body.collect().await?.to_bytes()))
 }

@@ -7,7 +7,7 @@ pub(crate) mod raw;
 pub(crate) mod txn;
 mod waiting;
 
-use crate::failure::{Context, Failure, Outcome};
+use crate::failure::{CliError, CliResult, Context};
 use crate::tls;
 use clap::{Args, ValueEnum};
 use std::sync::{Arc, OnceLock};
@@ -17,9 +17,9 @@ use yadkv_tls::Tls;
 
 /// The time after which a command reports that PD is unreachable: slightly more than two connection
 /// attempts.
-const ANSWER_MAX: Duration = Duration::from_millis(2300);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(2300);
 /// The delay before the reachability probe starts. Most connections succeed sooner.
-const HEAD_START: Duration = Duration::from_millis(200);
+const PROBE_DELAY: Duration = Duration::from_millis(200);
 
 /// The values of `--api`. All commands share one default, so that `region split m` and `raw put m`
 /// mean the same key.
@@ -33,7 +33,7 @@ pub(crate) enum ApiVersion {
 
 /// Flags that select the API version and keyspace.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct SpaceArgs {
+pub(crate) struct KeyspaceArgs {
     /// Select the API version. Each version has its own keys.
     #[arg(long, value_enum, default_value = "v2", global = true)]
     api: ApiVersion,
@@ -42,12 +42,12 @@ pub(crate) struct SpaceArgs {
     keyspace: Option<String>,
 }
 
-impl SpaceArgs {
+impl KeyspaceArgs {
     /// Converts the flags to the SDK's option.
-    pub(crate) fn api(&self) -> Outcome<Api> {
+    pub(crate) fn api(&self) -> CliResult<Api> {
         match (self.api, &self.keyspace) {
             (ApiVersion::V1, None) => Ok(Api::V1),
-            (ApiVersion::V1, Some(_)) => Err(Failure(
+            (ApiVersion::V1, Some(_)) => Err(CliError(
                 "API V1 has no keyspaces: omit either --keyspace or --api v1".into(),
             )),
             (ApiVersion::V2, None) => Ok(Api::default()),
@@ -68,7 +68,7 @@ impl SpaceArgs {
 
 /// Server addresses and the TLS configuration for connecting to them. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Servers {
+pub(crate) struct Endpoints {
     /// Comma-separated addresses, usually of the PD members.
     pub(crate) addresses: String,
     /// Certificate files, or `None` for plaintext.
@@ -78,9 +78,9 @@ pub(crate) struct Servers {
     first: Arc<OnceLock<String>>,
 }
 
-impl Servers {
+impl Endpoints {
     /// Loads the TLS files, and fails with the file's name if one is unusable.
-    pub(crate) fn new(addresses: &str, files: Option<TlsFiles>) -> Outcome<Self> {
+    pub(crate) fn new(addresses: &str, files: Option<TlsFiles>) -> CliResult<Self> {
         let tls = Tls::client(&tls::settings(files.as_ref())).context("TLS")?;
         Ok(Self {
             addresses: addresses.to_owned(),
@@ -104,7 +104,7 @@ impl Servers {
     }
 
     /// Connects the SDK to PD.
-    pub(crate) async fn connect(&self, api: Api) -> Outcome<Client> {
+    pub(crate) async fn connect(&self, api: Api) -> CliResult<Client> {
         let options = Options {
             api,
             ..Options::default()
@@ -112,32 +112,32 @@ impl Servers {
         self.connect_with(options).await
     }
 
-    /// Connects with custom options. Fails within [`ANSWER_MAX`] if no PD member responds, whatever
+    /// Connects with custom options. Fails within [`CONNECT_TIMEOUT`] if no PD member responds, whatever
     /// the request timeout is.
-    pub(crate) async fn connect_with(&self, options: Options) -> Outcome<Client> {
+    pub(crate) async fn connect_with(&self, options: Options) -> CliResult<Client> {
         let brief = Options {
-            timeout: ANSWER_MAX,
+            timeout: CONNECT_TIMEOUT,
             ..options.clone()
         };
         let silence = async {
             // The main attempt usually succeeds during this delay.
-            tokio::time::sleep(HEAD_START).await;
-            match self.connect_in_time(brief).await {
+            tokio::time::sleep(PROBE_DELAY).await;
+            match self.connect_without_probe(brief).await {
                 Ok(_) => std::future::pending().await,
                 Err(failure) => failure,
             }
         };
         let connected = async {
             tokio::select! {
-                connected = self.connect_in_time(options) => connected,
+                connected = self.connect_without_probe(options) => connected,
                 failure = silence => Err(failure),
             }
         };
-        waiting::told(self.named(), connected).await
+        waiting::with_notice(self.named(), connected).await
     }
 
     /// Connects, waiting for as long as `options.timeout` allows.
-    pub(crate) async fn connect_in_time(&self, options: Options) -> Outcome<Client> {
+    pub(crate) async fn connect_without_probe(&self, options: Options) -> CliResult<Client> {
         let options = Options {
             tls: self.files.clone(),
             ..options

@@ -5,12 +5,12 @@ use std::io::IsTerminal;
 use std::pin::pin;
 use std::time::Duration;
 
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Awaits `work`, and prints a notice if it is slow and standard error is a terminal.
-pub(crate) async fn told<T>(what: impl Display, work: impl Future<Output = T>) -> T {
+pub(crate) async fn with_notice<T>(what: impl Display, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
-    match tokio::time::timeout(SILENCE_MAX, &mut work).await {
+    match tokio::time::timeout(NOTICE_DELAY, &mut work).await {
         Ok(done) => return done,
         Err(_) if std::io::stderr().is_terminal() => eprintln!("yadkv: waiting for {what}"),
         Err(_) => {}

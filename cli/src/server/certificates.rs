@@ -6,11 +6,11 @@
 //! | `server.pem`, `server-key.pem` | The identity of every server, valid for [`HOSTS`]. |
 //! | `client.pem`, `client-key.pem` | The identity of commands and applications. |
 //!
-//! The files are reused across restarts, unless they are unusable or expire within [`LEFT_MIN`].
+//! The files are reused across restarts, unless they are unusable or expire within [`RENEW_BEFORE`].
 //! `ca.pem` is removed first and written last, so the other files match it whenever it exists. The
 //! CA's private key is never stored, and the other keys are readable only by their owner.
 
-use crate::failure::{Context, Outcome};
+use crate::failure::{CliResult, Context};
 use crate::tls::settings;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,9 +21,9 @@ use yadkv_tls::authority::{Authority, replace};
 
 const HOSTS: [&str; 3] = ["127.0.0.1", "::1", "localhost"];
 const DAY: Duration = Duration::from_secs(24 * 3600);
-const VALID: Duration = DAY.saturating_mul(365);
+const VALIDITY: Duration = DAY.saturating_mul(365);
 /// Certificates that expire sooner than this are regenerated.
-const LEFT_MIN: Duration = DAY.saturating_mul(7);
+const RENEW_BEFORE: Duration = DAY.saturating_mul(7);
 
 #[derive(Clone, Debug)]
 pub(super) struct Certificates {
@@ -33,10 +33,10 @@ pub(super) struct Certificates {
 
 impl Certificates {
     /// Returns the certificates in `folder`, generating them if necessary.
-    pub(super) fn prepare(folder: &Path) -> Outcome<Self> {
+    pub(super) fn prepare(folder: &Path) -> CliResult<Self> {
         let folder = std::path::absolute(folder).context(folder.display())?;
         let all = Self::at(&folder);
-        if !all.are_fine() {
+        if !all.are_valid() {
             fs::create_dir_all(&folder).context(folder.display())?;
             all.make().context(folder.display())?;
         }
@@ -44,11 +44,11 @@ impl Certificates {
     }
 
     fn at(folder: &Path) -> Self {
-        let of = |who: &str| TlsFiles {
+        let of = |role: &str| TlsFiles {
             ca: folder.join("ca.pem"),
             identity: Some((
-                folder.join(format!("{who}.pem")),
-                folder.join(format!("{who}-key.pem")),
+                folder.join(format!("{role}.pem")),
+                folder.join(format!("{role}-key.pem")),
             )),
         };
         Self {
@@ -57,15 +57,15 @@ impl Certificates {
         }
     }
 
-    fn are_fine(&self) -> bool {
-        let enough = SystemTime::now() + LEFT_MIN;
+    fn are_valid(&self) -> bool {
+        let enough = SystemTime::now() + RENEW_BEFORE;
         let last = |files: &TlsFiles| Tls::client(&settings(Some(files))).ok()?.valid_until();
         [&self.server, &self.client]
             .iter()
             .all(|files| last(files).is_some_and(|end| end > enough))
     }
 
-    fn make(&self) -> Outcome {
+    fn make(&self) -> CliResult {
         let ca = &self.server.ca;
         let removed = fs::remove_file(ca);
         if let Err(error) = removed
@@ -73,9 +73,9 @@ impl Certificates {
         {
             return Err(error).context(ca.display());
         }
-        let authority = Authority::new("yadkv playground CA", VALID).context("CA")?;
+        let authority = Authority::new("yadkv playground CA", VALIDITY).context("CA")?;
         for (name, files) in [("server", &self.server), ("client", &self.client)] {
-            let pair = authority.issue(&format!("yadkv playground {name}"), &HOSTS, VALID);
+            let pair = authority.issue(&format!("yadkv playground {name}"), &HOSTS, VALIDITY);
             let pair = pair.context(name)?;
             if let Some((cert, key)) = &files.identity {
                 pair.write(cert, key).context(cert.display())?;
@@ -107,7 +107,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn a_set_is_kept_until_it_is_of_no_use() {
+    fn certificates_are_reused_until_invalid_or_expiring() {
         let folder = tempfile::TempDir::new().unwrap();
         let folder = folder.path().join("tls");
         let read = |files: &TlsFiles| {
@@ -128,13 +128,17 @@ mod tests {
         );
         // An interrupted start leaves no CA file.
         fs::remove_file(&first.server.ca).unwrap();
-        let anew = Certificates::prepare(&folder).unwrap();
-        assert!(Tls::server(&settings(Some(&anew.server))).unwrap().is_on());
-        assert_ne!(read(&anew.client)[1], client[1]);
+        let renewed = Certificates::prepare(&folder).unwrap();
+        assert!(
+            Tls::server(&settings(Some(&renewed.server)))
+                .unwrap()
+                .is_on()
+        );
+        assert_ne!(read(&renewed.client)[1], client[1]);
         // A certificate that is about to expire is replaced.
         let authority = Authority::new("CA", DAY).unwrap();
         let pair = authority.issue("server", &HOSTS, DAY).unwrap();
-        let (cert, key) = anew.server.identity.clone().unwrap();
+        let (cert, key) = renewed.server.identity.clone().unwrap();
         pair.write(&cert, &key).unwrap();
         let fresh = Certificates::prepare(&folder).unwrap();
         assert_ne!(read(&fresh.server)[1], pair.cert);

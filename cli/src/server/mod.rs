@@ -14,7 +14,7 @@ mod profile;
 mod scheduling;
 pub(crate) mod store;
 
-use crate::failure::{Context, Outcome};
+use crate::failure::{CliResult, Context};
 use crate::tls::TlsArgs;
 use clap::Args;
 use std::path::PathBuf;
@@ -56,7 +56,7 @@ pub(crate) struct ServerArgs {
 }
 
 /// Binds a listener. The error names the address and suggests a fix.
-pub(crate) async fn bind(address: &str) -> Outcome<TcpListener> {
+pub(crate) async fn bind(address: &str) -> CliResult<TcpListener> {
     TcpListener::bind(address).await.context(format!(
         "cannot listen on {address} (is it in use? choose another --addr)"
     ))
@@ -71,7 +71,7 @@ pub(crate) struct Shutdown {
 }
 
 /// Starts a task that watches for signals and, optionally, for the end of standard input.
-pub(crate) fn shutdown(stop_with_stdin: bool) -> Outcome<Shutdown> {
+pub(crate) fn shutdown(stop_with_stdin: bool) -> CliResult<Shutdown> {
     let shutdown = Shutdown {
         leave: CancellationToken::new(),
         stop: CancellationToken::new(),

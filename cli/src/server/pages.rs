@@ -55,30 +55,30 @@ pub(crate) fn pages(log: LogFilter, local_only: LocalOnly) -> Router {
     pages.merge(profile::pages(local_only))
 }
 
-type Answer = Result<Json<Shown>, (StatusCode, String)>;
+type FilterResponse = Result<Json<FilterBody>, (StatusCode, String)>;
 
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-struct Shown {
+struct FilterBody {
     filter: String,
 }
 
-async fn show(State(log): State<LogFilter>) -> Answer {
+async fn show(State(log): State<LogFilter>) -> FilterResponse {
     let shown = log.0.show();
     let filter = shown.map_err(|reason| (StatusCode::INTERNAL_SERVER_ERROR, reason))?;
-    Ok(Json(Shown { filter }))
+    Ok(Json(FilterBody { filter }))
 }
 
-async fn set(State(log): State<LogFilter>, wanted: String) -> Answer {
+async fn set(State(log): State<LogFilter>, request: String) -> FilterResponse {
     let refused = |error: &dyn std::fmt::Display| {
         let example = r#"for example {"filter": "info,yadkv_storage_core=debug"}"#;
         (StatusCode::BAD_REQUEST, format!("{error}: {example}\n"))
     };
-    let wanted: Shown = serde_json::from_str(&wanted).map_err(|error| refused(&error))?;
-    let filter = EnvFilter::try_new(&wanted.filter).map_err(|error| refused(&error))?;
+    let request: FilterBody = serde_json::from_str(&request).map_err(|error| refused(&error))?;
+    let filter = EnvFilter::try_new(&request.filter).map_err(|error| refused(&error))?;
     let set = log.0.set(filter);
     set.map_err(|reason| (StatusCode::INTERNAL_SERVER_ERROR, reason))?;
-    tracing::info!(filter = wanted.filter, "log filter changed");
+    tracing::info!(filter = request.filter, "log filter changed");
     show(State(log)).await
 }
 
@@ -89,7 +89,7 @@ mod tests {
     use tracing_subscriber::{Registry, reload};
 
     #[tokio::test]
-    async fn a_filter_is_shown_taken_and_refused() {
+    async fn log_filter_is_read_set_and_validated() {
         let (layer, handle) = reload::Layer::<_, Registry>::new(EnvFilter::new("info"));
         let log = LogFilter::new(handle);
         let shown = async || show(State(log.clone())).await.unwrap().0.filter;

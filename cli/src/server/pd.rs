@@ -2,8 +2,8 @@
 
 use super::pages::{LogFilter, pages};
 use super::{ServerArgs, bind, shutdown};
-use crate::failure::{Context, Outcome};
-use crate::output::say;
+use crate::failure::{CliResult, Context};
+use crate::output::print_line;
 use crate::settings;
 use clap::Args;
 use yadkv_placement_driver::config::Config;
@@ -24,7 +24,7 @@ pub(crate) struct PdArgs {
     join: Vec<String>,
 }
 
-pub(crate) async fn run(args: PdArgs, log: LogFilter) -> Outcome {
+pub(crate) async fn run(args: PdArgs, log: LogFilter) -> CliResult {
     let PdArgs {
         server: args,
         redact,
@@ -32,7 +32,7 @@ pub(crate) async fn run(args: PdArgs, log: LogFilter) -> Outcome {
     } = args;
     if args.print_default_config {
         let settings = toml::to_string_pretty(&Config::default()).context("default settings")?;
-        return say(settings.trim_end());
+        return print_line(settings.trim_end());
     }
     let mut config = config(&args)?;
     config.pd.redact |= redact;
@@ -41,15 +41,15 @@ pub(crate) async fn run(args: PdArgs, log: LogFilter) -> Outcome {
     }
     config.validate().context("settings")?;
     let listener = bind(&config.pd.addr).await?;
-    let told = shutdown(args.stop_with_stdin)?;
+    let signals = shutdown(args.stop_with_stdin)?;
     let data_dir = config.pd.data_dir.clone();
     let pages = pages(log, online::local_only(&config));
-    node::run(config, listener, pages, (told.leave, told.stop))
+    node::run(config, listener, pages, (signals.leave, signals.stop))
         .await
         .context(format!("placement driver at {}", data_dir.display()))
 }
 
-fn config(args: &ServerArgs) -> Outcome<Config> {
+fn config(args: &ServerArgs) -> CliResult<Config> {
     let table = settings::table(args.config.as_deref(), &args.set)?;
     let mut config: Config = table.try_into().context("settings")?;
     if let Some(addr) = &args.addr {

@@ -12,9 +12,9 @@
 use super::certificates::Certificates;
 use super::ports::Ports;
 use super::shutdown;
-use crate::commands::Servers;
-use crate::failure::{Context, Failure, Outcome};
-use crate::output::say;
+use crate::commands::Endpoints;
+use crate::failure::{CliError, CliResult, Context};
+use crate::output::print_line;
 use crate::settings;
 use clap::Args;
 use std::fs::{self, File};
@@ -26,10 +26,10 @@ use tokio::process::{Child, Command};
 use yadkv_client::Options;
 use yadkv_storage_node::config::Config;
 
-const READY_MAX: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
 /// Children that have not stopped after this time are killed.
-const STOP_MAX: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const STORE_MEMORY: &str = "store.memory=256MiB";
 
 /// Flags of `yadkv playground`.
@@ -58,7 +58,7 @@ pub(crate) struct PlaygroundArgs {
 
 pub(crate) struct Playground {
     children: Vec<(String, Child)>,
-    pub(crate) pd: Servers,
+    pub(crate) pd: Endpoints,
     certificates: Option<Certificates>,
     stores: u16,
     root: PathBuf,
@@ -66,37 +66,37 @@ pub(crate) struct Playground {
 }
 
 /// Runs a cluster until Ctrl-C.
-pub(crate) async fn run(args: PlaygroundArgs) -> Outcome {
+pub(crate) async fn run(args: PlaygroundArgs) -> CliResult {
     let token = shutdown(false)?.leave;
     let mut playground = Playground::start(&args)?;
     tokio::select! {
         ready = playground.wait_until_ready() => if let Err(failure) = ready {
-            playground.stop(STOP_MAX).await;
+            playground.stop(STOP_TIMEOUT).await;
             return Err(failure);
         },
         () = token.cancelled() => {
-            playground.stop(STOP_MAX).await;
+            playground.stop(STOP_TIMEOUT).await;
             return Ok(());
         }
     }
     let pd = &playground.pd.addresses;
-    say(format_args!("ready: pd={pd}"))?;
+    print_line(format_args!("ready: pd={pd}"))?;
     let usage = playground.certificates.as_ref();
     let usage = usage.map(|certificates| certificates.usage(pd));
-    usage.iter().flatten().try_for_each(say)?;
+    usage.iter().flatten().try_for_each(print_line)?;
     loop {
         tokio::select! {
             () = token.cancelled() => break,
-            () = tokio::time::sleep(POLL) => playground.report_ended(),
+            () = tokio::time::sleep(POLL) => playground.report_exited(),
         }
     }
-    playground.stop(STOP_MAX).await;
+    playground.stop(STOP_TIMEOUT).await;
     Ok(())
 }
 
 impl Playground {
     /// Starts all processes.
-    pub(crate) fn start(args: &PlaygroundArgs) -> Outcome<Self> {
+    pub(crate) fn start(args: &PlaygroundArgs) -> CliResult<Self> {
         let ports = Ports::choose(args.port_base, args.pd, args.stores)?;
         let temporary = match &args.data_dir {
             Some(_) => None,
@@ -107,7 +107,7 @@ impl Playground {
             (None, Some(temporary)) => temporary.path().to_path_buf(),
             (None, None) => PathBuf::from("."),
         };
-        let (pd_settings, store_settings) = divide(&args.set)?;
+        let (pd_settings, store_settings) = partition_settings(&args.set)?;
         let certificates = match args.tls {
             true => Some(Certificates::prepare(&root.join("tls"))?),
             false => None,
@@ -115,7 +115,7 @@ impl Playground {
         let client = certificates.as_ref().map(|both| both.client.clone());
         let mut playground = Self {
             children: Vec::new(),
-            pd: Servers::new(&ports.pds.join(","), client)?,
+            pd: Endpoints::new(&ports.pds.join(","), client)?,
             certificates,
             stores: args.stores,
             root: root.clone(),
@@ -146,7 +146,7 @@ impl Playground {
         root: &Path,
         address: &str,
         settings: &[String],
-    ) -> Outcome {
+    ) -> CliResult {
         fs::create_dir_all(root).context(root.display())?;
         let log_path = root.join(format!("{name}.log"));
         let log = File::options()
@@ -187,26 +187,26 @@ impl Playground {
 
     /// Waits until every region has a leader and a read succeeds. On failure the logs are kept, and
     /// the error names their directory.
-    pub(crate) async fn wait_until_ready(&mut self) -> Outcome {
+    pub(crate) async fn wait_until_ready(&mut self) -> CliResult {
         let ready = self.poll_until_ready().await;
         ready.map_err(|failure| {
             self.temporary.take().map(TempDir::keep);
-            Failure(format!("{failure}; logs: {}/*.log", self.root.display()))
+            CliError(format!("{failure}; logs: {}/*.log", self.root.display()))
         })
     }
 
-    async fn poll_until_ready(&mut self) -> Outcome {
-        let deadline = Instant::now() + READY_MAX;
+    async fn poll_until_ready(&mut self) -> CliResult {
+        let deadline = Instant::now() + READY_TIMEOUT;
         loop {
-            if let Some((name, status)) = self.first_ended() {
-                return Err(Failure(format!("{name} exited ({status})")));
+            if let Some((name, status)) = self.first_exited() {
+                return Err(CliError(format!("{name} exited ({status})")));
             }
-            match tokio::time::timeout(READY_MAX, self.is_ready()).await {
+            match tokio::time::timeout(READY_TIMEOUT, self.is_ready()).await {
                 Ok(Ok(true)) => return Ok(()),
                 Ok(Err(failure)) if Instant::now() >= deadline => return Err(failure),
                 _ if Instant::now() >= deadline => {
-                    return Err(Failure(format!(
-                        "the cluster is not ready after {READY_MAX:?}"
+                    return Err(CliError(format!(
+                        "the cluster is not ready after {READY_TIMEOUT:?}"
                     )));
                 }
                 _ => tokio::time::sleep(POLL).await,
@@ -214,8 +214,8 @@ impl Playground {
         }
     }
 
-    async fn is_ready(&self) -> Outcome<bool> {
-        let client = self.pd.connect_in_time(Options::default()).await?;
+    async fn is_ready(&self) -> CliResult<bool> {
+        let client = self.pd.connect_without_probe(Options::default()).await?;
         let admin = client.admin();
         let stores = admin.stores(false).await.context("stores")?;
         if stores.len() < usize::from(self.stores) {
@@ -239,7 +239,7 @@ impl Playground {
         children.filter_map(|(_, child)| child.id()).collect()
     }
 
-    fn first_ended(&mut self) -> Option<(String, std::process::ExitStatus)> {
+    fn first_exited(&mut self) -> Option<(String, std::process::ExitStatus)> {
         self.children
             .iter_mut()
             .find_map(|(name, child)| match child.try_wait() {
@@ -249,19 +249,19 @@ impl Playground {
     }
 
     /// Reports the children that have exited since the last call.
-    fn report_ended(&mut self) {
-        while let Some((name, status)) = self.first_ended() {
+    fn report_exited(&mut self) {
+        while let Some((name, status)) = self.first_exited() {
             eprintln!("yadkv: {name} exited: {status}");
             self.children.retain(|(other, _)| *other != name);
         }
     }
 
     /// Stops all children by closing their standard input, and kills those that miss the timeout.
-    pub(crate) async fn stop(&mut self, patience: Duration) {
+    pub(crate) async fn stop(&mut self, timeout: Duration) {
         for (_, child) in &mut self.children {
             drop(child.stdin.take());
         }
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         for (name, child) in &mut self.children {
             let left = deadline.saturating_duration_since(Instant::now());
             if tokio::time::timeout(left, child.wait()).await.is_err() {
@@ -281,7 +281,7 @@ impl Drop for Playground {
             // The child may have exited already.
             let _ = child.start_kill();
         }
-        let deadline = Instant::now() + STOP_MAX;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         let runs = |(_, child): &mut (String, Child)| matches!(child.try_wait(), Ok(None));
         while self.children.iter_mut().any(runs) && Instant::now() < deadline {
             std::thread::sleep(POLL);
@@ -291,8 +291,8 @@ impl Drop for Playground {
 
 /// Returns the configuration, apart from addresses, that a playground with these overrides gives
 /// its stores.
-pub(crate) fn store_config(set: &[String]) -> Outcome<Config> {
-    let (_, of_stores) = divide(set)?;
+pub(crate) fn store_config(set: &[String]) -> CliResult<Config> {
+    let (_, of_stores) = partition_settings(set)?;
     let settings = [vec![STORE_MEMORY.to_string()], of_stores].concat();
     let table = settings::table(None, &settings)?;
     let config: Config = table.try_into().context("settings")?;
@@ -301,7 +301,7 @@ pub(crate) fn store_config(set: &[String]) -> Outcome<Config> {
 }
 
 /// Partitions the overrides into those for PD and those for the stores.
-fn divide(set: &[String]) -> Outcome<(Vec<String>, Vec<String>)> {
+fn partition_settings(set: &[String]) -> CliResult<(Vec<String>, Vec<String>)> {
     let (mut pd, mut store) = (Vec::new(), Vec::new());
     for one in set {
         let (name, _) = settings::split(one)?;
@@ -313,7 +313,7 @@ fn divide(set: &[String]) -> Outcome<(Vec<String>, Vec<String>)> {
                 store.push(one.clone());
             }
             _ => {
-                return Err(Failure(format!(
+                return Err(CliError(format!(
                     "--set {one}: unknown section; use schedule.*, bootstrap.*, log.*, gc.*, region.*, store.* or tls.*"
                 )));
             }

@@ -7,7 +7,7 @@
 //! With N = 0 the operating system picks the ports, and `yadkv_benches::ports` reserves them for a
 //! minute. A child whose port is taken reports that itself.
 
-use crate::failure::{Context, Failure, Outcome};
+use crate::failure::{CliError, CliResult, Context};
 use yadkv_benches::ports::reserve;
 
 const HOST: &str = "127.0.0.1";
@@ -23,7 +23,7 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    pub(crate) fn choose(base: Option<u16>, pds: u16, stores: u16) -> Outcome<Self> {
+    pub(crate) fn choose(base: Option<u16>, pds: u16, stores: u16) -> CliResult<Self> {
         if base == Some(0) {
             return Self::from_system(pds, stores);
         }
@@ -38,25 +38,25 @@ impl Ports {
         };
         let pds = (0..pds)
             .map(|number| at(pd_base, 2 * number))
-            .collect::<Outcome<_>>()?;
+            .collect::<CliResult<_>>()?;
         let stores = (0..stores)
             .map(|number| Ok((at(store_base, 2 * number)?, at(store_base, 2 * number + 1)?)))
-            .collect::<Outcome<_>>()?;
+            .collect::<CliResult<_>>()?;
         Ok(Self { pds, stores })
     }
 
-    fn from_system(pds: u16, stores: u16) -> Outcome<Self> {
-        let next = || -> Outcome<String> { Ok(reserve().context("no free port")?.to_string()) };
-        let pds = (0..pds).map(|_| next()).collect::<Outcome<_>>()?;
+    fn from_system(pds: u16, stores: u16) -> CliResult<Self> {
+        let next = || -> CliResult<String> { Ok(reserve().context("no free port")?.to_string()) };
+        let pds = (0..pds).map(|_| next()).collect::<CliResult<_>>()?;
         let stores = (0..stores)
             .map(|_| Ok((next()?, next()?)))
-            .collect::<Outcome<_>>()?;
+            .collect::<CliResult<_>>()?;
         Ok(Self { pds, stores })
     }
 }
 
-fn too_high() -> Failure {
-    Failure("--port-base is too high: the last port would be above 65535".into())
+fn too_high() -> CliError {
+    CliError("--port-base is too high: the last port would be above 65535".into())
 }
 
 #[cfg(test)]

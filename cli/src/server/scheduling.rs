@@ -63,7 +63,7 @@ mod tests {
     const ITSELF: libc::pid_t = 0;
 
     #[test]
-    fn usual_threads_come_under_it_with_all_they_start_and_others_stay() {
+    fn only_default_policy_threads_and_their_children_change() {
         let (begun, done) = (Barrier::new(3), Barrier::new(3));
         thread::scope(|scope| {
             let usual = scope.spawn(|| {

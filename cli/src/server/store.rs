@@ -5,8 +5,8 @@
 
 use super::pages::{LogFilter, pages};
 use super::{ServerArgs, bind, scheduling, shutdown};
-use crate::failure::{Context, Outcome};
-use crate::output::say;
+use crate::failure::{CliResult, Context};
+use crate::output::print_line;
 use crate::settings;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -20,10 +20,10 @@ const RESTARTS: &str = "YADKV_RESTARTS";
 /// More restarts than this indicate a problem that restarting does not solve.
 const RESTARTS_MAX: u32 = 8;
 
-pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> Outcome {
+pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> CliResult {
     if args.print_default_config {
         let settings = toml::to_string_pretty(&Config::default()).context("default settings")?;
-        return say(settings.trim_end());
+        return print_line(settings.trim_end());
     }
     let config = config(&args)?;
     config.validate().context("settings")?;
@@ -37,14 +37,14 @@ pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> Outcome {
         "" => None,
         address => Some(bind(address).await?),
     };
-    let told = shutdown(args.stop_with_stdin)?;
+    let signals = shutdown(args.stop_with_stdin)?;
     let data_dir = config.store.data_dir.clone();
     let pages = pages(log, online::local_only(&config));
     let ended = node::run(
         config,
         listener,
         status.map(|status| (status, pages)),
-        (told.leave.clone(), told.stop.clone()),
+        (signals.leave.clone(), signals.stop.clone()),
     )
     .await;
     match ended {
@@ -61,8 +61,8 @@ pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> Outcome {
             );
             let stopped = async {
                 tokio::select! {
-                    () = told.leave.cancelled() => {}
-                    () = told.stop.cancelled() => {}
+                    () = signals.leave.cancelled() => {}
+                    () = signals.stop.cancelled() => {}
                 }
             };
             tokio::select! {
@@ -93,7 +93,7 @@ fn restart(count: u32) -> std::io::Error {
         .exec()
 }
 
-fn config(args: &ServerArgs) -> Outcome<Config> {
+fn config(args: &ServerArgs) -> CliResult<Config> {
     let table = settings::table(args.config.as_deref(), &args.set)?;
     let mut config: Config = table.try_into().context("settings")?;
     if let Some(addr) = &args.addr {

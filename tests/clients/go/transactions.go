@@ -206,7 +206,8 @@ func (t transactional) spread(clients, times int, learners bool) int {
 	return int(old.Load())
 }
 
-// A transaction that reads again and again until what it looks for may be gone; whether it is deadlocks so.
+// outlive keeps reading in one transaction, and reports whether it gets the GC error once the safe
+// point has passed its start_ts.
 func (t transactional) outlive() bool {
 	change := quick(t.first)
 	for look := range 600 {

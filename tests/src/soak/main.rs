@@ -3,7 +3,7 @@
 //! The test runs the release build of `yadkv`, which must be next to this binary. `soak MINUTES`
 //! sets the duration, and `SEED=7` repeats the random choices.
 //!
-//! Each round injects [`FAULTS_OF_A_ROUND`] faults and then checks that the history is
+//! Each round injects [`FAULTS_PER_ROUND`] faults and then checks that the history is
 //! linearizable, all replicas are present and consistent, and no store exceeds its memory limit. A
 //! violation ends the run with the seed and the tails of the logs. Without permission to mount,
 //! disk-full and disk-stall faults are skipped with a notice.
@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 use yadkv_tests::disk::Disk;
 use yadkv_tests::process::resident_mib;
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::storm::{Fault, Storm};
-use yadkv_tests::{Cluster, MakesDisks, Setup, borders, seed};
+use yadkv_tests::storm::{Fault, FaultInjector};
+use yadkv_tests::{Cluster, DiskFactory, Setup, borders, seed};
 
 const MINUTES: u64 = 30;
 const CLIENTS: usize = 16;
 /// The number of faults between checks. More would make the histories too long.
-const FAULTS_OF_A_ROUND: usize = 20;
+const FAULTS_PER_ROUND: usize = 20;
 /// The size of the disks that are filled and frozen.
 const DISK_MIB: u64 = 1500;
 /// A store's resident memory limit: 1.5 times the test cluster's `store.memory` to allow for the
@@ -53,15 +53,15 @@ fn main() -> ExitCode {
 fn faults() -> Vec<Fault> {
     let mut faults = vec![
         Fault::Kill,
-        Fault::Stop,
-        Fault::Cut,
-        Fault::Flip,
-        Fault::Clock,
+        Fault::Pause,
+        Fault::Partition,
+        Fault::BitFlip,
+        Fault::ClockJump,
     ];
     // Region changes are about as frequent as all other faults together.
     faults.extend([Fault::Churn; 6]);
     match Disk::may_mount() {
-        true => faults.extend([Fault::Fill, Fault::Hang]),
+        true => faults.extend([Fault::DiskFull, Fault::DiskStall]),
         false => println!("SKIPPED: disk-full and disk-stall faults need permission to mount"),
     }
     faults
@@ -75,7 +75,7 @@ async fn soak(time: Duration) {
             Disk::in_file(folder.join("store-1"), DISK_MIB),
         ]
     };
-    let disks: Option<MakesDisks<'_>> = match Disk::may_mount() {
+    let disks: Option<DiskFactory<'_>> = match Disk::may_mount() {
         true => Some(Box::new(disks)),
         false => None,
     };
@@ -89,28 +89,28 @@ async fn soak(time: Duration) {
         "region.lag_entries=2000",
         "log.keep_entries=64",
     ];
-    let mut cluster = Cluster::start_as(Setup {
+    let mut cluster = Cluster::start_with(Setup {
         settings: &settings,
         network: true,
         clocks: true,
         disks,
         ..Setup::default()
     });
-    let (began, mut storm) = (Instant::now(), Storm::new(seed()));
+    let (began, mut storm) = (Instant::now(), FaultInjector::new(seed()));
     let (mut answered, mut gap, mut most) = (0, Duration::ZERO, 0.0_f64);
     while began.elapsed() < time {
         let round = seed() + answered;
         let recorder = Recorder::start(&cluster.endpoints, CLIENTS, round).await;
         recorder.goes_on(500, "before");
-        for _ in 0..FAULTS_OF_A_ROUND {
+        for _ in 0..FAULTS_PER_ROUND {
             storm.any(&mut cluster, &faults).await;
         }
         recorder.goes_on(1000, "afterwards");
         let recorded = recorder.stop().await;
-        storm.calm(&cluster);
+        storm.wait_until_healthy(&cluster);
         answered += recorded.answered;
         gap = gap.max(recorded.gap);
-        most = most.max(look_at_memory(&cluster));
+        most = most.max(check_memory(&cluster));
         println!(
             "{:.1} min: {answered} operations, longest wait {gap:.2?}, largest store {most:.0} MiB, {:?}",
             began.elapsed().as_secs_f64() / 60.0,
@@ -120,7 +120,7 @@ async fn soak(time: Duration) {
 }
 
 /// Checks the stores' memory limit and returns the largest resident set size in MiB.
-fn look_at_memory(cluster: &Cluster) -> f64 {
+fn check_memory(cluster: &Cluster) -> f64 {
     let mut most = 0.0_f64;
     for store in &cluster.stores {
         let mib = store.id().and_then(resident_mib).unwrap_or(0.0);

@@ -91,7 +91,7 @@ fn run_for(duration: Duration) {
         }
         block_on(read_final_values(run))
     });
-    cluster.nobody_crashed();
+    cluster.assert_no_crashes();
 
     let mut state = run.state();
     state.history.final_values = final_values;

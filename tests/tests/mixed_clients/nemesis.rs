@@ -1,6 +1,6 @@
 //! Injects the faults of the cluster: splits and merges among the keys in use, killed stores, and idle pauses.
 //!
-//! [`yadkv_tests::storm::Storm`] does not fit, because it splits raw keys and does not confirm that a fault took effect.
+//! [`yadkv_tests::storm::FaultInjector`] does not fit, because it splits raw keys and does not confirm that a fault took effect.
 
 use crate::clients::{Cause, Client, GoClient};
 use crate::coverage::Event;
@@ -63,7 +63,7 @@ impl<'a> Nemesis<'a> {
             self.split().await;
         }
         sleep(self.random.millis(100, 500)).await;
-        self.cluster.nobody_crashed();
+        self.cluster.assert_no_crashes();
     }
 
     fn log(&self, fault: &str) {

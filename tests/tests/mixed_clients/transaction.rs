@@ -79,8 +79,8 @@ impl<'a, C: Client> Attempt<'a, C> {
     /// Begins the transaction and says whether that succeeded.
     pub(crate) async fn begin(&mut self) -> bool {
         let begin = self.client.begin(&self.plan);
-        let begun = within(CALL_LIMIT, &self.record.description, begin).await;
-        begun
+        let started = within(CALL_LIMIT, &self.record.description, begin).await;
+        started
             .map(|start_ts| self.record.start_ts = start_ts)
             .is_ok()
     }

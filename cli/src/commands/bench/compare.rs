@@ -6,8 +6,8 @@
 
 use super::running::{Cluster, Running, TargetName};
 use super::{measure, print};
-use crate::failure::Outcome;
-use crate::output::say;
+use crate::failure::CliResult;
+use crate::output::print_line;
 use std::collections::BTreeMap;
 use yadkv_benches::Options;
 use yadkv_benches::workload::Workload;
@@ -20,7 +20,7 @@ const TARGETS: [TargetName; 4] = [
 ];
 
 /// Benchmarks every target and prints a Markdown table, or one JSON object per line.
-pub(super) async fn run(options: Options, cluster: &Cluster<'_>, json: bool) -> Outcome {
+pub(super) async fn run(options: Options, cluster: &Cluster<'_>, json: bool) -> CliResult {
     let mut rates = BTreeMap::new();
     for name in TARGETS {
         let running = Running::start(name, cluster, options.shape.value_bytes).await?;
@@ -38,11 +38,11 @@ pub(super) async fn run(options: Options, cluster: &Cluster<'_>, json: bool) -> 
     if json {
         return Ok(());
     }
-    say("\n| workload | target | ops/s | × etcd |\n|---|---|---|---|")?;
+    print_line("\n| workload | target | ops/s | × etcd |\n|---|---|---|---|")?;
     for ((workload, target), rate) in &rates {
         let etcd = rates.get(&(*workload, "etcd".to_string()));
         let etcd = etcd.copied().unwrap_or(f64::NAN);
-        say(format_args!(
+        print_line(format_args!(
             "| {workload} | {target} | {rate:.0} | {:.2} |",
             rate / etcd
         ))?;

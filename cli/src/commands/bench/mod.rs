@@ -12,9 +12,9 @@ mod plots;
 mod running;
 mod suite;
 
-use crate::commands::Servers;
-use crate::failure::{Context, Failure, Outcome};
-use crate::output::say;
+use crate::commands::Endpoints;
+use crate::failure::{CliError, CliResult, Context};
+use crate::output::print_line;
 use crate::server::shutdown;
 use crate::tls::TlsArgs;
 use clap::Args;
@@ -23,13 +23,13 @@ use running::{Cluster, Running, TargetName};
 use std::path::PathBuf;
 use std::time::Duration;
 use yadkv_benches::report::Report;
-use yadkv_benches::rounds::Rounds;
+use yadkv_benches::rounds::WriteTimings;
 use yadkv_benches::serve::Service;
 use yadkv_benches::workload::{Shape, Workload};
 use yadkv_benches::{Keys, Options};
 
 /// Flags that conflict with `--suite`, which runs a fixed set of cases and starts its own targets.
-const NOT_FOR_THE_SUITE: [&str; 15] = [
+const SUITE_CONFLICTS: [&str; 15] = [
     "target", "workload", "keys", "batch", "clients", "rate", "warm_up", "pd", "tls_ca",
     "tls_cert", "tls_key", "tls", "regions", "compare", "json",
 ];
@@ -91,7 +91,7 @@ pub(crate) struct BenchArgs {
     compare: bool,
     /// Run every case for --seconds, print a table, and write a report with machine details, JSON
     /// results and plots to this directory.
-    #[arg(long, value_name = "FOLDER", conflicts_with_all = NOT_FOR_THE_SUITE)]
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = SUITE_CONFLICTS)]
     suite: Option<PathBuf>,
     /// Print one JSON object per line.
     #[arg(long)]
@@ -151,18 +151,18 @@ impl BenchArgs {
 }
 
 /// Runs the benchmark until it finishes or a signal interrupts it.
-pub(crate) async fn run(args: BenchArgs) -> Outcome {
+pub(crate) async fn run(args: BenchArgs) -> CliResult {
     if let Some(service) = args.serve {
         return service.run().await.context(service.name());
     }
-    let told = shutdown(false)?.leave;
+    let signal = shutdown(false)?.leave;
     tokio::select! {
         ended = bench(args) => ended,
-        () = told.cancelled() => Err(Failure("interrupted".into())),
+        () = signal.cancelled() => Err(CliError("interrupted".into())),
     }
 }
 
-async fn bench(args: BenchArgs) -> Outcome {
+async fn bench(args: BenchArgs) -> CliResult {
     if let Some(folder) = &args.suite {
         return suite::run(args.options(), &args.set, folder).await;
     }
@@ -173,10 +173,12 @@ async fn bench(args: BenchArgs) -> Outcome {
         TargetName::YadkvTxn | TargetName::YadkvSnapshot => b'x',
         _ => b'r',
     };
-    let borders = running::borders(mode, args.regions, keys, args.records);
-    let set: Vec<_> = std::iter::once(borders).chain(args.set.clone()).collect();
+    let presplit_setting = running::presplit_setting(mode, args.regions, keys, args.records);
+    let set: Vec<_> = std::iter::once(presplit_setting)
+        .chain(args.set.clone())
+        .collect();
     let cluster = match &args.pd {
-        Some(pd) => Cluster::Running(Servers::new(pd, args.files.files()?)?),
+        Some(pd) => Cluster::Running(Endpoints::new(pd, args.files.files()?)?),
         None => Cluster::Playground {
             set: &set,
             tls: args.tls,
@@ -193,7 +195,7 @@ async fn bench(args: BenchArgs) -> Outcome {
 }
 
 /// Runs one workload against a target.
-async fn measure(running: &Running, options: Options) -> Outcome<Report> {
+async fn measure(running: &Running, options: Options) -> CliResult<Report> {
     // Read workloads preload their records, which would distort the write batching statistics.
     let before = match options.workload.reads() {
         true => None,
@@ -204,16 +206,16 @@ async fn measure(running: &Running, options: Options) -> Outcome<Report> {
     if let Some(before) = before
         && let Some(after) = running.metrics().await
     {
-        report.rounds = Rounds::between(&before, &after);
+        report.rounds = WriteTimings::between(&before, &after);
     }
     Ok(report)
 }
 
-fn print(report: &Report, json: bool) -> Outcome {
+fn print(report: &Report, json: bool) -> CliResult {
     if json {
-        return say(serde_json::to_string(report).context("report")?);
+        return print_line(serde_json::to_string(report).context("report")?);
     }
-    say(format_args!(
+    print_line(format_args!(
         "{:<16} {:<9} {:>5} clients  {:>10.0} ops/s  p50 {:>7} µs  p95 {:>7} µs  p99 {:>7} µs  p99.9 {:>7} µs  \
          CPU/op: client {:.1} µs, servers {} µs  {} errors{}{}{}",
         report.target,
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_that_would_be_ignored_are_refused() {
+    fn conflicting_flags_are_rejected() {
         let conflicts = [
             "--suite a --target etcd",
             "--suite a --workload get",

@@ -2,7 +2,7 @@
 //! closed loop are plotted.
 
 use super::suite::{CLIENTS, MANY_CLIENTS, REGIONS};
-use crate::failure::{Context, Outcome};
+use crate::failure::{CliResult, Context};
 use std::path::Path;
 use yadkv_benches::plot::{self, Axes, Line, X};
 use yadkv_benches::report::Report;
@@ -21,8 +21,8 @@ const CURVES: [(&str, &str); 4] = [
 const REDIS_CURVES: [(&str, &str); 2] = [("redis", "get"), ("redis", "put")];
 
 /// Writes all plots into `folder`.
-pub(super) fn write(folder: &Path, results: &Results) -> Outcome {
-    let picture = |name: &str, axes, lines: &[Line]| {
+pub(super) fn write(folder: &Path, results: &Results) -> CliResult {
+    let write_plot = |name: &str, axes, lines: &[Line]| {
         plot::lines(&folder.join(format!("{name}.svg")), axes, lines).context("plot")
     };
     let rate = "operations per second";
@@ -31,19 +31,19 @@ pub(super) fn write(folder: &Path, results: &Results) -> Outcome {
         x: X::Log("clients"),
         y: rate,
     };
-    picture(NAMES[0], axes, &over_clients(results))?;
+    write_plot(NAMES[0], axes, &over_clients(results))?;
     let axes = Axes {
         title: "Latency percentiles, 256 clients",
         x: X::Names(&PERCENTILES),
         y: "microseconds",
     };
-    picture(NAMES[1], axes, &latencies(results))?;
+    write_plot(NAMES[1], axes, &latencies(results))?;
     let axes = Axes {
         title: "Put throughput by number of regions",
         x: X::Log("regions"),
         y: rate,
     };
-    picture(NAMES[2], axes, &over_regions(results))?;
+    write_plot(NAMES[2], axes, &over_regions(results))?;
     let seconds: Vec<_> = (1..=results.seconds)
         .map(|second| format!("{second}"))
         .collect();
@@ -53,7 +53,7 @@ pub(super) fn write(folder: &Path, results: &Results) -> Outcome {
         x: X::Names(&seconds),
         y: rate,
     };
-    picture(NAMES[3], axes, &over_time(results))
+    write_plot(NAMES[3], axes, &over_time(results))
 }
 
 /// Returns the rows of one target and workload. For a cluster, only rows with `REGIONS` regions

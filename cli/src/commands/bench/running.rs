@@ -2,8 +2,8 @@
 //!
 //! Dropping a target without stopping it kills its processes and removes their temporary directory.
 
-use crate::commands::{Servers, http};
-use crate::failure::{Context, Outcome};
+use crate::commands::{Endpoints, http};
+use crate::failure::{CliResult, Context};
 use crate::server::playground::{Playground, PlaygroundArgs, store_config};
 use clap::ValueEnum;
 use hyper::Method;
@@ -13,20 +13,20 @@ use yadkv_benches::Keys;
 use yadkv_benches::targets::Target;
 use yadkv_benches::targets::echo::{Streamed, Unary};
 use yadkv_benches::targets::etcd::Etcd;
-use yadkv_benches::targets::floor::{Floor, Shares};
+use yadkv_benches::targets::floor::{EngineSizes, Floor};
 use yadkv_benches::targets::redis::Redis;
 use yadkv_benches::targets::tikv::Tikv;
-use yadkv_benches::targets::transactions::{Reads, Transactions};
+use yadkv_benches::targets::transactions::{ReadMode, Transactions};
 use yadkv_benches::targets::yadkv::Yadkv;
 
 /// The longest wait for the clients of an aborted workload to release the target.
-const LET_GO_MAX: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(10);
 /// The timeout for scraping one store's metrics.
-const METRICS_MAX: Duration = Duration::from_secs(3);
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The shutdown timeout. Servers instrumented by `xtask/scripts/optimise` each take seconds to
 /// write their profile on exit.
-const STOP_MAX: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The values of `--target`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -56,7 +56,7 @@ pub(super) enum TargetName {
 /// The yadkv cluster to benchmark.
 pub(super) enum Cluster<'a> {
     /// An existing cluster.
-    Running(Servers),
+    Running(Endpoints),
     /// A new playground.
     Playground { set: &'a [String], tls: bool },
 }
@@ -66,7 +66,7 @@ pub(super) struct Running {
     pub(super) target: Arc<dyn Target>,
     playground: Option<Playground>,
     /// The PD endpoints, if the target is a yadkv cluster.
-    drivers: Option<Servers>,
+    pd_endpoints: Option<Endpoints>,
 }
 
 impl Running {
@@ -75,7 +75,7 @@ impl Running {
         name: TargetName,
         cluster: &Cluster<'_>,
         value_bytes: usize,
-    ) -> Outcome<Self> {
+    ) -> CliResult<Self> {
         let wanted = matches!(
             name,
             TargetName::Yadkv
@@ -94,7 +94,7 @@ impl Running {
             (None, Cluster::Running(servers)) => Some(servers.clone()),
             (None, Cluster::Playground { .. }) => None,
         };
-        let drivers = pd.clone().filter(|_| wanted);
+        let pd_endpoints = pd.clone().filter(|_| wanted);
         let (pd, tls) = pd.map_or_else(Default::default, |pd| (pd.addresses, pd.files));
         let target: Arc<dyn Target> = match name {
             TargetName::Yadkv => Arc::new(
@@ -103,12 +103,12 @@ impl Running {
                     .context("benchmark")?,
             ),
             TargetName::YadkvTxn => Arc::new(
-                Transactions::connect(&pd, servers, tls, Reads::Alone)
+                Transactions::connect(&pd, servers, tls, ReadMode::PerTransaction)
                     .await
                     .context("benchmark")?,
             ),
             TargetName::YadkvSnapshot => Arc::new(
-                Transactions::connect(&pd, servers, tls, Reads::Shared)
+                Transactions::connect(&pd, servers, tls, ReadMode::Shared)
                     .await
                     .context("benchmark")?,
             ),
@@ -124,19 +124,21 @@ impl Running {
             TargetName::EchoStream => {
                 Arc::new(Streamed::start(value_bytes).await.context("benchmark")?)
             }
-            TargetName::Floor => Arc::new(Floor::start(shares(cluster)?).context("benchmark")?),
+            TargetName::Floor => {
+                Arc::new(Floor::start(engine_sizes(cluster)?).context("benchmark")?)
+            }
         };
         Ok(Self {
             target,
             playground,
-            drivers,
+            pd_endpoints,
         })
     }
 
     /// Returns the concatenated metrics of all stores that are up, or `None` if any scrape fails.
     pub(super) async fn metrics(&self) -> Option<String> {
-        let pd = self.drivers.as_ref()?;
-        let stores = http::ask(pd, Method::GET, "/pd/api/v1/stores", None)
+        let pd = self.pd_endpoints.as_ref()?;
+        let stores = http::request_json(pd, Method::GET, "/pd/api/v1/stores", None)
             .await
             .ok()?;
         let stores = stores["stores"]
@@ -146,7 +148,7 @@ impl Running {
         let mut pages = String::new();
         for store in stores.filter(|store| store["state_name"] == "Up") {
             let store = pd.at(store["status_address"].as_str()?);
-            let page = http::fetch(&store, "/metrics", METRICS_MAX).await.ok()?;
+            let page = http::fetch(&store, "/metrics", SCRAPE_TIMEOUT).await.ok()?;
             pages += &String::from_utf8_lossy(&page);
         }
         Some(pages)
@@ -154,7 +156,7 @@ impl Running {
 
     pub(super) async fn stop(mut self) {
         if let Some(playground) = &mut self.playground {
-            playground.stop(STOP_MAX).await;
+            playground.stop(STOP_TIMEOUT).await;
         }
     }
 }
@@ -163,7 +165,7 @@ impl Drop for Running {
     /// Waits until this is the last reference to the target, because dropping that reference kills
     /// the target's servers. Aborted client tasks hold theirs for a moment longer.
     fn drop(&mut self) {
-        let deadline = Instant::now() + LET_GO_MAX;
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
         while Arc::strong_count(&self.target) > 1 && Instant::now() < deadline {
             std::thread::sleep(POLL);
         }
@@ -172,12 +174,12 @@ impl Drop for Running {
 
 /// Returns the engine sizes of a store. An existing cluster is assumed to have the playground's
 /// defaults.
-fn shares(cluster: &Cluster<'_>) -> Outcome<Shares> {
+fn engine_sizes(cluster: &Cluster<'_>) -> CliResult<EngineSizes> {
     let config = match cluster {
         Cluster::Playground { set, .. } => store_config(set)?,
         Cluster::Running(_) => store_config(&[])?,
     };
-    Ok(Shares {
+    Ok(EngineSizes {
         cache_bytes: config.cache_bytes(),
         memtable_bytes: config.data_memtable_bytes(),
         segment_bytes: config.log_segment_bytes(),
@@ -188,8 +190,8 @@ fn shares(cluster: &Cluster<'_>) -> Outcome<Shares> {
 
 /// Returns the setting that pre-splits the workload's keys evenly in keyspace DEFAULT. `mode` is
 /// the API V2 prefix byte: `r` for raw keys, `x` for transactional keys.
-pub(super) fn borders(mode: u8, regions: u32, keys: Keys, records: u64) -> String {
-    let border = |number: u32| {
+pub(super) fn presplit_setting(mode: u8, regions: u32, keys: Keys, records: u64) -> String {
+    let boundary = |number: u32| {
         let digits = digits(number, regions, keys, records);
         let key = [&[mode], &b"\0\0\0user"[..], digits.as_bytes()].concat();
         let hex: String = yadkv_proto::codec::encode(&key)
@@ -198,8 +200,8 @@ pub(super) fn borders(mode: u8, regions: u32, keys: Keys, records: u64) -> Strin
             .collect();
         format!("\"hex:{hex}\"")
     };
-    let borders: Vec<_> = (1..regions).map(border).collect();
-    format!("bootstrap.borders=[{}]", borders.join(","))
+    let presplit_setting: Vec<_> = (1..regions).map(boundary).collect();
+    format!("bootstrap.borders=[{}]", presplit_setting.join(","))
 }
 
 /// Returns the hexadecimal key digits at which region `number` starts. Hashed keys differ in their
@@ -214,7 +216,7 @@ fn digits(number: u32, regions: u32, keys: Keys, records: u64) -> String {
     }
 }
 
-async fn start_playground(set: &[String], tls: bool) -> Outcome<Playground> {
+async fn start_playground(set: &[String], tls: bool) -> CliResult<Playground> {
     let args = PlaygroundArgs {
         pd: 3,
         stores: 3,
@@ -233,14 +235,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_floor_has_what_the_stores_would_have() {
+    fn floor_uses_the_engine_sizes_of_a_store() {
         let of = |set: &[&str]| {
             let set: Vec<_> = set.iter().map(ToString::to_string).collect();
             let cluster = Cluster::Playground {
                 set: &set,
                 tls: false,
             };
-            shares(&cluster).map_err(|failure| failure.to_string())
+            engine_sizes(&cluster).map_err(|failure| failure.to_string())
         };
         let rate = "store.background_rate=32MiB";
         let small = of(&[rate]).expect("valid settings");
@@ -279,9 +281,12 @@ mod tests {
     }
 
     #[test]
-    fn regions_have_one_border_less() {
-        assert_eq!(borders(b'r', 1, Keys::Uniform, 1), "bootstrap.borders=[]");
-        let two = borders(b'r', 2, Keys::Uniform, 1);
+    fn n_regions_need_n_minus_one_split_keys() {
+        assert_eq!(
+            presplit_setting(b'r', 1, Keys::Uniform, 1),
+            "bootstrap.borders=[]"
+        );
+        let two = presplit_setting(b'r', 2, Keys::Uniform, 1);
         let expected = "7200000075736572ff3830303000000000fb";
         assert_eq!(two, format!("bootstrap.borders=[\"hex:{expected}\"]"));
     }

@@ -10,21 +10,21 @@
 //! The suite takes about 15 minutes at 6 s per case. A case that fails ends the run.
 
 use super::plots;
-use super::running::{Cluster, Running, TargetName, borders};
+use super::running::{Cluster, Running, TargetName, presplit_setting};
 use super::{measure, print};
-use crate::failure::{Context, Outcome};
-use crate::output::say;
+use crate::failure::{CliResult, Context};
+use crate::output::print_line;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
-use yadkv_benches::machine::{Machine, Programs};
+use yadkv_benches::machine::{Machine, Versions};
 use yadkv_benches::results::{Results, Row};
 use yadkv_benches::workload::{Shape, Workload};
 use yadkv_benches::{Keys, Options};
 
 use TargetName::{Echo, EchoStream, Etcd, Floor, Redis, TikvClient, TikvClientNull, Yadkv};
 
-const TURNS: [TargetName; 8] = [
+const TARGETS: [TargetName; 8] = [
     EchoStream,
     Echo,
     Floor,
@@ -119,7 +119,7 @@ impl Group {
 /// Returns the groups that run with `REGIONS` regions.
 fn groups() -> Vec<Group> {
     let points = vec![
-        Case::new(Workload::Put, 256, &TURNS),
+        Case::new(Workload::Put, 256, &TARGETS),
         Case::new(
             Workload::Get,
             256,
@@ -203,11 +203,11 @@ struct Suite<'a> {
     results: Results,
 }
 
-pub(super) async fn run(options: Options, set: &[String], folder: &Path) -> Outcome {
+pub(super) async fn run(options: Options, set: &[String], folder: &Path) -> CliResult {
     fs::create_dir_all(folder).context(folder.display())?;
     let results = Results {
         machine: Machine::this(),
-        programs: Programs::here(),
+        programs: Versions::here(),
         seconds: options.time.as_secs(),
         records: options.shape.records,
         value_bytes: options.shape.value_bytes,
@@ -219,10 +219,12 @@ pub(super) async fn run(options: Options, set: &[String], folder: &Path) -> Outc
         results,
     };
     for group in groups() {
-        for target in TURNS {
+        for target in TARGETS {
             let cases = group.cases.iter();
             let cases = cases.filter(|case| case.targets.contains(&target));
-            suite.turn(target, REGIONS, &group, cases.collect()).await?;
+            suite
+                .run_cases(target, REGIONS, &group, cases.collect())
+                .await?;
         }
     }
     let many = MANY_CLIENTS.map(|clients| Case::new(Workload::Put, clients, &[Yadkv]));
@@ -231,22 +233,24 @@ pub(super) async fn run(options: Options, set: &[String], folder: &Path) -> Outc
         // The first group has already measured this combination.
         let known = |case: &&Case| regions == REGIONS && case.clients == 256;
         let cases = many.cases.iter().filter(|case| !known(case));
-        suite.turn(Yadkv, regions, &many, cases.collect()).await?;
+        suite
+            .run_cases(Yadkv, regions, &many, cases.collect())
+            .await?;
     }
     let table = suite.results.table();
-    say(format_args!("\n{table}"))?;
+    print_line(format_args!("\n{table}"))?;
     write(folder, &suite.results)
 }
 
 impl Suite<'_> {
     /// Starts a target, runs `cases` against it and stops it.
-    async fn turn(
+    async fn run_cases(
         &mut self,
         target: TargetName,
         regions: u32,
         group: &Group,
         cases: Vec<&Case>,
-    ) -> Outcome {
+    ) -> CliResult {
         if cases.is_empty() {
             return Ok(());
         }
@@ -257,9 +261,10 @@ impl Suite<'_> {
             keys: group.keys,
             ..usual
         };
-        let set: Vec<_> = std::iter::once(borders(b'r', regions, group.keys, shape.records))
-            .chain(self.set.iter().cloned())
-            .collect();
+        let set: Vec<_> =
+            std::iter::once(presplit_setting(b'r', regions, group.keys, shape.records))
+                .chain(self.set.iter().cloned())
+                .collect();
         let cluster = Cluster::Playground {
             set: &set,
             tls: false,
@@ -295,7 +300,7 @@ impl Suite<'_> {
     }
 }
 
-fn write(folder: &Path, results: &Results) -> Outcome {
+fn write(folder: &Path, results: &Results) -> CliResult {
     let save = |name: &str, text: String| {
         let path = folder.join(name);
         fs::write(&path, text).context(path.display())

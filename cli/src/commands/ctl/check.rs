@@ -5,11 +5,11 @@
 //! merge the region that now contains that key is checked. The command fails at the end if any
 //! replicas differ or could not be compared.
 
-use super::space::words_of;
+use super::space::describe_escaped;
 use super::table::line;
-use crate::commands::Servers;
-use crate::failure::{Context, Failure, Outcome};
-use crate::output::say;
+use crate::commands::Endpoints;
+use crate::failure::{CliError, CliResult, Context};
+use crate::output::print_line;
 use crate::text::escape;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -18,15 +18,15 @@ use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::yadkvpb::CheckRegionResponse;
 
 /// The leader's store waits up to 45 s for each of its two requests to a replica.
-const ATTEMPT_MAX: Duration = Duration::from_secs(100);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(100);
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Checks one region, or all of them if `region` is `None`.
-pub(super) async fn run(pd: &Servers, region: Option<u64>, json: bool) -> Outcome {
+pub(super) async fn run(pd: &Endpoints, region: Option<u64>, json: bool) -> CliResult {
     let options = Options {
         api: Api::V1,
         timeout: TIMEOUT,
-        attempt_timeout: ATTEMPT_MAX,
+        attempt_timeout: ATTEMPT_TIMEOUT,
         ..Options::default()
     };
     let admin = pd.connect_with(options).await?.admin();
@@ -36,27 +36,27 @@ pub(super) async fn run(pd: &Servers, region: Option<u64>, json: bool) -> Outcom
         let report = report.context(format!("region {}", region.id))?;
         let row = row(&report);
         match json {
-            true => say(&row)?,
-            false => say(line(&in_words(row)))?,
+            true => print_line(&row)?,
+            false => print_line(line(&decode_keys(row)))?,
         }
         checked += 1;
         bad += usize::from(report.difference.is_some() || !report.silent.is_empty());
     }
     match bad {
         0 => Ok(()),
-        bad => Err(Failure(format!(
+        bad => Err(CliError(format!(
             "{bad} of {checked} regions have replicas that differ or were not compared: see `difference` and `silent`; \
              `yadkv ctl region move-peer` replaces a replica"
         ))),
     }
 }
 
-async fn regions(admin: &AdminClient, id: Option<u64>) -> Outcome<Vec<Region>> {
+async fn regions(admin: &AdminClient, id: Option<u64>) -> CliResult<Vec<Region>> {
     let found = match id {
         Some(id) => {
             let found = admin.region_by_id(id).await.context("region")?;
             let missing = || format!("region {id}: not found; `yadkv ctl region` lists them");
-            vec![found.ok_or_else(|| Failure(missing()))?]
+            vec![found.ok_or_else(|| CliError(missing()))?]
         }
         None => admin.regions("", u32::MAX).await.context("regions")?,
     };
@@ -64,9 +64,9 @@ async fn regions(admin: &AdminClient, id: Option<u64>) -> Outcome<Vec<Region>> {
 }
 
 /// Decodes the differing key for human-readable output.
-fn in_words(mut row: Value) -> Value {
+fn decode_keys(mut row: Value) -> Value {
     if let Some(key) = row["difference"]["key"].as_str() {
-        row["difference"]["key"] = words_of(key).into();
+        row["difference"]["key"] = describe_escaped(key).into();
     }
     row
 }

@@ -1,12 +1,12 @@
 //! `yadkv ctl cluster`: a one-screen summary of cluster health. It fails if PD has no leader.
 
-use super::health::{Judge, Trouble};
+use super::health::{HealthChecker, RegionProblem};
 use super::map;
 use super::operator::OPERATORS;
-use super::table::{Shown, columns, text};
-use crate::commands::Servers;
-use crate::commands::http::{Silence, look};
-use crate::failure::Outcome;
+use super::table::{Output, columns, text};
+use crate::commands::Endpoints;
+use crate::commands::http::{QueryError, query_status};
+use crate::failure::CliResult;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 /// The maximum number of unrepairable regions that are listed with their reason.
 const STUCK_MAX: usize = 5;
 
-pub(super) async fn show(pd: &Servers) -> Outcome<Shown> {
+pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
     let members = map::get(pd, "/pd/api/v1/members").await?;
     let stores = map::stores(pd).await?;
     let regions = map::regions(pd).await?;
@@ -24,11 +24,11 @@ pub(super) async fn show(pd: &Servers) -> Outcome<Shown> {
     let v1 = map::get(pd, "/pd/api/v1/v1-owner")
         .await
         .unwrap_or_default();
-    let judge = Judge::new(&stores, map::replicas(pd).await?);
-    let count = |trouble| {
+    let checker = HealthChecker::new(&stores, map::replicas(pd).await?);
+    let count = |problem| {
         regions
             .iter()
-            .filter(|region| judge.has(region, trouble))
+            .filter(|region| checker.has(region, problem))
             .count()
     };
     let running = |operator: &&Value| operator["status"] == "RUNNING";
@@ -48,10 +48,10 @@ pub(super) async fn show(pd: &Servers) -> Outcome<Shown> {
         "slow_stores": ids("is_slow"),
         "hung_stores": ids("is_hung"),
         "regions": regions.len(),
-        "no_leader_regions": count(Trouble::NoLeader),
-        "down_regions": count(Trouble::Down),
-        "pending_regions": count(Trouble::Pending),
-        "undersized_regions": count(Trouble::Undersized),
+        "no_leader_regions": count(RegionProblem::NoLeader),
+        "down_regions": count(RegionProblem::Down),
+        "pending_regions": count(RegionProblem::Pending),
+        "undersized_regions": count(RegionProblem::Undersized),
         "stuck_regions": balance["stuck_count"],
         "leaders_deviation": balance["leaders_deviation"],
         "data_deviation": balance["data_deviation"],
@@ -59,20 +59,20 @@ pub(super) async fn show(pd: &Servers) -> Outcome<Shown> {
         "v1_owner": v1["owner"],
         "running_operators": operators.filter(running).count(),
     });
-    let mut people = describe(&row);
+    let mut human_lines = describe(&row);
     let stuck = balance["stuck"].as_array().into_iter().flatten();
     let slow = row["slow_stores"].as_array().into_iter().flatten();
-    people.extend(slow.map(|id| {
+    human_lines.extend(slow.map(|id| {
         format!("store {id} has its leaders evicted: its disk is much slower than the others")
     }));
     let hung = row["hung_stores"].as_array().into_iter().flatten();
-    people
+    human_lines
         .extend(hung.map(|id| format!("store {id} has its leaders evicted: its disk is stalled")));
-    people.extend(stuck.take(STUCK_MAX).map(|one| {
+    human_lines.extend(stuck.take(STUCK_MAX).map(|one| {
         let (region, reason) = (text(&one["region_id"]), text(&one["reason"]));
         format!("region {region} cannot be repaired: {reason}")
     }));
-    Ok(Shown::both(vec![row], people))
+    Ok(Output::both(vec![row], human_lines))
 }
 
 /// Counts the stores in each state.
@@ -87,12 +87,12 @@ fn states(stores: &[Value]) -> BTreeMap<String, usize> {
 }
 
 /// Returns the names of the PD members that do not respond.
-async fn unreachable(pd: &Servers, members: &Value) -> Vec<String> {
+async fn unreachable(pd: &Endpoints, members: &Value) -> Vec<String> {
     let members = members["members"].as_array().into_iter().flatten();
     let asked = members.map(async |member| {
         let url = member["client_urls"][0].as_str().unwrap_or_default();
-        let answer = look(&pd.at(url), "/health").await;
-        let silent = matches!(answer, Err(Silence::Unreachable(_)));
+        let response = query_status(&pd.at(url), "/health").await;
+        let silent = matches!(response, Err(QueryError::Unreachable(_)));
         silent.then(|| text(&member["name"]))
     });
     join_all(asked).await.into_iter().flatten().collect()

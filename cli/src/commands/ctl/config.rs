@@ -8,11 +8,11 @@
 //! configuration file, plus the settings that PD replicates among its members.
 
 use super::map;
-use super::servers::{Kind, Server, Whom, servers};
-use super::table::{Shown, columns, text};
-use crate::commands::Servers;
-use crate::commands::http::ask;
-use crate::failure::{Context, Failure, Outcome};
+use super::servers::{Kind, Server, ServerSelector, servers};
+use super::table::{Output, columns, text};
+use crate::commands::Endpoints;
+use crate::commands::http::request_json;
+use crate::failure::{CliError, CliResult, Context};
 use clap::Subcommand;
 use futures::future::join_all;
 use hyper::Method;
@@ -26,7 +26,7 @@ pub(super) enum ConfigAction {
     /// Show the effective settings of all servers, or of one.
     Show {
         #[command(flatten)]
-        whom: Whom,
+        selector: ServerSelector,
     },
     /// Change settings online, on all servers that have them or on one. PD persists `schedule.*`
     /// and `gc.*` for all its members. Changes to `log.*` (PD) and to `region.*` and `store.*`
@@ -36,60 +36,60 @@ pub(super) enum ConfigAction {
         #[arg(required = true, value_name = "NAME=VALUE")]
         settings: Vec<String>,
         #[command(flatten)]
-        whom: Whom,
+        selector: ServerSelector,
     },
 }
 
 /// The combined responses of the servers.
-pub(super) struct Said {
-    pub(super) shown: Shown,
+pub(super) struct Responses {
+    pub(super) shown: Output,
     /// One message per distinct error, naming the servers that returned it.
     pub(super) failed: Vec<String>,
 }
 
-pub(super) async fn run(pd: &Servers, action: &ConfigAction) -> Outcome<Said> {
-    let (whom, settings) = match action {
-        ConfigAction::Show { whom } => (whom, None),
-        ConfigAction::Set { settings, whom } => (whom, Some(written(settings)?)),
+pub(super) async fn run(pd: &Endpoints, action: &ConfigAction) -> CliResult<Responses> {
+    let (selector, settings) = match action {
+        ConfigAction::Show { selector } => (selector, None),
+        ConfigAction::Set { settings, selector } => (selector, Some(written(settings)?)),
     };
-    if let (None, Some(settings)) = (whom.only(), &settings) {
+    if let (None, Some(settings)) = (selector.only(), &settings) {
         settings.iter().try_for_each(|one| owner(one).map(|_| ()))?;
     }
-    let mut asked = Vec::new();
-    for server in servers(pd, whom).await? {
+    let mut requests = Vec::new();
+    for server in servers(pd, selector).await? {
         let body = match &settings {
             None => None,
-            Some(settings) => match body(settings, &server, whom)? {
+            Some(settings) => match body(settings, &server, selector)? {
                 Some(body) => Some(body),
                 // None of the settings applies to this server.
                 None => continue,
             },
         };
-        asked.push((server, body));
+        requests.push((server, body));
     }
-    let answers = asked.into_iter().map(async |(server, body)| {
+    let responses = requests.into_iter().map(async |(server, body)| {
         let method = body.as_ref().map_or(Method::GET, |_| Method::PUT);
-        let said = match &server.address {
-            Ok(address) => ask(&pd.at(address), method, PATH, body).await,
-            Err(reason) => Err(Failure(reason.clone())),
+        let results = match &server.address {
+            Ok(address) => request_json(&pd.at(address), method, PATH, body).await,
+            Err(reason) => Err(CliError(reason.clone())),
         };
-        (server.name(), said)
+        (server.name(), results)
     });
-    let said = join_all(answers).await;
-    Ok(describe(said, settings.is_some()))
+    let results = join_all(responses).await;
+    Ok(describe(results, settings.is_some()))
 }
 
-fn written(settings: &[String]) -> Outcome<Vec<Written>> {
+fn written(settings: &[String]) -> CliResult<Vec<Written>> {
     let read = |text: &String| Written::parse(text).context("settings");
     settings.iter().map(read).collect()
 }
 
 /// Returns the kind of server that has this setting.
-fn owner(setting: &Written) -> Outcome<Kind> {
+fn owner(setting: &Written) -> CliResult<Kind> {
     match setting.name.split('.').next() {
         Some("schedule" | "log" | "pd" | "bootstrap" | "gc") => Ok(Kind::Member),
         Some("region" | "store") => Ok(Kind::Store),
-        _ => Err(Failure(format!(
+        _ => Err(CliError(format!(
             "{} is not a known setting: PD has schedule.*, gc.*, log.*, pd.* and bootstrap.*, stores \
              have region.* and store.*",
             setting.name
@@ -99,10 +99,14 @@ fn owner(setting: &Written) -> Outcome<Kind> {
 
 /// Builds the request body for a server: its own settings, or all of them if the user selected it
 /// explicitly.
-fn body(settings: &[Written], server: &Server, whom: &Whom) -> Outcome<Option<Value>> {
+fn body(
+    settings: &[Written],
+    server: &Server,
+    selector: &ServerSelector,
+) -> CliResult<Option<Value>> {
     let mut wanted = Map::new();
     for setting in settings {
-        if whom.only().is_some() || owner(setting)? == server.kind {
+        if selector.only().is_some() || owner(setting)? == server.kind {
             let value = serde_json::to_value(&setting.value).context(&setting.name)?;
             wanted.insert(setting.name.clone(), value);
         }
@@ -110,13 +114,13 @@ fn body(settings: &[Written], server: &Server, whom: &Whom) -> Outcome<Option<Va
     Ok((!wanted.is_empty()).then_some(Value::Object(wanted)))
 }
 
-fn describe(said: Vec<(String, Outcome<Value>)>, is_change: bool) -> Said {
+fn describe(results: Vec<(String, CliResult<Value>)>, is_change: bool) -> Responses {
     let (mut rows, mut cells) = (Vec::new(), Vec::<Vec<String>>::new());
     let mut failed = Vec::<(String, String)>::new();
     let mut lasts = None;
-    for (server, answer) in said {
-        let mut answer = match answer {
-            Ok(answer) => answer,
+    for (server, response) in results {
+        let mut response = match response {
+            Ok(response) => response,
             Err(reason) => {
                 let reason = reason.to_string();
                 rows.push(json!({ "server": server, "error": reason }));
@@ -127,8 +131,8 @@ fn describe(said: Vec<(String, Outcome<Value>)>, is_change: bool) -> Said {
                 continue;
             }
         };
-        lasts = lasts.or(answer["lasts"].as_str().map(str::to_owned));
-        for mut setting in map::items(&mut answer["settings"]) {
+        lasts = lasts.or(response["lasts"].as_str().map(str::to_owned));
+        for mut setting in map::items(&mut response["settings"]) {
             let shown = [&setting["name"], &setting["value"]].map(text);
             let online = match setting["online"] == true {
                 true => "online",
@@ -149,15 +153,15 @@ fn describe(said: Vec<(String, Outcome<Value>)>, is_change: bool) -> Said {
         }
     }
     let names = ["NAME", "VALUE", "CHANGES", "AT START", "SERVERS"];
-    let mut people = match cells.is_empty() {
+    let mut human_lines = match cells.is_empty() {
         true => Vec::new(),
         false => columns(&names, &cells),
     };
-    people.extend(lasts.filter(|_| is_change));
+    human_lines.extend(lasts.filter(|_| is_change));
     let failed = failed.into_iter();
     let failed = failed.map(|(servers, reason)| format!("{servers}: {reason}"));
-    Said {
-        shown: Shown::both(rows, people),
+    Responses {
+        shown: Output::both(rows, human_lines),
         failed: failed.collect(),
     }
 }
@@ -172,19 +176,19 @@ mod tests {
             let row = json!({ "name": "region.split_size", "value": value, "online": true, "start": start });
             Ok(json!({ "settings": [row], "lasts": "until then" }))
         };
-        let said = describe(
+        let results = describe(
             vec![
                 ("store 1".into(), setting("1MiB", json!("2MiB"))),
                 ("store 2".into(), setting("2MiB", Value::Null)),
                 ("store 3".into(), setting("1MiB", json!("2MiB"))),
-                ("store 4".into(), Err(Failure("is down".into()))),
-                ("store 5".into(), Err(Failure("is down".into()))),
+                ("store 4".into(), Err(CliError("is down".into()))),
+                ("store 5".into(), Err(CliError("is down".into()))),
             ],
             true,
         );
-        let people = said.shown.people.unwrap_or_default();
+        let human_lines = results.shown.human_lines.unwrap_or_default();
         assert_eq!(
-            people,
+            human_lines,
             [
                 "NAME               VALUE  CHANGES  AT START  SERVERS",
                 "region.split_size  1MiB   online   2MiB      store 1, store 3",
@@ -192,12 +196,12 @@ mod tests {
                 "until then",
             ]
         );
-        assert_eq!(said.failed, ["store 4, store 5: is down"]);
-        assert_eq!(said.shown.rows.len(), 5);
+        assert_eq!(results.failed, ["store 4, store 5: is down"]);
+        assert_eq!(results.shown.rows.len(), 5);
     }
 
     #[test]
-    fn each_server_is_sent_its_own() {
+    fn each_server_receives_only_its_own_settings() {
         let settings = ["region.split_keys=5", "schedule.balance_leaders=false"];
         let settings = written(&settings.map(String::from)).expect("well formed");
         let server = |kind| Server {
@@ -205,24 +209,24 @@ mod tests {
             id: 1,
             address: Ok(String::new()),
         };
-        let sent = |kind, whom| body(&settings, &server(kind), &whom).expect("known");
-        let everybody = Whom::default();
+        let sent = |kind, selector| body(&settings, &server(kind), &selector).expect("known");
+        let all_servers = ServerSelector::default();
         assert_eq!(
-            sent(Kind::Store, everybody),
+            sent(Kind::Store, all_servers),
             Some(json!({ "region.split_keys": 5 }))
         );
         assert_eq!(
-            sent(Kind::Member, everybody),
+            sent(Kind::Member, all_servers),
             Some(json!({ "schedule.balance_leaders": false }))
         );
         // An explicitly selected server gets both settings and rejects the unknown one itself.
-        let one = Whom {
+        let one = ServerSelector {
             store: Some(1),
             member: None,
         };
         let both = sent(Kind::Store, one).expect("something");
         assert_eq!(both.as_object().map(Map::len), Some(2));
         let unknown = written(&["regions.split_keys=5".into()]).expect("well formed");
-        assert!(body(&unknown, &server(Kind::Store), &everybody).is_err());
+        assert!(body(&unknown, &server(Kind::Store), &all_servers).is_err());
     }
 }

@@ -5,18 +5,18 @@
 //! A failure affects only that store's row: `unreachable` holds the reason if the store does not
 //! respond, and `error` if it responds with an error.
 
-use super::health::Judge;
+use super::health::HealthChecker;
 use super::map;
 use super::region;
-use super::table::{Shown, bytes, columns, duration, load, text};
-use crate::commands::Servers;
-use crate::commands::http::{Silence, look};
-use crate::failure::Outcome;
+use super::table::{Output, bytes, columns, duration, load, text};
+use crate::commands::Endpoints;
+use crate::commands::http::{QueryError, query_status};
+use crate::failure::CliResult;
 use futures::future::join_all;
 use serde_json::{Value, json};
 
 /// The fields of the leader's replication progress for a peer.
-const VIEW: [&str; 5] = [
+const PROGRESS_FIELDS: [&str; 5] = [
     "lag",
     "matched_index",
     "replication",
@@ -24,24 +24,24 @@ const VIEW: [&str; 5] = [
     "snapshot",
 ];
 
-pub(super) async fn show(pd: &Servers, id: u64) -> Outcome<Shown> {
+pub(super) async fn show(pd: &Endpoints, id: u64) -> CliResult<Output> {
     let region = map::region(pd, id).await?;
     let stores = map::stores(pd).await?;
     // The target replica count is not used here.
-    let mut row = region::row(&region, &Judge::new(&stores, 0));
+    let mut row = region::row(&region, &HealthChecker::new(&stores, 0));
     let peers = row["peers"].as_array().into_iter().flatten();
-    let asked = peers.map(|peer| ask(pd, &stores, &peer["store_id"], id));
-    let said = join_all(asked).await;
-    let leader = leader_of(&said).cloned();
+    let queries = peers.map(|peer| request_json(pd, &stores, &peer["store_id"], id));
+    let status = join_all(queries).await;
+    let leader = leader_of(&status).cloned();
     let peers = row["peers"].as_array_mut().into_iter().flatten();
-    for (peer, said) in peers.zip(said) {
-        complete(peer, said, &stores, leader.as_ref());
+    for (peer, status) in peers.zip(status) {
+        add_peer_state(peer, status, &stores, leader.as_ref());
     }
     if let Some(leader) = &leader {
-        correct(&mut row, leader);
+        apply_leader_state(&mut row, leader);
     }
-    let people = describe(&row);
-    Ok(Shown::both(vec![row], people))
+    let human_lines = describe(&row);
+    Ok(Output::both(vec![row], human_lines))
 }
 
 fn store<'a>(stores: &'a [Value], id: &Value) -> &'a Value {
@@ -49,28 +49,33 @@ fn store<'a>(stores: &'a [Value], id: &Value) -> &'a Value {
     found.map_or(&Value::Null, |shown| &shown["store"])
 }
 
-async fn ask(pd: &Servers, stores: &[Value], id: &Value, region: u64) -> Result<Value, Silence> {
+async fn request_json(
+    pd: &Endpoints,
+    stores: &[Value],
+    id: &Value,
+    region: u64,
+) -> Result<Value, QueryError> {
     match store(stores, id)["status_address"].as_str() {
         None | Some("") => {
             let reason = format!("store {id} has no status address: set store.status_addr");
-            Err(Silence::Unreachable(reason))
+            Err(QueryError::Unreachable(reason))
         }
-        Some(address) => look(&pd.at(address), &format!("/regions/{region}")).await,
+        Some(address) => query_status(&pd.at(address), &format!("/regions/{region}")).await,
     }
 }
 
 /// Returns the leader with the highest term, which ignores a deposed leader that has not stepped
 /// down yet.
-fn leader_of(said: &[Result<Value, Silence>]) -> Option<&Value> {
-    let replicas = said.iter().flatten();
+fn leader_of(status: &[Result<Value, QueryError>]) -> Option<&Value> {
+    let replicas = status.iter().flatten();
     let leaders = replicas.filter(|replica| replica["role"] == "Leader");
     leaders.max_by_key(|replica| replica["term"].as_u64())
 }
 
 /// Adds the leader's progress and the replica's own state to a peer's row.
-fn complete(
+fn add_peer_state(
     peer: &mut Value,
-    said: Result<Value, Silence>,
+    status: Result<Value, QueryError>,
     stores: &[Value],
     leader: Option<&Value>,
 ) {
@@ -80,7 +85,7 @@ fn complete(
         .into_iter()
         .flatten();
     let view = followers.find(|follower| follower["id"] == peer["id"]);
-    for field in VIEW {
+    for field in PROGRESS_FIELDS {
         peer[field] = view.map_or(Value::Null, |view| view[field].clone());
     }
     if let Some(leader) = leader.filter(|leader| leader["peer_id"] == peer["id"]) {
@@ -88,17 +93,17 @@ fn complete(
         peer["matched_index"] = leader["last_index"].clone();
     }
     let (mut replica, mut unreachable, mut error) = (Value::Null, None, None);
-    match said {
-        Ok(mut said) => {
+    match status {
+        Ok(mut status) => {
             // The output already has this information elsewhere.
-            if let Some(fields) = said.as_object_mut() {
+            if let Some(fields) = status.as_object_mut() {
                 fields.remove("followers");
                 fields.remove("region_id");
             }
-            replica = said;
+            replica = status;
         }
-        Err(Silence::Unreachable(reason)) => unreachable = Some(reason),
-        Err(Silence::Refused(reason)) => error = Some(reason),
+        Err(QueryError::Unreachable(reason)) => unreachable = Some(reason),
+        Err(QueryError::Refused(reason)) => error = Some(reason),
     }
     peer["replica"] = replica;
     peer["unreachable"] = json!(unreachable);
@@ -106,7 +111,7 @@ fn complete(
 }
 
 /// Replaces PD's leader and size with the leader's own values, unless PD knows a later term.
-fn correct(row: &mut Value, leader: &Value) {
+fn apply_leader_state(row: &mut Value, leader: &Value) {
     let known = row["leader"]["term"].as_u64();
     if known > leader["term"].as_u64() {
         return;
@@ -132,8 +137,8 @@ fn describe(row: &Value) -> Vec<String> {
     };
     let mut lines = vec![
         format!("region:  {}", text(&row["id"])),
-        format!("from:    {}", text(&region::border(&row["start_key"]))),
-        format!("to:      {}", text(&region::border(&row["end_key"]))),
+        format!("from:    {}", text(&region::boundary(&row["start_key"]))),
+        format!("to:      {}", text(&region::boundary(&row["end_key"]))),
         format!("epoch:   {} (conf_ver.version)", region::epoch(row)),
         format!("leader:  {led}"),
         format!(
@@ -244,35 +249,35 @@ fn waiting(replica: &Value) -> String {
 mod tests {
     use super::*;
 
-    fn replica(role: &str, term: u64) -> Result<Value, Silence> {
+    fn replica(role: &str, term: u64) -> Result<Value, QueryError> {
         Ok(json!({ "role": role, "term": term }))
     }
 
     #[test]
-    fn the_latest_leader_counts() {
-        let silent = Err(Silence::Unreachable("gone".into()));
-        let said = [
+    fn leader_with_the_highest_term_wins() {
+        let silent = Err(QueryError::Unreachable("gone".into()));
+        let status = [
             replica("Leader", 6),
             replica("Leader", 7),
             replica("Follower", 9),
             silent,
         ];
         assert_eq!(
-            leader_of(&said).map(|leader| &leader["term"]),
+            leader_of(&status).map(|leader| &leader["term"]),
             Some(&json!(7))
         );
-        assert_eq!(leader_of(&said[2..]), None);
+        assert_eq!(leader_of(&status[2..]), None);
     }
 
     #[test]
-    fn a_placement_driver_that_knows_better_is_believed() {
+    fn leader_known_to_pd_is_kept_if_its_term_is_higher() {
         let known = json!({ "id": 1, "store_id": 1, "term": 8 });
         let mut row = json!({ "leader": known, "peers": [{ "id": 2, "store_id": 5 }] });
         let mut leader = json!({ "peer_id": 2, "term": 7 });
-        correct(&mut row, &leader);
+        apply_leader_state(&mut row, &leader);
         assert_eq!(row["leader"]["id"], 1);
         leader["term"] = json!(9);
-        correct(&mut row, &leader);
+        apply_leader_state(&mut row, &leader);
         assert_eq!(row["leader"], json!({ "id": 2, "store_id": 5, "term": 9 }));
     }
 }

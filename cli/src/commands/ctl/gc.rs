@@ -1,24 +1,24 @@
 //! `yadkv ctl gc`: the status of MVCC garbage collection, from PD's `/pd/api/v1/gc`.
 
 use super::map;
-use super::table::{Shown, duration, moment};
-use crate::commands::Servers;
-use crate::failure::Outcome;
+use super::table::{Output, date_time, duration};
+use crate::commands::Endpoints;
+use crate::failure::CliResult;
 use serde_json::{Value, json};
 
 /// The width of the logical part of a TSO timestamp.
 const LOGICAL_BITS: u32 = 18;
 
-pub(super) async fn show(pd: &Servers) -> Outcome<Shown> {
+pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
     let gc = map::get(pd, "/pd/api/v1/gc").await?;
-    let mut people = vec![
+    let mut human_lines = vec![
         format!("GC life time: {}", duration(&gc["life_s"])),
         format!("safe point:   {}", since(&gc["safe_point"])),
         format!("garbage rows: {}", gc["garbage_rows"]),
     ];
-    people.extend(reason(&gc).map(|reason| format!("blocked by:   {reason}")));
+    human_lines.extend(reason(&gc).map(|reason| format!("blocked by:   {reason}")));
     let barriers = gc["barriers"].as_array().into_iter().flatten();
-    people.extend(barriers.map(|barrier| {
+    human_lines.extend(barriers.map(|barrier| {
         let left = match &barrier["ttl_s"] {
             Value::Null => "never expires".to_owned(),
             left => format!("expires in {}", duration(left)),
@@ -26,14 +26,14 @@ pub(super) async fn show(pd: &Servers) -> Outcome<Shown> {
         let name = barrier["name"].as_str().unwrap_or_default();
         format!("barrier {name:?} at {}, {left}", since(&barrier["ts"]))
     }));
-    Ok(Shown::both(vec![gc], people))
+    Ok(Output::both(vec![gc], human_lines))
 }
 
 /// Formats the physical part of a timestamp as a date and time.
 fn since(ts: &Value) -> String {
     match ts.as_u64().unwrap_or(0) {
         0 => "not set".into(),
-        ts => moment(&json!((ts >> LOGICAL_BITS) / 1000)),
+        ts => date_time(&json!((ts >> LOGICAL_BITS) / 1000)),
     }
 }
 

@@ -17,7 +17,7 @@ const REPORT_AGE_MAX_S: f64 = 180.0;
 
 /// The values of `--state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Trouble {
+pub(super) enum RegionProblem {
     /// Match regions with an unresponsive peer.
     Down,
     /// Match regions with a lagging peer.
@@ -29,14 +29,14 @@ pub(super) enum Trouble {
 }
 
 /// The cluster state that is needed to classify regions.
-pub(super) struct Judge {
+pub(super) struct HealthChecker {
     /// State names by store id.
     stores: BTreeMap<u64, String>,
     /// The target number of voters per region.
     replicas: u64,
 }
 
-impl Judge {
+impl HealthChecker {
     /// Takes the stores in the JSON format of PD's HTTP API.
     pub(super) fn new(stores: &[Value], replicas: u64) -> Self {
         let state = |shown: &Value| {
@@ -58,23 +58,25 @@ impl Judge {
         known.map_or("Unknown", String::as_str)
     }
 
-    pub(super) fn has(&self, region: &Value, trouble: Trouble) -> bool {
+    pub(super) fn has(&self, region: &Value, problem: RegionProblem) -> bool {
         let any = |list: &str| region[list].as_array().is_some_and(|list| !list.is_empty());
-        match trouble {
-            Trouble::Down => any("down_peers"),
-            Trouble::Pending => any("pending_peers"),
-            Trouble::NoLeader => !self.is_led(region),
-            Trouble::Undersized => self.voters(region, is_kept) < self.replicas,
+        match problem {
+            RegionProblem::Down => any("down_peers"),
+            RegionProblem::Pending => any("pending_peers"),
+            RegionProblem::NoLeader => !self.has_leader(region),
+            RegionProblem::Undersized => {
+                self.voters(region, is_live_or_disconnected) < self.replicas
+            }
         }
     }
 
-    fn is_led(&self, region: &Value) -> bool {
+    fn has_leader(&self, region: &Value) -> bool {
         let leader = &region["leader"];
         let age = region["reported_seconds_ago"].as_f64().unwrap_or(0.0);
-        let live = self.voters(region, is_heard);
+        let live = self.voters(region, is_live);
         let all = self.voters(region, |_| true);
         leader["id"].as_u64().is_some_and(|id| id > 0)
-            && is_heard(self.state(&leader["store_id"]))
+            && is_live(self.state(&leader["store_id"]))
             && live * 2 > all
             && age <= REPORT_AGE_MAX_S
     }
@@ -90,13 +92,13 @@ impl Judge {
     }
 }
 
-fn is_heard(state: &str) -> bool {
+fn is_live(state: &str) -> bool {
     matches!(state, "Up" | "Offline" | "Draining")
 }
 
 /// Returns whether a store in this state is live or expected to come back.
-fn is_kept(state: &str) -> bool {
-    is_heard(state) || state == "Disconnected"
+fn is_live_or_disconnected(state: &str) -> bool {
+    is_live(state) || state == "Disconnected"
 }
 
 #[cfg(test)]
@@ -104,13 +106,13 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn judge() -> Judge {
+    fn checker() -> HealthChecker {
         let states = ["Up", "Disconnected", "Down", "Offline", "Tombstone"];
         let shown = states
             .iter()
             .zip(1..)
             .map(|(state, id)| json!({ "store": { "id": id, "state_name": state } }));
-        Judge::new(&shown.collect::<Vec<_>>(), 3)
+        HealthChecker::new(&shown.collect::<Vec<_>>(), 3)
     }
 
     fn region(leader: u64, stores: &[u64]) -> Value {
@@ -124,8 +126,8 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_counts_if_its_store_and_a_majority_are_heard() {
-        let led = |region: &Value| !judge().has(region, Trouble::NoLeader);
+    fn leader_requires_a_live_store_and_quorum() {
+        let led = |region: &Value| !checker().has(region, RegionProblem::NoLeader);
         assert!(led(&region(1, &[1, 4, 2])));
         assert!(!led(&region(2, &[1, 4, 2])), "the store is disconnected");
         assert!(!led(&region(1, &[1, 2, 3])), "no quorum");
@@ -142,8 +144,8 @@ mod tests {
     }
 
     #[test]
-    fn voters_on_stores_that_come_back_count() {
-        let undersized = |region: &Value| judge().has(region, Trouble::Undersized);
+    fn voters_on_disconnected_stores_count() {
+        let undersized = |region: &Value| checker().has(region, RegionProblem::Undersized);
         assert!(!undersized(&region(1, &[1, 2, 4])));
         assert!(undersized(&region(1, &[1, 2, 3])));
         assert!(undersized(&region(1, &[1, 2, 5])));
@@ -154,13 +156,13 @@ mod tests {
     }
 
     #[test]
-    fn what_its_leader_says_of_peers_counts() {
+    fn down_and_pending_peers_come_from_the_heartbeat() {
         let mut one = region(1, &[1, 2, 4]);
-        let has = |one: &Value, trouble| judge().has(one, trouble);
-        assert!(!has(&one, Trouble::Down) && !has(&one, Trouble::Pending));
+        let has = |one: &Value, problem| checker().has(one, problem);
+        assert!(!has(&one, RegionProblem::Down) && !has(&one, RegionProblem::Pending));
         one["down_peers"] = json!([{ "peer": { "id": 2 }, "down_seconds": 5 }]);
-        assert!(has(&one, Trouble::Down) && !has(&one, Trouble::Pending));
+        assert!(has(&one, RegionProblem::Down) && !has(&one, RegionProblem::Pending));
         one["pending_peers"] = json!([{ "id": 2 }]);
-        assert!(has(&one, Trouble::Pending));
+        assert!(has(&one, RegionProblem::Pending));
     }
 }

@@ -2,15 +2,15 @@
 //! `/pd/api/v2/keyspaces`.
 
 use super::map;
-use super::table::{Shown, moment};
-use crate::commands::{Servers, http};
-use crate::failure::Outcome;
+use super::table::{Output, date_time};
+use crate::commands::{Endpoints, http};
+use crate::failure::CliResult;
 use clap::Subcommand;
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-const PAGE: &str = "/pd/api/v2/keyspaces";
+const PATH: &str = "/pd/api/v2/keyspaces";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyspaceAction {
@@ -31,23 +31,23 @@ pub(super) enum KeyspaceAction {
     },
 }
 
-pub(super) async fn run(pd: &Servers, action: Option<&KeyspaceAction>) -> Outcome<Shown> {
+pub(super) async fn run(pd: &Endpoints, action: Option<&KeyspaceAction>) -> CliResult<Output> {
     let state = async |name: &str, state: &str| {
         let name = utf8_percent_encode(name, NON_ALPHANUMERIC);
         let wanted = Some(json!({ "state": state }));
-        http::ask(pd, Method::PUT, &format!("{PAGE}/{name}/state"), wanted).await
+        http::request_json(pd, Method::PUT, &format!("{PATH}/{name}/state"), wanted).await
     };
     let rows = match action {
-        None => map::items(&mut map::get(pd, PAGE).await?["keyspaces"]),
+        None => map::items(&mut map::get(pd, PATH).await?["keyspaces"]),
         Some(KeyspaceAction::Create { name }) => {
             let wanted = Some(json!({ "name": name }));
-            vec![http::ask(pd, Method::POST, PAGE, wanted).await?]
+            vec![http::request_json(pd, Method::POST, PATH, wanted).await?]
         }
         Some(KeyspaceAction::Disable { name }) => vec![state(name, "DISABLED").await?],
         Some(KeyspaceAction::Enable { name }) => vec![state(name, "ENABLED").await?],
     };
-    let people = rows.iter().map(line).collect();
-    Ok(Shown::both(rows, people))
+    let human_lines = rows.iter().map(line).collect();
+    Ok(Output::both(rows, human_lines))
 }
 
 fn line(keyspace: &Value) -> String {
@@ -57,6 +57,6 @@ fn line(keyspace: &Value) -> String {
         keyspace["id"].to_string(),
         text("name"),
         text("state").to_ascii_lowercase(),
-        moment(&keyspace["state_changed_at"])
+        date_time(&keyspace["state_changed_at"])
     )
 }

@@ -3,14 +3,14 @@
 
 use super::map;
 use super::table::text;
-use crate::commands::{Servers, http};
-use crate::failure::{Failure, Outcome};
+use crate::commands::{Endpoints, http};
+use crate::failure::{CliError, CliResult};
 use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
 use yadkv_tls::host_and_port;
 
-const PAGE: &str = "/pd/api/v1/members";
+const PATH: &str = "/pd/api/v1/members";
 
 /// Subcommands of `ctl member`. A member is identified by id, name or address.
 #[derive(Debug, Subcommand)]
@@ -43,33 +43,33 @@ pub(super) enum MemberAction {
     },
 }
 
-pub(super) async fn run(pd: &Servers, action: Option<&MemberAction>) -> Outcome<Vec<Value>> {
-    let members = map::get(pd, PAGE).await?;
+pub(super) async fn run(pd: &Endpoints, action: Option<&MemberAction>) -> CliResult<Vec<Value>> {
+    let members = map::get(pd, PATH).await?;
     let id = |named: &str| id(&members, named);
-    let (ordered, member, method, page) = match action {
+    let (ordered, member, method, path) = match action {
         None | Some(MemberAction::List) => return Ok(list(&members)),
         Some(MemberAction::Add { member }) => {
             let id = id(member)?;
-            ("add", id, Method::POST, format!("{PAGE}/id/{id}/add"))
+            ("add", id, Method::POST, format!("{PATH}/id/{id}/add"))
         }
         Some(MemberAction::Remove { member }) => {
             let id = id(member)?;
-            ("remove", id, Method::DELETE, format!("{PAGE}/id/{id}"))
+            ("remove", id, Method::DELETE, format!("{PATH}/id/{id}"))
         }
         Some(MemberAction::Replace { member, by }) => {
             let member = id(member)?;
             let by = by.as_deref().map(id).transpose()?;
             let by = by.map_or(String::new(), |by| format!("?by={by}"));
-            let page = format!("{PAGE}/id/{member}/replace{by}");
-            ("replace", member, Method::POST, page)
+            let path = format!("{PATH}/id/{member}/replace{by}");
+            ("replace", member, Method::POST, path)
         }
         Some(MemberAction::Lead { member }) => {
             let id = id(member)?;
-            let page = format!("/pd/api/v1/leader/transfer/{id}");
-            ("lead", id, Method::POST, page)
+            let path = format!("/pd/api/v1/leader/transfer/{id}");
+            ("lead", id, Method::POST, path)
         }
     };
-    http::ask(pd, method, &page, None).await?;
+    http::request_json(pd, method, &path, None).await?;
     Ok(vec![json!({ "member": member, "ordered": ordered })])
 }
 
@@ -92,7 +92,7 @@ fn list(members: &Value) -> Vec<Value> {
 }
 
 /// Resolves a member's id, name or address to its id.
-fn id(members: &Value, named: &str) -> Outcome<u64> {
+fn id(members: &Value, named: &str) -> CliResult<u64> {
     let is_named = |member: &&Value| {
         let url = member["client_urls"][0].as_str().unwrap_or_default();
         text(&member["member_id"]) == named
@@ -101,7 +101,7 @@ fn id(members: &Value, named: &str) -> Outcome<u64> {
     };
     let member = all(members).find(is_named);
     let none = || {
-        Failure(format!(
+        CliError(format!(
             "there is no member {named}: `yadkv ctl member` lists them; start a new member first with `yadkv pd --join`"
         ))
     };

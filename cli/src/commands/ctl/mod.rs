@@ -1,6 +1,6 @@
 //! `yadkv ctl`: inspects and administers a running cluster.
 //!
-//! Most commands read PD's HTTP API ([`map`]) and return an [`Shown`]. With `--json` it is printed
+//! Most commands read PD's HTTP API ([`map`]) and return an [`Output`]. With `--json` it is printed
 //! as one object per line, with stable field names and sizes in bytes. Otherwise it is printed as
 //! human-readable text.
 
@@ -24,20 +24,20 @@ mod table;
 mod transactions;
 mod why;
 
-use super::{ApiVersion, Servers, http};
-use crate::failure::{Context, Failure, Outcome};
-use crate::output::say;
+use super::{ApiVersion, Endpoints, http};
+use crate::failure::{CliError, CliResult, Context};
+use crate::output::print_line;
 use crate::tls::TlsArgs;
 use clap::{Args, Subcommand};
 use config::ConfigAction;
-use health::Trouble;
+use health::RegionProblem;
 use hyper::Method;
 use keyspace::KeyspaceAction;
 use member::MemberAction;
 use profile::ProfileArgs;
 use rule::RuleAction;
 use serde_json::{Value, json};
-use table::Shown;
+use table::Output;
 use yadkv_client::Api;
 use yadkv_client::Client;
 
@@ -92,7 +92,7 @@ enum CtlCommand {
         store: Option<u64>,
         /// List only regions with this problem.
         #[arg(long, value_enum, conflicts_with_all = ["id", "key"])]
-        state: Option<Trouble>,
+        state: Option<RegionProblem>,
     },
     /// List or cancel scheduling operators.
     Operator {
@@ -272,8 +272,8 @@ impl RegionAction {
     }
 }
 
-pub(crate) async fn run(args: CtlArgs) -> Outcome {
-    let pd = Servers::new(&args.pd, args.tls.files()?)?;
+pub(crate) async fn run(args: CtlArgs) -> CliResult {
+    let pd = Endpoints::new(&args.pd, args.tls.files()?)?;
     if let CtlCommand::Region {
         action: Some(RegionAction::Check { region }),
         ..
@@ -282,34 +282,34 @@ pub(crate) async fn run(args: CtlArgs) -> Outcome {
         return check::run(&pd, region, args.json).await;
     }
     if let CtlCommand::Config { action } = &args.command {
-        let said = config::run(&pd, action).await?;
-        print(&said.shown, args.json)?;
-        return match said.failed.is_empty() {
+        let result = config::run(&pd, action).await?;
+        print(&result.shown, args.json)?;
+        return match result.failed.is_empty() {
             true => Ok(()),
-            false => Err(Failure(said.failed.join("; "))),
+            false => Err(CliError(result.failed.join("; "))),
         };
     }
     print(&show(&pd, &args).await?, args.json)
 }
 
-fn print(shown: &Shown, json: bool) -> Outcome {
+fn print(shown: &Output, json: bool) -> CliResult {
     if json {
-        return shown.rows.iter().try_for_each(say);
+        return shown.rows.iter().try_for_each(print_line);
     }
-    match &shown.people {
-        Some(lines) => lines.iter().try_for_each(say),
-        None => shown.rows.iter().map(table::line).try_for_each(say),
+    match &shown.human_lines {
+        Some(lines) => lines.iter().try_for_each(print_line),
+        None => shown.rows.iter().map(table::line).try_for_each(print_line),
     }
 }
 
-async fn show(pd: &Servers, args: &CtlArgs) -> Outcome<Shown> {
+async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
     match &args.command {
         CtlCommand::Cluster => cluster::show(pd).await,
-        CtlCommand::Operator { action } => operator::run(pd, action).await.map(Shown::rows),
+        CtlCommand::Operator { action } => operator::run(pd, action).await.map(Output::rows),
         CtlCommand::Store {
             action: Some(action),
             ..
-        } => store::order(pd, action).await.map(Shown::rows),
+        } => store::order(pd, action).await.map(Output::rows),
         CtlCommand::Store { id: None, .. } => store::list(pd).await,
         CtlCommand::Store { id: Some(id), .. } => store::one(pd, *id).await,
         CtlCommand::Region {
@@ -320,7 +320,7 @@ async fn show(pd: &Servers, args: &CtlArgs) -> Outcome<Shown> {
             action: Some(action),
             ..
         } => match action.order() {
-            Some(order) => operator::order(pd, order).await.map(Shown::rows),
+            Some(order) => operator::order(pd, order).await.map(Output::rows),
             None => split(pd, action).await,
         },
         CtlCommand::Region { id: Some(id), .. } => detail::show(pd, *id).await,
@@ -329,38 +329,40 @@ async fn show(pd: &Servers, args: &CtlArgs) -> Outcome<Shown> {
             api,
             ..
         } => {
-            let holder = region::holds(pd, &space::key(key, *api)?).await?;
+            let holder = region::id_by_key(pd, &space::key(key, *api)?).await?;
             detail::show(pd, holder).await
         }
         CtlCommand::Region { store, state, .. } => region::list(pd, *store, *state).await,
         CtlCommand::Locks { limit } => transactions::locks(pd, *limit).await,
-        CtlCommand::Mvcc { key, api } => transactions::past(pd, key, *api).await,
+        CtlCommand::Mvcc { key, api } => transactions::mvcc(pd, key, *api).await,
         CtlCommand::Keyspace { action } => keyspace::run(pd, action.as_ref()).await,
         CtlCommand::Rule { action } => rule::run(pd, action.as_ref()).await,
         CtlCommand::Gc => gc::show(pd).await,
-        CtlCommand::Profile(args) => profile::run(pd, args).await.map(Shown::rows),
+        CtlCommand::Profile(args) => profile::run(pd, args).await.map(Output::rows),
         CtlCommand::Log { server, filter } => {
             let server = pd.at(server);
-            log(&server, filter.as_deref()).await.map(Shown::rows)
+            log(&server, filter.as_deref()).await.map(Output::rows)
         }
-        CtlCommand::Member { action } => member::run(pd, action.as_ref()).await.map(Shown::rows),
+        CtlCommand::Member { action } => member::run(pd, action.as_ref()).await.map(Output::rows),
         CtlCommand::Tso | CtlCommand::Config { .. } => {
             let client = pd.connect(Api::V1).await?;
-            Ok(Shown::rows(vec![timestamp(&client).await?]))
+            Ok(Output::rows(vec![timestamp(&client).await?]))
         }
     }
 }
 
-async fn log(server: &Servers, filter: Option<&str>) -> Outcome<Vec<Value>> {
+async fn log(server: &Endpoints, filter: Option<&str>) -> CliResult<Vec<Value>> {
     let wanted = filter.map(|filter| json!({ "filter": filter }));
     let method = wanted.as_ref().map_or(Method::GET, |_| Method::PUT);
-    Ok(vec![http::ask(server, method, "/log", wanted).await?])
+    Ok(vec![
+        http::request_json(server, method, "/log", wanted).await?,
+    ])
 }
 
 /// Splits regions and returns a table of the resulting regions.
-async fn split(pd: &Servers, action: &RegionAction) -> Outcome<Shown> {
+async fn split(pd: &Endpoints, action: &RegionAction) -> CliResult<Output> {
     let RegionAction::Split { keys, api, region } = action else {
-        return Ok(Shown::rows(Vec::new()));
+        return Ok(Output::rows(Vec::new()));
     };
     let keys = keys.iter().map(|key| space::key(key, *api));
     let keys: Vec<bytes::Bytes> = keys.collect::<Result<_, _>>()?;
@@ -368,17 +370,17 @@ async fn split(pd: &Servers, action: &RegionAction) -> Outcome<Shown> {
     let regions = admin.split_regions(keys.clone(), *region).await;
     let regions = regions.map_err(|error| {
         // Stores report encoded keys, so decode them in the error message.
-        let in_words = |said: String, key: &bytes::Bytes| {
-            said.replace(&key.escape_ascii().to_string(), &space::words(key))
+        let decode_keys = |result: String, key: &bytes::Bytes| {
+            result.replace(&key.escape_ascii().to_string(), &space::describe(key))
         };
-        Failure(keys.iter().fold(format!("split: {error}"), in_words))
+        CliError(keys.iter().fold(format!("split: {error}"), decode_keys))
     })?;
     Ok(region::table(
-        regions.iter().map(region::of_split).collect(),
+        regions.iter().map(region::split_row).collect(),
     ))
 }
 
-async fn timestamp(client: &Client) -> Outcome<Value> {
+async fn timestamp(client: &Client) -> CliResult<Value> {
     let timestamp = client.timestamp().await.context("timestamp")?;
     Ok(json!({
         "physical": timestamp.physical_ms,

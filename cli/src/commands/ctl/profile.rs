@@ -3,20 +3,20 @@
 //! The command must run on the server's machine, unless the server has `open_pages` enabled. The
 //! server side is in `cli/src/server/profile`.
 
-use super::servers::{Whom, servers};
-use crate::commands::Servers;
+use super::servers::{ServerSelector, servers};
+use crate::commands::Endpoints;
 use crate::commands::http::fetch;
-use crate::failure::{Context, Failure, Outcome};
+use crate::failure::{CliError, CliResult, Context};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The time allowed for the server to encode the profile after sampling ends.
-const WRITE_MAX: Duration = Duration::from_secs(60);
+const ENCODE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum What {
+pub(super) enum ProfileKind {
     /// Sample CPU time.
     Cpu,
     /// Sample allocations that are made during the profile and still live at its end.
@@ -27,9 +27,9 @@ pub(super) enum What {
 pub(super) struct ProfileArgs {
     /// Select the kind of profile.
     #[arg(value_enum)]
-    what: What,
+    what: ProfileKind,
     #[command(flatten)]
-    whom: Whom,
+    selector: ServerSelector,
     /// Sample for this many seconds, from 1 to 60.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
@@ -44,30 +44,30 @@ pub(super) struct ProfileArgs {
     output: PathBuf,
 }
 
-pub(super) async fn run(pd: &Servers, args: &ProfileArgs) -> Outcome<Vec<Value>> {
-    if args.whom.only().is_none() {
+pub(super) async fn run(pd: &Endpoints, args: &ProfileArgs) -> CliResult<Vec<Value>> {
+    if args.selector.only().is_none() {
         let reason = "select the server to profile with --store ID or --member ID";
-        return Err(Failure(reason.into()));
+        return Err(CliError(reason.into()));
     }
-    if args.svg && args.what == What::Heap {
+    if args.svg && args.what == ProfileKind::Heap {
         let reason = "--svg works only for CPU profiles: use pprof to view a heap profile";
-        return Err(Failure(reason.into()));
+        return Err(CliError(reason.into()));
     }
-    let Some(server) = servers(pd, &args.whom).await?.pop() else {
+    let Some(server) = servers(pd, &args.selector).await?.pop() else {
         return Ok(Vec::new());
     };
     let name = server.name();
-    let address = server.address.map_err(Failure).context(&name)?;
+    let address = server.address.map_err(CliError).context(&name)?;
     let path = match (args.what, args.svg) {
-        (What::Heap, _) => format!("/debug/pprof/heap?seconds={}", args.seconds),
-        (What::Cpu, svg) => format!(
+        (ProfileKind::Heap, _) => format!("/debug/pprof/heap?seconds={}", args.seconds),
+        (ProfileKind::Cpu, svg) => format!(
             "/debug/pprof/profile?seconds={}&frequency={}&format={}",
             args.seconds,
             args.frequency,
             if svg { "svg" } else { "pprof" }
         ),
     };
-    let limit = Duration::from_secs(args.seconds).saturating_add(WRITE_MAX);
+    let limit = Duration::from_secs(args.seconds).saturating_add(ENCODE_TIMEOUT);
     let profile = fetch(&pd.at(&address), &path, limit).await.context(&name)?;
     std::fs::write(&args.output, &profile).context(args.output.display())?;
     Ok(vec![json!({

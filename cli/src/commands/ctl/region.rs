@@ -4,12 +4,12 @@
 //! `id start_key end_key epoch leader peers[] {id store_id store_state role}`, with region
 //! boundaries as escaped bytes. Human-readable output decodes them ([`super::space`]).
 
-use super::health::{Judge, Trouble};
+use super::health::{HealthChecker, RegionProblem};
 use super::map;
 use super::space;
-use super::table::{Shown, bytes, columns, shortened, text};
-use crate::commands::Servers;
-use crate::failure::{Context, Failure, Outcome};
+use super::table::{Output, bytes, columns, text, truncated};
+use crate::commands::Endpoints;
+use crate::failure::{CliError, CliResult, Context};
 use crate::text::escape;
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -18,18 +18,18 @@ use yadkv_proto::metapb::{PeerRole, Region};
 
 /// Lists regions, optionally filtered by store and by problem.
 pub(super) async fn list(
-    pd: &Servers,
+    pd: &Endpoints,
     store: Option<u64>,
-    trouble: Option<Trouble>,
-) -> Outcome<Shown> {
+    problem: Option<RegionProblem>,
+) -> CliResult<Output> {
     let stores = map::stores(pd).await?;
     let known = |id: u64| stores.iter().any(|shown| shown["store"]["id"] == id);
     if let Some(id) = store.filter(|id| !known(*id)) {
-        return Err(Failure(format!(
+        return Err(CliError(format!(
             "store {id} was not found: `yadkv ctl store` lists them"
         )));
     }
-    let judge = Judge::new(&stores, map::replicas(pd).await?);
+    let checker = HealthChecker::new(&stores, map::replicas(pd).await?);
     let on = |region: &Value, id: u64| {
         let mut peers = region["peers"].as_array().into_iter().flatten();
         peers.any(|peer| peer["store_id"] == id)
@@ -37,35 +37,35 @@ pub(super) async fn list(
     let regions = map::regions(pd).await?.into_iter();
     let wanted = regions.filter(|region| {
         store.is_none_or(|id| on(region, id))
-            && trouble.is_none_or(|trouble| judge.has(region, trouble))
+            && problem.is_none_or(|problem| checker.has(region, problem))
     });
-    Ok(table(wanted.map(|region| row(&region, &judge)).collect()))
+    Ok(table(wanted.map(|region| row(&region, &checker)).collect()))
 }
 
-pub(super) fn table(rows: Vec<Value>) -> Shown {
+pub(super) fn table(rows: Vec<Value>) -> Output {
     let names = [
         "ID", "START", "END", "EPOCH", "LEADER", "SIZE", "KEYS", "PEERS",
     ];
     let cells: Vec<_> = rows.iter().map(cells).collect();
-    let people = columns(&names, &cells);
-    Shown::both(rows, people)
+    let human_lines = columns(&names, &cells);
+    Output::both(rows, human_lines)
 }
 
 /// Returns the id of the region that contains an encoded key.
-pub(super) async fn holds(pd: &Servers, key: &Bytes) -> Outcome<u64> {
+pub(super) async fn id_by_key(pd: &Endpoints, key: &Bytes) -> CliResult<u64> {
     let client = pd.connect(Api::V1).await?;
     let found = client.admin().region_by_key(key.clone()).await;
     let found = found.context("region")?.and_then(|found| found.region);
     found.map(|region| region.id).ok_or_else(|| {
-        Failure(format!(
+        CliError(format!(
             "key {}: no region contains it yet",
-            space::words(key)
+            space::describe(key)
         ))
     })
 }
 
 /// Converts a region from PD's JSON to an output row.
-pub(super) fn row(region: &Value, judge: &Judge) -> Value {
+pub(super) fn row(region: &Value, checker: &HealthChecker) -> Value {
     let peers = region["peers"].as_array().into_iter().flatten();
     let leader = &region["leader"];
     let leader = leader["id"]
@@ -82,11 +82,11 @@ pub(super) fn row(region: &Value, judge: &Judge) -> Value {
         "approximate_keys": region["approximate_keys"],
         "load": region["load"],
         "reported_seconds_ago": region["reported_seconds_ago"],
-        "peers": peers.map(|peer| peer_row(peer, region, judge)).collect::<Vec<_>>(),
+        "peers": peers.map(|peer| peer_row(peer, region, checker)).collect::<Vec<_>>(),
     })
 }
 
-fn peer_row(peer: &Value, region: &Value, judge: &Judge) -> Value {
+fn peer_row(peer: &Value, region: &Value, checker: &HealthChecker) -> Value {
     let list = |name: &str| region[name].as_array().into_iter().flatten();
     let down = list("down_peers").find(|down| down["peer"]["id"] == peer["id"]);
     let pending = list("pending_peers").any(|pending| pending["id"] == peer["id"]);
@@ -98,7 +98,7 @@ fn peer_row(peer: &Value, region: &Value, judge: &Judge) -> Value {
     json!({
         "id": peer["id"],
         "store_id": peer["store_id"],
-        "store_state": judge.state(&peer["store_id"]),
+        "store_state": checker.state(&peer["store_id"]),
         "role": peer["role_name"],
         "state": state,
         "down_seconds": down.map(|down| &down["down_seconds"]),
@@ -106,7 +106,7 @@ fn peer_row(peer: &Value, region: &Value, judge: &Judge) -> Value {
 }
 
 /// Returns the row of a newly split region, for which only the descriptor is known.
-pub(super) fn of_split(region: &Region) -> Value {
+pub(super) fn split_row(region: &Region) -> Value {
     let epoch = region.region_epoch.unwrap_or_default();
     let peers = region.peers.iter().map(|peer| {
         let role = PeerRole::try_from(peer.role).map_or("Unknown", |role| role.as_str_name());
@@ -135,9 +135,9 @@ pub(super) fn key(shown: &Value) -> Value {
 }
 
 /// Decodes a row's boundary key for human-readable output.
-pub(super) fn border(shown: &Value) -> Value {
+pub(super) fn boundary(shown: &Value) -> Value {
     match shown.as_str() {
-        Some(border) => space::words_of(border).into(),
+        Some(boundary) => space::describe_escaped(boundary).into(),
         // PD hides keys if `pd.redact` is set.
         None => "hidden".into(),
     }
@@ -179,8 +179,8 @@ fn cells(row: &Value) -> Vec<String> {
     });
     vec![
         text(&row["id"]),
-        shortened(&border(&row["start_key"])),
-        shortened(&border(&row["end_key"])),
+        truncated(&boundary(&row["start_key"])),
+        truncated(&boundary(&row["end_key"])),
         epoch(row),
         leader.map_or("-".into(), |store| format!("store {store}")),
         bytes(&row["approximate_bytes"]),
@@ -203,8 +203,8 @@ mod tests {
     }
 
     #[test]
-    fn a_hidden_border_is_not_taken_for_none() {
-        let shown = |digits: &str| border(&key(&json!(digits)));
+    fn redacted_boundary_differs_from_unbounded() {
+        let shown = |digits: &str| boundary(&key(&json!(digits)));
         assert_eq!(shown("?"), "hidden");
         assert_ne!(shown(""), "hidden");
     }

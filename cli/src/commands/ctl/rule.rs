@@ -1,15 +1,15 @@
 //! `yadkv ctl rule`: manages placement rules through PD's `/pd/api/v1/rules`.
 
-use super::table::{Shown, columns, text};
+use super::table::{Output, columns, text};
 use super::{map, region, space};
-use crate::commands::{ApiVersion, Servers, http};
-use crate::failure::{Failure, Outcome};
+use crate::commands::{ApiVersion, Endpoints, http};
+use crate::failure::{CliError, CliResult};
 use clap::{Args, Subcommand};
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value, json};
 
-const PAGE: &str = "/pd/api/v1/rules";
+const PATH: &str = "/pd/api/v1/rules";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RuleAction {
@@ -58,46 +58,46 @@ pub(super) struct RuleArgs {
     anyway: bool,
 }
 
-pub(super) async fn run(pd: &Servers, action: Option<&RuleAction>) -> Outcome<Shown> {
-    let page = |name: &str| format!("{PAGE}/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
+pub(super) async fn run(pd: &Endpoints, action: Option<&RuleAction>) -> CliResult<Output> {
+    let path = |name: &str| format!("{PATH}/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
     match action {
         None | Some(RuleAction::List) => list(pd).await,
         Some(RuleAction::Set(args)) => {
-            let (page, wanted) = (page(&args.name), Some(args.wanted()?));
-            let set = http::ask(pd, Method::PUT, &page, wanted).await?;
-            Ok(Shown::rows(vec![set]))
+            let (path, wanted) = (path(&args.name), Some(args.wanted()?));
+            let set = http::request_json(pd, Method::PUT, &path, wanted).await?;
+            Ok(Output::rows(vec![set]))
         }
         Some(RuleAction::Remove { name }) => {
-            let removed = http::ask(pd, Method::DELETE, &page(name), None).await?;
-            Ok(Shown::rows(vec![removed]))
+            let removed = http::request_json(pd, Method::DELETE, &path(name), None).await?;
+            Ok(Output::rows(vec![removed]))
         }
     }
 }
 
 impl RuleArgs {
-    fn wanted(&self) -> Outcome<Value> {
-        let border = |key: &Option<String>| -> Outcome<String> {
+    fn wanted(&self) -> CliResult<Value> {
+        let boundary = |key: &Option<String>| -> CliResult<String> {
             let Some(key) = key else {
                 return Ok(String::new());
             };
-            let border = space::key(key, self.api)?;
-            Ok(border.iter().map(|byte| format!("{byte:02X}")).collect())
+            let boundary = space::key(key, self.api)?;
+            Ok(boundary.iter().map(|byte| format!("{byte:02X}")).collect())
         };
         Ok(json!({
-            "start_key": border(&self.from)?,
-            "end_key": border(&self.to)?,
+            "start_key": boundary(&self.from)?,
+            "end_key": boundary(&self.to)?,
             "replicas": self.replicas,
-            "stores": places(self.stores.as_deref())?,
-            "leaders": places(self.leaders.as_deref())?,
+            "stores": constraints(self.stores.as_deref())?,
+            "leaders": constraints(self.leaders.as_deref())?,
             "learners": self.learners,
-            "learner_stores": places(self.learner_stores.as_deref())?,
+            "learner_stores": constraints(self.learner_stores.as_deref())?,
             "anyway": self.anyway,
         }))
     }
 }
 
 /// Parses label constraints such as `zone=a|b,rack=1` into the allowed values of each label.
-fn places(text: Option<&str>) -> Outcome<Value> {
+fn constraints(text: Option<&str>) -> CliResult<Value> {
     let mut levels = Map::new();
     for part in text.into_iter().flat_map(|text| text.split(',')) {
         let named = part.split_once('=').map(|(level, values)| {
@@ -110,7 +110,7 @@ fn places(text: Option<&str>) -> Outcome<Value> {
                 levels.insert(level.into(), json!(values));
             }
             _ => {
-                return Err(Failure(format!(
+                return Err(CliError(format!(
                     "{part:?} is not a label constraint: use the form zone=a or zone=a|b"
                 )));
             }
@@ -119,11 +119,11 @@ fn places(text: Option<&str>) -> Outcome<Value> {
     Ok(Value::Object(levels))
 }
 
-async fn list(pd: &Servers) -> Outcome<Shown> {
-    let mut rules = map::items(&mut map::get(pd, PAGE).await?["rules"]);
+async fn list(pd: &Endpoints) -> CliResult<Output> {
+    let mut rules = map::items(&mut map::get(pd, PATH).await?["rules"]);
     for rule in &mut rules {
-        for border in ["start_key", "end_key"] {
-            rule[border] = region::key(&rule[border]);
+        for boundary in ["start_key", "end_key"] {
+            rule[boundary] = region::key(&rule[boundary]);
         }
     }
     let names = [
@@ -138,19 +138,19 @@ async fn list(pd: &Servers) -> Outcome<Shown> {
         "VIOLATING",
     ];
     let cells: Vec<_> = rules.iter().map(cells).collect();
-    Ok(Shown::both(rules, columns(&names, &cells)))
+    Ok(Output::both(rules, columns(&names, &cells)))
 }
 
 fn cells(rule: &Value) -> Vec<String> {
-    let places = |places: &Value| {
-        let places = places.as_object().into_iter().flatten();
+    let constraints = |constraints: &Value| {
+        let constraints = constraints.as_object().into_iter().flatten();
         let place = |(level, values): (&String, &Value)| {
             let values = values.as_array().into_iter().flatten().map(text);
             format!("{level}={}", values.collect::<Vec<_>>().join("|"))
         };
-        match places.map(place).collect::<Vec<_>>().join(",") {
+        match constraints.map(place).collect::<Vec<_>>().join(",") {
             all if all.is_empty() => "any".into(),
-            places => places,
+            constraints => constraints,
         }
     };
     let replicas = match rule["replicas"].as_u64() {
@@ -159,15 +159,15 @@ fn cells(rule: &Value) -> Vec<String> {
     };
     let learners = match rule["learners"].as_u64() {
         Some(0) | None => "none".into(),
-        Some(learners) => format!("{learners} on {}", places(&rule["learner_stores"])),
+        Some(learners) => format!("{learners} on {}", constraints(&rule["learner_stores"])),
     };
     vec![
         text(&rule["name"]),
-        text(&region::border(&rule["start_key"])),
-        text(&region::border(&rule["end_key"])),
+        text(&region::boundary(&rule["start_key"])),
+        text(&region::boundary(&rule["end_key"])),
         replicas,
-        places(&rule["stores"]),
-        places(&rule["leaders"]),
+        constraints(&rule["stores"]),
+        constraints(&rule["leaders"]),
         learners,
         text(&rule["region_count"]),
         text(&rule["astray_count"]),
@@ -180,12 +180,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_level_by_level() {
-        let read = places(Some("zone=a|b, rack = 1")).unwrap();
+    fn parses_label_constraints() {
+        let read = constraints(Some("zone=a|b, rack = 1")).unwrap();
         assert_eq!(read, json!({ "zone": ["a", "b"], "rack": ["1"] }));
-        assert_eq!(places(None).unwrap(), json!({}));
+        assert_eq!(constraints(None).unwrap(), json!({}));
         for wrong in ["zone", "zone=", "=a", "zone=|", "zone=a,,"] {
-            assert!(places(Some(wrong)).is_err(), "{wrong}");
+            assert!(constraints(Some(wrong)).is_err(), "{wrong}");
         }
     }
 }

@@ -3,14 +3,14 @@
 //! PD members come first and stores second, each sorted by id. Tombstone stores are omitted.
 
 use super::map;
-use crate::commands::Servers;
-use crate::failure::{Failure, Outcome};
+use crate::commands::Endpoints;
+use crate::failure::{CliError, CliResult};
 use clap::Args;
 use yadkv_tls::host_and_port;
 
 /// Flags that select one server.
 #[derive(Args, Clone, Copy, Debug, Default)]
-pub(super) struct Whom {
+pub(super) struct ServerSelector {
     /// Select only this store.
     #[arg(long, value_name = "ID")]
     pub(super) store: Option<u64>,
@@ -33,7 +33,7 @@ pub(super) struct Server {
     pub(super) address: Result<String, String>,
 }
 
-impl Whom {
+impl ServerSelector {
     /// Returns the selected server, or `None` for all servers.
     pub(super) fn only(&self) -> Option<(Kind, u64)> {
         let store = self.store.map(|id| (Kind::Store, id));
@@ -52,10 +52,10 @@ impl Server {
 }
 
 /// Returns the servers that match the selector.
-pub(super) async fn servers(pd: &Servers, whom: &Whom) -> Outcome<Vec<Server>> {
+pub(super) async fn servers(pd: &Endpoints, selector: &ServerSelector) -> CliResult<Vec<Server>> {
     let mut all = members(pd).await?;
     all.extend(stores(pd).await?);
-    let Some(only) = whom.only() else {
+    let Some(only) = selector.only() else {
         return Ok(all);
     };
     all.retain(|server| (server.kind, server.id) == only);
@@ -66,7 +66,7 @@ pub(super) async fn servers(pd: &Servers, whom: &Whom) -> Outcome<Vec<Server>> {
                 Kind::Member => ("PD member", "member"),
                 Kind::Store => ("store", "store"),
             };
-            Err(Failure(format!(
+            Err(CliError(format!(
                 "there is no {what} {}: `yadkv ctl {list}` lists them",
                 only.1
             )))
@@ -74,9 +74,9 @@ pub(super) async fn servers(pd: &Servers, whom: &Whom) -> Outcome<Vec<Server>> {
     }
 }
 
-async fn members(pd: &Servers) -> Outcome<Vec<Server>> {
-    let answer = map::get(pd, "/pd/api/v1/members").await?;
-    let members = answer["members"].as_array().into_iter().flatten();
+async fn members(pd: &Endpoints) -> CliResult<Vec<Server>> {
+    let response = map::get(pd, "/pd/api/v1/members").await?;
+    let members = response["members"].as_array().into_iter().flatten();
     let server = |member: &serde_json::Value| Server {
         kind: Kind::Member,
         id: member["member_id"].as_u64().unwrap_or(0),
@@ -90,7 +90,7 @@ async fn members(pd: &Servers) -> Outcome<Vec<Server>> {
     Ok(members)
 }
 
-async fn stores(pd: &Servers) -> Outcome<Vec<Server>> {
+async fn stores(pd: &Endpoints) -> CliResult<Vec<Server>> {
     let shown = map::stores(pd).await?;
     let here = shown
         .iter()

@@ -9,7 +9,7 @@
 //! encoded twice. `proto/README.md` specifies which messages carry which key format.
 
 use crate::commands::ApiVersion;
-use crate::failure::Outcome;
+use crate::failure::CliResult;
 use crate::text::{show, unescape};
 use bytes::Bytes;
 use yadkv_proto::codec::{ceil, decode, encode, is_encoded, is_legal_border};
@@ -19,11 +19,11 @@ const DEFAULT: [&[u8]; 2] = [b"r\0\0\0", b"x\0\0\0"];
 
 /// Encodes a key argument. Without `api` it is treated as an API V2 key, unless it is already a
 /// region boundary.
-pub(super) fn key(typed: &str, api: Option<ApiVersion>) -> Outcome<Bytes> {
+pub(super) fn key(typed: &str, api: Option<ApiVersion>) -> CliResult<Bytes> {
     let key = unescape(typed)?;
     let is_there = match api {
         Some(api) => api == ApiVersion::V1,
-        None => is_border(&key),
+        None => is_boundary(&key),
     };
     Ok(match is_there {
         true => key.into(),
@@ -33,7 +33,7 @@ pub(super) fn key(typed: &str, api: Option<ApiVersion>) -> Outcome<Bytes> {
 
 /// Returns whether `key` starts with a keyspace prefix or a complete memcomparable encoding, so
 /// that it can only be meant as a region boundary.
-fn is_border(key: &[u8]) -> bool {
+fn is_boundary(key: &[u8]) -> bool {
     begins_default(key) || is_encoded(key) || !is_legal_border(key)
 }
 
@@ -42,15 +42,15 @@ fn begins_default(key: &[u8]) -> bool {
 }
 
 /// Formats a region boundary for humans. An unbounded end gives the empty string.
-pub(super) fn words(border: &[u8]) -> String {
+pub(super) fn describe(boundary: &[u8]) -> String {
     // A boundary that is not a valid encoding divides the keys exactly as the next valid encoding
     // does.
-    let whole = match begins_default(border) {
-        true => decode(&ceil(border)),
-        false => decode(border),
+    let whole = match begins_default(boundary) {
+        true => decode(&ceil(boundary)),
+        false => decode(boundary),
     };
     let Ok(key) = whole else {
-        return show(border);
+        return show(boundary);
     };
     let (kind, id, key) = match &key[..] {
         [b'r', 0, high, low, key @ ..] => ("raw", [*high, *low], key),
@@ -58,7 +58,7 @@ pub(super) fn words(border: &[u8]) -> String {
         key if key.len() > 8 && key.iter().all(|byte| *byte == 0xff) => {
             return "above all keys".into();
         }
-        _ => return show(border),
+        _ => return show(boundary),
     };
     let keyspace = match u16::from_be_bytes(id) {
         0 => "DEFAULT".into(),
@@ -72,8 +72,8 @@ pub(super) fn words(border: &[u8]) -> String {
 }
 
 /// Formats a boundary for humans, given its escaped form from `--json`.
-pub(super) fn words_of(shown: &str) -> String {
-    unescape(shown).map_or_else(|_| shown.to_owned(), |border| words(&border))
+pub(super) fn describe_escaped(shown: &str) -> String {
+    unescape(shown).map_or_else(|_| shown.to_owned(), |boundary| describe(&boundary))
 }
 
 #[cfg(test)]
@@ -83,7 +83,7 @@ mod tests {
     use crate::text::escape;
 
     #[test]
-    fn a_key_is_one_of_api_v2_unless_it_is_a_border() {
+    fn keys_default_to_api_v2_unless_already_encoded() {
         let m = encode(b"r\0\0\0m");
         let shown = escape(&m);
         for (typed, api, expected) in [
@@ -108,8 +108,8 @@ mod tests {
     }
 
     #[test]
-    fn borders_are_shown_in_words() {
-        for (border, expected) in [
+    fn boundaries_are_decoded() {
+        for (boundary, expected) in [
             (&b""[..], ""),
             (b"m", "m"),
             (b"run\xff", "run\\xff"),
@@ -122,8 +122,8 @@ mod tests {
             (b"r\0\0\0\x40\0", "raw DEFAULT: @"),
             (&encode(&[0xff; 32]), "above all keys"),
         ] {
-            assert_eq!(words(border), expected);
-            assert_eq!(words_of(&escape(border)), expected);
+            assert_eq!(describe(boundary), expected);
+            assert_eq!(describe_escaped(&escape(boundary)), expected);
         }
     }
 }

@@ -5,10 +5,10 @@
 
 use super::StoreAction;
 use super::map;
-use super::table::{Shown, bytes, columns, duration, load, moment, text};
-use crate::commands::Servers;
-use crate::commands::http::ask;
-use crate::failure::Outcome;
+use super::table::{Output, bytes, columns, date_time, duration, load, text};
+use crate::commands::Endpoints;
+use crate::commands::http::request_json;
+use crate::failure::CliResult;
 use hyper::Method;
 use serde_json::{Value, json};
 
@@ -40,18 +40,18 @@ const STATUS: [&str; 23] = [
 ];
 
 /// Asks PD to change a store's state.
-pub(super) async fn order(pd: &Servers, action: &StoreAction) -> Outcome<Vec<Value>> {
+pub(super) async fn order(pd: &Endpoints, action: &StoreAction) -> CliResult<Vec<Value>> {
     let (id, state) = match action {
         StoreAction::Remove { id } => (id, "Offline"),
         StoreAction::Drain { id } => (id, "Draining"),
         StoreAction::Keep { id } => (id, "Up"),
     };
     let path = format!("/pd/api/v1/store/{id}/state?state={state}");
-    ask(pd, Method::POST, &path, None).await?;
+    request_json(pd, Method::POST, &path, None).await?;
     Ok(vec![json!({ "store": id, "ordered": state })])
 }
 
-pub(super) async fn list(pd: &Servers) -> Outcome<Shown> {
+pub(super) async fn list(pd: &Endpoints) -> CliResult<Output> {
     let rows: Vec<Value> = map::stores(pd).await?.iter().map(row).collect();
     let names = [
         "ID",
@@ -69,13 +69,13 @@ pub(super) async fn list(pd: &Servers) -> Outcome<Shown> {
         "VERSION",
     ];
     let cells: Vec<_> = rows.iter().map(cells).collect();
-    Ok(Shown::both(rows, columns(&names, &cells)))
+    Ok(Output::both(rows, columns(&names, &cells)))
 }
 
-pub(super) async fn one(pd: &Servers, id: u64) -> Outcome<Shown> {
+pub(super) async fn one(pd: &Endpoints, id: u64) -> CliResult<Output> {
     let row = row(&map::store(pd, id).await?);
-    let people = describe(&row);
-    Ok(Shown::both(vec![row], people))
+    let human_lines = describe(&row);
+    Ok(Output::both(vec![row], human_lines))
 }
 
 fn row(shown: &Value) -> Value {
@@ -129,7 +129,7 @@ fn cells(row: &Value) -> Vec<String> {
         snapshots(row),
         busy(row),
         ago(row),
-        moment(&row["start_time"]),
+        date_time(&row["start_time"]),
         text(&row["version"]),
     ]
 }
@@ -145,7 +145,7 @@ fn describe(row: &Value) -> Vec<String> {
         ("address", text(&row["address"])),
         ("status address", text(&row["status_address"])),
         ("version", text(&row["version"])),
-        ("started", moment(&row["start_time"])),
+        ("started", date_time(&row["start_time"])),
         ("last heartbeat", ago(row)),
         ("capacity", bytes(&row["capacity"])),
         ("available", bytes(&row["available"])),

@@ -3,22 +3,25 @@
 use serde_json::Value;
 
 /// A command's output in both formats.
-pub(super) struct Shown {
+pub(super) struct Output {
     /// The objects that `--json` prints.
     pub(super) rows: Vec<Value>,
     /// Human-readable lines. If `None`, each row is printed as `name=value` pairs.
-    pub(super) people: Option<Vec<String>>,
+    pub(super) human_lines: Option<Vec<String>>,
 }
 
-impl Shown {
+impl Output {
     pub(super) fn rows(rows: Vec<Value>) -> Self {
-        Self { rows, people: None }
-    }
-
-    pub(super) fn both(rows: Vec<Value>, people: Vec<String>) -> Self {
         Self {
             rows,
-            people: Some(people),
+            human_lines: None,
+        }
+    }
+
+    pub(super) fn both(rows: Vec<Value>, human_lines: Vec<String>) -> Self {
+        Self {
+            rows,
+            human_lines: Some(human_lines),
         }
     }
 }
@@ -62,7 +65,7 @@ pub(super) fn columns(names: &[&str], rows: &[Vec<String>]) -> Vec<String> {
 }
 
 /// Formats a value and truncates it to 40 characters.
-pub(super) fn shortened(value: &Value) -> String {
+pub(super) fn truncated(value: &Value) -> String {
     const CHARS_MAX: usize = 40;
     let text = text(value);
     match text.char_indices().nth(CHARS_MAX) {
@@ -114,7 +117,7 @@ pub(super) fn load(value: &Value) -> String {
 }
 
 /// Formats a Unix time in seconds, such as `2024-02-29 12:00:00Z`.
-pub(super) fn moment(value: &Value) -> String {
+pub(super) fn date_time(value: &Value) -> String {
     let Some(seconds) = value.as_u64().filter(|seconds| *seconds > 0) else {
         return text(&Value::Null);
     };
@@ -147,7 +150,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn units_are_those_of_people() {
+    fn formats_sizes_durations_and_dates() {
         for (value, shown) in [
             (json!(0), "0 B"),
             (json!(1023), "1023 B"),
@@ -176,18 +179,18 @@ mod tests {
             (json!(4_102_444_799u64), "2099-12-31 23:59:59Z"),
             (json!(0), "-"),
         ] {
-            assert_eq!(moment(&value), shown);
+            assert_eq!(date_time(&value), shown);
         }
     }
 
     #[test]
-    fn long_texts_are_cut() {
-        assert_eq!(shortened(&json!("é".repeat(40))), "é".repeat(40));
-        assert_eq!(shortened(&json!("é".repeat(41))), "é".repeat(40) + "…");
+    fn long_texts_are_truncated() {
+        assert_eq!(truncated(&json!("é".repeat(40))), "é".repeat(40));
+        assert_eq!(truncated(&json!("é".repeat(41))), "é".repeat(40) + "…");
     }
 
     #[test]
-    fn columns_are_as_wide_as_they_must_be() {
+    fn columns_fit_their_content() {
         let rows = [
             vec!["1".to_owned(), "Üp".into()],
             vec!["100".into(), String::new()],

@@ -3,9 +3,9 @@
 //! Both commands are read-only and resolve no locks. They print keys in the form that `yadkv txn`
 //! accepts.
 
-use super::table::{Shown, columns, duration, moment, shortened};
-use crate::commands::{ApiVersion, Servers};
-use crate::failure::{Context, Outcome};
+use super::table::{Output, columns, date_time, duration, truncated};
+use crate::commands::{ApiVersion, Endpoints};
+use crate::failure::{CliResult, Context};
 use crate::text::{escape, show, unescape};
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -40,13 +40,13 @@ fn kind(op: i32) -> &'static str {
 }
 
 /// Lists up to `limit` locks across the cluster.
-pub(super) async fn locks(pd: &Servers, limit: usize) -> Outcome<Shown> {
+pub(super) async fn locks(pd: &Endpoints, limit: usize) -> CliResult<Output> {
     let client = pd.connect(Api::V1).await?;
     let now = client.timestamp().await.context("timestamp")?.version();
     let locks = client.admin().locks(limit).await.context("locks")?;
     let rows: Vec<Value> = locks.iter().map(|lock| lock_row(lock, now)).collect();
     let cells: Vec<_> = rows.iter().map(lock_cells).collect();
-    let mut people = match rows.is_empty() {
+    let mut human_lines = match rows.is_empty() {
         true => vec!["no locks".to_owned()],
         false => columns(
             &[
@@ -56,9 +56,9 @@ pub(super) async fn locks(pd: &Servers, limit: usize) -> Outcome<Shown> {
         ),
     };
     if rows.len() >= limit {
-        people.push(format!("showing the first {limit}: raise --limit for more"));
+        human_lines.push(format!("showing the first {limit}: raise --limit for more"));
     }
-    Ok(Shown::both(rows, people))
+    Ok(Output::both(rows, human_lines))
 }
 
 fn lock_row(lock: &LockInfo, now: u64) -> Value {
@@ -83,18 +83,18 @@ fn lock_cells(row: &Value) -> Vec<String> {
         _ => "expired".into(),
     };
     vec![
-        shortened(&row["key"]),
-        shortened(&row["api"]),
-        shortened(&row["kind"]),
-        shortened(&row["start_ts"]),
-        moment(&row["began"]),
+        truncated(&row["key"]),
+        truncated(&row["api"]),
+        truncated(&row["kind"]),
+        truncated(&row["start_ts"]),
+        date_time(&row["began"]),
         left,
-        shortened(&row["primary"]),
+        truncated(&row["primary"]),
     ]
 }
 
 /// Shows the lock and the write records of a key.
-pub(super) async fn past(pd: &Servers, typed: &str, api: ApiVersion) -> Outcome<Shown> {
+pub(super) async fn mvcc(pd: &Endpoints, typed: &str, api: ApiVersion) -> CliResult<Output> {
     let key = unescape(typed)?;
     let key: Bytes = match api {
         ApiVersion::V1 => key.into(),
@@ -105,7 +105,7 @@ pub(super) async fn past(pd: &Servers, typed: &str, api: ApiVersion) -> Outcome<
     let locked = info.lock.iter().map(|lock| locked_row(lock, &info));
     let ended = info.writes.iter().map(|write| version_row(write, &info));
     let rows: Vec<Value> = locked.chain(ended).collect();
-    let people = match rows.is_empty() {
+    let human_lines = match rows.is_empty() {
         true => vec![format!(
             "{typed}: no transaction has written it; raw keys have no MVCC versions"
         )],
@@ -114,7 +114,7 @@ pub(super) async fn past(pd: &Servers, typed: &str, api: ApiVersion) -> Outcome<
             &rows.iter().map(version_cells).collect::<Vec<_>>(),
         ),
     };
-    Ok(Shown::both(rows, people))
+    Ok(Output::both(rows, human_lines))
 }
 
 /// Returns the value of a put, or `None` for any other kind of record.
@@ -154,13 +154,13 @@ fn version_cells(row: &Value) -> Vec<String> {
     let committed = match (&row["committed"], row["ttl_ms"].is_null()) {
         (Value::Null, true) => "never".into(),
         (Value::Null, false) => "not yet".into(),
-        (at, _) => moment(at),
+        (at, _) => date_time(at),
     };
     vec![
         committed,
-        shortened(&row["commit_ts"]),
-        shortened(&row["start_ts"]),
-        shortened(&row["kind"]),
-        shortened(&row["value"]),
+        truncated(&row["commit_ts"]),
+        truncated(&row["start_ts"]),
+        truncated(&row["kind"]),
+        truncated(&row["value"]),
     ]
 }

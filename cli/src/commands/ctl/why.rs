@@ -3,16 +3,16 @@
 //! PD computes the explanation with the same functions that its schedulers use.
 
 use super::map;
-use super::table::{Shown, bytes, duration, load, text};
-use crate::commands::Servers;
-use crate::failure::Outcome;
+use super::table::{Output, bytes, duration, load, text};
+use crate::commands::Endpoints;
+use crate::failure::CliResult;
 use serde_json::Value;
 
-pub(super) async fn show(pd: &Servers, id: u64) -> Outcome<Shown> {
+pub(super) async fn show(pd: &Endpoints, id: u64) -> CliResult<Output> {
     let region = map::region(pd, id).await?;
     let why = map::get(pd, &format!("/pd/api/v1/region/id/{id}/why")).await?;
-    let people = describe(&region, &why);
-    Ok(Shown::both(vec![why], people))
+    let human_lines = describe(&region, &why);
+    Ok(Output::both(vec![why], human_lines))
 }
 
 fn describe(region: &Value, why: &Value) -> Vec<String> {
@@ -31,10 +31,10 @@ fn describe(region: &Value, why: &Value) -> Vec<String> {
         "region {}, {size}: stores {peers}",
         text(&why["region_id"])
     )];
-    let mut tell = |name: &str, value: String| lines.push(format!("  {name}: {value}"));
+    let mut add_line = |name: &str, value: String| lines.push(format!("  {name}: {value}"));
     if let Some(placed) = why["placed"].as_object() {
         let ago = duration(&placed["seconds_ago"]);
-        tell("placed", format!("{ago} ago: {}", text(&placed["reason"])));
+        add_line("placed", format!("{ago} ago: {}", text(&placed["reason"])));
     }
     for (name, value) in [
         ("rule", &why["rule"]),
@@ -42,15 +42,15 @@ fn describe(region: &Value, why: &Value) -> Vec<String> {
         ("repair blocked", &why["stuck"]),
     ] {
         if !value.is_null() {
-            tell(name, text(value));
+            add_line(name, text(value));
         }
     }
     if why["load"].as_u64().is_some_and(|load| load > 0) {
-        tell("load", load(&why["load"]));
+        add_line("load", load(&why["load"]));
     }
     if !why["whole_seconds"].is_null() {
         let ago = duration(&why["whole_seconds"]);
-        tell(
+        add_line(
             "not split",
             format!(
                 "the region is hot, but its leader found no split key {ago} ago: nearly all \
@@ -89,7 +89,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn moves_are_told_with_what_they_bring_and_what_forbids_them() {
+    fn moves_show_benefit_and_rejection_reason() {
         let region = json!({
             "leader": { "store_id": 1 },
             "peers": [{ "store_id": 1 }, { "store_id": 4 }],

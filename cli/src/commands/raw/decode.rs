@@ -3,13 +3,13 @@
 //! A byte-order mark is stripped. Malformed input is an error and never becomes a replacement
 //! character.
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CliError, CliResult};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use std::fmt;
 use std::io::{BufRead, Error, ErrorKind, Read, Result};
 
 /// The size of the decoder's output buffer.
-const PIECE_BYTES: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// The character encoding of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,22 +22,22 @@ pub(super) enum Charset {
 
 impl Charset {
     /// Parses the value of `--encoding`.
-    pub(super) fn named(name: &str) -> Outcome<Self> {
+    pub(super) fn named(name: &str) -> CliResult<Self> {
         if name == "bytes" {
             return Ok(Self::Bytes);
         }
         let known = Encoding::for_label(name.as_bytes()).map(Self::Known);
         known.ok_or_else(|| {
-            Failure(format!(
+            CliError(format!(
                 "--encoding {name:?}: use a name like utf-8, utf-16le, windows-1252 or shift_jis, or `bytes`"
             ))
         })
     }
 
     /// Detects the encoding from a byte-order mark, and defaults to UTF-8.
-    pub(super) fn marked(beginning: &[u8]) -> Self {
-        let marked = Encoding::for_bom(beginning);
-        Self::Known(marked.map_or(UTF_8, |(encoding, _)| encoding))
+    pub(super) fn from_bom(beginning: &[u8]) -> Self {
+        let from_bom = Encoding::for_bom(beginning);
+        Self::Known(from_bom.map_or(UTF_8, |(encoding, _)| encoding))
     }
 
     pub(super) fn is_utf_8(self) -> bool {
@@ -101,7 +101,7 @@ impl<R: BufRead> BufRead for Decoded<R> {
         while self.read == self.text.len() && !self.ended {
             let bytes = self.reader.fill_buf()?;
             let is_last = bytes.is_empty();
-            self.text.resize(PIECE_BYTES, 0);
+            self.text.resize(BUFFER_BYTES, 0);
             let (result, taken, written) =
                 decoder.decode_to_utf8_without_replacement(bytes, &mut self.text, is_last);
             self.reader.consume(taken);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_says_what_a_file_is_and_is_no_text() {
+    fn byte_order_mark_selects_the_encoding_and_is_stripped() {
         let utf_16 = |text: &str, bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
             text.encode_utf16().flat_map(bytes).collect()
         };
@@ -163,7 +163,7 @@ mod tests {
             utf_16("\u{feff}é✅\n", u16::to_le_bytes),
             utf_16("\u{feff}é✅\n", u16::to_be_bytes),
         ] {
-            assert_eq!(text(&bytes, Charset::marked(&bytes)).unwrap(), "é✅\n");
+            assert_eq!(text(&bytes, Charset::from_bom(&bytes)).unwrap(), "é✅\n");
         }
         let unmarked = utf_16("é", u16::to_le_bytes);
         assert_eq!(
@@ -176,8 +176,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_is_an_error() {
-        let said = text(b"\xff\xfea\0b", Charset::marked(b"\xff\xfe")).unwrap_err();
-        assert!(said.to_string().contains("UTF-16LE"), "{said}");
+    fn truncated_character_is_an_error() {
+        let message = text(b"\xff\xfea\0b", Charset::from_bom(b"\xff\xfe")).unwrap_err();
+        assert!(message.to_string().contains("UTF-16LE"), "{message}");
     }
 }

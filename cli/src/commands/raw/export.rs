@@ -8,10 +8,10 @@
 //! scan shows the data at the time it is read, also after resuming, so the export may contain a
 //! later write and miss an earlier one. TTLs are not exported.
 
-use super::partial::{Partial, Range, make_way};
+use super::partial::{Partial, Range, check_destination};
 use super::tsv::line;
-use crate::failure::{Context, Failure, Outcome};
-use crate::output::still_read;
+use crate::failure::{CliError, CliResult, Context};
+use crate::output::ignore_broken_pipe;
 use futures::StreamExt;
 use indicatif::ProgressBar;
 use std::fs::File;
@@ -25,17 +25,17 @@ use yadkv_client::raw::ScanOptions;
 const BAR_PAIRS: u64 = 1000;
 
 /// Exports into a file, or to standard output.
-pub(super) async fn run(raw: &RawClient, range: Range, file: Option<&Path>) -> Outcome {
+pub(super) async fn run(raw: &RawClient, range: Range, file: Option<&Path>) -> CliResult {
     let bar = ProgressBar::new_spinner();
     bar.enable_steady_tick(Duration::from_millis(200));
     let count = match file.filter(|file| *file != Path::new("-")) {
         None => {
-            pour(
+            write_range(
                 raw,
-                range.borders(),
+                range.bounds(),
                 std::io::stdout().lock(),
                 &bar,
-                still_read,
+                ignore_broken_pipe,
             )
             .await?
         }
@@ -48,35 +48,43 @@ pub(super) async fn run(raw: &RawClient, range: Range, file: Option<&Path>) -> O
     Ok(())
 }
 
-async fn into_file(raw: &RawClient, range: &Range, file: &Path, bar: &ProgressBar) -> Outcome<u64> {
+async fn into_file(
+    raw: &RawClient,
+    range: &Range,
+    file: &Path,
+    bar: &ProgressBar,
+) -> CliResult<u64> {
     let name = file.display();
     let written = |written: std::io::Result<()>| written.context(&name).map(|()| true);
     // Replace the target of a symbolic link, not the link itself.
-    let place = file.canonicalize().unwrap_or_else(|_| file.to_owned());
-    if place.metadata().is_ok_and(|there| !there.is_file()) {
+    let destination = file.canonicalize().unwrap_or_else(|_| file.to_owned());
+    if destination.metadata().is_ok_and(|there| !there.is_file()) {
         // A pipe or terminal cannot be replaced, so write to it directly.
-        let out = File::options().write(true).open(&place).context(&name)?;
-        return pour(raw, range.borders(), out, bar, written).await;
+        let out = File::options()
+            .write(true)
+            .open(&destination)
+            .context(&name)?;
+        return write_range(raw, range.bounds(), out, bar, written).await;
     }
-    make_way(&place)?;
-    let mut partial = Partial::open(&place, range)?;
-    let (begun, next) = partial.begun()?;
-    let (start, end) = range.borders();
+    check_destination(&destination)?;
+    let mut partial = Partial::open(&destination, range)?;
+    let (resume, next) = partial.resume()?;
+    let (start, end) = range.bounds();
     let rest = (next.unwrap_or(start), end);
-    let count = pour(raw, rest, partial.file(), bar, written).await;
+    let count = write_range(raw, rest, partial.file(), bar, written).await;
     let count =
-        count.map_err(|failure| Failure(format!("{failure}; run the same command to resume")))?;
+        count.map_err(|failure| CliError(format!("{failure}; run the same command to resume")))?;
     partial.finish()?;
-    Ok(begun + count)
+    Ok(resume + count)
 }
 
-async fn pour(
+async fn write_range(
     raw: &RawClient,
     (start, end): (Vec<u8>, Vec<u8>),
     out: impl Write,
     bar: &ProgressBar,
-    judge: impl Fn(std::io::Result<()>) -> Outcome<bool>,
-) -> Outcome<u64> {
+    check_write: impl Fn(std::io::Result<()>) -> CliResult<bool>,
+) -> CliResult<u64> {
     let mut out = BufWriter::with_capacity(1 << 20, out);
     let mut count = 0;
     let mut pairs = std::pin::pin!(raw.scan(start, end, ScanOptions::default()));
@@ -85,12 +93,12 @@ async fn pour(
             Ok(pair) => pair,
             Err(error) => {
                 // Flush the complete lines, so that the export can resume after them.
-                judge(out.flush())?;
-                return Err(Failure(format!("after {count} records: {error}")));
+                check_write(out.flush())?;
+                return Err(CliError(format!("after {count} records: {error}")));
             }
         };
         let line = writeln!(out, "{}", line(&pair.key, &pair.value));
-        if !judge(line)? {
+        if !check_write(line)? {
             return Ok(count);
         }
         count += 1;
@@ -98,6 +106,6 @@ async fn pour(
             bar.set_message(format!("{count} records"));
         }
     }
-    judge(out.flush())?;
+    check_write(out.flush())?;
     Ok(count)
 }

@@ -16,8 +16,8 @@
 use super::decode::{Charset, Decoded};
 use super::quoted::{Quoting, content};
 use super::source::Source;
-use super::tsv::{Form, LINE_BYTES_MAX, Records};
-use crate::failure::{Context, Failure, Outcome};
+use super::tsv::{FileFormat, LINE_BYTES_MAX, Records};
+use crate::failure::{CliError, CliResult, Context};
 use crate::text::show;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
@@ -25,7 +25,7 @@ use std::io::{BufRead, Read};
 
 /// Flags that override format detection.
 #[derive(Args, Clone, Debug, Default)]
-pub(super) struct Told {
+pub(super) struct FormatArgs {
     /// Set the encoding of a file that is not UTF-8 and has no byte-order mark, such as
     /// windows-1252 or utf-16le. Use `bytes` to store the data unchanged.
     #[arg(long, value_name = "NAME")]
@@ -44,8 +44,8 @@ enum Quotes {
 
 /// The result of format detection.
 #[derive(Debug)]
-pub(super) struct Found {
-    pub(super) form: Form,
+pub(super) struct Detected {
+    pub(super) form: FileFormat,
     /// The size of the decoded text that was examined.
     pub(super) bytes: u64,
     /// Warnings for the user.
@@ -53,39 +53,39 @@ pub(super) struct Found {
 }
 
 /// Examines a whole file, or the beginning of a stream.
-pub(super) fn find(source: &Source, name: &str, told: &Told) -> Outcome<Found> {
-    let mut reader = source.look().context(name)?;
+pub(super) fn find(source: &Source, name: &str, overrides: &FormatArgs) -> CliResult<Detected> {
+    let mut reader = source.peek().context(name)?;
     let beginning = reader.fill_buf().context(name)?;
-    let charset = match &told.encoding {
+    let charset = match &overrides.encoding {
         Some(encoding) => Charset::named(encoding)?,
         None if is_unmarked_utf_16(beginning) => {
             let reason = "the file looks like UTF-16 without a byte-order mark";
-            return Err(Failure(format!(
+            return Err(CliError(format!(
                 "{name}: {reason}: try --encoding utf-16le, or save it as UTF-8"
             )));
         }
-        None => Charset::marked(beginning),
+        None => Charset::from_bom(beginning),
     };
-    let is_marked = charset.is_utf_8() && beginning.starts_with(b"\xef\xbb\xbf");
+    let has_bom = charset.is_utf_8() && beginning.starts_with(b"\xef\xbb\xbf");
     let text = Decoded::new(reader, charset).context(name)?;
-    let plain = Form {
+    let plain = FileFormat {
         charset,
         line_end: line_end(text),
         quoted: false,
     };
-    let mut seen = Seen::through(source, name, plain)?;
-    seen.is_sorted &= charset.is_utf_8() && !is_marked;
+    let mut seen = TrialParse::through(source, name, plain)?;
+    seen.is_sorted &= charset.is_utf_8() && !has_bom;
     let in_quotes = || {
-        Seen::through(
+        TrialParse::through(
             source,
             name,
-            Form {
+            FileFormat {
                 quoted: true,
                 ..plain
             },
         )
     };
-    let (seen, quoted) = match (told.quotes, &seen.first) {
+    let (seen, quoted) = match (overrides.quotes, &seen.first) {
         (Some(Quotes::Remove), _) => (in_quotes()?, true),
         (Some(Quotes::Keep), _) | (None, None) => (seen, false),
         (None, Some(_)) => choose(seen, in_quotes()?, name)?,
@@ -93,8 +93,8 @@ pub(super) fn find(source: &Source, name: &str, told: &Told) -> Outcome<Found> {
     if let Some(failure) = seen.failure {
         return Err(failure);
     }
-    Ok(Found {
-        form: Form { quoted, ..plain },
+    Ok(Detected {
+        form: FileFormat { quoted, ..plain },
         bytes: seen.bytes,
         notes: seen.notes,
     })
@@ -103,7 +103,7 @@ pub(super) fn find(source: &Source, name: &str, told: &Told) -> Outcome<Found> {
 /// Recognises Latin text in UTF-16 without a byte-order mark, where every other byte is zero.
 fn is_unmarked_utf_16(beginning: &[u8]) -> bool {
     let beginning = &beginning[..beginning.len().min(1024)];
-    if Charset::marked(beginning) != Charset::marked(b"") {
+    if Charset::from_bom(beginning) != Charset::from_bom(b"") {
         return false;
     }
     let zeros = |from: usize| {
@@ -125,10 +125,10 @@ fn line_end(text: impl BufRead) -> u8 {
 }
 
 /// The result of parsing the input in one candidate format.
-struct Seen {
+struct TrialParse {
     bytes: u64,
     /// The first parse error.
-    failure: Option<Failure>,
+    failure: Option<CliError>,
     /// The line number and text of the first field that starts with a quote.
     first: Option<(u64, String)>,
     is_all_quoted: bool,
@@ -140,8 +140,8 @@ struct Seen {
     notes: Vec<String>,
 }
 
-impl Seen {
-    fn through(source: &Source, name: &str, form: Form) -> Outcome<Self> {
+impl TrialParse {
+    fn through(source: &Source, name: &str, form: FileFormat) -> CliResult<Self> {
         let mut seen = Self {
             bytes: 0,
             failure: None,
@@ -152,7 +152,7 @@ impl Seen {
             is_sorted: form.line_end == b'\n',
             notes: Vec::new(),
         };
-        let reader = source.look().context(name)?;
+        let reader = source.peek().context(name)?;
         let mut records = Records::new(reader, name.to_owned(), form)?;
         let mut last: Option<Bytes> = None;
         let mut is_ended = true;
@@ -170,7 +170,7 @@ impl Seen {
                 }
                 Ok(None) => break,
                 // The last record may continue beyond the buffered part of the stream.
-                Err(_) if !source.is_whole() && records.is_at_end() => break,
+                Err(_) if !source.is_complete() && records.is_at_end() => break,
                 Err(failure) => {
                     seen.failure = Some(failure);
                     break;
@@ -178,7 +178,7 @@ impl Seen {
             }
         }
         seen.bytes = records.position().offset;
-        if !is_ended && source.is_whole() {
+        if !is_ended && source.is_complete() {
             seen.is_sorted = false;
             let line = records.position().line;
             seen.notes.push(format!(
@@ -197,14 +197,14 @@ impl Seen {
             self.is_all_quoted &= matches!(quoting, Quoting::Simple | Quoting::Doubled);
             self.is_doubled |= quoting == Quoting::Doubled;
             if quoting != Quoting::None && self.first.is_none() {
-                self.first = Some((number, shortened(field)));
+                self.first = Some((number, truncated(field)));
             }
         }
     }
 }
 
 /// Returns the start of a field, for messages.
-fn shortened(field: &[u8]) -> String {
+fn truncated(field: &[u8]) -> String {
     const BYTES_MAX: usize = 40;
     match field.get(..BYTES_MAX) {
         Some(beginning) if field.len() > BYTES_MAX => show(beginning) + "…",
@@ -213,10 +213,10 @@ fn shortened(field: &[u8]) -> String {
 }
 
 /// Chooses between the two parses. The flag is true if the quotes are to be removed.
-fn choose(plain: Seen, quoted: Seen, name: &str) -> Outcome<(Seen, bool)> {
+fn choose(plain: TrialParse, quoted: TrialParse, name: &str) -> CliResult<(TrialParse, bool)> {
     let (line, field) = plain.first.clone().unwrap_or_default();
     let is_evident = plain.is_all_quoted || plain.is_doubled;
-    let is_of_file = match (&plain.failure, &quoted.failure) {
+    let is_quoting = match (&plain.failure, &quoted.failure) {
         // The parse that gets further is more likely right, so report its error.
         (Some(_), Some(_)) => Some(quoted.bytes > plain.bytes),
         (Some(_), None) => Some(true),
@@ -227,7 +227,7 @@ fn choose(plain: Seen, quoted: Seen, name: &str) -> Outcome<(Seen, bool)> {
             (false, could_be_export) => could_be_export.then_some(false),
         },
     };
-    match is_of_file {
+    match is_quoting {
         Some(true) => Ok((quoted, true)),
         Some(false) => {
             let mut plain = plain;
@@ -237,7 +237,7 @@ fn choose(plain: Seen, quoted: Seen, name: &str) -> Outcome<(Seen, bool)> {
                 .push(format!("{name}, line {line}: {field} {kept}"));
             Ok((plain, false))
         }
-        None => Err(Failure(format!(
+        None => Err(CliError(format!(
             "{name}, line {line}: {field}: the quotes could be data or spreadsheet quoting: pass --quotes keep \
              or --quotes remove"
         ))),
@@ -249,20 +249,20 @@ fn choose(plain: Seen, quoted: Seen, name: &str) -> Outcome<(Seen, bool)> {
 mod tests {
     use super::*;
 
-    fn found(text: &[u8], quotes: Option<Quotes>) -> Outcome<Found> {
-        let told = Told {
+    fn found(text: &[u8], quotes: Option<Quotes>) -> CliResult<Detected> {
+        let overrides = FormatArgs {
             quotes,
-            ..Told::default()
+            ..FormatArgs::default()
         };
         find(
             &Source::stream(std::io::Cursor::new(text.to_vec())).unwrap(),
             "f",
-            &told,
+            &overrides,
         )
     }
 
     #[test]
-    fn quotes_belong_to_values_or_to_the_file() {
+    fn detects_spreadsheet_quoting() {
         // Each case is a file and whether its quotes are removed. `None` means ambiguous.
         for (text, quoted) in [
             ("a\t1\n", Some(false)),
@@ -288,10 +288,10 @@ mod tests {
             match (found(text.as_bytes(), None), quoted) {
                 (Ok(found), Some(quoted)) => assert_eq!(found.form.quoted, quoted, "{text}"),
                 (Err(failure), None) => {
-                    let said = failure.to_string();
+                    let message = failure.to_string();
                     assert!(
-                        said.contains("f, line 1: ") && said.contains("--quotes"),
-                        "{said}"
+                        message.contains("f, line 1: ") && message.contains("--quotes"),
+                        "{message}"
                     );
                 }
                 (found, _) => panic!("{text}: {found:?}"),
@@ -301,18 +301,18 @@ mod tests {
         }
         let removed = found(b"a\t\"1\"\nb\t2\n", Some(Quotes::Remove));
         assert!(removed.unwrap().form.quoted);
-        let said = found(b"a\t\"1\n\"\nb\t\\q\n", None)
+        let message = found(b"a\t\"1\n\"\nb\t\\q\n", None)
             .unwrap_err()
             .to_string();
-        assert!(said.contains("line 3: bad escape"), "{said}");
+        assert!(message.contains("line 3: bad escape"), "{message}");
     }
 
     #[test]
-    fn the_rest_of_the_form_is_found() {
+    fn detects_line_endings_and_encoding() {
         let plain = found(b"a\t1\nb\t2\n", None).unwrap();
         assert_eq!(
             (plain.form, plain.bytes, plain.notes.len()),
-            (Form::plain(), 8, 0)
+            (FileFormat::plain(), 8, 0)
         );
         assert_eq!(found(b"a\t1\rb\t2\r", None).unwrap().form.line_end, b'\r');
         assert_eq!(
@@ -321,19 +321,19 @@ mod tests {
         );
         assert_eq!(found(b"a\t1", None).unwrap().notes.len(), 1);
         assert_eq!(found(b"", None).unwrap().bytes, 0);
-        let said = found(b"a\0\t\x001\0\n\0", None).unwrap_err().to_string();
-        assert!(said.contains("--encoding utf-16le"), "{said}");
+        let message = found(b"a\0\t\x001\0\n\0", None).unwrap_err().to_string();
+        assert!(message.contains("--encoding utf-16le"), "{message}");
         assert!(found(b"a\t1\nb", None).is_err());
     }
 
     #[test]
-    fn a_long_stream_is_judged_by_its_beginning() {
+    fn only_the_head_of_a_long_stream_is_examined() {
         let line = "k\tvalue\n";
         let mut text = line.repeat((17 << 20) / line.len());
         text.push_str("no record\n");
         let source = Source::stream(std::io::Cursor::new(text)).unwrap();
-        assert!(!source.is_whole());
-        let found = find(&source, "f", &Told::default()).unwrap();
-        assert_eq!((found.form, found.notes.len()), (Form::plain(), 0));
+        assert!(!source.is_complete());
+        let found = find(&source, "f", &FormatArgs::default()).unwrap();
+        assert_eq!((found.form, found.notes.len()), (FileFormat::plain(), 0));
     }
 }

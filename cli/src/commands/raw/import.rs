@@ -2,7 +2,7 @@
 //!
 //! The input is validated first ([`super::form`]). Records are then sent in batches of
 //! [`BATCH_RECORDS`], with up to [`IN_FLIGHT_MAX`] in flight. The checkpoint advances when the
-//! oldest batch is acknowledged. It is saved to `FILE.progress` every [`MARK_INTERVAL`], and that
+//! oldest batch is acknowledged. It is saved to `FILE.progress` every [`CHECKPOINT_INTERVAL`], and that
 //! file is removed on success.
 //!
 //! - Every record before the checkpoint is stored. The checkpoint never passes a failed batch, even
@@ -16,11 +16,11 @@
 //! many lines were imported. A stream cannot be resumed, and an invalid line beyond its buffered
 //! beginning is found only after the preceding records were written.
 
-use super::form::{Found, Told, find};
+use super::form::{Detected, FormatArgs, find};
 use super::source::Source;
-use super::tsv::{Form, Position, Record, Records};
-use crate::failure::{Context, Failure, Outcome};
-use crate::output::say;
+use super::tsv::{FileFormat, Position, Record, Records};
+use crate::failure::{CliError, CliResult, Context};
+use crate::output::print_line;
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
@@ -40,7 +40,7 @@ const BATCH_BYTES: usize = 256 << 10;
 /// The maximum number of batches in flight.
 const IN_FLIGHT_MAX: usize = 16;
 /// The minimum time between writes of the checkpoint file.
-const MARK_INTERVAL: Duration = Duration::from_millis(200);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(200);
 /// The format version of the checkpoint file.
 const FORMAT: u64 = 1;
 
@@ -52,7 +52,7 @@ pub(super) struct Target {
 }
 
 /// Imports a file, or standard input if `file` is `-`.
-pub(super) async fn run(target: Target, file: &Path, told: &Told) -> Outcome {
+pub(super) async fn run(target: Target, file: &Path, overrides: &FormatArgs) -> CliResult {
     let is_input = file == Path::new("-");
     let (name, mut source) = match is_input {
         true => {
@@ -62,22 +62,22 @@ pub(super) async fn run(target: Target, file: &Path, told: &Told) -> Outcome {
         }
         false => (file.display().to_string(), Source::open(file)?),
     };
-    let found = find(&source, &name, told).context("nothing was imported")?;
-    let Found { form, bytes, notes } = found;
+    let found = find(&source, &name, overrides).context("nothing was imported")?;
+    let Detected { form, bytes, notes } = found;
     notes.iter().for_each(|note| eprintln!("yadkv: {note}"));
-    let mark = match &source {
-        Source::File(_) => Some(Mark::beside(file, target.name.clone(), form)),
+    let checkpoint = match &source {
+        Source::File(_) => Some(Checkpoint::next_to(file, target.name.clone(), form)),
         Source::Stream { .. } => None,
     };
-    let bar = match source.is_whole() {
+    let bar = match source.is_complete() {
         true => ProgressBar::new(bytes),
         false => ProgressBar::no_length(),
     };
-    let records = match &mark {
-        Some(mark) => {
-            let open = || Records::new(source.look().context(&name)?, name.clone(), form);
+    let records = match &checkpoint {
+        Some(checkpoint) => {
+            let open = || Records::new(source.peek().context(&name)?, name.clone(), form);
             let mut records = open()?;
-            match mark.go_on(&mut records)? {
+            match checkpoint.resume(&mut records)? {
                 true => records,
                 false => open()?,
             }
@@ -85,7 +85,7 @@ pub(super) async fn run(target: Target, file: &Path, told: &Told) -> Outcome {
         None => Records::new(source.read().context(&name)?, name.clone(), form)?,
     };
     bar.set_position(records.position().offset);
-    Import::new(target, records, mark, bar).run().await
+    Import::new(target, records, checkpoint, bar).run().await
 }
 
 /// A batch in flight.
@@ -100,9 +100,9 @@ struct Batch {
 struct Import<R> {
     target: Target,
     records: Records<R>,
-    mark: Option<Mark>,
+    checkpoint: Option<Checkpoint>,
     bar: ProgressBar,
-    under_way: VecDeque<Batch>,
+    in_flight: VecDeque<Batch>,
     /// The keys of all batches in flight.
     keys: HashSet<Bytes>,
     /// The number of lines sent.
@@ -113,11 +113,16 @@ struct Import<R> {
     reached: Position,
     /// Set once a batch has failed. Later batches may succeed, but must not advance `reached`.
     broken: bool,
-    marked_at: Instant,
+    checkpointed_at: Instant,
 }
 
 impl<R: BufRead> Import<R> {
-    fn new(target: Target, records: Records<R>, mark: Option<Mark>, bar: ProgressBar) -> Self {
+    fn new(
+        target: Target,
+        records: Records<R>,
+        checkpoint: Option<Checkpoint>,
+        bar: ProgressBar,
+    ) -> Self {
         let template = "{bar:40} {bytes}/{total_bytes}, {binary_bytes_per_sec}, {eta} left";
         // The template is constant, and the default style is an acceptable fallback.
         if let Ok(style) = ProgressStyle::with_template(template) {
@@ -129,16 +134,16 @@ impl<R: BufRead> Import<R> {
             count: 0,
             reached: records.position().clone(),
             records,
-            mark,
+            checkpoint,
             bar,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             keys: HashSet::new(),
             broken: false,
-            marked_at: Instant::now(),
+            checkpointed_at: Instant::now(),
         }
     }
 
-    async fn run(mut self) -> Outcome {
+    async fn run(mut self) -> CliResult {
         let imported = self.import().await;
         // In-flight batches may still succeed, and then a resumed import can skip them.
         let drained = self.wait_for_all().await;
@@ -146,25 +151,27 @@ impl<R: BufRead> Import<R> {
         let (line, count) = (self.reached.line, self.count);
         match imported.and(drained) {
             Ok(()) => {
-                self.mark.as_ref().map_or(Ok(()), Mark::remove)?;
-                say(format_args!("{count} records imported"))
+                self.checkpoint
+                    .as_ref()
+                    .map_or(Ok(()), Checkpoint::remove)?;
+                print_line(format_args!("{count} records imported"))
             }
             Err(failure) => {
-                let next = match &self.mark {
-                    Some(mark) => {
-                        mark.write(&self.reached)?;
+                let next = match &self.checkpoint {
+                    Some(checkpoint) => {
+                        checkpoint.write(&self.reached)?;
                         "run the same command to resume"
                     }
                     None => "omit them when you retry",
                 };
-                Err(Failure(format!(
+                Err(CliError(format!(
                     "{failure}; the first {line} lines are imported; {next}"
                 )))
             }
         }
     }
 
-    async fn import(&mut self) -> Outcome {
+    async fn import(&mut self) -> CliResult {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         loop {
             let record = match self.records.next() {
@@ -184,12 +191,12 @@ impl<R: BufRead> Import<R> {
         }
     }
 
-    async fn send(&mut self, batch: Vec<Record>) -> Outcome {
+    async fn send(&mut self, batch: Vec<Record>) -> CliResult {
         if batch.is_empty() {
             return Ok(());
         }
         let named_twice = |keys: &HashSet<Bytes>| batch.iter().any(|one| keys.contains(&one.key));
-        while self.under_way.len() >= IN_FLIGHT_MAX || named_twice(&self.keys) {
+        while self.in_flight.len() >= IN_FLIGHT_MAX || named_twice(&self.keys) {
             self.wait_for_one().await?;
         }
         let keys: Vec<_> = batch.iter().map(|record| record.key.clone()).collect();
@@ -202,7 +209,7 @@ impl<R: BufRead> Import<R> {
             let pairs = batch.into_iter().map(|record| (record.key, record.value));
             raw.batch_put(pairs).await
         };
-        self.under_way.push_back(Batch {
+        self.in_flight.push_back(Batch {
             sent: tokio::spawn(put),
             keys,
             first_line,
@@ -212,17 +219,17 @@ impl<R: BufRead> Import<R> {
     }
 
     /// Waits for all in-flight batches and returns the first error.
-    async fn wait_for_all(&mut self) -> Outcome {
+    async fn wait_for_all(&mut self) -> CliResult {
         let mut all = Ok(());
-        while !self.under_way.is_empty() {
+        while !self.in_flight.is_empty() {
             all = all.and(self.wait_for_one().await);
         }
         all
     }
 
     /// Waits for the oldest batch.
-    async fn wait_for_one(&mut self) -> Outcome {
-        let Some(batch) = self.under_way.pop_front() else {
+    async fn wait_for_one(&mut self) -> CliResult {
+        let Some(batch) = self.in_flight.pop_front() else {
             return Ok(());
         };
         let place = format!("lines {} to {}", batch.first_line, batch.end.line);
@@ -241,45 +248,45 @@ impl<R: BufRead> Import<R> {
         self.reached = batch.end;
         self.count += batch.keys.len() as u64;
         self.bar.set_position(self.reached.offset);
-        if let Some(mark) = &self.mark
-            && self.marked_at.elapsed() >= MARK_INTERVAL
+        if let Some(checkpoint) = &self.checkpoint
+            && self.checkpointed_at.elapsed() >= CHECKPOINT_INTERVAL
         {
-            mark.write(&self.reached)?;
-            self.marked_at = Instant::now();
+            checkpoint.write(&self.reached)?;
+            self.checkpointed_at = Instant::now();
         }
         Ok(())
     }
 }
 
 /// The file that records where an interrupted import resumes.
-struct Mark {
+struct Checkpoint {
     path: PathBuf,
     target: String,
     /// A description of the input format, or `None` for the export format.
     form: Option<String>,
 }
 
-impl Mark {
-    fn beside(file: &Path, target: String, form: Form) -> Self {
+impl Checkpoint {
+    fn next_to(file: &Path, target: String, form: FileFormat) -> Self {
         let mut path = OsString::from(file);
         path.push(".progress");
         let words = format!("{}, quotes removed: {}", form.charset, form.quoted);
         Self {
             path: path.into(),
             target,
-            form: (form != Form::plain()).then_some(words),
+            form: (form != FileFormat::plain()).then_some(words),
         }
     }
 
     /// Skips the records that are already imported. Returns false if the import must restart from
     /// the beginning.
-    fn go_on<R: BufRead>(&self, records: &mut Records<R>) -> Outcome<bool> {
+    fn resume<R: BufRead>(&self, records: &mut Records<R>) -> CliResult<bool> {
         let name = self.path.display().to_string();
         let text = match fs::read_to_string(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
             text => text.context(&name)?,
         };
-        let anew = |reason: &str| {
+        let start_over = |reason: &str| {
             eprintln!("yadkv: {name}: {reason}: starting over");
             Ok(false)
         };
@@ -287,19 +294,21 @@ impl Mark {
         let number = |field: &str| read[field].as_u64();
         let fields = (number("line"), number("offset"), number("sum"));
         let (Some(line), Some(offset), Some(sum)) = fields else {
-            return anew("the checkpoint is corrupt");
+            return start_over("the checkpoint is corrupt");
         };
         if read["target"] != self.target {
             let reason = "belongs to an import into another cluster or key space";
-            return Err(Failure(format!("{name} {reason}: remove it to start over")));
+            return Err(CliError(format!(
+                "{name} {reason}: remove it to start over"
+            )));
         }
         if number("format") != Some(FORMAT) || read["form"] != json!(self.form) {
-            return anew("the input format has changed");
+            return start_over("the input format has changed");
         }
         records.skip(line, offset)?;
         let here = records.position();
         if here.offset != offset || u64::from(here.sum()) != sum {
-            return anew(&format!("the first {line} lines have changed"));
+            return start_over(&format!("the first {line} lines have changed"));
         }
         if line > 0 {
             eprintln!("yadkv: resuming after line {line} (remove {name} to start over)");
@@ -308,8 +317,8 @@ impl Mark {
     }
 
     /// Saves the checkpoint with an atomic rename, because a truncated file would be useless.
-    fn write(&self, reached: &Position) -> Outcome {
-        let mark = json!({
+    fn write(&self, reached: &Position) -> CliResult {
+        let checkpoint = json!({
             "format": FORMAT,
             "target": self.target,
             "form": self.form,
@@ -319,11 +328,11 @@ impl Mark {
         });
         let mut new = OsString::from(&self.path);
         new.push(".new");
-        fs::write(&new, mark.to_string()).context(self.path.display())?;
+        fs::write(&new, checkpoint.to_string()).context(self.path.display())?;
         fs::rename(&new, &self.path).context(self.path.display())
     }
 
-    fn remove(&self) -> Outcome {
+    fn remove(&self) -> CliResult {
         match fs::remove_file(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed.context(self.path.display()),
@@ -339,53 +348,57 @@ mod tests {
     const TEXT: &[u8] = b"a\t1\nb\t2\nc\t3\n";
 
     fn records(text: &'static [u8]) -> Records<&'static [u8]> {
-        Records::new(text, "f".into(), Form::plain()).unwrap()
+        Records::new(text, "f".into(), FileFormat::plain()).unwrap()
     }
 
     #[test]
-    fn a_mark_counts_for_its_own_text_and_target_only() {
+    fn checkpoint_requires_the_same_input_and_target() {
         let folder = tempfile::tempdir().unwrap();
-        let beside =
-            |target: &str, form| Mark::beside(&folder.path().join("f"), target.into(), form);
-        let mark = beside("cluster 7", Form::plain());
+        let next_to =
+            |target: &str, form| Checkpoint::next_to(&folder.path().join("f"), target.into(), form);
+        let checkpoint = next_to("cluster 7", FileFormat::plain());
         let mut whole = records(TEXT);
-        assert!(mark.go_on(&mut whole).unwrap());
+        assert!(checkpoint.resume(&mut whole).unwrap());
         assert_eq!(whole.position().line, 0, "there is no checkpoint yet");
         whole.next().unwrap();
-        mark.write(whole.position()).unwrap();
+        checkpoint.write(whole.position()).unwrap();
         let mut again = records(TEXT);
-        assert!(mark.go_on(&mut again).unwrap());
+        assert!(checkpoint.resume(&mut again).unwrap());
         assert_eq!(&*again.next().unwrap().unwrap().key, b"b");
-        assert!(!mark.go_on(&mut records(b"A\t1\nb\t2\n")).unwrap());
-        assert!(!mark.go_on(&mut records(b"a")).unwrap());
-        let other = beside("cluster 8", Form::plain());
-        let said = other.go_on(&mut records(TEXT)).unwrap_err().to_string();
-        assert!(said.contains("remove"), "{said}");
-        let quoted = Form {
+        assert!(!checkpoint.resume(&mut records(b"A\t1\nb\t2\n")).unwrap());
+        assert!(!checkpoint.resume(&mut records(b"a")).unwrap());
+        let other = next_to("cluster 8", FileFormat::plain());
+        let message = other.resume(&mut records(TEXT)).unwrap_err().to_string();
+        assert!(message.contains("remove"), "{message}");
+        let quoted = FileFormat {
             quoted: true,
-            ..Form::plain()
+            ..FileFormat::plain()
         };
         assert!(
-            !beside("cluster 7", quoted)
-                .go_on(&mut records(TEXT))
+            !next_to("cluster 7", quoted)
+                .resume(&mut records(TEXT))
                 .unwrap()
         );
-        fs::write(&mark.path, "{").unwrap();
-        assert!(!mark.go_on(&mut records(TEXT)).unwrap());
-        mark.remove().unwrap();
-        assert!(mark.go_on(&mut records(TEXT)).unwrap());
+        fs::write(&checkpoint.path, "{").unwrap();
+        assert!(!checkpoint.resume(&mut records(TEXT)).unwrap());
+        checkpoint.remove().unwrap();
+        assert!(checkpoint.resume(&mut records(TEXT)).unwrap());
     }
 
     #[test]
-    fn a_mark_of_the_release_before_counts() {
+    fn checkpoint_of_the_previous_release_is_accepted() {
         let folder = tempfile::tempdir().unwrap();
-        let mark = Mark::beside(&folder.path().join("f"), "cluster 7".into(), Form::plain());
+        let checkpoint = Checkpoint::next_to(
+            &folder.path().join("f"),
+            "cluster 7".into(),
+            FileFormat::plain(),
+        );
         let before = json!({
             "format": 1, "target": "cluster 7", "line": 1, "offset": 4, "sum": crc32fast::hash(b"a\t1\n"),
         });
-        fs::write(&mark.path, before.to_string()).unwrap();
+        fs::write(&checkpoint.path, before.to_string()).unwrap();
         let mut all = records(TEXT);
-        assert!(mark.go_on(&mut all).unwrap());
+        assert!(checkpoint.resume(&mut all).unwrap());
         assert_eq!(&*all.next().unwrap().unwrap().key, b"b");
     }
 }

@@ -14,20 +14,20 @@ mod source;
 mod tsv;
 pub(crate) mod value;
 
-use super::{Servers, SpaceArgs};
-use crate::failure::{Context, Failure, Outcome};
-use crate::output::{say, still_read};
+use super::{Endpoints, KeyspaceArgs};
+use crate::failure::{CliError, CliResult, Context};
+use crate::output::{ignore_broken_pipe, print_line};
 use crate::text::{show, unescape, unescape_bytes};
 use crate::tls::TlsArgs;
 use clap::{Args, Subcommand};
-use form::Told;
+use form::FormatArgs;
 use futures::StreamExt;
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 use tsv::line;
-use value::Typed;
+use value::EscapeArgs;
 use yadkv_client::RawClient;
 use yadkv_client::raw::{ScanOptions, Ttl};
 
@@ -44,7 +44,7 @@ pub(crate) struct RawArgs {
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
-    space: SpaceArgs,
+    space: KeyspaceArgs,
     #[command(subcommand)]
     command: RawCommand,
 }
@@ -71,7 +71,7 @@ enum RawCommand {
         #[arg(long, conflicts_with_all = ["value", "escaped"])]
         file: Option<PathBuf>,
         #[command(flatten)]
-        typed: Typed,
+        typed: EscapeArgs,
         /// Expire the key after this many seconds; 0 means never.
         #[arg(long, default_value_t = 0)]
         ttl: u64,
@@ -115,7 +115,7 @@ enum RawCommand {
         #[arg(long)]
         absent: bool,
         #[command(flatten)]
-        typed: Typed,
+        typed: EscapeArgs,
     },
     /// Print a key's remaining TTL in seconds, or 0 if it never expires.
     Ttl {
@@ -137,7 +137,7 @@ enum RawCommand {
         /// Read this file, or standard input for `-`.
         file: PathBuf,
         #[command(flatten)]
-        told: Told,
+        overrides: FormatArgs,
     },
     /// Export the pairs with START <= key < END as tab-separated lines. The export is not a
     /// point-in-time snapshot if other clients are writing.
@@ -155,15 +155,15 @@ enum RawCommand {
     },
 }
 
-pub(crate) async fn run(args: RawArgs) -> Outcome {
-    let pd = Servers::new(&args.pd, args.tls.files()?)?;
+pub(crate) async fn run(args: RawArgs) -> CliResult {
+    let pd = Endpoints::new(&args.pd, args.tls.files()?)?;
     let client = pd.connect(args.space.api()?).await?;
     let raw = client.raw();
     let name = format!("cluster {}, {}", client.cluster_id(), args.space.name());
     match args.command {
-        RawCommand::Get { key, raw: as_it_is } => {
+        RawCommand::Get { key, raw: verbatim } => {
             let value = raw.get(unescape(&key)?).await.context(&key)?;
-            value::print(&value.ok_or_else(|| not_found(&key))?, as_it_is)?;
+            value::print(&value.ok_or_else(|| not_found(&key))?, verbatim)?;
         }
         RawCommand::Put {
             key,
@@ -201,14 +201,14 @@ pub(crate) async fn run(args: RawArgs) -> Outcome {
         } => {
             cas(&raw, &key, (old, new, absent), typed).await?;
         }
-        RawCommand::Ttl { key } => say(ttl_s(&raw, &key).await?)?,
+        RawCommand::Ttl { key } => print_line(ttl_s(&raw, &key).await?)?,
         RawCommand::DeleteRange { start, end } => {
             raw.delete_range(unescape(&start)?, unescape(&end)?)
                 .await
                 .context("delete-range")?;
         }
-        RawCommand::Import { file, told } => {
-            import::run(import::Target { raw, name }, &file, &told).await?;
+        RawCommand::Import { file, overrides } => {
+            import::run(import::Target { raw, name }, &file, &overrides).await?;
         }
         RawCommand::Export { start, end, out } => {
             let (start, end, target) = (unescape(&start)?, unescape(&end)?, name);
@@ -217,7 +217,7 @@ pub(crate) async fn run(args: RawArgs) -> Outcome {
         }
         RawCommand::Checksum => {
             let sum = raw.checksum("", "").await.context("checksum")?;
-            say(format_args!(
+            print_line(format_args!(
                 "{:016x}\t{}\t{}",
                 sum.checksum, sum.total_kvs, sum.total_bytes
             ))?;
@@ -230,8 +230,8 @@ async fn cas(
     raw: &RawClient,
     key: &str,
     (old, new, absent): (OsString, Option<OsString>, bool),
-    typed: Typed,
-) -> Outcome {
+    typed: EscapeArgs,
+) -> CliResult {
     // With --absent the last argument is the new value, and an OLD before it is ignored.
     let (old, new) = match (new, absent) {
         (Some(new), false) => (Some(old), new),
@@ -248,7 +248,7 @@ async fn cas(
         return Ok(());
     }
     let Some(present) = swap.previous else {
-        return Err(Failure(format!(
+        return Err(CliError(format!(
             "{key}: not swapped, the key does not exist"
         )));
     };
@@ -259,13 +259,13 @@ async fn cas(
         false => "",
     };
     let present = show(&present);
-    Err(Failure(format!(
+    Err(CliError(format!(
         "{key}: not swapped, the current value is {present}{help}"
     )))
 }
 
 /// Returns the remaining TTL in seconds, or 0 if the key never expires.
-async fn ttl_s(raw: &RawClient, key: &str) -> Outcome<u64> {
+async fn ttl_s(raw: &RawClient, key: &str) -> CliResult<u64> {
     match raw.ttl(unescape(key)?).await.context(key)? {
         None => Err(not_found(key)),
         Some(Ttl::Forever) => Ok(0),
@@ -273,7 +273,7 @@ async fn ttl_s(raw: &RawClient, key: &str) -> Outcome<u64> {
     }
 }
 
-async fn scan(raw: &RawClient, start: Vec<u8>, end: Vec<u8>, options: ScanOptions) -> Outcome {
+async fn scan(raw: &RawClient, start: Vec<u8>, end: Vec<u8>, options: ScanOptions) -> CliResult {
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let keys_only = options.keys_only;
     let mut pairs = std::pin::pin!(raw.scan(start, end, options));
@@ -284,13 +284,13 @@ async fn scan(raw: &RawClient, start: Vec<u8>, end: Vec<u8>, options: ScanOption
         } else {
             writeln!(out, "{}", line(&pair.key, &pair.value))
         };
-        if !still_read(written)? {
+        if !ignore_broken_pipe(written)? {
             return Ok(());
         }
     }
-    still_read(out.flush()).map(|_| ())
+    ignore_broken_pipe(out.flush()).map(|_| ())
 }
 
-fn not_found(key: &str) -> Failure {
-    Failure(format!("{key}: not found"))
+fn not_found(key: &str) -> CliError {
+    CliError(format!("{key}: not found"))
 }

@@ -7,8 +7,8 @@
 //! After a power loss the data file may contain garbage, so it is truncated at the first line that
 //! an export could not have written.
 
-use super::tsv::{Form, Records, line};
-use crate::failure::{Context, Failure, Outcome};
+use super::tsv::{FileFormat, Records, line};
+use crate::failure::{CliError, CliResult, Context};
 use crate::text::escape;
 use serde_json::{Value, json};
 use std::ffi::OsString;
@@ -23,7 +23,7 @@ const FORMAT: u64 = 1;
 /// An older partial export is discarded, because it misses every write since the interruption.
 const AGE_MAX: Duration = Duration::from_secs(3600);
 /// The number of records that are parsed to recognise an existing file as an export.
-const LOOK_RECORDS: usize = 1000;
+const SAMPLE_RECORDS: usize = 1000;
 
 /// The exported key range.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ pub(super) struct Range {
 }
 
 impl Range {
-    pub(super) fn borders(&self) -> (Vec<u8>, Vec<u8>) {
+    pub(super) fn bounds(&self) -> (Vec<u8>, Vec<u8>) {
         (self.start.clone(), self.end.clone())
     }
 
@@ -56,10 +56,10 @@ pub(super) struct Partial {
     /// The path of the range file.
     range: PathBuf,
     /// The path of the finished export.
-    place: PathBuf,
+    destination: PathBuf,
 }
 
-fn beside(file: &Path, ending: &str) -> PathBuf {
+fn next_to(file: &Path, ending: &str) -> PathBuf {
     let mut path = OsString::from(file);
     path.push(ending);
     path.into()
@@ -69,9 +69,9 @@ fn beside(file: &Path, ending: &str) -> PathBuf {
 ///
 /// Earlier releases left a file that ends in mid-line when they were interrupted. Such a file is
 /// kept under another name.
-pub(super) fn make_way(place: &Path) -> Outcome {
-    let name = place.display();
-    let Ok(mut file) = File::open(place) else {
+pub(super) fn check_destination(destination: &Path) -> CliResult {
+    let name = destination.display();
+    let Ok(mut file) = File::open(destination) else {
         return Ok(());
     };
     let bytes = file.metadata().context(&name)?.len();
@@ -81,32 +81,32 @@ pub(super) fn make_way(place: &Path) -> Outcome {
         file.read_exact(&mut last).context(&name)?;
         file.rewind().context(&name)?;
     }
-    let is_cut = last != [b'\n'];
-    let mut records = Records::new(BufReader::new(file), name.to_string(), Form::plain())?;
-    for _ in 0..LOOK_RECORDS {
+    let is_truncated = last != [b'\n'];
+    let mut records = Records::new(BufReader::new(file), name.to_string(), FileFormat::plain())?;
+    for _ in 0..SAMPLE_RECORDS {
         match records.next() {
             Ok(Some(_)) => {}
             Ok(None) => break,
-            Err(_) if is_cut && records.is_at_end() => break,
+            Err(_) if is_truncated && records.is_at_end() => break,
             Err(failure) => {
-                return Err(Failure(format!(
+                return Err(CliError(format!(
                     "{failure}: refusing to replace a file that is not an export: choose another file"
                 )));
             }
         }
     }
-    if !is_cut {
+    if !is_truncated {
         return Ok(());
     }
-    let kept = beside(place, ".interrupted");
+    let kept = next_to(destination, ".interrupted");
     if kept.exists() {
         let reason = "ends in the middle of a line, and its backup name is already in use";
-        return Err(Failure(format!(
+        return Err(CliError(format!(
             "{name} {reason}: move {} away",
             kept.display()
         )));
     }
-    fs::rename(place, &kept).context(&name)?;
+    fs::rename(destination, &kept).context(&name)?;
     eprintln!(
         "yadkv: {name} ended in the middle of a line: keeping it as {} and starting over",
         kept.display()
@@ -117,8 +117,8 @@ pub(super) fn make_way(place: &Path) -> Outcome {
 impl Partial {
     /// Opens or creates the partial file for a destination. Content from another range is
     /// discarded.
-    pub(super) fn open(place: &Path, range: &Range) -> Outcome<Self> {
-        let path = beside(place, ".partial");
+    pub(super) fn open(destination: &Path, range: &Range) -> CliResult<Self> {
+        let path = next_to(destination, ".partial");
         let name = path.display().to_string();
         let file = File::options()
             .read(true)
@@ -133,17 +133,17 @@ impl Partial {
         let is_here = fs::metadata(&path).is_ok_and(|here| here.ino() == known.ino());
         if is_taken || !is_here {
             let reason = "another export is writing it: wait for it, or choose another file";
-            return Err(Failure(format!("{name}: {reason}")));
+            return Err(CliError(format!("{name}: {reason}")));
         }
-        if let Ok(before) = place.metadata() {
+        if let Ok(before) = destination.metadata() {
             // The new export must not be more widely readable than the one it replaces.
             file.set_permissions(before.permissions()).context(&name)?;
         }
         let partial = Self {
             file,
-            range: beside(&path, ".json"),
+            range: next_to(&path, ".json"),
             path,
-            place: place.to_owned(),
+            destination: destination.to_owned(),
         };
         let written = fs::read_to_string(&partial.range).unwrap_or_default();
         let written: Value = serde_json::from_str(&written).unwrap_or_default();
@@ -165,9 +165,13 @@ impl Partial {
     }
 
     /// Seeks past the valid records, and returns their count and the key to resume from.
-    pub(super) fn begun(&mut self) -> Outcome<(u64, Option<Vec<u8>>)> {
+    pub(super) fn resume(&mut self) -> CliResult<(u64, Option<Vec<u8>>)> {
         let name = self.path.display().to_string();
-        let mut records = Records::new(BufReader::new(&self.file), name.clone(), Form::plain())?;
+        let mut records = Records::new(
+            BufReader::new(&self.file),
+            name.clone(),
+            FileFormat::plain(),
+        )?;
         let (mut count, mut end, mut last) = (0, 0, None);
         while let Ok(Some(record)) = records.next() {
             let written = line(&record.key, &record.value) + "\n";
@@ -194,14 +198,14 @@ impl Partial {
     }
 
     /// Syncs the completed export and renames it to the destination.
-    pub(super) fn finish(self) -> Outcome {
-        let name = self.place.display();
+    pub(super) fn finish(self) -> CliResult {
+        let name = self.destination.display();
         self.file.sync_all().context(&name)?;
-        let is_replaced = self.place.exists();
-        fs::rename(&self.path, &self.place).context(&name)?;
+        let is_replaced = self.destination.exists();
+        fs::rename(&self.path, &self.destination).context(&name)?;
         fs::remove_file(&self.range).context(self.range.display())?;
         let folder = self
-            .place
+            .destination
             .parent()
             .filter(|folder| *folder != Path::new(""));
         let folder =
@@ -231,76 +235,84 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_range_is_gone_on_with() {
+    fn only_the_same_range_is_resumed() {
         let folder = tempfile::tempdir().unwrap();
-        let place = folder.path().join("out.tsv");
-        fs::write(&place, "before\t1\n").unwrap();
-        let begun = |range: &Range| Partial::open(&place, range).unwrap().begun().unwrap();
+        let destination = folder.path().join("out.tsv");
+        fs::write(&destination, "before\t1\n").unwrap();
+        let resume = |range: &Range| {
+            Partial::open(&destination, range)
+                .unwrap()
+                .resume()
+                .unwrap()
+        };
         let write = |text: &str| {
-            let partial = Partial::open(&place, &range("a")).unwrap();
+            let partial = Partial::open(&destination, &range("a")).unwrap();
             partial.file.set_len(0).unwrap();
             partial.file().write_all(text.as_bytes()).unwrap();
         };
-        assert_eq!(begun(&range("a")), (0, None));
+        assert_eq!(resume(&range("a")), (0, None));
         write("a\t1\nb\t2\nc\\x0");
-        assert_eq!(begun(&range("a")), (2, Some(b"b\0".to_vec())));
+        assert_eq!(resume(&range("a")), (2, Some(b"b\0".to_vec())));
         // A lost disk page leaves zeros with valid data after them.
         write("a\t1\nb\t\0\0\0\nc\t3\n");
-        assert_eq!(begun(&range("a")), (1, Some(b"a\0".to_vec())));
-        assert_eq!(begun(&range("b")), (0, None));
-        assert_eq!(begun(&range("a")), (0, None), "the content was discarded");
+        assert_eq!(resume(&range("a")), (1, Some(b"a\0".to_vec())));
+        assert_eq!(resume(&range("b")), (0, None));
+        assert_eq!(resume(&range("a")), (0, None), "the content was discarded");
         let mut other = range("a");
         write("a\t1\n");
         let old = std::time::SystemTime::now() - 2 * AGE_MAX;
-        let partial = Partial::open(&place, &range("a")).unwrap();
+        let partial = Partial::open(&destination, &range("a")).unwrap();
         partial.file.set_modified(old).unwrap();
         drop(partial);
-        assert_eq!(begun(&range("a")), (0, None), "the file is too old");
+        assert_eq!(resume(&range("a")), (0, None), "the file is too old");
         write("a\t1\n");
         other.target = "cluster 8".into();
-        assert_eq!(begun(&other), (0, None));
-        assert_eq!(fs::read_to_string(&place).unwrap(), "before\t1\n");
+        assert_eq!(resume(&other), (0, None));
+        assert_eq!(fs::read_to_string(&destination).unwrap(), "before\t1\n");
     }
 
     #[test]
-    fn the_whole_takes_the_place_of_the_one_from_before() {
+    fn finished_export_replaces_the_previous_one() {
         let folder = tempfile::tempdir().unwrap();
-        let place = folder.path().join("out.tsv");
-        fs::write(&place, "before\t1\n").unwrap();
-        fs::set_permissions(&place, Permissions::from_mode(0o600)).unwrap();
-        let partial = Partial::open(&place, &range("a")).unwrap();
-        let second = Partial::open(&place, &range("a")).err().unwrap();
+        let destination = folder.path().join("out.tsv");
+        fs::write(&destination, "before\t1\n").unwrap();
+        fs::set_permissions(&destination, Permissions::from_mode(0o600)).unwrap();
+        let partial = Partial::open(&destination, &range("a")).unwrap();
+        let second = Partial::open(&destination, &range("a")).err().unwrap();
         assert!(second.to_string().contains("another export"), "{second}");
         partial.file().write_all(b"a\t1\n").unwrap();
         partial.finish().unwrap();
-        assert_eq!(fs::read_to_string(&place).unwrap(), "a\t1\n");
-        assert_eq!(place.metadata().unwrap().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_to_string(&destination).unwrap(), "a\t1\n");
+        assert_eq!(destination.metadata().unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     }
 
     #[test]
-    fn what_is_no_export_is_left_alone() {
+    fn other_files_are_not_overwritten() {
         let folder = tempfile::tempdir().unwrap();
-        let place = folder.path().join("out.tsv");
-        make_way(&place).unwrap();
+        let destination = folder.path().join("out.tsv");
+        check_destination(&destination).unwrap();
         for whole in ["", "a\t1\nb\t2\n"] {
-            fs::write(&place, whole).unwrap();
-            make_way(&place).unwrap();
-            assert_eq!(fs::read_to_string(&place).unwrap(), whole);
+            fs::write(&destination, whole).unwrap();
+            check_destination(&destination).unwrap();
+            assert_eq!(fs::read_to_string(&destination).unwrap(), whole);
         }
         for other in ["a\t1\nsomething else\nmore\n", "notes\n", "two\nlines"] {
-            fs::write(&place, other).unwrap();
-            assert!(make_way(&place).is_err(), "{other}");
-            assert_eq!(fs::read_to_string(&place).unwrap(), other);
+            fs::write(&destination, other).unwrap();
+            assert!(check_destination(&destination).is_err(), "{other}");
+            assert_eq!(fs::read_to_string(&destination).unwrap(), other);
         }
         // An export that an earlier release left incomplete.
         let cut = "a\t1\nb\t2\nc\\x0";
-        fs::write(&place, cut).unwrap();
-        make_way(&place).unwrap();
-        assert!(!place.exists());
+        fs::write(&destination, cut).unwrap();
+        check_destination(&destination).unwrap();
+        assert!(!destination.exists());
         let kept = folder.path().join("out.tsv.interrupted");
         assert_eq!(fs::read_to_string(&kept).unwrap(), cut);
-        fs::write(&place, cut).unwrap();
-        assert!(make_way(&place).is_err(), "the backup name is in use");
+        fs::write(&destination, cut).unwrap();
+        assert!(
+            check_destination(&destination).is_err(),
+            "the backup name is in use"
+        );
     }
 }

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_around_fields_are_taken_away() {
+    fn enclosing_quotes_are_removed() {
         for (lines, fields) in [
             (&["\"a\"\t\"{\"\"n\"\":1}\"\n"][..], ["a", "{\"n\":1}"]),
             (&["a\t5\" disk\r\n"], ["a", "5\" disk"]),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_are_told_apart() {
+    fn classifies_quoting() {
         for (field, quoting) in [
             ("a\"b\"", Quoting::None),
             ("\"\"", Quoting::Simple),

@@ -3,7 +3,7 @@
 //! The first [`HEAD_BYTES`] of a stream are buffered, so that its format can be detected before
 //! anything is imported. The rest is validated as it is read.
 
-use crate::failure::{Context, Outcome};
+use crate::failure::{CliResult, Context};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek};
 use std::path::Path;
@@ -22,7 +22,7 @@ pub(super) enum Source {
 
 impl Source {
     /// Opens a path. Anything other than a regular file is treated as a stream.
-    pub(super) fn open(path: &Path) -> Outcome<Self> {
+    pub(super) fn open(path: &Path) -> CliResult<Self> {
         let name = path.display();
         let file = File::open(path).context(&name)?;
         match file.metadata().context(&name)?.is_file() {
@@ -44,12 +44,12 @@ impl Source {
     }
 
     /// Returns whether the whole input can be read repeatedly.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         !matches!(self, Self::Stream { rest: Some(_), .. })
     }
 
     /// Returns a reader over the part of the input that can be read repeatedly.
-    pub(super) fn look(&self) -> std::io::Result<Box<dyn BufRead + '_>> {
+    pub(super) fn peek(&self) -> std::io::Result<Box<dyn BufRead + '_>> {
         Ok(match self {
             Self::File(file) => {
                 let mut file: &File = file;
@@ -66,7 +66,7 @@ impl Source {
             Self::Stream { rest, .. } => rest.take(),
             Self::File(_) => None,
         };
-        let head = self.look()?;
+        let head = self.peek()?;
         Ok(match rest {
             Some(rest) => Box::new(head.chain(BufReader::new(rest))),
             None => head,

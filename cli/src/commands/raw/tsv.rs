@@ -10,7 +10,7 @@
 
 use super::decode::{Charset, Decoded};
 use super::quoted::{Quoted, Quoting, content};
-use crate::failure::{Context, Failure, Outcome};
+use crate::failure::{CliError, CliResult, Context};
 use crate::text::{self, show};
 use bytes::Bytes;
 use std::io::{BufRead, Read};
@@ -44,7 +44,7 @@ pub(super) fn line(key: &[u8], value: &[u8]) -> String {
 
 /// The format of an import file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Form {
+pub(super) struct FileFormat {
     pub(super) charset: Charset,
     /// The last byte of a line: a line feed, or a carriage return.
     pub(super) line_end: u8,
@@ -52,11 +52,11 @@ pub(super) struct Form {
     pub(super) quoted: bool,
 }
 
-impl Form {
+impl FileFormat {
     /// Returns the format that `raw export` writes.
     pub(super) fn plain() -> Self {
         Self {
-            charset: Charset::marked(b""),
+            charset: Charset::from_bom(b""),
             line_end: b'\n',
             quoted: false,
         }
@@ -95,7 +95,7 @@ pub(super) struct Record {
 pub(super) struct Records<R> {
     reader: Decoded<R>,
     name: String,
-    form: Form,
+    form: FileFormat,
     /// The lines of the last record, with their terminators.
     lines: Vec<u8>,
     position: Position,
@@ -106,7 +106,7 @@ pub(super) struct Records<R> {
 
 impl<R: BufRead> Records<R> {
     /// Reads from the start of `reader`. `name` identifies the input in errors.
-    pub(super) fn new(reader: R, name: String, form: Form) -> Outcome<Self> {
+    pub(super) fn new(reader: R, name: String, form: FileFormat) -> CliResult<Self> {
         Ok(Self {
             reader: Decoded::new(reader, form.charset).context(&name)?,
             name,
@@ -133,7 +133,7 @@ impl<R: BufRead> Records<R> {
     }
 
     /// Skips to `offset` without parsing, and sets the line number to `line`.
-    pub(super) fn skip(&mut self, line: u64, offset: u64) -> Outcome {
+    pub(super) fn skip(&mut self, line: u64, offset: u64) -> CliResult {
         let mut left = offset;
         while left > 0 {
             let bytes = self.reader.fill_buf().context(&self.name)?;
@@ -150,11 +150,11 @@ impl<R: BufRead> Records<R> {
     }
 
     /// Returns the next record, or `None` at the end of the input. Blank lines are skipped.
-    pub(super) fn next(&mut self) -> Outcome<Option<Record>> {
+    pub(super) fn next(&mut self) -> CliResult<Option<Record>> {
         loop {
             let (count, record) = self.read().map_err(|reason| {
                 let (name, number) = (&self.name, self.position.line + 1);
-                Failure(format!("{name}, line {number}: {reason}"))
+                CliError(format!("{name}, line {number}: {reason}"))
             })?;
             self.position.add(&self.lines);
             self.position.line += count;
@@ -186,10 +186,10 @@ impl<R: BufRead> Records<R> {
                 return Ok((count, None));
             }
             // The last line may lack a terminator.
-            let is_whole = !self.form.quoted
+            let is_complete = !self.form.quoted
                 || self.quoted.take(line)?
                 || !line.ends_with(&[self.form.line_end]) && self.quoted.take(b"\n")?;
-            if is_whole {
+            if is_complete {
                 return Ok((count, self.record()?));
             }
         }
@@ -262,11 +262,11 @@ mod tests {
     use super::*;
     use crate::text::escape;
 
-    fn records(text: &[u8], form: Form) -> Records<&[u8]> {
+    fn records(text: &[u8], form: FileFormat) -> Records<&[u8]> {
         Records::new(text, "f.tsv".into(), form).unwrap()
     }
 
-    fn read_as(text: &[u8], form: Form) -> Outcome<Vec<Record>> {
+    fn read_as(text: &[u8], form: FileFormat) -> CliResult<Vec<Record>> {
         let mut records = records(text, form);
         let mut all = Vec::new();
         while let Some(record) = records.next()? {
@@ -277,8 +277,8 @@ mod tests {
         Ok(all)
     }
 
-    fn read(text: &[u8]) -> Outcome<Vec<Record>> {
-        read_as(text, Form::plain())
+    fn read(text: &[u8]) -> CliResult<Vec<Record>> {
+        read_as(text, FileFormat::plain())
     }
 
     fn record(key: &[u8], value: &[u8]) -> Record {
@@ -292,9 +292,9 @@ mod tests {
         let before = format!("{}\t{}\nk\t\n", escape(&all), escape(&all));
         let expected = [record(&all, &all), record(b"k", b"")];
         assert_eq!(read(before.as_bytes()).unwrap(), expected);
-        let form = Form {
+        let form = FileFormat {
             charset: Charset::Bytes,
-            ..Form::plain()
+            ..FileFormat::plain()
         };
         assert_eq!(
             read_as(b"\xff\t\x00\n", form).unwrap(),
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_end_as_they_do_elsewhere() {
+    fn accepts_all_common_line_endings() {
         let expected = [record(b"a", b"1"), record(b"b", b"")];
         for text in [
             "a\t1\nb\t\n",
@@ -333,9 +333,9 @@ mod tests {
             "a\t1\t\nb\t\t\n",
         ] {
             assert_eq!(read(text.as_bytes()).unwrap(), expected, "{text:?}");
-            let form = Form {
+            let form = FileFormat {
                 quoted: true,
-                ..Form::plain()
+                ..FileFormat::plain()
             };
             assert_eq!(
                 read_as(text.as_bytes(), form).unwrap(),
@@ -343,15 +343,15 @@ mod tests {
                 "{text:?}"
             );
         }
-        let form = Form {
+        let form = FileFormat {
             line_end: b'\r',
-            ..Form::plain()
+            ..FileFormat::plain()
         };
         assert_eq!(read_as(b"a\t1\r\rb\t\r", form).unwrap(), expected);
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
+    fn errors_include_the_line_number() {
         for (line, reason) in [
             (&b"ab\n"[..], "no tab"),
             (b"a,b\n", "commas"),
@@ -364,25 +364,25 @@ mod tests {
             (b"a\tcaf\xe9\n", "byte 6 is 0xe9, which is not valid UTF-8"),
         ] {
             let text = [b"good\tone\n", line].concat();
-            let said = read(&text).unwrap_err().to_string();
-            assert!(said.starts_with("f.tsv, line 2: "), "{said}");
-            assert!(said.contains(reason), "{said}");
+            let message = read(&text).unwrap_err().to_string();
+            assert!(message.starts_with("f.tsv, line 2: "), "{message}");
+            assert!(message.contains(reason), "{message}");
         }
-        let form = Form {
+        let form = FileFormat {
             quoted: true,
-            ..Form::plain()
+            ..FileFormat::plain()
         };
-        let said = read_as(b"a\t\"1\n\nb\t2\n", form).unwrap_err().to_string();
-        assert!(said.contains("line 1: unterminated quote"), "{said}");
+        let message = read_as(b"a\t\"1\n\nb\t2\n", form).unwrap_err().to_string();
+        assert!(message.contains("line 1: unterminated quote"), "{message}");
     }
 
     #[test]
-    fn what_is_passed_over_counts() {
-        let mut all = records(b"broken\na\tb\n", Form::plain());
+    fn skipped_text_is_checksummed() {
+        let mut all = records(b"broken\na\tb\n", FileFormat::plain());
         all.skip(1, 7).unwrap();
         assert_eq!(all.position().sum(), crc32fast::hash(b"broken\n"));
         assert_eq!(&*all.next().unwrap().unwrap().key, b"a");
-        let mut short = records(b"a\tb\n", Form::plain());
+        let mut short = records(b"a\tb\n", FileFormat::plain());
         short.skip(9, 100).unwrap();
         assert_eq!(short.position().offset, 4);
     }

@@ -3,8 +3,8 @@
 //! An argument is stored byte for byte unless `--escaped` is given. Files and standard input are
 //! never unescaped, and reading them stops with an error beyond [`VALUE_BYTES_MAX`].
 
-use crate::failure::{Context, Failure, Outcome};
-use crate::output::still_read;
+use crate::failure::{CliError, CliResult, Context};
+use crate::output::ignore_broken_pipe;
 use crate::text::{show, unescape_bytes};
 use clap::Args;
 use std::ffi::OsStr;
@@ -18,25 +18,25 @@ const VALUE_BYTES_MAX: u64 = 64 << 20;
 
 /// The flag that controls escapes in value arguments.
 #[derive(Args, Clone, Copy, Debug)]
-pub(crate) struct Typed {
+pub(crate) struct EscapeArgs {
     /// Interpret escapes in values as `get` and `scan` print them: \t \n \r \\ and \xNN. By default
     /// a backslash is an ordinary character.
     #[arg(long)]
     pub(super) escaped: bool,
 }
 
-impl Typed {
+impl EscapeArgs {
     /// Converts a value argument to bytes.
-    pub(crate) fn read(self, typed: &OsStr) -> Outcome<Vec<u8>> {
+    pub(crate) fn read(self, typed: &OsStr) -> CliResult<Vec<u8>> {
         let typed = typed.as_bytes();
         if self.escaped {
             return unescape_bytes(typed).map_err(|position| {
                 let typed = String::from_utf8_lossy(typed);
                 let help = "use \\t \\n \\r \\\\ or \\xNN, or omit --escaped";
-                Failure(format!("{typed:?}: bad escape at byte {position}: {help}"))
+                CliError(format!("{typed:?}: bad escape at byte {position}: {help}"))
             });
         }
-        if has_byte(typed) {
+        if has_hex_escape(typed) {
             eprintln!(
                 "yadkv: the value is used verbatim, with \\xNN as four characters; --escaped makes it a byte"
             );
@@ -46,14 +46,18 @@ impl Typed {
 }
 
 /// Returns whether the text contains `\xNN`, which is rarely meant literally.
-fn has_byte(typed: &[u8]) -> bool {
+fn has_hex_escape(typed: &[u8]) -> bool {
     let is_byte =
         |four: &[u8]| four.starts_with(b"\\x") && four[2..].iter().all(u8::is_ascii_hexdigit);
     typed.windows(4).any(is_byte)
 }
 
 /// Returns the value for `put` from its argument, standard input or a file.
-pub(crate) fn given(value: Option<&OsStr>, file: Option<&Path>, typed: Typed) -> Outcome<Vec<u8>> {
+pub(crate) fn given(
+    value: Option<&OsStr>,
+    file: Option<&Path>,
+    typed: EscapeArgs,
+) -> CliResult<Vec<u8>> {
     match (value, file) {
         (_, Some(file)) => {
             let name = file.display();
@@ -67,17 +71,17 @@ pub(crate) fn given(value: Option<&OsStr>, file: Option<&Path>, typed: Typed) ->
             whole(input, "standard input")
         }
         (Some(value), None) => typed.read(value),
-        (None, None) => Err(Failure("the value is missing".into())),
+        (None, None) => Err(CliError("the value is missing".into())),
     }
 }
 
-fn whole(from: impl Read, name: &str) -> Outcome<Vec<u8>> {
+fn whole(from: impl Read, name: &str) -> CliResult<Vec<u8>> {
     let mut value = Vec::new();
     let mut limited = from.take(VALUE_BYTES_MAX + 1);
     limited.read_to_end(&mut value).context(name)?;
     if value.len() as u64 > VALUE_BYTES_MAX {
         let most = VALUE_BYTES_MAX >> 20;
-        return Err(Failure(format!(
+        return Err(CliError(format!(
             "{name}: the value is too large (more than {most} MiB)"
         )));
     }
@@ -85,13 +89,13 @@ fn whole(from: impl Read, name: &str) -> Outcome<Vec<u8>> {
 }
 
 /// Prints a value, either verbatim or escaped and followed by a newline.
-pub(crate) fn print(value: &[u8], as_it_is: bool) -> Outcome {
+pub(crate) fn print(value: &[u8], verbatim: bool) -> CliResult {
     let mut out = std::io::stdout().lock();
-    if as_it_is {
-        return still_read(out.write_all(value).and_then(|()| out.flush())).map(|_| ());
+    if verbatim {
+        return ignore_broken_pipe(out.write_all(value).and_then(|()| out.flush())).map(|_| ());
     }
     let text = show(value);
-    still_read(writeln!(out, "{text}").and_then(|()| out.flush()))?;
+    ignore_broken_pipe(writeln!(out, "{text}").and_then(|()| out.flush()))?;
     if text.as_bytes() != value && out.is_terminal() {
         eprintln!("yadkv: shown with escapes, \\ as \\\\; --raw prints the exact bytes");
     }
@@ -103,11 +107,11 @@ pub(crate) fn print(value: &[u8], as_it_is: bool) -> Outcome {
 mod tests {
     use super::*;
 
-    const PLAIN: Typed = Typed { escaped: false };
-    const ESCAPED: Typed = Typed { escaped: true };
+    const PLAIN: EscapeArgs = EscapeArgs { escaped: false };
+    const ESCAPED: EscapeArgs = EscapeArgs { escaped: true };
 
     #[test]
-    fn what_is_typed_is_stored() {
+    fn values_are_verbatim_unless_escaped() {
         for text in [r#"{"a":"x\ny"}"#, r"C:\Users\new", r"\", r"\x00", "é\t"] {
             assert_eq!(PLAIN.read(text.as_ref()).unwrap(), text.as_bytes());
             let shown = show(text.as_bytes());
@@ -116,7 +120,9 @@ mod tests {
         assert_eq!(PLAIN.read(OsStr::from_bytes(b"\xff")).unwrap(), b"\xff");
         assert_eq!(ESCAPED.read(r"a\tb\x00".as_ref()).unwrap(), b"a\tb\0");
         assert!(ESCAPED.read(r"C:\Users".as_ref()).is_err());
-        assert!(has_byte(br"a\x00") && !has_byte(br"C:\xerox") && !has_byte(br"\x0"));
+        assert!(
+            has_hex_escape(br"a\x00") && !has_hex_escape(br"C:\xerox") && !has_hex_escape(br"\x0")
+        );
     }
 
     #[test]

@@ -7,10 +7,10 @@
 mod shell;
 mod statement;
 
-use super::raw::value::{self, Typed};
-use super::{Servers, SpaceArgs, waiting};
-use crate::failure::{Context, Failure, Outcome};
-use crate::output::still_read;
+use super::raw::value::{self, EscapeArgs};
+use super::{Endpoints, KeyspaceArgs, waiting};
+use crate::failure::{CliError, CliResult, Context};
+use crate::output::ignore_broken_pipe;
 use crate::text::{show, unescape};
 use crate::tls::TlsArgs;
 use clap::{Args, Subcommand};
@@ -40,7 +40,7 @@ pub(crate) struct TxnArgs {
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
-    space: SpaceArgs,
+    space: KeyspaceArgs,
     #[command(subcommand)]
     command: TxnCommand,
 }
@@ -67,7 +67,7 @@ enum TxnCommand {
         #[arg(long, conflicts_with_all = ["value", "escaped"])]
         file: Option<PathBuf>,
         #[command(flatten)]
-        typed: Typed,
+        typed: EscapeArgs,
     },
     /// Delete a key.
     Delete {
@@ -97,13 +97,14 @@ enum TxnCommand {
     Shell,
 }
 
-pub(crate) async fn run(args: TxnArgs) -> Outcome {
-    let pd = Servers::new(&args.pd, args.tls.files()?)?;
+pub(crate) async fn run(args: TxnArgs) -> CliResult {
+    let pd = Endpoints::new(&args.pd, args.tls.files()?)?;
     let client = pd.connect(args.space.api()?).await?.transactions();
     let outcome = execute(&client, args.command).await;
     let background = client.wait_for_background(BACKGROUND_WAIT_MAX);
     // The exit code stays that of the command, because the remaining locks do not change whether it committed.
-    if let Err(error) = waiting::told("the remaining locks to be removed", background).await {
+    if let Err(error) = waiting::with_notice("the remaining locks to be removed", background).await
+    {
         eprintln!(
             "yadkv: some keys may still be locked, and the next client that uses them will resolve the locks: {error}"
         );
@@ -111,12 +112,12 @@ pub(crate) async fn run(args: TxnArgs) -> Outcome {
     outcome
 }
 
-async fn execute(client: &TransactionClient, command: TxnCommand) -> Outcome {
+async fn execute(client: &TransactionClient, command: TxnCommand) -> CliResult {
     let begin = async || client.begin().await.context("begin");
     match command {
         TxnCommand::Get { key, raw } => {
             let value = begin().await?.get(unescape(&key)?).await.context(&key)?;
-            let value = value.ok_or_else(|| Failure(format!("{key}: not found")))?;
+            let value = value.ok_or_else(|| CliError(format!("{key}: not found")))?;
             value::print(&value, raw)?;
         }
         TxnCommand::Put {
@@ -161,7 +162,7 @@ async fn execute(client: &TransactionClient, command: TxnCommand) -> Outcome {
 async fn print(
     pairs: impl futures::Stream<Item = TransactionResult<Pair>>,
     keys_only: bool,
-) -> Outcome {
+) -> CliResult {
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let mut pairs = std::pin::pin!(pairs);
     while let Some(pair) = pairs.next().await {
@@ -170,9 +171,9 @@ async fn print(
             true => writeln!(out, "{}", show_key(&pair.key)),
             false => writeln!(out, "{}\t{}", show_key(&pair.key), show(&pair.value)),
         };
-        if !still_read(written)? {
+        if !ignore_broken_pipe(written)? {
             return Ok(());
         }
     }
-    still_read(out.flush()).map(|_| ())
+    ignore_broken_pipe(out.flush()).map(|_| ())
 }

@@ -5,8 +5,8 @@
 
 use super::print;
 use super::statement::{self, Access, Statement, show_key};
-use crate::failure::{Context, Failure, Outcome};
-use crate::output::say;
+use crate::failure::{CliError, CliResult, Context};
+use crate::output::print_line;
 use crate::text::show;
 use std::io::{BufRead, IsTerminal, Read, Write};
 use std::ops::ControlFlow;
@@ -29,7 +29,7 @@ Quote a key that contains spaces or is empty: put "New York" 10. Quotes in a val
 Keys and values take the escapes \t \n \r \\ and \xNN. Any line that scan prints can follow "put "."#;
 
 /// Runs statements until the input ends.
-pub(super) async fn run(client: &TransactionClient) -> Outcome {
+pub(super) async fn run(client: &TransactionClient) -> CliResult {
     let is_terminal = std::io::stdin().is_terminal();
     let mut open: Option<Transaction> = None;
     for number in 1_u64.. {
@@ -49,7 +49,7 @@ pub(super) async fn run(client: &TransactionClient) -> Outcome {
         }
     }
     match open {
-        Some(_) if !is_terminal => Err(Failure(
+        Some(_) if !is_terminal => Err(CliError(
             "the input ended before commit, so the open transaction was rolled back".into(),
         )),
         _ => Ok(()),
@@ -57,13 +57,13 @@ pub(super) async fn run(client: &TransactionClient) -> Outcome {
 }
 
 /// Returns the next line, or `None` at the end of the input.
-fn read_line() -> Outcome<Option<Vec<u8>>> {
+fn read_line() -> CliResult<Option<Vec<u8>>> {
     let mut line = Vec::new();
     let mut input = std::io::stdin().lock().take(LINE_BYTES_MAX);
     let length = input.read_until(b'\n', &mut line);
     match length.context("standard input")? as u64 {
         0 => Ok(None),
-        LINE_BYTES_MAX => Err(Failure(format!(
+        LINE_BYTES_MAX => Err(CliError(format!(
             "the line is longer than {} MiB: write one statement per line",
             LINE_BYTES_MAX >> 20
         ))),
@@ -75,14 +75,14 @@ async fn execute(
     client: &TransactionClient,
     open: &mut Option<Transaction>,
     line: &[u8],
-) -> Outcome<ControlFlow<()>> {
-    let none_open = || Failure("no transaction is open: begin one".into());
+) -> CliResult<ControlFlow<()>> {
+    let none_open = || CliError("no transaction is open: begin one".into());
     match statement::parse(line)? {
         Statement::Blank => {}
         Statement::Exit => return Ok(ControlFlow::Break(())),
-        Statement::Help => say(HELP)?,
+        Statement::Help => print_line(HELP)?,
         Statement::Begin if open.is_some() => {
-            return Err(Failure(
+            return Err(CliError(
                 "a transaction is open: commit or rollback it first".into(),
             ));
         }
@@ -90,7 +90,7 @@ async fn execute(
         Statement::Commit => {
             let transaction = open.take().ok_or_else(none_open)?;
             let timestamp = transaction.commit().await.context("commit")?;
-            say(format_args!("committed at {}", timestamp.version()))?;
+            print_line(format_args!("committed at {}", timestamp.version()))?;
         }
         Statement::Rollback => drop(open.take().ok_or_else(none_open)?),
         Statement::Access(access) => match open {
@@ -105,12 +105,12 @@ async fn execute(
     Ok(ControlFlow::Continue(()))
 }
 
-async fn apply(transaction: &Transaction, access: Access) -> Outcome {
+async fn apply(transaction: &Transaction, access: Access) -> CliResult {
     match access {
         Access::Get(key) => {
             let name = show_key(&key);
             let value = transaction.get(key).await.context(&name)?;
-            say(value.map_or_else(|| format!("{name}: not found"), |value| show(&value)))
+            print_line(value.map_or_else(|| format!("{name}: not found"), |value| show(&value)))
         }
         Access::Put(key, value) => transaction.put(key, value).context("put"),
         Access::Delete(key) => transaction.delete(key).context("delete"),

@@ -7,7 +7,7 @@
 //! `put`, a space and any line that `txn scan` prints store exactly the pair that was printed. A line that has two plausible
 //! meanings is refused, because a wrong guess would silently overwrite data.
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CliError, CliResult};
 use crate::text::{show, unescape};
 
 const QUOTES: [char; 2] = ['"', '\''];
@@ -48,7 +48,7 @@ pub(super) fn show_key(key: &[u8]) -> String {
 }
 
 /// Parses one line, with or without its line ending.
-pub(super) fn parse(line: &[u8]) -> Outcome<Statement> {
+pub(super) fn parse(line: &[u8]) -> CliResult<Statement> {
     let line = decode(line)?.trim_start();
     let (verb, rest) = split_word(line);
     let statement = match verb {
@@ -74,12 +74,12 @@ pub(super) fn parse(line: &[u8]) -> Outcome<Statement> {
     }
 }
 
-fn refuse<T>(reason: impl Into<String>) -> Outcome<T> {
-    Err(Failure(reason.into()))
+fn refuse<T>(reason: impl Into<String>) -> CliResult<T> {
+    Err(CliError(reason.into()))
 }
 
 /// Returns the text of a line without a byte order mark and without its line ending.
-fn decode(line: &[u8]) -> Outcome<&str> {
+fn decode(line: &[u8]) -> CliResult<&str> {
     if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] = line {
         return refuse("the input looks like UTF-16 or binary data: save it as UTF-8");
     }
@@ -112,7 +112,7 @@ struct Key<'a> {
 }
 
 /// Reads the next key, if the line has one.
-fn next_key(text: &str) -> Outcome<Option<Key<'_>>> {
+fn next_key(text: &str) -> CliResult<Option<Key<'_>>> {
     let text = text.trim_start();
     if text.is_empty() {
         return Ok(None);
@@ -127,7 +127,7 @@ fn next_key(text: &str) -> Outcome<Option<Key<'_>>> {
 }
 
 /// Returns the text between the quotes and the text after them, or `None` if `text` does not start with a quoted key.
-fn quoted(text: &str) -> Outcome<Option<(&str, &str)>> {
+fn quoted(text: &str) -> CliResult<Option<(&str, &str)>> {
     let Some(quote) = text.chars().next().filter(|first| QUOTES.contains(first)) else {
         return Ok(None);
     };
@@ -151,7 +151,7 @@ fn quoted(text: &str) -> Outcome<Option<(&str, &str)>> {
     }
 }
 
-fn only_key(verb: &str, text: &str) -> Outcome<Vec<u8>> {
+fn only_key(verb: &str, text: &str) -> CliResult<Vec<u8>> {
     match next_key(text)? {
         Some(key) if key.rest.trim().is_empty() => Ok(key.bytes),
         Some(_) => refuse(format!(
@@ -161,7 +161,7 @@ fn only_key(verb: &str, text: &str) -> Outcome<Vec<u8>> {
     }
 }
 
-fn put(text: &str) -> Outcome<Access> {
+fn put(text: &str) -> CliResult<Access> {
     let Some(key) = next_key(text)? else {
         return refuse("the key is missing: write put KEY VALUE");
     };
@@ -197,8 +197,8 @@ fn put(text: &str) -> Outcome<Access> {
     Ok(Access::Put(key.bytes, unescape(value)?))
 }
 
-fn scan(mut text: &str) -> Outcome<Access> {
-    let mut bound = || -> Outcome<Vec<u8>> {
+fn scan(mut text: &str) -> CliResult<Access> {
+    let mut bound = || -> CliResult<Vec<u8>> {
         let Some(key) = next_key(text)? else {
             return Ok(Vec::new());
         };

@@ -8,8 +8,8 @@
 //! the locks that they hold. Their time, and that of system calls, is therefore missing from the
 //! profile.
 
-use super::flame::Flame;
-use super::{Parameters, Profile, Refusal, internal, number, only, seconds};
+use super::flame::FlameGraph;
+use super::{HttpError, Parameters, Profile, internal, number, reject_unknown, seconds};
 use pprof::protos::Message;
 use pprof::{ProfilerGuardBuilder, Report};
 use std::ops::RangeInclusive;
@@ -20,7 +20,7 @@ const FREQUENCY: RangeInclusive<u64> = 1..=1000;
 /// This rate avoids sampling in lockstep with the servers' 10 Hz and 100 Hz timers.
 const FREQUENCY_DEFAULT: u64 = 99;
 /// Libraries that may hold locks which the unwinder needs.
-const NOT_IN: [&str; 4] = ["libc", "libgcc", "pthread", "vdso"];
+const BLOCKLIST: [&str; 4] = ["libc", "libgcc", "pthread", "vdso"];
 
 #[derive(Debug, PartialEq, Eq)]
 enum Format {
@@ -30,15 +30,15 @@ enum Format {
 
 /// The parameters of a profile request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct ProfileRequest {
     pub(super) seconds: u64,
     pub(super) frequency: i32,
     format: Format,
 }
 
-impl Wanted {
+impl ProfileRequest {
     pub(super) fn read(query: &Parameters) -> Result<Self, String> {
-        only(query, &["seconds", "frequency", "format"])?;
+        reject_unknown(query, &["seconds", "frequency", "format"])?;
         let frequency = number(query, "frequency", FREQUENCY_DEFAULT, FREQUENCY)?;
         let format = match query.get("format").map(String::as_str) {
             None | Some("pprof") => Format::Pprof,
@@ -56,18 +56,18 @@ impl Wanted {
     }
 }
 
-pub(super) async fn take(wanted: Wanted) -> Result<Profile, Refusal> {
+pub(super) async fn take(request: ProfileRequest) -> Result<Profile, HttpError> {
     let profiler = ProfilerGuardBuilder::default()
-        .frequency(wanted.frequency)
-        .blocklist(&NOT_IN)
+        .frequency(request.frequency)
+        .blocklist(&BLOCKLIST)
         .build()
         .map_err(internal)?;
-    tokio::time::sleep(Duration::from_secs(wanted.seconds)).await;
+    tokio::time::sleep(Duration::from_secs(request.seconds)).await;
     let named = move || {
         let report = profiler.report().build().map_err(internal)?;
         drop(profiler);
-        match wanted.format {
-            Format::Svg => Ok(("image/svg+xml", picture(&report, &wanted).into_bytes())),
+        match request.format {
+            Format::Svg => Ok(("image/svg+xml", flame_graph(&report, &request).into_bytes())),
             Format::Pprof => {
                 let profile = report.pprof().map_err(internal)?;
                 Ok(("application/octet-stream", profile.encode_to_vec()))
@@ -77,8 +77,8 @@ pub(super) async fn take(wanted: Wanted) -> Result<Profile, Refusal> {
     tokio::task::spawn_blocking(named).await.map_err(internal)?
 }
 
-fn picture(report: &Report, wanted: &Wanted) -> String {
-    let mut flame = Flame::default();
+fn flame_graph(report: &Report, request: &ProfileRequest) -> String {
+    let mut flame = FlameGraph::default();
     for (stack, count) in &report.data {
         // Frames, and the inlined functions within each, are listed innermost first.
         let called = stack.frames.iter().flatten().rev().map(|one| one.name());
@@ -87,6 +87,6 @@ fn picture(report: &Report, wanted: &Wanted) -> String {
     }
     flame.svg(&format!(
         "CPU profile, {} s at {} Hz",
-        wanted.seconds, wanted.frequency
+        request.seconds, request.frequency
     ))
 }

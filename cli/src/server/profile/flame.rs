@@ -24,9 +24,9 @@ struct Node {
 
 /// A call tree with sample counts.
 #[derive(Default)]
-pub(super) struct Flame(Node);
+pub(super) struct FlameGraph(Node);
 
-impl Flame {
+impl FlameGraph {
     /// Adds a stack, outermost first.
     pub(super) fn add(&mut self, stack: impl Iterator<Item = String>, weight: u64) {
         let mut node = &mut self.0;
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn bars_are_as_wide_as_their_share() {
-        let mut flame = Flame::default();
+        let mut flame = FlameGraph::default();
         let stack = |names: &str| {
             let names: Vec<_> = names.split(' ').map(str::to_owned).collect();
             names.into_iter()
@@ -130,6 +130,6 @@ mod tests {
             assert!(svg.contains(expected), "{expected}\n{svg}");
         }
         assert!(!svg.contains("seldom"), "{svg}");
-        assert!(Flame::default().svg("nothing").contains("0 samples"));
+        assert!(FlameGraph::default().svg("nothing").contains("0 samples"));
     }
 }

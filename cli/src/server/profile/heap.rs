@@ -9,12 +9,12 @@
 //! from the start, and a request returns all live memory immediately. With `prof:false` a request
 //! gets 501.
 
-use super::{Profile, Refusal, internal};
+use super::{HttpError, Profile, internal};
 use axum::http::StatusCode;
 use jemalloc_pprof::PROF_CTL;
 use std::time::Duration;
 
-pub(super) async fn take(seconds: u64) -> Result<Profile, Refusal> {
+pub(super) async fn take(seconds: u64) -> Result<Profile, HttpError> {
     let Some(allocator) = PROF_CTL.as_ref() else {
         let reason = "heap profiling is disabled: the process was started with prof:false";
         return Err((StatusCode::NOT_IMPLEMENTED, reason.into()));

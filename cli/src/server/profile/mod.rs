@@ -38,12 +38,12 @@ struct Profiles {
 
 /// The media type and body of a response.
 type Profile = (&'static str, Vec<u8>);
-type Refusal = (StatusCode, String);
+type HttpError = (StatusCode, String);
 
 pub(crate) fn pages(local_only: LocalOnly) -> Router {
     let routes = Router::new()
-        .route("/debug/pprof/profile", get(cpu_page))
-        .route("/debug/pprof/heap", get(heap_page))
+        .route("/debug/pprof/profile", get(cpu_profile))
+        .route("/debug/pprof/heap", get(heap_profile))
         .with_state(Profiles {
             cpu: Arc::new(Semaphore::new(1)),
             heap: Arc::new(Semaphore::new(1)),
@@ -51,43 +51,49 @@ pub(crate) fn pages(local_only: LocalOnly) -> Router {
     local_only.guard(routes)
 }
 
-async fn cpu_page(State(profiles): State<Profiles>, Query(query): Query<Parameters>) -> Response {
-    answer(alone(profiles.cpu, cpu::Wanted::read(&query), cpu::take).await)
+async fn cpu_profile(
+    State(profiles): State<Profiles>,
+    Query(query): Query<Parameters>,
+) -> Response {
+    response(run_exclusive(profiles.cpu, cpu::ProfileRequest::read(&query), cpu::take).await)
 }
 
-async fn heap_page(State(profiles): State<Profiles>, Query(query): Query<Parameters>) -> Response {
-    let wanted = only(&query, &["seconds"]).and_then(|()| seconds(&query));
-    answer(alone(profiles.heap, wanted, heap::take).await)
+async fn heap_profile(
+    State(profiles): State<Profiles>,
+    Query(query): Query<Parameters>,
+) -> Response {
+    let request = reject_unknown(&query, &["seconds"]).and_then(|()| seconds(&query));
+    response(run_exclusive(profiles.heap, request, heap::take).await)
 }
 
 /// Collects a profile unless another of its kind is running. A separate task completes it even if
 /// the request is cancelled.
-async fn alone<W, F>(
+async fn run_exclusive<W, F>(
     kind: Arc<Semaphore>,
-    wanted: Result<W, String>,
+    request: Result<W, String>,
     take: impl FnOnce(W) -> F,
-) -> Result<Profile, Refusal>
+) -> Result<Profile, HttpError>
 where
-    F: Future<Output = Result<Profile, Refusal>> + Send + 'static,
+    F: Future<Output = Result<Profile, HttpError>> + Send + 'static,
 {
-    let wanted = wanted.map_err(|reason| (StatusCode::BAD_REQUEST, reason))?;
-    let Ok(alone) = kind.try_acquire_owned() else {
+    let request = request.map_err(|reason| (StatusCode::BAD_REQUEST, reason))?;
+    let Ok(run_exclusive) = kind.try_acquire_owned() else {
         let reason = "another profile of this kind is running: retry when it has finished";
         return Err((StatusCode::TOO_MANY_REQUESTS, reason.into()));
     };
-    let taking = take(wanted);
+    let taking = take(request);
     let taken = tokio::spawn(async move {
-        let _alone = alone;
+        let _alone = run_exclusive;
         taking.await
     });
     taken.await.map_err(internal)?
 }
 
-fn internal(error: impl ToString) -> Refusal {
+fn internal(error: impl ToString) -> HttpError {
     (StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
 }
 
-fn answer(taken: Result<Profile, Refusal>) -> Response {
+fn response(taken: Result<Profile, HttpError>) -> Response {
     match taken {
         Ok((kind, content)) => ([(header::CONTENT_TYPE, kind)], content).into_response(),
         Err((code, reason)) => (code, reason + "\n").into_response(),
@@ -97,7 +103,7 @@ fn answer(taken: Result<Profile, Refusal>) -> Response {
 type Parameters = BTreeMap<String, String>;
 
 /// Rejects parameters that are not in `known`.
-fn only(query: &Parameters, known: &[&str]) -> Result<(), String> {
+fn reject_unknown(query: &Parameters, known: &[&str]) -> Result<(), String> {
     match query.keys().find(|name| !known.contains(&name.as_str())) {
         None => Ok(()),
         Some(name) => {
@@ -137,10 +143,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_of_a_kind_at_a_time() {
+    async fn concurrent_profile_is_rejected() {
         let kind = Arc::new(Semaphore::new(1));
         let (end, ended) = tokio::sync::oneshot::channel::<()>();
-        let first = tokio::spawn(alone(kind.clone(), Ok(()), |()| async {
+        let first = tokio::spawn(run_exclusive(kind.clone(), Ok(()), |()| async {
             let _ = ended.await;
             Ok(("text/plain", vec![1]))
         }));
@@ -148,7 +154,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         let take = |()| async { Ok(("text/plain", vec![2])) };
-        let (code, reason) = alone(kind.clone(), Ok(()), take).await.unwrap_err();
+        let (code, reason) = run_exclusive(kind.clone(), Ok(()), take).await.unwrap_err();
         assert_eq!(code, StatusCode::TOO_MANY_REQUESTS, "{reason}");
         // The profile keeps running after its client disconnects.
         first.abort();
@@ -158,18 +164,18 @@ mod tests {
         while kind.available_permits() == 0 {
             tokio::task::yield_now().await;
         }
-        assert_eq!(alone(kind, Ok(()), take).await.unwrap().1, [2]);
+        assert_eq!(run_exclusive(kind, Ok(()), take).await.unwrap().1, [2]);
     }
 
     #[test]
-    fn wrong_parameters_say_what_is_right() {
+    fn errors_list_the_allowed_parameters() {
         let query = |text: &str| -> Parameters {
             let pairs = text.split('&').filter_map(|pair| pair.split_once('='));
             pairs
                 .map(|(name, value)| (name.into(), value.into()))
                 .collect()
         };
-        let wanted = |text| cpu::Wanted::read(&query(text));
+        let request = |text| cpu::ProfileRequest::read(&query(text));
         for (text, reason) in [
             ("seconds=0", "seconds = 0 is not allowed: use 1 to 60"),
             ("seconds=61", "seconds = 61 is not allowed: use 1 to 60"),
@@ -187,9 +193,9 @@ mod tests {
                 "second is not a parameter of this endpoint: use seconds, frequency, format",
             ),
         ] {
-            assert_eq!(wanted(text).unwrap_err(), reason);
+            assert_eq!(request(text).unwrap_err(), reason);
         }
-        let wanted = wanted("seconds=1&format=svg").unwrap();
-        assert_eq!((wanted.seconds, wanted.frequency), (1, 99));
+        let request = request("seconds=1&format=svg").unwrap();
+        assert_eq!((request.seconds, request.frequency), (1, 99));
     }
 }

@@ -37,7 +37,7 @@ pub(crate) enum Cause {
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) cause: Cause,
-    /// Returns whether a commit that failed in this way may have taken effect.
+    /// True if a commit that failed in this way may have taken effect.
     pub(crate) undetermined: bool,
     pub(crate) message: String,
 }
