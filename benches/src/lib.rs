@@ -10,20 +10,20 @@
 //! operation counts only if its response contains the expected records. Latencies are recorded from
 //! 1 µs to 60 s.
 
+mod cpu_time;
 mod keys;
 pub mod load;
 pub mod machine;
 mod pace;
 pub mod plot;
 pub mod ports;
-mod processor;
 pub mod report;
 pub mod results;
-pub mod rounds;
 pub mod serve;
 pub mod targets;
 mod values;
 pub mod workload;
+pub mod write_timings;
 
 pub use keys::Keys;
 

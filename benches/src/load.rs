@@ -6,8 +6,8 @@
 //! take. In an open loop ([`crate::pace`]) that includes operations that never started because all
 //! clients were busy.
 
+use crate::cpu_time;
 use crate::pace::Schedule;
-use crate::processor;
 use crate::report::{Report, Stats};
 use crate::targets::Target;
 use crate::workload::RequestGenerator;
@@ -45,7 +45,7 @@ pub async fn run(target: Arc<dyn Target>, options: Options) -> Result<Report, Er
     }
     let servers = target.processes();
     tokio::time::sleep_until(pacer.measured).await;
-    let used = || [&[std::process::id()][..], &servers].map(processor::seconds);
+    let used = || [&[std::process::id()][..], &servers].map(cpu_time::seconds);
     let before = used();
     tokio::time::sleep_until(pacer.end).await;
     let after = used();

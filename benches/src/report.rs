@@ -2,7 +2,7 @@
 
 use crate::Options;
 use crate::pace::Backlog;
-use crate::rounds::WriteTimings;
+use crate::write_timings::WriteTimings;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::collections::BTreeMap;

@@ -4,7 +4,8 @@
 //! failed, where, and what to do.
 
 mod commands;
-mod failure;
+mod connection;
+mod error;
 mod output;
 mod server;
 mod settings;
@@ -12,8 +13,8 @@ mod text;
 mod tls;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use failure::CliResult;
-use server::pages::LogFilter;
+use error::CliResult;
+use server::debug_routes::LogFilter;
 use std::process::ExitCode;
 
 #[global_allocator]

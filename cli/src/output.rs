@@ -3,7 +3,7 @@
 //! A broken pipe, as in `yadkv ctl region | head -1`, is not an error. Any other write failure,
 //! such as a full disk, is.
 
-use crate::failure::{CliResult, Context};
+use crate::error::{CliResult, Context};
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
 

@@ -3,7 +3,7 @@
 //! Overrides apply in order. The server's own configuration type then rejects unknown names and
 //! out-of-range values.
 
-use crate::failure::{CliResult, Context};
+use crate::error::{CliResult, Context};
 use std::path::Path;
 use toml::Table;
 use yadkv_settings::written::{self, Written};

@@ -5,7 +5,7 @@
 //! ASCII and is used for JSON. [`unescape`] reverses both. Their output never contains tabs, line
 //! breaks, terminal control codes, bidirectional controls or invisible characters.
 
-use crate::failure::{CliError, CliResult};
+use crate::error::{CliError, CliResult};
 use std::fmt::Write;
 
 /// Escapes everything except printable ASCII.

@@ -4,7 +4,7 @@
 //! file. Client commands fall back to `YADKV_TLS_CA`, `YADKV_TLS_CERT` and `YADKV_TLS_KEY`; servers
 //! ignore these variables.
 
-use crate::failure::{CliError, CliResult};
+use crate::error::{CliError, CliResult};
 use clap::Args;
 use std::path::PathBuf;
 use yadkv_client::TlsFiles;

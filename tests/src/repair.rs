@@ -1,4 +1,4 @@
-//! Plays the operator after [`crate::storm`] has corrupted a store's files.
+//! Plays the operator after [`crate::random_faults`] has corrupted a store's files.
 //!
 //! Usually the cluster repairs itself, and the operator only waits until all replicas are present
 //! and consistent. If the store exits or logs that it cannot recover, the operator removes it from

@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use yadkv_client::{Client, Options};
-use yadkv_tests::hot::{Readers, busiest};
+use yadkv_tests::hot_region::{Readers, busiest};
 use yadkv_tests::load::Load;
 use yadkv_tests::{Cluster, borders, eventually};
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 use yadkv_client::Options;
 use yadkv_tests::browser::{Driver, wait_for_text};
-use yadkv_tests::hot::Readers;
+use yadkv_tests::hot_region::Readers;
 use yadkv_tests::{Cluster, borders};
 
 /// A key that changes the page title if the console fails to escape it.

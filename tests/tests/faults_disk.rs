@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use yadkv_tests::disk::Disk;
 use yadkv_tests::http::page;
+use yadkv_tests::random_faults::{Fault, FaultInjector};
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::storm::{Fault, FaultInjector};
 use yadkv_tests::{Cluster, Setup, borders, eventually, seed};
 
 const CLIENTS: usize = 16;
@@ -213,13 +213,13 @@ async fn random_bit_flips() {
         "store.heartbeat_interval=500ms",
     ];
     let mut cluster = Cluster::start(&settings);
-    let mut storm = FaultInjector::new(seed());
+    let mut injector = FaultInjector::new(seed());
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
     recorder.goes_on(5000, "before");
     for _ in 0..FLIPS {
-        storm.inject(&mut cluster, Fault::BitFlip).await;
+        injector.inject(&mut cluster, Fault::BitFlip).await;
         recorder.goes_on(500, "after a flipped byte");
     }
     recorder.stop().await;
-    storm.wait_until_healthy(&cluster);
+    injector.wait_until_healthy(&cluster);
 }

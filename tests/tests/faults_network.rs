@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 use yadkv_client::{Client, Error, Options};
+use yadkv_tests::random_faults::{Fault, FaultInjector};
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::storm::{Fault, FaultInjector};
 use yadkv_tests::{Cluster, borders, seed};
 
 const CLIENTS: usize = 16;
@@ -58,11 +58,11 @@ async fn isolated_stores_serve_nothing_until_healed() {
 async fn random_partitions() {
     let settings = [&*borders(8), "schedule.interval=200ms"];
     let mut cluster = Cluster::start_with_proxies(&settings);
-    let mut storm = FaultInjector::new(seed());
+    let mut injector = FaultInjector::new(seed());
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
     recorder.goes_on(500, "before");
     for _ in 0..8 {
-        storm.inject(&mut cluster, Fault::Partition).await;
+        injector.inject(&mut cluster, Fault::Partition).await;
     }
     recorder.goes_on(1000, "after the partitions");
     recorder.stop().await;

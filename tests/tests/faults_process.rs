@@ -7,8 +7,8 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options};
+use yadkv_tests::random_faults::{Fault, FaultInjector};
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::storm::{Fault, FaultInjector};
 use yadkv_tests::{Cluster, Setup, borders, eventually, seed};
 
 const CLIENTS: usize = 16;
@@ -32,7 +32,7 @@ async fn run_with_faults(fault: Fault, workers: u8, is_thrifty: bool) {
         clocks: matches!(fault, Fault::ClockJump),
         ..Setup::default()
     });
-    let mut storm = FaultInjector::new(seed());
+    let mut injector = FaultInjector::new(seed());
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
     let connected = Client::connect(cluster.endpoints.clone(), Options::default()).await;
     let client = connected.unwrap();
@@ -40,7 +40,7 @@ async fn run_with_faults(fault: Fault, workers: u8, is_thrifty: bool) {
     let began = Instant::now();
     let mut last = client.timestamp().await.unwrap();
     while began.elapsed() < FAULT_DURATION {
-        storm.inject(&mut cluster, fault).await;
+        injector.inject(&mut cluster, fault).await;
         if let Ok(timestamp) = client.timestamp().await {
             assert!(
                 timestamp > last,
@@ -50,7 +50,7 @@ async fn run_with_faults(fault: Fault, workers: u8, is_thrifty: bool) {
         }
     }
     recorder.goes_on(1000, "afterwards");
-    println!("{:?}", storm.done);
+    println!("{:?}", injector.done);
     eventually("thrifty replication follows its setting", TIMEOUT, || {
         let deferred = cluster.metric("yadkv_store_raft_put_off_proposals_total")?;
         ((deferred > 0.0) == is_thrifty).then_some(())

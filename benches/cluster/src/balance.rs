@@ -4,8 +4,8 @@
 //! Then one store is drained and returned to service, and another is killed and replaced. Clients
 //! run during each change, and must see no errors or missing records.
 
-use super::records::{Foreground, Load, TIMEOUT, fill, is_idle, mib};
 use crate::Measurement;
+use crate::foreground::{Foreground, Load, TIMEOUT, fill, is_idle, mib};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;

@@ -6,8 +6,8 @@ use fantoccini::Client;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
-use yadkv_tests::browser::{Driver, logged};
-use yadkv_tests::made_up::MockCluster;
+use yadkv_tests::browser::{Driver, wait_for_text};
+use yadkv_tests::mock_stores::MockCluster;
 use yadkv_tests::process::cpu_seconds;
 
 const STORES: u64 = 99;
@@ -80,7 +80,7 @@ fn cost(driver: &Driver, runtime: &Runtime) -> Measurement {
 async fn open(browser: &Client, address: &str) {
     let url = format!("http://{address}/");
     browser.goto(&url).await.expect("the page opens");
-    logged(browser, "#total", |text| text.contains("regions")).await;
+    wait_for_text(browser, "#total", |text| text.contains("regions")).await;
 }
 
 /// Measures the page's load time and its longest stall during use.

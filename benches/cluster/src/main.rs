@@ -14,30 +14,30 @@ mod clients;
 mod console;
 mod disks;
 mod fleet;
-mod garbage;
-mod hot;
+mod foreground;
+mod fsync_latency;
+mod gc;
+mod gc_impact;
+mod hibernation;
+mod hot_region;
 mod idle;
 mod import;
 mod locks;
-mod many;
+mod many_regions;
 mod metrics;
-mod million;
 mod pd_kill;
-mod ready;
-mod records;
+mod pd_scale;
 mod regions;
 mod replicas;
 mod restart;
-mod resting;
 mod rolling;
 mod scrape;
 mod simulation;
-mod slow;
+mod slow_store;
 mod speed;
+mod startup;
 mod store_kill;
 mod sustained;
-mod sweep;
-mod syncs;
 mod tls;
 mod transactions;
 mod writers;
@@ -81,20 +81,20 @@ impl Measurement {
 
 type Measure = fn() -> Vec<Measurement>;
 const BENCHMARKS: [(&str, Measure); 32] = [
-    ("ready", ready::measure),
+    ("ready", startup::measure),
     ("idle", idle::measure),
     ("regions", regions::measure),
-    ("resting", resting::measure),
+    ("resting", hibernation::measure),
     ("scrape", scrape::measure),
     ("replicas", replicas::measure),
     ("balance", balance::measure),
-    ("hot", hot::measure),
+    ("hot", hot_region::measure),
     ("fleet", fleet::measure),
-    ("million", million::measure),
+    ("million", pd_scale::measure),
     ("console", console::measure),
     ("restart", restart::measure),
     ("clients", clients::measure),
-    ("slow", slow::measure),
+    ("slow", slow_store::measure),
     ("disks", disks::measure),
     ("store-kill", store_kill::measure),
     ("pd-kill", pd_kill::measure),
@@ -104,13 +104,13 @@ const BENCHMARKS: [(&str, Measure); 32] = [
     ("metrics", metrics::measure),
     ("tls", tls::measure),
     ("speed", speed::measure),
-    ("many-regions", many::measure),
-    ("syncs", syncs::measure),
+    ("many-regions", many_regions::measure),
+    ("syncs", fsync_latency::measure),
     ("transactions", transactions::measure),
     ("large-transaction", transactions::large),
     ("locks", locks::measure),
-    ("garbage", garbage::measure),
-    ("sweep", sweep::measure),
+    ("garbage", gc::measure),
+    ("sweep", gc_impact::measure),
     ("sustained", sustained::measure),
     ("simulation", simulation::measure),
 ];

@@ -5,8 +5,8 @@
 //! baseline latency is measured, one store is decommissioned, which moves all its replicas to the
 //! fourth. Then another store is killed, and a fifth replaces it.
 
-use super::records::{Foreground, Load, TIMEOUT, fill, is_idle, mib, wait_until_moved_off};
 use crate::Measurement;
+use crate::foreground::{Foreground, Load, TIMEOUT, fill, is_idle, mib, wait_until_moved_off};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};

@@ -1,40 +1,40 @@
 //! The cost of transactions relative to raw requests, and the impact of a very large transaction on
 //! other clients.
 
-use super::records::{Foreground, Load, fill};
-use super::speed::{Comparison, Quantity, case, compare, line};
+use super::speed::{Comparison, Quantity, case, compare, comparison};
 use crate::Measurement;
+use crate::foreground::{Foreground, Load, fill};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
 use yadkv_tests::Cluster;
 
 const COMPARISONS: [Comparison; 5] = [
-    line(
+    comparison(
         Quantity::Rate,
         case("yadkv-snapshot", "get", 256),
         case("yadkv", "get", 256),
         0.6,
     ),
-    line(
+    comparison(
         Quantity::Rate,
         case("yadkv-txn", "get", 256),
         case("yadkv", "get", 256),
         0.6,
     ),
-    line(
+    comparison(
         Quantity::P50,
         case("yadkv-txn", "get", 1),
         case("yadkv", "get", 1),
         2.5,
     ),
-    line(
+    comparison(
         Quantity::P50,
         case("yadkv-txn", "put", 1),
         case("yadkv", "put", 1),
         1.35,
     ),
-    line(
+    comparison(
         Quantity::Rate,
         case("yadkv-txn", "put", 64),
         case("yadkv", "put", 64),

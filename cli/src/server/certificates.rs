@@ -10,7 +10,7 @@
 //! `ca.pem` is removed first and written last, so the other files match it whenever it exists. The
 //! CA's private key is never stored, and the other keys are readable only by their owner.
 
-use crate::failure::{CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::tls::settings;
 use std::fs;
 use std::path::{Path, PathBuf};

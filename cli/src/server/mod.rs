@@ -6,7 +6,7 @@
 //! stopping too.
 
 mod certificates;
-pub(crate) mod pages;
+pub(crate) mod debug_routes;
 pub(crate) mod pd;
 pub(crate) mod playground;
 pub(crate) mod ports;
@@ -14,7 +14,7 @@ mod profile;
 mod scheduling;
 pub(crate) mod store;
 
-use crate::failure::{CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::tls::TlsArgs;
 use clap::Args;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
 //! `yadkv pd`: runs one placement driver (PD) member.
 
-use super::pages::{LogFilter, pages};
+use super::debug_routes::{LogFilter, routes};
 use super::{ServerArgs, bind, shutdown};
-use crate::failure::{CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::print_line;
 use crate::settings;
 use clap::Args;
@@ -43,8 +43,8 @@ pub(crate) async fn run(args: PdArgs, log: LogFilter) -> CliResult {
     let listener = bind(&config.pd.addr).await?;
     let signals = shutdown(args.stop_with_stdin)?;
     let data_dir = config.pd.data_dir.clone();
-    let pages = pages(log, online::local_only(&config));
-    node::run(config, listener, pages, (signals.leave, signals.stop))
+    let routes = routes(log, online::local_only(&config));
+    node::run(config, listener, routes, (signals.leave, signals.stop))
         .await
         .context(format!("placement driver at {}", data_dir.display()))
 }

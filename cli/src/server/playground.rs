@@ -12,8 +12,8 @@
 use super::certificates::Certificates;
 use super::ports::Ports;
 use super::shutdown;
-use crate::commands::Endpoints;
-use crate::failure::{CliError, CliResult, Context};
+use crate::connection::Endpoints;
+use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
 use crate::settings;
 use clap::Args;

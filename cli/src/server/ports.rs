@@ -7,7 +7,7 @@
 //! With N = 0 the operating system picks the ports, and `yadkv_benches::ports` reserves them for a
 //! minute. A child whose port is taken reports that itself.
 
-use crate::failure::{CliError, CliResult, Context};
+use crate::error::{CliError, CliResult, Context};
 use yadkv_benches::ports::reserve;
 
 const HOST: &str = "127.0.0.1";

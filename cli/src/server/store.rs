@@ -3,9 +3,9 @@
 //! After data corruption or a full disk has stopped the engine, the store restarts itself with
 //! `exec`, which keeps its process id.
 
-use super::pages::{LogFilter, pages};
+use super::debug_routes::{LogFilter, routes};
 use super::{ServerArgs, bind, scheduling, shutdown};
-use crate::failure::{CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::print_line;
 use crate::settings;
 use std::os::unix::process::CommandExt;
@@ -39,11 +39,11 @@ pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> CliResult {
     };
     let signals = shutdown(args.stop_with_stdin)?;
     let data_dir = config.store.data_dir.clone();
-    let pages = pages(log, online::local_only(&config));
+    let routes = routes(log, online::local_only(&config));
     let ended = node::run(
         config,
         listener,
-        status.map(|status| (status, pages)),
+        status.map(|status| (status, routes)),
         (signals.leave.clone(), signals.stop.clone()),
     )
     .await;

@@ -14,8 +14,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use yadkv_tests::disk::Disk;
 use yadkv_tests::process::resident_mib;
+use yadkv_tests::random_faults::{Fault, FaultInjector};
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::storm::{Fault, FaultInjector};
 use yadkv_tests::{Cluster, DiskFactory, Setup, borders, seed};
 
 const MINUTES: u64 = 30;
@@ -96,25 +96,25 @@ async fn soak(time: Duration) {
         disks,
         ..Setup::default()
     });
-    let (began, mut storm) = (Instant::now(), FaultInjector::new(seed()));
+    let (began, mut injector) = (Instant::now(), FaultInjector::new(seed()));
     let (mut answered, mut gap, mut most) = (0, Duration::ZERO, 0.0_f64);
     while began.elapsed() < time {
         let round = seed() + answered;
         let recorder = Recorder::start(&cluster.endpoints, CLIENTS, round).await;
         recorder.goes_on(500, "before");
         for _ in 0..FAULTS_PER_ROUND {
-            storm.any(&mut cluster, &faults).await;
+            injector.any(&mut cluster, &faults).await;
         }
         recorder.goes_on(1000, "afterwards");
         let recorded = recorder.stop().await;
-        storm.wait_until_healthy(&cluster);
+        injector.wait_until_healthy(&cluster);
         answered += recorded.answered;
         gap = gap.max(recorded.gap);
         most = most.max(check_memory(&cluster));
         println!(
             "{:.1} min: {answered} operations, longest wait {gap:.2?}, largest store {most:.0} MiB, {:?}",
             began.elapsed().as_secs_f64() / 60.0,
-            storm.done
+            injector.done
         );
     }
 }

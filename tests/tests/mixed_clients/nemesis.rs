@@ -1,6 +1,6 @@
 //! Injects the faults of the cluster: splits and merges among the keys in use, killed stores, and idle pauses.
 //!
-//! [`yadkv_tests::storm::FaultInjector`] does not fit, because it splits raw keys and does not confirm that a fault took effect.
+//! [`yadkv_tests::random_faults::FaultInjector`] does not fit, because it splits raw keys and does not confirm that a fault took effect.
 
 use crate::clients::{Cause, Client, GoClient};
 use crate::coverage::Event;

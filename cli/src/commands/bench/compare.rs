@@ -4,9 +4,9 @@
 //! Targets run one at a time under the same workload. Ratios use only results from the same run,
 //! because a machine's speed varies between runs.
 
-use super::running::{Cluster, Running, TargetName};
+use super::target::{Cluster, Running, TargetName};
 use super::{measure, print};
-use crate::failure::CliResult;
+use crate::error::CliResult;
 use crate::output::print_line;
 use std::collections::BTreeMap;
 use yadkv_benches::Options;

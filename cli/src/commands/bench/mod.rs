@@ -1,31 +1,32 @@
 //! `yadkv bench`: benchmarks one target or compares several, using the load generator in
 //! `yadkv_benches`.
 //!
-//! The command starts and stops its own targets ([`running`]). For yadkv that is a playground,
+//! The command starts and stops its own targets ([`target`]). For yadkv that is a playground,
 //! unless `--pd` names a running cluster.
 //!
 //! Ctrl-C or SIGTERM aborts a run, kills the processes that it started and removes their temporary
 //! directories. A second signal exits immediately and leaves the directories behind.
 
+mod cases;
 mod compare;
 mod plots;
-mod running;
 mod suite;
+mod target;
 
-use crate::commands::Endpoints;
-use crate::failure::{CliError, CliResult, Context};
+use crate::connection::Endpoints;
+use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
 use crate::server::shutdown;
 use crate::tls::TlsArgs;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use running::{Cluster, Running, TargetName};
 use std::path::PathBuf;
 use std::time::Duration;
+use target::{Cluster, Running, TargetName};
 use yadkv_benches::report::Report;
-use yadkv_benches::rounds::WriteTimings;
 use yadkv_benches::serve::Service;
 use yadkv_benches::workload::{Shape, Workload};
+use yadkv_benches::write_timings::WriteTimings;
 use yadkv_benches::{Keys, Options};
 
 /// Flags that conflict with `--suite`, which runs a fixed set of cases and starts its own targets.
@@ -173,7 +174,7 @@ async fn bench(args: BenchArgs) -> CliResult {
         TargetName::YadkvTxn | TargetName::YadkvSnapshot => b'x',
         _ => b'r',
     };
-    let presplit_setting = running::presplit_setting(mode, args.regions, keys, args.records);
+    let presplit_setting = target::presplit_setting(mode, args.regions, keys, args.records);
     let set: Vec<_> = std::iter::once(presplit_setting)
         .chain(args.set.clone())
         .collect();

@@ -1,8 +1,8 @@
 //! SVG plots of the benchmark suite's results. Only cases with the default record shape and a
 //! closed loop are plotted.
 
-use super::suite::{CLIENTS, MANY_CLIENTS, REGIONS};
-use crate::failure::{CliResult, Context};
+use super::cases::{CLIENTS, MANY_CLIENTS, REGIONS};
+use crate::error::{CliResult, Context};
 use std::path::Path;
 use yadkv_benches::plot::{self, Axes, Line, X};
 use yadkv_benches::report::Report;

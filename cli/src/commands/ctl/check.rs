@@ -5,10 +5,10 @@
 //! merge the region that now contains that key is checked. The command fails at the end if any
 //! replicas differ or could not be compared.
 
-use super::space::describe_escaped;
+use super::key_encoding::describe_escaped;
 use super::table::line;
-use crate::commands::Endpoints;
-use crate::failure::{CliError, CliResult, Context};
+use crate::connection::Endpoints;
+use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
 use crate::text::escape;
 use serde_json::{Value, json};

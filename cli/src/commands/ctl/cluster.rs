@@ -1,12 +1,12 @@
 //! `yadkv ctl cluster`: a one-screen summary of cluster health. It fails if PD has no leader.
 
 use super::health::{HealthChecker, RegionProblem};
-use super::map;
 use super::operator::OPERATORS;
+use super::pd_api;
 use super::table::{Output, columns, text};
-use crate::commands::Endpoints;
-use crate::commands::http::{QueryError, query_status};
-use crate::failure::CliResult;
+use crate::connection::Endpoints;
+use crate::connection::http::{QueryError, query_status};
+use crate::error::CliResult;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -15,16 +15,18 @@ use std::collections::BTreeMap;
 const STUCK_MAX: usize = 5;
 
 pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
-    let members = map::get(pd, "/pd/api/v1/members").await?;
-    let stores = map::stores(pd).await?;
-    let regions = map::regions(pd).await?;
-    let operators = map::get(pd, OPERATORS).await?;
+    let members = pd_api::get(pd, "/pd/api/v1/members").await?;
+    let stores = pd_api::stores(pd).await?;
+    let regions = pd_api::regions(pd).await?;
+    let operators = pd_api::get(pd, OPERATORS).await?;
     // The first release of PD lacks this endpoint.
-    let balance = map::get(pd, "/pd/api/v1/balance").await.unwrap_or_default();
-    let v1 = map::get(pd, "/pd/api/v1/v1-owner")
+    let balance = pd_api::get(pd, "/pd/api/v1/balance")
         .await
         .unwrap_or_default();
-    let checker = HealthChecker::new(&stores, map::replicas(pd).await?);
+    let v1 = pd_api::get(pd, "/pd/api/v1/v1-owner")
+        .await
+        .unwrap_or_default();
+    let checker = HealthChecker::new(&stores, pd_api::replicas(pd).await?);
     let count = |problem| {
         regions
             .iter()

@@ -7,12 +7,12 @@
 //! others, prints every result and then fails. A server that was down restarts with its
 //! configuration file, plus the settings that PD replicates among its members.
 
-use super::map;
+use super::pd_api;
 use super::servers::{Kind, Server, ServerSelector, servers};
 use super::table::{Output, columns, text};
-use crate::commands::Endpoints;
-use crate::commands::http::request_json;
-use crate::failure::{CliError, CliResult, Context};
+use crate::connection::Endpoints;
+use crate::connection::http::request_json;
+use crate::error::{CliError, CliResult, Context};
 use clap::Subcommand;
 use futures::future::join_all;
 use hyper::Method;
@@ -132,7 +132,7 @@ fn describe(results: Vec<(String, CliResult<Value>)>, is_change: bool) -> Respon
             }
         };
         lasts = lasts.or(response["lasts"].as_str().map(str::to_owned));
-        for mut setting in map::items(&mut response["settings"]) {
+        for mut setting in pd_api::items(&mut response["settings"]) {
             let shown = [&setting["name"], &setting["value"]].map(text);
             let online = match setting["online"] == true {
                 true => "online",

@@ -1,16 +1,16 @@
 //! `yadkv ctl gc`: the status of MVCC garbage collection, from PD's `/pd/api/v1/gc`.
 
-use super::map;
+use super::pd_api;
 use super::table::{Output, date_time, duration};
-use crate::commands::Endpoints;
-use crate::failure::CliResult;
+use crate::connection::Endpoints;
+use crate::error::CliResult;
 use serde_json::{Value, json};
 
 /// The width of the logical part of a TSO timestamp.
 const LOGICAL_BITS: u32 = 18;
 
 pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
-    let gc = map::get(pd, "/pd/api/v1/gc").await?;
+    let gc = pd_api::get(pd, "/pd/api/v1/gc").await?;
     let mut human_lines = vec![
         format!("GC life time: {}", duration(&gc["life_s"])),
         format!("safe point:   {}", since(&gc["safe_point"])),

@@ -1,10 +1,10 @@
 //! `yadkv ctl keyspace`: manages API V2 keyspaces, which separate tenants, through PD's
 //! `/pd/api/v2/keyspaces`.
 
-use super::map;
+use super::pd_api;
 use super::table::{Output, date_time};
-use crate::commands::{Endpoints, http};
-use crate::failure::CliResult;
+use crate::connection::{Endpoints, http};
+use crate::error::CliResult;
 use clap::Subcommand;
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -38,7 +38,7 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&KeyspaceAction>) -> CliR
         http::request_json(pd, Method::PUT, &format!("{PATH}/{name}/state"), wanted).await
     };
     let rows = match action {
-        None => map::items(&mut map::get(pd, PATH).await?["keyspaces"]),
+        None => pd_api::items(&mut pd_api::get(pd, PATH).await?["keyspaces"]),
         Some(KeyspaceAction::Create { name }) => {
             let wanted = Some(json!({ "name": name }));
             vec![http::request_json(pd, Method::POST, PATH, wanted).await?]

@@ -1,10 +1,10 @@
 //! `yadkv ctl member`: lists PD members and changes PD's membership online, through
 //! `/pd/api/v1/members`.
 
-use super::map;
+use super::pd_api;
 use super::table::text;
-use crate::commands::{Endpoints, http};
-use crate::failure::{CliError, CliResult};
+use crate::connection::{Endpoints, http};
+use crate::error::{CliError, CliResult};
 use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ pub(super) enum MemberAction {
 }
 
 pub(super) async fn run(pd: &Endpoints, action: Option<&MemberAction>) -> CliResult<Vec<Value>> {
-    let members = map::get(pd, PATH).await?;
+    let members = pd_api::get(pd, PATH).await?;
     let id = |named: &str| id(&members, named);
     let (ordered, member, method, path) = match action {
         None | Some(MemberAction::List) => return Ok(list(&members)),

@@ -1,31 +1,32 @@
 //! `yadkv ctl`: inspects and administers a running cluster.
 //!
-//! Most commands read PD's HTTP API ([`map`]) and return an [`Output`]. With `--json` it is printed
+//! Most commands read PD's HTTP API ([`pd_api`]) and return an [`Output`]. With `--json` it is printed
 //! as one object per line, with stable field names and sizes in bytes. Otherwise it is printed as
 //! human-readable text.
 
 mod check;
 mod cluster;
 mod config;
-mod detail;
 mod gc;
 mod health;
+mod key_encoding;
 mod keyspace;
-mod map;
 mod member;
 mod operator;
+mod pd_api;
 mod profile;
 mod region;
+mod region_detail;
 mod rule;
 mod servers;
-mod space;
 mod store;
 mod table;
 mod transactions;
 mod why;
 
-use super::{ApiVersion, Endpoints, http};
-use crate::failure::{CliError, CliResult, Context};
+use super::ApiVersion;
+use crate::connection::{Endpoints, http};
+use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
 use crate::tls::TlsArgs;
 use clap::{Args, Subcommand};
@@ -323,14 +324,14 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
             Some(order) => operator::order(pd, order).await.map(Output::rows),
             None => split(pd, action).await,
         },
-        CtlCommand::Region { id: Some(id), .. } => detail::show(pd, *id).await,
+        CtlCommand::Region { id: Some(id), .. } => region_detail::show(pd, *id).await,
         CtlCommand::Region {
             key: Some(key),
             api,
             ..
         } => {
-            let holder = region::id_by_key(pd, &space::key(key, *api)?).await?;
-            detail::show(pd, holder).await
+            let holder = region::id_by_key(pd, &key_encoding::key(key, *api)?).await?;
+            region_detail::show(pd, holder).await
         }
         CtlCommand::Region { store, state, .. } => region::list(pd, *store, *state).await,
         CtlCommand::Locks { limit } => transactions::locks(pd, *limit).await,
@@ -364,14 +365,17 @@ async fn split(pd: &Endpoints, action: &RegionAction) -> CliResult<Output> {
     let RegionAction::Split { keys, api, region } = action else {
         return Ok(Output::rows(Vec::new()));
     };
-    let keys = keys.iter().map(|key| space::key(key, *api));
+    let keys = keys.iter().map(|key| key_encoding::key(key, *api));
     let keys: Vec<bytes::Bytes> = keys.collect::<Result<_, _>>()?;
     let admin = pd.connect(Api::V1).await?.admin();
     let regions = admin.split_regions(keys.clone(), *region).await;
     let regions = regions.map_err(|error| {
         // Stores report encoded keys, so decode them in the error message.
         let decode_keys = |result: String, key: &bytes::Bytes| {
-            result.replace(&key.escape_ascii().to_string(), &space::describe(key))
+            result.replace(
+                &key.escape_ascii().to_string(),
+                &key_encoding::describe(key),
+            )
         };
         CliError(keys.iter().fold(format!("split: {error}"), decode_keys))
     })?;

@@ -1,9 +1,9 @@
 //! Creates, lists and cancels PD's scheduling operators.
 
 use super::OperatorAction;
-use crate::commands::Endpoints;
-use crate::commands::http::request_json;
-use crate::failure::CliResult;
+use crate::connection::Endpoints;
+use crate::connection::http::request_json;
+use crate::error::CliResult;
 use hyper::Method;
 use serde_json::{Value, json};
 

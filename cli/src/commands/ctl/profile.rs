@@ -4,9 +4,9 @@
 //! server side is in `cli/src/server/profile`.
 
 use super::servers::{ServerSelector, servers};
-use crate::commands::Endpoints;
-use crate::commands::http::fetch;
-use crate::failure::{CliError, CliResult, Context};
+use crate::connection::Endpoints;
+use crate::connection::http::fetch;
+use crate::error::{CliError, CliResult, Context};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 use std::path::PathBuf;

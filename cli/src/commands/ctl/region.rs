@@ -2,14 +2,14 @@
 //!
 //! `--json` output has at least
 //! `id start_key end_key epoch leader peers[] {id store_id store_state role}`, with region
-//! boundaries as escaped bytes. Human-readable output decodes them ([`super::space`]).
+//! boundaries as escaped bytes. Human-readable output decodes them ([`super::key_encoding`]).
 
 use super::health::{HealthChecker, RegionProblem};
-use super::map;
-use super::space;
+use super::key_encoding;
+use super::pd_api;
 use super::table::{Output, bytes, columns, text, truncated};
-use crate::commands::Endpoints;
-use crate::failure::{CliError, CliResult, Context};
+use crate::connection::Endpoints;
+use crate::error::{CliError, CliResult, Context};
 use crate::text::escape;
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -22,19 +22,19 @@ pub(super) async fn list(
     store: Option<u64>,
     problem: Option<RegionProblem>,
 ) -> CliResult<Output> {
-    let stores = map::stores(pd).await?;
+    let stores = pd_api::stores(pd).await?;
     let known = |id: u64| stores.iter().any(|shown| shown["store"]["id"] == id);
     if let Some(id) = store.filter(|id| !known(*id)) {
         return Err(CliError(format!(
             "store {id} was not found: `yadkv ctl store` lists them"
         )));
     }
-    let checker = HealthChecker::new(&stores, map::replicas(pd).await?);
+    let checker = HealthChecker::new(&stores, pd_api::replicas(pd).await?);
     let on = |region: &Value, id: u64| {
         let mut peers = region["peers"].as_array().into_iter().flatten();
         peers.any(|peer| peer["store_id"] == id)
     };
-    let regions = map::regions(pd).await?.into_iter();
+    let regions = pd_api::regions(pd).await?.into_iter();
     let wanted = regions.filter(|region| {
         store.is_none_or(|id| on(region, id))
             && problem.is_none_or(|problem| checker.has(region, problem))
@@ -59,7 +59,7 @@ pub(super) async fn id_by_key(pd: &Endpoints, key: &Bytes) -> CliResult<u64> {
     found.map(|region| region.id).ok_or_else(|| {
         CliError(format!(
             "key {}: no region contains it yet",
-            space::describe(key)
+            key_encoding::describe(key)
         ))
     })
 }
@@ -137,7 +137,7 @@ pub(super) fn key(shown: &Value) -> Value {
 /// Decodes a row's boundary key for human-readable output.
 pub(super) fn boundary(shown: &Value) -> Value {
     match shown.as_str() {
-        Some(boundary) => space::describe_escaped(boundary).into(),
+        Some(boundary) => key_encoding::describe_escaped(boundary).into(),
         // PD hides keys if `pd.redact` is set.
         None => "hidden".into(),
     }

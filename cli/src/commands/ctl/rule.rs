@@ -1,9 +1,10 @@
 //! `yadkv ctl rule`: manages placement rules through PD's `/pd/api/v1/rules`.
 
 use super::table::{Output, columns, text};
-use super::{map, region, space};
-use crate::commands::{ApiVersion, Endpoints, http};
-use crate::failure::{CliError, CliResult};
+use super::{key_encoding, pd_api, region};
+use crate::commands::ApiVersion;
+use crate::connection::{Endpoints, http};
+use crate::error::{CliError, CliResult};
 use clap::{Args, Subcommand};
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -80,7 +81,7 @@ impl RuleArgs {
             let Some(key) = key else {
                 return Ok(String::new());
             };
-            let boundary = space::key(key, self.api)?;
+            let boundary = key_encoding::key(key, self.api)?;
             Ok(boundary.iter().map(|byte| format!("{byte:02X}")).collect())
         };
         Ok(json!({
@@ -120,7 +121,7 @@ fn constraints(text: Option<&str>) -> CliResult<Value> {
 }
 
 async fn list(pd: &Endpoints) -> CliResult<Output> {
-    let mut rules = map::items(&mut map::get(pd, PATH).await?["rules"]);
+    let mut rules = pd_api::items(&mut pd_api::get(pd, PATH).await?["rules"]);
     for rule in &mut rules {
         for boundary in ["start_key", "end_key"] {
             rule[boundary] = region::key(&rule[boundary]);

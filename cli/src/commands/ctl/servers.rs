@@ -2,9 +2,9 @@
 //!
 //! PD members come first and stores second, each sorted by id. Tombstone stores are omitted.
 
-use super::map;
-use crate::commands::Endpoints;
-use crate::failure::{CliError, CliResult};
+use super::pd_api;
+use crate::connection::Endpoints;
+use crate::error::{CliError, CliResult};
 use clap::Args;
 use yadkv_tls::host_and_port;
 
@@ -75,7 +75,7 @@ pub(super) async fn servers(pd: &Endpoints, selector: &ServerSelector) -> CliRes
 }
 
 async fn members(pd: &Endpoints) -> CliResult<Vec<Server>> {
-    let response = map::get(pd, "/pd/api/v1/members").await?;
+    let response = pd_api::get(pd, "/pd/api/v1/members").await?;
     let members = response["members"].as_array().into_iter().flatten();
     let server = |member: &serde_json::Value| Server {
         kind: Kind::Member,
@@ -91,7 +91,7 @@ async fn members(pd: &Endpoints) -> CliResult<Vec<Server>> {
 }
 
 async fn stores(pd: &Endpoints) -> CliResult<Vec<Server>> {
-    let shown = map::stores(pd).await?;
+    let shown = pd_api::stores(pd).await?;
     let here = shown
         .iter()
         .map(|shown| &shown["store"])

@@ -4,11 +4,11 @@
 //! field that the store has not reported is null.
 
 use super::StoreAction;
-use super::map;
+use super::pd_api;
 use super::table::{Output, bytes, columns, date_time, duration, load, text};
-use crate::commands::Endpoints;
-use crate::commands::http::request_json;
-use crate::failure::CliResult;
+use crate::connection::Endpoints;
+use crate::connection::http::request_json;
+use crate::error::CliResult;
 use hyper::Method;
 use serde_json::{Value, json};
 
@@ -52,7 +52,7 @@ pub(super) async fn order(pd: &Endpoints, action: &StoreAction) -> CliResult<Vec
 }
 
 pub(super) async fn list(pd: &Endpoints) -> CliResult<Output> {
-    let rows: Vec<Value> = map::stores(pd).await?.iter().map(row).collect();
+    let rows: Vec<Value> = pd_api::stores(pd).await?.iter().map(row).collect();
     let names = [
         "ID",
         "STATE",
@@ -73,7 +73,7 @@ pub(super) async fn list(pd: &Endpoints) -> CliResult<Output> {
 }
 
 pub(super) async fn one(pd: &Endpoints, id: u64) -> CliResult<Output> {
-    let row = row(&map::store(pd, id).await?);
+    let row = row(&pd_api::store(pd, id).await?);
     let human_lines = describe(&row);
     Ok(Output::both(vec![row], human_lines))
 }

@@ -4,8 +4,9 @@
 //! accepts.
 
 use super::table::{Output, columns, date_time, duration, truncated};
-use crate::commands::{ApiVersion, Endpoints};
-use crate::failure::{CliResult, Context};
+use crate::commands::ApiVersion;
+use crate::connection::Endpoints;
+use crate::error::{CliResult, Context};
 use crate::text::{escape, show, unescape};
 use bytes::Bytes;
 use serde_json::{Value, json};

@@ -2,15 +2,15 @@
 //!
 //! PD computes the explanation with the same functions that its schedulers use.
 
-use super::map;
+use super::pd_api;
 use super::table::{Output, bytes, duration, load, text};
-use crate::commands::Endpoints;
-use crate::failure::CliResult;
+use crate::connection::Endpoints;
+use crate::error::CliResult;
 use serde_json::Value;
 
 pub(super) async fn show(pd: &Endpoints, id: u64) -> CliResult<Output> {
-    let region = map::region(pd, id).await?;
-    let why = map::get(pd, &format!("/pd/api/v1/region/id/{id}/why")).await?;
+    let region = pd_api::region(pd, id).await?;
+    let why = pd_api::get(pd, &format!("/pd/api/v1/region/id/{id}/why")).await?;
     let human_lines = describe(&region, &why);
     Ok(Output::both(vec![why], human_lines))
 }

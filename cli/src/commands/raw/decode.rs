@@ -3,7 +3,7 @@
 //! A byte-order mark is stripped. Malformed input is an error and never becomes a replacement
 //! character.
 
-use crate::failure::{CliError, CliResult};
+use crate::error::{CliError, CliResult};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use std::fmt;
 use std::io::{BufRead, Error, ErrorKind, Read, Result};

@@ -10,7 +10,7 @@
 
 use super::partial::{Partial, Range, check_destination};
 use super::tsv::line;
-use crate::failure::{CliError, CliResult, Context};
+use crate::error::{CliError, CliResult, Context};
 use crate::output::ignore_broken_pipe;
 use futures::StreamExt;
 use indicatif::ProgressBar;

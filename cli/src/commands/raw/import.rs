@@ -1,6 +1,6 @@
 //! `raw import`: writes the records of a TSV file, and resumes after an interruption.
 //!
-//! The input is validated first ([`super::form`]). Records are then sent in batches of
+//! The input is validated first ([`super::detect_format`]). Records are then sent in batches of
 //! [`BATCH_RECORDS`], with up to [`IN_FLIGHT_MAX`] in flight. The checkpoint advances when the
 //! oldest batch is acknowledged. It is saved to `FILE.progress` every [`CHECKPOINT_INTERVAL`], and that
 //! file is removed on success.
@@ -16,10 +16,10 @@
 //! many lines were imported. A stream cannot be resumed, and an invalid line beyond its buffered
 //! beginning is found only after the preceding records were written.
 
-use super::form::{Detected, FormatArgs, find};
+use super::detect_format::{Detected, FormatArgs, find};
 use super::source::Source;
 use super::tsv::{FileFormat, Position, Record, Records};
-use crate::failure::{CliError, CliResult, Context};
+use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};

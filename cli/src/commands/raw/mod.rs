@@ -5,8 +5,8 @@
 //! `scan` prints. Reading a missing key exits with code 1.
 
 mod decode;
+mod detect_format;
 mod export;
-mod form;
 mod import;
 mod partial;
 mod quoted;
@@ -14,13 +14,14 @@ mod source;
 mod tsv;
 pub(crate) mod value;
 
-use super::{Endpoints, KeyspaceArgs};
-use crate::failure::{CliError, CliResult, Context};
+use super::KeyspaceArgs;
+use crate::connection::Endpoints;
+use crate::error::{CliError, CliResult, Context};
 use crate::output::{ignore_broken_pipe, print_line};
 use crate::text::{show, unescape, unescape_bytes};
 use crate::tls::TlsArgs;
 use clap::{Args, Subcommand};
-use form::FormatArgs;
+use detect_format::FormatArgs;
 use futures::StreamExt;
 use std::ffi::OsString;
 use std::io::Write;

@@ -8,7 +8,7 @@
 //! an export could not have written.
 
 use super::tsv::{FileFormat, Records, line};
-use crate::failure::{CliError, CliResult, Context};
+use crate::error::{CliError, CliResult, Context};
 use crate::text::escape;
 use serde_json::{Value, json};
 use std::ffi::OsString;

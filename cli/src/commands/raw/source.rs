@@ -3,7 +3,7 @@
 //! The first [`HEAD_BYTES`] of a stream are buffered, so that its format can be detected before
 //! anything is imported. The rest is validated as it is read.
 
-use crate::failure::{CliResult, Context};
+use crate::error::{CliResult, Context};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek};
 use std::path::Path;

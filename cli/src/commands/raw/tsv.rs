@@ -10,7 +10,7 @@
 
 use super::decode::{Charset, Decoded};
 use super::quoted::{Quoted, Quoting, content};
-use crate::failure::{CliError, CliResult, Context};
+use crate::error::{CliError, CliResult, Context};
 use crate::text::{self, show};
 use bytes::Bytes;
 use std::io::{BufRead, Read};

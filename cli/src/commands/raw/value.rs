@@ -3,7 +3,7 @@
 //! An argument is stored byte for byte unless `--escaped` is given. Files and standard input are
 //! never unescaped, and reading them stops with an error beyond [`VALUE_BYTES_MAX`].
 
-use crate::failure::{CliError, CliResult, Context};
+use crate::error::{CliError, CliResult, Context};
 use crate::output::ignore_broken_pipe;
 use crate::text::{show, unescape_bytes};
 use clap::Args;

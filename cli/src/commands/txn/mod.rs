@@ -7,9 +7,10 @@
 mod shell;
 mod statement;
 
+use super::KeyspaceArgs;
 use super::raw::value::{self, EscapeArgs};
-use super::{Endpoints, KeyspaceArgs, waiting};
-use crate::failure::{CliError, CliResult, Context};
+use crate::connection::{Endpoints, wait_notice};
+use crate::error::{CliError, CliResult, Context};
 use crate::output::ignore_broken_pipe;
 use crate::text::{show, unescape};
 use crate::tls::TlsArgs;
@@ -103,7 +104,8 @@ pub(crate) async fn run(args: TxnArgs) -> CliResult {
     let outcome = execute(&client, args.command).await;
     let background = client.wait_for_background(BACKGROUND_WAIT_MAX);
     // The exit code stays that of the command, because the remaining locks do not change whether it committed.
-    if let Err(error) = waiting::with_notice("the remaining locks to be removed", background).await
+    if let Err(error) =
+        wait_notice::with_notice("the remaining locks to be removed", background).await
     {
         eprintln!(
             "yadkv: some keys may still be locked, and the next client that uses them will resolve the locks: {error}"

@@ -5,7 +5,7 @@
 
 use super::print;
 use super::statement::{self, Access, Statement, show_key};
-use crate::failure::{CliError, CliResult, Context};
+use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
 use crate::text::show;
 use std::io::{BufRead, IsTerminal, Read, Write};

@@ -7,7 +7,7 @@
 //! `put`, a space and any line that `txn scan` prints store exactly the pair that was printed. A line that has two plausible
 //! meanings is refused, because a wrong guess would silently overwrite data.
 
-use crate::failure::{CliError, CliResult};
+use crate::error::{CliError, CliResult};
 use crate::text::{show, unescape};
 
 const QUOTES: [char; 2] = ['"', '\''];

@@ -40,7 +40,7 @@ struct Profiles {
 type Profile = (&'static str, Vec<u8>);
 type HttpError = (StatusCode, String);
 
-pub(crate) fn pages(local_only: LocalOnly) -> Router {
+pub(crate) fn routes(local_only: LocalOnly) -> Router {
     let routes = Router::new()
         .route("/debug/pprof/profile", get(cpu_profile))
         .route("/debug/pprof/heap", get(heap_profile))

@@ -5,7 +5,7 @@ use crate::Measurement;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
-use yadkv_tests::hot::{Readers, busiest};
+use yadkv_tests::hot_region::{Readers, busiest};
 use yadkv_tests::{Cluster, eventually};
 
 const CLIENTS: u64 = 64;

@@ -5,8 +5,8 @@
 //! request and all later ones; the others are tried only if it fails or returns 503. Any other
 //! error status is final. If no member responds, the request fails after [`PROBE_TIMEOUT`].
 
-use super::{Endpoints, waiting};
-use crate::failure::{CliError, CliResult};
+use super::{Endpoints, wait_notice};
+use crate::error::{CliError, CliResult};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -42,7 +42,7 @@ pub(crate) async fn request_json(
         let first = first(pd).await?;
         request_with_failover(pd, &first, method, path, body).await
     };
-    waiting::with_notice(&pd.addresses, response).await
+    wait_notice::with_notice(&pd.addresses, response).await
 }
 
 /// Returns the first member that responds to a probe. The result is cached.

@@ -7,9 +7,9 @@
 //! GC's own pauses also elapse while its cluster is stopped, so the result slightly overstates the
 //! impact.
 
-use super::garbage::{is_collected, overwritten, set_gc_life};
-use super::records::{Foreground, Load, fill};
 use crate::Measurement;
+use crate::foreground::{Foreground, Load, fill};
+use crate::gc::{is_collected, overwritten, set_gc_life};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;

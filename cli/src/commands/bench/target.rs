@@ -2,8 +2,8 @@
 //!
 //! Dropping a target without stopping it kills its processes and removes their temporary directory.
 
-use crate::commands::{Endpoints, http};
-use crate::failure::{CliResult, Context};
+use crate::connection::{Endpoints, http};
+use crate::error::{CliResult, Context};
 use crate::server::playground::{Playground, PlaygroundArgs, store_config};
 use clap::ValueEnum;
 use hyper::Method;

@@ -47,12 +47,12 @@ impl LogFilter {
 }
 
 /// Returns the routes. `local_only` restricts access to the expensive ones.
-pub(crate) fn pages(log: LogFilter, local_only: LocalOnly) -> Router {
-    let pages = Router::new()
+pub(crate) fn routes(log: LogFilter, local_only: LocalOnly) -> Router {
+    let routes = Router::new()
         .route("/log", get(show).put(set))
         .layer(DefaultBodyLimit::max(FILTER_BYTES_MAX))
         .with_state(log);
-    pages.merge(profile::pages(local_only))
+    routes.merge(profile::routes(local_only))
 }
 
 type FilterResponse = Result<Json<FilterBody>, (StatusCode, String)>;

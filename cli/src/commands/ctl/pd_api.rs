@@ -3,9 +3,9 @@
 //! Regions are in key order. A field is null if no heartbeat has supplied it yet, or if PD runs a
 //! release that lacks it.
 
-use crate::commands::Endpoints;
-use crate::commands::http::request_json;
-use crate::failure::CliResult;
+use crate::connection::Endpoints;
+use crate::connection::http::request_json;
+use crate::error::CliResult;
 use hyper::Method;
 use serde_json::Value;
 

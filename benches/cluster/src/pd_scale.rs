@@ -3,7 +3,7 @@
 
 use crate::Measurement;
 use std::time::{Duration, Instant};
-use yadkv_tests::made_up::MockCluster;
+use yadkv_tests::mock_stores::MockCluster;
 use yadkv_tests::process::{cpu_seconds, resident_mib};
 
 const STORES: u64 = 1000;

@@ -9,9 +9,9 @@
 //!   other.
 
 use super::bench;
-use super::records::value;
 use super::speed::median;
 use crate::Measurement;
+use crate::foreground::value;
 use bytes::Bytes;
 use serde_json::Value;
 use std::sync::Arc;

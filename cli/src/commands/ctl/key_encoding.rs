@@ -9,7 +9,7 @@
 //! encoded twice. `proto/README.md` specifies which messages carry which key format.
 
 use crate::commands::ApiVersion;
-use crate::failure::CliResult;
+use crate::error::CliResult;
 use crate::text::{show, unescape};
 use bytes::Bytes;
 use yadkv_proto::codec::{ceil, decode, encode, is_encoded, is_legal_border};

@@ -6,12 +6,12 @@
 //! respond, and `error` if it responds with an error.
 
 use super::health::HealthChecker;
-use super::map;
+use super::pd_api;
 use super::region;
 use super::table::{Output, bytes, columns, duration, load, text};
-use crate::commands::Endpoints;
-use crate::commands::http::{QueryError, query_status};
-use crate::failure::CliResult;
+use crate::connection::Endpoints;
+use crate::connection::http::{QueryError, query_status};
+use crate::error::CliResult;
 use futures::future::join_all;
 use serde_json::{Value, json};
 
@@ -25,8 +25,8 @@ const PROGRESS_FIELDS: [&str; 5] = [
 ];
 
 pub(super) async fn show(pd: &Endpoints, id: u64) -> CliResult<Output> {
-    let region = map::region(pd, id).await?;
-    let stores = map::stores(pd).await?;
+    let region = pd_api::region(pd, id).await?;
+    let stores = pd_api::stores(pd).await?;
     // The target replica count is not used here.
     let mut row = region::row(&region, &HealthChecker::new(&stores, 0));
     let peers = row["peers"].as_array().into_iter().flatten();

@@ -17,7 +17,7 @@ use super::decode::{Charset, Decoded};
 use super::quoted::{Quoting, content};
 use super::source::Source;
 use super::tsv::{FileFormat, LINE_BYTES_MAX, Records};
-use crate::failure::{CliError, CliResult, Context};
+use crate::error::{CliError, CliResult, Context};
 use crate::text::show;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
