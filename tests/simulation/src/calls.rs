@@ -1,11 +1,7 @@
-//! Calls between machines: asked, answered, reset or timed out, each ending exactly once for its caller.
+//! Simulated RPCs between machines.
 //!
-//! *Place*: the clients' runtime and the stores' companions call through [`call`].
-//!
-//! *Life of a call*: registered → sent → arrives at a process (or finds none: NotSent) → answered → the answer
-//! arrives; or the process dies (connection reset: Lost), or time is up (Lost).
-//!
-//! *Next stop*: [`crate::tasks`].
+//! Every call completes exactly once for its caller: with a response, with `NotSent` if no process
+//! is listening, or with `Lost` after a connection reset or a timeout.
 
 use crate::scheduler::{Answer, Event, Machine, Message, Shared};
 use std::collections::BTreeMap;
@@ -16,7 +12,7 @@ use std::time::Duration;
 use yadkv_client::runtime::CallError;
 use yadkv_proto::api::{PdRequest, StoreRequest};
 
-/// A call under way.
+/// An RPC in flight.
 #[derive(Debug)]
 struct Pending {
     from: Machine,
@@ -25,12 +21,12 @@ struct Pending {
     waker: Option<Waker>,
 }
 
-/// Calls under way.
+/// The RPCs in flight, by id.
 #[derive(Debug, Default)]
 pub struct Calls(BTreeMap<u64, Pending>);
 
 impl Calls {
-    /// Who waits for a call's answer; nobody if it has ended.
+    /// Returns the caller, or `None` if the call has completed.
     pub fn caller(&self, call: u64) -> Option<Machine> {
         self.0
             .get(&call)
@@ -38,7 +34,7 @@ impl Calls {
             .map(|call| call.from)
     }
 
-    /// Ends a call, unless it has ended.
+    /// Completes a call, unless it has already completed.
     pub fn end(&mut self, call: u64, answer: Answer) {
         if let Some(pending) = self.0.get_mut(&call)
             && pending.answer.is_none()
@@ -50,7 +46,7 @@ impl Calls {
         }
     }
 
-    /// The calls that a machine has not answered yet, with their callers.
+    /// Returns the ids of the pending calls to `machine`.
     pub fn at(&self, machine: Machine) -> Vec<u64> {
         let open = self
             .0
@@ -60,16 +56,14 @@ impl Calls {
     }
 }
 
-/// What is asked.
+/// The request of an RPC.
 #[allow(clippy::large_enum_variant, reason = "few at a time")]
 pub enum Question {
-    /// A store.
     Store(StoreRequest),
-    /// A placement driver.
     Pd(PdRequest),
 }
 
-/// Asks a machine; ends within `timeout`.
+/// Sends a request. The future completes within `timeout`.
 pub fn call(
     scheduler: &Shared,
     from: Machine,
@@ -113,7 +107,7 @@ impl Future for Call {
         let mut scheduler = self.scheduler.lock();
         let Some(pending) = scheduler.calls.0.get_mut(&self.id) else {
             return Poll::Ready(Answer::Failed(CallError::Lost(
-                "polled after its end".into(),
+                "polled after completion".into(),
             )));
         };
         match pending.answer.take() {

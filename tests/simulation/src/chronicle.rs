@@ -1,11 +1,7 @@
-//! What happened that a reader of a failure wants to know: faults, leaders, changes of regions.
+//! The high-level event log behind [`crate::story`]: faults, elections and region changes. The
+//! trace has the individual messages.
 //!
-//! *Place*: faults, laws and apply tell it to [`crate::scheduler::Scheduler::tell`] as it happens; [`crate::story`] puts it in
-//! words. The trace beside it has every message.
-//!
-//! *Limits*: every replica tells the changes of its region; the story drops what it knows.
-//!
-//! *Next stop*: [`crate::story`].
+//! Every replica logs the changes of its region, and the report removes the duplicates.
 
 use crate::nemesis::Action;
 use crate::nemesis::plan::Cause;
@@ -15,33 +11,30 @@ use yadkv_proto::codec;
 use yadkv_proto::metapb::{Peer, PeerRole, Region};
 use yadkv_storage_core::raftstore::apply::Change;
 
-/// Letters shown of a border.
+/// The number of characters shown of a region boundary.
 const BORDER_MAX: usize = 16;
 
-/// Something that happened.
+/// An entry of the event log.
 #[derive(Clone, Debug)]
 pub enum Happening {
-    /// A strike's action was carried out.
+    /// A planned fault action was executed.
     Ordered(Cause, Action),
-    /// Something followed from one: its end, or a trap that sprang.
+    /// A follow-up action was executed: the end of a fault, or a triggered trap.
     Followed(Action),
-    /// The first machine leads a region (0: the placement drivers) in a term.
+    /// A machine was first seen as the leader of a term.
     Leads {
-        /// The region.
+        /// The region, or 0 for PD.
         region: u64,
-        /// The term.
         term: u64,
-        /// Who leads.
         machine: Machine,
     },
     /// A replica applied a change of its region.
     Changed {
-        /// Id, version and version of members of the region after it.
+        /// The region's id, `version` and `conf_ver` after the change.
         epoch: (u64, u64, u64),
-        /// What changed.
         words: String,
     },
-    /// The cluster serves: the regions that each store leads.
+    /// The cluster is ready, with these leaders on each store.
     Serves(BTreeMap<usize, Vec<String>>),
     /// A process starts.
     Boots(Machine),
@@ -50,7 +43,7 @@ pub enum Happening {
 }
 
 impl Happening {
-    /// A change that a replica applied.
+    /// Creates the entry for an applied region change.
     pub fn changed(change: &Change, stores: &BTreeMap<u64, usize>) -> Self {
         let region = change.region();
         let epoch = region.region_epoch.unwrap_or_default();
@@ -67,7 +60,7 @@ fn words(change: &Change, stores: &BTreeMap<u64, usize>) -> String {
     match change {
         Change::Split(done) => {
             let parts: Vec<String> = done.regions().iter().map(range).collect();
-            format!("region {id} is cut: {}", parts.join(", "))
+            format!("region {id} splits: {}", parts.join(", "))
         }
         Change::ConfChange(done) => {
             let members: Vec<String> = done
@@ -78,24 +71,24 @@ fn words(change: &Change, stores: &BTreeMap<u64, usize>) -> String {
                 .collect();
             format!("members of region {id}: {}", members.join(", "))
         }
-        Change::MergePrepared(..) => format!("region {id} waits to become part of its neighbour"),
-        Change::MergeRolledBack(_) => format!("region {id} stays by itself after all"),
+        Change::MergePrepared(..) => format!("region {id} prepares to merge"),
+        Change::MergeRolledBack(_) => format!("region {id} rolls back its merge"),
         Change::Merged(done) => format!(
-            "region {id} takes region {} in: {}",
+            "region {id} absorbs region {}: {}",
             done.source,
             range(&done.region)
         ),
-        Change::Absorbed(_) => format!("region {id} is over: part of its neighbour"),
+        Change::Absorbed(_) => format!("region {id} is merged into its neighbour"),
     }
 }
 
-/// A region and its keys.
+/// Formats a region's id and key range.
 pub fn range(region: &Region) -> String {
     let (start, end) = (border(&region.start_key), border(&region.end_key));
     format!("{} [{start}..{end})", region.id)
 }
 
-/// The beginning of a key, decoded if it is of API V2.
+/// Formats the start of a boundary key, decoded if possible.
 fn border(key: &[u8]) -> String {
     let decoded = codec::decode(key).ok();
     let shown = decoded.as_deref().unwrap_or(key).escape_ascii().to_string();
@@ -109,9 +102,9 @@ fn border(key: &[u8]) -> String {
 fn member(peer: &Peer, stores: &BTreeMap<u64, usize>) -> String {
     let role = match peer.role() {
         PeerRole::Voter => "",
-        PeerRole::Learner => " (learns)",
-        PeerRole::IncomingVoter => " (will vote)",
-        PeerRole::DemotingVoter => " (will only learn)",
+        PeerRole::Learner => " (learner)",
+        PeerRole::IncomingVoter => " (incoming voter)",
+        PeerRole::DemotingVoter => " (demoting voter)",
     };
     match stores.get(&peer.store_id) {
         Some(number) => format!("store{number}{role}"),

@@ -1,12 +1,9 @@
-//! What clients did and saw, with real times, and the check of timestamps as they come.
+//! The history of client operations in global virtual time, which the workloads record and the
+//! checkers read.
 //!
-//! *Place*: the clients' sessions write it, [`crate::check::linearizable`] reads it.
-//!
-//! *Invariants*: an operation without a known outcome has no end: it may take effect at any later time, once,
-//! or never. An operation that certainly was not done is left out. A write that was sent again may take effect
-//! once more for each copy without an answer.
-//!
-//! *Next stop*: [`crate::check::linearizable`].
+//! An operation with an unknown outcome has no end: it may take effect once at any later time, or
+//! never. An operation that certainly had no effect is ignored. A resent write may take effect once
+//! more for each unanswered copy.
 
 use crate::check::counters::Counts;
 use crate::check::seats::Attempt;
@@ -16,55 +13,46 @@ use std::collections::BTreeSet;
 use std::fmt;
 use yadkv_client::Timestamp;
 
-/// A key within its key space: whether of API V2, and the bytes.
+/// A flag for API V2, and the user key.
 pub type Key = (bool, Bytes);
 
-/// What was asked of one key.
+/// A raw operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The value.
     Get,
-    /// Whether there is a value (asked through its time to live).
+    /// An existence check, through a TTL query or a keys-only scan.
     Exists,
-    /// A new value, for some seconds or (0) for ever.
+    /// A put with a TTL in seconds, or 0 for none.
     Put(Bytes, u64),
-    /// No value.
     Delete,
-    /// From one value to another; `None` is absence.
+    /// A compare-and-swap with the expected and new values. `None` means absent.
     Swap(Option<Bytes>, Option<Bytes>),
 }
 
-/// What was answered.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nothing: it may have been done, or be done yet.
+    /// The operation may have taken effect, or may still do so.
     Unknown,
-    /// It was done.
     Done,
-    /// The value.
     Value(Option<Bytes>),
-    /// Whether there is one.
     Exists(bool),
-    /// Whether it was swapped, and what was there before.
+    /// The success of a compare-and-swap, and the previous value.
     Swapped(bool, Option<Bytes>),
 }
 
 /// One operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who did it.
     pub client: usize,
-    /// On what.
     pub key: Key,
-    /// What.
     pub kind: Kind,
-    /// When it was called, nanoseconds.
+    /// The invocation time in nanoseconds.
     pub begun: u64,
-    /// When it was answered, nanoseconds; `u64::MAX` without a known outcome.
+    /// The response time in nanoseconds, or `u64::MAX` if the outcome is unknown.
     pub ended: u64,
-    /// The answer.
     pub outcome: Outcome,
-    /// When copies were sent of which nobody knows whether they took, or will take, effect.
+    /// The send times of attempts with an unknown outcome.
     pub copies: Vec<u64>,
 }
 
@@ -76,7 +64,7 @@ impl fmt::Display for Operation {
         write!(formatter, "client {} ", self.client)?;
         match &self.kind {
             Kind::Get => write!(formatter, "reads"),
-            Kind::Exists => write!(formatter, "asks whether there is a value"),
+            Kind::Exists => write!(formatter, "checks existence"),
             Kind::Put(value, 0) => write!(formatter, "puts {}", of(value)),
             Kind::Put(value, ttl_s) => write!(formatter, "puts {} for {ttl_s} s", of(value)),
             Kind::Delete => write!(formatter, "deletes"),
@@ -88,7 +76,7 @@ impl fmt::Display for Operation {
         match &self.outcome {
             Outcome::Unknown => {
                 let begun = seconds(self.begun);
-                return write!(formatter, ": called at {begun:.6} s, no answer");
+                return write!(formatter, ": called at {begun:.6} s, outcome unknown");
             }
             Outcome::Done => write!(formatter, ": done"),
             Outcome::Value(found) => write!(formatter, ": {}", maybe(found)),
@@ -102,24 +90,24 @@ impl fmt::Display for Operation {
     }
 }
 
-/// Everything that clients did.
+/// The records of all workloads.
 #[derive(Default)]
 pub struct History {
-    /// Operations, by their begin after `sorted`.
+    /// The raw operations in invocation order.
     pub operations: Vec<Operation>,
-    /// Calls that certainly had no effect and returned nothing.
+    /// The number of operations that certainly had no effect.
     pub failed: u64,
-    /// Timestamps given.
+    /// The number of timestamps issued.
     pub timestamps: u64,
-    /// Set to end the clients' work.
+    /// Set to stop the workloads.
     pub stop: bool,
-    /// Tasks that still work.
+    /// The number of running workload tasks.
     pub working: usize,
-    /// What transactions did.
+    /// The bank workload's transactions.
     pub bank: Bank,
-    /// Who has counted.
+    /// The counter workload's outcomes.
     pub counts: Counts,
-    /// Who wanted the key that must be missing.
+    /// The unique-insert workload's attempts.
     pub seats: Vec<Attempt>,
     highest: u64,
     seen: BTreeSet<u64>,
@@ -127,26 +115,28 @@ pub struct History {
 }
 
 impl History {
-    /// A value that no other write has.
+    /// Returns a unique value.
     pub fn value(&mut self) -> Bytes {
         self.next_value += 1;
         Bytes::from(format!("v{}", self.next_value))
     }
 
-    /// Largest timestamp that anybody was given so far: the floor of a call that begins now.
+    /// Returns the highest timestamp issued so far. A request that starts now must get a higher
+    /// one.
     pub fn floor(&self) -> u64 {
         self.highest
     }
 
-    /// A timestamp was given to a call that began when `floor` was the largest; the broken law, if it is one.
+    /// Records a timestamp whose request started at `floor`. Returns a violation if it is not
+    /// higher, or not unique.
     pub fn timestamp(&mut self, floor: u64, given: Timestamp) -> Option<String> {
         let version = given.version();
         self.timestamps += 1;
         self.highest = self.highest.max(version);
         if version <= floor {
             let before = Timestamp::from_version(floor);
-            return Some(format!("timestamp {given:?} was given after {before:?}"));
+            return Some(format!("timestamp {given:?} was issued after {before:?}"));
         }
-        (!self.seen.insert(version)).then(|| format!("timestamp {given:?} was given twice"))
+        (!self.seen.insert(version)).then(|| format!("timestamp {given:?} was issued twice"))
     }
 }

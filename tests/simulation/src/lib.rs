@@ -1,27 +1,27 @@
-//! A whole cluster in one thread, from one seed: placement drivers, stores and SDK clients over virtual time,
-//! a virtual network and disks that lose what real ones may lose.
+//! Deterministic simulation testing, modelled on FoundationDB and TigerBeetle. PD members, stores
+//! and SDK clients run in one thread with virtual time, a faulty network and disks that lose
+//! unsynced writes.
 //!
-//! *Place*: it wraps the same cores as the servers do (`placement-driver/core`, `storage-node/core`, `client`),
-//! with an event queue instead of threads.
+//! The simulation drives the same sans-IO cores as the servers, from an event queue instead of
+//! threads. A seed determines every event, which a test verifies by hashing the trace. Start
+//! reading at [`run::run`].
 //!
-//! *Types to know*: [`run::run`] (one seed), [`world::World`] (the cluster), [`scheduler::Scheduler`] (time, events,
-//! network), [`nemesis::Action`] (faults), [`history::History`] (what clients saw).
+//! Each layer uses only those below it:
 //!
-//! *Life of a seed*:
+//! | layer | modules |
+//! |---|---|
+//! | Running seeds | [`run`], [`many`], [`shrink`], [`story`] |
+//! | The cluster and its faults | [`world`], [`nemesis`] |
+//! | Simulated processes | [`pd`], [`store`], [`client`] |
+//! | Checkers | [`check`] |
+//! | Virtual time and I/O | [`scheduler`], [`network`], [`calls`], [`tasks`], [`life`] |
+//! | Plain data | [`event`], [`fault`], [`history`], [`machine`], [`seed`] |
 //!
-//! ```text
-//! seed ─▶ chance ─▶ events ─▶ machines step, tasks are polled ─▶ laws checked at each step
-//!            └────▶ faults            └─▶ history ─▶ linearizable?          replicas equal?
-//! ```
+//! [`planted`] injects bugs to test the simulation itself. [`fleet`] is a separate simulator for
+//! PD's scheduling.
 //!
-//! *Invariants*: the same seed is the same run, event for event (tested by the hash of the trace).
-//!
-//! *Limits*: calls of clients are never duplicated (they travel on connections); moments drift by at most 0.2 %,
-//! wall clocks differ by at most 2.5 s.
-//!
-//! *Source*: the simulators of FoundationDB and TigerBeetle.
-//!
-//! *Next stop*: [`scheduler`].
+//! The model never duplicates RPCs, because they travel on connections. Monotonic clocks drift by
+//! at most 0.2 %. Wall clocks are off by at most 2.5 s on stores and 25 s on PD members.
 
 pub mod calls;
 pub mod check;

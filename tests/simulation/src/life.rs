@@ -1,41 +1,39 @@
-//! How processes begin and end, whatever runs in them.
+//! Process start, crash and disk behaviour that PD and store hosts share.
 //!
-//! *Place*: [`crate::pd::PdHost`] and [`crate::store::StoreHost`] call it when they boot and are killed. What lies
-//! in between is each host's own: their loops look alike, but a store's has several workers, traps and effects,
-//! and a placement driver's makes round after round; one loop for both would be made of exceptions.
+//! Each start has a unique boot id, and the events and responses of earlier ones are dropped. A
+//! crash resets the process's connections. A power loss does not, so callers wait for their
+//! timeouts.
 //!
-//! *Invariants*: a life has a number that no other life of the machine has; events and replies of an ended one
-//! reach nobody. Without power nobody resets connections: callers wait until their time is up.
-//!
-//! *Next stop*: [`crate::pd`].
+//! The hosts do not share their main loops, which differ too much: a store has several workers,
+//! traps and effects.
 
 use crate::chronicle::Happening;
 use crate::scheduler::{Answer, Machine, Shared};
 use yadkv_client::runtime::CallError;
 use yadkv_engine::memory::Memory;
 
-/// The disks of a machine. What was written and not synced is in the memory of the process.
+/// A machine's disks. Unsynced writes are treated as being in the process's memory.
 #[derive(Clone, Copy)]
 pub struct Disks<'a> {
-    /// The data.
+    /// The data engine.
     pub kv: &'a Memory,
-    /// The Raft logs.
+    /// The Raft log engine.
     pub raft: &'a Memory,
 }
 
-/// A process starts over the disks of its machine; the number of its life.
+/// Starts a process and returns its boot id.
 pub fn begin(scheduler: &Shared, machine: Machine, disks: Disks<'_>) -> u64 {
     disks.kv.restart();
     disks.raft.restart();
     let mut scheduler = scheduler.lock();
     let life = scheduler.life(machine) + 1;
     scheduler.lives.insert(machine, life);
-    crate::note!(scheduler, "{machine} boots, life {life}");
+    crate::note!(scheduler, "{machine} boots with id {life}");
     scheduler.tell(Happening::Boots(machine));
     life
 }
 
-/// A process ends, and its disks lose what chance decides of what was not synced.
+/// Kills a process. Each disk keeps a random prefix of its unsynced batches.
 pub fn end(scheduler: &Shared, machine: Machine, disks: Disks<'_>, power_loss: bool) {
     let mut scheduler = scheduler.lock();
     let life = scheduler.life(machine) + 1;

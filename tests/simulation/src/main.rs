@@ -1,14 +1,10 @@
-//! Runs seeds and says how many a minute; shrinks one that fails.
+//! The `yadkv-simulation` binary.
 //!
-//! `yadkv-simulation --seed 7`, `yadkv-simulation --seeds 100`, and with the feature `planted-bugs`
-//! `yadkv-simulation --seeds 50 --planted fsync-skipped`.
-//!
-//! `yadkv-simulation fleet` lets stores join, leave and die in a large made-up cluster, and says what balancing it costs.
-//!
-//! A failing seed: `--seed 7 --shrink` finds the few faults that it needs and tells what happened; its last line
-//! repeats just that. `--trace` shows the last lines of the trace first.
-//!
-//! *Next stop*: `yadkv_simulation::run`.
+//! - `--seed 7` runs one seed, and `--seeds 100` runs many and prints their rate.
+//! - `--seeds 50 --planted fsync-skipped` injects a bug. It needs the `planted-bugs` feature.
+//! - `--seed 7 --shrink` minimises a failing seed's faults and prints a report, whose last line
+//!   reproduces the failure. `--trace` adds the end of the trace.
+//! - `fleet` measures PD's balancing in a large cluster of mock stores.
 #![allow(
     clippy::print_stdout,
     clippy::disallowed_methods,
@@ -28,58 +24,59 @@ use yadkv_simulation::run::{run, run_plan, run_untraced};
 use yadkv_simulation::shrink::{RUNS_MAX, shrink};
 use yadkv_simulation::story;
 
-/// Simulates whole clusters under faults.
+/// Simulate whole clusters deterministically under random faults.
 #[derive(Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
-    /// First seed; 0 if none is given.
+    /// Start at this seed; the default is 0.
     #[arg(long)]
     seed: Option<u64>,
-    /// Number of seeds; 1 if a seed is given, else 50.
+    /// Run this many seeds; the default is 1 with --seed and 50 without.
     #[arg(long)]
     seeds: Option<u64>,
-    /// How many run at once; as many as there are processors if none is given.
+    /// Run this many seeds in parallel; the default is the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
-    /// A mistake to plant; its seeds are expected to fail.
+    /// Inject the named bug, which some seeds should then find.
     #[arg(long)]
     planted: Option<String>,
-    /// Looks for few faults with which the seed still fails, and tells their story.
+    /// Minimise the faults of a failing seed and print a failure report.
     #[arg(long, conflicts_with = "seeds")]
     shrink: bool,
-    /// Only these faults of the seed: strikes and single actions, as 3,7.2,11, or none.
+    /// Inject only these faults or single actions, such as 3,7.2,11, or none.
     #[arg(long, conflicts_with = "seeds")]
     only: Option<String>,
-    /// Only these clients, as 0,2, or none.
+    /// Run only these clients, such as 0,2, or none.
     #[arg(long, conflicts_with = "seeds")]
     clients: Option<String>,
-    /// How long faults strike, milliseconds.
+    /// Inject faults for this many milliseconds.
     #[arg(long, conflicts_with = "seeds")]
     safety_ms: Option<u64>,
-    /// Which delays the network has from the first fault on; 0: those of the seed.
+    /// Redraw the network and disk delays of the fault phase; 0 keeps the seed's own.
     #[arg(long, conflicts_with = "seeds", default_value_t = 0)]
     noise: u64,
-    /// Shows the last lines of the trace of what failed.
+    /// Print the end of the trace after a failure.
     #[arg(long)]
     trace: bool,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// A real placement driver with many made-up stores and regions.
+    /// Simulate PD's scheduling with many mock stores and regions.
     Fleet(FleetArgs),
 }
 
 #[derive(Args)]
 struct FleetArgs {
-    /// What happens: join, drain, loss, zone, skew, flap, office; all of them if none is given.
+    /// Select scenarios: join, drain, loss, zone, skew, flap, office (PD restart) or hot. The
+    /// default is all.
     scenarios: Vec<String>,
-    /// Stores, in three zones.
+    /// Set the number of stores, which are spread over three zones.
     #[arg(long, default_value_t = 99)]
     stores: u64,
-    /// Regions.
+    /// Set the number of regions.
     #[arg(long, default_value_t = 10_000)]
     regions: u64,
 }
@@ -89,14 +86,14 @@ impl Arguments {
         self.seed.unwrap_or(0)
     }
 
-    /// The part of a seed that is asked for.
+    /// Builds the plan that the flags select.
     fn plan(&self) -> Result<Plan, String> {
         let mut plan = Plan::of(self.first());
         if let Some(only) = &self.only {
             plan.only = Some(parse_list::<Part>(only)?.into_iter().collect());
         }
         if let Some(clients) = &self.clients {
-            let wrong = |error| format!("{clients:?} are no clients: {error}");
+            let wrong = |error| format!("invalid client list {clients:?}: {error}");
             plan.clients = parse_list(clients).map_err(wrong)?;
         }
         plan.safety = self.safety_ms.map_or(plan.safety, Duration::from_millis);
@@ -139,7 +136,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs scenarios of the fleet; whether none went against a law.
+/// Runs fleet scenarios and returns whether all passed.
 fn run_fleet(arguments: &FleetArgs) -> Result<bool, String> {
     let named = |name: &String| {
         let names = Scenario::ALL.map(Scenario::name).join(", ");
@@ -165,7 +162,7 @@ fn run_fleet(arguments: &FleetArgs) -> Result<bool, String> {
     Ok(fine)
 }
 
-/// Runs seeds; whether all are fine.
+/// Runs a range of seeds and returns whether all passed.
 fn many(arguments: &Arguments) -> bool {
     let first = arguments.first();
     let alone = arguments.seed.map_or(50, |_| 1);
@@ -178,7 +175,7 @@ fn many(arguments: &Arguments) -> bool {
         false => run_untraced,
     };
     run_many(first..first + seeds, jobs, run, |report| {
-        // What belongs together stays together.
+        // Keep one seed's lines together.
         let _lines = stdout().lock();
         if report.failure.is_some() {
             failed.fetch_add(1, Ordering::Relaxed);
@@ -189,13 +186,13 @@ fn many(arguments: &Arguments) -> bool {
     let failed = failed.into_inner();
     let minutes = begun.elapsed().as_secs_f64() / 60.0;
     println!(
-        "{seeds} seeds, {failed} failed, {:.1} seeds a minute",
+        "{seeds} seeds, {failed} failed, {:.1} seeds per minute",
         seeds as f64 / minutes
     );
     failed == 0
 }
 
-/// Runs a plan, and tells the story if it fails.
+/// Runs a plan and prints a failure report if it fails.
 fn one(plan: &Plan, trace: bool) -> bool {
     let ended = run_plan(plan);
     let report = ended.report();
@@ -210,14 +207,14 @@ fn one(plan: &Plan, trace: bool) -> bool {
 }
 
 fn find_least(arguments: &Arguments) -> bool {
-    println!("looking for fewer faults: at most {RUNS_MAX} runs, which takes minutes");
-    // Panics of the runs on the way are part of the search; the last run shows its own.
+    println!("shrinking: at most {RUNS_MAX} runs, which takes minutes");
+    // Silence the panics of intermediate runs. The final run prints its own.
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     let shrunk = shrink(arguments.first());
     std::panic::set_hook(hook);
     let Some(shrunk) = shrunk else {
-        println!("seed {} keeps every law", arguments.first());
+        println!("seed {} passes", arguments.first());
         return true;
     };
     let (all, left) = shrunk.actions;
@@ -237,7 +234,7 @@ fn show_tail(wanted: bool, tail: &[String]) {
 fn plant(name: &str) -> Result<(), String> {
     let names: Vec<_> = Planted::ALL.iter().map(|bug| bug.name()).collect();
     let bug = Planted::named(name)
-        .ok_or_else(|| format!("no mistake {name:?}: use one of {}", names.join(", ")))?;
+        .ok_or_else(|| format!("unknown bug {name:?}: use one of {}", names.join(", ")))?;
     set(bug)
 }
 

@@ -1,8 +1,4 @@
-//! Many seeds at once.
-//!
-//! *Place*: the program and the test of random seeds.
-//!
-//! *Next stop*: [`super::run`].
+//! Runs seeds in parallel, each on one thread.
 
 use crate::planted;
 use crate::run::Report;
@@ -10,12 +6,12 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-/// As many as there are processors.
+/// Returns the number of available CPUs.
 pub fn processors() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Runs seeds, so many at once; `told` hears of each as soon as it has ended, in no particular order.
+/// Runs seeds on `jobs` threads and passes each report to the callback, in completion order.
 pub fn run_many(
     seeds: Range<u64>,
     jobs: usize,

@@ -1,14 +1,9 @@
-//! Links between machines: latency, loss, duplicates, stragglers, cuts in one or both directions.
+//! The network model: latency, loss, duplication, reordering, and partitions in one or both
+//! directions.
 //!
-//! *Place*: [`crate::scheduler::Scheduler::send`] asks it; faults set it.
-//!
-//! *Life of a message*: cut or lost, and gone → else delayed by a random latency → duplicated now and then,
-//! or held back for seconds, so that later ones overtake it.
-//!
-//! *Invariants*: a message that left before a cut still arrives. Calls are never duplicated: they travel on
-//! connections; a lost one ends in the caller's timeout. Those of transactions may be held back for up to a minute.
-//!
-//! *Next stop*: [`crate::calls`].
+//! A message's fate is decided when it is sent, so one that left before a partition still arrives.
+//! Only Raft messages are duplicated, because RPCs travel on connections. A lost RPC ends in the
+//! caller's timeout, and a transaction command may be delayed by up to a minute.
 
 use crate::random::Random;
 use crate::scheduler::Machine;
@@ -18,46 +13,45 @@ use std::time::Duration;
 /// raft-rs's number of MsgTimeoutNow.
 pub const TIMEOUT_NOW: u32 = 14;
 
-/// All links.
+/// The active network faults.
 #[derive(Debug, Default)]
 pub struct Network {
-    /// Directed links that carry nothing.
+    /// Blocked directed links.
     pub cuts: BTreeSet<(Machine, Machine)>,
-    /// Directed links with more latency.
+    /// Directed links with added latency.
     pub slow: BTreeMap<(Machine, Machine), Duration>,
-    /// Messages lost, of a thousand.
+    /// The per mille of messages that are lost.
     pub loss: u64,
-    /// Raft messages delivered twice, of a thousand.
+    /// The per mille of Raft messages that are delivered twice.
     pub duplicate: u64,
-    /// Messages held back for up to two seconds, of a thousand.
+    /// The per mille of messages that are delayed by up to two seconds.
     pub straggle: u64,
-    /// Orders of a leader transfer held back, of a thousand.
+    /// The per mille of `MsgTimeoutNow` messages that are delayed.
     pub straggle_transfers: u64,
 }
 
 impl Network {
-    /// Whether nothing gets from one machine to another.
     pub fn is_cut(&self, from: Machine, to: Machine) -> bool {
         self.cuts.contains(&(from, to))
     }
 
-    /// Cuts a link in both directions.
+    /// Blocks a link in both directions.
     pub fn cut(&mut self, one: Machine, other: Machine) {
         self.cuts.extend([(one, other), (other, one)]);
     }
 
-    /// Mends a link in both directions.
+    /// Restores a link in both directions.
     pub fn mend(&mut self, one: Machine, other: Machine) {
         self.cuts.remove(&(one, other));
         self.cuts.remove(&(other, one));
     }
 
-    /// Forgets every fault.
+    /// Clears all faults.
     pub fn heal(&mut self) {
         *self = Self::default();
     }
 
-    /// When the copies of a Raft message arrive.
+    /// Returns the delay of each delivered copy of a Raft message.
     pub fn raft(
         &self,
         random: &mut Random,
@@ -86,7 +80,7 @@ impl Network {
             .collect()
     }
 
-    /// When a call or an answer arrives.
+    /// Returns the delay of an RPC request or response, or `None` if it is lost.
     pub fn call(&self, random: &mut Random, from: Machine, to: Machine) -> Option<Duration> {
         if self.is_cut(from, to) || random.chance(self.loss / 2) {
             return None;
@@ -99,10 +93,11 @@ impl Network {
         Some(self.latency(random, from, to) + held)
     }
 
-    /// How much later a command of a transaction arrives that its client may have sent again since, or given up.
+    /// Returns an extra delay for a transaction command, during which its client may retry or give
+    /// up.
     pub fn late(&self, random: &mut Random) -> Duration {
         match self.straggle > 0 && random.chance(self.straggle) {
-            // Half of them while it is remembered what became of their transaction, or soon after.
+            // Half of them arrive before, or soon after, GC removes their transaction's records.
             true if random.chance(500) => random.millis(300, 8000),
             true => random.millis(300, 60_000),
             false => Duration::ZERO,

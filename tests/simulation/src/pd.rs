@@ -1,21 +1,17 @@
-//! A placement driver's machine and process: the server's driver loop, one step an event.
-//!
-//! *Place*: [`crate::world::World`] hands it events; it drives `yadkv_placement_core::Member` in the order of
-//! `placement-driver/server/src/driver.rs`.
+//! A simulated PD machine. It drives the PD core in the same order as the real server's loop, with
+//! one event per step.
 //!
 //! ```text
 //! Handle: inbox, tick → Round (a later clock) → send_now → LogWritten → LogSynced → persisted → Round …
 //!                                                            flush wanted → Flushed → inbox
 //! ```
 //!
-//! A machine may come back as a new member of the others: it asks them who it is before it opens.
+//! The thread may pause between `Handle` and `Round`, long enough for its lease to expire. As in
+//! the server, a follower forwards a unary call to the leader once, but does not forward streams. A
+//! machine that returns as a new member joins the others before it opens its state.
 //!
-//! Logs are kept so short ([`KEEP_ENTRIES`]) that a member which was away for seconds needs a snapshot.
-//!
-//! *Invariants*: a pause may come between handling and round, in which a lease may end. Unary calls that a
-//! follower refuses with the leader's address are passed on once, as the server does; streams are not.
-//!
-//! *Next stop*: [`crate::world`].
+//! Logs are so short ([`KEEP_ENTRIES`]) that a member needs a snapshot after a few seconds of
+//! downtime.
 
 use crate::calls::{Question, call};
 use crate::check::{laws::Laws, promises};
@@ -43,23 +39,22 @@ use yadkv_proto::yadkvpb::{Envelope, JoinMemberRequest, JoinMemberResponse, Memb
 
 const TICK: Duration = Duration::from_millis(100);
 const CACHE_BYTES: usize = 1 << 20;
-/// Entries that stay in a log: those of a few seconds.
+/// The number of entries that log truncation keeps, which covers a few seconds.
 pub const KEEP_ENTRIES: u64 = 8;
-/// Bytes of records in a chunk: the state is some of them.
+/// The snapshot chunk size, small enough that a snapshot has several chunks.
 const CHUNK_BYTES: u64 = 1 << 10;
 
-/// How long a member may take to take another one in, and when the next one is asked.
+/// The timeout of a join request.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 const JOIN_AGAIN: Duration = Duration::from_millis(300);
 
-/// Where small regions are merged at all: all of them are.
+/// In seeds with automatic merges, this short pause makes every region eligible.
 const MERGE_PAUSE: Duration = Duration::from_secs(1);
-/// Longer than a cluster takes to begin, which is seen by its borders.
+/// Longer than cluster startup, whose readiness check counts the initial regions.
 const KEEP_BORDERS: Duration = Duration::from_secs(10);
 
-/// A placement driver's machine.
+/// A PD machine, whose disks outlive its processes.
 pub struct PdHost {
-    /// Its number.
     pub number: usize,
     /// State engine.
     pub kv: Memory,
@@ -67,43 +62,40 @@ pub struct PdHost {
     pub raft: Memory,
     /// The process, if one runs.
     pub process: Option<Process>,
-    /// Whether the machine has power.
     pub powered: bool,
-    /// What happens while it next installs a snapshot.
+    /// A crash that is armed for the next snapshot installation.
     pub trap: Option<InstallTrap>,
-    /// Its id among the members.
+    /// The member id.
     pub id: PeerId,
-    /// The id that it had before it lost its directory and came back as a new member, until that one's place is taken.
+    /// The id from before the directory was lost, until the new member has replaced it.
     pub former: Option<PeerId>,
-    /// Who the members were when it joined them.
+    /// The membership returned by the join request.
     told: Option<Vec<MemberAddress>>,
-    /// How many directories it has had, and whether the present one was ever used.
+    /// The number of data directories so far, and whether the current one has been opened.
     directory: (u64, bool),
     borders: Vec<bytes::Bytes>,
-    /// Whether regions are merged soon after they were cut.
+    /// True if PD merges regions soon after they split.
     merges: bool,
-    /// How long old states stay.
     gc_life: Duration,
 }
 
-/// An end that waits for the installation of a snapshot.
+/// A crash that triggers during a snapshot installation.
 #[derive(Clone, Copy, Debug)]
 pub struct InstallTrap {
-    /// Of the machine's power, else of the process.
+    /// True for a power loss, false for a process crash.
     pub power_loss: bool,
-    /// How long until the next start.
+    /// The time until the restart.
     pub dark: Duration,
 }
 
 /// A running member.
 pub struct Process {
     life: u64,
-    /// The core.
     pub member: Member,
     inbox: VecDeque<Input>,
     doing: Doing,
     next_tick: Moment,
-    /// Snapshots that were counted.
+    /// The number of installed snapshots that have been counted.
     installed: u64,
 }
 
@@ -115,7 +107,8 @@ enum Doing {
 }
 
 impl PdHost {
-    /// A machine with empty disks; `borders` cut the first regions besides the fixed ones, and stay if nothing `merges`.
+    /// Creates a machine with empty disks. The given boundaries pre-split the key space, and stay
+    /// unless `merges` is set.
     pub fn new(number: usize, borders: Vec<bytes::Bytes>, merges: bool, gc_life: Duration) -> Self {
         Self {
             number,
@@ -134,7 +127,6 @@ impl PdHost {
         }
     }
 
-    /// Itself as a place of the network.
     pub fn machine(&self) -> Machine {
         Machine::Pd(self.number)
     }
@@ -157,17 +149,18 @@ impl PdHost {
         self.open(scheduler, life);
     }
 
-    /// Where it listens: as a new member elsewhere than before.
+    /// Returns the listen address, which changes with each new directory.
     fn own_address(&self) -> String {
         format!("{}:{}", self.machine(), 2378 + self.directory.0)
     }
 
-    /// A server draws it; here it only has to be another one each time.
+    /// Returns the data directory's incarnation. A real server draws it at random; here it only has
+    /// to be unique.
     fn own_life(&self) -> u64 {
         (self.number as u64 + 1) << 32 | self.directory.0
     }
 
-    /// The others have taken it in.
+    /// Opens the member after its join request has succeeded.
     fn joined(&mut self, scheduler: &Shared, life: u64, joined: &JoinMemberResponse) {
         if self.process.is_some() || scheduler.lock().life(self.machine()) != life {
             return;
@@ -225,7 +218,8 @@ impl PdHost {
         }
     }
 
-    /// The machine, which is down, comes back with an empty directory: as the member that it was, or as a new one.
+    /// Wipes the directory of a stopped machine, which restarts under its old id or as a new
+    /// member.
     pub fn lose_disks(&mut self, as_new: bool) {
         self.kv = Memory::new(FAMILIES.len());
         self.raft = Memory::new(yadkv_consensus::FAMILIES.len());
@@ -243,14 +237,14 @@ impl PdHost {
         }
     }
 
-    /// Ends the process; its disks lose what chance decides.
+    /// Kills the process, losing a random suffix of its unsynced writes.
     pub fn kill(&mut self, scheduler: &Shared, power_loss: bool) {
         life::end(scheduler, self.machine(), self.disks(), power_loss);
         self.powered = !power_loss;
         drop(self.process.take());
     }
 
-    /// One step of the process.
+    /// Handles one event.
     pub fn step(&mut self, scheduler: &Shared, life: u64, event: PdEvent, laws: &mut Laws) {
         if let PdEvent::Joined(joined) = &event {
             return self.joined(scheduler, life, joined);
@@ -278,12 +272,10 @@ impl PdHost {
                 self.count_snapshots(scheduler);
             }
             PdEvent::Flushed(index) => {
-                self.kv
-                    .sync()
-                    .expect("memory engines fail only when told to");
+                self.kv.sync().expect("no engine error is injected");
                 self.input(scheduler, Input::Durable(index));
             }
-            // Taken out above.
+            // Handled above.
             PdEvent::Joined(_) => {}
         }
         if let Some(process) = &self.process {
@@ -296,11 +288,11 @@ impl PdHost {
         }
     }
 
-    /// What the schedulers count by must be what there is.
+    /// Checks the schedulers' incremental counts against a recount.
     fn recount(&self, scheduler: &Shared) {
         let process = self.process.as_ref();
         if let Some(wrong) = process.and_then(|process| process.member.miscounted()) {
-            let law = format!("{} counts wrongly: {wrong}", self.machine());
+            let law = format!("{} has wrong scheduler counts: {wrong}", self.machine());
             scheduler.lock().violated(law);
         }
     }
@@ -317,13 +309,13 @@ impl PdHost {
             let index = process.member.cluster().applied().0;
             crate::note!(
                 scheduler,
-                "pd{} installed the state of {index}",
+                "pd{} installed a snapshot at {index}",
                 self.number
             );
         }
     }
 
-    /// A message arrives at this machine.
+    /// Handles a message from the network.
     pub fn receive(&mut self, scheduler: &Shared, message: Message) {
         let machine = self.machine();
         if !self.powered {
@@ -362,7 +354,7 @@ impl PdHost {
         }
     }
 
-    /// Somebody orders something; whether it is done shows in the cluster's state.
+    /// Submits an admin command. Its result is only traced.
     pub fn order(&mut self, scheduler: &Shared, order: Order) {
         let (machine, shared) = (self.machine(), scheduler.clone());
         let reply = Box::new(move |answer: Result<(), Refusal>| {
@@ -372,7 +364,7 @@ impl PdHost {
         self.input(scheduler, Input::Order(order, reply));
     }
 
-    /// Somebody asks for something, and does not wait for the answer.
+    /// Submits a request. Its response is only traced.
     pub fn ask(&mut self, scheduler: &Shared, request: impl FnOnce(u64) -> PdRequest) {
         let process = self.process.as_ref();
         let Some(cluster) = process.and_then(|process| process.member.cluster_id()) else {
@@ -426,7 +418,7 @@ impl PdHost {
             process.next_tick = now.moment.after(TICK);
         }
         let mut scheduler = scheduler.lock();
-        // The thread may lose the processor here, and the lease with it.
+        // The thread may be descheduled here for longer than its lease.
         let delay = if scheduler.places.machine(Machine::Pd(self.number)).chance(2) {
             scheduler
                 .places
@@ -491,7 +483,7 @@ impl PdHost {
         if !batch.is_empty() {
             self.raft
                 .write(batch, Durability::Buffered)
-                .expect("memory engines fail only when told to");
+                .expect("no engine error is injected");
         }
         if !sync {
             return self.log_synced(scheduler);
@@ -509,9 +501,7 @@ impl PdHost {
             return;
         };
         if round.must_sync {
-            self.raft
-                .sync()
-                .expect("memory engines fail only when told to");
+            self.raft.sync().expect("no engine error is injected");
         }
         match process.member.persisted(*round, now) {
             Ok(messages) => self.send(scheduler, messages),
@@ -528,7 +518,8 @@ impl PdHost {
         );
     }
 
-    /// Pushes operators, begins a flush that is wanted, and looks whether more came in meanwhile.
+    /// Pushes operators, starts a requested flush, and schedules the next iteration if there is
+    /// more input.
     fn finish_turn(&mut self, scheduler: &Shared) {
         let machine = self.machine();
         let clock = scheduler.lock().clock(machine);
@@ -595,7 +586,7 @@ fn address(id: PeerId, address: &str) -> MemberAddress {
     }
 }
 
-/// Asks the others to take a machine in, until one of them answers.
+/// Sends a join request to the other members in turn until one accepts it.
 async fn join(scheduler: Shared, number: usize, life: u64, request: JoinMemberRequest) {
     let machine = Machine::Pd(number);
     for other in (0..MEMBERS).cycle().filter(|other| *other != number) {
@@ -617,7 +608,7 @@ async fn join(scheduler: Shared, number: usize, life: u64, request: JoinMemberRe
     }
 }
 
-/// The state is exchanged, the log is about to be reset: the end comes at some moment of that write.
+/// Schedules the trap's crash after the state is replaced, at a random point of the log reset.
 fn spring(scheduler: &Shared, machine: Machine, trap: InstallTrap) {
     let end = match trap.power_loss {
         true => Action::PowerLoss(machine, trap.dark),
@@ -628,7 +619,7 @@ fn spring(scheduler: &Shared, machine: Machine, trap: InstallTrap) {
     scheduler.after(at, Event::Nemesis(Step::Follow(end)));
 }
 
-/// Carries an answer back, or passes the call on to the leader.
+/// Returns a callback that sends the response or forwards the call to the leader.
 fn reply(
     scheduler: Shared,
     machine: Machine,

@@ -1,224 +1,163 @@
-//! Mistakes that random seeds must find, by name; switched on for one thread, one at a time.
+//! Injected bugs that random seeds must find, as mutation tests of the simulation.
 //!
-//! *Place*: [`crate::run`] plants before a run; the hosts here and the cores consult their switches. Without
-//! the feature `planted-bugs` nothing can be planted.
+//! One bug at a time is enabled per thread, and the hosts and cores check for it. Without the
+//! `planted-bugs` feature the checks compile to nothing.
 //!
-//! | name | mistake | found by |
+//! | name | bug | symptom |
 //! |---|---|---|
-//! | `fsync-skipped` | a store's log is written but never synced | lost writes after a power loss |
-//! | `clock-before-engine` | a lease read is judged by the clock of the worker's last round | a stale read |
-//! | `engine-before-delegate` | a lease read looks at the engine before it loads the delegate | a stale read |
-//! | `restarted-voter-votes` | no vote hold after a restart | two leases |
-//! | `lease-kept-after-transfer` | the lease resumes while MsgTimeoutNow is under way | two leases |
-//! | `vote-before-hard-state` | a vote leaves before it is durable | two leaders in one term |
-//! | `tso-bound-read-too-early` | a new leader reads the timestamp bound when it is elected | a timestamp falls |
-//! | `lease-renewed-during-split` | a leader that has not applied a committed split renews its lease | two leases |
-//! | `epoch-unchecked-at-apply` | a write proposed behind a split reaches the part that was cut off | replicas differ |
-//! | `split-not-synced` | a split is forgotten at a power loss, its parts' votes and logs at the next start | lost writes |
-//! | `log-truncated-before-flush` | entries leave the log whose effects the data engine may lose | a store cannot open |
-//! | `log-kept-on-resume` | an installation that a crash interrupted goes on without the reset of the log | a store cannot open |
-//! | `reset-not-synced` | the reset of a log for a snapshot is not synced | a promise that is not on the disk |
-//! | `snapshot-ahead-of-data` | a snapshot's position is beyond its data | replicas differ |
-//! | `old-data-kept` | a snapshot is laid over what the replica held | replicas differ |
-//! | `members-under-old-epoch` | members change under the old epoch | replicas differ |
-//! | `lease-kept-by-merge` | a leader serves under its lease while its PrepareMerge is committed | two leases |
-//! | `check-not-paused` | a check compares what replicas hold some entries behind its own | a check finds a difference |
-//! | `merge-not-synced` | a merge is forgotten at a power loss, the log of the source at once | a store cannot open |
-//! | `write-past-rows` | apply writes to the data engine past the row cache | a stale read |
-//! | `pd-log-truncated-before-sync` | a placement driver's entries leave the log before its state is synced | it cannot open |
-//! | `pd-old-state-kept` | a snapshot is laid over what a placement driver held | placement drivers differ |
-//! | `pd-log-kept-on-resume` | a placement driver opens with a snapshot's state and its old log | it cannot open |
-//! | `pd-lost-member-counts` | a placement driver that lost its directory votes and counts at once | placement drivers differ |
-//! | `rollback-without-proof` | a merge is rolled back that the target may still carry out | two leases |
-//! | `damaged-file-discarded-early` | a damaged file is taken away while a replica has keys in it | a stale read |
-//! | `damage-read-as-missing` | a read that meets damage answers that there is nothing | a stale read |
-//! | `unknown-size-told` | a size that nobody knows yet is told as if it were known | a store tells too little |
-//! | `moves-uncounted` | what regions are asked to do is not counted as done | a placement driver counts wrongly |
-//! | `lost-replicas-isolate` | a replica that has to go keeps its zone from crowding another one | replicas do not become equal |
-//! | `rules-forget-voters` | replicas stay where their rule does not want them | replicas do not become equal |
-//! | `latch-freed-early` | a key is free for the next command before the outcome of the last one is known | a lost update |
-//! | `repeated-prewrite-locks` | a prewrite that comes again locks although its transaction has ended | a lost update |
-//! | `mark-forgotten` | a rollback leaves no trace: what comes late revives the transaction | a lost update |
-//! | `commit-below-minimum` | a transaction is committed in the past of a reader | a read misses a commit |
-//! | `mark-raised-late` | a read tells how far it looks after it has looked | a read misses a commit |
-//! | `coming-unseen` | a read does not see what is being committed | a read misses a commit |
-//! | `coming-dropped-early` | what is being committed is hidden before it is applied | a read misses a commit |
-//! | `mark-not-synced` | a new leader does not know how far others were read | a read misses a commit |
-//! | `sync-counts-for-later` | what was written while the disk worked counts as durable when it is done | a promise that is not on the disk |
-//! | `sync-counts-for-younger` | the end of one sync counts for all that are under way | a promise that is not on the disk |
-//! | `round-overtakes` | an answer leaves although what was written before it is not on the disk | a promise that is not on the disk |
-//! | `verdict-unconfirmed` | a leader of the past refuses by what it has | a key exists that was deleted |
-//! | `resolved-one-page` | a region says that a transaction has no locks there when the first ones are gone | one of them is met |
-//! | `rests-while-values-expire` | a region rests although its clock has to move on | a value does not end |
-//! | `beats-renew-leases` | a leader that rests keeps its lease as long as the other stores are alive | two leases |
-//! | `silence-wakes-all` | one store that falls silent wakes all regions that rest | it wakes those that others lead |
-//! | `rests-with-all-only` | a region rests only if all its replicas are on stores that are alive | some do not rest |
-//! | `rests-cut-off` | a leader rests on although it is cut off | it leads still |
-//! | `restart-unnoticed` | a store that starts anew while its regions rest is taken for the one that led them | nobody leads them for long |
-//! | `async-primary-rolled-back` | a transaction that its locks have committed is rolled back when its time is over | a read misses a commit |
-//! | `resolver-trusted` | `ResolveLock` applies whatever status a client claims | a committed key is rolled back |
-//! | `pessimistic-lock-decides` | the SDK takes the status of a stale lock's primary for the transaction's | a committed key is rolled back |
-//! | `async-commit-decided-early` | the SDK decides by the secondaries before the primary's TTL is over | a failed commit is visible |
-//! | `status-keeps-max-ts` | `CheckTxnStatus` does not raise `max_ts` | a read misses a commit |
-//! | `wait-outlives-hibernation` | lock waits expire only while their region is awake | a request is left unanswered |
+//! | `fsync-skipped` | A store never syncs its log. | lost writes after a power loss |
+//! | `clock-before-engine` | A lease read uses the time of the worker's last iteration. | stale read |
+//! | `engine-before-delegate` | A lease read reads the engine before it loads the delegate. | stale read |
+//! | `restarted-voter-votes` | A voter votes immediately after a restart. | two leases |
+//! | `lease-kept-after-transfer` | The lease resumes while `MsgTimeoutNow` is in flight. | two leases |
+//! | `vote-before-hard-state` | A vote is sent before it is durable. | two leaders in a term |
+//! | `tso-bound-read-too-early` | A PD leader reads the TSO bound as soon as it is elected. | timestamp regression |
+//! | `lease-renewed-during-split` | A leader renews its lease between commit and apply of a split. | two leases |
+//! | `epoch-unchecked-at-apply` | A write proposed after a split is applied to the split-off range. | replicas differ |
+//! | `split-not-synced` | A power loss undoes a split, and its replay resets the new regions' Raft state. | lost writes |
+//! | `log-truncated-before-flush` | The log is truncated beyond the flushed index. | a store cannot start |
+//! | `log-kept-on-resume` | A resumed snapshot installation skips the log reset. | a store cannot start |
+//! | `reset-not-synced` | The log reset for a snapshot is not synced. | early acknowledgement |
+//! | `snapshot-ahead-of-data` | A snapshot's index is ahead of its data. | replicas differ |
+//! | `old-data-kept` | A snapshot is applied without clearing the old data. | replicas differ |
+//! | `members-under-old-epoch` | A membership change keeps the old epoch. | replicas differ |
+//! | `lease-kept-by-merge` | A leader keeps its lease after `PrepareMerge` commits. | two leases |
+//! | `check-not-paused` | A consistency check hashes data from after its own entry. | a false difference |
+//! | `merge-not-synced` | A power loss undoes a merge after the source's log is deleted. | a store cannot start |
+//! | `write-past-rows` | Apply bypasses the row cache. | stale read |
+//! | `pd-log-truncated-before-sync` | PD truncates its log before its state is synced. | PD cannot start |
+//! | `pd-old-state-kept` | PD applies a snapshot without clearing the old state. | PD members differ |
+//! | `pd-log-kept-on-resume` | PD starts with a snapshot's state and its old log. | PD cannot start |
+//! | `pd-lost-member-counts` | A PD member that lost its directory votes immediately. | PD members differ |
+//! | `rollback-without-proof` | A merge is rolled back although the target may still commit it. | two leases |
+//! | `damaged-file-discarded-early` | A corrupt file is deleted while a replica has keys in it. | stale read |
+//! | `damage-read-as-missing` | A read of corrupt data returns "not found". | stale read |
+//! | `unknown-size-told` | An unknown region size is reported as known. | size too small |
+//! | `moves-uncounted` | PD ignores the influence of running operators. | wrong scheduler counts |
+//! | `lost-replicas-isolate` | A departing replica still counts for zone isolation. | no convergence |
+//! | `rules-forget-voters` | Voters stay on stores that their rule excludes. | no convergence |
+//! | `latch-freed-early` | A latch is released before its command's outcome is known. | lost update |
+//! | `repeated-prewrite-locks` | A duplicate prewrite locks a key of a finished transaction. | lost update |
+//! | `mark-forgotten` | A rollback writes no record, so a late prewrite succeeds. | lost update |
+//! | `commit-below-minimum` | A commit ignores `min_commit_ts`. | a read misses a commit |
+//! | `mark-raised-late` | A read raises `max_ts` only after reading. | a read misses a commit |
+//! | `coming-unseen` | A read ignores in-memory locks. | a read misses a commit |
+//! | `coming-dropped-early` | An in-memory lock is released before its write is applied. | a read misses a commit |
+//! | `mark-not-synced` | A new leader does not sync `max_ts` with PD. | a read misses a commit |
+//! | `sync-counts-for-later` | A sync covers writes made after it started. | early acknowledgement |
+//! | `sync-counts-for-younger` | One finished sync completes all syncs in flight. | early acknowledgement |
+//! | `round-overtakes` | A message is sent before earlier writes are durable. | early acknowledgement |
+//! | `verdict-unconfirmed` | A deposed leader rejects a command based on stale data. | a deleted key exists |
+//! | `resolved-one-page` | `ResolveLock` stops after the first page of locks. | a lock remains |
+//! | `rests-while-values-expire` | A region hibernates although values have yet to expire. | a value outlives its TTL |
+//! | `beats-renew-leases` | Store liveness heartbeats renew a hibernating leader's lease. | two leases |
+//! | `silence-wakes-all` | One unreachable store wakes all regions. | too many wake-ups |
+//! | `rests-with-all-only` | A region hibernates only if all its stores are live. | regions stay awake |
+//! | `rests-cut-off` | An isolated leader keeps hibernating. | stale leader |
+//! | `restart-unnoticed` | Hibernating followers miss the restart of their leader's store. | no leader for long |
+//! | `async-primary-rolled-back` | An expired async-commit primary is rolled back. | a read misses a commit |
+//! | `resolver-trusted` | `ResolveLock` applies any status that a client claims. | a committed key is rolled back |
+//! | `pessimistic-lock-decides` | The SDK trusts the primary of a stale pessimistic lock. | a committed key is rolled back |
+//! | `async-commit-decided-early` | The SDK decides by the secondaries before the primary's TTL expires. | a failed commit is visible |
+//! | `status-keeps-max-ts` | `CheckTxnStatus` does not raise `max_ts`. | a read misses a commit |
+//! | `wait-outlives-hibernation` | Lock waits expire only while their region is awake. | unanswered request |
 //!
-//! *Next stop*: [`crate::run`].
+//! The remaining transaction bugs are documented in the storage core's `planted` module.
 
-/// A mistake.
+/// An injected bug. Those without a comment are implemented in the cores or the SDK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
-    /// The store's host writes its log without a sync.
+    /// The store host writes its log without syncing.
     FsyncSkipped,
-    /// The store's host judges a lease by a clock that was read before the engine, and before the request came:
-    /// that of the worker's last round, as a cached coarse clock would be.
+    /// The store host checks a lease against the time of the worker's last iteration, as a cached
+    /// coarse clock would. That time precedes the request.
     ///
-    /// A clock of the request's own, read before the engine, cannot be seen today. Let the read be called at c,
-    /// load delegate D of term T at b, read the clock at t and the engine at e: c ≤ b ≤ t ≤ e; D's lease covers t and
-    /// D is published still after e.
-    /// - Not too old: D is published only after an entry of T is applied here, so at b the engine holds every write
-    ///   that an earlier term ever acknowledges; those of T are acknowledged after they are applied here; and no
-    ///   later term has a leader before the lease ends. So at e ≥ t the engine holds all that any leader acknowledged
-    ///   or showed by t, hence by c.
-    /// - Not too new: as long as D is published nothing of a later term was handed to apply, and every later leader
-    ///   applies all of T before it shows anything.
+    /// Reading a fresh clock before the engine would not be observable here. Suppose that a read is
+    /// invoked at c, loads delegate D of term T at b, reads the clock at t and the engine at e,
+    /// with c ≤ b ≤ t ≤ e. D's lease covers t, and D is still published after e.
     ///
-    /// What has to be excluded is a clock from before c. (400 seeds with the request's own clock found nothing of the kind. The
-    /// order engine, clock stays the rule: it needs neither c nor an engine that only moves on, which one that
-    /// installs a snapshot does not. Reads of any replica may be ahead of the leader's in either order.)
+    /// - The result is not too old. D is published only after an entry of T is applied, so at b the
+    ///   engine has every write that an earlier term acknowledges. Writes of T are acknowledged
+    ///   after they are applied here, and no later term has a leader before the lease ends. At e
+    ///   the engine therefore has everything that was acknowledged or read by t, and hence by c.
+    /// - The result is not too new. While D is published, nothing from a later term is submitted to
+    ///   apply, and every later leader applies all of T before it serves reads.
+    ///
+    /// Only a time from before c is unsafe. The rule remains "engine, then clock", because it
+    /// depends neither on c nor on an engine that only moves forward, which is untrue during a
+    /// snapshot installation. In either order, replica reads may be ahead of the leader's.
     ClockBeforeEngine,
-    /// The store's host reads the engine before it loads the delegate: apply of a new leader may reach its own
-    /// term in between, and the check passes for what was read too early.
+    /// The store host reads the engine before it loads the delegate. A new leader may apply up to
+    /// its own term in between, so the stale result passes the check.
     EngineBeforeDelegate,
-    /// In `consensus`.
     RestartedVoterVotes,
-    /// In `consensus`.
     LeaseKeptAfterTransfer,
-    /// In `consensus`.
     VoteBeforeHardState,
-    /// In the placement driver.
     TsoBoundReadTooEarly,
-    /// In the storage core.
     LeaseRenewedDuringSplit,
-    /// In the storage core.
     EpochUncheckedAtApply,
-    /// In the storage core, which does not sync, and `consensus`, which writes over what it finds.
+    /// The storage core omits the sync, and the consensus crate overwrites existing Raft state.
     SplitNotSynced,
-    /// In the storage core.
     LogTruncatedBeforeFlush,
-    /// In the storage core.
     LogKeptOnResume,
-    /// In the storage core.
     ResetNotSynced,
-    /// In the storage core.
     SnapshotAheadOfData,
-    /// In the storage core.
     OldDataKept,
-    /// In the storage core.
     MembersUnderOldEpoch,
-    /// In the storage core.
     LeaseKeptByMerge,
-    /// In the storage core.
     MergeNotSynced,
-    /// In the storage core.
     RollbackWithoutProof,
-    /// In the storage core.
     CheckNotPaused,
-    /// In the storage core.
     DamagedFileDiscardedEarly,
-    /// In the storage core.
     DamageReadAsMissing,
-    /// The store's host writes to the data engine past the rows in front of it.
+    /// The store host writes to the data engine without updating the row cache.
     WritePastRows,
-    /// In the placement driver.
     PdLogTruncatedBeforeSync,
-    /// In the placement driver.
     PdOldStateKept,
-    /// In the placement driver.
     PdLogKeptOnResume,
-    /// In the placement driver.
     PdLostMemberCounts,
-    /// In the storage core.
     UnknownSizeTold,
-    /// In the placement driver.
     MovesUncounted,
-    /// In the placement driver.
     LostReplicasIsolate,
-    /// In the placement driver.
     RulesForgetVoters,
-    /// In the storage core.
     LatchFreedEarly,
-    /// In the storage core.
     RepeatedPrewriteLocks,
-    /// In the storage core.
     MarkForgotten,
-    /// In the storage core.
     CommitBelowMinimum,
-    /// In the storage core.
     MarkRaisedLate,
-    /// In the storage core.
     ComingUnseen,
-    /// In the storage core.
     ComingDroppedEarly,
-    /// In the storage core.
     MarkNotSynced,
-    /// In the storage core.
     AsyncPrimaryRolledBack,
-    /// In the storage core.
     VerdictKeptOverTerms,
-    /// In the storage core.
     CleanupOfAsyncPrimary,
-    /// In the storage core.
     ResolverTrusted,
-    /// In the SDK.
     PessimisticLockDecides,
-    /// In the SDK.
     AsyncCommitDecidedEarly,
-    /// In the storage core.
     StatusKeepsMaxTs,
-    /// In the storage core.
     WaitOutlivesHibernation,
-    /// In the storage core.
     StateBeforeLock,
-    /// In the storage core.
     SecondaryUnmarked,
-    /// In the storage core.
     StaleLockDecides,
-    /// In the storage core.
     MarkKeptOverMerge,
-    /// In the storage core.
     VerdictUnconfirmed,
-    /// In the storage core.
     ResolvedOnePage,
-    /// In the storage core.
     WaiterNotWoken,
-    /// In the storage core.
     OldStartAccepted,
-    /// In the storage core.
     ReadBelowSafePoint,
-    /// In the storage core.
     SweepWithoutLatch,
-    /// In the storage core.
     SyncCountsForLater,
-    /// In the storage core.
     SyncCountsForYounger,
-    /// In `consensus`.
     RoundOvertakes,
-    /// In the storage core.
     RestsWhileValuesExpire,
-    /// In the storage core.
     BeatsRenewLeases,
-    /// In the storage core.
     SilenceWakesAll,
-    /// In the storage core.
     RestsWithAllOnly,
-    /// In the storage core.
     RestsCutOff,
-    /// In the storage core.
     RestartUnnoticed,
 }
 
 impl Planted {
-    /// All of them.
     pub const ALL: [Self; 66] = [
         Self::FsyncSkipped,
         Self::ClockBeforeEngine,
@@ -288,7 +227,7 @@ impl Planted {
         Self::RestartUnnoticed,
     ];
 
-    /// Its name on the command line.
+    /// Returns the value for `--planted`.
     pub fn name(self) -> &'static str {
         match self {
             Self::FsyncSkipped => "fsync-skipped",
@@ -360,7 +299,6 @@ impl Planted {
         }
     }
 
-    /// The mistake of a name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|bug| bug.name() == name)
     }
@@ -379,7 +317,7 @@ mod switch {
         static ACTIVE: Cell<Option<Planted>> = const { Cell::new(None) };
     }
 
-    /// Plants a mistake into everything that this thread runs from now on; `None` removes it.
+    /// Enables a bug for all code on this thread, or disables it with `None`.
     pub fn set(bug: Option<Planted>) {
         ACTIVE.set(bug);
         consensus::set(match bug {
@@ -459,7 +397,7 @@ mod switch {
         });
     }
 
-    /// The mistake that is planted.
+    /// Returns this thread's injected bug.
     pub fn active() -> Option<Planted> {
         ACTIVE.get()
     }
@@ -479,11 +417,11 @@ pub(crate) const fn is(_bug: Planted) -> bool {
     false
 }
 
-/// Plants what another thread has planted: nothing without the feature.
+/// Does nothing without the `planted-bugs` feature.
 #[cfg(not(feature = "planted-bugs"))]
 pub(crate) const fn plant(_bug: Option<Planted>) {}
 
-/// The mistake that is planted: none without the feature.
+/// Returns `None` without the `planted-bugs` feature.
 #[cfg(not(feature = "planted-bugs"))]
 pub const fn active() -> Option<Planted> {
     None

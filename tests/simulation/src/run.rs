@@ -1,19 +1,13 @@
-//! One seed: a safety phase under faults, a quiet phase that must converge, the checks, a report.
+//! Runs one seed.
 //!
-//! *Place*: the tests and the binary call [`run`], [`crate::shrink`] calls [`run_plan`] for part of a seed.
+//! 1. Three PD members and three to five stores start.
+//! 2. Clients run under random faults for [`Plan::safety`], with invariants checked at every step.
+//! 3. All faults are healed, and clients continue for [`QUIET`]. The cluster must then converge:
+//!    one leader and identical replicas per region, no corrupt data, and all lost stores replaced.
+//! 4. Every key is read once more, and the history is checked for linearizability and snapshot
+//!    isolation.
 //!
-//! *Life of a seed*:
-//! 1. A cluster of three placement drivers and three to five stores boots and serves.
-//! 2. Clients work and faults strike for [`Plan::safety`]; the laws are checked at every step.
-//! 3. All faults end; clients work on for [`QUIET`]; then every region must have one leader and equal replicas, none of
-//!    them with damaged data, and stores whose disks were lost must have been replaced.
-//! 4. Every key is read once more, and the whole history must be linearizable.
-//!
-//! *Invariants*: nothing but the seed (and a planted mistake) decides what happens.
-//!
-//! *Limits*: a panic in any core is a failure of its seed.
-//!
-//! *Next stop*: the tests in `tests/simulation/tests`.
+//! Only the plan and an injected bug affect the result. A panic in any core fails the seed.
 
 use crate::check::linearizable::{self, Verdict};
 use crate::check::{cycles, replicas, rests, seats, snapshots};
@@ -33,76 +27,73 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 use yadkv_placement_core::tso::AHEAD_MAX_MS;
 
-/// How long faults strike in a whole seed.
+/// The default duration of the fault phase.
 pub const SAFETY: Duration = Duration::from_secs(24);
-/// How long clients work on after the last fault.
+/// The time for which clients continue after the faults are healed.
 pub const QUIET: Duration = Duration::from_secs(6);
-/// How long a healed cluster may take to become equal.
+/// The time allowed for a healed cluster to converge.
 const CONVERGE: Duration = Duration::from_secs(60);
-/// One of twelve seeds has a long quiet moment at its end, and no old states that go, for which regions would be woken.
+/// Returns whether a seed ends with an idle phase. Such a seed runs without GC, which would wake
+/// regions.
 pub fn is_idle(seed: u64) -> bool {
     seed % 12 == 6
 }
 
-/// How long that is: longer than a value lives, whatever the stores' clocks say; and shorter than between two comparisons of a
-/// region's replicas, which would wake it.
+/// The idle time: longer than the short TTL plus clock skew, and shorter than the interval of
+/// consistency checks, which wake regions.
 const IDLE: Duration = Duration::from_secs(9);
 const SHORT_S: u64 = 2;
-/// How long regions are awake for a look at their size, after all that was deleted.
+/// The time for which size checks keep regions awake after the workload's deletions.
 const LOOKED_AT: Duration = Duration::from_secs(32);
-/// How long a new cluster may take to serve.
+/// The time allowed for a new cluster to become ready.
 const START: Duration = Duration::from_secs(15);
 
-/// How a seed ended.
+/// The result and statistics of one seed.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The seed.
     pub seed: u64,
-    /// The law that was broken, if one was.
+    /// The violation, if the seed failed.
     pub failure: Option<String>,
-    /// Virtual time, milliseconds.
     pub virtual_ms: u64,
-    /// Events carried out.
     pub events: u64,
-    /// Operations with an answer.
+    /// Operations with a known outcome.
     pub operations: usize,
     /// Operations whose outcome is unknown.
     pub unknown: usize,
     /// Regions at the end.
     pub regions: usize,
-    /// Regions that became part of others.
+    /// Completed merges.
     pub merged: usize,
     /// Merges that were rolled back.
     pub rolled_back: usize,
-    /// Checks that compared replicas.
+    /// Consistency checks that compared at least two replicas.
     pub compared: usize,
-    /// Proposals for which a follower was put off.
+    /// Proposals that thrifty replication deferred for a follower.
     pub put_off: u64,
     /// Snapshots that placement drivers installed.
     pub pd_snapshots: u64,
-    /// Copies of writes that nobody answered.
+    /// Write attempts with an unknown outcome.
     pub copies: usize,
     /// Transactions that were committed.
     pub transactions: usize,
-    /// Timestamps given.
+    /// Timestamps issued.
     pub timestamps: u64,
-    /// Faults.
     pub faults: u64,
-    /// Keys whose check was given up.
+    /// Keys on which the linearizability checker gave up.
     pub undecided: usize,
-    /// Hash and number of all trace lines: the same for the same seed.
+    /// The hash and count of all trace lines, which the seed determines.
     pub trace: (u64, u64),
     /// The last lines of the trace.
     pub tail: Vec<String>,
 }
 
-/// A plan that was carried out.
+/// A finished run.
 pub struct Ended {
-    /// The cluster as it is now.
+    /// The final state of the cluster.
     pub world: World,
-    /// The law that was broken, if one was.
+    /// The violation, if the run failed.
     pub failure: Option<String>,
-    /// Keys whose check was given up.
+    /// Keys on which the linearizability checker gave up.
     pub undecided: usize,
 }
 
@@ -111,11 +102,11 @@ impl fmt::Display for Report {
         if let Some(failure) = &self.failure {
             writeln!(formatter, "seed {} FAILED: {failure}", self.seed)?;
             let shrink = story::command(&format!("--seed {} --shrink", self.seed));
-            return write!(formatter, "which faults does it need? {shrink}");
+            return write!(formatter, "to minimise it: {shrink}");
         }
         write!(
             formatter,
-            "seed {}: {} s, {} events, {} operations ({} unknown, {} copies), {} transactions, {} timestamps, {} faults, {} regions ({} merged, {} rolled back, {} compared), {} placement driver snapshots",
+            "seed {}: {} s, {} events, {} operations ({} unknown, {} copies), {} transactions, {} timestamps, {} faults, {} regions ({} merged, {} rolled back, {} compared), {} PD snapshots",
             self.seed,
             self.virtual_ms / 1000,
             self.events,
@@ -138,18 +129,19 @@ impl fmt::Display for Report {
     }
 }
 
-/// Of so many seeds one has clients that commit in two phases, and one has clients that doubt what they are told.
+/// One seed in this many runs the 2PC workload, and another runs the replica-read and self-conflict
+/// workloads.
 pub const PERIOD: usize = 16;
 const PHASES: u64 = 7;
-/// The first of the latter.
+/// The first seed with the replica-read and self-conflict workloads.
 pub const DOUBTS: u64 = 11;
 
-/// Whether a seed is one of them.
+/// Returns whether a seed runs the replica-read and self-conflict workloads.
 pub fn has_doubts(seed: u64) -> bool {
     seed % PERIOD as u64 == DOUBTS
 }
 
-/// Whether a seed has clients that act like client-go.
+/// Returns whether a seed has clients that act like client-go.
 pub fn has_client_go(seed: u64) -> bool {
     seed % 4 == 1
 }
@@ -159,7 +151,7 @@ pub fn run(seed: u64) -> Report {
     run_plan(&Plan::of(seed)).report()
 }
 
-/// The same run without a trace, which takes much of its time.
+/// Runs a seed without tracing, which is much faster.
 pub fn run_untraced(seed: u64) -> Report {
     carry_out(&Plan::of(seed), false).report()
 }
@@ -188,7 +180,6 @@ fn carry_out(plan: &Plan, traces: bool) -> Ended {
 }
 
 impl Ended {
-    /// How it ended.
     pub fn report(&self) -> Report {
         let world = &self.world;
         let history = world.history.lock();
@@ -225,7 +216,7 @@ impl Ended {
 fn words(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or(panic.downcast_ref::<&str>().copied())
-        .unwrap_or("without words")
+        .unwrap_or("no message")
         .to_owned()
 }
 
@@ -290,7 +281,7 @@ fn phases(world: &mut World, undecided: &mut usize) -> Result<(), String> {
     let ahead = stamps_ahead(world);
     lawful(world, |world| world.run_for(QUIET))?;
     world.history.lock().stop = true;
-    // What a dead client has locked since then stands for as much longer.
+    // Abandoned locks expire that much later if timestamps have run ahead.
     lawful(world, |world| world.run_for(ahead))?;
     settle(world)?;
     *undecided = judge(world)?;
@@ -298,7 +289,7 @@ fn phases(world: &mut World, undecided: &mut usize) -> Result<(), String> {
     Ok(())
 }
 
-/// How far timestamps are ahead of the time, or will be: a clock that jumped takes them along.
+/// Returns how far timestamps are, or may get, ahead of the true time because of clock jumps.
 fn stamps_ahead(world: &World) -> Duration {
     let present_ms = EPOCH_MS + world.now() / 1_000_000;
     let scheduler = world.scheduler.lock();
@@ -318,7 +309,7 @@ pub fn start(world: &mut World) -> Result<(), String> {
     if serves {
         Ok(())
     } else {
-        Err("a new cluster does not come to serve".into())
+        Err("a new cluster does not become ready".into())
     }
 }
 
@@ -330,20 +321,20 @@ fn lawful(world: &mut World, go: impl FnOnce(&mut World) -> bool) -> Result<bool
     }
 }
 
-/// Waits until the clients have ended and the replicas are equal, then reads every key once more.
+/// Waits until the clients have stopped and the cluster has converged, then does the final reads.
 pub fn settle(world: &mut World) -> Result<(), String> {
     let ended = lawful(world, |world| {
         world.run_until(CONVERGE, |world| world.history.lock().working == 0)
     })?;
     if !ended {
-        return Err("clients do not come to their end in a quiet cluster".into());
+        return Err("clients do not finish in a quiet cluster".into());
     }
     let equal = lawful(world, |world| {
         world.run_until(CONVERGE, |world| replicas::differences(world).is_empty())
     })?;
     if !equal {
         return Err(format!(
-            "replicas do not become equal: {}",
+            "replicas do not converge: {}",
             replicas::differences(world).join("; ")
         ));
     }
@@ -368,7 +359,7 @@ pub fn settle(world: &mut World) -> Result<(), String> {
             Some(None) => {}
             Some(Some(value)) => {
                 return Err(format!(
-                    "{value:?} was to live for {SHORT_S} s, and is read {IDLE:?} later"
+                    "{value:?} had a TTL of {SHORT_S} s, but is read {IDLE:?} later"
                 ));
             }
             None => return Err("a quiet cluster does not answer".into()),
@@ -377,7 +368,7 @@ pub fn settle(world: &mut World) -> Result<(), String> {
         rests::lock_wait_ends(world)?;
         lawful(world, |_| true)?;
     }
-    // Whoever has died has left locks: nobody waits for them for long.
+    // The locks of crashed clients must not block a reader for long.
     let work = (0..CLIENTS)
         .map(|client| world.work(client))
         .find(|work| work.v2);
@@ -388,12 +379,12 @@ pub fn settle(world: &mut World) -> Result<(), String> {
     if let Some(looks) = looks {
         let done = world.finish(Duration::from_secs(10), looks);
         lawful(world, |_| true)?;
-        done.ok_or("a quiet cluster does not show the accounts")?;
+        done.ok_or("a quiet cluster does not return the accounts")?;
     }
     rests::all_answered(world)
 }
 
-/// What is to live for a moment, and is there still after a long one in which nobody wanted anything.
+/// Writes values with a short TTL, idles, and returns one that has failed to expire.
 async fn outlives(work: &Work) -> Option<Bytes> {
     let session = work.session().await;
     let pause = |time| sleep(&work.scheduler, Machine::Client(work.client), time);
@@ -409,11 +400,11 @@ async fn outlives(work: &Work) -> Option<Bytes> {
     for key in KEYS {
         left = left.or(session.perform(key, Kind::Get).await.flatten());
     }
-    // An older one is there still where nobody knows what became of the put.
+    // An older value may remain if the put's outcome was unknown.
     left.filter(|left| short.contains(left))
 }
 
-/// The check of the whole history; how many keys it gave up on.
+/// Checks the whole history, and returns the number of undecided keys.
 pub fn judge(world: &World) -> Result<usize, String> {
     snapshots::check(&world.history.lock().bank, KEYS.len())?;
     cycles::check(&world.history.lock().bank)?;

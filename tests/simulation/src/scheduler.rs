@@ -1,16 +1,11 @@
-//! What hangs over all machines: real time, the events to come, the network, the clocks, the trace.
+//! The discrete-event scheduler: global virtual time, the event queue, and the state that all
+//! machines share.
 //!
-//! *Place*: machines and tasks schedule through [`Scheduler`]; [`crate::world::World`] takes the next event out.
+//! Events run in time order, and simultaneous ones in the order in which they were scheduled, so a
+//! run depends only on its seed. The events of a paused machine are deferred, and hosts drop those
+//! of a process that has exited.
 //!
-//! *Types to know*: [`Scheduler`], [`Event`], [`Machine`].
-//!
-//! *Life of an event*: scheduled for (time, number) → taken out in that order → deferred if its machine is
-//! paused, dropped if it was for a process that has ended → carried out by the world.
-//!
-//! *Invariants*: events at one time keep the order in which they were scheduled, so a run depends on its seed
-//! alone. A machine's moment never goes back; its wall clock may step.
-//!
-//! *Next stop*: [`crate::network`].
+//! A machine's monotonic clock never goes backwards, but its wall clock may jump.
 
 use crate::calls::Calls;
 use crate::chronicle::Happening;
@@ -39,19 +34,16 @@ use yadkv_storage_core::raftstore::snapshot::send::SendTask;
 use yadkv_storage_core::raftstore::task::AllocatedSplit;
 use yadkv_storage_core::request::describe;
 
-/// Wall clock of a correct machine when a run begins, milliseconds since the Unix epoch.
+/// The true wall clock at the start of a run, in Unix milliseconds.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
-/// Furthest that a wall clock may be from the correct one, milliseconds.
+/// The maximum error of a store's wall clock.
 pub const SKEW_MAX_MS: i64 = 2500;
 
 /// A simulated machine, numbered from 0 within its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Machine {
-    /// A placement driver.
     Pd(usize),
-    /// A store.
     Store(usize),
-    /// A client.
     Client(usize),
 }
 
@@ -66,7 +58,7 @@ impl fmt::Display for Machine {
 }
 
 impl Machine {
-    /// Where it listens.
+    /// Returns the machine's listen address.
     pub fn address(self) -> String {
         match self {
             Self::Pd(_) => format!("{self}:2379"),
@@ -74,7 +66,7 @@ impl Machine {
         }
     }
 
-    /// A number that no other machine has.
+    /// Returns a number that is unique across all kinds of machine.
     pub fn number(self) -> u64 {
         match self {
             Self::Pd(number) => 3 * number as u64,
@@ -83,7 +75,7 @@ impl Machine {
         }
     }
 
-    /// The machine that listens at an address, `http://` or not.
+    /// Parses a listen address, with or without `http://`.
     pub fn at(address: &str) -> Option<Self> {
         let address = address.trim_start_matches("http://");
         let host = address.split(':').next()?;
@@ -94,165 +86,158 @@ impl Machine {
     }
 }
 
-/// Something that arrives over the network.
+/// A network message.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "most are the largest")]
 pub enum Message {
-    /// Raft, between stores or between placement drivers.
+    /// A Raft message between stores or between PD members.
     Raft(Envelope),
-    /// A call to a store.
+    /// An RPC to a store, with its id.
     StoreCall(u64, Box<StoreRequest>),
-    /// A call to a placement driver; whether another one passed it on.
+    /// An RPC to PD, with its id and whether another member has forwarded it.
     PdCall(u64, Box<PdRequest>, bool),
     /// All chunks of a snapshot.
     Snapshot(Box<Transit>),
-    /// What became of one that this machine sent.
+    /// The result of a snapshot that this machine sent.
     SnapshotEnd(Transfer, bool),
-    /// The placement driver with this id is told that it was removed.
+    /// Notifies the PD member with this id of its removal.
     Removed(u64),
     /// An operator that the placement driver pushes to a store.
     Operator(Box<RegionHeartbeatResponse>),
 }
 
-/// Which snapshot: sender and its life, region, receiving peer, and a number of its own.
+/// Identifies a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transfer {
-    /// Who sends.
     pub from: Machine,
-    /// In which life.
+    /// The sender's boot id.
     pub life: u64,
-    /// The region.
     pub region: RegionId,
-    /// Who shall have it.
+    /// The receiving peer.
     pub to: PeerId,
-    /// Which one.
+    /// A unique number.
     pub id: u64,
 }
 
-/// A snapshot on its way.
+/// A snapshot in flight.
 #[derive(Debug)]
 pub struct Transit {
-    /// Which one.
     pub transfer: Transfer,
-    /// Everything.
     pub chunks: Vec<SnapshotChunk>,
 }
 
-/// The answer to a call.
+/// The result of an RPC.
 #[derive(Debug)]
 pub enum Answer {
-    /// Of a store.
     Store(Box<StoreResponse>),
-    /// Of a placement driver.
     Pd(Box<PdResponse>),
-    /// None, and why.
     Failed(CallError),
 }
 
 /// A step of a store's process.
 #[derive(Debug)]
 pub enum StoreEvent {
-    /// The process knows who it is and opens its regions.
+    /// The store has its id and opens its regions.
     Open,
     /// A worker's tick is due.
     Tick(usize),
-    /// A worker drains its inbox and makes a round.
+    /// A worker drains its inbox and collects its `Ready`s.
     Loop(usize),
     /// A worker's batch reaches the log file.
     LogWritten(usize),
     /// A worker's batch reaches the disk.
     LogSynced(usize),
-    /// A sync beside the rounds of a worker ended, which began after so many batches.
+    /// A worker's background sync has finished, covering this many batches.
     SyncEnded(usize, u64),
-    /// Apply takes what was handed over.
+    /// The apply thread builds a batch from its queue.
     ApplyPrepare,
-    /// Its batch reaches the data engine.
+    /// The apply batch reaches the data engine.
     ApplyWritten,
-    /// Its answers leave.
+    /// The apply thread sends its responses.
     ApplyFinished,
-    /// A read goes on.
+    /// A read or transaction command takes its next step.
     Read(u64),
-    /// First regions came from the placement driver.
+    /// PD has returned the bootstrap regions.
     Create(Vec<Region>),
-    /// Report every region to a new placement driver leader.
+    /// All regions send heartbeats to a new PD leader.
     ReportAll,
-    /// Hand a region's leadership over.
+    /// A leader transfer is requested.
     Transfer(u64, Peer),
-    /// Cut a region at a border, as a caller asks for it.
+    /// A manual split is requested.
     Cut(u64, Bytes),
-    /// Ids for that.
+    /// PD has allocated the ids for a split.
     Split(Box<AllocatedSplit>),
-    /// The placement driver was told of the split that gave a region this version, or could not be.
+    /// The report of the split that produced this region version has finished or failed.
     SplitReported(RegionId, u64),
-    /// The data engine makes applied positions durable.
+    /// A flush has made these applied indexes durable.
     Flushed(Vec<(RegionId, Index)>),
-    /// A region is measured.
+    /// A region's size check runs.
     Look(Box<SizeCheckTask>),
-    /// A replica's data is read for a check.
+    /// A replica's data is hashed for a consistency check.
     Digest(Box<DigestTask>),
-    /// The data engine writes back what it holds.
+    /// The data engine flushes on its own.
     Flush,
-    /// Logs are large.
+    /// The Raft logs have grown too large.
     ShortenLogs,
-    /// Members of a region change.
+    /// A membership change is requested.
     ChangePeers(u64, Box<ConfChangeTask>),
     /// A snapshot is read and sent.
     SendSnapshot(Box<SendTask>),
-    /// One that was sent has had time enough.
+    /// A snapshot transfer times out.
     SnapshotLate(Transfer),
-    /// A replica's installation or destruction takes its next step.
+    /// Snapshot installations and peer destructions take their next step.
     MoveStep,
-    /// Damaged data files are looked for.
+    /// The store polls for corrupt files.
     LookForDamage,
-    /// Those that nobody needs are taken away.
+    /// The store deletes corrupt files that no replica needs.
     Sweep,
-    /// The placement driver knows where a region is.
+    /// PD has returned a region's descriptor.
     Located(Box<Region>, Moment),
-    /// The placement driver knows no such region; this one has its first key.
+    /// PD no longer knows a region, and has returned the one that contains its start key.
     Vanished(RegionId, Box<Region>),
-    /// A region that may rest is to have a lease.
+    /// A region is woken so that it acquires a lease.
     Rouse(RegionId),
-    /// A region is to become part of its neighbour.
+    /// A merge is requested.
     Merge(RegionId, Box<MergeTask>),
-    /// A request waited for a timestamp; 0: there is none.
+    /// A waiting request gets its timestamp from PD, or 0 on failure.
     Told(Box<PendingLookup>, u64),
 }
 
 /// A step of a placement driver's process.
 #[derive(Debug)]
 pub enum PdEvent {
-    /// Its tick is due.
+    /// The tick is due.
     Tick,
-    /// It handles its inbox.
+    /// The member handles its inbox.
     Handle,
-    /// It makes a round.
+    /// The member collects its next `Ready`.
     Round,
-    /// The round's batch reaches the log file.
+    /// The batch reaches the log file.
     LogWritten,
-    /// The round's batch reaches the disk.
+    /// The batch reaches the disk.
     LogSynced,
-    /// The state engine is durable up to this position.
+    /// The state engine is durable up to this index.
     Flushed(Index),
-    /// The others have taken it in.
+    /// The join request has succeeded.
     Joined(Box<JoinMemberResponse>),
 }
 
-/// Anything that happens.
+/// An entry of the event queue.
 #[derive(Debug)]
 pub enum Event {
-    /// In a store's process of one life.
+    /// A step of a store, with its number and boot id.
     Store(usize, u64, StoreEvent),
-    /// In a placement driver's process of one life.
+    /// A step of a PD member, with its number and boot id.
     Pd(usize, u64, PdEvent),
     /// A message arrives.
     Arrive(Machine, Box<Message>),
-    /// The answer to a call arrives.
+    /// An RPC response arrives.
     Answered(u64, Answer),
-    /// A call has waited long enough.
+    /// An RPC times out.
     TimedOut(u64),
     /// A sleeping task wakes.
     Wake(Machine, u64),
-    /// The faults of a random run go on.
+    /// A step of the nemesis.
     Nemesis(crate::nemesis::Step),
 }
 
@@ -267,91 +252,90 @@ impl Event {
     }
 }
 
-/// How a machine's clocks differ from real time.
+/// The deviation of a machine's clocks from true time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
-    /// The moment at real time 0, nanoseconds.
+    /// The monotonic clock at the start of the run, in nanoseconds.
     pub boot: u64,
-    /// How much faster than real time its moments pass, millionths.
+    /// The rate error of the monotonic clock.
     pub drift_ppm: i64,
-    /// How far its wall clock is ahead, milliseconds.
+    /// The offset of the wall clock.
     pub skew_ms: i64,
 }
 
 /// State that machines, tasks and replies share.
 pub struct Scheduler {
-    /// Real time since the run began, nanoseconds.
+    /// The true time since the start of the run, in nanoseconds.
     pub now: u64,
     sequence: u64,
     queue: BTreeMap<(u64, u64), Event>,
-    /// Chance of what the cluster is like.
+    /// The RNG for setting up the cluster and its clients.
     pub random: Random,
-    /// Chance of what nobody plans: delays, losses, what a disk keeps.
+    /// The RNGs for delays, message loss and disk behaviour.
     pub places: Places,
-    /// Chance of the strike or action under way.
+    /// The RNG of the current fault or action.
     pub dice: Random,
-    /// Links.
     pub network: Network,
-    /// By machine; a missing one is correct.
+    /// A machine without an entry has exact clocks.
     pub clocks: BTreeMap<Machine, Clock>,
-    /// Machines that stand still, and until when.
+    /// Paused machines and the times at which they resume.
     pub paused: BTreeMap<Machine, u64>,
     /// Machines whose syncs take longer.
     pub slow_disks: BTreeMap<Machine, Duration>,
-    /// Machines whose data engine hangs now and then, for readers and apply.
+    /// Machines whose data engine stalls at random, for reads and apply.
     pub slow_data: BTreeSet<Machine>,
-    /// Threads never lose the processor: for scenarios that count time.
+    /// Disables long pauses of read threads, for tests that measure time.
     pub steady: bool,
-    /// Machines whose apply stands still, and until when.
+    /// The time until which each machine's apply thread is stalled.
     pub stalled_apply: BTreeMap<Machine, u64>,
-    /// Machines on which what was judged is not handed on, and until when.
+    /// The time until which each machine delays evaluated commands.
     pub held_verdicts: BTreeMap<Machine, u64>,
-    /// Until when commands that are to be judged wait for a thread: perhaps whoever comes next at a key that is free.
+    /// The time until which each machine has commands waiting for evaluation. One of them may be a
+    /// woken lock waiter.
     pub to_judge: BTreeMap<Machine, u64>,
-    /// The life that a machine is in; replies of earlier ones are lost.
+    /// Each machine's boot id. Responses from earlier ones are dropped.
     pub lives: BTreeMap<Machine, u64>,
-    /// The term that a placement driver is in.
+    /// Each PD member's current term.
     pub terms: BTreeMap<Machine, u64>,
-    /// Machine number of a store id, also of one whose disks were lost: its address stays.
+    /// The machine number of each store id, including stores that lost their disks.
     pub stores: BTreeMap<u64, usize>,
-    /// Machine number of a placement driver's id, also of one that it had before.
+    /// The machine number of each PD member id, including former ids.
     pub members: BTreeMap<u64, usize>,
     /// Ids of stores whose disks were lost.
     pub lost_stores: BTreeSet<u64>,
-    /// Regions that have become part of others, with their version then.
+    /// The id and version of each merged source region.
     pub merged: BTreeSet<(RegionId, u64)>,
-    /// Regions whose merge was rolled back, likewise.
+    /// The id and version of each region whose merge was rolled back.
     pub rolled_back: BTreeSet<(RegionId, u64)>,
-    /// Checks that compared replicas.
+    /// Consistency checks that compared at least two replicas.
     pub compared: usize,
-    /// How often a replica of a region missed its leader, and asked others.
+    /// The number of messages that replicas sent because they had lost their leader.
     pub missed_leaders: usize,
-    /// Requests that stores have accepted and not answered, in order of arrival: the store, its life, and the request's name.
+    /// Requests that stores have accepted and not answered, in arrival order: the store, its boot
+    /// id and the request's name.
     pub unanswered: BTreeMap<u64, (Machine, u64, &'static str)>,
-    /// Proposals for which a follower was put off.
+    /// Proposals that thrifty replication deferred for a follower.
     pub put_off: u64,
     /// Snapshots that placement drivers installed.
     pub pd_snapshots: u64,
-    /// Calls under way.
+    /// RPCs in flight.
     pub calls: Calls,
     /// Sleeping tasks.
     pub timers: BTreeMap<u64, Timer>,
     next_id: u64,
-    /// What happened.
     pub trace: Trace,
-    /// What a reader wants to know of it, with times in nanoseconds.
+    /// The events for the failure report, with times in nanoseconds.
     pub chronicle: Vec<(u64, Happening)>,
     /// Tasks to start.
     pub spawned: Vec<(Machine, futures::future::BoxFuture<'static, ()>)>,
-    /// The first law that was broken.
+    /// The first invariant violation.
     pub violation: Option<String>,
 }
 
-/// The scheduler, shared.
+/// A shared handle to the scheduler.
 pub type Shared = Arc<Mutex<Scheduler>>;
 
 impl Scheduler {
-    /// The beginning of a run.
     pub fn new(seed: u64) -> Self {
         Self {
             now: 0,
@@ -401,7 +385,7 @@ impl Scheduler {
     }
 
     // ANCHOR: next-event
-    /// Takes the next event out and moves time to it; deferred ones of paused machines are put back.
+    /// Pops the next event and advances time to it. Events of paused machines are rescheduled.
     pub fn next_event(&mut self) -> Option<Event> {
         loop {
             let ((at, _), event) = self.queue.pop_first()?;
@@ -420,20 +404,20 @@ impl Scheduler {
     }
     // ANCHOR_END: next-event
 
-    /// A number that nothing else has.
+    /// Returns a unique id.
     pub fn id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
     }
 
-    /// A machine's monotonic clock.
+    /// Reads a machine's monotonic clock.
     pub fn moment(&self, machine: Machine) -> Moment {
         let clock = self.clocks.get(&machine).copied().unwrap_or_default();
         let drift = (self.now as i64 / 1_000_000).saturating_mul(clock.drift_ppm);
         Moment((clock.boot + self.now).saturating_add_signed(drift))
     }
 
-    /// Both clocks of a machine.
+    /// Reads a machine's monotonic and wall clocks.
     pub fn clock(&self, machine: Machine) -> Now {
         let skew = self.clocks.get(&machine).map_or(0, |clock| clock.skew_ms);
         Now {
@@ -442,7 +426,7 @@ impl Scheduler {
         }
     }
 
-    /// The life that a machine is in.
+    /// Returns a machine's current boot id.
     pub fn life(&self, machine: Machine) -> u64 {
         self.lives.get(&machine).copied().unwrap_or(0)
     }
@@ -487,7 +471,7 @@ impl Scheduler {
         }
     }
 
-    /// Sends the answer to a call back.
+    /// Sends an RPC response to the caller.
     pub fn answer(&mut self, from: Machine, call: u64, answer: Answer) {
         let Some(caller) = self.calls.caller(call) else {
             return;
@@ -500,12 +484,12 @@ impl Scheduler {
         }
     }
 
-    /// Notes what a reader will want to know.
+    /// Appends an entry to the event log.
     pub fn tell(&mut self, what: Happening) {
         self.chronicle.push((self.now, what));
     }
 
-    /// Notes a broken law; the first counts.
+    /// Records an invariant violation. Only the first is kept.
     pub fn violated(&mut self, law: String) {
         crate::note!(self, "VIOLATION {law}");
         self.violation.get_or_insert(law);

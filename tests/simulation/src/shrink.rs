@@ -1,20 +1,12 @@
-//! A failing seed with fewer faults: those that are left are needed.
+//! Minimises a failing seed with delta debugging; see Zeller and Hildebrandt, "Simplifying and
+//! Isolating Failure-Inducing Input" (2002).
 //!
-//! *Place*: the binary calls [`shrink`]; it runs plans ([`crate::run::run_plan`]).
+//! The search removes whole faults first. Then it repeatedly shortens the fault phase and removes
+//! single actions and clients, until nothing changes. A candidate counts only if it fails with the
+//! same signature. Small plans are also tried with other delays ([`Plan::noise`]).
 //!
-//! *Types to know*: [`Shrunk`]; [`ddmin`] is the search itself, without any simulation.
-//!
-//! *Life of a search*: the whole seed fails, by some law → whole strikes are left out → single actions → clients → the
-//! end of the faults comes sooner → and again, until a round finds nothing more. Each try is a run, which counts only
-//! if it breaks the same law. What fails with other delays on the network ([`Plan::noise`]) is found as well.
-//!
-//! *Invariants*: a seed always shrinks to the same plan.
-//!
-//! *Limits*: [`RUNS_MAX`] runs; what is found until then still fails, but may not be the least.
-//!
-//! *Source*: Zeller & Hildebrandt, "Simplifying and isolating failure-inducing input", 2002.
-//!
-//! *Next stop*: [`crate::story`].
+//! Shrinking is deterministic. After [`RUNS_MAX`] runs it returns a plan that still fails but may
+//! not be minimal.
 
 use crate::chronicle::Happening;
 use crate::nemesis::plan::{Cause, Part, Plan};
@@ -22,28 +14,27 @@ use crate::run::{Ended, run_plan};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Runs that a search may take.
+/// The maximum number of runs per search.
 pub const RUNS_MAX: usize = 300;
 
-/// What a search found.
+/// The result of shrinking.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
     /// The plan that still fails.
     pub plan: Plan,
-    /// Its failure.
     pub failure: String,
-    /// Actions that were carried out by the whole seed, and by this plan.
+    /// The number of executed actions before and after shrinking.
     pub actions: (usize, usize),
-    /// Runs that it took.
     pub runs: usize,
 }
 
-/// The law that a failure breaks: its first line without numbers, names of keys and what follows a colon.
+/// Returns a failure's signature: its first line without numbers, quoted keys and the details after
+/// a colon.
 pub fn law(failure: &str) -> String {
     let line = failure.lines().next().unwrap_or_default();
     let unquoted: String = line.split('"').step_by(2).collect();
     let (place, rest) = unquoted.split_once(": ").unwrap_or((&unquoted, ""));
-    // A panic is told by its words.
+    // A panic is identified by its message.
     let words = if place == "panic" { rest } else { place };
     let mut law = String::new();
     for letter in words.chars() {
@@ -56,8 +47,8 @@ pub fn law(failure: &str) -> String {
     law
 }
 
-/// A part of `items`, in their order, for which `fails` holds as it does for all of them; without any one of its
-/// items it does not, as long as `fails` is a function of what it is given.
+/// Returns a subsequence of `items` for which `fails` still holds. If `fails` is deterministic, no
+/// single item can be removed from it.
 pub fn ddmin<T: Clone>(items: &[T], mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
     if items.is_empty() || fails(&[]) {
         return Vec::new();
@@ -87,7 +78,7 @@ pub fn ddmin<T: Clone>(items: &[T], mut fails: impl FnMut(&[T]) -> bool) -> Vec<
     kept
 }
 
-/// The least plan found that breaks the same law as a seed; nothing if the seed is fine.
+/// Returns the smallest plan found that fails like the seed, or `None` if the seed passes.
 pub fn shrink(seed: u64) -> Option<Shrunk> {
     let plan = Plan::of(seed);
     let ended = run_plan(&plan);
@@ -122,7 +113,8 @@ pub fn shrink(seed: u64) -> Option<Shrunk> {
     })
 }
 
-/// The actions of strikes that a run carried out, and when, nanoseconds after faults began.
+/// Returns the executed actions of a run, with their times in nanoseconds from the start of the
+/// fault phase.
 pub fn causes(ended: &Ended) -> BTreeMap<Cause, u64> {
     let scheduler = ended.world.scheduler.lock();
     let happened = scheduler.chronicle.iter();
@@ -142,16 +134,17 @@ struct Search {
     runs: usize,
     /// Plans that were run, and whether they fail.
     tried: BTreeMap<String, bool>,
-    /// The least plan, and its failure.
+    /// The smallest failing plan and its failure.
     best: (Plan, String),
-    /// What it carried out, and when, nanoseconds after faults began.
+    /// That plan's executed actions, in nanoseconds from the start of the fault phase.
     causes: BTreeMap<Cause, u64>,
-    /// When it failed, likewise.
+    /// The time of its failure, on the same scale.
     failed_at: u64,
 }
 
 impl Search {
-    /// Whether a plan fails, and is the best then; the fewer parts it has, the more delays are tried.
+    /// Returns whether a plan fails, and makes it the best one if so. Smaller plans are tried with
+    /// more sets of delays.
     fn fails(&mut self, plan: Plan) -> bool {
         let noises = match plan.only.as_ref().map_or(usize::MAX, BTreeSet::len) {
             0..=2 => 6,
@@ -167,7 +160,7 @@ impl Search {
         })
     }
 
-    /// Whether it fails with its own delays.
+    /// Returns whether a plan fails with exactly its own delays.
     fn fails_so(&mut self, plan: Plan) -> bool {
         if let Some(known) = self.tried.get(&plan.to_string()) {
             return *known && self.best.0 == plan;
@@ -220,7 +213,7 @@ impl Search {
         });
     }
 
-    /// All is well soon after the last action, or at least after the failure.
+    /// Ends the fault phase soon after the last action, or at least after the failure.
     fn end(&mut self) {
         let last = self.causes.values().max().copied().unwrap_or_default();
         let mut ends = [500, 1000, 2000, 4000, 8000]

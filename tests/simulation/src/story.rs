@@ -1,11 +1,8 @@
-//! A failure as a story: the cluster, what went wrong and when, what clients saw of it, the law.
+//! Renders a failed run as a timeline of faults, elections, region changes and client operations
+//! that ends with the violation.
 //!
-//! *Place*: the binary prints [`tell`] for a shrunk seed; [`command`] is the line that repeats something.
-//!
-//! *What is left out*: messages and everything else that only the trace has; changes of leaders where there are more
-//! than [`LEADERS_MAX`]; operations on other keys, and those far from the broken order.
-//!
-//! *Next stop*: [`crate::chronicle`].
+//! The report omits individual messages, all but the last [`LEADERS_MAX`] leader changes, and
+//! operations that are unrelated to the violation.
 
 use crate::check::linearizable::{self, Broken, Verdict};
 use crate::chronicle::Happening;
@@ -18,17 +15,18 @@ use crate::scheduler::Machine;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// Changes of leaders that are told, the last ones.
+/// The number of most recent leader changes shown.
 const LEADERS_MAX: usize = 16;
-/// Changes of regions that are told, the last ones.
+/// The number of most recent region changes shown.
 const CHANGES_MAX: usize = 12;
-/// Operations told before the first that has no place in the order, and from it on.
+/// The number of operations shown before the first that cannot be linearized.
 const BEFORE: usize = 6;
 const AFTER: usize = 8;
-/// Leaders that one store becomes within this time are told together, nanoseconds.
+/// Elections that one machine wins within this many nanoseconds share a line.
 const TOGETHER: u64 = 300_000_000;
 
-/// How to run the binary from the root of the repository, with the mistake that is planted.
+/// Returns the command that runs the binary from the repository root, with the current injected
+/// bug.
 pub fn command(arguments: &str) -> String {
     let (feature, planted) = match planted::active() {
         Some(bug) => (
@@ -40,13 +38,13 @@ pub fn command(arguments: &str) -> String {
     format!("cargo run -p yadkv-simulation{feature} -- {arguments}{planted}")
 }
 
-/// The story of a run that failed.
+/// Renders the report of a failed run.
 pub fn tell(ended: &Ended, failure: &str) -> String {
     let mut story = head(ended);
     let broken = broken(ended);
     let mut lines = faults(ended);
-    lines.extend(thinned(leaders(ended), LEADERS_MAX, "changes of leaders"));
-    lines.extend(thinned(changes(ended), CHANGES_MAX, "changes of regions"));
+    lines.extend(thinned(leaders(ended), LEADERS_MAX, "leader changes"));
+    lines.extend(thinned(changes(ended), CHANGES_MAX, "region changes"));
     lines.extend(broken.as_ref().map(operations).unwrap_or_default());
     lines.sort();
     for (at, line) in lines {
@@ -58,23 +56,26 @@ pub fn tell(ended: &Ended, failure: &str) -> String {
     };
     let _ = writeln!(
         story,
-        "{:>8.3} s  THE LAW: {law}",
+        "{:>8.3} s  VIOLATION: {law}",
         ended.world.now() as f64 / 1e9
     );
     if broken.is_some() {
-        let _ = writeln!(
-            story,
-            "No order of all operations on the key explains every answer; those with ? fit in none."
-        );
+        let _ = writeln!(story, "The operations marked with ? cannot be linearized.");
     }
-    let _ = write!(story, "Again: {}", command(&ended.world.plan.to_string()));
+    let _ = write!(
+        story,
+        "Reproduce: {}",
+        command(&ended.world.plan.to_string())
+    );
     story
 }
 
 fn head(ended: &Ended) -> String {
     let world = &ended.world;
     let plan = &world.plan;
-    let bug = planted::active().map_or(String::new(), |bug| format!(", planted: {}", bug.name()));
+    let bug = planted::active().map_or(String::new(), |bug| {
+        format!(", injected bug: {}", bug.name())
+    });
     let mut story = format!("Seed {}{bug}\n", plan.seed);
     let clients: Vec<String> = plan.clients.iter().map(ToString::to_string).collect();
     let clients = match clients.is_empty() {
@@ -83,7 +84,7 @@ fn head(ended: &Ended) -> String {
     };
     let _ = writeln!(
         story,
-        "{} placement drivers, {} stores, {clients}; faults for {:.1} s, from {:.3} s on{}",
+        "{} PD members, {} stores, {clients}; faults for {:.1} s, from {:.3} s on{}",
         world.pds.len(),
         world.stores.len(),
         plan.safety.as_secs_f64(),
@@ -115,7 +116,7 @@ fn faults(ended: &Ended) -> Vec<Line> {
     scheduler.chronicle.iter().filter_map(line).collect()
 }
 
-/// Who comes to lead what after the start, joined where one machine comes to lead several regions.
+/// Lists the elections since the start of the fault phase, grouped by machine.
 fn leaders(ended: &Ended) -> Vec<Line> {
     let mut joined: Vec<(u64, Machine, Vec<String>)> = Vec::new();
     for (at, what) in &ended.world.scheduler.lock().chronicle {
@@ -131,7 +132,7 @@ fn leaders(ended: &Ended) -> Vec<Line> {
             continue;
         }
         let led = match region {
-            0 => format!("the placement drivers (term {term})"),
+            0 => format!("PD (term {term})"),
             region => format!("region {region} (term {term})"),
         };
         let fits = |(since, machine, _): &&mut (u64, Machine, Vec<String>)| {
@@ -148,7 +149,7 @@ fn leaders(ended: &Ended) -> Vec<Line> {
     joined.into_iter().map(line).collect()
 }
 
-/// What became of regions, each change once.
+/// Lists each region change once.
 fn changes(ended: &Ended) -> Vec<Line> {
     let mut known = BTreeSet::new();
     let mut lines = Vec::new();
@@ -172,23 +173,17 @@ fn changes(ended: &Ended) -> Vec<Line> {
     lines
 }
 
-/// The last lines, and how many there were before.
+/// Keeps the last `most` lines and adds a count of the omitted ones.
 fn thinned(mut lines: Vec<Line>, most: usize, what: &str) -> Vec<Line> {
     let over = lines.len().saturating_sub(most);
     let dropped = lines.drain(..over).next_back();
     if let Some((at, _)) = dropped {
-        lines.insert(
-            0,
-            (
-                at,
-                format!("       ({over} {what} until here are left out)"),
-            ),
-        );
+        lines.insert(0, (at, format!("       ({over} {what} omitted)")));
     }
     lines
 }
 
-/// The key whose operations have no order, if that is the failure.
+/// Returns the non-linearizable key, if that is the failure.
 fn broken(ended: &Ended) -> Option<Broken> {
     ended
         .failure
@@ -200,7 +195,8 @@ fn broken(ended: &Ended) -> Option<Broken> {
     }
 }
 
-/// The operations around the end of the longest order, and who wrote what the first without a place has found.
+/// Lists the operations around the first that cannot be linearized, and the write whose value it
+/// read.
 fn operations(broken: &Broken) -> Vec<Line> {
     let first = broken.first();
     let near = first.saturating_sub(BEFORE)..first + AFTER;
@@ -241,10 +237,7 @@ mod tests {
         assert_eq!(thinned(lines(3), 3, "lines"), lines(3));
         let thin = thinned(lines(5), 2, "lines");
         assert_eq!(thin.len(), 3);
-        assert_eq!(
-            thin[0],
-            (2, "       (3 lines until here are left out)".to_owned())
-        );
+        assert_eq!(thin[0], (2, "       (3 lines omitted)".to_owned()));
         assert_eq!(
             thin[1..],
             [(3, "line 3".to_owned()), (4, "line 4".to_owned())]

@@ -1,11 +1,8 @@
-//! Futures on virtual time: spawn, sleep, and the loop that polls what was woken.
+//! A deterministic executor for futures in virtual time, which runs the SDK clients and the stores'
+//! PD clients.
 //!
-//! *Place*: SDK clients and the stores' companions are tasks; [`crate::world::World`] polls them after each
-//! event.
-//!
-//! *Invariants*: woken tasks are polled in the order of their waking; a task dies with its process.
-//!
-//! *Next stop*: [`crate::store`].
+//! After each event, tasks are polled in the order in which they were woken. A task is dropped when
+//! its process dies.
 
 use crate::scheduler::{Event, Machine, Shared};
 use futures::future::BoxFuture;
@@ -49,7 +46,7 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    /// Polls everything that was woken or spawned, until nothing more is.
+    /// Polls spawned and woken tasks until none is ready.
     pub fn run(&mut self, scheduler: &Shared) {
         loop {
             for (machine, future) in std::mem::take(&mut scheduler.lock().spawned) {
@@ -82,13 +79,13 @@ impl Tasks {
         }
     }
 
-    /// Ends the tasks of a machine.
+    /// Drops the tasks of a machine.
     pub fn kill(&mut self, machine: Machine) {
         self.tasks.retain(|_, task| task.machine != machine);
     }
 }
 
-/// A sleeping task's alarm.
+/// The timer of a sleeping task.
 #[derive(Debug, Default)]
 pub struct Timer {
     fired: bool,
@@ -96,7 +93,7 @@ pub struct Timer {
 }
 
 impl Timer {
-    /// Time is up.
+    /// Wakes the task.
     pub fn fire(&mut self) {
         self.fired = true;
         if let Some(waker) = self.waker.take() {
@@ -105,7 +102,7 @@ impl Timer {
     }
 }
 
-/// Completes after a time of the virtual clock.
+/// Returns a future that completes after `duration` of virtual time.
 pub fn sleep(scheduler: &Shared, machine: Machine, duration: Duration) -> Sleep {
     let timer = {
         let mut scheduler = scheduler.lock();

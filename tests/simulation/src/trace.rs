@@ -1,25 +1,18 @@
-//! What happened, as lines: a hash of all of them and the last ones to read.
+//! The detailed trace of a run, written with [`crate::note!`].
 //!
-//! *Place*: everybody notes into it through [`crate::note!`]; a failing seed prints the tail.
-//!
-//! *Invariants*: two runs of one seed have the same hash.
-//!
-//! *Limits*: the last [`LINES_MAX`] lines are kept.
-//!
-//! *Next stop*: [`crate::world`].
+//! It keeps the last [`LINES_MAX`] lines for debugging, and a hash of all lines to verify that a
+//! seed is deterministic.
 
 use std::collections::VecDeque;
 use std::fmt;
 use yadkv_proto::yadkvpb::Envelope;
 use yadkv_proto::yadkvpb::state_message::What;
 
-/// Lines kept.
 pub const LINES_MAX: usize = 400;
 
 /// The trace of a run.
 #[derive(Debug)]
 pub struct Trace {
-    /// Whether lines are noted at all.
     pub is_on: bool,
     hash: u64,
     count: u64,
@@ -62,23 +55,23 @@ impl Trace {
         self.tail.push_back(line);
     }
 
-    /// Hash of all lines.
+    /// Returns the hash of all lines.
     pub fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// Number of all lines.
+    /// Returns the number of all lines.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// The last lines, oldest first.
+    /// Returns the last lines, oldest first.
     pub fn tail(&self) -> Vec<String> {
         self.tail.iter().cloned().collect()
     }
 }
 
-/// Notes a line in the trace of a scheduler.
+/// Appends a line to a scheduler's trace, if tracing is on.
 #[macro_export]
 macro_rules! note {
     ($scheduler:expr, $($what:tt)*) => {{
@@ -89,7 +82,7 @@ macro_rules! note {
     }};
 }
 
-/// A Raft message in a few words.
+/// Summarises a Raft message.
 pub fn raft(envelope: &Envelope) -> String {
     if let Some(state) = &envelope.state {
         let what = match &state.what {
@@ -99,7 +92,7 @@ pub fn raft(envelope: &Envelope) -> String {
         return format!("transfer {}.{} {what}", state.term, state.transfer);
     }
     if let Some(rest) = &envelope.rest {
-        return format!("r{} rests index={}", envelope.region_id, rest.index);
+        return format!("r{} hibernate index={}", envelope.region_id, rest.index);
     }
     let Some(message) = &envelope.message else {
         return "nothing".to_owned();

@@ -1,15 +1,7 @@
-//! The whole cluster: machines, tasks, laws, and the loop that carries events out.
+//! The simulated cluster and its event loop.
 //!
-//! *Place*: [`crate::run`] and the scenarios drive it.
-//!
-//! *Types to know*: [`World`].
-//!
-//! *Life of a step*: the next event → its machine makes one step → tasks that were woken are polled → the laws
-//! have been checked on the way.
-//!
-//! *Invariants*: one thread, one queue, one source of chance: the same seed is the same run.
-//!
-//! *Next stop*: [`crate::nemesis`].
+//! Each step pops one event, lets its machine handle it and check the invariants, and polls the
+//! tasks that were woken. Everything runs on one thread, so the same seed gives the same run.
 
 use crate::check::fates::GC_LIFE;
 use crate::check::laws::Laws;
@@ -36,33 +28,27 @@ use yadkv_proto::id::RegionId;
 
 /// A simulated cluster.
 pub struct World {
-    /// Time, network, events.
     pub scheduler: Shared,
-    /// Placement drivers.
     pub pds: Vec<PdHost>,
-    /// Stores.
     pub stores: Vec<StoreHost>,
-    /// What clients did.
     pub history: Arc<Mutex<History>>,
-    /// The laws.
     pub laws: Laws,
     tasks: Tasks,
     /// Faults so far.
     pub faults: u64,
     /// Events so far.
     pub events: u64,
-    /// Since when random faults strike, nanoseconds.
+    /// The start of the fault phase, in nanoseconds.
     pub strikes_from: u64,
-    /// Until when, likewise.
+    /// The end of the fault phase, in nanoseconds.
     pub strikes_until: u64,
-    /// Which of them.
     pub plan: Plan,
-    /// What the strike under way orders next.
+    /// The id of the current fault's next action.
     pub next_action: Cause,
 }
 
 impl World {
-    /// Machines with empty disks and clocks that disagree; nothing runs yet.
+    /// Creates stopped machines with empty disks and skewed clocks.
     pub fn new(seed: u64, stores: usize) -> Self {
         let mut scheduler = Scheduler::new(seed);
         let machines = (0..MEMBERS)
@@ -108,14 +94,14 @@ impl World {
         }
     }
 
-    /// All placement drivers and stores.
+    /// Returns all PD members and stores.
     pub fn servers(&self) -> Vec<Machine> {
         let pds = (0..self.pds.len()).map(Machine::Pd);
         pds.chain((0..self.stores.len()).map(Machine::Store))
             .collect()
     }
 
-    /// Starts a process, unless it runs.
+    /// Starts a process unless it is running.
     pub fn boot(&mut self, machine: Machine) {
         match machine {
             Machine::Pd(number) if self.pds[number].process.is_none() => {
@@ -128,7 +114,7 @@ impl World {
         }
     }
 
-    /// Ends a process, if it runs.
+    /// Kills a server's process and its tasks.
     pub fn kill(&mut self, machine: Machine, power_loss: bool) {
         match machine {
             Machine::Pd(number) => self.pds[number].kill(&self.scheduler, power_loss),
@@ -142,7 +128,7 @@ impl World {
         self.tasks.kill(machine);
     }
 
-    /// Whether a process runs.
+    /// Returns whether a machine's process is running.
     pub fn runs(&self, machine: Machine) -> bool {
         match machine {
             Machine::Pd(number) => self.pds[number].process.is_some(),
@@ -151,7 +137,7 @@ impl World {
         }
     }
 
-    /// Carries the next event out; false if there is none or a law is broken.
+    /// Handles the next event. Returns false if there is none or an invariant is violated.
     pub fn step(&mut self) -> bool {
         if self.scheduler.lock().violation.is_some() {
             return false;
@@ -197,12 +183,12 @@ impl World {
         }
     }
 
-    /// Real time since the run began.
+    /// Returns the true time since the start of the run, in nanoseconds.
     pub fn now(&self) -> u64 {
         self.scheduler.lock().now
     }
 
-    /// Runs for a time; false if a law is broken.
+    /// Runs for `time`, and returns false if an invariant is violated.
     pub fn run_for(&mut self, time: Duration) -> bool {
         let end = self.now() + time.as_nanos() as u64;
         while self.now() < end {
@@ -213,7 +199,7 @@ impl World {
         true
     }
 
-    /// Runs until something holds, looked at every 10 ms, at most for a time; whether it came to hold.
+    /// Runs for up to `limit`, polling a condition every 10 ms, and returns whether it became true.
     pub fn run_until(&mut self, limit: Duration, mut holds: impl FnMut(&Self) -> bool) -> bool {
         let end = self.now() + limit.as_nanos() as u64;
         while self.now() < end {
@@ -227,7 +213,7 @@ impl World {
         holds(self)
     }
 
-    /// The regions that exist on stores.
+    /// Returns the ids of the regions on running stores.
     pub fn regions(&self) -> Vec<u64> {
         let mut regions: Vec<u64> = self
             .stores
@@ -246,7 +232,7 @@ impl World {
         regions
     }
 
-    /// The store that leads a region in the highest term, if any runs that does.
+    /// Returns the running store that leads a region in the highest term.
     pub fn leader(&self, region: u64) -> Option<usize> {
         let leads = |host: &StoreHost| {
             let running = host.runs()?;
@@ -264,7 +250,7 @@ impl World {
             .map(|(_, number)| number)
     }
 
-    /// The regions that each store leads, with their keys, in words.
+    /// Describes the regions that each store leads.
     pub fn led_regions(&self) -> BTreeMap<usize, Vec<String>> {
         let mut led: BTreeMap<usize, Vec<String>> = BTreeMap::new();
         for region in self.regions() {
@@ -278,7 +264,7 @@ impl World {
         led
     }
 
-    /// The placement driver in office, if one is.
+    /// Returns the PD leader with the highest term.
     pub fn pd_leader(&self) -> Option<usize> {
         let leads = |host: &&PdHost| {
             host.process
@@ -293,14 +279,14 @@ impl World {
             .map(|host| host.number)
     }
 
-    /// Whether every first region is led.
+    /// Returns whether every bootstrap region has a leader.
     pub fn is_serving(&self) -> bool {
         let regions = self.regions();
         let expected = yadkv_placement_core::bootstrap::borders(&borders()).len() + 1;
         regions.len() == expected && regions.iter().all(|region| self.leader(*region).is_some())
     }
 
-    /// A worker of a client.
+    /// Creates a task of a client, with its own RNG.
     pub fn work(&self, client: usize) -> Work {
         let choices = self.scheduler.lock().random.draw();
         Work {
@@ -324,7 +310,7 @@ impl World {
         self.tasks.run(&self.scheduler);
     }
 
-    /// Runs a client's task to its end, at most for a time; its result.
+    /// Runs a client task for up to `limit` and returns its result.
     pub fn finish<T: Send + 'static>(
         &mut self,
         limit: Duration,
@@ -346,10 +332,12 @@ impl World {
     }
 }
 
-/// The seeds of four whose regions are merged by themselves; all others have those that faults need.
+/// PD merges regions automatically in seeds with this remainder modulo 4. Other seeds keep the
+/// regions that faults target.
 const MERGES: u64 = 3;
 
-/// Borders of the first regions besides the fixed ones: three raw V1 regions and two each of keyspace DEFAULT's raw and transactional keys.
+/// Returns the bootstrap split keys, which give three raw V1 regions and two each for keyspace
+/// DEFAULT's raw and transactional keys.
 fn borders() -> Vec<Bytes> {
     vec![
         Bytes::from_static(b"g"),

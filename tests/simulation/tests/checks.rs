@@ -1,6 +1,4 @@
-//! The checks themselves: each sees a world that was broken on purpose.
-//!
-//! *Next stop*: `planted_bugs.rs`.
+//! Tests that the checkers detect a deliberately corrupted cluster.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
@@ -20,7 +18,7 @@ fn settled() -> World {
     world
 }
 
-/// Writes a pair past Raft.
+/// Writes a pair directly to the engine, bypassing Raft.
 fn smuggle(disk: &Memory, family: Family) {
     let mut batch = WriteBatch::new();
     batch.put(family, &b"q"[..], &b"smuggled"[..]);
@@ -45,8 +43,8 @@ fn a_placement_driver_that_holds_something_else_is_seen() {
     let leaders = Family(3);
     smuggle(&world.pds[1].kv, leaders);
     assert_eq!(differences(&world), ["pd0 and pd1 differ"]);
-    // And by the law, as soon as it applies what another member applied.
+    // The invariant also fails once the member applies an index that another member has applied.
     world.run_for(Duration::from_secs(20));
     let law = world.scheduler.lock().violation.clone().unwrap();
-    assert!(law.contains("holds something else at index"), "{law}");
+    assert!(law.contains("has a different state at index"), "{law}");
 }

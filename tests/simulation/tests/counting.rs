@@ -1,6 +1,4 @@
-//! Clients that lock two numbers in either order: whoever waits for the other one is told soon, and all go on.
-//!
-//! *Next stop*: `scenarios.rs`.
+//! Deadlock detection: clients that lock two counters in either order must keep making progress.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::time::Duration;
@@ -21,12 +19,12 @@ fn those_that_wait_for_each_other_go_on_soon() {
     let ended = world.run_until(Duration::from_secs(5), |world| {
         world.history.lock().working == 0
     });
-    assert!(ended, "somebody waits still");
+    assert!(ended, "a client is still waiting");
     let looks = world.work(1).counted();
     world.finish(Duration::from_secs(5), looks).unwrap();
     assert_eq!(world.scheduler.lock().violation, None);
     let counts = world.history.lock().counts;
     println!("{counts:?}");
-    // Without a word to those that wait for each other it would be a tenth of that.
+    // Without deadlock detection there would be about a tenth as many commits.
     assert!(counts.committed > 150, "{counts:?}");
 }

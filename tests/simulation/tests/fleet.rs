@@ -1,10 +1,10 @@
-//! A small fleet evens itself out, whatever happens to it; `yadkv-simulation fleet` has large ones.
+//! PD rebalances a small fleet in each scenario. `yadkv-simulation fleet` runs large ones.
 #![allow(clippy::print_stdout)]
 
 use yadkv_simulation::fleet::Report;
 use yadkv_simulation::fleet::scenario::Scenario;
 
-/// Three stores in each of three zones, 100 replicas on each.
+/// Runs a scenario with three stores per zone and 100 replicas per store.
 fn run(scenario: Scenario) -> Report {
     let report = scenario.run(9, 300);
     println!("{report}");
@@ -12,12 +12,12 @@ fn run(scenario: Scenario) -> Report {
     assert_eq!(
         (report.faults, report.after),
         (0, 0),
-        "it is safe, and still"
+        "the fleet is healthy and stable"
     );
     report
 }
 
-/// Copies about as much as is needed, and everybody has about their share.
+/// Also checks that PD copies little more than necessary and that the data ends up balanced.
 fn run_evenly(scenario: Scenario) {
     let report = run(scenario);
     assert!(report.surplus <= 1.1, "{report}");
@@ -37,12 +37,15 @@ fn stores_leave() {
     run_evenly(Scenario::Loss);
 }
 
-/// With so many, each stage of the schedulers' round is a step of its own.
+/// With this many stores, each stage of a scheduling pass is a separate step.
 #[test]
 fn one_of_very_many_stores_is_lost() {
     let report = Scenario::Loss.run(132, 440);
     assert_eq!((&report.wrong, report.faults), (&None, 0), "{report}");
-    assert!(report.copies >= 10, "its replicas are made anew: {report}");
+    assert!(
+        report.copies >= 10,
+        "the lost replicas are replaced: {report}"
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Random seeds find every planted mistake, each within [`SEEDS_MAX`] seeds; without it the same seeds are fine.
+//! Random seeds must find every injected bug within [`SEEDS_MAX`] seeds, and the failing seed must
+//! pass without the bug.
 //!
 //! `cargo test -p yadkv-simulation --features planted-bugs --test planted_bugs`
 #![cfg(feature = "planted-bugs")]
@@ -11,15 +12,15 @@ use yadkv_simulation::run::{DOUBTS, PERIOD, has_client_go, is_idle, run, run_pla
 use yadkv_simulation::shrink::{law, shrink};
 use yadkv_simulation::story;
 
-/// Seeds tried for each mistake.
+/// The number of seeds tried per bug.
 const SEEDS_MAX: u64 = 200;
 
-/// Plants a mistake and runs seeds until one breaks a law in the expected way.
+/// Injects a bug and runs seeds until one fails. Its message must contain one of `signs`.
 fn found(bug: Planted, signs: &[&str]) {
     found_by(0..SEEDS_MAX, bug, signs);
 }
 
-/// Likewise by the seeds whose clients doubt what they are told: one of sixteen.
+/// Uses only the seeds with the replica-read and self-conflict workloads.
 fn found_by_doubts(bug: Planted, signs: &[&str]) {
     let seeds = (DOUBTS..).step_by(PERIOD).take(SEEDS_MAX as usize);
     found_by(seeds, bug, signs);
@@ -39,7 +40,7 @@ fn found_by(seeds: impl Iterator<Item = u64>, bug: Planted, signs: &[&str]) {
     assert_eq!(
         run(report.seed).failure,
         None,
-        "the seed fails without the mistake as well"
+        "the seed fails without the bug as well"
     );
 }
 
@@ -48,20 +49,20 @@ fn a_skipped_fsync() {
     found(Planted::FsyncSkipped, &FORGETFUL);
 }
 
-/// What a store that forgets what it has acknowledged leads to.
+/// The symptoms of a store that loses acknowledged writes.
 const FORGETFUL: [&str; 7] = [
     "not linearizable",
-    "applies another entry",
+    "applies a different entry",
     "panic",
     "two leaders",
     "cannot open",
-    "become equal",
+    "do not converge",
     "finds a difference",
 ];
 
-/// By the promise itself, and by few seeds: no loss of power has to meet it.
+/// Expects the durability check to fail, which needs no power loss and therefore few seeds.
 fn found_as_it_leaves(bug: Planted) {
-    found_by(0..SEEDS_MAX / 10, bug, &["before that is on its disk"]);
+    found_by(0..SEEDS_MAX / 10, bug, &["before it is durable"]);
 }
 
 #[test]
@@ -79,7 +80,7 @@ fn an_answer_that_overtakes_what_was_written_before() {
     found_as_it_leaves(Planted::RoundOvertakes);
 }
 
-/// Of a raw key, or by a transaction.
+/// The symptoms of a stale raw or transactional read.
 const STALE_READ: [&str; 2] = ["not linearizable", "wrote it at"];
 
 #[test]
@@ -112,7 +113,11 @@ fn a_lease_kept_after_a_transfer() {
 fn a_vote_sent_before_the_hard_state() {
     found(
         Planted::VoteBeforeHardState,
-        &["two leaders", "applies another entry", "two lease holders"],
+        &[
+            "two leaders",
+            "applies a different entry",
+            "two lease holders",
+        ],
     );
 }
 
@@ -123,12 +128,12 @@ fn a_size_that_is_told_before_it_is_known() {
 
 #[test]
 fn a_region_that_rests_although_its_clock_has_to_move_on() {
-    found(Planted::RestsWhileValuesExpire, &["was to live"]);
+    found(Planted::RestsWhileValuesExpire, &["had a TTL"]);
 }
 
 #[test]
 fn a_lease_that_beats_between_stores_renew() {
-    // In a long quiet moment it shows earlier: as a leader that is cut off, and stays.
+    // In an idle phase the bug shows differently, as an isolated leader that does not step down.
     let busy = (0..SEEDS_MAX).filter(|seed| !is_idle(*seed));
     found_by(
         busy,
@@ -137,7 +142,7 @@ fn a_lease_that_beats_between_stores_renew() {
     );
 }
 
-/// By the seeds that end with a long quiet moment.
+/// Uses only the seeds that end with an idle phase.
 fn found_by_quiet(bug: Planted, sign: &str) {
     let quiet = (0..).filter(|seed| is_idle(*seed));
     found_by(quiet.take(SEEDS_MAX as usize), bug, &[sign]);
@@ -150,7 +155,7 @@ fn a_silent_store_that_wakes_what_others_lead() {
 
 #[test]
 fn regions_that_rest_only_if_all_stores_are_alive() {
-    found_by_quiet(Planted::RestsWithAllOnly, "are awake all the time");
+    found_by_quiet(Planted::RestsWithAllOnly, "never hibernate");
 }
 
 #[test]
@@ -160,19 +165,19 @@ fn a_leader_that_rests_on_although_it_is_cut_off() {
 
 #[test]
 fn a_store_that_starts_anew_and_is_taken_for_the_one_that_led() {
-    found_by_quiet(Planted::RestartUnnoticed, "others wait for it");
+    found_by_quiet(Planted::RestartUnnoticed, "followers wait for it");
 }
 
 #[test]
 fn moves_that_are_not_counted() {
-    found(Planted::MovesUncounted, &["counts wrongly"]);
+    found(Planted::MovesUncounted, &["wrong scheduler counts"]);
 }
 
 #[test]
 fn replicas_that_keep_others_out_of_their_zone_although_they_have_to_go() {
     found(
         Planted::LostReplicasIsolate,
-        &["is drained", "become equal"],
+        &["is drained", "do not converge"],
     );
 }
 
@@ -180,7 +185,7 @@ fn replicas_that_keep_others_out_of_their_zone_although_they_have_to_go() {
 fn replicas_that_stay_where_no_rule_wants_them() {
     let seeds = (0..).filter(|seed| has_rules(*seed));
     let seeds = seeds.take(SEEDS_MAX as usize);
-    found_by(seeds, Planted::RulesForgetVoters, &["is not to be on"]);
+    found_by(seeds, Planted::RulesForgetVoters, &["violates its rule on"]);
 }
 
 #[test]
@@ -200,7 +205,7 @@ fn a_lease_renewed_during_a_split() {
 fn an_epoch_that_is_not_checked_when_applied() {
     let signs = [
         "not linearizable",
-        "become equal",
+        "do not converge",
         "finds a difference",
         "panic",
         "although it was committed at",
@@ -213,8 +218,8 @@ fn a_split_that_is_not_synced() {
     let signs = [
         "not linearizable",
         "two leaders",
-        "applies another entry",
-        "become equal",
+        "applies a different entry",
+        "do not converge",
         "finds a difference",
         "panic",
         "cannot open",
@@ -244,7 +249,7 @@ fn a_snapshot_ahead_of_its_data() {
         Planted::SnapshotAheadOfData,
         &[
             "wrote it at",
-            "become equal",
+            "do not converge",
             "finds a difference",
             "not linearizable",
             "panic",
@@ -257,19 +262,19 @@ fn a_snapshot_ahead_of_its_data() {
 fn a_snapshot_over_old_data() {
     found(
         Planted::OldDataKept,
-        &["become equal", "finds a difference", "not linearizable"],
+        &["do not converge", "finds a difference", "not linearizable"],
     );
 }
 
 #[test]
 fn members_that_change_under_the_old_epoch() {
     let signs = [
-        "become equal",
+        "do not converge",
         "finds a difference",
         "not linearizable",
         "panic",
         "map",
-        // A replica that was destroyed by old news is handed entries.
+        // A replica that was destroyed because of stale membership receives entries to apply.
         "not open for apply",
     ];
     found(Planted::MembersUnderOldEpoch, &signs);
@@ -285,7 +290,7 @@ fn a_lease_kept_by_a_merge() {
 fn a_merge_that_is_not_synced() {
     let signs = [
         "cannot open",
-        "become equal",
+        "do not converge",
         "finds a difference",
         "not linearizable",
     ];
@@ -296,7 +301,7 @@ fn a_merge_that_is_not_synced() {
 fn a_rollback_without_proof() {
     let signs = [
         "two lease holders",
-        "become equal",
+        "do not converge",
         "finds a difference",
         "not linearizable",
         "apply fails",
@@ -311,7 +316,7 @@ fn a_check_that_does_not_pause() {
 
 #[test]
 fn a_damaged_file_that_is_taken_away_early() {
-    let signs = ["not linearizable", "become equal", "finds a difference"];
+    let signs = ["not linearizable", "do not converge", "finds a difference"];
     found(Planted::DamagedFileDiscardedEarly, &signs);
 }
 
@@ -332,7 +337,7 @@ fn a_placement_drivers_log_truncated_before_its_state_is_synced() {
 
 #[test]
 fn a_snapshot_over_the_old_state_of_a_placement_driver() {
-    let signs = ["holds something else", "cannot open", "become equal"];
+    let signs = ["has a different state", "cannot open", "do not converge"];
     found(Planted::PdOldStateKept, &signs);
 }
 
@@ -344,11 +349,11 @@ fn a_placement_drivers_log_that_is_kept_when_an_installation_goes_on() {
 #[test]
 fn a_placement_driver_that_lost_its_directory_and_counts() {
     let signs = [
-        "holds something else",
+        "has a different state",
         "timestamp",
         "two leaders",
         "cannot open",
-        "become equal",
+        "do not converge",
         "not linearizable",
         "panic",
         "map",
@@ -359,21 +364,25 @@ fn a_placement_driver_that_lost_its_directory_and_counts() {
 #[test]
 fn a_failing_seed_shrinks_to_a_story() {
     set(Some(Planted::FsyncSkipped));
-    let whole = run(0).failure.expect("seed 0 finds the mistake");
+    let whole = run(0).failure.expect("seed 0 finds the bug");
     let shrunk = shrink(0).expect("it fails again");
     let ended = run_plan(&shrunk.plan);
     let story = story::tell(&ended, &shrunk.failure);
     set(None);
     println!("{story}");
     assert_eq!(ended.failure.as_ref(), Some(&shrunk.failure), "it repeats");
-    assert_eq!(law(&shrunk.failure), law(&whole), "the same law is broken");
+    assert_eq!(
+        law(&shrunk.failure),
+        law(&whole),
+        "the violation is the same"
+    );
     assert!(shrunk.actions.1 <= 2, "{:?} actions", shrunk.actions);
     assert!(story.lines().count() <= 60);
     let ends = ["loses power", "crashes"];
-    assert!(ends.iter().any(|end| story.contains(end)) && story.contains("THE LAW: "));
+    assert!(ends.iter().any(|end| story.contains(end)) && story.contains("VIOLATION: "));
     assert!(story.ends_with(&format!("{} --planted fsync-skipped", shrunk.plan)));
     assert_ne!(shrunk.plan, Plan::of(0));
-    assert_eq!(run_plan(&shrunk.plan).failure, None, "without the mistake");
+    assert_eq!(run_plan(&shrunk.plan).failure, None, "without the bug");
 }
 
 #[test]
@@ -405,7 +414,7 @@ fn a_commit_below_what_readers_have_pushed_it_to() {
     found(Planted::CommitBelowMinimum, &HALF);
 }
 
-/// Signs of a read that was given other values than those of its moment.
+/// The symptoms of a read that does not match its snapshot.
 const TORN: [&str; 5] = [
     "although",
     "finds",
@@ -439,7 +448,8 @@ fn a_transaction_that_its_locks_have_committed_and_somebody_rolls_back() {
     found(Planted::AsyncPrimaryRolledBack, &HALF);
 }
 
-/// Signs of a transaction that happened in part, or that was taken back after its client was told of it.
+/// The symptoms of a transaction that committed partly, or was rolled back after its
+/// acknowledgement.
 const HALF: [&str; 8] = [
     "although",
     "finds",
@@ -447,7 +457,7 @@ const HALF: [&str; 8] = [
     "lost update",
     "was written",
     "counted",
-    "which ended so",
+    "whose outcome is",
     "cannot be",
 ];
 
@@ -478,7 +488,7 @@ fn a_commit_after_a_merge_by_what_was_read_of_one_part() {
 
 #[test]
 fn a_waiter_that_nobody_wakes() {
-    found(Planted::WaiterNotWoken, &["which is free there"]);
+    found(Planted::WaiterNotWoken, &["which is unlocked there"]);
 }
 
 #[test]
@@ -493,7 +503,7 @@ fn a_read_before_the_safe_point() {
 
 #[test]
 fn a_refusal_by_who_leads_no_more() {
-    let signs = ["although it was deleted", "is told that a key exists"];
+    let signs = ["although it was deleted", "learns that a key exists"];
     found_by_doubts(Planted::VerdictUnconfirmed, &signs);
 }
 

@@ -1,8 +1,7 @@
-//! Random seeds: each is a cluster under faults that must keep every law and converge.
+//! Runs random seeds, each of which must keep every invariant and converge.
 //!
-//! `SEED=7 cargo test -p yadkv-simulation --test random` runs one seed, `SEEDS=500` so many from 0 (or from SEED).
-//!
-//! *Next stop*: `scenarios.rs`.
+//! `SEED=7 cargo test -p yadkv-simulation --test random` runs one seed. `SEEDS=500` runs that many,
+//! starting at `SEED` or 0.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::sync::Mutex;
@@ -26,7 +25,7 @@ fn seeds_keep_every_law() {
         reports.lock().unwrap().push(report);
     });
     let reports = reports.into_inner().unwrap();
-    assert_eq!(reports.len() as u64, count, "each has its turn");
+    assert_eq!(reports.len() as u64, count, "every seed ran");
     for report in reports {
         let seed = report.seed;
         assert!(report.failure.is_none(), "seed {seed} failed, see above");
@@ -45,10 +44,10 @@ fn seeds_keep_every_law() {
     }
     if count >= 10 {
         assert!(copies > 0, "no write was sent again");
-        assert!(put_off > 0, "no leader has put a follower off");
-        assert!(merged > 0, "no region became part of another one");
+        assert!(put_off > 0, "thrifty replication deferred nothing");
+        assert!(merged > 0, "no region was merged");
         assert!(compared > 0, "no replicas were compared");
-        assert!(pd_snapshots > 0, "no placement driver was sent the state");
+        assert!(pd_snapshots > 0, "no PD member installed a snapshot");
     }
     assert!(
         undecided as u64 <= count / 10,

@@ -1,26 +1,25 @@
-//! Directed stories on the simulated cluster, one script of `tests/scripts` each.
+//! Golden scripts in `tests/scripts` that run directed scenarios on the simulated cluster.
 //!
-//! A script is carried out in one world a seed, all at once; what it shows is what is true in all of them. A command
-//! whose outcome is not the same in all fails and says which seed differs. Laws are checked throughout.
+//! A script runs in one cluster per seed, in lockstep. A command fails, naming the seed, unless its
+//! output is the same in all of them. Invariants are checked throughout.
 //!
-//! | command | |
+//! | command | effect |
 //! |---|---|
-//! | `cluster seeds=A..B [idle=true]` | clusters of three stores that serve; four clients work, for 2 s so far |
-//! | `kill WHO` · `power_loss WHO` | processes end and stay down; `leader`, `pd_leader`, `all`, `storeN` or `pdN` |
-//! | `isolate WHO TIME` | it loses its peers, not its clients |
-//! | `clocks_astray MS` | wall clocks jump, one server after the other, ahead and back in turn, and after 1 s return |
-//! | `boot` | starts everything that is down; whether all regions are led within 10 s |
-//! | `pass TIME` | time goes by |
-//! | `leader [region=N]` · `pd_leader` | who leads, compared with whom `kill` or `isolate` hit |
-//! | `answers` · `timestamps` | whether clients get 60 answers within 3 s, 20 timestamps within 1 s |
-//! | `put KEY VALUE [repeats=true]` | whether a write is acknowledged within 5 s; the client may send it again |
-//! | `end` | all is repaired, clients end, replicas become equal; whether one order explains every answer |
+//! | `cluster seeds=A..B [idle=true]` | Starts clusters of three stores and runs them for 2 s, with four clients unless idle. |
+//! | `kill TARGET`, `power_loss TARGET` | Stops `leader`, `pd_leader`, `all`, `storeN` or `pdN`. |
+//! | `isolate TARGET TIME` | Partitions the target from its peers, but not from clients. |
+//! | `jump_clocks MS` | Shifts each server's wall clock for 1 s, alternately ahead and back. |
+//! | `boot` | Starts all servers, and reports whether every region has a leader within 10 s. |
+//! | `pass TIME` | Advances time. |
+//! | `leader [region=N]`, `pd_leader` | Compares the leader with the one that was killed or isolated. |
+//! | `progress` | Reports whether clients complete 60 operations within 3 s. |
+//! | `timestamps` | Reports whether clients get 20 timestamps within 1 s. |
+//! | `put KEY VALUE [repeats=true]` | Reports whether a write, optionally resent, is acknowledged within 5 s. |
+//! | `end` | Heals all faults, stops the clients, waits for convergence and checks the history. |
 //!
-//! `leader` is the leader of the first region, unless `region=N` says of which, from 0.
+//! `leader` refers to the first region, unless `region=N` gives another zero-based index.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test -p yadkv-simulation --test scenarios` rewrites the scripts.
-//!
-//! *Next stop*: `checks.rs`.
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
@@ -34,16 +33,17 @@ use yadkv_simulation::scheduler::Machine;
 use yadkv_simulation::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// A client that waits longer for an answer than a store parks a request: others lose theirs whenever an election is slow.
+/// A client whose attempt timeout is longer than a store holds a request. Others time out whenever
+/// an election is slow.
 const PATIENT: usize = 2;
 
 type Shown = Result<String, Box<dyn Error>>;
 
-/// One world of a script.
+/// The cluster of one seed.
 struct Scene {
     seed: u64,
     world: World,
-    /// The store and the placement driver that led when they were hit.
+    /// The store and the PD member that were leaders when they were targeted.
     hit: (Option<usize>, Option<usize>),
 }
 
@@ -58,7 +58,7 @@ impl Runner for Script {
     fn run(&mut self, command: &Command, _: &Context) -> Shown {
         let mut args = command.consume_args();
         if command.name == "cluster" {
-            let seeds = args.take_key("seeds").ok_or("which seeds?")?;
+            let seeds = args.take_key("seeds").ok_or("missing seeds=A..B")?;
             let (first, end) = seeds.split_once("..").ok_or("seeds=A..B")?;
             let idle = args.take_key("idle").is_some();
             args.reject_next()?;
@@ -115,13 +115,13 @@ impl Scene {
                 }
                 Ok(String::new())
             }
-            "clocks_astray" => self.clocks_astray(next()?.parse()?),
+            "jump_clocks" => self.clocks_astray(next()?.parse()?),
             "boot" => {
                 self.world.boot_all();
                 let serves = self.until(10 * SECOND, World::is_serving)?;
                 Ok(said(
                     serves,
-                    "every region is led",
+                    "every region has a leader",
                     "regions stay without leader",
                 ))
             }
@@ -134,20 +134,20 @@ impl Scene {
                 let leader = self.world.pd_leader();
                 Ok(compared(leader, self.hit.1, "placement driver"))
             }
-            "answers" => {
+            "progress" => {
                 let before = answered(&self.world);
                 let most = before + 60;
                 self.until(3 * SECOND, |world| answered(world) > most)?;
                 Ok(match answered(&self.world) {
-                    now if now > most => "clients are answered".into(),
-                    now if now == before => "nobody is answered".into(),
-                    now => format!("clients get few answers: {}", now - before),
+                    now if now > most => "clients make progress".into(),
+                    now if now == before => "no request succeeds".into(),
+                    now => format!("few requests succeed: {}", now - before),
                 })
             }
             "timestamps" => {
                 let most = self.world.history.lock().timestamps + 20;
                 let enough = self.until(SECOND, |world| world.history.lock().timestamps > most)?;
-                Ok(said(enough, "timestamps go on", "timestamps are few"))
+                Ok(said(enough, "timestamps advance", "too few timestamps"))
             }
             "put" => {
                 let (key, value) = (next()?.to_owned(), next()?.to_owned());
@@ -158,17 +158,17 @@ impl Scene {
         }
     }
 
-    /// The machines that a script means; remembers whom it hits.
+    /// Resolves a target to machines, and remembers a targeted leader.
     fn machines(&mut self, who: &str, region: usize) -> Result<Vec<Machine>, Box<dyn Error>> {
         match who {
             "all" => Ok(self.world.servers()),
             "leader" => {
                 self.hit.0 = self.world.leader(self.world.regions()[region]);
-                Ok(vec![Machine::Store(self.hit.0.ok_or("nobody leads")?)])
+                Ok(vec![Machine::Store(self.hit.0.ok_or("no leader")?)])
             }
             "pd_leader" => {
                 self.hit.1 = self.world.pd_leader();
-                Ok(vec![Machine::Pd(self.hit.1.ok_or("nobody leads")?)])
+                Ok(vec![Machine::Pd(self.hit.1.ok_or("no leader")?)])
             }
             name => Ok(vec![Machine::at(name).ok_or("there is no such machine")?]),
         }
@@ -216,7 +216,7 @@ impl Scene {
         let key = yadkv_simulation::client::work::KEYS
             .into_iter()
             .find(|known| *known == key)
-            .ok_or("checks know only the keys of clients")?;
+            .ok_or("the key must be one of the workload's keys")?;
         let mut work = self.world.work(PATIENT);
         work.repeats = repeats;
         let value = Bytes::from(value);
@@ -230,7 +230,7 @@ impl Scene {
         self.lawful(said(acknowledged, "acknowledged", "not acknowledged"))
     }
 
-    /// Everything is repaired; clients end; nothing acknowledged is lost.
+    /// Heals all faults, stops the clients and runs the final checks.
     fn well(&mut self) -> Shown {
         self.world.heal();
         self.pass(3 * SECOND)?;
@@ -239,8 +239,8 @@ impl Scene {
         let undecided = judge(&self.world)?;
         Ok(said(
             undecided == 0,
-            "replicas are equal, one order explains every answer",
-            "the search for an order gave up",
+            "replicas converged, history is linearizable",
+            "the linearizability checker gave up",
         ))
     }
 }
@@ -256,7 +256,7 @@ fn said(holds: bool, yes: &str, no: &str) -> String {
 
 fn compared(leader: Option<usize>, hit: Option<usize>, what: &str) -> String {
     match leader {
-        None => "nobody leads".into(),
+        None => "no leader".into(),
         Some(_) if leader == hit => format!("the same {what} leads"),
         Some(_) => format!("another {what} leads"),
     }

@@ -1,31 +1,27 @@
-//! Two numbers that clients count up together, each holding them before it looks.
+//! Checks two counters that pessimistic transactions increment together.
 //!
-//! *The laws*:
-//! - both are the same at every moment;
-//! - in the end they are as many as there were commits.
-//!
-//! *Next stop*: [`super::linearizable`].
+//! The counters must be equal in every snapshot, and at the end they must match the number of
+//! commits.
 
-/// What clients know of their transactions.
+/// The outcomes of the counter transactions, as their clients know them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Those that were committed.
     pub committed: u64,
-    /// Those of which nobody knows.
     pub unknown: u64,
 }
 
-/// The law that two numbers break, read at one moment; after everything has ended, `counts` says how large they are.
+/// Checks the counters of one snapshot. After the workload has stopped, `counts` also bounds their
+/// value.
 pub fn check(found: &[u64], counts: Option<Counts>) -> Result<(), String> {
     if found.iter().any(|number| *number != found[0]) {
-        return Err(format!("numbers that are counted together are {found:?}"));
+        return Err(format!("keys that are counted together differ, {found:?}"));
     }
     match counts {
         Some(Counts { committed, unknown })
             if !(committed..=committed + unknown).contains(&found[0]) =>
         {
             Err(format!(
-                "{committed} transactions have counted, and {unknown} of which nobody knows: the number is {}",
+                "{committed} transactions counted as committed and {unknown} as unknown: the counter is {}",
                 found[0]
             ))
         }

@@ -1,33 +1,31 @@
-//! What transactions may see of each other, judged without a look at their timestamps.
+//! Checks snapshot isolation by searching the dependency graph for cycles, without using
+//! timestamps.
 //!
-//! *Place*: like [`super::snapshots`], of the same notes.
+//! A transaction reads every account that it writes, so each account's versions form a chain. The
+//! chains give these edges:
 //!
-//! *How*: whoever writes an account has read what it replaces, so the versions of an account form a list. From the lists
-//! follows who must come before whom:
 //! ```text
-//! A wrote what B replaced      A → B
-//! A wrote what B has read      A → B
-//! A read what B replaced       A ⇢ B      A came first, although B may have been committed before
+//! A wrote the version that B replaced    A → B    write dependency
+//! A wrote the version that B read        A → B    read dependency
+//! A read the version that B replaced     A ⇢ B    anti-dependency
 //! ```
-//! A circle means that no order explains what was seen. Snapshots allow only those with two ⇢ in a row (two transactions that
-//! each write what the other one has read).
 //!
-//! *Invariants*: a transaction without a known outcome takes part if somebody saw what it wrote.
+//! Snapshot isolation allows only cycles with two consecutive anti-dependencies, as in write skew.
+//! A transaction with an unknown outcome is included if its writes were observed.
 //!
-//! *Source*: Adya, "Weak consistency", 1999; Kingsbury and Alvaro, "Elle", 2020.
-//!
-//! *Next stop*: [`super::linearizable`].
+//! See Adya, "Weak Consistency" (1999), and Kingsbury and Alvaro, "Elle" (2020).
 
 use super::snapshots::{Bank, End, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// By number of the transaction: those that must come after it, and whether that is a ⇢.
+/// The successors of each transaction, flagged if the edge is an anti-dependency.
 type After = BTreeMap<usize, BTreeSet<(usize, bool)>>;
 
-/// The first circle or lost version.
+/// Returns an error for the first forbidden cycle or lost update.
 pub fn check(bank: &Bank) -> Result<(), String> {
     let after = order(bank)?;
-    // A place is a transaction, and whether the way to it was a ⇢: then the next one must not be.
+    // A search state is a transaction and whether an anti-dependency led to it. If so, the next
+    // edge must not be one.
     let (mut done, mut way) = (BTreeSet::new(), Vec::new());
     for start in after.keys().map(|number| (*number, false)) {
         let mut open = vec![(start, steps(&after, start))];
@@ -41,7 +39,7 @@ pub fn check(bank: &Bank) -> Result<(), String> {
                     let circle = way.iter().skip_while(|place| **place != next);
                     let numbers: Vec<_> = circle.map(|(number, _)| number.to_string()).collect();
                     return Err(format!(
-                        "no order explains what these transactions saw of each other: {}",
+                        "no order explains this cycle of transactions: {}",
                         numbers.join(", ")
                     ));
                 }
@@ -75,7 +73,7 @@ fn order(bank: &Bank) -> Result<After, String> {
         End::Unknown => seen.contains(number),
         End::Nothing => false,
     };
-    // Who replaced which version of which account.
+    // Maps each version of an account to the transaction that replaced it.
     let mut replaced = BTreeMap::new();
     for (number, one) in all().filter(happened) {
         let written = one
@@ -115,7 +113,7 @@ mod tests {
     use super::super::snapshots::Balance;
     use super::*;
 
-    /// A transaction that has read what others left in accounts, and writes some of them.
+    /// Builds a transaction from the versions that it reads and the accounts that it writes.
     fn one(reads: &[(usize, Option<usize>)], writes: &[usize]) -> Transaction {
         let found = |by| Balance {
             amount: 0,
@@ -152,18 +150,18 @@ mod tests {
         let torn = one(&[(0, Some(0)), (1, None)], &[]);
         assert!(
             verdict(vec![first(), torn.clone()]).contains("no order"),
-            "half of it"
+            "a torn read"
         );
         let unknown = Transaction {
             end: End::Unknown,
             ..first()
         };
         assert!(verdict(vec![unknown, torn]).contains("no order"));
-        // Each writes what the other one has read.
+        // Write skew is allowed.
         let skew = |writes| one(&[(0, None), (1, None)], &[writes]);
         assert_eq!(verdict(vec![skew(0), skew(1)]), "");
         assert!(verdict(vec![skew(0), skew(0)]).contains("lost update"));
-        // A reader between the two sees the later one only.
+        // A reader sees only the second of the two writers.
         let reader = one(&[(0, None), (1, Some(1))], &[]);
         assert_eq!(verdict(vec![skew(0), skew(1), reader]), "");
         let later = one(&[(0, Some(0)), (1, None)], &[1]);

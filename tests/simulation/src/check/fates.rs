@@ -1,12 +1,10 @@
-//! A transaction ends in one way, and at one time, at all of its keys.
+//! Checks atomicity: a transaction has the same outcome and `commit_ts` on all of its keys.
 //!
-//! *Place*: the apply threads show what they are about to write ([`Fates::applying`]); what is written may be gone soon after, with
-//! the other old states.
+//! The check inspects every batch before it is applied, because GC may remove the records soon
+//! afterwards.
 //!
-//! *Excused*: whoever asks for one that was committed before the safe point makes sure that it cannot be, where it has no lock: nobody
-//! knows of it any more.
-//!
-//! *Next stop*: `yadkv_storage_core::mvcc::format`.
+//! There is one exception. After GC has removed a committed transaction's records, a lock resolver
+//! may write a rollback record for it on a key where it has no lock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,21 +13,21 @@ use yadkv_proto::codec;
 use yadkv_storage_core::mvcc::format::{TxnRecord, Version, split_ts};
 use yadkv_storage_core::region::layout::{DEFAULT, LOCK, WRITE};
 
-/// How transactions have ended.
+/// The outcomes of all transactions seen so far.
 #[derive(Default)]
 pub struct Fates {
-    /// Their commits by their starts; 0: never.
+    /// `commit_ts` by `start_ts`, or 0 for a rollback.
     ended: BTreeMap<u64, u64>,
-    /// The last commit.
+    /// The highest `commit_ts`.
     latest: u64,
 }
 
-/// How long old states stay: longer than most transactions take.
+/// The simulation's GC life time, which is longer than most transactions.
 pub const GC_LIFE: Duration = Duration::from_secs(3);
 const LOGICAL_BITS: u32 = 18;
 
 impl Fates {
-    /// What a store is about to write. The broken law, if one is.
+    /// Checks a batch that a store is about to apply.
     pub fn applying(&mut self, batch: &WriteBatch) -> Result<(), String> {
         let mut unlocked = None;
         for operation in batch.operations() {
@@ -129,7 +127,11 @@ mod tests {
         assert!(fates.applying(&once_more).is_err(), "it was committed");
         let much_later = committed(b"key      ", 8, 3001 << LOGICAL_BITS);
         assert_eq!(fates.applying(&much_later), Ok(()));
-        assert_eq!(fates.applying(&once_more), Ok(()), "nobody knows any more");
+        assert_eq!(
+            fates.applying(&once_more),
+            Ok(()),
+            "GC may have removed the commit"
+        );
         let after_all = fates
             .applying(&committed(b"key      ", 5, 8))
             .expect_err("it was rolled back");

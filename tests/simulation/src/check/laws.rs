@@ -1,15 +1,12 @@
-//! Laws that hold at every moment, checked after every step of a process.
+//! Safety invariants that are checked after every step of a server. The scheduler records the first
+//! violation.
 //!
-//! *Place*: hosts call it after each event; it notes the first broken law in the scheduler.
-//!
-//! - at most one leader in a term, in each region and among the placement drivers;
-//! - at most one store whose readers may serve a key under a lease, by its own clock, at any real moment;
-//! - an index of a log is applied with the same entry everywhere, over all lives;
-//! - applied positions and epochs never go back within a life;
-//! - placement drivers hold the same at the same applied position, over all lives;
-//! - the map of every placement driver tiles the key space.
-//!
-//! *Next stop*: [`super::linearizable`].
+//! - Each region, and PD, has at most one leader per term.
+//! - At any real time, at most one store holds a lease for a key according to its own clock.
+//! - Every replica applies the same entry at a log index, across restarts too.
+//! - Applied indexes and region epochs never decrease while a process runs.
+//! - PD members have the same state at the same applied index, across restarts too.
+//! - The region map of every PD member covers the key space without gaps or overlaps.
 
 use super::fates::Fates;
 use super::replicas::placement_state;
@@ -28,29 +25,28 @@ use yadkv_proto::yadkvpb::LogEntry;
 use yadkv_storage_core::region::registry::RegionRegistry;
 use yadkv_storage_core::region::view::RegionView;
 
-/// What was seen so far.
+/// The observations that the invariants are checked against.
 #[derive(Default)]
 pub struct Laws {
-    /// By region (0: the placement drivers) and term.
+    /// The leader by region and term. Region 0 stands for PD.
     leaders: BTreeMap<(u64, u64), u64>,
-    /// Term and hash by region and index.
+    /// The term and hash of each entry, by region and index.
     entries: BTreeMap<(u64, u64), (u64, u64)>,
-    /// The leases of each running store, and when they end by its clock.
+    /// The leases of each running store, with their expiry on its clock.
     leases: BTreeMap<usize, Vec<(Arc<RegionView>, Moment)>>,
-    /// Applied position by store and region, of the present life.
+    /// The applied index by store and region, since the store's last start.
     applied: BTreeMap<(usize, u64), u64>,
-    /// Epoch by placement driver life and region.
+    /// The region epoch by PD member, boot id and region.
     epochs: BTreeMap<(usize, u64, u64), (u64, u64)>,
-    /// Applied position of each placement driver when its map was checked last.
+    /// The applied index at which each PD member's region map was last checked.
     maps: BTreeMap<usize, u64>,
-    /// Hash of what a placement driver holds, by applied position.
+    /// The hash of PD's state at each applied index.
     states: BTreeMap<u64, u64>,
-    /// How transactions have ended.
     pub fates: Fates,
 }
 
 impl Laws {
-    /// A store's process begins.
+    /// Records the applied indexes of a store that has just started.
     pub fn opened(&mut self, store: usize, workers: &[WorkerHost]) {
         self.closed(store);
         for peer in workers.iter().flat_map(|worker| worker.worker.peers()) {
@@ -59,14 +55,14 @@ impl Laws {
         }
     }
 
-    /// A store's process ended.
+    /// Forgets the state of a store that has stopped.
     pub fn closed(&mut self, store: usize) {
         self.leases.remove(&store);
         self.applied.retain(|(of, _), _| *of != store);
     }
 
     // ANCHOR: applying
-    /// Entries are about to be applied.
+    /// Checks that every replica applies the same entry at each index.
     pub fn applying(
         &mut self,
         scheduler: &Shared,
@@ -79,7 +75,7 @@ impl Laws {
             let first = *self.entries.entry((region.0, entry.index)).or_insert(found);
             if first != found {
                 let law = format!(
-                    "store {store} applies another entry at index {} of region {region} (term {}, first term {})",
+                    "store {store} applies a different entry at index {} of region {region} (term {}, first term {})",
                     entry.index, entry.term, first.0
                 );
                 scheduler.lock().violated(law);
@@ -88,7 +84,7 @@ impl Laws {
     }
     // ANCHOR_END: applying
 
-    /// A store made a step.
+    /// Checks a store after one of its steps.
     pub fn after_store(&mut self, scheduler: &Shared, host: &StoreHost) {
         let Some(running) = host.runs() else { return };
         let peers = running
@@ -108,7 +104,7 @@ impl Laws {
                 .unwrap_or(0);
             if applied < before {
                 scheduler.lock().violated(format!(
-                    "store{} region {region}: applied went back",
+                    "store{} region {region}: the applied index decreased",
                     host.number
                 ));
             }
@@ -139,7 +135,8 @@ impl Laws {
         }
     }
 
-    /// Two leases for a key begin with a step of the store that gets the second one: only what has changed is compared.
+    /// Checks that leases do not overlap. An overlap can start only when a store acquires or
+    /// extends a lease, so only changed leases are compared.
     fn one_lease(&mut self, scheduler: &Shared, store: usize, directory: &RegionRegistry) {
         let mut scheduler = scheduler.lock();
         let now = scheduler.moment(Machine::Store(store));
@@ -177,7 +174,7 @@ impl Laws {
         }
     }
 
-    /// A placement driver made a step.
+    /// Checks a PD member after one of its steps.
     pub fn after_pd(&mut self, scheduler: &Shared, host: &PdHost) {
         let Some(process) = &host.process else { return };
         let member = &process.member;
@@ -223,7 +220,7 @@ impl Laws {
         let state = hash(&bytes);
         if *self.states.entry(applied).or_insert(state) != state {
             scheduler.lock().violated(format!(
-                "pd{} holds something else at index {applied} than another member",
+                "pd{} has a different state at index {applied} than another member",
                 host.number
             ));
         }
@@ -239,7 +236,7 @@ impl Laws {
             .unwrap_or_default();
         if epoch.0 < before.0 || epoch.1 < before.1 {
             scheduler.lock().violated(format!(
-                "the epoch of region {} went back on pd{pd}",
+                "the epoch of region {} decreased on pd{pd}",
                 region.id
             ));
         }

@@ -1,27 +1,29 @@
-//! Is there one order of all operations on a key that explains what every client saw?
+//! A linearizability checker for raw KV histories. Keys are independent, so each is checked
+//! separately.
 //!
-//! *Place*: [`check`] takes a run's history; each key is checked by itself, since keys are independent.
+//! It uses the search of Wing and Gong (1993) with the memoisation of Lowe, "Testing for
+//! Linearizability" (2017). Any operation that started before the earliest unplaced one ended may
+//! be placed next, if its result fits the current value. Each pair of placed set and value is
+//! visited once. After [`STEPS_MAX`] placements a key is reported as undecided, never as correct.
 //!
-//! *How*: Wing and Gong's search with the memory of Lowe: take any operation that began before the first
-//! unplaced one ended, place it next if its answer fits the value, go on; never look twice at the same (placed
-//! operations, value). Operations without outcome may be placed anywhere after their begin, or never.
+//! # Model
 //!
-//! *Copies*: a write that was sent several times may take effect several times: once between its begin and its
-//! end, as always, and once more, at any time, for each copy that nobody answered.
+//! - An operation with an unknown outcome may take effect at any time after its start, or never.
+//! - A write that was resent takes effect once between its start and end, and possibly once more,
+//!   at any later time, for each unanswered copy.
+//! - TTLs expire by the region's clock, which is subject to the stores' clock skew. A value may
+//!   therefore disappear permanently from `start + ttl − 2 × skew` onwards.
 //!
-//! *Shortcuts*, which lose no order: a look whose answer fits and that changes nothing is placed at once. A write
-//! without outcome is placed only where the next operation looks and agrees: anywhere else the next one
-//! overwrites what nobody saw, and the same order without it is as good. Of writes that do the same, only the one that
-//! ends first is tried. A put that nobody can have seen goes before the next write that does not look: there it hides nothing.
+//! # Pruning
 //!
-//! *Expiry*: judged by the region's clock, which may be ahead or behind by the skew of the stores' clocks; so
-//! from `begun + ttl − 2 × skew` on, a value with a time to live may be gone, for good.
+//! None of these rules excludes a valid order:
 //!
-//! *Limits*: [`STEPS_MAX`] placements a key; beyond that the key counts as undecided, never as fine.
-//!
-//! *Source*: Wing & Gong 1993; Lowe, "Testing for linearizability", 2017.
-//!
-//! *Next stop*: [`super::replicas`].
+//! - A read whose result fits and that changes nothing is placed immediately.
+//! - A write with an unknown outcome is placed only directly before an operation that observes it.
+//!   Anywhere else it is overwritten unseen, and can be omitted.
+//! - Of identical writes, only the one that ends first is tried.
+//! - A put that no operation can have observed is placed before the next blind write, where it
+//!   hides nothing.
 
 use crate::history::{Key, Kind, Operation, Outcome};
 use crate::scheduler::SKEW_MAX_MS;
@@ -29,35 +31,35 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Placements tried for one key.
+/// The maximum number of placements tried per key.
 pub const STEPS_MAX: u64 = 3_000_000;
 
-/// Operations shown of a key without an order, and how many of them from before the first that has no place.
+/// The number of operations shown for a violation. `BEFORE` of them precede the first one that
+/// cannot be placed.
 const SHOWN: usize = 40;
 const BEFORE: usize = 15;
 
-/// What the search found out.
+/// The result of the check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// An order exists for every key.
     Linearizable,
     /// No order exists for a key.
     Broken(Broken),
-    /// The search was given up for this many keys.
+    /// The search gave up on this many keys.
     Undecided(usize),
 }
 
-/// A key without an order.
+/// A key whose history is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
-    /// The key.
     pub key: Key,
-    /// Its operations by their begin, and whether the longest order found has them.
+    /// The key's operations by start time, flagged if they are in the longest valid order found.
     pub operations: Vec<(bool, Operation)>,
 }
 
 impl Broken {
-    /// The first answered operation that the longest order found does not have.
+    /// Returns the index of the first completed operation that is not in that order.
     pub fn first(&self) -> usize {
         let without = |(placed, operation): &(bool, Operation)| {
             !placed && operation.outcome != Outcome::Unknown
@@ -103,7 +105,8 @@ pub fn check(operations: &[Operation]) -> Verdict {
     }
 }
 
-/// True: an order exists; false: given up; error: none exists, and which operations the longest one has.
+/// Returns `Ok(true)` if an order exists and `Ok(false)` if the search gave up. Otherwise returns
+/// the operations, flagged if they are in the longest order.
 fn check_key(all: Vec<&Operation>) -> Result<bool, Vec<(bool, Operation)>> {
     let mut operations = all;
     operations.retain(|operation| {
@@ -134,7 +137,8 @@ fn check_key(all: Vec<&Operation>) -> Result<bool, Vec<(bool, Operation)>> {
     }
 }
 
-/// What the copies of a write may do besides its one effect; without outcome that one is the first copy's.
+/// Returns an extra write with unknown outcome for each unanswered copy. If the write's own outcome
+/// is unknown, it already stands for the first copy.
 fn copies(operation: &Operation) -> impl Iterator<Item = Operation> {
     let own = usize::from(operation.outcome == Outcome::Unknown);
     operation.copies.iter().skip(own).map(|sent| Operation {
@@ -166,21 +170,21 @@ fn unread(operations: &[&Operation]) -> Vec<bool> {
 
 struct Search<'a> {
     operations: Vec<&'a Operation>,
-    /// Whether each is a put that was done, and that no answer can depend on.
+    /// True for each acknowledged put that no result can depend on.
     unread: Vec<bool>,
     /// Bit set of placed operations.
     placed: Vec<u64>,
-    /// Operations with a known outcome that are not placed.
+    /// The number of unplaced operations with a known outcome.
     left: usize,
     visited: BTreeSet<(Vec<u64>, Option<usize>)>,
     steps: u64,
-    /// Fewest operations left, and which, for the story.
+    /// The lowest `left` reached and its placed set, for the failure report.
     best: (usize, Vec<u64>),
 }
 
 impl Search<'_> {
-    /// Places the rest; `value` is the operation that wrote the present value. If `unseen`, that one has no
-    /// outcome and the next operation has to look at it.
+    /// Places the remaining operations. `value` is the operation that wrote the current value. If
+    /// `unseen` is set, that write has an unknown outcome and the next operation must observe it.
     fn go(&mut self, value: Option<usize>, unseen: bool) -> bool {
         if self.left == 0 {
             return true;
@@ -214,16 +218,16 @@ impl Search<'_> {
         })
     }
 
-    /// Whether one of `sooner`, which end no later, can change places with a write.
+    /// Returns whether a write is interchangeable with one of `sooner`, which end no later.
     fn has_twin(&self, number: usize, sooner: &[usize]) -> bool {
         let own = self.operations[number];
         let is_same = |other: &Operation| other.kind == own.kind && other.outcome == own.outcome;
-        // Whether a value has expired depends on the times of who writes and who looks.
+        // Writes with a TTL are not interchangeable, because expiry depends on their times.
         let is_timeless = matches!(own.kind, Kind::Put(_, 0) | Kind::Delete);
         is_timeless && sooner.iter().any(|other| is_same(self.operations[*other]))
     }
 
-    /// Places an operation and then the rest, or takes it back.
+    /// Places an operation, searches on from there, and backtracks.
     fn go_on(&mut self, number: usize, next: Option<usize>) -> bool {
         self.steps += 1;
         let known = usize::from(self.operations[number].outcome != Outcome::Unknown);
@@ -235,13 +239,13 @@ impl Search<'_> {
         found
     }
 
-    /// Whether an operation's answer or effect depends on the value before.
+    /// Returns whether an operation's result or effect depends on the current value.
     fn looks(&self, number: usize) -> bool {
         let kind = &self.operations[number].kind;
         !matches!(kind, Kind::Put(..) | Kind::Delete)
     }
 
-    /// Operations that may come next: those that began before any unplaced one ended.
+    /// Returns the operations that may come next: those that started before any unplaced one ended.
     fn candidates(&self) -> Vec<usize> {
         let mut first_end = u64::MAX;
         let mut candidates = Vec::new();
@@ -260,7 +264,8 @@ impl Search<'_> {
         candidates
     }
 
-    /// The value after an operation, if its answer fits the value before.
+    /// Returns the value after an operation, or `None` if its result does not fit the current
+    /// value.
     fn place(&self, number: usize, value: Option<usize>) -> Option<Option<usize>> {
         let operation = self.operations[number];
         let present = value.and_then(|writer| self.written(writer));
@@ -303,7 +308,7 @@ impl Search<'_> {
         ended >= (self.operations[writer].begun + ttl_s * 1_000_000_000).saturating_sub(skew)
     }
 
-    /// All operations, and whether the longest order found has them.
+    /// Returns all operations, flagged if they are in the longest order found.
     fn longest(&self) -> Vec<(bool, Operation)> {
         let placed = |number: usize| self.best.1[number / 64] & (1 << (number % 64)) != 0;
         let all = self.operations.iter().enumerate();
@@ -480,7 +485,7 @@ mod tests {
             ]
         };
         assert_eq!(check(&story(repeated.clone(), "c")), Verdict::Linearizable);
-        // Another time needs another copy.
+        // A further effect needs a further copy.
         assert!(matches!(
             check(&story(repeated.clone(), "a")),
             Verdict::Broken(_)
@@ -511,7 +516,7 @@ mod tests {
         assert_eq!(check(&story(repeated)), Verdict::Linearizable);
     }
 
-    /// Every history of a few operations is judged as a search through all orders judges it.
+    /// Compares the checker with a brute-force search on small random histories.
     #[test]
     fn shortcuts_lose_no_order() {
         let mut random = crate::random::Random::new(1);
@@ -526,7 +531,8 @@ mod tests {
         assert!(verdicts.iter().all(|count| *count > 3000), "{verdicts:?}");
     }
 
-    /// As when clients wait for an election: whoever takes the quick put for the first finds out only behind all others.
+    /// Clients that wait for an election produce such a history. Placing the fast put first is
+    /// wrong, but that shows only after all other writes.
     #[test]
     fn many_writes_at_once_are_judged() {
         let mut history = vec![put(0, 10, "last"), get(200, 201, Some("last"))];
@@ -567,7 +573,7 @@ mod tests {
         (0..count).map(|_| one(random)).collect()
     }
 
-    /// Without any cleverness: whether the operations not yet `done` can follow `value`.
+    /// Returns whether the operations that are not `done` can follow `value`, by brute force.
     fn any_order(operations: &[Operation], done: &mut Vec<bool>, value: Option<Bytes>) -> bool {
         let open = |number: usize| operations[number].outcome != Outcome::Unknown;
         let left: Vec<_> = (0..done.len()).filter(|number| !done[*number]).collect();

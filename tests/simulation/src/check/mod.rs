@@ -1,22 +1,20 @@
-//! The laws, each checked where it can break.
+//! Correctness checkers. They depend on neither the simulated hosts nor the world.
 //!
-//! | file | law |
-//! |---|---|
-//! | [`laws`] | after every step: one leader a term, one lease a region, identical entries, epochs, the map, equal placement drivers |
-//! | [`promises`] | as they leave: acknowledgements and votes are on the disk |
-//! | [`fates`] | as it is written: a transaction ends in one way at all of its keys |
-//! | [`linearizable`] | at the end: every key, over all clients |
-//! | [`snapshots`] | at the end: what transactions saw and did, by their timestamps |
-//! | [`cycles`] | at the end: the same without them |
-//! | [`counters`] | as they are read, and at the end: numbers that are locked before they are counted up |
-//! | [`seats`] | at the end: what may be inserted only once |
-//! | [`replicas`] | after the quiet phase: all replicas of a region, and all placement drivers, hold the same |
-//! | [`rules`] | what [`replicas`] are to be like where people ask for something |
-//! | [`rests`] | at the end of some seeds: regions that nobody uses rest, and a store that falls silent wakes few; in all: no request stays unanswered |
+//! | module | runs | checks |
+//! |---|---|---|
+//! | [`laws`] | after every step | Leader and lease uniqueness, log matching, epochs and PD's state. |
+//! | [`promises`] | on every Raft message | Votes and acknowledgements are durable before they are sent. |
+//! | [`fates`] | on every applied batch | A transaction has one outcome on all of its keys. |
+//! | [`replicas`] | on every report | Consistency checks pass, and region sizes are plausible. |
+//! | [`counters`] | on reads and at the end | Pessimistic increments are not lost. |
+//! | [`linearizable`] | at the end | The raw history of every key is linearizable. |
+//! | [`snapshots`] | at the end | Snapshot isolation, using timestamps. |
+//! | [`cycles`] | at the end | Snapshot isolation, using only the dependency graph. |
+//! | [`seats`] | at the end | An insert succeeds only if its key is absent. |
+//! | [`rules`] | at the end | The placement that placement rules require. |
 //!
-//! Timestamps are checked as they are given: [`crate::history::History::timestamp`].
-//!
-//! *Next stop*: [`laws`].
+//! [`crate::history::History::timestamp`] checks timestamps as they are issued. The checks for
+//! convergence and hibernation need the whole cluster and are in [`crate::run`].
 
 pub mod counters;
 pub mod cycles;

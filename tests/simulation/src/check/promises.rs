@@ -1,11 +1,9 @@
-//! What a replica promises by a message is on its disk when the message leaves.
+//! Checks that a vote or an append acknowledgement is durable before it is sent.
 //!
-//! *Place*: hosts ask for each message that they send. A promise that comes too early does harm only if the power goes just then, and
-//! few seeds have it go there; here it shows in every seed that makes one.
+//! Sending one early loses data only if the power fails at that moment, which happens in few seeds.
+//! Checking every message finds the bug in every seed that sends one.
 //!
-//! *Limits*: an entry counts although the replica has replaced it since.
-//!
-//! *Next stop*: [`super::laws`].
+//! An acknowledged index counts as durable even if the entry there has been replaced since.
 
 use crate::planted::{self, Planted};
 use std::sync::Arc;
@@ -14,17 +12,19 @@ use yadkv_engine::memory::Memory;
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::yadkvpb::Envelope;
 
-/// These are left to their consequences: they prove that losses of power show what no law foresees.
+/// Injected bugs that this check ignores, to prove that simulated power losses expose such bugs by
+/// their consequences.
 const UNWATCHED: [Planted; 2] = [Planted::FsyncSkipped, Planted::VoteBeforeHardState];
 
-/// The law that is broken if this leaves a machine whose logs are on `disk`.
+/// Returns the violation, if any, of sending `envelope` from a machine whose Raft logs are on
+/// `disk`.
 pub fn too_early(disk: &Memory, envelope: &Envelope) -> Option<String> {
     let message = envelope.message.as_ref()?;
     let votes = grants_vote(message);
     if !(votes || acknowledges(message)) || UNWATCHED.into_iter().any(planted::is) {
         return None;
     }
-    let sound = "a simulated log is sound";
+    let sound = "the simulated log is valid";
     let log = LogStore::open(Arc::new(disk.durable()), 0).expect(sound);
     let (region, index) = (RegionId(envelope.region_id), Index(message.index));
     let (term, vote) = log.vote(region).expect(sound).unwrap_or_default();
@@ -35,7 +35,7 @@ pub fn too_early(disk: &Memory, envelope: &Envelope) -> Option<String> {
                 || log.entries(region, index, index).is_ok()
         }
     };
-    // A later term has a vote of its own, and its leader may have taken the entry away.
+    // A later term has its own vote, and its leader may have truncated the entry.
     if term.0 > message.term || (term.0 == message.term && is_there) {
         return None;
     }
@@ -44,7 +44,7 @@ pub fn too_early(disk: &Memory, envelope: &Envelope) -> Option<String> {
         false => format!("acknowledges index {}", message.index),
     };
     Some(format!(
-        "peer {} of region {region} {promise} in term {} before that is on its disk",
+        "peer {} of region {region} {promise} in term {} before it is durable",
         message.from, message.term
     ))
 }
@@ -81,7 +81,7 @@ mod tests {
             ..Envelope::default()
         };
         disk.write(batch, Durability::Buffered).unwrap();
-        let law = "peer 1 of region r7 votes for 2 in term 6 before that is on its disk";
+        let law = "peer 1 of region r7 votes for 2 in term 6 before it is durable";
         assert_eq!(too_early(&disk, &envelope).unwrap(), law);
         disk.sync().unwrap();
         assert_eq!(too_early(&disk, &envelope), None);

@@ -1,10 +1,5 @@
-//! After the quiet phase all replicas of a region hold the same, and so do all placement drivers, whose map is what
-//! the leaders say, and whose logs are short.
-//!
-//! *Place*: [`crate::run`] waits for [`differences`] to vanish, and fails the seed if they do not. [`super::laws`]
-//! compares placement drivers at every position that they apply.
-//!
-//! *Next stop*: [`crate::run`].
+//! Reads the contents of replicas, and checks the consistency reports and region sizes that leaders
+//! produce.
 
 use super::rules::{Asked, VOTERS, asked};
 use crate::chronicle::range;
@@ -28,34 +23,36 @@ use yadkv_storage_core::region::layout::DATA;
 use yadkv_storage_core::region::records;
 use yadkv_storage_core::region::records::ApplyState;
 
-/// Bytes that parts of small regions may lose: the share of each is rounded down, cut after cut.
+/// The tolerated size error in bytes. Each split rounds the sizes of the new regions down.
 const ROUNDED: u64 = 8;
 
-/// What a replica holds.
+/// A replica's apply state and data.
 type Content = (ApplyState, Vec<Pair>);
-/// A family, a key, a value.
+/// A column family, key and value.
 type Pair = (u8, Vec<u8>, Vec<u8>);
 
-/// A leader has compared the replicas of its region, at one position.
+/// Counts a finished consistency check, and records a violation if replicas differed.
 pub fn checked(scheduler: &mut Scheduler, report: &Report) {
     scheduler.compared += usize::from(report.compared.len() > 1);
     if report.difference.is_some() {
-        scheduler.violated(format!("a check finds a difference: {report:?}"));
+        scheduler.violated(format!(
+            "a consistency check finds a difference: {report:?}"
+        ));
     }
 }
 
-/// What is wrong with the size that a leader tells as known: much less than there is.
+/// Returns a violation if a region heartbeat reports less than half of the region's real size.
 pub fn told_too_little(host: &StoreHost, report: &RegionHeartbeatRequest) -> Option<String> {
     let (region, told) = (report.region.as_ref()?, report.approximate_kv_size);
     let id = RegionId(region.id);
     let mut workers = host.runs()?.workers.iter();
     let peer = workers.find_map(|worker| worker.worker.peer(id))?;
     let applied = records::load_apply_state(&host.kv, id).ok()??;
-    // The worker may not have heard yet of what was applied last.
+    // The worker may not have received the latest apply result yet.
     if told == 0 || applied != peer.applied() {
         return None;
     }
-    // Merged or cut since the report was made: it is of other keys.
+    // A split or merge since the heartbeat has changed the region's range.
     if region.region_epoch?.version != peer.view().version() {
         return None;
     }
@@ -65,13 +62,13 @@ pub fn told_too_little(host: &StoreHost, report: &RegionHeartbeatRequest) -> Opt
         .map(|(_, key, value)| key.len() + value.len())
         .sum();
     let store = host.number;
-    // The last entries may have been counted since the report was made.
+    // The leader may have counted more entries since it built the heartbeat.
     let known = peer.known_size().unwrap_or(0).max(told);
     (known + ROUNDED < there as u64 / 2)
-        .then(|| format!("store{store} says that region {id} has {told} bytes: it has {there}"))
+        .then(|| format!("store{store} reports that region {id} has {told} bytes: it has {there}"))
 }
 
-/// The regions whose replicas differ, lag, or have no leader, in words; none when all agree.
+/// Describes every way in which the cluster has not converged. The list is empty once it has.
 pub fn differences(world: &World) -> Vec<String> {
     let mut found: BTreeMap<u64, Vec<(usize, Content)>> = BTreeMap::new();
     let mut leaders: BTreeMap<u64, usize> = BTreeMap::new();
@@ -79,7 +76,7 @@ pub fn differences(world: &World) -> Vec<String> {
     let mut complaints = Vec::new();
     for host in &world.stores {
         let Some(running) = host.runs() else {
-            complaints.push(format!("store{} does not run", host.number));
+            complaints.push(format!("store{} is not running", host.number));
             continue;
         };
         for peer in running
@@ -97,7 +94,7 @@ pub fn differences(world: &World) -> Vec<String> {
             let Some(content) = content(&host.kv, peer.view().range()) else {
                 let region = peer.id();
                 complaints.push(format!(
-                    "region {region} is damaged on store{}",
+                    "region {region} is corrupt on store{}",
                     host.number
                 ));
                 continue;
@@ -123,7 +120,7 @@ pub fn differences(world: &World) -> Vec<String> {
                 .collect()
         }
         None => {
-            complaints.push("no placement driver leads".to_owned());
+            complaints.push("PD has no leader".to_owned());
             BTreeMap::new()
         }
     };
@@ -160,7 +157,7 @@ pub fn differences(world: &World) -> Vec<String> {
     complaints
 }
 
-/// What is wrong with who belongs to a region.
+/// Checks a region's number of replicas and their roles.
 fn members_complaints(
     world: &World,
     region: u64,
@@ -188,13 +185,13 @@ fn members_complaints(
         let show = |peer: &Peer| format!("{}@{} {:?}", peer.id, peer.store_id, peer.role());
         let peers: Vec<_> = peers.iter().map(show).collect();
         complaints.push(format!(
-            "region {region} is to have {learners} members that do not vote: {peers:?}"
+            "region {region} should have {learners} learners: {peers:?}"
         ));
     }
     complaints
 }
 
-/// What a store knows of a region.
+/// Describes a store's view of a region.
 fn shown(world: &World, region: u64, store: usize) -> String {
     let running = world.stores[store].runs();
     let view = running.and_then(|running| running.directory.get(RegionId(region)));
@@ -209,23 +206,24 @@ fn shown(world: &World, region: u64, store: usize) -> String {
     })
 }
 
-/// Damaged files that are still there, and stores with lost disks that are not gone.
+/// Lists corrupt files that still exist, and stores that lost their disks but are not tombstones.
 fn disk_complaints(world: &World) -> Vec<String> {
     let damaged = |host: &StoreHost| {
         let files = host.kv.damaged().unwrap_or_default();
         let names = files.into_iter().map(|file| file.name);
-        let words = |name| format!("{name} of store{} is damaged", host.number);
+        let words = |name| format!("{name} of store{} is corrupt", host.number);
         names.map(words).collect::<Vec<_>>()
     };
     let mut complaints: Vec<String> = world.stores.iter().flat_map(damaged).collect();
     let lost: Vec<u64> = world.scheduler.lock().lost_stores.iter().copied().collect();
     let stay = lost.into_iter().filter(|store| !world.is_buried(*store));
-    complaints
-        .extend(stay.map(|store| format!("store {store} has lost its disks, and is no tombstone")));
+    complaints.extend(
+        stay.map(|store| format!("store {store} has lost its disks but is not a tombstone")),
+    );
     complaints
 }
 
-/// Drained stores that have replicas; regions with two voters in one zone while another zone has none, or where no rule wants them.
+/// Lists replicas on drained stores, regions in too few zones, and placement rule violations.
 fn place_complaints(
     world: &World,
     cluster: &Cluster,
@@ -250,7 +248,7 @@ fn place_complaints(
             .iter()
             .find(|store| !asked.stores.contains_key(store))
         {
-            complaints.push(format!("region {id} is not to be on store {store}"));
+            complaints.push(format!("region {id} violates its rule on store {store}"));
         }
         let zones = asked.stores.values().collect::<BTreeSet<_>>();
         let zones = zones.len().min(VOTERS);
@@ -262,29 +260,32 @@ fn place_complaints(
         let leader = leader.and_then(|store| Some(world.stores[store].runs()?.store.0));
         let leads_elsewhere = leader.is_some_and(|leader| !asked.leaders.contains(&leader));
         if leads_elsewhere && !asked.leaders.is_disjoint(&voters) {
-            complaints.push(format!("region {id} is to be led by {:?}", asked.leaders));
+            complaints.push(format!(
+                "region {id} should have its leader on {:?}",
+                asked.leaders
+            ));
         }
     }
     complaints
 }
 
-/// Regions that the first placement driver knows otherwise than their leaders do. Its map tiles the key space (a law),
-/// so the leaders' descriptors do when there is no difference.
+/// Lists the regions whose descriptor on the first PD member differs from the leader's. PD's map
+/// covers the key space, so without differences the leaders' regions do too.
 fn map_differences(world: &World, leaders: &BTreeMap<u64, Region>) -> Vec<String> {
     let process = world.pds.first().and_then(|host| host.process.as_ref());
     let Some(process) = process else {
-        return vec!["pd0 does not run".to_owned()];
+        return vec!["pd0 is not running".to_owned()];
     };
     let map = process.member.cluster().regions();
     let map: BTreeMap<u64, &Region> = map.iter().map(|region| (region.id, &**region)).collect();
     let ids = map.keys().chain(leaders.keys()).copied();
     let differ = |id: &u64| map.get(id).copied() != leaders.get(id);
     let ids: BTreeSet<u64> = ids.filter(differ).collect();
-    let complain = |id| format!("region {id}: the placement driver knows it otherwise");
+    let complain = |id| format!("region {id}: PD has a different descriptor");
     ids.into_iter().map(complain).collect()
 }
 
-/// What regions are asked to do meanwhile.
+/// Lists the operators that are still running.
 fn running_operators(world: &World) -> Vec<String> {
     let processes = world.pds.iter().filter_map(|host| host.process.as_ref());
     let offices = processes.filter_map(|process| match process.member.leadership() {
@@ -295,14 +296,15 @@ fn running_operators(world: &World) -> Vec<String> {
     let show = |one: &Operator| {
         let step = one.step().map(ToString::to_string).unwrap_or_default();
         format!(
-            "region {} is asked to {step} ({})",
+            "region {} has a running operator, {step} ({})",
             one.region.0, one.reason
         )
     };
     running.map(show).collect()
 }
 
-/// Placement drivers that differ from the first one; the applied position is part of what they hold.
+/// Lists PD members whose state, including the applied index, differs from the first member's, or
+/// whose log or membership has not settled.
 fn placement_differences(world: &World) -> Vec<String> {
     let Some((first, rest)) = world.pds.split_first() else {
         return Vec::new();
@@ -325,17 +327,18 @@ fn placement_differences(world: &World) -> Vec<String> {
     differ.chain(running).chain(learning).collect()
 }
 
-/// Everything that a placement driver replicates: all of its engine.
+/// Returns PD's replicated state, which is the whole content of its engine.
 pub fn placement_state(host: &PdHost) -> Vec<Pair> {
     let mut pairs = Vec::new();
     for family in 0..FAMILIES.len() as u8 {
         let scanned = scan(&host.kv, Family(family), (&[], &[]), &mut pairs);
-        scanned.expect("nothing damages the disks of a placement driver");
+        scanned.expect("no fault corrupts PD's disks");
     }
     pairs
 }
 
-/// Nothing if some of it is damaged, which is not looked at: nobody shall know of it by this.
+/// Returns the data in a range, or `None` if it overlaps a corrupt file. Reading that file would
+/// reveal the corruption to the store.
 fn content(kv: &Memory, range: &KeyRange) -> Option<Vec<Pair>> {
     let inside = |file: &DamagedFile| {
         range.start <= file.last && (range.end.is_empty() || file.first < range.end)

@@ -1,12 +1,11 @@
-//! What becomes of regions that nobody uses: each rests, and keeps its leader; a store that falls silent wakes those that it
-//! leads, no others; one that starts anew is missed at once. No store leaves a request unanswered meanwhile.
+//! Checks hibernation in an idle cluster, at the end of some seeds.
 //!
-//! *Place*: [`crate::run`] ends the seeds with a long quiet moment by it.
+//! Every idle region must hibernate and keep its leader. An unreachable store must wake only the
+//! regions that it leads, and followers must notice immediately when their leader's store restarts.
+//! In every seed, no store may leave a request unanswered.
 //!
-//! *Limits*: placement drivers move regions meanwhile, and comparisons wake them now and then: so they need not all rest at
-//! the same moment.
-//!
-//! *Next stop*: `yadkv_storage_core::region::store_liveness`.
+//! PD's scheduling and consistency checks wake regions from time to time, so they need not all
+//! hibernate at once.
 
 use crate::scheduler::Machine;
 use crate::world::World;
@@ -15,15 +14,16 @@ use std::time::Duration;
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::raftstore::peer::Peer;
 
-/// How long each region may take until it rests.
+/// The time allowed for every region to hibernate.
 const TO_REST: Duration = Duration::from_secs(60);
-/// How long nothing happens.
+/// The length of the idle period.
 const QUIET: Duration = Duration::from_secs(20);
-/// A silent store has been noticed by then, and its leaders have given up.
+/// The time after which an unreachable store has been detected and its leaders have stepped down.
 const NOTICED: Duration = Duration::from_secs(6);
-/// How long a store is gone that starts anew: shorter than silence is noticed.
+/// The downtime of a restart, which is too short for failure detection.
 const AWAY: Duration = Duration::from_millis(200);
-/// Others have heard its first beats by then, and it has not missed a leader.
+/// Long enough for a restarted store's first liveness heartbeats, but shorter than its election
+/// timeout.
 const BEATEN: Duration = Duration::from_millis(800);
 /// Longer than any wait in a store.
 const RESPONSE_MAX: Duration = Duration::from_secs(3);
@@ -47,21 +47,21 @@ pub fn all_answered(world: &mut World) -> Result<(), String> {
     }
 }
 
-/// The same after a lock wait has begun in a hibernating region.
+/// Checks that a lock wait in a hibernating region gets its response in time.
 pub fn lock_wait_ends(world: &mut World) -> Result<(), String> {
     let waits = world.work(1).waits_for_an_abandoned_lock(HIBERNATED_MS);
     world.finish(Duration::from_secs(30), waits);
     all_answered(world)
 }
 
-/// Goes through a quiet time in which a store falls silent.
+/// Runs an idle period, then isolates one store, and finally restarts one.
 pub fn quiet(world: &mut World) -> Result<(), String> {
     let silent = (world.plan.seed / 12) as usize % world.stores.len();
     let missed = world.scheduler.lock().missed_leaders;
-    all_rest(world).map_err(|regions| format!("nobody uses {regions}, awake all the time"))?;
+    all_rest(world).map_err(|regions| format!("idle {regions} stay awake"))?;
     world.run_for(QUIET);
     if world.scheduler.lock().missed_leaders != missed {
-        return Err("all is quiet, and a region that rests misses its leader".into());
+        return Err("a hibernating region lost its leader without a fault".into());
     }
     let others: Vec<usize> = (0..world.stores.len())
         .filter(|store| *store != silent)
@@ -79,24 +79,25 @@ pub fn quiet(world: &mut World) -> Result<(), String> {
     let most = led.len() * others.len();
     if woken > most {
         return Err(format!(
-            "store{silent} is silent, and that wakes {woken} replicas: it led {led:?}"
+            "store{silent} is unreachable, and that wakes {woken} replicas: it led {led:?}"
         ));
     }
     if let Some(region) = led_by(world, silent).first() {
         return Err(format!(
-            "store{silent} is cut off, and leads region {region} still"
+            "store{silent} is isolated but still leads region {region}"
         ));
     }
     all_rest(world).map_err(|regions| {
-        format!("store{silent} is silent, and {regions} are awake all the time")
+        format!("store{silent} is unreachable, and {regions} never hibernate")
     })?;
     world.heal();
     starts_anew(world)
 }
 
-/// A store that leads regions that rest starts anew, sooner than others would miss it: it has forgotten that it led.
+/// Restarts the store with the most leaders, faster than failure detection. Its hibernating
+/// followers must notice that it no longer leads.
 fn starts_anew(world: &mut World) -> Result<(), String> {
-    all_rest(world).map_err(|regions| format!("nobody uses {regions}, awake all the time"))?;
+    all_rest(world).map_err(|regions| format!("idle {regions} stay awake"))?;
     let stores = 0..world.stores.len();
     let Some(store) = stores.max_by_key(|store| led_by(world, *store).len()) else {
         return Ok(());
@@ -115,13 +116,14 @@ fn starts_anew(world: &mut World) -> Result<(), String> {
     };
     match led.iter().find(|region| waits(region)) {
         Some(region) => Err(format!(
-            "store{store} has started anew, and others wait for it to lead region {region}"
+            "store{store} has restarted, and followers wait for it to lead region {region}"
         )),
         None => Ok(()),
     }
 }
 
-/// Waits until each region's leader has rested once; else names those that have not.
+/// Waits until every region's leader has hibernated once. The error lists the regions that have
+/// not.
 fn all_rest(world: &mut World) -> Result<(), String> {
     let mut rested: BTreeSet<u64> = BTreeSet::new();
     let all = world.run_until(TO_REST, |world| {
@@ -138,7 +140,7 @@ fn all_rest(world: &mut World) -> Result<(), String> {
     all.then_some(()).ok_or(format!("regions {regions:?}"))
 }
 
-/// Replicas on some stores that were woken because of another one.
+/// Counts the replicas on `stores` that were woken because of another store.
 fn woken(world: &World, stores: &[usize]) -> usize {
     let running = stores
         .iter()

@@ -1,31 +1,27 @@
-//! What rules ask for a region, as far as the stores in use can give it.
+//! Computes the placement that rules require for a region, as far as the available stores allow.
 //!
-//! *Place*: [`super::replicas`] compares it with what there is. It is worked out from the rules' own words, not by the code of the
-//! schedulers.
-//!
-//! *Next stop*: [`crate::nemesis::wish`].
+//! This is independent of PD's scheduling code, so that the convergence check can verify PD's
+//! result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_placement_core::cluster::{Cluster, is_drained};
 use yadkv_proto::metapb::{Region, Store, StoreState};
 use yadkv_proto::storagepb::{Place, Rule};
 
-/// How many replicas of a region vote.
+/// The number of voters per region.
 pub const VOTERS: usize = 3;
 
-/// For one region.
+/// The expected placement of one region.
 pub struct Asked {
-    /// Replicas that do not vote.
     pub learners: usize,
-    /// Stores that may have replicas, and their zones.
+    /// The stores that may have replicas, with their zones.
     pub stores: BTreeMap<u64, usize>,
     /// Drained stores that keep their replica, because the rule allows no other store for it.
     pub kept: BTreeSet<u64>,
-    /// The stores in use of which one is to lead.
+    /// The available stores on which the leader should be.
     pub leaders: BTreeSet<u64>,
 }
 
-/// What is asked for a region.
 pub fn asked(cluster: &Cluster, region: &Region) -> Asked {
     let covers = |rule: &&Rule| {
         let ends_there = !region.end_key.is_empty()

@@ -1,41 +1,35 @@
-//! A key that may be inserted only while it is missing: what was refused, and what was not.
+//! Checks a key that transactions insert only if it is absent.
 //!
-//! *The laws*:
-//! - whoever is told that the key exists began while it did;
-//! - whoever inserted it found it missing.
-//!
-//! *Invariants*: a change without a known outcome may have been made at any time after it began, so it excuses both.
-//!
-//! *Next stop*: [`super::linearizable`].
+//! An insert may fail with "already exists" only if the key existed at its `start_ts`, and may
+//! commit only if the key was absent just before. A transaction with an unknown outcome may have
+//! committed at any time after its start, so it can justify either result.
 
-/// How an attempt ended, as its client knows it.
+/// The outcome of an attempt, as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// It was committed then.
+    /// Committed at this timestamp.
     Committed(u64),
-    /// The key was there.
+    /// The key already existed.
     Taken,
-    /// Nothing of it happened.
+    /// The transaction had no effect.
     Nothing,
-    /// Nobody knows.
     Unknown,
 }
 
 /// One transaction that inserts the key, or deletes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// When it began.
+    /// The transaction's `start_ts`.
     pub start: u64,
-    /// Whether it inserts.
+    /// True for an insert, false for a delete.
     pub takes: bool,
-    /// How it ended.
     pub end: End,
 }
 
-/// The first law that was broken.
+/// Returns an error for the first violation.
 pub fn check(attempts: &[Attempt]) -> Result<(), String> {
     for one in attempts {
-        // The moment at which the key was looked at, and what it must have been.
+        // The timestamp at which the key was checked, and whether it must have existed then.
         let (at, expected) = match one.end {
             End::Taken => (one.start, true),
             End::Committed(commit) if one.takes => (commit - 1, false),
@@ -52,7 +46,7 @@ pub fn check(attempts: &[Attempt]) -> Result<(), String> {
         if was_taken != expected && !excused {
             let said = if expected { "exists" } else { "is missing" };
             return Err(format!(
-                "a transaction that began at {} is told that a key {said}, although that changed at {since}",
+                "a transaction that began at {} learns that a key {said}, although that changed at {since}",
                 one.start
             ));
         }

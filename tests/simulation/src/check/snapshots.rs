@@ -1,78 +1,73 @@
-//! What transactions may see and do, judged by the timestamps that their clients know.
+//! Checks the bank workload for snapshot isolation, using the timestamps that clients know.
 //!
-//! *Place*: [`crate::client::bank`] notes every transaction, [`crate::run`] has them checked at the end.
+//! - A read returns the latest version committed at or before its `start_ts`, and nothing that was
+//!   rolled back.
+//! - Of two transactions that write the same key, the later one started after the earlier one
+//!   committed.
+//! - A transaction that starts after a commit was acknowledged has a `start_ts` no lower than that
+//!   `commit_ts`.
+//! - The total balance is constant.
+//! - Each account has as many versions as there are committed transactions that wrote it.
 //!
-//! *The laws*:
-//! - a read shows of each key what was committed last by the time it reads at, and nothing that was rolled back;
-//! - of two transactions that write a key, the later one began after the earlier one had ended: no update is lost;
-//! - whoever begins after an answer begins no earlier than what that answer told;
-//! - moving money changes no total;
-//! - an account was written as often as transactions that write it were committed.
-//!
-//! *Invariants*: a transaction without a known outcome counts where somebody saw it, and takes part in no order.
-//!
-//! *Next stop*: [`super::cycles`].
+//! A write with an unknown outcome may be read, but takes no part in the ordering checks.
 
 use std::collections::BTreeMap;
 
-/// What an account has before anybody has touched it.
+/// The initial balance of an account.
 pub const FIRST: i64 = 100;
 
-/// How a transaction ended, as its client knows it.
+/// The outcome of a transaction, as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// It was committed then.
+    /// Committed at this timestamp.
     Committed(u64),
-    /// Nothing of it happened.
+    /// The transaction had no effect.
     Nothing,
-    /// Nobody knows.
     Unknown,
 }
 
-/// What was found in an account: how much, and which transaction has left it so.
+/// One version of an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Balance {
-    /// How much.
     pub amount: i64,
-    /// Number of the transaction; none before the first.
+    /// The index of the writing transaction, or `None` for the initial balance.
     pub by: Option<usize>,
-    /// How often it was written.
+    /// The number of writes up to and including this version.
     pub times: u64,
 }
 
-/// One transaction.
+/// The record of one transaction.
 #[derive(Clone, Debug)]
 pub struct Transaction {
-    /// When it began, and what it reads at.
+    /// The transaction's `start_ts`.
     pub start: u64,
-    /// The latest timestamp that anybody had been told as committed before.
+    /// The highest `commit_ts` that was acknowledged to any client before the transaction began.
     pub told: u64,
-    /// Accounts that it has read.
+    /// The accounts read, with the versions found.
     pub reads: Vec<(usize, Balance)>,
-    /// Accounts that it writes.
+    /// The accounts written.
     pub writes: Vec<usize>,
-    /// How it ended.
     pub end: End,
 }
 
-/// Everything that clients did with their accounts.
+/// The history of the bank workload.
 #[derive(Clone, Debug, Default)]
 pub struct Bank {
-    /// By number.
+    /// The transactions, indexed by their number.
     pub transactions: Vec<Transaction>,
-    /// The latest commit that anybody was told of.
+    /// The highest `commit_ts` acknowledged to any client.
     pub told: u64,
 }
 
 impl Bank {
-    /// Transactions of which it is known that they happened.
+    /// Counts the transactions that are known to have committed.
     pub fn committed(&self) -> usize {
         let happened = |one: &&Transaction| matches!(one.end, End::Committed(_));
         self.transactions.iter().filter(happened).count()
     }
 }
 
-/// The first law that was broken.
+/// Returns an error for the first violation.
 pub fn check(bank: &Bank, accounts: usize) -> Result<(), String> {
     let mut written: BTreeMap<usize, Vec<(u64, usize)>> = BTreeMap::new();
     for (number, one) in bank.transactions.iter().enumerate() {
@@ -88,7 +83,7 @@ pub fn check(bank: &Bank, accounts: usize) -> Result<(), String> {
             let ((ended, earlier), (_, later)) = (two[0], two[1]);
             if bank.transactions[later].start < ended {
                 return Err(format!(
-                    "lost update of account {account}: transaction {later} began before {earlier} had ended at {ended}"
+                    "lost update of account {account}: transaction {later} began before {earlier} committed at {ended}"
                 ));
             }
         }
@@ -96,7 +91,7 @@ pub fn check(bank: &Bank, accounts: usize) -> Result<(), String> {
     for (number, one) in bank.transactions.iter().enumerate() {
         if one.start < one.told {
             return Err(format!(
-                "transaction {number} began at {}, after somebody was told of {}",
+                "transaction {number} began at {}, after an acknowledged commit at {}",
                 one.start, one.told
             ));
         }
@@ -107,14 +102,14 @@ pub fn check(bank: &Bank, accounts: usize) -> Result<(), String> {
         let total: i64 = one.reads.iter().map(|(_, balance)| balance.amount).sum();
         if one.reads.len() == accounts && total != FIRST * accounts as i64 {
             return Err(format!(
-                "transaction {number} finds {total} in all: {one:?}"
+                "transaction {number} finds {total} in total: {one:?}"
             ));
         }
     }
     Ok(())
 }
 
-/// Whether accounts that were looked at in the end were written as often as they should.
+/// Checks that the final versions account for every committed write.
 pub fn count(bank: &Bank, found: &[(usize, Balance)]) -> Result<(), String> {
     for (account, balance) in found {
         let written = |end: fn(&End) -> bool| {
@@ -126,8 +121,8 @@ pub fn count(bank: &Bank, found: &[(usize, Balance)]) -> Result<(), String> {
         let unknown = written(|end| *end == End::Unknown);
         if !(committed..=committed + unknown).contains(&balance.times) {
             return Err(format!(
-                "account {account} was written {} times, by {committed} transactions that were committed and {unknown} of which \
-                 nobody knows",
+                "account {account} was written {} times, by {committed} committed transactions \
+                 and {unknown} with unknown outcome",
                 balance.times
             ));
         }
@@ -135,7 +130,7 @@ pub fn count(bank: &Bank, found: &[(usize, Balance)]) -> Result<(), String> {
     Ok(())
 }
 
-/// Judges one balance that was read.
+/// Checks one read.
 fn read(
     bank: &Bank,
     (number, reader): (usize, &Transaction),
@@ -148,11 +143,11 @@ fn read(
     let since = match (found.by, writer.map(|writer| writer.end)) {
         (None, _) => 0,
         (Some(_), Some(End::Committed(commit))) if commit <= at => commit,
-        // When that was nobody knows.
+        // The writer's `commit_ts` is unknown.
         (Some(_), Some(End::Unknown)) => return Ok(()),
         (Some(by), end) => {
             return Err(format!(
-                "transaction {number} reads at {at} what {by} has written to account {account}, which ended so: {end:?}"
+                "transaction {number} reads at {at} what {by} has written to account {account}, whose outcome is: {end:?}"
             ));
         }
     };
@@ -212,7 +207,7 @@ mod tests {
             ""
         );
         assert!(verdict(vec![first(), reads(12, None)]).contains("although 0 wrote it at 12"));
-        assert!(verdict(vec![first(), reads(11, Some(0))]).contains("which ended so"));
+        assert!(verdict(vec![first(), reads(11, Some(0))]).contains("whose outcome is"));
         assert!(
             verdict(vec![transaction(10, End::Nothing), reads(11, Some(0))]).contains("Nothing")
         );
@@ -224,7 +219,7 @@ mod tests {
         assert!(verdict(vec![first(), second]).contains("lost update"));
         let mut poor = reads(20, None);
         poor.reads[0].1.amount = 99;
-        assert!(verdict(vec![poor]).contains("99 in all"));
+        assert!(verdict(vec![poor]).contains("99 in total"));
         let bank = Bank {
             transactions: vec![first(), transaction(20, End::Unknown)],
             told: 0,
@@ -241,6 +236,6 @@ mod tests {
         assert!(counted(0).is_err() && counted(3).is_err());
         let mut early = reads(20, None);
         early.told = 21;
-        assert!(verdict(vec![early]).contains("after somebody was told"));
+        assert!(verdict(vec![early]).contains("after an acknowledged commit"));
     }
 }

@@ -1,10 +1,7 @@
-//! Clients that move money between accounts, in transactions, and look at all of them together.
+//! The bank workload: optimistic transactions transfer money between accounts or read all balances.
+//! [`crate::check::snapshots`] checks the history.
 //!
-//! *Place*: [`crate::run`] starts it beside the raw work; [`crate::check::snapshots`] judges what it notes.
-//!
-//! *How clients die*: some drop a commit at a moment that chance chooses, with whatever it has sent under way.
-//!
-//! *Next stop*: [`super::work`].
+//! Some clients crash at a random point of their commit, with requests still in flight.
 
 use super::work::{KEYS, Work};
 use crate::check::fates::GC_LIFE;
@@ -18,7 +15,7 @@ use yadkv_client::{
     Error, Timestamp, Transaction, TransactionClient, TransactionError, TransactionResult,
 };
 
-/// What an account holds, and which transaction wrote it.
+/// Encodes a balance together with its writer and write count.
 fn stored(balance: Balance) -> Bytes {
     let by = balance.by.unwrap_or(0);
     Bytes::from(format!("{} {by} {}", balance.amount, balance.times))
@@ -41,7 +38,7 @@ fn balance(value: Option<&Bytes>) -> Balance {
             by: Some(by),
             times,
         },
-        // What nobody has written is seen by the check.
+        // Map an invalid value to one that fails the check.
         (Some(_), None) => Balance {
             amount: i64::MIN / 64,
             by: Some(usize::MAX),
@@ -55,9 +52,9 @@ fn balance(value: Option<&Bytes>) -> Balance {
     }
 }
 
-/// A transaction of a quiet cluster, and its time.
+/// Begins a transaction in a healthy cluster and returns its `start_ts` too.
 pub(super) async fn begun(client: &TransactionClient) -> (Transaction, Timestamp) {
-    let transaction = client.begin().await.expect("nobody is asked yet");
+    let transaction = client.begin().await.expect("begin sends no request");
     let start = transaction.start().await;
     (
         transaction,
@@ -65,7 +62,8 @@ pub(super) async fn begun(client: &TransactionClient) -> (Transaction, Timestamp
     )
 }
 
-/// Whether a reader is rightly refused as too old: a dead client's lock may stand for longer than old states stay here.
+/// Returns whether a `TooOld` error is legitimate. A crashed client's lock can block a reader for
+/// longer than the simulation's GC life time.
 pub(super) async fn has_aged(
     client: &TransactionClient,
     start: Timestamp,
@@ -77,12 +75,12 @@ pub(super) async fn has_aged(
 }
 
 impl Work {
-    /// Transactions until the history says stop.
+    /// Runs transactions until the workload is stopped.
     pub async fn transfers(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
             let told = self.history.lock().bank.told;
-            let transaction = client.begin().await.expect("nobody is asked yet");
+            let transaction = client.begin().await.expect("begin sends no request");
             if let Ok(start) = transaction.start().await {
                 let number = self.note(start, told);
                 let end = self.carry_out(number, transaction).await;
@@ -104,7 +102,7 @@ impl Work {
         self.history.lock().working -= 1;
     }
 
-    /// All accounts, once.
+    /// Reads all accounts once and checks their write counts.
     pub async fn look_once(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         let (number, looked) = loop {
@@ -117,7 +115,7 @@ impl Work {
             }
         };
         if let Err(error) = looked {
-            let law = format!("a quiet cluster does not show the accounts: {error}");
+            let law = format!("a quiet cluster does not return the accounts: {error}");
             self.scheduler.lock().violated(law);
         }
         let counted = {
@@ -168,7 +166,7 @@ impl Work {
         }
     }
 
-    /// How a transaction ends that fails so.
+    /// Converts an error to an outcome. An unexpected error is a violation.
     fn ended(&self, error: &TransactionError) -> End {
         match error {
             TransactionError::Undetermined { .. } => return End::Unknown,
@@ -183,7 +181,7 @@ impl Work {
         End::Nothing
     }
 
-    /// All accounts at one moment.
+    /// Reads all accounts from one snapshot.
     async fn look(&mut self, number: usize, transaction: &Transaction) -> TransactionResult<()> {
         let found: Vec<(usize, Balance)> = if self.random.chance(500) {
             let values = transaction.batch_get(KEYS).await?;
@@ -217,7 +215,7 @@ impl Work {
         Ok(())
     }
 
-    /// Some money goes from one account to another one.
+    /// Transfers a random amount between two accounts.
     async fn transfer(
         &mut self,
         number: usize,

@@ -35,7 +35,7 @@ struct Transaction<'a> {
 }
 
 impl Work {
-    /// Runs random scenarios until the history says stop.
+    /// Runs random scenarios until the workload is stopped.
     pub async fn acts_like_client_go(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
@@ -97,7 +97,7 @@ impl Work {
         transaction.commit().await.ok().map(drop)
     }
 
-    /// Whether the SDK reads the value that a transaction has put.
+    /// Returns whether the SDK reads the value that a transaction has put.
     async fn shows(&self, client: &TransactionClient, suffix: &str, start_ts: u64) -> Option<bool> {
         let found = client.begin().await.ok()?.get(self.name(suffix)).await;
         Some(

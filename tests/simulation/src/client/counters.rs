@@ -1,8 +1,5 @@
-//! Clients that hold two numbers, in either order, and count both up: those that wait for each other have to be told.
-//!
-//! *Place*: [`crate::run`] starts it beside the transfers; [`crate::check::counters`] judges what it finds.
-//!
-//! *Next stop*: [`super::work`].
+//! A pessimistic workload that locks two counters in random order and increments both, which
+//! exercises deadlock detection. [`crate::check::counters`] checks the results.
 
 use super::bank::{begun, has_aged};
 use super::work::Work;
@@ -10,21 +7,21 @@ use crate::check::counters;
 use bytes::Bytes;
 use yadkv_client::{Error, Transaction, TransactionError, TransactionResult};
 
-/// In two regions at first.
+/// The counters start in different regions.
 const NUMBERS: [&str; 2] = ["count/c", "count/r"];
 
 fn number(value: Option<&Bytes>) -> u64 {
     let text = value.and_then(|value| std::str::from_utf8(value).ok());
-    // What nobody has written is seen by the check.
+    // Map an invalid value to one that fails the check.
     text.map_or(0, |text| text.parse().unwrap_or(u64::MAX))
 }
 
 impl Work {
-    /// Counts until the history says stop.
+    /// Increments the counters until the workload is stopped.
     pub async fn counts(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
-            let transaction = client.begin().await.expect("nobody is asked yet");
+            let transaction = client.begin().await.expect("begin sends no request");
             let names = match self.random.chance(500) {
                 true => NUMBERS,
                 false => [NUMBERS[1], NUMBERS[0]],
@@ -67,7 +64,7 @@ impl Work {
         self.history.lock().working -= 1;
     }
 
-    /// Both numbers, after everybody has ended.
+    /// Checks the final values after all clients have stopped.
     pub async fn counted(self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         let counts = self.history.lock().counts;
@@ -81,7 +78,7 @@ impl Work {
         let judged = match found {
             Ok(found) => counters::check(&found, Some(counts)),
             Err(error) => Err(format!(
-                "a quiet cluster does not show the numbers: {error}"
+                "a quiet cluster does not return the counters: {error}"
             )),
         };
         if let Err(law) = judged {
@@ -99,7 +96,7 @@ async fn count_up(transaction: &Transaction, names: [&str; 2]) -> TransactionRes
     Ok(())
 }
 
-/// What they are at one moment.
+/// Reads both counters from one snapshot.
 async fn numbers(transaction: &Transaction) -> TransactionResult<Vec<u64>> {
     let found = transaction.batch_get(NUMBERS).await?;
     Ok(found.iter().map(|value| number(value.as_ref())).collect())

@@ -1,9 +1,9 @@
-//! A client that doubts what it is told: it asks every replica whether a key exists that it has deleted, and looks for locks that
-//! a region says it has ended.
+//! A workload that double-checks the cluster's responses, in some seeds and on each client's own
+//! keys.
 //!
-//! *Place*: [`crate::run`] starts them in some seeds. Their keys are their own.
-//!
-//! *Next stop*: [`super::foreign`].
+//! After deleting a key, it asks every replica whether the key exists, which exposes a stale leader
+//! that evaluates requests. After resolving a transaction in a region, it scans for remaining
+//! locks.
 
 use super::foreign::{TIMEOUT, put, stored};
 use super::work::Work;
@@ -16,14 +16,14 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::pdpb::RequestHeader;
 
-/// Keys of a transaction that is ended at once.
+/// The number of keys of the transaction that is resolved in one request.
 const KEYS: u64 = 5;
 const TTL_MS: u64 = 3_000;
-/// How long a deletion is waited for, and how often it is tried.
+/// The timeout and retry interval of a 1PC request.
 pub(super) const SOON: Duration = Duration::from_millis(100);
 const TRIES: u32 = 30;
 
-/// A transaction of one change, to be committed by one call.
+/// Builds a 1PC prewrite with one mutation.
 pub(super) fn one_phase(change: Mutation, start_version: u64) -> PrewriteRequest {
     PrewriteRequest {
         primary_lock: change.key.clone(),
@@ -37,13 +37,13 @@ pub(super) fn one_phase(change: Mutation, start_version: u64) -> PrewriteRequest
 }
 
 impl Work {
-    /// One doubt after the other until the history says stop.
+    /// Runs random checks until the workload is stopped.
     pub async fn doubts(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
             let pause = self.random.between(10, 300);
             self.sleep(pause).await;
-            // What does not succeed is left to the next one.
+            // A check that hits a fault is abandoned.
             let _ = match self.random.chance(700) {
                 true => self.deletes(&client).await,
                 false => self.ends_all().await,
@@ -52,7 +52,7 @@ impl Work {
         self.history.lock().working -= 1;
     }
 
-    /// A key that was deleted exists nowhere, whoever takes itself for the leader.
+    /// Checks that no replica, not even a deposed leader, reports a deleted key as existing.
     async fn deletes(&self, client: &TransactionClient) -> Option<()> {
         let name = format!("doubt/{}", self.client);
         let header = self.header().await?;
@@ -60,14 +60,15 @@ impl Work {
         if self.delete(&header, &key).await.is_some() {
             self.ask_all(&header, &key).await;
         }
-        // It is there until the next time, also for whoever hears nothing of what comes then.
+        // Re-create the key, so that a replica that misses the next deletion still has it.
         let transaction = client.begin().await.ok()?;
         transaction.put(name, "here").ok()?;
         transaction.commit().await.ok()?;
         Some(())
     }
 
-    /// Deletes it at whoever leads, as soon as somebody does: whoever led before may not know it yet.
+    /// Deletes the key with quick retries, so that it reaches a new leader before the old one has
+    /// stepped down.
     async fn delete(&self, header: &Option<RequestHeader>, key: &Bytes) -> Option<()> {
         for _ in 0..TRIES {
             let start_version = self.now(header).await?;
@@ -125,7 +126,7 @@ impl Work {
         Some(())
     }
 
-    /// A region that has ended a transaction has none of its locks.
+    /// Checks that a region-wide `ResolveLock` leaves none of the transaction's locks.
     async fn ends_all(&self) -> Option<()> {
         let header = self.header().await?;
         let start_version = self.now(&header).await?;
@@ -144,7 +145,7 @@ impl Work {
         if locked.region_error.is_some() || !locked.errors.is_empty() {
             return None;
         }
-        // No keys: all of them.
+        // An empty key list means all locks in the region.
         let request = |context| ResolveLockRequest {
             context,
             start_version,
@@ -166,7 +167,7 @@ impl Work {
         if let Some(lock) = left.locks.iter().find(|lock| is_left(lock)) {
             let key = lock.key.escape_ascii();
             let law =
-                format!("{key} is locked by {start_version}, although all its locks were ended");
+                format!("{key} is locked by {start_version}, although all its locks were resolved");
             self.scheduler.lock().violated(law);
         }
         Some(())

@@ -1,11 +1,11 @@
-//! A client that ends what others have left, and does not know transactions that their locks commit: published ones do so.
+//! A lock resolver that mishandles async-commit transactions in the ways that real clients do. The
+//! stores must keep it from breaking atomicity.
 //!
-//! *Place*: [`crate::run`] starts it beside the transfers, whose clients die now and then. What it does wrongly must harm nobody.
+//! SurrealDB's client rolls back any primary whose TTL has expired. `gc()` in the Rust client 0.4
+//! ignores the primary's `min_commit_ts` when it computes the commit timestamp.
 //!
-//! *Source*: SurrealDB's client rolls back whatever primary has outlived its time; `gc()` of the Rust client 0.4 leaves the primary's
-//! own time out when it computes that of the commit.
-//!
-//! *Next stop*: `storage-node/core/src/txn/met.rs`.
+//! The workload resolves the locks of crashed bank clients, and of transactions that it abandons
+//! itself.
 
 use super::work::{KEYS, Work};
 use crate::calls::{Question, call};
@@ -30,16 +30,16 @@ use yadkv_proto::pdpb::{
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 const LOGICAL_BITS: u32 = 18;
-/// Keys of transactions whose client dies at once; in two regions at first.
+/// The keys of abandoned transactions. They start in different regions.
 const LEFT: [&str; 2] = ["left/c", "left/r"];
 const LEFT_TTL_MS: u64 = 200;
 
-/// A key of the keyspace DEFAULT, as published clients send it.
+/// Adds the transactional prefix of keyspace DEFAULT to a key.
 pub(super) fn stored(key: &str) -> Bytes {
     Bytes::from([b"x\0\0\0", key.as_bytes()].concat())
 }
 
-/// Has a key say which transaction wrote it.
+/// Builds a put whose value is the transaction's `start_ts`.
 pub(super) fn put(key: &Bytes, start_version: u64) -> Mutation {
     Mutation {
         op: Op::Put as i32,
@@ -50,16 +50,16 @@ pub(super) fn put(key: &Bytes, start_version: u64) -> Mutation {
 }
 
 impl Work {
-    /// Cleans up until the history says stop.
+    /// Resolves locks until the workload is stopped.
     pub async fn cleans(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
             let pause = self.random.between(50, 700);
             self.sleep(pause).await;
-            // What does not succeed is left to the next one.
+            // An attempt that hits a fault is abandoned.
             if self.random.chance(300) {
                 let left = LEFT.map(stored);
-                // Some are so slow that others take them for gone.
+                // Some transactions prewrite so slowly that their TTL expires in between.
                 let slow_ms = match self.random.chance(500) {
                     true => self.random.between(LEFT_TTL_MS, 1500),
                     false => 0,
@@ -69,7 +69,8 @@ impl Work {
                 self.sleep(pause).await;
                 let key = self.random.pick(&LEFT);
                 match locked {
-                    // Stores settle such locks before they show them: one that was seen earlier is ended without a second look.
+                    // Stores resolve such locks before returning them from a scan, so act like a
+                    // resolver that saw the lock earlier.
                     Some((start, _)) if self.random.chance(250) => {
                         let _ = self.roll_back(&left[0], start).await;
                     }
@@ -87,9 +88,10 @@ impl Work {
         self.history.lock().working -= 1;
     }
 
-    /// A transaction that has locked all its keys is committed: they hold what it wrote, or something later.
+    /// Checks that a fully prewritten async-commit transaction is committed: the key has its value
+    /// or a later one.
     async fn find_left(&self, client: &TransactionClient, key: &str, start: u64) {
-        let transaction = client.begin().await.expect("nobody is asked yet");
+        let transaction = client.begin().await.expect("begin sends no request");
         let Ok(found) = transaction.get(key.to_owned()).await else {
             return;
         };
@@ -98,18 +100,20 @@ impl Work {
             .and_then(|value| std::str::from_utf8(value).ok());
         let by: Option<u64> = text.and_then(|text| text.parse().ok());
         if by.is_none_or(|by| by < start) {
-            let law =
-                format!("{key} is by {by:?}, although transaction {start} had locked all keys");
+            let law = format!(
+                "{key} has the value of {by:?}, although transaction {start} had locked all keys"
+            );
             self.scheduler.lock().violated(law);
         }
     }
 
-    /// Locks keys that nobody else writes, which commits them, and forgets them. Waits so long between the two. When the transaction
-    /// began, and was committed.
+    /// Prewrites two keys with async commit, `wait_ms` apart, and abandons the transaction. Returns
+    /// its `start_ts` and `commit_ts`.
     async fn leave(&self, keys: &[Bytes; 2], lock_ttl: u64, wait_ms: u64) -> Option<(u64, u64)> {
         let header = self.header().await?;
         let start_version = self.now(&header).await?;
-        // The primary's lock comes last, and may name a later time than the other one; or first, and is met alone.
+        // A primary that is prewritten last may have the higher `min_commit_ts`. One that is
+        // prewritten first may be found alone.
         let order = if wait_ms > 0 { [0, 1] } else { [1, 0] };
         let mut commit = 0;
         for (number, key) in order.into_iter().map(|at| &keys[at]).enumerate() {
@@ -130,7 +134,7 @@ impl Work {
             };
             let locked: PrewriteResponse = self.store(&header, key, request).await?;
             let is_locked = locked.region_error.is_none() && locked.errors.is_empty();
-            // None is named by a store that wants two phases.
+            // A `min_commit_ts` of 0 means that the store fell back to 2PC.
             if !is_locked || locked.min_commit_ts == 0 {
                 return None;
             }
@@ -139,7 +143,7 @@ impl Work {
         Some((start_version, commit))
     }
 
-    /// Dies when the second key of a transaction is committed, and the first one is not.
+    /// Abandons an async-commit transaction after committing only its secondary key.
     pub async fn commit_in_part(self, keys: [&str; 2]) -> Option<()> {
         let keys = keys.map(stored);
         let (start_version, commit_version) = self.leave(&keys, 20_000, 0).await?;
@@ -212,7 +216,8 @@ impl Work {
         Some(())
     }
 
-    /// Asks that a primary be rolled back, however young it is. When its transaction was committed; 0: never.
+    /// Requests the rollback of a primary regardless of its TTL. Returns the `commit_ts`, or 0 if
+    /// it is rolled back.
     async fn roll_back(&self, primary: &Bytes, start_version: u64) -> Option<u64> {
         let request = |context| CleanupRequest {
             context,
@@ -225,7 +230,8 @@ impl Work {
         (done.region_error.is_none() && done.error.is_none()).then_some(done.commit_version)
     }
 
-    /// When a transaction was committed, by the locks of all keys but the primary; 0: never.
+    /// Computes a `commit_ts` from the secondary locks alone, as the Rust client does. 0 means
+    /// rolled back.
     async fn misjudge(
         &self,
         header: &Option<RequestHeader>,
@@ -294,7 +300,7 @@ impl Work {
         None
     }
 
-    /// Asks the leader of a key, as the placement driver knows it.
+    /// Sends a request to the leader that PD reports for a key.
     pub(super) async fn store<T: TryFrom<StoreResponse>, R: Into<StoreRequest>>(
         &self,
         header: &Option<RequestHeader>,
@@ -306,7 +312,7 @@ impl Work {
             .await
     }
 
-    /// The region of a key and who leads it, as the placement driver knows them.
+    /// Looks up a key's region and leader in PD.
     pub(super) async fn region(
         &self,
         header: &Option<RequestHeader>,
@@ -322,7 +328,7 @@ impl Work {
         Some((found.region?, found.leader?))
     }
 
-    /// Asks a replica, whoever leads.
+    /// Sends a request to a specific replica, leader or not.
     pub(super) async fn replica<T: TryFrom<StoreResponse>, R: Into<StoreRequest>>(
         &self,
         header: &Option<RequestHeader>,

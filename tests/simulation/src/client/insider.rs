@@ -1,13 +1,9 @@
-//! Clients that learnt of regions elsewhere than from the placement driver, as readers of any replica do, and clients
-//! that come with what was true before.
+//! Single raw operations with routes that are newer or older than PD's.
 //!
-//! A part of a split whose leader is ahead of the old one is not on the map yet: the placement driver waits for the
-//! old leader's report. Only who asks another replica hears of it, and may use it, while others still go to the old
-//! leader.
-//!
-//! *Place*: [`crate::nemesis`] sends them to the leaders that it sees; what they do is part of the history.
-//!
-//! *Next stop*: [`crate::check::linearizable`].
+//! After a split, a new region can have a leader before the old leader has reported the split to
+//! PD. A client that learns of it from another replica can use it while other clients still go to
+//! the old leader. [`crate::nemesis`] sends these operations directly to either leader, and they
+//! become part of the checked history.
 
 use crate::calls::{Question, call};
 use crate::history::{History, Kind, Operation, Outcome};
@@ -19,24 +15,22 @@ use std::time::Duration;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::{Context, RawCasRequest, RawGetRequest, RawPutRequest};
 
-/// The machine that it runs on.
+/// The machine that sends these operations.
 pub const MACHINE: Machine = Machine::Client(3);
-/// Its number in the history.
+/// Their client number in the history.
 const NUMBER: usize = 9;
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What to do with a raw V1 key.
+/// An operation on a raw API V1 key.
 #[derive(Clone, Copy, Debug)]
 pub enum Deed {
-    /// Puts a new value.
     Put,
-    /// Reads.
     Get,
-    /// Puts a new value if there is none.
+    /// Puts a new value if the key is absent.
     Swap,
 }
 
-/// Does something once, at a store and under a context that somebody told.
+/// Sends one operation to a given store with a given region context.
 pub async fn act(
     scheduler: Shared,
     history: Arc<Mutex<History>>,
@@ -53,7 +47,7 @@ pub async fn act(
     };
     let number = {
         let (mut scheduler, mut history) = (scheduler.lock(), history.lock());
-        crate::note!(scheduler, "insider {key:?} {kind:?} at {to}");
+        crate::note!(scheduler, "direct request {key:?} {kind:?} at {to}");
         history.operations.push(Operation {
             client: NUMBER,
             key: (false, key.clone()),
@@ -69,10 +63,10 @@ pub async fn act(
     let Answer::Store(response) = call(&scheduler, MACHINE, to, question, TIMEOUT).await else {
         return;
     };
-    // Anything else leaves it open.
+    // After an error the outcome stays unknown.
     if let Some(outcome) = outcome(*response) {
         let (mut scheduler, mut history) = (scheduler.lock(), history.lock());
-        crate::note!(scheduler, "insider: {outcome:?}");
+        crate::note!(scheduler, "direct request: {outcome:?}");
         let operation = &mut history.operations[number];
         (operation.ended, operation.outcome) = (scheduler.now, outcome);
     }

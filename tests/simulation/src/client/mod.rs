@@ -1,6 +1,8 @@
-//! SDK clients in the simulation: their runtime, and the work they do.
+//! The workloads of simulated clients. Each runs as a method of [`Work`], through the real SDK or
+//! with handcrafted RPCs.
 //!
-//! *Next stop*: [`work`].
+//! Clients differ by their number in API version, attempt timeout, and whether they resend lost
+//! writes.
 
 pub mod bank;
 pub mod client_go;

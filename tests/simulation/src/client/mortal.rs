@@ -1,6 +1,5 @@
-//! A client that dies at a chosen await of its commit, and one that looks what is left.
-//!
-//! *Next stop*: `tests/deaths.rs`.
+//! A client that crashes at a chosen await point of its commit, and a reader that inspects the
+//! result.
 
 use super::work::Work;
 use bytes::Bytes;
@@ -9,13 +8,13 @@ use std::pin::pin;
 use std::task::Poll;
 
 impl Work {
-    /// Writes to all keys in one transaction, and dies when its commit waits for the `life`th time. Whether it came to
-    /// the end before.
+    /// Writes all keys in one transaction, and crashes when the commit is pending for the given
+    /// number of times. Returns whether the commit finished first.
     pub async fn commit_and_die(self, keys: Vec<String>, mut life: u64) -> bool {
         let client = self.connect(|| self.runtime()).await.transactions();
         let transaction = client.begin().await.expect("a quiet cluster");
         for key in keys {
-            transaction.put(key, "1").expect("it is small");
+            transaction.put(key, "1").expect("within the size limit");
         }
         let mut commit = pin!(transaction.commit());
         let ended = poll_fn(|context| match commit.as_mut().poll(context) {
@@ -32,11 +31,11 @@ impl Work {
         ended.map(|ended| ended.expect("a quiet cluster")).is_some()
     }
 
-    /// What keys hold at one moment.
+    /// Reads the keys from one snapshot.
     pub async fn read_together(self, keys: Vec<String>) -> Vec<Option<Bytes>> {
         let client = self.connect(|| self.runtime()).await.transactions();
         let transaction = client.begin().await.expect("a quiet cluster");
         let found = transaction.batch_get(keys).await;
-        found.expect("locks of the dead are no obstacle")
+        found.expect("the reader resolves abandoned locks")
     }
 }

@@ -1,18 +1,17 @@
-//! Clients that put a key of their own, delete it, and put it again after its past may have gone.
+//! A workload that alternately puts and deletes one key, and reinserts it around the time that GC
+//! collects the deletion.
 //!
-//! *Place*: [`crate::run`] starts it beside the transfers. Nobody else writes these keys: what is found is what was written last.
-//!
-//! *Next stop*: [`super::work`].
+//! Each key has a single writer, so every read must return the last write.
 
 use super::work::Work;
 use yadkv_client::{Error, TransactionClient, TransactionError, TransactionResult};
 
 impl Work {
-    /// Comes and goes until the history says stop.
+    /// Runs until the workload is stopped.
     pub async fn returns(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         let key = format!("return/{}", self.client);
-        // What was written last, while that is known.
+        // The last written value, or `None` after an unknown outcome.
         let (mut last, mut visits) = (Some(None), 0_u64);
         while !self.history.lock().stop {
             if let Ok(found) = read(&client, &key).await
@@ -41,7 +40,7 @@ impl Work {
             }
             let pause = match value {
                 Some(_) => self.random.between(20, 1500),
-                // As long as old states live, and longer.
+                // Wait for about the GC life time, or longer.
                 None => self.random.between(2800, 7000),
             };
             self.sleep(pause).await;

@@ -1,10 +1,8 @@
-//! A client that is its own rival: it commits what it has begun before its own read, and writes a key anew while an earlier write
-//! has no answer.
+//! A client whose transactions conflict with each other. It commits a transaction that started
+//! before its own read, and rewrites a key while an earlier write is unanswered.
 //!
-//! *Place*: [`crate::run`] starts one in the seeds of [`super::doubts`]. Its keys lie in a keyspace that nobody else reads: other
-//! readers would make good at once what a region has forgotten of this one.
-//!
-//! *Next stop*: [`super::foreign`].
+//! It runs in the same seeds as [`super::doubts`]. Its keys are in a separate keyspace, because
+//! other readers would immediately raise a `max_ts` that the region had lost.
 
 use super::doubts::{SOON, one_phase};
 use super::foreign::put;
@@ -13,15 +11,15 @@ use bytes::Bytes;
 use yadkv_proto::kvrpcpb::{GetRequest, GetResponse, PrewriteRequest, PrewriteResponse};
 use yadkv_proto::pdpb::RequestHeader;
 
-/// Where regions are cut for it: [`READ`] lies between them.
+/// Split keys on both sides of [`READ`].
 pub const BORDERS: [&[u8]; 2] = [b"x\0\0\x01d\0\0\0\xfc", b"x\0\0\x01m\0\0\0\xfc"];
 static READ: Bytes = Bytes::from_static(b"x\0\0\x01h");
 static RACED: Bytes = Bytes::from_static(b"x\0\0\x01b");
-/// How often the second of two writes is tried.
+/// The number of attempts for the second of two writes.
 const TRIES: u32 = 10;
 
 impl Work {
-    /// Until the history says stop: nothing is committed into the past of a read.
+    /// Checks repeatedly that a 1PC commit gets a timestamp above that of an earlier read.
     pub async fn commits_after_reads(mut self) {
         while !self.history.lock().stop {
             let pause = self.random.between(100, 500);
@@ -46,12 +44,12 @@ impl Work {
         Some(())
     }
 
-    /// Until the history says stop: of two writes at the same time one is committed at most.
+    /// Checks repeatedly that at most one of two concurrent writes commits.
     pub async fn races(mut self) {
         while !self.history.lock().stop {
             let pause = self.random.between(5, 30);
             self.sleep(pause).await;
-            // What does not succeed is left to the next one.
+            // An attempt that hits a fault is abandoned.
             let _ = self.race().await;
         }
         self.history.lock().working -= 1;
@@ -76,8 +74,9 @@ impl Work {
             self.sleep(1500).await;
             let (_, found) = self.read_now(&header, &RACED).await?;
             if found != outer.to_string() {
-                let law =
-                    format!("{RACED:?} is {found:?}, although its rival {outer} was committed");
+                let law = format!(
+                    "{RACED:?} is {found:?}, although conflicting transaction {outer} was committed"
+                );
                 self.scheduler.lock().violated(law);
             }
             break;
@@ -85,7 +84,7 @@ impl Work {
         Some(())
     }
 
-    /// When a put was committed, if that is told soon.
+    /// Commits a put with 1PC, and returns its `commit_ts` if the response is prompt.
     async fn commit_at_once(
         &self,
         header: &Option<RequestHeader>,
@@ -104,7 +103,7 @@ impl Work {
         Some(answer.one_pc_commit_ts).filter(|commit| *commit != 0)
     }
 
-    /// A new timestamp, and the value at that time.
+    /// Returns a fresh timestamp and the key's value at that timestamp.
     async fn read_now(&self, header: &Option<RequestHeader>, key: &Bytes) -> Option<(u64, Bytes)> {
         let version = self.now(header).await?;
         let request = |context| GetRequest {

@@ -1,10 +1,7 @@
-//! The SDK's world on the event queue.
+//! Runs the real SDK on the simulation's clock, tasks and network.
 //!
-//! *Place*: `yadkv_client` calls it; it calls [`crate::calls`] and [`crate::tasks`].
-//!
-//! *Invariants*: a call that found no process is NotSent; one that lost its connection or time is Lost.
-//!
-//! *Next stop*: [`crate::check::linearizable`].
+//! A call that finds no process fails with `NotSent`. One that loses its connection or times out
+//! fails with `Lost`.
 
 use super::session::{Copies, Fate};
 use crate::calls::{Question, call};
@@ -19,13 +16,12 @@ use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::PrewriteRequest;
 use yadkv_proto::time::Moment;
 
-/// The runtime of one client machine.
+/// The SDK runtime of one machine.
 pub struct SimulatedRuntime {
-    /// Where everything happens.
     pub scheduler: Shared,
-    /// Whose clock and links it uses.
+    /// The machine whose clock and links the SDK uses.
     pub machine: Machine,
-    /// Whoever wants to know which writes may have been executed.
+    /// Records which attempts of a write may have been executed.
     pub copies: Option<Copies>,
 }
 
@@ -107,8 +103,8 @@ impl Runtime for SimulatedRuntime {
     }
 }
 
-/// A client that does not ask how late it is before it commits, like published ones: the store alone keeps its commits away from
-/// readers.
+/// This client sends 1PC requests without `min_commit_ts`, as upstream clients do. Only the store's
+/// `max_ts` then keeps its commits above earlier reads.
 const HASTY: usize = 3;
 
 fn hasty(request: StoreRequest) -> StoreRequest {
@@ -125,7 +121,7 @@ fn hasty(request: StoreRequest) -> StoreRequest {
     }
 }
 
-/// The keys that a request writes, if sending it twice is thinkable.
+/// Returns the keys of a write that the SDK may resend.
 fn written(request: &StoreRequest) -> Vec<Bytes> {
     match request {
         StoreRequest::RawPut(put) => vec![put.key.clone()],
@@ -136,7 +132,7 @@ fn written(request: &StoreRequest) -> Vec<Bytes> {
     }
 }
 
-/// What became of a copy of a write.
+/// Classifies the result of one attempt of a write.
 fn fate(answer: &Result<StoreResponse, CallError>) -> Fate {
     let error = match answer {
         Err(CallError::Lost(_)) => return Fate::Unknown,
@@ -156,5 +152,5 @@ fn fate(answer: &Result<StoreResponse, CallError>) -> Fate {
 }
 
 fn unknown(address: &str) -> CallError {
-    CallError::NotSent(format!("nobody listens at {address}"))
+    CallError::NotSent(format!("no server listens at {address}"))
 }

@@ -1,23 +1,21 @@
-//! Clients that take a seat which must be free, and leave it again, in transactions.
+//! A workload in which transactions insert one shared key if it is absent, or delete it.
+//! [`crate::check::seats`] checks the results.
 //!
-//! *Place*: [`crate::run`] starts it beside the transfers; [`crate::check::seats`] judges what it notes. Its refusals are what
-//! stores tell without writing anything.
-//!
-//! *Next stop*: [`super::work`].
+//! It exercises errors that a store returns without going through the Raft log.
 
 use super::work::Work;
 use crate::check::seats::{Attempt, End};
 use yadkv_client::{Transaction, TransactionError};
 
-/// The key that all of them want.
+/// The contended key.
 const SEAT: &str = "k";
 
 impl Work {
-    /// Comes and goes until the history says stop.
+    /// Runs until the workload is stopped.
     pub async fn seats(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
-            let transaction = client.begin().await.expect("nobody is asked yet");
+            let transaction = client.begin().await.expect("begin sends no request");
             if let Ok(start) = transaction.start().await {
                 let takes = self.random.chance(600);
                 let start = start.version();
@@ -25,7 +23,7 @@ impl Work {
                 let attempt = Attempt { start, takes, end };
                 crate::note!(
                     self.scheduler.lock(),
-                    "client{} seat: {attempt:?}",
+                    "client{} unique insert: {attempt:?}",
                     self.client
                 );
                 self.history.lock().seats.push(attempt);
@@ -49,7 +47,7 @@ impl Work {
             Ok(commit) => End::Committed(commit.version()),
             Err(TransactionError::AlreadyExists { .. }) => End::Taken,
             Err(TransactionError::Undetermined { .. }) => End::Unknown,
-            // Whether others fail as they may is seen by those who move money.
+            // The bank workload checks that other errors are legitimate.
             Err(_) => End::Nothing,
         }
     }

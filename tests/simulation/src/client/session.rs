@@ -1,19 +1,15 @@
-//! One connected client of a worker: carries operations out and writes what came of them into the history.
+//! Executes raw operations through the SDK and records them in the history.
 //!
-//! *Place*: [`super::work`] and the scenarios call it; it calls the SDK.
+//! An operation that fails as unavailable had no effect and is dropped. One with an unknown outcome
+//! stays open forever.
 //!
-//! *Life of an operation*: noted with its begin → the SDK answers → noted with its end; "unavailable" means that
-//! it was not done and is left out; an unknown outcome stays open for ever.
+//! Batches and scans are not atomic across regions, so they are recorded as one operation per key,
+//! each spanning the whole call. A key that a scan does not return counts as absent, up to where
+//! the limit ended the scan.
 //!
-//! *Many keys at once*: a batch or scan is no single point in time (each region does its part at its own), so it
-//! is noted as one operation a key, all within the time of the call. What a scan does not show it has seen to
-//! be absent, up to where its limit ended it.
-//!
-//! *Copies*: a client that repeats lost writes may have several copies of one write under way; [`Copies`] notes
-//! those that did or may still take effect. The network never makes copies of its own: a call is a frame of an HTTP/2
-//! stream over TCP, which delivers once or breaks, and nothing between the SDK and the store sends again.
-//!
-//! *Next stop*: [`super::runtime`].
+//! A client that resends lost writes may have several copies in flight, and [`Copies`] records
+//! those that may take effect. The network itself never duplicates a request, because an HTTP/2
+//! stream over TCP delivers it once or breaks.
 
 use super::runtime::SimulatedRuntime;
 use super::work::{KEYS, Work};
@@ -24,27 +20,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::{Error, RawClient, ScanOptions};
 
-/// What became of a copy of a write.
+/// The result of one attempt of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It took effect.
+    /// The attempt took effect.
     Done,
-    /// It never will.
+    /// The attempt will never take effect.
     NotDone,
-    /// Nobody knows.
     Unknown,
 }
 
-/// Writes under way.
+/// Records the attempts of a session's in-flight writes.
 #[derive(Clone)]
 pub struct Copies {
     history: Arc<Mutex<History>>,
-    /// Their numbers in the history.
+    /// The history indexes of the in-flight operations.
     open: Arc<Mutex<Vec<usize>>>,
 }
 
 impl Copies {
-    /// None yet.
     pub fn new(history: Arc<Mutex<History>>) -> Self {
         Self {
             history,
@@ -52,8 +46,8 @@ impl Copies {
         }
     }
 
-    /// The fate of a copy sent at `sent`, for the key that ends `command` (a key as commands carry it). A batch
-    /// may be done for this key although its call goes on, and ends unknown.
+    /// Records the result of an attempt for the key `command`, which has its wire prefix. One key
+    /// of a batch may be done even if the whole call later ends as unknown.
     pub fn answered(&self, command: &[u8], (sent, now): (u64, u64), fate: Fate) {
         let mut history = self.history.lock();
         for number in self.open.lock().iter() {
@@ -70,14 +64,13 @@ impl Copies {
     }
 }
 
-/// Part of the keys, walked through in one direction.
+/// The parameters of a scan.
 #[derive(Clone, Copy, Debug)]
 pub struct Scan {
-    /// First key.
+    /// The inclusive start key.
     pub start: &'static str,
-    /// Key after the last; empty: all.
+    /// The exclusive end key, or empty for no bound.
     pub end: &'static str,
-    /// How.
     pub options: ScanOptions,
 }
 
@@ -95,7 +88,7 @@ pub struct Session {
 }
 
 impl Work {
-    /// Connects, as often as it takes.
+    /// Connects, retrying until it succeeds.
     pub async fn session(&self) -> Session {
         let copies = Copies::new(self.history.clone());
         let runtime = || SimulatedRuntime {
@@ -112,7 +105,7 @@ impl Work {
 }
 
 impl Session {
-    /// One operation; what it found at the key, if it looked.
+    /// Executes one operation, and returns the value that it read, if it read one.
     pub async fn perform(&self, key: &'static str, kind: Kind) -> Option<Option<Bytes>> {
         let raw = &self.raw;
         let numbers = self.begin([(key, kind.clone())]);
@@ -144,7 +137,7 @@ impl Session {
         found
     }
 
-    /// The values of several keys.
+    /// Reads several keys.
     pub async fn batch_get(&self, keys: &[&'static str]) {
         let numbers = self.begin(keys.iter().map(|key| (*key, Kind::Get)));
         let found = self.raw.batch_get(keys.iter().copied()).await;
@@ -152,7 +145,7 @@ impl Session {
         self.end(&numbers, found);
     }
 
-    /// A new value for each of several keys.
+    /// Writes a unique value to each key.
     pub async fn batch_put(&self, keys: &[&'static str]) {
         let value = |key: &&'static str| (*key, self.work.history.lock().value());
         let pairs: Vec<_> = keys.iter().map(value).collect();
@@ -162,14 +155,14 @@ impl Session {
         self.end(&numbers, done.map(|()| vec![Outcome::Done; keys.len()]));
     }
 
-    /// No value for several keys.
+    /// Deletes several keys.
     pub async fn batch_delete(&self, keys: &[&'static str]) {
         let numbers = self.begin(keys.iter().map(|key| (*key, Kind::Delete)));
         let done = self.raw.batch_delete(keys.iter().copied()).await;
         self.end(&numbers, done.map(|()| vec![Outcome::Done; keys.len()]));
     }
 
-    /// What is in a range.
+    /// Scans a range.
     pub async fn scan(&self, scan: Scan) {
         let mut keys = KEYS;
         keys.sort_unstable();
@@ -190,7 +183,7 @@ impl Session {
             let mut outcomes = Vec::new();
             for key in &keys {
                 if full && pairs.peek().is_none() {
-                    // Never looked at.
+                    // The limit ended the scan before this key.
                     outcomes.push(Outcome::Unknown);
                     continue;
                 }
@@ -201,7 +194,7 @@ impl Session {
                 });
             }
             if let Some(pair) = pairs.next() {
-                let law = format!("a scan shows {pair:?}, which is out of place: {scan:?}");
+                let law = format!("a scan returns {pair:?} out of order or range: {scan:?}");
                 self.work.scheduler.lock().violated(law);
             }
             outcomes
@@ -256,10 +249,11 @@ impl Session {
                 Err(Error::OutcomeUnknown { .. }) => {}
                 Err(error @ Error::Unavailable { .. }) => {
                     if !operation.copies.is_empty() || operation.outcome == Outcome::Done {
-                        let law = format!("{error}, but a copy of the write is done or at large");
+                        let law = format!("{error}, but a copy of the write may have taken effect");
                         scheduler.violated(law);
                     }
-                    // Not done: as if it had never been called.
+                    // The checker ignores a get with an unknown outcome, so this drops the
+                    // operation.
                     operation.kind = Kind::Get;
                     history.failed += 1;
                 }

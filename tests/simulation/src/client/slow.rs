@@ -1,8 +1,5 @@
-//! Clients that commit in two phases, as published ones do, and somebody who reads between them.
-//!
-//! *Place*: [`crate::run`] starts them in some seeds.
-//!
-//! *Next stop*: [`super::foreign`].
+//! A workload for some seeds: classic 2PC, as upstream clients use it, with a read between prewrite
+//! and commit.
 
 use super::foreign::{put, stored};
 use super::work::Work;
@@ -10,25 +7,24 @@ use bytes::Bytes;
 use yadkv_client::TransactionClient;
 use yadkv_proto::kvrpcpb::{CommitRequest, CommitResponse, PrewriteRequest, PrewriteResponse};
 
-/// Longer than such a commit takes, mostly.
+/// Longer than most of these commits take.
 const ALIVE_TTL_MS: u64 = 2000;
-/// The key of transactions in two phases.
 const PHASED: &str = "phased/c";
 
 impl Work {
-    /// One transaction after the other until the history says stop.
+    /// Runs transactions until the workload is stopped.
     pub async fn commits_late(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
             let pause = self.random.between(100, 2000);
             self.sleep(pause).await;
-            // What does not succeed is left to the next one.
+            // An attempt that hits a fault is abandoned.
             let _ = self.commit_late(&client).await;
         }
         self.history.lock().working -= 1;
     }
 
-    /// A transaction in two phases, with somebody who reads between them: it is committed after that, or not at all.
+    /// Checks that a transaction does not commit below a reader that has read past its lock.
     async fn commit_late(&self, client: &TransactionClient) -> Option<()> {
         let header = self.header().await?;
         let (key, start_version) = (stored(PHASED), self.now(&header).await?);
@@ -39,7 +35,7 @@ impl Work {
             start_version,
             lock_ttl: ALIVE_TTL_MS,
             txn_size: 1,
-            // Pushed further by whoever reads later.
+            // Later readers push this forward.
             min_commit_ts: start_version + 1,
             ..Default::default()
         };
@@ -56,14 +52,14 @@ impl Work {
             self.commit(&key, start_version, commit_version).await?;
         } else if found != Some(start_version) {
             let law = format!(
-                "{PHASED} was read as by {found:?}, although {start_version} was committed before, at {commit_version}"
+                "{PHASED} was read with the value of {found:?}, although {start_version} was committed before, at {commit_version}"
             );
             self.scheduler.lock().violated(law);
         }
         Some(())
     }
 
-    /// Commits a transaction at one key; whether that is done.
+    /// Commits one key and returns whether the store accepted the commit.
     async fn commit(&self, key: &Bytes, start_version: u64, commit_version: u64) -> Option<bool> {
         let request = |context| CommitRequest {
             context,
@@ -78,7 +74,7 @@ impl Work {
     }
 }
 
-/// Who wrote a value.
+/// Returns the `start_ts` of the transaction that wrote a value.
 fn by(value: Option<&Bytes>) -> Option<u64> {
     std::str::from_utf8(value?).ok()?.parse().ok()
 }

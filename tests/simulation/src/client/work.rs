@@ -1,13 +1,6 @@
-//! What simulated clients do: random operations on few keys, and timestamps.
+//! The raw KV workload, with random operations on a few keys, and the timestamp workload.
 //!
-//! *Place*: [`crate::run`] and the scenarios start it; it calls [`super::session`].
-//!
-//! *Kinds of clients*: by number, V1 or V2, quick to ask elsewhere or patient, repeating lost writes or not; some
-//! workers only read.
-//!
-//! *Invariants*: every written value is new; a compare-and-swap expects only what was read before.
-//!
-//! *Next stop*: [`super::session`].
+//! Every written value is unique, and a compare-and-swap expects only a value that was read before.
 
 use super::runtime::SimulatedRuntime;
 use super::session::{Scan, Session};
@@ -23,32 +16,29 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::{Api, Client, Error, Options, ScanOptions};
 
-/// Keys of each space: few, so that clients meet.
+/// The keys of each key space. There are few, so that clients contend.
 pub const KEYS: [&str; 6] = ["b", "q", "a", "h", "i", "p"];
 
-/// Borders of scans; empty is infinity.
+/// Scan bounds. An empty one is unbounded.
 const BORDERS: [&str; 5] = ["", "b", "h", "m", "p"];
 
-/// A worker of a client.
+/// One concurrent task of a simulated client.
 #[derive(Clone)]
 pub struct Work {
-    /// Where everything happens.
     pub scheduler: Shared,
-    /// What was done.
     pub history: Arc<Mutex<History>>,
-    /// Number of the client.
+    /// The client's number.
     pub client: usize,
-    /// Whether it speaks API V2.
+    /// True if the client uses API V2.
     pub v2: bool,
-    /// Whether it only reads: nothing but a failed read then sends it to another store.
+    /// True if the task only reads, so that only a failed read can redirect it to another store.
     pub reads_only: bool,
-    /// Whether it sends a put or delete again that got no answer.
+    /// True if the client resends a put or delete that got no response.
     pub repeats: bool,
-    /// What it chooses by.
     pub random: Random,
 }
 
-/// What to do next.
+/// A generated operation.
 enum Call {
     One(&'static str, Kind),
     BatchGet(Vec<&'static str>),
@@ -74,7 +64,8 @@ impl Work {
         let options = Options {
             api: if self.v2 { Api::default() } else { Api::V1 },
             timeout: Duration::from_secs(6),
-            // Some wait for a slow answer, some have long gone to the next leader.
+            // Some clients wait for a slow response, while others have already moved on to the next
+            // leader.
             attempt_timeout: Duration::from_millis(if self.client < 2 { 500 } else { 3000 }),
             repeat_lost_writes: self.repeats,
             ..Options::default()
@@ -90,12 +81,11 @@ impl Work {
         }
     }
 
-    /// Some time passes.
     pub(super) async fn sleep(&self, ms: u64) {
         sleep(&self.scheduler, self.machine(), Duration::from_millis(ms)).await;
     }
 
-    /// Random operations until the history says stop.
+    /// Runs random operations until the workload is stopped.
     pub async fn operations(mut self) {
         let session = self.session().await;
         let mut known: BTreeMap<&str, Option<Bytes>> = BTreeMap::new();
@@ -114,7 +104,7 @@ impl Work {
         self.history.lock().working -= 1;
     }
 
-    /// Timestamps until the history says stop.
+    /// Fetches and checks timestamps until the workload is stopped.
     pub async fn timestamps(mut self) {
         let client = self.connect(|| self.runtime()).await;
         while !self.history.lock().stop {
@@ -139,7 +129,7 @@ impl Work {
 
     fn choose(&mut self, known: &BTreeMap<&str, Option<Bytes>>) -> (Call, u64) {
         let random = &mut self.random;
-        // Half of the work meets on two keys.
+        // Half of the operations contend on two keys.
         let keys = if random.chance(500) {
             &KEYS[..2]
         } else {

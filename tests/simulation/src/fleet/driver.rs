@@ -1,8 +1,4 @@
-//! One real placement driver, alone in its group, over disks in memory.
-//!
-//! *Place*: [`super::Fleet`] gives it calls and ticks; answers and operators come back as plain values.
-//!
-//! *Next stop*: `yadkv_placement_core::Member`.
+//! Drives a real single-member PD on in-memory disks, synchronously, for [`super::Fleet`].
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -16,11 +12,11 @@ use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::pdpb::RegionHeartbeatResponse;
 use yadkv_proto::time::{Moment, Now};
 
-/// Wall clock at the start, milliseconds since the epoch.
+/// The wall clock at the start, in Unix milliseconds.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 const CACHE_BYTES: usize = 1 << 20;
 
-/// The member, its disks and what it has answered.
+/// A PD member with its disks and responses.
 pub(super) struct Driver {
     member: Member,
     config: Config,
@@ -55,7 +51,7 @@ impl Driver {
         }
     }
 
-    /// Another process takes over, which knows only what is on the disks.
+    /// Restarts the member from its disks.
     pub(super) fn restart(&mut self, now_ms: u64) {
         self.config.boot_id += 1;
         self.member = open(&self.config, &self.kv, &self.log, Start::Restart, now_ms);
@@ -69,7 +65,8 @@ impl Driver {
         self.turn(now_ms);
     }
 
-    /// Asks, and gives what was answered at once; heartbeats that have to wait are answered never, as far as stores go.
+    /// Sends a request and returns an immediate response. A deferred response, as some heartbeats
+    /// get, is dropped.
     pub(super) fn ask(&mut self, request: impl Into<PdRequest>, now_ms: u64) -> Option<PdResponse> {
         let answers = self.answers.clone();
         answers.lock().clear();
@@ -91,10 +88,14 @@ impl Driver {
         outcome.lock().clone()
     }
 
-    /// The loop that servers run, on disks that take no time.
+    /// Runs the server's Ready loop with instantaneous disks.
     fn turn(&mut self, now_ms: u64) {
         while self.member.pending() {
-            let Some(mut round) = self.member.round(at(now_ms)).expect("the member goes on") else {
+            let Some(mut round) = self
+                .member
+                .round(at(now_ms))
+                .expect("the member does not fail")
+            else {
                 continue;
             };
             let batch = std::mem::take(&mut round.batch);
@@ -105,7 +106,7 @@ impl Driver {
             }
             self.member
                 .persisted(round, at(now_ms))
-                .expect("the member goes on");
+                .expect("the member does not fail");
         }
         if let Some(index) = self.member.flush(at(now_ms)) {
             self.kv.sync().expect("memory engines do not fail");
@@ -113,7 +114,7 @@ impl Driver {
         }
     }
 
-    /// New operators, for the leaders of their regions.
+    /// Takes the new operators that PD pushes to region leaders.
     pub(super) fn pushes(&mut self) -> Vec<RegionHeartbeatResponse> {
         let pushes = self.member.pushes();
         pushes.into_iter().map(|(_, response)| response).collect()

@@ -1,18 +1,10 @@
-//! A fleet in one process: a real placement driver with hundreds of stores and thousands of regions that are made up.
+//! A scheduling simulator: a real PD with hundreds of mock stores and thousands of regions. Use
+//! `yadkv-simulation fleet` to evaluate any change to balancing; small fleets also run in the
+//! tests.
 //!
-//! *Place*: `yadkv-simulation fleet SCENARIO`; small ones run with the tests. Nothing about balancing is tuned without it.
-//!
-//! *Types to know*: [`Fleet`], time and what happens in it; [`scenario::Scenario`], what is done to it; [`Report`], what
-//! that cost.
-//!
-//! ```text
-//! regions are rows ──reports, in turn──▶ placement driver ──operators──▶ done after a modelled time ──▶ report
-//! ```
-//!
-//! *Invariants*: the same scenario is the same run. A copy takes its size over the share of the bandwidth that is free at
-//! both stores; anything else takes [`STEP_MS`].
-//!
-//! *Next stop*: [`scenario`].
+//! A [`Fleet`] sends PD the heartbeats of its regions, and executes operators after a modelled
+//! delay. A snapshot takes its size divided by its share of both stores' bandwidth, and any other
+//! step takes [`STEP_MS`]. Each [`scenario::Scenario`] is deterministic and produces a [`Report`].
 
 mod driver;
 pub mod scenario;
@@ -33,52 +25,53 @@ use yadkv_proto::pdpb::{
 };
 use yadkv_proto::work::Counts;
 
-/// How long a store takes for a step that copies nothing.
+/// The duration of an operator step that copies no data.
 const STEP_MS: u64 = 50;
-/// How long a region has no leader after its store died.
+/// The time that a region is leaderless after its leader's store dies.
 const ELECTION_MS: u64 = 2000;
-/// Time between two reports of a region, and of a store.
+/// The region heartbeat interval.
 const REPORT_MS: u64 = 60_000;
 const BEAT_MS: u64 = 3000;
 const TICK_MS: u64 = 100;
-/// Time over which leaders count at least.
+/// The minimum interval over which a leader reports load.
 const COUNT_MS: u64 = 5000;
-/// What a store sends or receives in a millisecond.
+/// A store's snapshot bandwidth per millisecond.
 const BYTES_A_MS: u64 = 100 * MIB / 1000;
 const MIB: u64 = 1 << 20;
 const ZONES: u64 = 3;
-/// Requests in a second to a region of which there is one in [`HOT`], and to any other: one half goes to each kind.
+/// The gets per second of a hot region. One region in [`HOT`] is hot, so hot regions get half of
+/// the load.
 const HOT_GETS: u64 = 10_000;
 const GETS: u64 = HOT_GETS / HOT;
 const HOT: u64 = 100;
-/// Parts that each first region is cut into, where there would be too many of them.
+/// In a large fleet, each bootstrap region is split into this many regions.
 const PARTS: u64 = 3;
 const FIRST_REGIONS_MAX: u64 = 4000;
 
-/// A made-up store.
+/// A mock store.
 #[derive(Clone, Debug)]
 struct Machine {
     zone: u64,
     capacity: u64,
     lives: bool,
-    /// Bytes of all replicas, and how many copies touch it.
+    /// The total size of the store's replicas.
     used: u64,
     copies: u64,
     started: u32,
 }
 
-/// A made-up region.
+/// A mock region.
 #[derive(Clone, Debug)]
 struct Row {
     region: Region,
     leader: Peer,
     term: u64,
     bytes: u64,
-    /// Peers that have no data yet.
+    /// Peers that are still waiting for their snapshot.
     empty: BTreeSet<u64>,
-    /// Stores that had a replica once.
+    /// Stores from which a replica was removed.
     left: BTreeSet<u64>,
-    /// Since when its leader counts requests.
+    /// The start of the current load interval.
     counted_ms: u64,
 }
 
@@ -86,25 +79,25 @@ struct Row {
 enum Event {
     Beat(u64),
     Report(u64),
-    /// A region's leader does what it was asked at this place of [`Fleet::asked`].
+    /// A leader executes the operator step at this index of [`Fleet::asked`].
     Do(usize),
-    /// A peer of a region has its data, which came from this store.
+    /// A snapshot has arrived: region, peer and source store.
     Copied(u64, u64, u64),
     Elect(u64),
 }
 
-/// What happened since somebody began to count.
+/// Counters since the start of the scenario.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counted {
     copies: u64,
     bytes: u64,
     back: u64,
     transfers: u64,
-    /// When the last of them was.
+    /// The time of the last snapshot or leader transfer.
     last_ms: u64,
 }
 
-/// Time, stores and regions.
+/// A PD with mock stores and regions in virtual time.
 pub struct Fleet {
     now_ms: u64,
     pd: Driver,
@@ -113,39 +106,38 @@ pub struct Fleet {
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     sent: u64,
     asked: Vec<RegionHeartbeatResponse>,
-    /// Which regions are hot; 0: nobody asks for anything.
+    /// The seed that selects the hot regions, or 0 for no load.
     heat: u64,
     counted: Counted,
-    /// What went against a law.
+    /// The first invariant violation.
     wrong: Option<String>,
 }
 
-/// What a scenario came to.
+/// The result of a scenario.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Its name.
     pub name: String,
-    /// From the event until the last move, seconds.
+    /// The time from the start of the scenario to the last move.
     pub seconds: f64,
-    /// Copies that were made, and their bytes against the least that could have done.
+    /// The number of snapshots.
     pub copies: u64,
-    /// See `copies`.
+    /// The copied bytes relative to the minimum needed.
     pub surplus: f64,
-    /// Copies to stores that had the region before.
+    /// Snapshots to stores that had the region before.
     pub back: u64,
-    /// Transfers of leaders.
+    /// The number of leader transfers.
     pub transfers: u64,
-    /// Moves in the five minutes after the last one.
+    /// Moves in the five minutes after the fleet had settled.
     pub after: u64,
-    /// How far the fullest and the emptiest store are from their shares, data and leaders.
+    /// The lowest and highest relative deviation of a store's data from its share.
     pub data: (f64, f64),
-    /// See `data`.
+    /// The same deviations for leader counts.
     pub leaders: (f64, f64),
-    /// Likewise of requests; none if there were no.
+    /// The same deviations for load, if there was any.
     pub load: Option<(f64, f64)>,
-    /// Regions that have not as many replicas as they should, or two in one zone without need.
+    /// Regions with the wrong number of replicas, or avoidably two in one zone.
     pub faults: usize,
-    /// What went against a law.
+    /// The first invariant violation.
     pub wrong: Option<String>,
 }
 
@@ -155,8 +147,8 @@ impl fmt::Display for Report {
             |(low, high): (f64, f64)| format!("{:+.1} to {:+.1} %", 100.0 * low, 100.0 * high);
         write!(
             f,
-            "{:<8} {:>6.0} s, {} copies ({:.2} x the least bytes, {} back), {} transfers, {} moves after; data {}, leaders {}, \
-             {} regions at fault",
+            "{:<8} {:>6.0} s, {} copies ({:.2} x the minimum bytes, {} back), {} transfers, {} moves after; data {}, leaders {}, \
+             {} misplaced regions",
             self.name,
             self.seconds,
             self.copies,
@@ -173,11 +165,11 @@ impl fmt::Display for Report {
         }
         self.wrong
             .as_ref()
-            .map_or(Ok(()), |wrong| write!(f, "; WRONG: {wrong}"))
+            .map_or(Ok(()), |wrong| write!(f, "; VIOLATION: {wrong}"))
     }
 }
 
-/// A number that looks like chance, and is the same every time.
+/// Hashes a number with SplitMix64.
 fn mix(number: u64) -> u64 {
     let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -201,7 +193,8 @@ fn border(number: u64, count: u64) -> bytes::Bytes {
 }
 
 impl Fleet {
-    /// So many stores in three zones, and so many regions of 8 to 256 MiB, a replica in each zone, spread evenly.
+    /// Creates stores in three zones, and evenly spread regions of 8 to 256 MiB with one replica
+    /// per zone.
     pub fn new(stores: u64, regions: u64) -> Self {
         let url = "http://pd:2379".to_owned();
         let member = MemberAddress {
@@ -255,7 +248,7 @@ impl Fleet {
             .push(Reverse((self.now_ms + ms, self.sent, event)));
     }
 
-    /// Ids in a row.
+    /// Allocates consecutive ids and returns the first.
     fn ids(&mut self, count: u64) -> u64 {
         loop {
             let request = pdpb::AllocIdRequest {
@@ -269,7 +262,7 @@ impl Fleet {
         }
     }
 
-    /// A new store.
+    /// Registers a new store and returns its id.
     pub fn join(&mut self, zone: u64, capacity: u64) -> u64 {
         let id = self.ids(1);
         let label = |key: &str, value: String| StoreLabel {
@@ -300,7 +293,7 @@ impl Fleet {
         id
     }
 
-    /// Cuts the first regions, and says that they are everywhere.
+    /// Splits the bootstrap regions and spreads their replicas over all stores.
     fn place(&mut self, parts: u64) {
         let first: Vec<Region> = {
             let regions = self.pd.member().cluster().regions();
@@ -317,7 +310,7 @@ impl Fleet {
         let mut next = self.ids(first.len() as u64 * parts * (ZONES + 1));
         let mut number = 0;
         for old in first {
-            // The regions above all borders are the cluster's own.
+            // PD's own fixed regions, above the numeric boundaries, are not split.
             let cut = old.start_key.is_empty() || old.start_key.iter().all(u8::is_ascii_digit);
             let cut = cut && old.end_key.iter().all(u8::is_ascii_digit) && !old.end_key.is_empty();
             let begin = std::str::from_utf8(&old.start_key)
@@ -388,7 +381,7 @@ impl Fleet {
         self.after(mix(id) % 1000, Event::Report(id));
     }
 
-    /// Time passes.
+    /// Advances virtual time.
     pub fn pass(&mut self, ms: u64) {
         let end = self.now_ms + ms;
         while self.now_ms < end {
@@ -451,7 +444,7 @@ impl Fleet {
         self.stores.get(&store).is_some_and(|store| store.lives)
     }
 
-    /// What a region has to read in a second.
+    /// Returns a region's gets per second.
     fn gets(&self, id: u64) -> u64 {
         match (self.heat, mix(id ^ mix(self.heat)) % HOT) {
             (0, _) => 0,
@@ -460,7 +453,7 @@ impl Fleet {
         }
     }
 
-    /// Requests that a region's leader has counted since it said so last: in each minute a tenth more or less.
+    /// Returns a region's request counts since its last report, with ±10 % of noise.
     fn counts(&mut self, id: u64) -> Option<(Counts, Duration)> {
         let gets = self.gets(id);
         let (now_ms, row) = (self.now_ms, self.regions.get_mut(&id)?);
@@ -531,7 +524,7 @@ impl Fleet {
         let Some(row) = self.regions.get_mut(&id) else {
             return;
         };
-        // A leader that was asked twice does it once.
+        // Ignore a step that is stale or was already executed.
         if row.region.region_epoch != asked.region_epoch
             || asked
                 .target_peer
@@ -673,7 +666,7 @@ impl Fleet {
         self.report(id);
     }
 
-    /// A store dies, or comes back.
+    /// Kills a store and schedules elections for the regions that it leads.
     fn kill(&mut self, id: u64) {
         if let Some(store) = self.stores.get_mut(&id) {
             store.lives = false;
@@ -699,7 +692,7 @@ impl Fleet {
         let order = Order::Store(StoreId(id), StoreOrder::Remove);
         if let Err(refusal) = self.pd.order(order, self.now_ms) {
             self.wrong
-                .get_or_insert(format!("store {id} cannot leave: {refusal}"));
+                .get_or_insert(format!("removing store {id} failed: {refusal}"));
         }
     }
 }

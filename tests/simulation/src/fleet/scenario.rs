@@ -1,42 +1,39 @@
-//! What is done to a fleet, and what that may cost.
-//!
-//! *Next stop*: [`super::Fleet`].
+//! The scenarios of the scheduling simulator, and the metrics that rate PD's response.
 
 use super::{Counted, Fleet, Report, ZONES};
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::metapb::PeerRole;
 
-/// A fleet has come to rest when nothing was done for so long.
+/// A fleet has settled when no operator has run for this long.
 const REST_MS: u64 = 70_000;
 const AFTER_MS: u64 = 300_000;
-/// How long the same regions are hot.
+/// The time after which other regions become hot.
 const HEAT_MS: u64 = 600_000;
-/// It never comes to rest.
+/// A fleet that has not settled after this time fails.
 const END_MS: u64 = 4 * 3_600_000;
 
-/// What happens.
+/// A change to which PD must respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
-    /// One store in eight more.
+    /// The number of stores grows by an eighth.
     Join,
-    /// One in ten leaves.
+    /// A tenth of the stores are decommissioned.
     Drain,
-    /// One store dies for good.
+    /// One store fails permanently.
     Loss,
-    /// A whole zone dies for good.
+    /// A whole zone fails permanently.
     Zone,
-    /// Stores with disks of one to eight times the size join.
+    /// Stores join whose capacities differ by up to a factor of eight.
     Skew,
-    /// A store comes and goes every 40 s for ten minutes.
+    /// A store fails and returns every 40 s for ten minutes.
     Flap,
-    /// Stores join, and the placement driver starts anew in the middle.
+    /// Stores join, and PD restarts during the rebalancing.
     Office,
-    /// One region in a hundred gets half of all requests; ten minutes later it is others.
+    /// One region in a hundred gets half of the load, and the hot set changes after ten minutes.
     Hot,
 }
 
 impl Scenario {
-    /// All of them.
     pub const ALL: [Self; 8] = [
         Self::Join,
         Self::Drain,
@@ -48,7 +45,7 @@ impl Scenario {
         Self::Hot,
     ];
 
-    /// What it is called.
+    /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Join => "join",
@@ -62,15 +59,14 @@ impl Scenario {
         }
     }
 
-    /// By its name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|one| one.name() == name)
     }
 
-    /// Lets it happen to a fleet of so many stores and regions.
+    /// Runs the scenario on a new fleet.
     pub fn run(self, stores: u64, regions: u64) -> Report {
         let mut fleet = Fleet::new(stores, regions);
-        // What was spread by hand is not quite even.
+        // The initial placement is not perfectly balanced.
         fleet.rest();
         let begun = fleet.now_ms;
         fleet.counted = Counted::default();
@@ -148,7 +144,7 @@ impl Scenario {
 }
 
 impl Fleet {
-    /// Waits until nothing is done any more.
+    /// Runs until PD stops scheduling.
     fn rest(&mut self) {
         let begun = self.now_ms;
         let mut quiet_since = self.now_ms;
@@ -162,14 +158,14 @@ impl Fleet {
                 let running = running
                     .first()
                     .map(|one| (one.region.0, &one.reason, one.step()));
-                let wrong = format!("it does not come to rest: {running:?}");
+                let wrong = format!("scheduling does not settle: {running:?}");
                 self.wrong.get_or_insert(wrong);
                 return;
             }
         }
     }
 
-    /// Stores that are to have a share, with their weights.
+    /// Returns the zone and capacity of each store that should hold data.
     fn sharing(&self) -> BTreeMap<u64, (u64, f64)> {
         let cluster = self.pd.member().cluster();
         let stays = |id: &u64| {
@@ -185,8 +181,8 @@ impl Fleet {
             .collect()
     }
 
-    /// The share of each store in what `has` gives for all of them: of its own zone, as long as each zone has as many replicas as
-    /// the others, else of all.
+    /// Returns each store's fair share of the total in `has`. With `by_zone`, and while all zones
+    /// exist, shares are computed within each zone.
     fn shares(
         &self,
         has: &BTreeMap<u64, f64>,
@@ -207,7 +203,7 @@ impl Fleet {
         sharing.iter().map(share).collect()
     }
 
-    /// Bytes that stores lack to their shares: nobody can even the fleet out with less.
+    /// Returns the minimum bytes that must be copied to balance the fleet.
     fn least(&self) -> f64 {
         let used = self
             .stores
@@ -221,7 +217,7 @@ impl Fleet {
             .sum()
     }
 
-    /// How far the emptiest and the fullest store are from their shares.
+    /// Returns the lowest and highest relative deviation of a store from its share.
     fn deviation(&self, mass: impl Fn(&super::Row) -> f64, data: bool) -> (f64, f64) {
         let mut has: BTreeMap<u64, f64> = self.sharing().keys().map(|id| (*id, 0.0)).collect();
         for row in self.regions.values() {
@@ -239,7 +235,7 @@ impl Fleet {
         })
     }
 
-    /// Regions with other than three voters that live, or with two in one zone while there are three zones.
+    /// Counts regions that lack exactly three live voters, or use fewer zones than they could.
     fn faults(&self) -> usize {
         let sharing = self.sharing();
         let zones: BTreeSet<u64> = sharing.values().map(|(zone, _)| *zone).collect();

@@ -1,8 +1,4 @@
-//! Small plans of faults that belong together.
-//!
-//! *Place*: [`World::strike`] chooses one; each part is an [`Action`] that also happens alone.
-//!
-//! *Next stop*: [`super::members`].
+//! Compound faults: timed sequences of [`Action`]s that each aim at one race.
 
 use super::{Action, BORDERS};
 use crate::client::insider::Deed;
@@ -11,7 +7,8 @@ use crate::world::World;
 use std::time::Duration;
 
 impl World {
-    /// Two stores lose each other; the third, which hears both, restarts at once, again and again.
+    /// Partitions two stores from each other while the third, which reaches both, restarts
+    /// repeatedly.
     pub(super) fn ambush_restarted_voter(&mut self) {
         let [one, other, voter] = self.three();
         let time = self.millis(2500, 4500);
@@ -28,7 +25,8 @@ impl World {
         }
     }
 
-    /// Two stores lose each other while the third is down; when it comes back and votes, its power goes.
+    /// Partitions two stores while the third is down. That store loses power when it returns and
+    /// votes.
     pub(super) fn ambush_vote(&mut self) {
         let [one, other, voter] = self.three();
         let time = self.millis(5000, 7000);
@@ -42,7 +40,7 @@ impl World {
         self.later(down + Duration::from_millis(50), Action::Trap(voter));
     }
 
-    /// Transfers are ordered, the orders are held back; meanwhile the old leader loses its peers.
+    /// Starts leader transfers, delays their `MsgTimeoutNow`, and isolates the old leader.
     pub(super) fn ambush_transfer(&mut self) {
         let [from, to, _] = self.three();
         self.at_once(Action::HoldTransfers(Duration::from_millis(30)));
@@ -51,7 +49,8 @@ impl World {
         self.later(start, Action::Isolate(Machine::Store(from), time));
     }
 
-    /// A leader hands over and hears no other store any more: for about a second it takes itself for the leader beside the next one.
+    /// Transfers leadership away from a store that receives nothing, so that it remains a stale
+    /// leader for about a second.
     pub(super) fn ambush_deaf_leader(&mut self) {
         let [from, to, _] = self.three();
         let (deaf, time) = (Machine::Store(from), self.millis(800, 1500));
@@ -61,7 +60,7 @@ impl World {
         self.transfer_all(from, to);
     }
 
-    /// A store is to hand over all that it leads.
+    /// Transfers all leaders of one store to another.
     fn transfer_all(&mut self, from: usize, to: usize) {
         for region in self.regions() {
             if self.leader(region) == Some(from) {
@@ -70,7 +69,7 @@ impl World {
         }
     }
 
-    /// What a leader has judged of transactions is held back while another one leads; then it leads again.
+    /// Delays a leader's evaluated transaction commands while leadership moves away and back.
     pub(super) fn ambush_verdicts(&mut self) {
         let [store, other, _] = self.three();
         let time = self.millis(500, 1300);
@@ -84,12 +83,13 @@ impl World {
         }
     }
 
-    /// All logs wait for their disks, and messages come twice; then the power goes. What was said too early is nowhere.
+    /// Slows all log syncs and duplicates messages, then cuts the power. Anything acknowledged too
+    /// early is lost.
     pub(super) fn ambush_logs(&mut self) {
         let at = self.millis(200, 2000);
         self.at_once(Action::Noise(20, 500, 100, at));
         for store in 0..self.stores.len() {
-            // Less than a store waits for before it falls silent.
+            // Keep the delay below the point at which a worker blocks on a stalled sync.
             let stall = self.millis(20, 45);
             self.at_once(Action::SlowDisk(Machine::Store(store), stall, at));
         }
@@ -99,8 +99,8 @@ impl World {
         }
     }
 
-    /// A store's log disk hangs and it loses its peers: its worker stands still, others lead what its readers
-    /// still show to clients.
+    /// Stalls a store's log disk and isolates it, so that its read threads keep running while other
+    /// stores take over.
     pub(super) fn ambush_reader(&mut self) {
         let [store, ..] = self.three();
         let (stall, time) = (self.millis(1500, 4000), self.millis(2500, 4500));
@@ -114,8 +114,8 @@ impl World {
         self.later(start, Action::Isolate(Machine::Store(store), time));
     }
 
-    /// A store is gone; clients ask the others before those know whether they lead, and whoever leads next is
-    /// behind with applying.
+    /// Takes a leader down while the other stores apply slowly, so that clients reach a new leader
+    /// that is behind.
     pub(super) fn ambush_new_leader(&mut self) {
         let regions = self.regions();
         let region = self.below(regions.len() as u64) as usize;
@@ -137,8 +137,7 @@ impl World {
         );
     }
 
-    /// A region is cut while its leader, or another, is behind with applying; then the power goes, or somebody is cut
-    /// off.
+    /// Splits regions while some stores apply slowly, then cuts the power or isolates a store.
     pub(super) fn ambush_split(&mut self) {
         let time = self.millis(1800, 4000);
         for store in 0..self.stores.len() {
@@ -171,8 +170,8 @@ impl World {
         }
     }
 
-    /// A leader proposes a split and stops applying; the others apply it, one of them leads the part that was cut off,
-    /// and somebody writes there while others still ask the old leader.
+    /// Stalls a leader's apply during a split. Clients write to the new region's leader while
+    /// others still use the old one.
     pub(super) fn ambush_unapplied_split(&mut self) {
         let border = [&b"c"[..], b"k", b"q"][self.below(3) as usize];
         let Some((store, _)) = self.leading(border) else {
@@ -195,7 +194,7 @@ impl World {
         }
     }
 
-    /// The clock of the leading placement driver jumps ahead; soon after it is gone.
+    /// Moves the PD leader's clock ahead and takes it down shortly afterwards.
     pub(super) fn ambush_timestamps(&mut self) {
         let Some(leader) = self.pd_leader().map(Machine::Pd) else {
             return;
@@ -214,8 +213,8 @@ impl World {
         );
     }
 
-    /// A store is away until the others have shortened their logs without it; when it is back and is sent everything,
-    /// something happens to it, or to a sender.
+    /// Keeps a store down until it needs snapshots, then crashes it or a sender during the
+    /// transfer.
     pub(super) fn ambush_laggard(&mut self) {
         let [store, other, _] = self.three();
         let away = self.millis(2500, 5000);
@@ -241,8 +240,8 @@ impl World {
         }
     }
 
-    /// A placement driver is away until the others have shortened their logs without it; when it is back and is sent the
-    /// state, something happens to it, or to another one.
+    /// Keeps a PD member down until it needs a snapshot, then crashes it or another member during
+    /// the transfer.
     pub(super) fn ambush_member(&mut self) {
         let pds = self.pds.len() as u64;
         let (pd, other) = (self.below(pds) as usize, self.below(pds) as usize);

@@ -1,20 +1,17 @@
-//! Disks: stretches of data become unreadable, and whole disks are lost.
+//! Disk faults on stores: corrupt SST files and lost disks.
 //!
-//! *Place*: [`World::strike_damage`] and [`World::strike_lost_disk`] plan; [`World::damage`] and [`World::lose_disks`]
-//! carry out, or do nothing.
+//! Corruption is latent until a read finds it, or a compaction does and restarts the process. The
+//! store then reports the affected regions, loses those replicas and deletes the file, after which
+//! it can receive replicas again.
 //!
-//! *Life of damage*: bytes rot, nobody knows → a read meets it, or a merge of tables, at which the process starts itself
-//! again → the store looks, tells, and is rid of its replicas there → the file is swept → replicas may come back.
+//! A lost disk is a power loss after which both engines are empty. A simulated operator repeats
+//! `ctl store remove` until PD accepts it. The machine registers under a new id once its address is
+//! free, and the old store becomes a tombstone when its regions are repaired.
 //!
-//! *Life of a lost disk*: power loss → both disks are empty → somebody orders the placement driver to remove the store, as
-//! `ctl store remove` does, again and again until it takes that → the machine starts under a new id, and registers when
-//! the old one no longer holds its address → the regions get new replicas → the old store is a tombstone.
-//!
-//! *Limits*: three replicas bear the loss of one. So one store at a time has damage or is being replaced, and only if its
-//! regions have a majority without it: one that is short of a replica already is spared. A disk is
-//! lost only while each of its replicas has a majority of whole ones elsewhere, all stores run, and no members change.
-//!
-//! *Next stop*: [`crate::run`].
+//! Three replicas tolerate only one loss. Only one store at a time is therefore corrupt or being
+//! replaced, and only if all its regions have a quorum without it. Losing disks also requires that
+//! all stores are running, that the quorum is caught up, and that no membership change is in
+//! progress.
 
 use super::Action;
 use crate::scheduler::Machine;
@@ -32,23 +29,21 @@ use yadkv_storage_core::raftstore::peer;
 use yadkv_storage_core::region::layout::{RAW, RAW2};
 use yadkv_storage_core::region::records;
 
-/// Where stretches begin and end: keys that clients use, and between them; the last one is behind all.
+/// The bounds of corrupt ranges: workload keys, keys between them, and one after all of them.
 const KEYS: [&str; 12] = [
     "", "a", "b", "c", "h", "i", "k", "n", "p", "q", "r", "\u{7f}",
 ];
-/// In front of the keys of keyspace DEFAULT.
+/// The raw key prefix of keyspace DEFAULT.
 const PREFIX: &str = "r\0\0\0";
-/// Between two orders to remove a store.
+/// The retry interval for removing a store.
 const ORDER_AGAIN: Duration = Duration::from_secs(1);
 
-/// Keys of one table file.
+/// The inclusive key range of a corrupt SST file.
 #[derive(Clone, Copy, Debug)]
 pub struct Stretch {
-    /// Whether they are of API V2.
+    /// True for API V2 keys.
     pub v2: bool,
-    /// The first one.
     pub first: &'static str,
-    /// The last one.
     pub last: &'static str,
 }
 
@@ -68,7 +63,7 @@ impl Stretch {
 }
 
 impl World {
-    /// One store's data rots in one to three places; perhaps it starts again meanwhile, or another one does.
+    /// Corrupts one to three files on one store, sometimes with a power loss of any server.
     pub(super) fn strike_damage(&mut self) {
         let store = self.below(self.stores.len() as u64) as usize;
         let mut at = Duration::ZERO;
@@ -92,7 +87,7 @@ impl World {
     fn any_stretch(&self) -> Stretch {
         let keys = KEYS.len() as u64;
         let (one, length) = match self.below(10) {
-            // A single key, or what lies between two.
+            // A single key, or two adjacent ones.
             0..=4 => (1 + self.below(keys - 2), self.below(2)),
             5..=8 => (self.below(keys), self.below(keys)),
             _ => (0, keys),
@@ -105,7 +100,6 @@ impl World {
         }
     }
 
-    /// A store loses its disks.
     pub(super) fn strike_lost_disk(&mut self) {
         let store = self.below(self.stores.len() as u64) as usize;
         let down = self.millis(50, 3000);
@@ -121,11 +115,12 @@ impl World {
         self.stores[store].kv.rot(file);
     }
 
-    /// Whether each region with a replica on a store has a majority of its voters elsewhere, as far as they exist. One that
-    /// damage elsewhere has cost a replica, and that is not whole again, has none.
+    /// Returns whether every region on a store has a quorum of initialised voters elsewhere. A
+    /// region that is still recovering from earlier corruption does not.
     fn can_spare(&self, store: usize) -> bool {
         let others = || self.stores.iter().filter(|host| host.number != store);
-        // What is down comes back with what it has; a part of a region that it has not cut yet is not among that.
+        // A store that is down returns with its data, which excludes regions from splits that it
+        // has not applied.
         let has_data = |host: &StoreHost, id| {
             let applied = records::load_apply_state(&host.kv, id);
             applied.is_ok_and(|applied| applied.is_some_and(|applied| applied.index.0 > 0))
@@ -154,13 +149,13 @@ impl World {
         })
     }
 
-    /// Whether data of some store is damaged, other than this one's.
+    /// Returns whether any store other than `store` has corrupt data.
     pub(super) fn rots_beside(&self, store: Option<usize>) -> bool {
         let mut others = self.stores.iter().filter(|host| Some(host.number) != store);
         others.any(|host| !host.kv.rotten().is_empty())
     }
 
-    /// A merge of tables meets damage that nobody has met: the engine takes no more writes, the process begins anew.
+    /// Lets a compaction find latent corruption, which stops the engine and restarts the process.
     pub(super) fn merge_tables(&mut self, store: usize) {
         if self.now() < self.strikes_until && self.stores[store].kv.meet_damage() {
             let soon = Duration::from_millis(200);
@@ -168,13 +163,14 @@ impl World {
         }
     }
 
-    /// Whether a store whose disks were lost is not made good for yet.
+    /// Returns whether a store that lost its disks is still being replaced.
     pub fn is_replacing(&self) -> bool {
         let lost: Vec<u64> = self.scheduler.lock().lost_stores.iter().copied().collect();
         lost.into_iter().any(|id| !self.is_buried(id))
     }
 
-    /// Whether every placement driver that runs, and one does, has a tombstone of a store.
+    /// Returns whether at least one PD member is running, and all running members have the store as
+    /// a tombstone.
     pub fn is_buried(&self, store: u64) -> bool {
         let running = self.pds.iter().filter_map(|host| host.process.as_ref());
         let states = running.map(|process| {
@@ -208,7 +204,7 @@ impl World {
         self.follow(down, Action::RemoveStore(record.store_id));
     }
 
-    /// Whether nothing is lost for good with the disks of a store.
+    /// Returns whether the store's disks can be lost without losing data.
     fn can_bear(&self, store: usize) -> bool {
         let down = self.stores.iter().any(|host| host.runs().is_none());
         if down || self.rots_beside(None) || self.is_replacing() {
@@ -222,7 +218,8 @@ impl World {
         peers.all(|peer| self.has_majority_without(peer.id(), store))
     }
 
-    /// Replicas elsewhere of regions that count on a store, which has not cut them yet.
+    /// Returns other stores' replicas of regions that list this store as a member, but whose split
+    /// it has not applied.
     fn uncut(&self, store: usize) -> impl Iterator<Item = &peer::Peer> {
         let here = self.stores[store].runs();
         let counts = move |peer: &&peer::Peer| {
@@ -238,7 +235,7 @@ impl World {
         workers.flat_map(|one| one.worker.peers()).filter(counts)
     }
 
-    /// Whether more than half of a region's voters are whole, and elsewhere.
+    /// Returns whether a region has a quorum of caught-up voters on other stores.
     fn has_majority_without(&self, region: RegionId, store: usize) -> bool {
         let host = |number: usize| {
             let running = self.stores[number].runs()?;
@@ -271,7 +268,7 @@ impl World {
         !changes && elsewhere * 2 > voters.len()
     }
 
-    /// Somebody orders the placement driver to remove a store whose disks were lost, until it does.
+    /// Asks PD to remove a store that lost its disks, and retries until PD accepts.
     pub(super) fn remove_store(&mut self, store: u64) {
         if let Some(leader) = self.pd_leader() {
             let process = self.pds[leader].process.as_ref();

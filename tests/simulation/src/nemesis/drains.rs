@@ -1,10 +1,5 @@
-//! Stores are drained, and used again.
-//!
-//! *Place*: [`World::strike_drain`] plans; [`World::drain`] orders it, as `ctl store drain` and `keep` do.
-//!
-//! *Limits*: the placement driver refuses what would leave fewer stores than replicas.
-//!
-//! *Next stop*: [`crate::run`].
+//! Drains stores and returns them to service, like `ctl store drain` and `keep`. PD rejects a drain
+//! that would leave too few stores.
 
 use super::Action;
 use crate::world::World;
@@ -13,7 +8,7 @@ use yadkv_proto::id::StoreId;
 use yadkv_storage_core::region::records;
 
 impl World {
-    /// The replicas of a store go elsewhere; mostly they may come back soon, else it stays empty to the end.
+    /// Drains a store, and usually returns it to service soon afterwards.
     pub(super) fn strike_drain(&mut self) {
         let store = self.below(self.stores.len() as u64) as usize;
         self.at_once(Action::Drain(store, true));
@@ -23,7 +18,7 @@ impl World {
         }
     }
 
-    /// Somebody orders that a store is emptied, or used again.
+    /// Asks PD to drain a store or, if `away` is false, to keep it.
     pub(super) fn drain(&mut self, store: usize, away: bool) {
         let record = records::store_record(&self.stores[store].kv);
         let (Ok(Some(record)), Some(leader)) = (record, self.pd_leader()) else {

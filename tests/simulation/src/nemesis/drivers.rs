@@ -1,15 +1,11 @@
-//! Placement drivers that lose their directory and return.
+//! PD members that lose their data directory.
 //!
-//! *Place*: [`World::ambush_lost_member`] plans; [`World::lose_member`] carries out, or does nothing.
+//! The member restarts empty after a power loss. Under its old id it has a new incarnation, which
+//! the others reject until a simulated operator readmits it. Alternatively it joins as a new
+//! learner and replaces its former self.
 //!
-//! *Life of a lost directory*: power loss → both disks are empty, of another life → the machine starts under its old id →
-//! the others refuse it → after a while somebody orders the leader to take it in anew, again and again until it is a
-//! member. Or it comes as a new member, learns, and takes the place of the one that it was.
-//!
-//! *Limits*: three members bear the loss of one. So a directory is lost only while all of them run, are members, and have
-//! their lives in the state.
-//!
-//! *Next stop*: [`crate::run`].
+//! Three members tolerate only one loss, so this fault requires that all are running, are admitted
+//! voters, and have their incarnations recorded.
 
 use super::Action;
 use crate::scheduler::Machine;
@@ -19,12 +15,12 @@ use std::time::Duration;
 use yadkv_placement_core::{Member, Order, Standing};
 use yadkv_proto::placementpb::MemberRole;
 
-/// Between two orders to take a member in anew.
+/// The retry interval for replacing a member.
 const ORDER_AGAIN: Duration = Duration::from_secs(1);
 
 impl World {
-    /// One placement driver misses the last entries, the one that has them beside the leader loses its directory, and the
-    /// leader goes: the two that are left must not do without it.
+    /// Isolates one follower, wipes the other and takes the leader down. The two remaining members
+    /// lack committed entries and must not form a quorum.
     pub(super) fn ambush_lost_member(&mut self) {
         let Some(leader) = self.pd_leader() else {
             return;
@@ -48,7 +44,7 @@ impl World {
         );
     }
 
-    /// Carries out what becomes of a placement driver's directory.
+    /// Executes an action on a PD member's data directory.
     pub(super) fn act_on_member(&mut self, action: Action) {
         match action {
             Action::LoseMember(pd, down) => self.lose_member(pd, down),
@@ -74,7 +70,8 @@ impl World {
         }
         let machine = Machine::Pd(pd);
         self.kill(machine, true);
-        // Its own list of members is that of the beginning: once they have changed it has to ask for a newer one.
+        // The member's configuration lists the initial members, so after a membership change it has
+        // to join.
         let changed = self.pds.iter().any(|host| host.id.0 > MEMBERS as u64);
         let as_new = self.chance(500) || changed;
         self.pds[pd].lose_disks(as_new);
@@ -87,10 +84,11 @@ impl World {
         self.follow(down + later, Action::ReplaceMember(pd));
     }
 
-    /// Somebody orders the leader to take a placement driver in anew, until it is a member.
+    /// Asks the leader to readmit or replace a member, and retries until it is a voter.
     fn replace_member(&mut self, pd: usize) {
         let standing = self.member(pd).map(Member::standing);
-        // One that has heard of nobody yet takes itself for a member of a cluster to come.
+        // Before it hears from the others, an empty member believes that it is bootstrapping a new
+        // cluster.
         let knows = self
             .member(pd)
             .is_some_and(|member| member.cluster_id().is_some());

@@ -1,11 +1,8 @@
-//! Regions gain members, exchange them and lose them, while everything else goes wrong.
+//! Random membership changes of regions, sent directly to their leaders, which may reject them.
 //!
-//! *Place*: [`World::strike_members`] plans, [`World::change_members`] tells the leader; what it refuses is not done.
-//!
-//! *Limits*: no region is brought below three voters, since one store may be down at any time. Nobody is made a voter
-//! while a store with lost disks is replaced: one that is not whole yet could be one too many.
-//!
-//! *Next stop*: [`crate::run`].
+//! No region drops below three voters, because one store may be down at any time. No change is made
+//! while a store with lost disks is being replaced, because a voter that has not caught up could
+//! cost the quorum.
 
 use super::Action;
 use crate::scheduler::{Machine, StoreEvent};
@@ -18,28 +15,28 @@ use yadkv_proto::metapb::{Peer, PeerRole, Region};
 use yadkv_proto::pdpb::ChangePeer;
 use yadkv_storage_core::raftstore::message::ConfChangeTask;
 
-/// Voters that stay.
 const VOTERS_MIN: usize = 3;
 
-/// What happens to the members of a region.
+/// A membership change of a region.
 #[derive(Clone, Copy, Debug)]
 pub enum Change {
-    /// A learner on some store without a replica.
+    /// Adds a learner on a store without a replica.
     Learn,
-    /// A learner votes.
+    /// Promotes a learner to voter.
     Promote,
-    /// A learner takes the place of a voter that does not lead.
+    /// Promotes a learner and demotes a follower, using joint consensus.
     Exchange,
-    /// A learner leaves.
+    /// Removes a learner.
     Drop,
-    /// A voter leaves that does not lead.
+    /// Removes a voter other than the leader.
     Remove,
-    /// A joint state is left.
+    /// Leaves the joint configuration.
     Leave,
 }
 
 impl World {
-    /// A replica moves to another store in several steps; now and then the order of steps is another one.
+    /// Moves a replica step by step, sometimes skipping steps or adding a leader transfer or power
+    /// loss.
     pub(super) fn strike_members(&mut self) {
         let regions = self.regions();
         if regions.is_empty() {
@@ -108,7 +105,7 @@ impl World {
         schedule(&mut scheduler, machine, life, Duration::ZERO, event);
     }
 
-    /// The store that leads a region, what it knows of it, and its peer.
+    /// Returns the leader's store, its region descriptor and its peer id.
     fn led(&self, region: u64) -> Option<(usize, Region, u64)> {
         let store = self.leader(region)?;
         let view = self.stores[store].runs()?.directory.get(RegionId(region))?;
@@ -143,7 +140,7 @@ impl World {
         })
     }
 
-    /// A peer, without an id yet, on a store that has none.
+    /// Returns a peer without an id on a random store that has no replica.
     fn new_peer(&self, region: &Region) -> Option<Peer> {
         let mut scheduler = self.scheduler.lock();
         let has = |store: &u64| region.peers.iter().any(|peer| peer.store_id == *store);

@@ -1,12 +1,8 @@
-//! Regions become part of their neighbours, while everything else goes wrong.
+//! Random region merges combined with faults. They are sent directly to the source's leader, which
+//! may reject them.
 //!
-//! *Place*: [`World::strike_merge`] and [`World::ambush_unapplied_merge`] plan, [`World::merge`] tells the leader; what
-//! it refuses is not done.
-//!
-//! *Limits*: only at borders that the simulation cuts at: those of the keyspaces stay, as the placement driver would
-//! see to.
-//!
-//! *Next stop*: [`crate::run`].
+//! Only boundaries that the simulation splits at are merged away. Keyspace boundaries stay, as PD
+//! would ensure.
 
 use super::members::Change;
 use super::{Action, BORDERS};
@@ -21,8 +17,7 @@ use yadkv_proto::metapb::Region;
 use yadkv_storage_core::raftstore::message::MergeTask;
 
 impl World {
-    /// Regions are cut and become one again, perhaps several after each other; meanwhile one of them may change, or
-    /// somebody fails.
+    /// Runs one to four merges, each possibly after a split and with a concurrent fault.
     pub(super) fn strike_merge(&mut self) {
         let mut at = Duration::ZERO;
         for _ in 0..=self.below(4) {
@@ -43,7 +38,7 @@ impl World {
         }
     }
 
-    /// Something happens at about the time of a merge, or nothing.
+    /// Usually injects a fault at about the time of a merge.
     fn disturb_merge(
         &mut self,
         (border, left): (&'static [u8], bool),
@@ -53,7 +48,7 @@ impl World {
         let sides = self.sides(border, left);
         let (source, target) = sides.map_or((0, 0), |(source, target)| (source.id, target.id));
         match self.below(24) {
-            // What changes the target first makes the merge fail.
+            // A change to the target makes the merge fail.
             0 => self.later(soon, Action::Split(self.any_border())),
             1..=3 => self.later(soon, Action::Members(target, Change::Learn)),
             4 => {
@@ -62,7 +57,8 @@ impl World {
                 let moved = [source, target][self.below(2) as usize];
                 self.later(soon, Action::Transfer(moved, to));
             }
-            // One has the source's log, and forgets what it did; when it is back, the source is over.
+            // A store with the source's log loses its applied state, and restarts after the source
+            // is gone.
             5 | 15 | 16 => {
                 let ([store, ..], dark) = (self.three(), self.millis(50, 2000));
                 let at = match self.below(2) {
@@ -71,7 +67,8 @@ impl World {
                 };
                 self.later(at, Action::PowerLoss(Machine::Store(store), dark));
             }
-            // Somebody has the source's last entries, and hears neither that they are committed nor anything later.
+            // A replica receives the source's last entries, but neither their commit nor anything
+            // later.
             18..=23 => {
                 let noise = Action::Noise(450, 0, 0, Duration::from_millis(40));
                 for key in ["a", "b", "h", "i", "p"] {
@@ -92,7 +89,7 @@ impl World {
                     self.later(at, Action::PowerLoss(Machine::Store(store), dark));
                 }
             }
-            // One hears no more of the source, and goes on hearing of the target.
+            // A store loses contact with the source's leader but still follows the target.
             10..=14 => {
                 let leader = self.leader(source).unwrap_or_default();
                 let other = self.three().into_iter().find(|other| *other != leader);
@@ -111,8 +108,8 @@ impl World {
         }
     }
 
-    /// A leader proposes a merge and stops applying; the others apply it, one of them leads the region that both are
-    /// now, and somebody writes there while others still ask the old leader.
+    /// Stalls the source leader's apply during a merge. Clients write to the merged region's leader
+    /// while others still use the old one.
     pub(super) fn ambush_unapplied_merge(&mut self) {
         let (border, keys) = [
             (&b"c"[..], ["b", "h"]),
@@ -147,7 +144,7 @@ impl World {
         }
     }
 
-    /// A region with one reader becomes part of one with none.
+    /// Merges a region that has one reader into a region that has none.
     pub(super) fn ambush_quiet_merge(&mut self) {
         let [start, end] = rivals::BORDERS;
         self.at_once(Action::Split(start));
@@ -156,7 +153,7 @@ impl World {
         self.later(cut + self.millis(500, 1200), Action::Merge(end, true));
     }
 
-    /// Tells the leader of the region left (or right) of a border to let it become part of the other one.
+    /// Asks the leader on one side of a boundary to merge its region into the other side.
     pub(super) fn merge(&mut self, border: &[u8], left: bool) {
         let Some((source, target)) = self.sides(border, left) else {
             return;
@@ -176,7 +173,8 @@ impl World {
         schedule(&mut scheduler, machine, life, Duration::ZERO, event);
     }
 
-    /// The two regions that meet at a border, as their leaders know them; the left one first if it is said so.
+    /// Returns the source and target at a boundary, as their leaders know them. The source is the
+    /// left region if `left` is set.
     fn sides(&self, border: &[u8], left: bool) -> Option<(Region, Region)> {
         let led = self.regions().into_iter().filter_map(|region| {
             let directory = &self.stores[self.leader(region)?].runs()?.directory;

@@ -1,21 +1,13 @@
-//! Faults: what can go wrong, and the random order in which it does.
+//! The nemesis, which chooses random faults and injects them into the [`World`].
 //!
-//! *Place*: [`World::act`] carries one out; [`World::strike`] has the next of a random run chosen.
+//! [`World::strike`] picks the next fault and expands it into [`Action`]s, which [`World::act`]
+//! executes. Some bugs need several things to go wrong within milliseconds, so many faults are
+//! timed sequences ([`ambush`]), such as a power loss while a vote is being written. Each action
+//! also occurs alone.
 //!
-//! *Types to know*: [`Action`], [`Step`], [`plan::Plan`].
-//!
-//! *What is where*: single faults here · which of them a run has in [`plan`] · small plans of them in [`ambush`] ·
-//! changes of members in [`members`] · merges in [`merges`] · drains in [`drains`] · rules for replicas in [`rules`], by [`wish`] · damaged and lost disks in [`disks`], those of placement
-//! drivers in [`drivers`] · [`words`] for readers.
-//!
-//! *Ambushes*: some mistakes need several things to go wrong within milliseconds. A strike may therefore be a
-//! small plan, such as "two stores lose each other while the third restarts", or "the power goes while a vote
-//! is being written and its candidate is cut off". Each part also happens alone.
-//!
-//! *Limits*: at most one store is down at a time, except when the power of all is lost. What three replicas cannot bear is
-//! not done: disks are lost, and rot, on one store at a time, and one placement driver at a time loses its directory.
-//!
-//! *Next stop*: [`crate::run`].
+//! The nemesis stays within what three replicas tolerate. A simple crash is injected only while all
+//! servers are up, although power can fail everywhere at once. Only one store at a time has lost or
+//! corrupt disks, and only one PD member at a time loses its directory.
 
 mod ambush;
 pub mod disks;
@@ -43,107 +35,109 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::Context;
 use yadkv_storage_core::region::view::RegionView;
 
-/// What a strike chooses from.
+/// The range of the random number that selects a fault.
 const CHOICES: u64 = 180;
 
-/// A step of the faults.
+/// A scheduled step of the nemesis.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
-    /// The strike of this number.
+    /// Chooses and starts the fault with this number.
     Strike(u64),
-    /// What a strike ordered.
+    /// Executes a delayed action of a fault.
     Do(Cause, Action),
-    /// What follows from an action: its end, or a trap that springs.
+    /// Executes a follow-up: the end of a fault, or a triggered trap.
     Follow(Action),
 }
 
-/// A single fault, or its end.
+/// An elementary fault or administrative request. A trailing `Duration` is the time until it is
+/// undone.
 #[derive(Clone, Copy, Debug)]
 pub enum Action {
-    /// The process ends and starts again after a time; what was written stays.
+    /// Kills a process, which resets its connections.
     Crash(Machine, Duration),
-    /// The power goes for a time; of what was not synced a prefix stays.
+    /// Cuts a machine's power. Callers time out, and a prefix of the unsynced writes survives.
     PowerLoss(Machine, Duration),
-    /// The process starts.
+    /// Starts a process.
     Boot(Machine),
-    /// A link is cut in both directions for a time.
+    /// Blocks a link in both directions.
     Cut(Machine, Machine, Duration),
-    /// A link is cut in one direction for a time.
+    /// Blocks a link in one direction.
     CutOneWay(Machine, Machine, Duration),
-    /// A link works again.
+    /// Restores a link.
     Mend(Machine, Machine),
-    /// A machine loses its peers, not its clients, for a time.
+    /// Partitions a server from the other servers of its kind, but not from clients.
     Isolate(Machine, Duration),
-    /// A machine loses everybody for a time.
+    /// Partitions a server from all machines.
     IsolateFully(Machine, Duration),
-    /// A machine stands still for a time.
+    /// Pauses a machine.
     Pause(Machine, Duration),
-    /// A wall clock jumps, milliseconds.
+    /// Shifts a wall clock by some milliseconds.
     StepClock(Machine, i64),
-    /// The network loses, repeats and holds back messages for a time: of a thousand each.
+    /// Drops, duplicates and delays messages, with probabilities in per mille.
     Noise(u64, u64, u64, Duration),
-    /// It stops doing so.
+    /// Ends [`Self::Noise`].
     Quiet,
-    /// Syncs of a machine take so much longer for a time.
+    /// Adds latency to a machine's syncs.
     SlowDisk(Machine, Duration, Duration),
-    /// They are quick again.
+    /// Ends [`Self::SlowDisk`].
     QuickDisk(Machine),
-    /// The data engine of a machine hangs now and then, for readers and apply, for a time.
+    /// Makes a machine's data engine stall at random, for reads and apply.
     SlowData(Machine, Duration),
-    /// It is quick again.
+    /// Ends [`Self::SlowData`].
     QuickData(Machine),
-    /// The apply thread of a machine stands still for a time.
+    /// Stalls a machine's apply thread.
     StallApply(Machine, Duration),
-    /// What a machine judges of transactions is not handed on for a time.
+    /// Delays transaction commands between their evaluation and their proposal or response.
     HoldVerdicts(Machine, Duration),
-    /// Somebody who knows who leads a key, whatever the placement driver knows, does something; or, true, somebody who
-    /// goes to the leader with the oldest borders around it.
+    /// Sends an operation directly to a key's leader with the newest region version or, if the flag
+    /// is set, the oldest.
     Insider(&'static str, Deed, bool),
-    /// Orders of a leader transfer are held back for a time.
+    /// Delays `MsgTimeoutNow` messages.
     HoldTransfers(Duration),
-    /// They leave at once again.
+    /// Ends [`Self::HoldTransfers`].
     PassTransfers,
-    /// The region around a border is to be cut there.
+    /// Requests a split at this key.
     Split(&'static [u8]),
-    /// A region's leader is told to hand over to the replica on another store.
+    /// Requests the transfer of a region's leadership to a store.
     Transfer(u64, usize),
-    /// The power goes at the next vote that this store writes.
+    /// Cuts a store's power while it writes its next vote.
     Trap(usize),
-    /// The process of this placement driver ends, or its machine loses power, while it next installs a snapshot.
+    /// Crashes a PD member or, if the flag is set, cuts its power while it installs its next
+    /// snapshot.
     TrapInstall(usize, bool),
-    /// Members of a region are to change.
+    /// Requests a membership change of a region.
     Members(u64, members::Change),
-    /// The regions on both sides of a border are to be one: the left (or right) one becomes part of the other.
+    /// Requests a merge across a boundary. If the flag is set, the left region is the source.
     Merge(&'static [u8], bool),
-    /// Every store is told that its logs are large.
+    /// Makes every store truncate its Raft logs.
     ShortenLogs,
-    /// What a store holds of a stretch of keys rots, unless that would be too much.
+    /// Corrupts a key range on a store, if the cluster can tolerate that.
     Damage(usize, disks::Stretch),
-    /// A store's tables are merged: damage that nobody has met is met.
+    /// Runs a compaction on a store, which finds latent corruption.
     MergeTables(usize),
-    /// The power goes, and both disks are empty when it is back, unless that would be too much.
+    /// Cuts a store's power and wipes both disks, if the cluster can tolerate that.
     LoseDisks(usize, Duration),
-    /// The placement driver is to remove a store whose disks were lost, by its id.
+    /// Asks PD to remove the store with this id, which has lost its disks.
     RemoveStore(u64),
-    /// A store is to be emptied, or to be used again.
+    /// Drains a store or, if the flag is false, returns it to service.
     Drain(usize, bool),
-    /// Somebody wants something of the replicas of some keys.
+    /// Sets or removes a placement rule.
     Rule(usize, wish::Wish),
-    /// The power of a placement driver goes, and its directory is empty when it is back, unless that would be too much.
+    /// Cuts a PD member's power and wipes its directory, if the cluster can tolerate that.
     LoseMember(usize, Duration),
-    /// The leader is to take in anew a placement driver that lost its directory.
+    /// Asks the PD leader to readmit a member that has lost its directory.
     ReplaceMember(usize),
 }
 
 impl World {
-    /// Schedules what follows from an action.
+    /// Schedules a follow-up action.
     fn follow(&mut self, delay: Duration, action: Action) {
         self.scheduler
             .lock()
             .after(delay, Event::Nemesis(Step::Follow(action)));
     }
 
-    /// Carries an action out.
+    /// Executes an action.
     pub fn act(&mut self, action: Action) {
         {
             let mut scheduler = self.scheduler.lock();
@@ -236,7 +230,7 @@ impl World {
 
     fn step_clock(&mut self, machine: Machine, by: i64) {
         let mut scheduler = self.scheduler.lock();
-        // What expires when is checked against the stores' clocks, so theirs stay within bounds.
+        // The linearizability checker's TTL model assumes bounded skew on stores.
         let most = match machine {
             Machine::Store(_) => SKEW_MAX_MS,
             _ => 10 * SKEW_MAX_MS,
@@ -302,12 +296,12 @@ impl World {
             .push((insider::MACHINE, Box::pin(put)));
     }
 
-    /// The leader that has the newest borders around a key, and its view of the region.
+    /// Returns the store and region of the key's leader with the newest region version.
     fn leading(&self, key: &[u8]) -> Option<(usize, Arc<RegionView>)> {
         self.all_leading(key).pop()
     }
 
-    /// All leaders of regions around a key, those with the oldest borders first.
+    /// Returns all leaders whose region contains the key, oldest region version first.
     fn all_leading(&self, key: &[u8]) -> Vec<(usize, Arc<RegionView>)> {
         let led = self.regions().into_iter().filter_map(|region| {
             let store = self.leader(region)?;
@@ -355,11 +349,11 @@ impl World {
         self.pds[pd].trap = Some(InstallTrap { power_loss, dark });
     }
 
-    /// Ends every fault and starts everything.
+    /// Ends all faults and starts all servers.
     pub fn heal(&mut self) {
         {
             let mut scheduler = self.scheduler.lock();
-            crate::note!(scheduler, "-- all is well");
+            crate::note!(scheduler, "-- all faults healed");
             scheduler.tell(Happening::Heals);
             scheduler.network.heal();
             scheduler.slow_disks.clear();
@@ -373,7 +367,7 @@ impl World {
         self.boot_all();
     }
 
-    /// Orders what a strike does, by a number below [`CHOICES`].
+    /// Starts the fault selected by a number below [`CHOICES`].
     fn choose(&mut self, choice: u64) {
         match choice {
             _ if wish::has_rules(self.plan.seed) && choice.is_multiple_of(12) => self.strike_rule(),
@@ -408,7 +402,7 @@ impl World {
         }
     }
 
-    // Each drawing holds the scheduler for itself alone: several may stand in one expression.
+    // These helpers hold the lock for one draw only, so one expression can contain several.
 
     fn millis(&self, start: u64, end: u64) -> Duration {
         self.scheduler.lock().dice.millis(start, end)
@@ -427,7 +421,7 @@ impl World {
         self.scheduler.lock().dice.pick(&servers)
     }
 
-    /// Three different stores with replicas, in any order.
+    /// Picks three distinct stores in random order, preferring those with replicas.
     fn three(&self) -> [usize; 3] {
         let mut scheduler = self.scheduler.lock();
         let mut stores: Vec<usize> = (0..self.stores.len())
@@ -509,7 +503,7 @@ impl World {
         self.at_once(action);
     }
 
-    /// Regions are cut, and led by others, soon after each other.
+    /// Splits regions and transfers leaders in quick succession.
     fn strike_regions(&mut self) {
         let mut at = Duration::ZERO;
         for _ in 0..=self.below(4) {
@@ -541,7 +535,7 @@ impl World {
     }
 }
 
-/// Where regions are cut: at keys that clients use, between them, and among those of the other key spaces.
+/// Split keys at and between the workloads' keys, in each key space.
 const BORDERS: [&[u8]; 11] = [
     b"b",
     b"c",

@@ -1,19 +1,13 @@
-//! Which faults a run has: its strikes by number, and the actions of each.
+//! The [`Plan`] of a run: its seed, and the subset of its faults and clients that [`crate::shrink`]
+//! has kept.
 //!
-//! *Place*: [`crate::run::run_plan`] follows one; [`World::strike`] asks it; [`crate::shrink`] looks for a small one.
+//! Faults are numbered, and so are the actions of each fault, including omitted ones. A fault's RNG
+//! is derived from the seed and its number, and first draws the time until the next fault. Each
+//! action has its own RNG too. Omitting a fault or action therefore changes neither the numbers,
+//! times and draws of the others, nor the clients' choices.
 //!
-//! *Types to know*: [`Plan`], [`Part`], [`Cause`].
-//!
-//! *Life of a strike*: its generator comes from (seed, number of the strike) and draws the time until the next strike
-//! first, then what happens. Each action that it orders takes the next number, also one that is left out; what is to
-//! be drawn when the action is carried out comes from a generator of (seed, strike, action).
-//!
-//! *Invariants*: what is left out shifts neither numbers nor times nor draws of the rest, and not what clients choose.
-//!
-//! *Limits*: the cluster takes another course all the same: a strike at the leader of a region may meet another store,
-//! and there are other messages to be delayed. [`Plan::noise`] draws those delays anew.
-//!
-//! *Next stop*: [`super::ambush`].
+//! The cluster still takes a different course: a fault aimed at a leader may hit another store, and
+//! different messages get delayed. [`Plan::noise`] redraws those delays.
 
 use super::{Action, CHOICES, Step};
 use crate::chronicle::Happening;
@@ -26,17 +20,18 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Clients of a run.
+/// The number of clients in a run.
 pub const CLIENTS: usize = 4;
-/// Tells the generators of strikes from those of machines and links, whose path begins with [`Plan::noise`].
+/// Separates the RNG paths of faults from those of machines and links, which start with the plan's
+/// noise number.
 const STRIKES: u64 = u64::MAX;
 
-/// An action of a strike.
+/// Identifies one action of a fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cause {
-    /// Number of the strike in its run, from 0.
+    /// The zero-based number of the fault in its run.
     pub strike: u64,
-    /// Number of the action in its strike, from 0.
+    /// The zero-based number of the action in its fault.
     pub action: u64,
 }
 
@@ -46,10 +41,10 @@ impl fmt::Display for Cause {
     }
 }
 
-/// A part of the faults that is carried out.
+/// One item of `--only`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// Everything that a strike orders.
+    /// All actions of a fault.
     Strike(u64),
     /// One action.
     Action(Cause),
@@ -70,7 +65,7 @@ impl FromStr for Part {
     fn from_str(written: &str) -> Result<Self, String> {
         let number = |digits: &str| {
             let parsed = digits.parse();
-            parsed.map_err(|_| format!("{written:?} is neither STRIKE nor STRIKE.ACTION"))
+            parsed.map_err(|_| format!("{written:?} is neither FAULT nor FAULT.ACTION"))
         };
         Ok(match written.split_once('.') {
             None => Self::Strike(number(written)?),
@@ -82,23 +77,22 @@ impl FromStr for Part {
     }
 }
 
-/// Everything that decides about a run.
+/// All inputs that determine a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The seed.
     pub seed: u64,
-    /// The faults that are carried out; `None`: all.
+    /// The faults to inject, or `None` for all.
     pub only: Option<BTreeSet<Part>>,
-    /// The clients that work, in order.
+    /// The clients that run, in ascending order.
     pub clients: Vec<usize>,
-    /// How long faults strike.
+    /// The duration of the fault phase.
     pub safety: Duration,
-    /// Not 0: machines and links draw from other generators, others for each number, once faults strike.
+    /// If nonzero, selects different RNGs for machines and links from the start of the fault phase.
     pub noise: u64,
 }
 
 impl Plan {
-    /// All of a seed.
+    /// Returns the complete plan of a seed.
     pub fn of(seed: u64) -> Self {
         Self {
             seed,
@@ -126,7 +120,7 @@ impl Plan {
     }
 }
 
-/// The arguments of the binary that repeat it.
+/// Formats the command-line arguments that reproduce the plan.
 impl fmt::Display for Plan {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let whole = Self::of(self.seed);
@@ -155,7 +149,7 @@ fn listed<T: fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
     }
 }
 
-/// A list as [`Plan`] shows it.
+/// Parses a comma-separated list, or `none`.
 pub fn parse_list<T: FromStr>(written: &str) -> Result<Vec<T>, T::Err> {
     match written {
         "none" => Ok(Vec::new()),
@@ -164,7 +158,7 @@ pub fn parse_list<T: FromStr>(written: &str) -> Result<Vec<T>, T::Err> {
 }
 
 impl World {
-    /// Schedules the next strike, chooses what this one does, and has it ordered.
+    /// Schedules the next fault, then chooses and starts this one unless the plan omits it.
     pub fn strike(&mut self, number: u64) {
         if self.now() >= self.strikes_until {
             return;
@@ -186,14 +180,14 @@ impl World {
         }
     }
 
-    /// The number of the next action, if it is to be carried out.
+    /// Assigns the next action id, and returns it unless the plan omits the action.
     fn ordered(&mut self) -> Option<Cause> {
         let cause = self.next_action;
         self.next_action.action += 1;
         self.plan.has(cause).then_some(cause)
     }
 
-    /// The strike has something done after a time.
+    /// Schedules an action of the current fault.
     pub(super) fn later(&mut self, delay: Duration, action: Action) {
         if let Some(cause) = self.ordered() {
             let mut scheduler = self.scheduler.lock();
@@ -201,14 +195,14 @@ impl World {
         }
     }
 
-    /// The strike has something done at once.
+    /// Executes an action of the current fault immediately.
     pub(super) fn at_once(&mut self, action: Action) {
         if let Some(cause) = self.ordered() {
             self.carry_out(cause, action);
         }
     }
 
-    /// Does what a strike ordered.
+    /// Logs a planned action and executes it with its own RNG.
     pub fn carry_out(&mut self, cause: Cause, action: Action) {
         let own = Random::derived(self.plan.seed, [STRIKES, cause.strike, cause.action + 1]);
         let of_strike = std::mem::replace(&mut self.scheduler.lock().dice, own);

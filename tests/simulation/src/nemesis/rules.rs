@@ -1,11 +1,7 @@
-//! People say where replicas of some keys are to be, and change their minds.
+//! Sets and removes random placement rules in some seeds, like `ctl rule`.
 //!
-//! *Place*: some seeds have such people ([`super::wish::has_rules`]); [`World::strike_rule`] plans, [`World::rule`] asks the placement driver, as
-//! `ctl rule set` and `remove` do. [`crate::check::rules`] looks at the end whether they got what they asked for.
-//!
-//! *Limits*: the placement driver refuses what the stores cannot give.
-//!
-//! *Next stop*: [`crate::run`].
+//! PD rejects rules that the stores cannot satisfy. The final placement is checked against
+//! [`crate::check::rules`].
 
 use super::Action;
 use super::wish::{RULES, Wish};
@@ -17,7 +13,7 @@ use yadkv_proto::storagepb::{Place, Rule};
 use yadkv_proto::yadkvpb::{RemoveRuleRequest, SetRuleRequest};
 
 impl World {
-    /// Somebody asks for something, and mostly soon for something else.
+    /// Changes a rule, and usually changes it again soon afterwards.
     pub(super) fn strike_rule(&mut self) {
         let rule = self.below(RULES.len() as u64) as usize;
         let wish = self.any_wish();
@@ -38,7 +34,7 @@ impl World {
         }
     }
 
-    /// Asks the placement driver's leader for it.
+    /// Sends a rule change to the PD leader.
     pub(super) fn rule(&mut self, number: usize, wish: Wish) {
         let Some(leader) = self.pd_leader() else {
             return;

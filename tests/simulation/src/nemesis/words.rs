@@ -1,6 +1,4 @@
-//! Faults in words, for the story of a run.
-//!
-//! *Next stop*: [`crate::story`].
+//! Describes actions for failure reports.
 
 use super::Action;
 use super::disks::Stretch;
@@ -21,56 +19,64 @@ impl fmt::Display for Action {
             Self::Boot(machine) => write!(formatter, "{machine} starts"),
             Self::Cut(one, other, time) => write!(
                 formatter,
-                "{one} and {other} lose each other for {}",
+                "{one} and {other} are partitioned for {}",
                 shown(*time)
             ),
             Self::CutOneWay(from, to, time) => {
                 write!(
                     formatter,
-                    "{to} hears no more of {from} for {}",
+                    "{to} receives nothing from {from} for {}",
                     shown(*time)
                 )
             }
-            Self::Mend(one, other) => write!(formatter, "{one} and {other} hear each other again"),
+            Self::Mend(one, other) => write!(formatter, "{one} and {other} are reconnected"),
             Self::Isolate(machine, time) => {
-                write!(formatter, "{machine} loses its peers for {}", shown(*time))
+                write!(
+                    formatter,
+                    "{machine} is isolated from its peers for {}",
+                    shown(*time)
+                )
             }
             Self::IsolateFully(machine, time) => {
-                write!(formatter, "{machine} loses everybody for {}", shown(*time))
+                write!(
+                    formatter,
+                    "{machine} is fully isolated for {}",
+                    shown(*time)
+                )
             }
             Self::Pause(machine, time) => {
-                write!(formatter, "{machine} stands still for {}", shown(*time))
+                write!(formatter, "{machine} is paused for {}", shown(*time))
             }
             Self::StepClock(machine, by) => {
                 write!(formatter, "the wall clock of {machine} jumps by {by} ms")
             }
             Self::Noise(loss, twice, late, time) => write!(
                 formatter,
-                "of 1000 messages {loss} are lost, {twice} come twice, {late} late, for {}",
+                "of 1000 messages {loss} are lost, {twice} duplicated, {late} delayed, for {}",
                 shown(*time)
             ),
-            Self::Quiet => write!(formatter, "messages arrive again"),
+            Self::Quiet => write!(formatter, "the network is reliable again"),
             Self::SlowDisk(machine, by, time) => write!(
                 formatter,
                 "syncs of {machine} take {} longer, for {}",
                 shown(*by),
                 shown(*time)
             ),
-            Self::QuickDisk(machine) => write!(formatter, "syncs of {machine} are quick again"),
+            Self::QuickDisk(machine) => write!(formatter, "syncs of {machine} are fast again"),
             Self::SlowData(machine, time) => write!(
                 formatter,
-                "the data engine of {machine} hangs now and then, for {}",
+                "the data engine of {machine} stalls at random, for {}",
                 shown(*time)
             ),
             Self::QuickData(machine) => {
-                write!(formatter, "the data engine of {machine} is quick again")
+                write!(formatter, "the data engine of {machine} is fast again")
             }
             Self::StallApply(machine, time) => {
                 write!(formatter, "{machine} applies nothing for {}", shown(*time))
             }
             Self::HoldVerdicts(machine, time) => write!(
                 formatter,
-                "{machine} keeps what it judges of transactions to itself for {}",
+                "{machine} delays evaluated transaction commands for {}",
                 shown(*time)
             ),
             order => order.order(formatter),
@@ -79,55 +85,52 @@ impl fmt::Display for Action {
 }
 
 impl Action {
-    /// What is ordered rather than broken.
+    /// Describes requests and traps.
     fn order(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Insider(key, deed, late) => {
                 let deed = match deed {
                     Deed::Put => "puts to",
                     Deed::Get => "reads",
-                    Deed::Swap => "puts, if there is nothing, to",
+                    Deed::Swap => "inserts",
                 };
                 let borders = if *late { "oldest" } else { "newest" };
                 write!(
                     formatter,
-                    "somebody {deed} {key:?} at the leader with the {borders} borders"
+                    "a client {deed} {key:?} at the leader with the {borders} region version"
                 )
             }
-            Self::HoldTransfers(time) => write!(
-                formatter,
-                "orders of leader transfers are held back, for {}",
-                shown(*time)
-            ),
-            Self::PassTransfers => write!(formatter, "orders of leader transfers pass again"),
+            Self::HoldTransfers(time) => {
+                write!(formatter, "MsgTimeoutNow is delayed for {}", shown(*time))
+            }
+            Self::PassTransfers => write!(formatter, "MsgTimeoutNow is no longer delayed"),
             Self::Split(border) => {
-                write!(
-                    formatter,
-                    "a cut at \"{}\" is asked for",
-                    border.escape_ascii()
-                )
+                write!(formatter, "request: split at \"{}\"", border.escape_ascii())
             }
             Self::Transfer(region, to) => {
-                write!(formatter, "region {region} is to be led by store{to}")
+                write!(formatter, "request: transfer region {region} to store{to}")
             }
             Self::Trap(store) => write!(
                 formatter,
-                "a trap: the power of store{store} goes when it next writes a vote"
+                "a trap: the power of store{store} fails when it next writes a vote"
             ),
             Self::TrapInstall(pd, power) => {
                 let what = if *power { "loses power" } else { "crashes" };
-                write!(formatter, "a trap: pd{pd} {what} when it installs a state")
+                write!(
+                    formatter,
+                    "a trap: pd{pd} {what} when it installs a snapshot"
+                )
             }
             Self::Members(region, change) => {
                 let change = match change {
-                    Change::Learn => "is to have a learner on another store",
-                    Change::Promote => "is to let its learner vote",
-                    Change::Exchange => "is to exchange a voter for its learner",
-                    Change::Drop => "is to lose its learner",
-                    Change::Remove => "is to lose a voter",
-                    Change::Leave => "is to leave its joint state",
+                    Change::Learn => "add a learner",
+                    Change::Promote => "promote a learner",
+                    Change::Exchange => "swap a voter and a learner",
+                    Change::Drop => "remove a learner",
+                    Change::Remove => "remove a voter",
+                    Change::Leave => "leave joint consensus",
                 };
-                write!(formatter, "region {region} {change}")
+                write!(formatter, "request: {change} in region {region}")
             }
             Self::Merge(border, left) => {
                 let (source, target) = if *left {
@@ -137,29 +140,29 @@ impl Action {
                 };
                 write!(
                     formatter,
-                    "the region {source} of \"{}\" is to become part of the {target} one",
+                    "request: merge the region {source} of \"{}\" into the {target} one",
                     border.escape_ascii()
                 )
             }
-            Self::ShortenLogs => write!(formatter, "every store is told to shorten its logs"),
+            Self::ShortenLogs => write!(formatter, "request: truncate all Raft logs"),
             disks => disks.disks(formatter),
         }
     }
 
-    /// What becomes of disks.
+    /// Describes disk faults and administrative commands.
     fn disks(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Damage(store, Stretch { v2, first, last }) => {
                 let keys = if *v2 { "V2" } else { "V1" };
                 write!(
                     formatter,
-                    "{keys} data of store{store} from {first:?} to {last:?} rots"
+                    "{keys} data of store{store} from {first:?} to {last:?} is corrupted"
                 )
             }
             Self::MergeTables(store) => {
                 write!(
                     formatter,
-                    "a merge of store{store}'s tables meets what rots"
+                    "a compaction on store{store} reads any corrupt data"
                 )
             }
             Self::LoseDisks(store, down) => write!(
@@ -167,22 +170,22 @@ impl Action {
                 "store{store} loses its disks, and comes back after {}",
                 shown(*down)
             ),
-            Self::Drain(store, true) => write!(formatter, "store{store} is to be emptied"),
-            Self::Drain(store, false) => write!(formatter, "store{store} is to be used again"),
+            Self::Drain(store, true) => write!(formatter, "request: drain store{store}"),
+            Self::Drain(store, false) => write!(formatter, "request: keep store{store}"),
             Self::Rule(rule, wish) => wish.words(*rule, formatter),
-            Self::RemoveStore(store) => write!(formatter, "store id {store} is to be removed"),
+            Self::RemoveStore(store) => write!(formatter, "request: remove store id {store}"),
             Self::LoseMember(pd, down) => write!(
                 formatter,
                 "pd{pd} loses its directory, and comes back after {}",
                 shown(*down)
             ),
-            Self::ReplaceMember(pd) => write!(formatter, "pd{pd} is to be taken in anew"),
+            Self::ReplaceMember(pd) => write!(formatter, "request: readmit pd{pd}"),
             fault => write!(formatter, "{fault:?}"),
         }
     }
 }
 
-/// A time for readers: milliseconds below a second.
+/// Formats a duration with a suitable unit.
 fn shown(time: Duration) -> String {
     match time.as_millis() {
         0 => format!("{} µs", time.as_micros()),

@@ -1,12 +1,9 @@
-//! The apply thread: committed entries of many regions in one write, in three events.
+//! The simulated apply thread, which applies the committed entries of many regions in one write,
+//! like the real server.
 //!
-//! *Place*: the same order as `storage-node/server/src/threads/apply.rs`.
-//!
-//! ```text
-//! handed over → ApplyPrepare → ApplyWritten (kv, synced only if a region changed) → ApplyFinished (clocks, answers) → workers
-//! ```
-//!
-//! *Next stop*: [`super::read`].
+//! Each batch takes three events. `ApplyPrepare` builds it. `ApplyWritten` writes it to the data
+//! engine, synced only if a region changed. `ApplyFinished` publishes the region clocks, sends the
+//! responses and notifies the workers.
 
 use super::{Running, StoreHost};
 use crate::check::laws::Laws;
@@ -19,15 +16,15 @@ use yadkv_proto::id::{Index, RegionId};
 use yadkv_storage_core::raftstore::apply::queue::{ApplyTask, Barrier, Next};
 use yadkv_storage_core::raftstore::apply::{ApplyBatch, Change, Progress};
 
-/// What the apply thread is at.
+/// The state of the apply thread.
 pub enum State {
     /// Nothing to apply.
     Idle,
-    /// Will look at what was handed over.
+    /// The thread is about to poll its queue.
     Scheduled,
-    /// The batch is on its way.
+    /// The batch is being written.
     Writing(Box<ApplyBatch>),
-    /// The batch is written, nobody knows yet.
+    /// The batch is written, but its results are not published yet.
     Written(Box<ApplyBatch>),
 }
 
@@ -53,7 +50,7 @@ impl StoreHost {
 
     fn apply_soon(&self, scheduler: &Shared, event: StoreEvent) {
         let mut scheduler = scheduler.lock();
-        // Now and then apply falls behind: readers must notice.
+        // Apply sometimes falls behind, which reads must tolerate.
         let slow = scheduler.slow_data.contains(&self.machine());
         let delay = match scheduler.places.machine(self.machine()).below(1000) {
             0..100 if slow => scheduler.places.machine(self.machine()).millis(500, 2500),
@@ -73,7 +70,7 @@ impl StoreHost {
         let bytes_max = running.front.config.apply_bytes;
         let mut resumed = std::mem::take(&mut running.continues);
         let mut tasks = Vec::new();
-        // What waits for the write before comes before any order.
+        // Work that was waiting for the previous write runs before anything else in the queue.
         while !resumed {
             match running.handed_over.next(bytes_max) {
                 Some(Next::Apply(taken)) => {
@@ -127,7 +124,7 @@ impl StoreHost {
         } else {
             running.rows.write(batch, prepared.durability)
         };
-        written.expect("memory engines fail only when told to");
+        written.expect("no engine error is injected");
         running.apply = State::Written(prepared);
         self.apply_soon(scheduler, StoreEvent::ApplyFinished);
     }
@@ -154,7 +151,7 @@ impl StoreHost {
 }
 
 impl Running {
-    /// Shows the entries of tasks to the laws, those in the log as well.
+    /// Checks the tasks' entries, including those that were left in the log.
     fn judge_entries(&self, scheduler: &Shared, laws: &mut Laws, tasks: &[ApplyTask]) {
         for task in tasks {
             laws.applying(scheduler, self.store, task.region, &task.entries);
@@ -165,7 +162,7 @@ impl Running {
             let known = peers.next().map(|peer| peer.applied().index.next());
             let held = task.entries.last().map(|entry| Index(entry.index + 1));
             let mut next = held.or(known).unwrap_or(task.last.next());
-            // One that cannot be read is for apply to find.
+            // Apply itself reports an unreadable entry.
             while next <= task.last
                 && let Ok(entries) = self.log.entries(task.region, next, task.last)
             {
@@ -176,7 +173,7 @@ impl Running {
     }
 }
 
-/// Tells what became of regions, and counts merges.
+/// Logs region changes and counts merges.
 fn note_changes(scheduler: &Shared, applied: &[Progress]) {
     let mut scheduler = scheduler.lock();
     for change in applied.iter().flat_map(|progress| &progress.changes) {

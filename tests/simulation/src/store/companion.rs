@@ -1,13 +1,10 @@
-//! A store's conversation with the placement driver, as `storage-node/server/src/pd` has it.
+//! A simulated store's PD client, which mirrors the real server's background tasks.
 //!
-//! *Place*: tasks of a store's process; they call placement drivers and schedule inputs for the workers.
+//! A store with empty disks first obtains and syncs its cluster and store ids. It then registers,
+//! creates its bootstrap regions and records that it has done so. After that it sends store and
+//! region heartbeats, reports lock waits and runs MVCC GC.
 //!
-//! *Life*: identity (new disk: cluster id, store id, written and synced) → PutStore → wait for the first
-//! regions → create them, mark it → store heartbeats, and region reports to the leader, for ever.
-//!
-//! *Invariants*: one member after the other is asked; what can pass is tried again after [`RETRY`].
-//!
-//! *Next stop*: [`crate::pd`].
+//! Requests try each PD member in turn, and transient failures are retried after [`RETRY`].
 
 use super::schedule;
 use crate::calls::{Question, call};
@@ -47,15 +44,16 @@ use yadkv_storage_core::txn::{deadlock, gc};
 
 const RETRY: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a region that rests needs to have a lease again.
+/// The time that a hibernating region needs to regain its lease.
 const WAKE_TIME: Duration = Duration::from_millis(500);
 const HEARTBEAT: Duration = Duration::from_secs(3);
-/// Looks, ten a second, at which a waiter may stand before a free key: what freed it may not be answered yet.
+/// The number of 100 ms polls for which a waiter may wait on an unlocked key, because the unlocking
+/// command may not have completed.
 const IN_VAIN_MAX: u32 = 5;
-/// Placement drivers of every simulated cluster.
+/// The number of PD members in every simulated cluster.
 pub const MEMBERS: usize = 3;
 
-/// A store's line to the placement drivers.
+/// A store's connection to PD.
 #[derive(Clone)]
 pub(super) struct Pd {
     pub(super) scheduler: Shared,
@@ -73,7 +71,7 @@ impl Pd {
         }
     }
 
-    /// Asks one member after the other until one answers, again and again.
+    /// Tries the members in turn until one returns a response that satisfies `good`.
     async fn insist<T: TryFrom<PdResponse>>(
         &self,
         request: impl Into<PdRequest>,
@@ -93,7 +91,7 @@ impl Pd {
         }
     }
 
-    /// Asks one member after the other, once.
+    /// Tries each member once and returns the first response.
     pub(super) async fn ask_any<T: TryFrom<PdResponse>>(
         &self,
         request: impl Into<PdRequest>,
@@ -157,10 +155,10 @@ fn header(cluster: u64, store: u64) -> Option<RequestHeader> {
     })
 }
 
-/// Finds out who this store is, writes it down, and opens the regions.
+/// Loads or allocates the store's identity, then opens its regions.
 pub async fn identity(scheduler: Shared, machine: Machine, kv: Memory) {
     let pd = Pd::new(scheduler, machine);
-    let known = records::store_record(&kv).expect("the record is sound");
+    let known = records::store_record(&kv).expect("a valid store record");
     if known.is_none() {
         let cluster = pd.cluster().await;
         let request = pdpb::AllocIdRequest {
@@ -176,19 +174,19 @@ pub async fn identity(scheduler: Shared, machine: Machine, kv: Memory) {
             store_id: allocated.id,
             regions_created: false,
         };
-        records::write_store_record(&kv, &record).expect("memory engines fail only when told to");
+        records::write_store_record(&kv, &record).expect("no engine error is injected");
     }
     pd.tell(StoreEvent::Open);
 }
 
-/// Whether somebody has to name the new peer of a change.
+/// Returns whether a membership change adds a peer that has no id yet.
 pub(super) fn lacks_id(task: &ConfChangeTask) -> bool {
     task.changes
         .iter()
         .any(|change| change.peer.is_some_and(|peer| peer.id == 0))
 }
 
-/// Gives the new peer of a change its id, and goes on with the change.
+/// Allocates the new peer's id and resubmits the membership change.
 pub(super) async fn name(
     scheduler: Shared,
     machine: Machine,
@@ -214,7 +212,7 @@ pub(super) async fn name(
     pd.tell(StoreEvent::ChangePeers(region, task));
 }
 
-/// Finds out how late it is, for a request that needs to know.
+/// Fetches a timestamp for a waiting request.
 pub(super) async fn time(scheduler: Shared, machine: Machine, question: Box<Asked>) {
     let pd = Pd::new(scheduler, machine);
     let request = pdpb::GetMinTsRequest {
@@ -226,7 +224,7 @@ pub(super) async fn time(scheduler: Shared, machine: Machine, question: Box<Aske
     pd.tell(StoreEvent::Told(question, ts));
 }
 
-/// Where a store stands: the first three are in zones of their own, the others beside them.
+/// Returns a store's zone. Stores are assigned to three zones round-robin.
 pub fn zone(machine: Machine) -> usize {
     match machine {
         Machine::Store(number) => number % 3,
@@ -234,7 +232,8 @@ pub fn zone(machine: Machine) -> usize {
     }
 }
 
-/// Registers, creates the first regions, and reports until the process ends.
+/// Registers the store, creates its bootstrap regions and runs the background tasks until the
+/// process exits.
 pub async fn accompany(
     scheduler: Shared,
     machine: Machine,
@@ -317,7 +316,7 @@ async fn create_first_regions(
         regions_created: true,
         ..*record
     };
-    records::write_store_record(kv, &record).expect("memory engines fail only when told to");
+    records::write_store_record(kv, &record).expect("no engine error is injected");
 }
 
 async fn heartbeats(
@@ -327,7 +326,7 @@ async fn heartbeats(
 ) {
     let store_id = header.as_ref().map_or(0, |header| header.sender_id);
     loop {
-        // What cannot be looked at breaks a law elsewhere.
+        // The corruption poll reports a failure here as a violation.
         let damage = corruption::report(kv, directory).unwrap_or_default();
         let stats = pdpb::StoreStats {
             damaged_regions_id: damage.regions.iter().map(|region| region.0).collect(),
@@ -354,7 +353,8 @@ async fn heartbeats(
     }
 }
 
-/// Who waits for a key that nobody has locked, and how often that was seen in a row.
+/// Detects lost wake-ups. Returns the waiters on unlocked keys, each with the number of consecutive
+/// polls that saw it.
 fn waits_in_vain(
     pd: &Pd,
     (kv, directory): (&Memory, &RegionRegistry),
@@ -363,14 +363,14 @@ fn waits_in_vain(
 ) -> BTreeMap<(u64, Bytes), u32> {
     let scheduler = pd.scheduler.lock();
     if scheduler.to_judge.get(&pd.machine) >= Some(&scheduler.now) {
-        // Whoever was woken has not come yet.
+        // A woken waiter may still be queued for evaluation.
         return BTreeMap::new();
     }
     drop(scheduler);
     let (snapshot, views) = (kv.snapshot(), directory.all());
     let is_free = |key: &Bytes| {
         let key = codec::encode(key);
-        // Who frees it may not have heard of it yet.
+        // The command that unlocked the key may still hold its latch.
         let is_taken = views.iter().any(|view| view.latches().is_latched(&key));
         !is_taken && matches!(snapshot.get(LOCK, &key), Ok(None))
     };
@@ -383,7 +383,7 @@ fn waits_in_vain(
             let here = views.iter().filter(|view| view.range().contains(&at));
             let here: Vec<_> = here.map(|view| (view.id(), view.eval_token())).collect();
             let law = format!(
-                "transaction {} waits for {:?} at {}, which is free there: {here:?}",
+                "transaction {} waits for {:?} at {}, which is unlocked there: {here:?}",
                 wait.0, wait.1, pd.machine
             );
             pd.scheduler.lock().violated(law);
@@ -393,7 +393,7 @@ fn waits_in_vain(
     in_vain
 }
 
-/// Tells who waits for whose locks, and ends the waits that have to.
+/// Reports wait-for edges to PD and aborts the waits that form a deadlock.
 async fn waits(
     pd: &Pd,
     (kv, directory): (&Memory, &RegionRegistry),
@@ -421,8 +421,8 @@ async fn waits(
     }
 }
 
-/// Says how far transactions are resolved here, sweeps old states, and has those settled whose clients are gone: by the SDK, on the
-/// store's own machine.
+/// Runs MVCC GC: resolves abandoned locks through the SDK, reports the resolved ranges to PD and
+/// collects old versions.
 async fn old_states(
     pd: &Pd,
     (kv, directory): (&Memory, &RegionRegistry),
@@ -443,12 +443,12 @@ async fn old_states(
         let (mut ranges, mut left) = (Vec::new(), Vec::new());
         for view in &directory.all() {
             let now = || pd.scheduler.lock().moment(pd.machine);
-            // Those that clients have met who do not know how to end them.
+            // Include the locks that clients have encountered but cannot resolve.
             left.extend(unresolved::take_due(&view, now(), kv).unwrap_or_default());
             if target == 0 {
                 continue;
             }
-            // What cannot be read breaks a law elsewhere.
+            // Other checks report read errors.
             if let Ok(Some(resolved)) = gc::resolved_ts(view, kv, target, now) {
                 ranges.push(resolved.range);
                 left.extend(resolved.unresolved);
@@ -498,7 +498,7 @@ async fn sweep(pd: &Pd, view: &RegionView, safe_point: u64) {
     }
 }
 
-/// Ends transactions of clients that are gone; those of others go on.
+/// Resolves the locks of expired transactions and leaves live ones alone.
 async fn settle_all(pd: &Pd, left: Vec<UnresolvedLock>) {
     if left.is_empty() {
         return;
@@ -540,14 +540,14 @@ async fn region_reports(
     }
 }
 
-/// One stream to the leader, until it answers no more.
+/// Streams region heartbeats to the PD leader until the stream breaks.
 async fn stream(
     pd: &Pd,
     leader: usize,
     header: &Option<RequestHeader>,
     reports: &mut mpsc::Receiver<RegionHeartbeatRequest>,
 ) {
-    // One that has started again knows nothing of this stream; one that has another term ends it.
+    // The stream breaks if the member restarts or its term changes.
     let present = || {
         let (scheduler, machine) = (pd.scheduler.lock(), Machine::Pd(leader));
         let term = scheduler.terms.get(&machine).copied();
@@ -555,7 +555,7 @@ async fn stream(
     };
     let begun = present();
     loop {
-        // A leader that is gone is noticed by asking, as a keep-alive would.
+        // Poll an idle stream's leader, in place of a keep-alive.
         let idle = pin!(sleep(&pd.scheduler, pd.machine, HEARTBEAT));
         let report = match select(reports.next(), idle).await {
             Either::Left((report, _)) => report,

@@ -1,10 +1,7 @@
-//! Looks for damaged data files every second, and takes away those that nobody needs.
+//! Polls for corrupt SST files every second and deletes those that no replica needs, like the real
+//! server.
 //!
-//! *Place*: the same as `storage-node/server/src/damage.rs`, and the end of a turn of `threads/moves.rs`.
-//!
-//! *Limits*: damage in the store's own records would stop the node; no fault damages those.
-//!
-//! *Next stop*: `yadkv_storage_core::health::corruption`.
+//! No fault corrupts the store's own metadata, because that would stop the node.
 
 use super::StoreHost;
 use crate::scheduler::{Scheduler, Shared, StoreEvent};
@@ -13,18 +10,18 @@ use yadkv_engine::Engine;
 use yadkv_storage_core::health::corruption::{self, Corruption};
 use yadkv_storage_core::raftstore::message::Input;
 
-/// Time between two looks, and at most between two sweeps.
+/// The poll interval, and the longest time between attempts to delete files.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 impl StoreHost {
-    /// Looking and sweeping begin, at moments that have nothing to do with each other.
+    /// Starts polling and deletion with independent phases.
     pub(super) fn watch_damage(&self, scheduler: &mut Scheduler) {
         let first = scheduler.places.machine(self.machine()).millis(0, 1000);
         self.later(scheduler, first, StoreEvent::LookForDamage);
         self.later(scheduler, INTERVAL, StoreEvent::Sweep);
     }
 
-    /// Tells the workers which regions may have damaged data here.
+    /// Notifies the workers of the regions that may have corrupt data.
     pub(super) fn look_for_damage(&mut self, scheduler: &Shared) {
         self.later(&mut scheduler.lock(), INTERVAL, StoreEvent::LookForDamage);
         let looked = corruption::find(&self.kv);
@@ -36,7 +33,7 @@ impl StoreHost {
             Err(error) => {
                 return scheduler
                     .lock()
-                    .violated(format!("a look for damage: {error}"));
+                    .violated(format!("polling for corruption fails: {error}"));
             }
         };
         let last = std::mem::replace(&mut running.damage, found.clone());
@@ -53,7 +50,7 @@ impl StoreHost {
             let mut scheduler = scheduler.lock();
             crate::note!(
                 scheduler,
-                "{machine}: {files} damaged files, regions {:?}",
+                "{machine}: {files} corrupt files, regions {:?}",
                 found.regions
             );
         }
@@ -64,7 +61,7 @@ impl StoreHost {
         self.sweep(scheduler);
     }
 
-    /// Takes damaged files away, between two moves.
+    /// Deletes corrupt files, unless a snapshot installation or peer destruction is in progress.
     pub(super) fn sweep(&mut self, scheduler: &Shared) {
         let Some(running) = self.running() else {
             return;
@@ -77,8 +74,10 @@ impl StoreHost {
             Ok(stay) if stay.is_empty() => {}
             Ok(stay) => scheduler
                 .lock()
-                .violated(format!("{stay:?} cannot be swept")),
-            Err(error) => scheduler.lock().violated(format!("a sweep fails: {error}")),
+                .violated(format!("{stay:?} cannot be deleted")),
+            Err(error) => scheduler
+                .lock()
+                .violated(format!("deleting corrupt files fails: {error}")),
         }
     }
 }

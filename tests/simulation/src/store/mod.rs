@@ -1,21 +1,12 @@
-//! A store's machine and process: the server's loops, one step an event.
+//! A simulated store machine. It drives `yadkv_storage_core` in exactly the order of the real
+//! server's threads, with one event per step and random delays in between.
 //!
-//! *Place*: [`crate::world::World`] hands it events; it drives `yadkv_storage_core` exactly in the order of
-//! `storage-node/server/src/threads`, with simulated durations in between.
+//! [`StoreHost`] is the machine, whose disks outlive each [`Process`]. A process gets its identity
+//! from the disk or from PD ([`companion`]), opens its regions, and then runs the [`worker`],
+//! [`apply`] and [`read`] loops.
 //!
-//! *Types to know*: [`StoreHost`] (the machine: its disks outlive processes), [`Process`].
-//!
-//! *What is where*: [`worker`] drain, round, log write, fsync · [`apply`] · [`read`] lease reads in four
-//! steps · [`split`] what splits want told · [`snapshot`] replicas that come and go · [`damage`] damaged files ·
-//! [`companion`] the conversation with the placement driver.
-//!
-//! *Life of a process*: boot → identity from the disk or from the placement driver → regions opened → loops →
-//! killed at any event: the process alone (what was written stays) or the power (of what was not synced a
-//! prefix stays, chosen by chance, in each database apart).
-//!
-//! *Invariants*: a reply of a dead process reaches nobody.
-//!
-//! *Next stop*: [`worker`].
+//! A process can be killed between any two events. Each engine then independently keeps a random
+//! prefix of its unsynced writes, and the process's pending responses are dropped.
 
 pub mod apply;
 pub mod companion;
@@ -64,81 +55,76 @@ use yadkv_storage_core::request::responder::Reply;
 use yadkv_storage_core::txn::scheduler::CommandQueue;
 use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
 
-/// Entries cached by all regions of a store, bytes.
+/// The size of a store's Raft entry cache.
 const CACHE_BYTES: usize = 1 << 20;
-/// Rows in front of the data: so few that they come and go.
+/// The size of the row cache, small enough to cause evictions.
 const ROW_BYTES: usize = 64 << 10;
-/// The same in every run.
+/// A deterministic hasher.
 type Hashes = BuildHasherDefault<DefaultHasher>;
-/// The data engine as a process sees it.
+/// The data engine behind the process's row cache.
 type Rows = RowCache<Memory, Hashes>;
-/// Region heartbeats that wait for the placement driver.
+/// The capacity of the region heartbeat queue.
 const REPORTS_MAX: usize = 256;
 
 /// A store's machine.
 pub struct StoreHost {
-    /// Its number.
     pub number: usize,
     /// Data engine.
     pub kv: Memory,
     /// Log engine.
     pub raft: Memory,
-    /// Worker threads of its process.
+    /// The number of Raft workers.
     pub workers: u64,
     /// The process, if one runs.
     pub process: Option<Process>,
-    /// Whether the machine has power.
     pub powered: bool,
-    /// Cuts the power at a moment of the next log write that holds a vote.
+    /// A power loss that is armed for the next log write with a vote.
     pub trap: Option<Trap>,
 }
 
-/// A power cut that waits for a vote.
+/// A power loss that triggers while a vote is being written.
 #[derive(Clone, Copy, Debug)]
 pub struct Trap {
-    /// How long the machine stays dark.
+    /// The time until the restart.
     pub dark: Duration,
-    /// How long the candidate is then cut off.
+    /// The time for which the candidate is isolated.
     pub cut: Duration,
 }
 
-/// A running store.
+/// A store process.
 pub struct Process {
-    /// Its life.
     pub life: u64,
-    /// The loops' possessions once the regions are open.
+    /// Present once the regions are open.
     pub running: Option<Running>,
 }
 
-/// A store that knows who it is.
+/// The state of a store whose regions are open.
 pub struct Running {
-    /// Store id.
     pub store: StoreId,
     /// Worker threads.
     pub workers: Vec<WorkerHost>,
-    /// Replicas as readers see them.
+    /// The region state that is shared with readers.
     pub directory: Arc<RegionRegistry>,
     applier: Applier,
     front: Dispatcher,
-    /// Transactional commands to be judged.
+    /// Transaction commands that are waiting for evaluation.
     desk: Arc<CommandQueue>,
-    /// The data engine, with what this process has read in front of it.
+    /// The data engine behind the row cache.
     rows: Arc<Rows>,
     apply: apply::State,
     handed_over: ApplyQueue,
-    /// All logs.
     log: LogStore,
-    /// Apply can go on without being handed anything.
+    /// True if apply has work left without new tasks.
     continues: bool,
     moves: snapshot::Moves,
-    /// What workers were told last.
+    /// The corruption that was last reported to the workers.
     damage: Corruption,
     jobs: BTreeMap<u64, Job>,
     reports: mpsc::Sender<RegionHeartbeatRequest>,
 }
 
 impl StoreHost {
-    /// A machine with empty disks.
+    /// Creates a machine with empty disks.
     pub fn new(number: usize, workers: u64) -> Self {
         let (kv, raft) = empty_disks();
         Self {
@@ -152,7 +138,6 @@ impl StoreHost {
         }
     }
 
-    /// Itself as a place of the network.
     pub fn machine(&self) -> Machine {
         Machine::Store(self.number)
     }
@@ -177,20 +162,20 @@ impl StoreHost {
         }
     }
 
-    /// Ends the process; its disks lose what chance decides.
+    /// Kills the process, losing a random suffix of its unsynced writes.
     pub fn kill(&mut self, scheduler: &Shared, power_loss: bool) {
         life::end(scheduler, self.machine(), self.disks(), power_loss);
         self.powered = !power_loss;
-        // Dropped without the lock: replies of this life look at it.
+        // Drop the process without holding the scheduler's lock, which its response callbacks take.
         drop(self.process.take());
     }
 
-    /// Empty disks take the place of those that were there; no process runs.
+    /// Wipes the disks of a stopped machine.
     pub fn lose_disks(&mut self) {
         (self.kv, self.raft) = empty_disks();
     }
 
-    /// One step of the process.
+    /// Handles one event.
     pub fn step(&mut self, scheduler: &Shared, life: u64, event: StoreEvent, laws: &mut Laws) {
         if self
             .process
@@ -228,9 +213,7 @@ impl StoreHost {
             StoreEvent::Look(task) => self.look(scheduler, &task),
             StoreEvent::Digest(task) => self.digest(scheduler, *task),
             StoreEvent::Flushed(positions) => {
-                self.kv
-                    .sync()
-                    .expect("memory engines fail only when told to");
+                self.kv.sync().expect("no engine error is injected");
                 self.broadcast(scheduler, || Input::Durable(positions.clone()));
             }
             StoreEvent::Flush => {
@@ -269,7 +252,7 @@ impl StoreHost {
                 self.input(scheduler, region, Input::Merge(region, *task));
             }
         }
-        // Whatever it was may have freed a key for others.
+        // Any step may have released a latch or lock that other commands wait for.
         self.judge_later(scheduler);
         laws.after_store(scheduler, self);
     }
@@ -277,7 +260,7 @@ impl StoreHost {
     fn open(&mut self, scheduler: &Shared, laws: &mut Laws) {
         let machine = self.machine();
         let record = records::store_record(&self.kv)
-            .expect("the record is sound")
+            .expect("a valid store record")
             .expect("the identity was written");
         let (now, seed) = {
             let mut scheduler = scheduler.lock();
@@ -303,7 +286,7 @@ impl StoreHost {
             boot_id: process.life,
             seed,
             config: Config {
-                // Every other store puts followers off whenever it writes.
+                // Every other store always uses thrifty replication.
                 thrifty_from: usize::from(store.0 % 2 == 1),
                 ..config()
             },
@@ -312,7 +295,7 @@ impl StoreHost {
             log,
             registry: directory.clone(),
         };
-        install::discard_orphans(&parts.engines()).expect("memory engines fail only when told to");
+        install::discard_orphans(&parts.engines()).expect("no engine error is injected");
         let workers = match open_workers(&parts, self.workers, now) {
             Ok(workers) => workers,
             Err(error) => {
@@ -324,7 +307,7 @@ impl StoreHost {
         let (reports, received) = mpsc::channel(REPORTS_MAX);
         let config = config();
         let desk = Arc::new(CommandQueue::default());
-        // Nobody here invents timestamps.
+        // No simulated client sends future timestamps, so disable that check.
         let present = TsoEstimate::default();
         present.update(u64::MAX, Moment(0));
         let front = Dispatcher {
@@ -333,7 +316,8 @@ impl StoreHost {
             registry: directory.clone(),
             config: config.clone(),
             log_full: false.into(),
-            // One disk for all time: what hangs here is a pause of the whole machine.
+            // Disk stall detection is unused, because a stall is modelled as a pause of the whole
+            // machine.
             disk_stalls: StallDetector::new(1),
             scheduler: desk.clone(),
             entry_level: release::ENTRIES.into(),
@@ -362,7 +346,7 @@ impl StoreHost {
         self.begin(&mut scheduler.lock(), companion);
     }
 
-    /// The process is open: its loops begin.
+    /// Starts the ticks and background tasks.
     fn begin(
         &self,
         scheduler: &mut Scheduler,
@@ -383,7 +367,7 @@ impl StoreHost {
         scheduler.spawned.push((machine, Box::pin(companion)));
     }
 
-    /// A message arrives at this machine.
+    /// Handles a message from the network.
     pub fn receive(&mut self, scheduler: &Shared, message: Message) {
         let machine = self.machine();
         if !self.powered {
@@ -455,12 +439,12 @@ impl StoreHost {
         self.judge_later(scheduler);
     }
 
-    /// The loops' possessions, once the regions are open.
+    /// Returns the store's mutable state, once its regions are open.
     pub fn running(&mut self) -> Option<&mut Running> {
         self.process.as_mut()?.running.as_mut()
     }
 
-    /// Likewise, to look at.
+    /// Returns the store's state, once its regions are open.
     pub fn runs(&self) -> Option<&Running> {
         self.process.as_ref()?.running.as_ref()
     }
@@ -469,20 +453,20 @@ impl StoreHost {
         self.process.as_ref().map_or(0, |process| process.life)
     }
 
-    /// Schedules a step of this life.
+    /// Schedules an event for the current process.
     fn later(&self, scheduler: &mut Scheduler, delay: Duration, event: StoreEvent) {
         schedule(scheduler, self.machine(), self.life(), delay, event);
     }
 }
 
-/// Data and logs.
+/// Creates the data engine and the log engine.
 fn empty_disks() -> (Memory, Memory) {
     let families = [layout::FAMILIES.len(), yadkv_consensus::FAMILIES.len()];
     let [kv, raft] = families.map(Memory::new);
     (kv, raft)
 }
 
-/// Schedules a step of a store's life.
+/// Schedules an event for one process of a store.
 pub fn schedule(
     scheduler: &mut Scheduler,
     machine: Machine,
@@ -495,8 +479,7 @@ pub fn schedule(
     }
 }
 
-/// Logs are shortened after a few entries, laggards left behind and entries left in the log soon, so that it happens all
-/// the time.
+/// Returns tiny limits, so that log truncation, snapshots and apply backpressure happen constantly.
 fn config() -> Config {
     Config {
         log_entries: 8,

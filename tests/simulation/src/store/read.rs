@@ -1,12 +1,9 @@
-//! Reads outside of the worker: under the lease in four steps that anything may come between, or confirmed.
+//! Simulated read threads, which serve lease reads and ReadIndex reads and evaluate transaction
+//! commands.
 //!
-//! *Place*: the same order as `storage-node/server/src/threads/reads.rs`.
-//!
-//! ```text
-//! begin (front) → evaluate the engine → read the clock → confirm → answer, or ask the worker
-//! ```
-//!
-//! *Next stop*: [`super::companion`].
+//! A lease read takes the real server's four steps, with arbitrary events in between: load the
+//! delegate, read the engine, read the clock, and confirm the lease. If the confirmation fails, the
+//! read goes to the worker.
 
 use super::{Rows, StoreHost, companion};
 use crate::planted::{self, Planted};
@@ -30,20 +27,20 @@ use yadkv_storage_core::request::region_error;
 use yadkv_storage_core::request::responder::{Reply, Responder};
 use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler as _, TxnCommand};
 
-/// A read under way.
+/// A task of the read threads.
 #[allow(clippy::large_enum_variant, reason = "few at a time")]
 pub enum Job {
-    /// Under the lease.
+    /// A lease read.
     Lease(Box<Lease>),
-    /// Through ReadIndex.
+    /// A read that ReadIndex has confirmed.
     Confirmed(ConfirmedRead),
-    /// A transactional command.
+    /// A transaction command to evaluate.
     Judge(Box<TxnCommand>),
-    /// It was judged.
+    /// An evaluated transaction command.
     Conclude(Box<Evaluated>),
-    /// Planted: the engine comes first, whatever will be decided.
+    /// For an injected bug: a read that accesses the engine before it is dispatched.
     Early(StoreRequest, Reply),
-    /// Likewise, with what the engine held.
+    /// For an injected bug: the dispatch of such a read, with its early result.
     Decide(StoreRequest, Reply, Option<StoreResponse>),
 }
 
@@ -53,12 +50,12 @@ pub struct Lease {
     task: ReadTask,
     response: Option<StoreResponse>,
     clock: Option<Moment>,
-    /// What a transactional get has found of its key so far: others write between two looks.
+    /// The rows that a transactional get has read so far. Writes may happen between two lookups.
     looks: Vec<Cached>,
 }
 
 impl StoreHost {
-    /// Takes a request in; with a planted mistake reads go their own way.
+    /// Dispatches a request, unless an injected bug diverts it.
     pub(super) fn admit(&mut self, scheduler: &Shared, request: StoreRequest, reply: Reply) {
         let read = matches!(
             request,
@@ -108,7 +105,7 @@ impl StoreHost {
         }
     }
 
-    /// The placement driver has told how late it is, or does not answer.
+    /// Resumes a request that waited for a timestamp. `ts` is 0 if PD did not respond.
     pub(super) fn told(&mut self, scheduler: &Shared, question: PendingLookup, ts: u64) {
         let PendingLookup {
             lookup: about,
@@ -134,7 +131,7 @@ impl StoreHost {
         self.keep(scheduler, Job::Confirmed(read));
     }
 
-    /// Has what waits to be judged looked at by somebody who may read: each at a moment of its own.
+    /// Schedules every queued transaction command for evaluation, each with its own delay.
     pub(super) fn judge_later(&mut self, scheduler: &Shared) {
         while let Some(command) = self.running().and_then(|running| running.desk.next()) {
             self.keep(scheduler, Job::Judge(command));
@@ -163,7 +160,7 @@ impl StoreHost {
         }
     }
 
-    /// The next step of a read.
+    /// Runs the next step of a job.
     pub(super) fn read_on(&mut self, scheduler: &Shared, id: u64) {
         let Some(running) = self.running() else {
             return;
@@ -180,7 +177,8 @@ impl StoreHost {
             }
             Some(Job::Confirmed(read)) => read.serve(&*rows),
             Some(Job::Judge(command)) => {
-                // Servers try without the disk first, which everything here would pass.
+                // The server tries the cached path first. That would always succeed here, so
+                // alternate to cover both paths.
                 let judged = match id.is_multiple_of(2) {
                     true => command.evaluate_cached(&*rows),
                     false => Err(command),
@@ -245,7 +243,8 @@ fn region_of(request: &StoreRequest) -> RegionId {
     RegionId(request::describe(request).map_or(0, |(_, context)| context.region_id))
 }
 
-/// The next look of a transactional get, after those before it; what came of all, if it was the last one.
+/// Performs one more lookup of a transactional get, replaying the earlier ones. Breaks with the
+/// result after the last.
 fn look_on(
     read: &LeaseRead,
     rows: &Rows,
@@ -273,7 +272,7 @@ fn look_on(
     }
 }
 
-/// What the engine holds now, asked without any right to answer it.
+/// Evaluates a read against the engine without any leadership check.
 fn look(
     view: Arc<RegionView>,
     engine: &dyn Engine,
@@ -295,7 +294,8 @@ fn look(
     slot.lock().take()
 }
 
-/// Time between two steps of a read: a thread may lose the processor, or wait for a slow disk.
+/// Returns the delay between two steps, during which a thread may be descheduled or wait for the
+/// disk.
 fn pause(scheduler: &mut Scheduler, machine: Machine) -> Duration {
     let hangs =
         scheduler.slow_data.contains(&machine) && scheduler.places.machine(machine).chance(500);

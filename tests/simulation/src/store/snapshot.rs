@@ -1,15 +1,9 @@
-//! Snapshots between stores, and replicas that come and go, one step an event.
+//! Simulated snapshot transfer, snapshot installation and peer destruction, with one event per
+//! step.
 //!
-//! *Place*: the same as `storage-node/server/src/transport/snapshots.rs`, `transport/arriving.rs` and
-//! `threads/moves.rs`.
-//!
-//! ```text
-//! sender: SendSnapshot ─▶ network ─▶ receiver: staged ─▶ worker ─▶ apply ─▶ MoveStep … ─▶ network ─▶ sender
-//! ```
-//!
-//! *Limits*: one that brings no answer within [`SEND_MAX`] counts as lost.
-//!
-//! *Next stop*: [`super::apply`].
+//! As in the real server, the receiver stages a snapshot and passes it through the worker and the
+//! apply queue. It installs the snapshot step by step and then reports the result to the sender. A
+//! transfer without a result after [`SEND_MAX`] counts as failed.
 
 use super::StoreHost;
 use super::companion::Pd;
@@ -34,14 +28,14 @@ use yadkv_storage_core::region::records;
 
 const SEND_MAX: Duration = Duration::from_secs(6);
 
-/// Installations and destructions of a process.
+/// A process's snapshot transfers, installations and peer destructions.
 pub struct Moves {
     places: Engines,
     waiting: VecDeque<LifecycleTask>,
     moving: Vec<LifecycleJob>,
-    /// Regions whose snapshot has arrived and is not installed.
+    /// Regions with a snapshot that is received but not yet installed.
     arriving: Arc<Mutex<BTreeSet<RegionId>>>,
-    /// Snapshots that were sent and not answered.
+    /// Sent snapshots whose result is pending.
     sending: Vec<Transfer>,
 }
 
@@ -60,7 +54,7 @@ impl Moves {
         self.waiting.push_back(order);
     }
 
-    /// Whether one has begun and is not over.
+    /// Returns whether an installation or destruction is in progress.
     pub(super) fn is_moving(&self) -> bool {
         !self.moving.is_empty()
     }
@@ -99,7 +93,7 @@ impl StoreHost {
             let chunks = std::iter::from_fn(|| sending.next_chunk().transpose());
             chunks.collect::<Result<Vec<_>, _>>()
         });
-        // Damage here cannot be sent.
+        // Reading the snapshot fails if the sender's data is corrupt.
         let (Some(to), Ok(chunks)) = (to, read) else {
             drop(guard);
             return self.snapshot_ended(scheduler, transfer, false);
@@ -118,7 +112,7 @@ impl StoreHost {
         self.later(&mut guard, SEND_MAX, StoreEvent::SnapshotLate(transfer));
     }
 
-    /// A snapshot that this machine sent is installed, refused or lost.
+    /// Reports the result of an outgoing snapshot to the worker.
     pub(super) fn snapshot_ended(&mut self, scheduler: &Shared, transfer: Transfer, arrived: bool) {
         if self.life() != transfer.life {
             return;
@@ -166,7 +160,7 @@ impl StoreHost {
         }
     }
 
-    /// Stages everything at once; nothing if no process takes it.
+    /// Stages all chunks. Returns `None` if no process is running.
     fn stage(
         &mut self,
         scheduler: &Shared,
@@ -199,9 +193,7 @@ impl StoreHost {
                 return;
             }
             arriving.lock().remove(&transfer.region);
-            intake
-                .discard(&set)
-                .expect("memory engines fail only when told to");
+            intake.discard(&set).expect("no engine error is injected");
             let end = Message::SnapshotEnd(transfer, end == SnapshotOutcome::Done);
             scheduler.send(machine, transfer.from, end);
         });
@@ -217,7 +209,8 @@ impl StoreHost {
         self.later(&mut scheduler, delay, StoreEvent::MoveStep);
     }
 
-    /// One durable step of all moves; each one added brings one event, which brings the next.
+    /// Performs one durable step of every installation and destruction, and schedules the next step
+    /// if any remain.
     pub(super) fn take_step(&mut self, scheduler: &Shared) {
         let Some(running) = self.running() else {
             return;
@@ -236,7 +229,9 @@ impl StoreHost {
                 }
                 self.sweep(scheduler);
             }
-            Err(error) => scheduler.lock().violated(format!("a move fails: {error}")),
+            Err(error) => scheduler
+                .lock()
+                .violated(format!("installing or destroying a peer fails: {error}")),
         }
     }
 
@@ -278,6 +273,6 @@ impl StoreHost {
 }
 
 fn cluster(host: &StoreHost) -> ClusterId {
-    let record = records::store_record(&host.kv).expect("the record is sound");
+    let record = records::store_record(&host.kv).expect("a valid store record");
     ClusterId(record.map_or(0, |record| record.cluster_id))
 }

@@ -1,8 +1,4 @@
-//! What splits want of the placement driver, and measuring regions.
-//!
-//! *Place*: the same as `storage-node/server/src/pd/splits.rs` and `threads/sizes.rs`.
-//!
-//! *Next stop*: [`super::companion`].
+//! A simulated store's split requests to PD, size checks and consistency check digests.
 
 use super::StoreHost;
 use super::companion::Pd;
@@ -28,7 +24,7 @@ const REPORT_TRIES: u32 = 3;
 const RETRY: Duration = Duration::from_millis(100);
 
 impl StoreHost {
-    /// Somebody who knows the present epoch asks for a cut and does not wait for the answer.
+    /// Submits a manual split with the current epoch and ignores the response.
     pub(super) fn cut(&mut self, scheduler: &Shared, region: u64, key: Bytes) {
         let region = RegionId(region);
         let Some(view) = self
@@ -62,7 +58,7 @@ impl StoreHost {
             return;
         }
         let machine = self.machine();
-        let record = records::store_record(&self.kv).expect("the record is sound");
+        let record = records::store_record(&self.kv).expect("a valid store record");
         let header = record.map(|record| RequestHeader {
             cluster_id: record.cluster_id,
             sender_id: record.store_id,
@@ -83,7 +79,7 @@ impl StoreHost {
     pub(super) fn look(&mut self, scheduler: &Shared, task: &SizeCheckTask) {
         let region = RegionId(task.region.id);
         let kv: Arc<dyn Engine> = Arc::new(self.kv.clone());
-        // Damaged data cannot be measured.
+        // The size check fails on corrupt data.
         if let Ok(found) = task.run(&kv) {
             self.input(scheduler, region, found);
         }

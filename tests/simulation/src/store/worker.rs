@@ -1,18 +1,12 @@
-//! A worker thread: drain, round, log write, fsync, the rest.
+//! A simulated Raft worker thread, with the same steps as the real server's. Each is its own event,
+//! so a crash, message or read can happen in between.
 //!
-//! *Place*: the same order as `storage-node/server/src/threads/worker.rs`; each arrow is an event of its own,
-//! so that a crash, a message or a reader can come in between.
-//!
-//! ```text
-//! Loop: inputs, apply results, tick → round → send_now, effects
-//!   → LogWritten: the batch is in the log → LogSynced: and on the disk → persisted → effects → Loop …
-//!                                         → or Loop … meanwhile, until SyncEnded → effects
-//! ```
-//!
-//! *Invariants*: while a batch is being written the worker takes nothing in; missed ticks count once. Whether it waits for the disk
-//! is left to chance, round by round; for one that hangs it does.
-//!
-//! *Next stop*: [`super::apply`].
+//! 1. `Loop` handles inputs, apply results and the tick, collects the `Ready`s and sends the
+//!    messages that need no sync. Missed ticks count once.
+//! 2. `LogWritten` appends the batch. The worker takes no input until then.
+//! 3. At random, the worker either blocks until `LogSynced`, or keeps looping while a background
+//!    sync runs until `SyncEnded`. It always blocks if the disk is stalled. The remaining messages
+//!    are sent after the sync.
 
 use super::{StoreHost, Trap};
 use crate::check::{promises, replicas};
@@ -34,23 +28,22 @@ use yadkv_storage_core::raftstore::message::{Effects, Input, Round};
 use yadkv_storage_core::raftstore::snapshot::install::LifecycleDone;
 use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Shard, Worker};
 
-/// Inputs taken in before a round is made.
+/// The maximum number of inputs per iteration.
 const DRAIN_MAX: usize = 4096;
 const TICK: Duration = Duration::from_millis(100);
 
 /// A worker and its inbox.
 pub struct WorkerHost {
-    /// The core.
     pub worker: Worker,
     inbox: VecDeque<Input>,
     mailbox: BTreeMap<RegionId, Progress>,
-    /// Replicas that came or went: after what was applied before.
+    /// Finished installations and destructions, which are delivered after earlier apply results.
     moved: Vec<LifecycleDone>,
     doing: Doing,
     next_tick: Moment,
-    /// When the last round began.
+    /// The start time of the last iteration.
     last_round: Moment,
-    /// When the syncs beside the rounds began, oldest first.
+    /// The start times of the background syncs, oldest first.
     syncing: VecDeque<Moment>,
 }
 
@@ -59,9 +52,9 @@ enum Doing {
     Nothing,
     /// A loop is scheduled.
     Scheduled,
-    /// The batch is on its way to the file.
+    /// The batch is being written.
     Writing(Box<(Round, WriteBatch)>),
-    /// The batch is on its way to the disk.
+    /// The batch is being synced.
     Syncing(Box<Round>),
 }
 
@@ -85,7 +78,7 @@ impl StoreHost {
         self.running()?.workers.get_mut(number)
     }
 
-    /// Gives an input to the worker that owns a region.
+    /// Queues an input for the worker that owns a region.
     pub(super) fn input(&mut self, scheduler: &Shared, region: RegionId, input: Input) {
         let number = Shard::owner(region, self.workers) as usize;
         if let Some(worker) = self.worker(number) {
@@ -94,13 +87,14 @@ impl StoreHost {
         }
     }
 
-    /// When the worker that owns a region began its last round: what a cached clock would say.
+    /// Returns the start time of the owning worker's last iteration, which a cached clock would
+    /// show.
     pub(super) fn last_round(&mut self, region: RegionId) -> Option<Moment> {
         let number = Shard::owner(region, self.workers) as usize;
         Some(self.worker(number)?.last_round)
     }
 
-    /// Gives an input to every worker.
+    /// Queues an input for every worker.
     pub(super) fn broadcast(&mut self, scheduler: &Shared, input: impl Fn() -> Input) {
         for number in 0..self.workers as usize {
             if let Some(worker) = self.worker(number) {
@@ -110,7 +104,7 @@ impl StoreHost {
         }
     }
 
-    /// Apply results for the workers, joined by region.
+    /// Delivers apply results to the workers, coalesced by region.
     pub(super) fn applied(&mut self, scheduler: &Shared, results: Vec<Progress>) {
         for progress in results {
             let region = progress.applied.region;
@@ -125,7 +119,7 @@ impl StoreHost {
         }
     }
 
-    /// A replica came or went.
+    /// Notifies a worker of a finished installation or destruction.
     pub(super) fn moved(&mut self, scheduler: &Shared, moved: LifecycleDone) {
         let number = Shard::owner(moved.region, self.workers) as usize;
         if let Some(worker) = self.worker(number) {
@@ -165,7 +159,7 @@ impl StoreHost {
             return;
         }
         host.last_round = now.moment;
-        let failed = "memory engines fail only when told to";
+        let failed = "no engine error is injected";
         for input in host.inbox.drain(..host.inbox.len().min(DRAIN_MAX)) {
             host.worker.handle(input, now).expect(failed);
         }
@@ -210,13 +204,13 @@ impl StoreHost {
             return;
         };
         let (round, batch) = *writing;
-        // The second follows from the first, but for a planted mistake.
+        // The first condition implies the second, except with an injected bug.
         let is_synced = host.worker.is_synced() && host.syncing.is_empty();
         let sync = round.must_sync;
         let votes = has_vote(&batch);
         if !batch.is_empty() {
             let written = self.raft.write(batch, Durability::Buffered);
-            written.expect("memory engines fail only when told to");
+            written.expect("no engine error is injected");
         }
         let waits = is_synced && (!sync || self.waits_for_disk(scheduler));
         if !waits {
@@ -242,7 +236,7 @@ impl StoreHost {
         scheduler.places.machine(self.machine()).below(2) == 0
     }
 
-    /// How long a sync takes; one that holds a vote may be interrupted.
+    /// Draws the duration of a sync, and triggers an armed trap if the batch has a vote.
     fn sync_time(&mut self, scheduler: &Shared, votes: bool) -> Duration {
         let delay = fsync(scheduler, self.machine());
         if votes && let Some(trap) = self.trap {
@@ -251,7 +245,8 @@ impl StoreHost {
         delay
     }
 
-    /// Begins a sync beside the rounds, if one is needed; beside other syncs by chance. They end in any order.
+    /// Starts a background sync if one is needed. Syncs overlap at random and may finish in any
+    /// order.
     fn begin_sync(&mut self, scheduler: &Shared, number: usize, votes: bool) {
         let now = scheduler.lock().clock(self.machine()).moment;
         let (written, machine) = (self.raft.written(), self.machine());
@@ -278,7 +273,7 @@ impl StoreHost {
             return;
         };
         if matches!(host.doing, Doing::Writing(_)) {
-            // The worker hears of it when it has written.
+            // The worker sees the completion only after its current write.
             let mut scheduler = scheduler.lock();
             let delay = scheduler.places.machine(self.machine()).micros(5, 30);
             return self.later(
@@ -290,14 +285,14 @@ impl StoreHost {
         host.syncing.pop_front();
         if !planted::is(Planted::FsyncSkipped) {
             let synced = disk.sync_up_to(written);
-            synced.expect("memory engines fail only when told to");
+            synced.expect("no engine error is injected");
         }
         let effects = Effects {
             send: host.worker.sync_finished(now),
             ..Effects::default()
         };
         self.carry_out(scheduler, effects);
-        // A round that is being written goes on by itself.
+        // An iteration that is in progress reschedules itself.
         self.go_on(scheduler, number);
     }
 
@@ -307,7 +302,7 @@ impl StoreHost {
         let Some(host) = self.worker(number) else {
             return;
         };
-        // The next sync begins after a round.
+        // The next sync starts only after another iteration.
         let more = (host.syncing.is_empty() && host.worker.wants_sync())
             || host.worker.wants_round()
             || !host.inbox.is_empty()
@@ -329,7 +324,7 @@ impl StoreHost {
             return;
         };
         if round.must_sync && !planted::is(Planted::FsyncSkipped) {
-            disk.sync().expect("memory engines fail only when told to");
+            disk.sync().expect("no engine error is injected");
         }
         let effects = Effects {
             send: host.worker.persisted(*round, now),
@@ -415,7 +410,7 @@ impl StoreHost {
         }
         if let Some(running) = self.running() {
             for report in reports {
-                // Full: the next report makes it good.
+                // If the queue is full, the next heartbeat makes up for this one.
                 let _ = running.reports.try_send(report);
             }
         }
@@ -446,8 +441,8 @@ impl StoreHost {
         }
     }
 
-    /// A vote that left early is the moment to cut the power for a machine with a trap: the candidate that
-    /// got it is cut off from everybody.
+    /// If a trap is armed and a vote is sent before its sync, isolates the candidate that receives
+    /// it.
     fn spring_trap(&mut self, scheduler: &Shared, leaving: &[Envelope]) {
         let Some(trap) = self.trap else { return };
         let vote = |envelope: &&Envelope| envelope.message.as_ref().is_some_and(grants_vote);
@@ -463,7 +458,7 @@ impl StoreHost {
         scheduler.after(delay, Event::Nemesis(Step::Follow(isolate)));
     }
 
-    /// The power goes at some moment of the write that holds a vote.
+    /// Cuts the power at a random point of the write that contains a vote.
     fn cut_power(&mut self, scheduler: &Shared, trap: Trap, write: Duration) {
         self.trap = None;
         let mut scheduler = scheduler.lock();
@@ -476,14 +471,14 @@ impl StoreHost {
     }
 }
 
-/// Whether a batch for the log engine holds a hard state.
+/// Returns whether a log batch contains a hard state.
 fn has_vote(batch: &WriteBatch) -> bool {
     batch.operations().iter().any(
         |operation| matches!(operation, yadkv_engine::Operation::Put(family, ..) if family.0 == 1),
     )
 }
 
-/// How long a sync takes: mostly a fraction of a millisecond, now and then much longer.
+/// Draws the duration of a sync: usually under a millisecond, occasionally much longer.
 pub fn fsync(scheduler: &Shared, machine: Machine) -> Duration {
     let mut scheduler = scheduler.lock();
     let slow = scheduler
