@@ -3,58 +3,16 @@
 //! Every call completes exactly once for its caller: with a response, with `NotSent` if no process
 //! is listening, or with `Lost` after a connection reset or a timeout.
 
-use crate::scheduler::{Answer, Event, Machine, Message, Shared};
-use std::collections::BTreeMap;
+use crate::event::{Answer, Event, Message};
+use crate::machine::Machine;
+use crate::scheduler::Shared;
+use crate::waiters::Pending;
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
 use yadkv_client::runtime::CallError;
 use yadkv_proto::api::{PdRequest, StoreRequest};
-
-/// An RPC in flight.
-#[derive(Debug)]
-struct Pending {
-    from: Machine,
-    to: Machine,
-    answer: Option<Answer>,
-    waker: Option<Waker>,
-}
-
-/// The RPCs in flight, by id.
-#[derive(Debug, Default)]
-pub struct Calls(BTreeMap<u64, Pending>);
-
-impl Calls {
-    /// Returns the caller, or `None` if the call has completed.
-    pub fn caller(&self, call: u64) -> Option<Machine> {
-        self.0
-            .get(&call)
-            .filter(|call| call.answer.is_none())
-            .map(|call| call.from)
-    }
-
-    /// Completes a call, unless it has already completed.
-    pub fn end(&mut self, call: u64, answer: Answer) {
-        if let Some(pending) = self.0.get_mut(&call)
-            && pending.answer.is_none()
-        {
-            pending.answer = Some(answer);
-            if let Some(waker) = pending.waker.take() {
-                waker.wake();
-            }
-        }
-    }
-
-    /// Returns the ids of the pending calls to `machine`.
-    pub fn at(&self, machine: Machine) -> Vec<u64> {
-        let open = self
-            .0
-            .iter()
-            .filter(|(_, call)| call.to == machine && call.answer.is_none());
-        open.map(|(id, _)| *id).collect()
-    }
-}
 
 /// The request of an RPC.
 #[allow(clippy::large_enum_variant, reason = "few at a time")]

@@ -10,11 +10,11 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | Running seeds | [`run`], [`many`], [`shrink`], [`story`] |
+//! | Running seeds | [`run`], [`parallel`], [`shrink`], [`failure_report`] |
 //! | The cluster and its faults | [`world`], [`nemesis`] |
-//! | Simulated processes | [`pd`], [`store`], [`client`] |
+//! | Simulated processes | [`pd`], [`store`], [`workload`] |
 //! | Checkers | [`check`] |
-//! | Virtual time and I/O | [`scheduler`], [`network`], [`calls`], [`tasks`], [`life`] |
+//! | Virtual time and I/O | [`scheduler`], [`network`], [`calls`], [`tasks`], [`lifecycle`] |
 //! | Plain data | [`event`], [`fault`], [`history`], [`machine`], [`seed`] |
 //!
 //! [`planted`] injects bugs to test the simulation itself. [`fleet`] is a separate simulator for
@@ -25,22 +25,28 @@
 
 pub mod calls;
 pub mod check;
-pub mod chronicle;
-pub mod client;
+pub mod event;
+pub mod event_log;
+pub mod failure_report;
+pub mod fault;
 pub mod fleet;
 pub mod history;
-pub mod life;
-pub mod many;
+pub mod lifecycle;
+pub mod machine;
 pub mod nemesis;
 pub mod network;
+pub mod parallel;
 pub mod pd;
 pub mod planted;
 pub mod random;
 pub mod run;
 pub mod scheduler;
+pub mod sdk_runtime;
+pub mod seed;
 pub mod shrink;
 pub mod store;
-pub mod story;
 pub mod tasks;
 pub mod trace;
+pub mod waiters;
+pub mod workload;
 pub mod world;

@@ -16,13 +16,13 @@ use std::io::stdout;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use yadkv_simulation::failure_report;
+use yadkv_simulation::fault::plan::{Part, Plan, parse_list};
 use yadkv_simulation::fleet::scenario::Scenario;
-use yadkv_simulation::many::{processors, run_many};
-use yadkv_simulation::nemesis::plan::{Part, Plan, parse_list};
+use yadkv_simulation::parallel::{processors, run_many};
 use yadkv_simulation::planted::Planted;
 use yadkv_simulation::run::{run, run_plan, run_untraced};
 use yadkv_simulation::shrink::{RUNS_MAX, shrink};
-use yadkv_simulation::story;
 
 /// Simulate whole clusters deterministically under random faults.
 #[derive(Parser)]
@@ -199,7 +199,7 @@ fn one(plan: &Plan, trace: bool) -> bool {
     match &ended.failure {
         Some(failure) => {
             show_tail(trace, &report.tail);
-            println!("{}", story::tell(&ended, failure));
+            println!("{}", failure_report::tell(&ended, failure));
         }
         None => println!("{report}"),
     }

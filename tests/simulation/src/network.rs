@@ -5,8 +5,8 @@
 //! Only Raft messages are duplicated, because RPCs travel on connections. A lost RPC ends in the
 //! caller's timeout, and a transaction command may be delayed by up to a minute.
 
+use crate::machine::Machine;
 use crate::random::Random;
-use crate::scheduler::Machine;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

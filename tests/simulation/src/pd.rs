@@ -14,12 +14,13 @@
 //! downtime.
 
 use crate::calls::{Question, call};
-use crate::check::{laws::Laws, promises};
-use crate::life::{self, Disks};
-use crate::nemesis::{Action, Step};
-use crate::scheduler::{Answer, Event, Machine, Message, PdEvent, Scheduler, Shared};
-use crate::store::companion::MEMBERS;
-use crate::store::worker::fsync;
+use crate::check::durability;
+use crate::check::invariants::Laws;
+use crate::event::{Answer, Event, Message, PdEvent};
+use crate::fault::{Action, Step};
+use crate::lifecycle::{self, Disks, fsync};
+use crate::machine::{MEMBERS, Machine};
+use crate::scheduler::{Scheduler, Shared};
 use crate::tasks::sleep;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -135,7 +136,7 @@ impl PdHost {
     pub fn boot(&mut self, scheduler: &Shared) {
         self.powered = true;
         let machine = self.machine();
-        let life = life::begin(scheduler, machine, self.disks());
+        let life = lifecycle::begin(scheduler, machine, self.disks());
         if self.former.is_some() && self.told.is_none() {
             let request = JoinMemberRequest {
                 address: self.own_address(),
@@ -239,7 +240,7 @@ impl PdHost {
 
     /// Kills the process, losing a random suffix of its unsynced writes.
     pub fn kill(&mut self, scheduler: &Shared, power_loss: bool) {
-        life::end(scheduler, self.machine(), self.disks(), power_loss);
+        lifecycle::end(scheduler, self.machine(), self.disks(), power_loss);
         self.powered = !power_loss;
         drop(self.process.take());
     }
@@ -281,8 +282,8 @@ impl PdHost {
         if let Some(process) = &self.process {
             let term = process.member.term().0;
             scheduler.lock().terms.insert(self.machine(), term);
+            laws.after_pd(scheduler, self.number, &process.member, &self.kv);
         }
-        laws.after_pd(scheduler, self);
         if is_tick {
             self.recount(scheduler);
         }
@@ -556,7 +557,7 @@ impl PdHost {
         let machine = self.machine();
         let mut scheduler = scheduler.lock();
         for envelope in envelopes {
-            if let Some(law) = promises::too_early(&self.raft, &envelope) {
+            if let Some(law) = durability::too_early(&self.raft, &envelope) {
                 scheduler.violated(law);
             }
             let to = envelope.to.map_or(0, |peer| peer.id);

@@ -4,7 +4,7 @@
 //! Each machine, link, fault and client task has its own generator, so a draw in one place does not
 //! shift the draws elsewhere.
 
-use crate::scheduler::Machine;
+use crate::machine::Machine;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

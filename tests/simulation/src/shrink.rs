@@ -8,8 +8,8 @@
 //! Shrinking is deterministic. After [`RUNS_MAX`] runs it returns a plan that still fails but may
 //! not be minimal.
 
-use crate::chronicle::Happening;
-use crate::nemesis::plan::{Cause, Part, Plan};
+use crate::event_log::Happening;
+use crate::fault::plan::{Cause, Part, Plan};
 use crate::run::{Ended, run_plan};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -4,7 +4,10 @@
 //! After each event, tasks are polled in the order in which they were woken. A task is dropped when
 //! its process dies.
 
-use crate::scheduler::{Event, Machine, Shared};
+use crate::event::Event;
+use crate::machine::Machine;
+use crate::scheduler::Shared;
+use crate::waiters::Timer;
 use futures::future::BoxFuture;
 use futures::task::{ArcWake, waker};
 use parking_lot::Mutex;
@@ -12,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 type Ready = Arc<Mutex<VecDeque<u64>>>;
@@ -82,23 +85,6 @@ impl Tasks {
     /// Drops the tasks of a machine.
     pub fn kill(&mut self, machine: Machine) {
         self.tasks.retain(|_, task| task.machine != machine);
-    }
-}
-
-/// The timer of a sleeping task.
-#[derive(Debug, Default)]
-pub struct Timer {
-    fired: bool,
-    waker: Option<Waker>,
-}
-
-impl Timer {
-    /// Wakes the task.
-    pub fn fire(&mut self) {
-        self.fired = true;
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
     }
 }
 

@@ -3,20 +3,22 @@
 //! Each step pops one event, lets its machine handle it and check the invariants, and polls the
 //! tasks that were woken. Everything runs on one thread, so the same seed gives the same run.
 
-use crate::check::fates::GC_LIFE;
-use crate::check::laws::Laws;
-use crate::chronicle::{Happening, range};
-use crate::client::work::Work;
+use crate::check::atomicity::GC_LIFE;
+use crate::check::invariants::Laws;
+use crate::event::{Answer, Event, Message};
+use crate::event_log::{Happening, range};
+use crate::fault::Step;
+use crate::fault::plan::{Cause, Plan};
 use crate::history::History;
-use crate::nemesis::Step;
-use crate::nemesis::plan::{Cause, Plan};
+use crate::machine::MEMBERS;
+use crate::machine::{Clock, Machine};
 use crate::pd::PdHost;
 use crate::random::Random;
-use crate::run::is_idle;
-use crate::scheduler::{Answer, Clock, Event, Machine, Message, Scheduler, Shared};
+use crate::scheduler::{Scheduler, Shared};
+use crate::seed::is_idle;
 use crate::store::StoreHost;
-use crate::store::companion::MEMBERS;
 use crate::tasks::Tasks;
+use crate::workload::Work;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

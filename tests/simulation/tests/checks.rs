@@ -4,7 +4,7 @@
 use std::time::Duration;
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, Family, LogEngine, WriteBatch};
-use yadkv_simulation::check::replicas::differences;
+use yadkv_simulation::run::convergence::differences;
 use yadkv_simulation::run::{settle, start};
 use yadkv_simulation::world::World;
 

@@ -5,12 +5,13 @@
 #![cfg(feature = "planted-bugs")]
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-use yadkv_simulation::nemesis::plan::Plan;
-use yadkv_simulation::nemesis::wish::has_rules;
+use yadkv_simulation::failure_report;
+use yadkv_simulation::fault::plan::Plan;
 use yadkv_simulation::planted::{Planted, set};
-use yadkv_simulation::run::{DOUBTS, PERIOD, has_client_go, is_idle, run, run_plan};
+use yadkv_simulation::run::{run, run_plan};
+use yadkv_simulation::seed::has_rules;
+use yadkv_simulation::seed::{DOUBTS, PERIOD, has_client_go, is_idle};
 use yadkv_simulation::shrink::{law, shrink};
-use yadkv_simulation::story;
 
 /// The number of seeds tried per bug.
 const SEEDS_MAX: u64 = 200;
@@ -367,7 +368,7 @@ fn a_failing_seed_shrinks_to_a_story() {
     let whole = run(0).failure.expect("seed 0 finds the bug");
     let shrunk = shrink(0).expect("it fails again");
     let ended = run_plan(&shrunk.plan);
-    let story = story::tell(&ended, &shrunk.failure);
+    let story = failure_report::tell(&ended, &shrunk.failure);
     set(None);
     println!("{story}");
     assert_eq!(ended.failure.as_ref(), Some(&shrunk.failure), "it repeats");

@@ -5,7 +5,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::sync::Mutex;
-use yadkv_simulation::many::{processors, run_many};
+use yadkv_simulation::parallel::{processors, run_many};
 use yadkv_simulation::run::{run, run_untraced};
 
 fn number(name: &str) -> Option<u64> {

@@ -26,10 +26,10 @@ use bytes::Bytes;
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 use std::error::Error;
 use std::time::Duration;
+use yadkv_simulation::fault::Action;
 use yadkv_simulation::history::{Kind, Operation, Outcome};
-use yadkv_simulation::nemesis::Action;
+use yadkv_simulation::machine::Machine;
 use yadkv_simulation::run::{judge, settle, start};
-use yadkv_simulation::scheduler::Machine;
 use yadkv_simulation::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -213,7 +213,7 @@ impl Scene {
     }
 
     fn put(&mut self, key: String, value: String, repeats: bool) -> Shown {
-        let key = yadkv_simulation::client::work::KEYS
+        let key = yadkv_simulation::workload::KEYS
             .into_iter()
             .find(|known| *known == key)
             .ok_or("the key must be one of the workload's keys")?;

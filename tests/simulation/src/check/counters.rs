@@ -3,12 +3,7 @@
 //! The counters must be equal in every snapshot, and at the end they must match the number of
 //! commits.
 
-/// The outcomes of the counter transactions, as their clients know them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
-    pub committed: u64,
-    pub unknown: u64,
-}
+use crate::history::Counts;
 
 /// Checks the counters of one snapshot. After the workload has stopped, `counts` also bounds their
 /// value.

@@ -15,7 +15,7 @@
 //!
 //! See Adya, "Weak Consistency" (1999), and Kingsbury and Alvaro, "Elle" (2020).
 
-use super::snapshots::{Bank, End, Transaction};
+use crate::history::bank::{Bank, End, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The successors of each transaction, flagged if the edge is an anti-dependency.
@@ -110,8 +110,8 @@ fn order(bank: &Bank) -> Result<After, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::snapshots::Balance;
     use super::*;
+    use crate::history::bank::Balance;
 
     /// Builds a transaction from the versions that it reads and the accounts that it writes.
     fn one(reads: &[(usize, Option<usize>)], writes: &[usize]) -> Transaction {

@@ -26,7 +26,7 @@
 //!   hides nothing.
 
 use crate::history::{Key, Kind, Operation, Outcome};
-use crate::scheduler::SKEW_MAX_MS;
+use crate::machine::SKEW_MAX_MS;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

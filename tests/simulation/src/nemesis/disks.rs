@@ -13,8 +13,8 @@
 //! all stores are running, that the quorum is caught up, and that no membership change is in
 //! progress.
 
-use super::Action;
-use crate::scheduler::Machine;
+use crate::fault::{Action, Stretch};
+use crate::machine::Machine;
 use crate::store::StoreHost;
 use crate::world::World;
 use bytes::Bytes;
@@ -37,15 +37,6 @@ const KEYS: [&str; 12] = [
 const PREFIX: &str = "r\0\0\0";
 /// The retry interval for removing a store.
 const ORDER_AGAIN: Duration = Duration::from_secs(1);
-
-/// The inclusive key range of a corrupt SST file.
-#[derive(Clone, Copy, Debug)]
-pub struct Stretch {
-    /// True for API V2 keys.
-    pub v2: bool,
-    pub first: &'static str,
-    pub last: &'static str,
-}
 
 impl Stretch {
     fn file(self, name: String) -> DamagedFile {

@@ -1,7 +1,7 @@
 //! Drains stores and returns them to service, like `ctl store drain` and `keep`. PD rejects a drain
 //! that would leave too few stores.
 
-use super::Action;
+use crate::fault::Action;
 use crate::world::World;
 use yadkv_placement_core::{Order, StoreOrder};
 use yadkv_proto::id::StoreId;

@@ -4,12 +4,14 @@
 //! Only boundaries that the simulation splits at are merged away. Keyspace boundaries stay, as PD
 //! would ensure.
 
-use super::members::Change;
-use super::{Action, BORDERS};
-use crate::client::insider::Deed;
-use crate::client::rivals;
-use crate::scheduler::{Machine, StoreEvent};
+use super::BORDERS;
+use crate::event::StoreEvent;
+use crate::fault::Action;
+use crate::fault::Change;
+use crate::fault::Deed;
+use crate::machine::Machine;
 use crate::store::schedule;
+use crate::workload::self_conflict;
 use crate::world::World;
 use std::time::Duration;
 use yadkv_proto::id::RegionId;
@@ -146,7 +148,7 @@ impl World {
 
     /// Merges a region that has one reader into a region that has none.
     pub(super) fn ambush_quiet_merge(&mut self) {
-        let [start, end] = rivals::BORDERS;
+        let [start, end] = self_conflict::BORDERS;
         self.at_once(Action::Split(start));
         let cut = self.millis(200, 600);
         self.later(cut, Action::Split(end));

@@ -2,33 +2,32 @@
 //!
 //! [`World::strike`] picks the next fault and expands it into [`Action`]s, which [`World::act`]
 //! executes. Some bugs need several things to go wrong within milliseconds, so many faults are
-//! timed sequences ([`ambush`]), such as a power loss while a vote is being written. Each action
+//! timed sequences ([`compound`]), such as a power loss while a vote is being written. Each action
 //! also occurs alone.
 //!
 //! The nemesis stays within what three replicas tolerate. A simple crash is injected only while all
 //! servers are up, although power can fail everywhere at once. Only one store at a time has lost or
 //! corrupt disks, and only one PD member at a time loses its directory.
 
-mod ambush;
+mod compound;
+pub mod conf_change;
 pub mod disks;
 mod drains;
-mod drivers;
-pub mod members;
 mod merges;
-pub mod plan;
+mod pd_members;
 mod rules;
-pub mod wish;
-mod words;
+mod timeline;
 
-use crate::chronicle::Happening;
-use crate::client::insider::{self, Deed};
+use crate::event::{Event, StoreEvent};
+use crate::event_log::Happening;
+use crate::fault::{Action, Deed, Step};
+use crate::machine::{Machine, SKEW_MAX_MS};
 use crate::pd::InstallTrap;
-use crate::run::has_doubts;
-use crate::scheduler::{Event, Machine, SKEW_MAX_MS, StoreEvent};
+use crate::seed::{has_doubts, has_rules};
 use crate::store::{Trap, schedule};
+use crate::workload::stale_route;
 use crate::world::World;
 use bytes::Bytes;
-use plan::Cause;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::id::RegionId;
@@ -37,97 +36,6 @@ use yadkv_storage_core::region::view::RegionView;
 
 /// The range of the random number that selects a fault.
 const CHOICES: u64 = 180;
-
-/// A scheduled step of the nemesis.
-#[derive(Clone, Copy, Debug)]
-pub enum Step {
-    /// Chooses and starts the fault with this number.
-    Strike(u64),
-    /// Executes a delayed action of a fault.
-    Do(Cause, Action),
-    /// Executes a follow-up: the end of a fault, or a triggered trap.
-    Follow(Action),
-}
-
-/// An elementary fault or administrative request. A trailing `Duration` is the time until it is
-/// undone.
-#[derive(Clone, Copy, Debug)]
-pub enum Action {
-    /// Kills a process, which resets its connections.
-    Crash(Machine, Duration),
-    /// Cuts a machine's power. Callers time out, and a prefix of the unsynced writes survives.
-    PowerLoss(Machine, Duration),
-    /// Starts a process.
-    Boot(Machine),
-    /// Blocks a link in both directions.
-    Cut(Machine, Machine, Duration),
-    /// Blocks a link in one direction.
-    CutOneWay(Machine, Machine, Duration),
-    /// Restores a link.
-    Mend(Machine, Machine),
-    /// Partitions a server from the other servers of its kind, but not from clients.
-    Isolate(Machine, Duration),
-    /// Partitions a server from all machines.
-    IsolateFully(Machine, Duration),
-    /// Pauses a machine.
-    Pause(Machine, Duration),
-    /// Shifts a wall clock by some milliseconds.
-    StepClock(Machine, i64),
-    /// Drops, duplicates and delays messages, with probabilities in per mille.
-    Noise(u64, u64, u64, Duration),
-    /// Ends [`Self::Noise`].
-    Quiet,
-    /// Adds latency to a machine's syncs.
-    SlowDisk(Machine, Duration, Duration),
-    /// Ends [`Self::SlowDisk`].
-    QuickDisk(Machine),
-    /// Makes a machine's data engine stall at random, for reads and apply.
-    SlowData(Machine, Duration),
-    /// Ends [`Self::SlowData`].
-    QuickData(Machine),
-    /// Stalls a machine's apply thread.
-    StallApply(Machine, Duration),
-    /// Delays transaction commands between their evaluation and their proposal or response.
-    HoldVerdicts(Machine, Duration),
-    /// Sends an operation directly to a key's leader with the newest region version or, if the flag
-    /// is set, the oldest.
-    Insider(&'static str, Deed, bool),
-    /// Delays `MsgTimeoutNow` messages.
-    HoldTransfers(Duration),
-    /// Ends [`Self::HoldTransfers`].
-    PassTransfers,
-    /// Requests a split at this key.
-    Split(&'static [u8]),
-    /// Requests the transfer of a region's leadership to a store.
-    Transfer(u64, usize),
-    /// Cuts a store's power while it writes its next vote.
-    Trap(usize),
-    /// Crashes a PD member or, if the flag is set, cuts its power while it installs its next
-    /// snapshot.
-    TrapInstall(usize, bool),
-    /// Requests a membership change of a region.
-    Members(u64, members::Change),
-    /// Requests a merge across a boundary. If the flag is set, the left region is the source.
-    Merge(&'static [u8], bool),
-    /// Makes every store truncate its Raft logs.
-    ShortenLogs,
-    /// Corrupts a key range on a store, if the cluster can tolerate that.
-    Damage(usize, disks::Stretch),
-    /// Runs a compaction on a store, which finds latent corruption.
-    MergeTables(usize),
-    /// Cuts a store's power and wipes both disks, if the cluster can tolerate that.
-    LoseDisks(usize, Duration),
-    /// Asks PD to remove the store with this id, which has lost its disks.
-    RemoveStore(u64),
-    /// Drains a store or, if the flag is false, returns it to service.
-    Drain(usize, bool),
-    /// Sets or removes a placement rule.
-    Rule(usize, wish::Wish),
-    /// Cuts a PD member's power and wipes its directory, if the cluster can tolerate that.
-    LoseMember(usize, Duration),
-    /// Asks the PD leader to readmit a member that has lost its directory.
-    ReplaceMember(usize),
-}
 
 impl World {
     /// Schedules a follow-up action.
@@ -289,11 +197,11 @@ impl World {
         };
         let to = Machine::Store(store);
         let (scheduler, history) = (self.scheduler.clone(), self.history.clone());
-        let put = insider::act(scheduler, history, to, context, (key, deed));
+        let put = stale_route::act(scheduler, history, to, context, (key, deed));
         self.scheduler
             .lock()
             .spawned
-            .push((insider::MACHINE, Box::pin(put)));
+            .push((stale_route::MACHINE, Box::pin(put)));
     }
 
     /// Returns the store and region of the key's leader with the newest region version.
@@ -370,7 +278,7 @@ impl World {
     /// Starts the fault selected by a number below [`CHOICES`].
     fn choose(&mut self, choice: u64) {
         match choice {
-            _ if wish::has_rules(self.plan.seed) && choice.is_multiple_of(12) => self.strike_rule(),
+            _ if has_rules(self.plan.seed) && choice.is_multiple_of(12) => self.strike_rule(),
             _ if has_doubts(self.plan.seed) && choice % 8 == 1 => self.ambush_quiet_merge(),
             _ if has_doubts(self.plan.seed) && choice % 8 == 2 => self.ambush_verdicts(),
             _ if has_doubts(self.plan.seed) && choice % 8 == 3 => self.ambush_deaf_leader(),

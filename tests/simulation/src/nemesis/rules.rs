@@ -3,8 +3,8 @@
 //! PD rejects rules that the stores cannot satisfy. The final placement is checked against
 //! [`crate::check::rules`].
 
-use super::Action;
-use super::wish::{RULES, Wish};
+use crate::fault::Action;
+use crate::fault::rule::{RULES, Wish};
 use crate::world::World;
 use bytes::Bytes;
 use yadkv_proto::api::PdRequest;

@@ -6,10 +6,11 @@
 //! responses and notifies the workers.
 
 use super::{Running, StoreHost};
-use crate::check::laws::Laws;
-use crate::chronicle::Happening;
+use crate::check::invariants::Laws;
+use crate::event::StoreEvent;
+use crate::event_log::Happening;
 use crate::planted::{self, Planted};
-use crate::scheduler::{Shared, StoreEvent};
+use crate::scheduler::Shared;
 use std::time::Duration;
 use yadkv_engine::LogEngine;
 use yadkv_proto::id::{Index, RegionId};

@@ -2,23 +2,25 @@
 //! server's threads, with one event per step and random delays in between.
 //!
 //! [`StoreHost`] is the machine, whose disks outlive each [`Process`]. A process gets its identity
-//! from the disk or from PD ([`companion`]), opens its regions, and then runs the [`worker`],
+//! from the disk or from PD ([`pd_client`]), opens its regions, and then runs the [`worker`],
 //! [`apply`] and [`read`] loops.
 //!
 //! A process can be killed between any two events. Each engine then independently keeps a random
 //! prefix of its unsynced writes, and the process's pending responses are dropped.
 
 pub mod apply;
-pub mod companion;
-mod damage;
+mod corruption;
+pub mod pd_client;
 pub mod read;
 pub mod snapshot;
 pub mod split;
 pub mod worker;
 
-use crate::check::laws::Laws;
-use crate::life::{self, Disks};
-use crate::scheduler::{Answer, Event, Machine, Message, Scheduler, Shared, StoreEvent};
+use crate::check::invariants::Laws;
+use crate::event::{Answer, Event, Message, StoreEvent};
+use crate::lifecycle::{self, Disks};
+use crate::machine::Machine;
+use crate::scheduler::{Scheduler, Shared};
 use futures::channel::mpsc;
 use read::Job;
 use std::collections::BTreeMap;
@@ -45,12 +47,13 @@ use yadkv_storage_core::health::disk_stall::StallDetector;
 use yadkv_storage_core::raftstore::apply::Applier;
 use yadkv_storage_core::raftstore::apply::queue::ApplyQueue;
 use yadkv_storage_core::raftstore::message::{ConfChangeTask, Input, LoadSplitTask, MergeTask};
+use yadkv_storage_core::raftstore::peer::Peer;
 use yadkv_storage_core::raftstore::snapshot::install;
 use yadkv_storage_core::raftstore::task::SplitTask;
 use yadkv_storage_core::raftstore::worker::{Shard, Shared as Parts, Worker};
-use yadkv_storage_core::region::records::StoreError;
+use yadkv_storage_core::region::layout;
+use yadkv_storage_core::region::records::{self, StoreError};
 use yadkv_storage_core::region::registry::RegionRegistry;
-use yadkv_storage_core::region::{layout, records};
 use yadkv_storage_core::request::responder::Reply;
 use yadkv_storage_core::txn::scheduler::CommandQueue;
 use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
@@ -146,12 +149,12 @@ impl StoreHost {
     pub fn boot(&mut self, scheduler: &Shared) {
         self.powered = true;
         let machine = self.machine();
-        let life = life::begin(scheduler, machine, self.disks());
+        let life = lifecycle::begin(scheduler, machine, self.disks());
         self.process = Some(Process {
             life,
             running: None,
         });
-        let identity = companion::identity(scheduler.clone(), machine, self.kv.clone());
+        let identity = pd_client::identity(scheduler.clone(), machine, self.kv.clone());
         scheduler.lock().spawned.push((machine, Box::pin(identity)));
     }
 
@@ -164,7 +167,7 @@ impl StoreHost {
 
     /// Kills the process, losing a random suffix of its unsynced writes.
     pub fn kill(&mut self, scheduler: &Shared, power_loss: bool) {
-        life::end(scheduler, self.machine(), self.disks(), power_loss);
+        lifecycle::end(scheduler, self.machine(), self.disks(), power_loss);
         self.powered = !power_loss;
         // Drop the process without holding the scheduler's lock, which its response callbacks take.
         drop(self.process.take());
@@ -220,8 +223,8 @@ impl StoreHost {
                 let _ = self.kv.sync();
             }
             StoreEvent::ShortenLogs => self.broadcast(scheduler, || Input::CompactLogs),
-            StoreEvent::ChangePeers(region, task) if companion::lacks_id(&task) => {
-                let named = companion::name(scheduler.clone(), self.machine(), region, task);
+            StoreEvent::ChangePeers(region, task) if pd_client::lacks_id(&task) => {
+                let named = pd_client::name(scheduler.clone(), self.machine(), region, task);
                 scheduler
                     .lock()
                     .spawned
@@ -254,7 +257,14 @@ impl StoreHost {
         }
         // Any step may have released a latch or lock that other commands wait for.
         self.judge_later(scheduler);
-        laws.after_store(scheduler, self);
+        if let Some(running) = self.runs() {
+            laws.after_store(
+                scheduler,
+                self.number,
+                peers(&running.workers),
+                &running.directory,
+            );
+        }
     }
 
     fn open(&mut self, scheduler: &Shared, laws: &mut Laws) {
@@ -303,7 +313,7 @@ impl StoreHost {
                 return scheduler.lock().violated(story);
             }
         };
-        laws.opened(self.number, &workers);
+        laws.opened(self.number, peers(&workers));
         let (reports, received) = mpsc::channel(REPORTS_MAX);
         let config = config();
         let desk = Arc::new(CommandQueue::default());
@@ -325,7 +335,7 @@ impl StoreHost {
             tso: present,
         };
         let seen = (self.kv.clone(), directory.clone());
-        let companion = companion::accompany(scheduler.clone(), machine, seen, record, received);
+        let companion = pd_client::accompany(scheduler.clone(), machine, seen, record, received);
         process.running = Some(Running {
             store,
             workers,
@@ -499,4 +509,8 @@ fn open_workers(parts: &Parts, of: u64, now: Now) -> Result<Vec<WorkerHost>, Sto
         Ok(WorkerHost::new(worker, now.moment))
     };
     (0..of).map(open).collect()
+}
+
+fn peers(workers: &[WorkerHost]) -> impl Iterator<Item = &Peer> {
+    workers.iter().flat_map(|host| host.worker.peers())
 }

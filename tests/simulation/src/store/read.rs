@@ -5,9 +5,11 @@
 //! delegate, read the engine, read the clock, and confirm the lease. If the confirmation fails, the
 //! read goes to the worker.
 
-use super::{Rows, StoreHost, companion};
+use super::{Rows, StoreHost, pd_client};
+use crate::event::StoreEvent;
+use crate::machine::Machine;
 use crate::planted::{self, Planted};
-use crate::scheduler::{Machine, Scheduler, Shared, StoreEvent};
+use crate::scheduler::{Scheduler, Shared};
 use parking_lot::Mutex;
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
@@ -85,7 +87,7 @@ impl StoreHost {
         match running.front.submit(request, reply, now) {
             Next::Done => {}
             Next::AskPd(question) => {
-                let told = companion::time(scheduler.clone(), self.machine(), question);
+                let told = pd_client::time(scheduler.clone(), self.machine(), question);
                 scheduler
                     .lock()
                     .spawned

@@ -6,8 +6,10 @@
 //! transfer without a result after [`SEND_MAX`] counts as failed.
 
 use super::StoreHost;
-use super::companion::Pd;
-use crate::scheduler::{Machine, Message, Shared, StoreEvent, Transfer, Transit};
+use super::pd_client::Pd;
+use crate::event::{Message, StoreEvent, Transfer, Transit};
+use crate::machine::Machine;
+use crate::scheduler::Shared;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

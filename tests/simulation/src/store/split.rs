@@ -1,8 +1,9 @@
 //! A simulated store's split requests to PD, size checks and consistency check digests.
 
 use super::StoreHost;
-use super::companion::Pd;
-use crate::scheduler::{Shared, StoreEvent};
+use super::pd_client::Pd;
+use crate::event::StoreEvent;
+use crate::scheduler::Shared;
 use crate::tasks::sleep;
 use bytes::Bytes;
 use std::sync::Arc;

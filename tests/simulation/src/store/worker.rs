@@ -9,10 +9,13 @@
 //!    are sent after the sync.
 
 use super::{StoreHost, Trap};
-use crate::check::{promises, replicas};
-use crate::nemesis::{Action, Step};
+use crate::check::{durability, replicas};
+use crate::event::{Event, Message, StoreEvent};
+use crate::fault::{Action, Step};
+use crate::lifecycle::fsync;
+use crate::machine::Machine;
 use crate::planted::{self, Planted};
-use crate::scheduler::{Event, Machine, Message, Shared, StoreEvent};
+use crate::scheduler::Shared;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,6 +23,7 @@ use yadkv_consensus::{grants_vote, is_heartbeat, misses_leader};
 use yadkv_engine::journal::SYNCS_MAX;
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
 use yadkv_proto::id::RegionId;
+use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::Envelope;
 use yadkv_storage_core::raftstore::apply::Progress;
@@ -404,7 +408,7 @@ impl StoreHost {
             replicas::checked(&mut scheduler.lock(), &report);
         }
         for report in &reports {
-            if let Some(law) = replicas::told_too_little(self, report) {
+            if let Some(law) = self.check_reported_size(report) {
                 scheduler.lock().violated(law);
             }
         }
@@ -416,11 +420,18 @@ impl StoreHost {
         }
     }
 
+    fn check_reported_size(&self, report: &RegionHeartbeatRequest) -> Option<String> {
+        let id = RegionId(report.region.as_ref()?.id);
+        let mut workers = self.runs()?.workers.iter();
+        let peer = workers.find_map(|worker| worker.worker.peer(id))?;
+        replicas::told_too_little(self.number, &self.kv, peer, report)
+    }
+
     fn send(&mut self, scheduler: &Shared, envelopes: Vec<Envelope>) {
         let machine = self.machine();
         let mut scheduler = scheduler.lock();
         for envelope in envelopes {
-            if let Some(law) = promises::too_early(&self.raft, &envelope) {
+            if let Some(law) = durability::too_early(&self.raft, &envelope) {
                 scheduler.violated(law);
             }
             let store = envelope.to.map_or(0, |peer| peer.store_id);
@@ -476,19 +487,4 @@ fn has_vote(batch: &WriteBatch) -> bool {
     batch.operations().iter().any(
         |operation| matches!(operation, yadkv_engine::Operation::Put(family, ..) if family.0 == 1),
     )
-}
-
-/// Draws the duration of a sync: usually under a millisecond, occasionally much longer.
-pub fn fsync(scheduler: &Shared, machine: Machine) -> Duration {
-    let mut scheduler = scheduler.lock();
-    let slow = scheduler
-        .slow_disks
-        .get(&machine)
-        .copied()
-        .unwrap_or_default();
-    slow + match scheduler.places.machine(machine).below(100) {
-        0 => scheduler.places.machine(machine).millis(5, 40),
-        1..=9 => scheduler.places.machine(machine).millis(1, 5),
-        _ => scheduler.places.machine(machine).micros(150, 900),
-    }
 }

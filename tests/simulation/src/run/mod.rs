@@ -1,0 +1,411 @@
+//! Runs one seed.
+//!
+//! 1. Three PD members and three to five stores start.
+//! 2. Clients run under random faults for [`Plan::safety`], with invariants checked at every step.
+//! 3. All faults are healed, and clients continue for [`QUIET`]. The cluster must then converge:
+//!    one leader and identical replicas per region, no corrupt data, and all lost stores replaced.
+//! 4. Every key is read once more, and the history is checked for linearizability and snapshot
+//!    isolation.
+//!
+//! Only the plan and an injected bug affect the result. A panic in any core fails the seed.
+
+pub mod convergence;
+pub mod hibernation;
+
+use crate::check::linearizable::{self, Verdict};
+use crate::check::{cycles, snapshot_isolation, unique_insert};
+use crate::event::Event;
+use crate::event_log::Happening;
+use crate::fault::Step;
+use crate::fault::plan::{CLIENTS, Plan};
+use crate::history::Kind;
+use crate::machine::{EPOCH_MS, Machine};
+use crate::planted;
+use crate::random::Places;
+use crate::seed::{PERIOD, PHASES, has_client_go, has_doubts, is_idle};
+use crate::tasks::sleep;
+use crate::workload::{KEYS, Work};
+use crate::world::World;
+use bytes::Bytes;
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+use yadkv_placement_core::tso::AHEAD_MAX_MS;
+
+/// The time for which clients continue after the faults are healed.
+pub const QUIET: Duration = Duration::from_secs(6);
+/// The time allowed for a healed cluster to converge.
+const CONVERGE: Duration = Duration::from_secs(60);
+
+/// The idle time: longer than the short TTL plus clock skew, and shorter than the interval of
+/// consistency checks, which wake regions.
+const IDLE: Duration = Duration::from_secs(9);
+const SHORT_S: u64 = 2;
+/// The time for which size checks keep regions awake after the workload's deletions.
+const LOOKED_AT: Duration = Duration::from_secs(32);
+/// The time allowed for a new cluster to become ready.
+const START: Duration = Duration::from_secs(15);
+
+/// The result and statistics of one seed.
+#[derive(Clone, Debug)]
+pub struct Report {
+    pub seed: u64,
+    /// The violation, if the seed failed.
+    pub failure: Option<String>,
+    pub virtual_ms: u64,
+    pub events: u64,
+    /// Operations with a known outcome.
+    pub operations: usize,
+    /// Operations whose outcome is unknown.
+    pub unknown: usize,
+    /// Regions at the end.
+    pub regions: usize,
+    /// Completed merges.
+    pub merged: usize,
+    /// Merges that were rolled back.
+    pub rolled_back: usize,
+    /// Consistency checks that compared at least two replicas.
+    pub compared: usize,
+    /// Proposals that thrifty replication deferred for a follower.
+    pub put_off: u64,
+    /// Snapshots that placement drivers installed.
+    pub pd_snapshots: u64,
+    /// Write attempts with an unknown outcome.
+    pub copies: usize,
+    /// Transactions that were committed.
+    pub transactions: usize,
+    /// Timestamps issued.
+    pub timestamps: u64,
+    pub faults: u64,
+    /// Keys on which the linearizability checker gave up.
+    pub undecided: usize,
+    /// The hash and count of all trace lines, which the seed determines.
+    pub trace: (u64, u64),
+    /// The last lines of the trace.
+    pub tail: Vec<String>,
+}
+
+/// A finished run.
+pub struct Ended {
+    /// The final state of the cluster.
+    pub world: World,
+    /// The violation, if the run failed.
+    pub failure: Option<String>,
+    /// Keys on which the linearizability checker gave up.
+    pub undecided: usize,
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(failure) = &self.failure {
+            writeln!(formatter, "seed {} FAILED: {failure}", self.seed)?;
+            let shrink = command(&format!("--seed {} --shrink", self.seed));
+            return write!(formatter, "to minimise it: {shrink}");
+        }
+        write!(
+            formatter,
+            "seed {}: {} s, {} events, {} operations ({} unknown, {} copies), {} transactions, {} timestamps, {} faults, {} regions ({} merged, {} rolled back, {} compared), {} PD snapshots",
+            self.seed,
+            self.virtual_ms / 1000,
+            self.events,
+            self.operations,
+            self.unknown,
+            self.copies,
+            self.transactions,
+            self.timestamps,
+            self.faults,
+            self.regions,
+            self.merged,
+            self.rolled_back,
+            self.compared,
+            self.pd_snapshots,
+        )?;
+        match self.trace {
+            (_, 0) => Ok(()),
+            (hash, _) => write!(formatter, ", trace {hash:016x}"),
+        }
+    }
+}
+
+/// Runs a seed.
+pub fn run(seed: u64) -> Report {
+    run_plan(&Plan::of(seed)).report()
+}
+
+/// Runs a seed without tracing, which is much faster.
+pub fn run_untraced(seed: u64) -> Report {
+    carry_out(&Plan::of(seed), false).report()
+}
+
+/// Runs a seed, or part of it.
+pub fn run_plan(plan: &Plan) -> Ended {
+    carry_out(plan, true)
+}
+
+fn carry_out(plan: &Plan, traces: bool) -> Ended {
+    let mut world = World::new(plan.seed, 3 + (plan.seed % 3) as usize);
+    world.scheduler.lock().trace.is_on = traces;
+    world.plan = plan.clone();
+    let mut undecided = 0;
+    let ended = catch_unwind(AssertUnwindSafe(|| phases(&mut world, &mut undecided)));
+    let failure = match ended {
+        Ok(Ok(())) => None,
+        Ok(Err(failure)) => Some(failure),
+        Err(panic) => Some(format!("panic: {}", words(&*panic))),
+    };
+    Ended {
+        world,
+        failure,
+        undecided,
+    }
+}
+
+impl Ended {
+    pub fn report(&self) -> Report {
+        let world = &self.world;
+        let history = world.history.lock();
+        let scheduler = world.scheduler.lock();
+        let done = history
+            .operations
+            .iter()
+            .filter(|operation| operation.ended != u64::MAX)
+            .count();
+        Report {
+            seed: world.plan.seed,
+            failure: self.failure.clone(),
+            virtual_ms: scheduler.now / 1_000_000,
+            events: world.events,
+            operations: done,
+            unknown: history.operations.len() - done,
+            regions: world.regions().len(),
+            merged: scheduler.merged.len(),
+            rolled_back: scheduler.rolled_back.len(),
+            compared: scheduler.compared,
+            put_off: scheduler.put_off,
+            pd_snapshots: scheduler.pd_snapshots,
+            copies: history.operations.iter().map(|one| one.copies.len()).sum(),
+            transactions: history.bank.committed(),
+            timestamps: history.timestamps,
+            faults: world.faults,
+            undecided: self.undecided,
+            trace: (scheduler.trace.hash(), scheduler.trace.count()),
+            tail: scheduler.trace.tail(),
+        }
+    }
+}
+
+fn words(panic: &(dyn std::any::Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or(panic.downcast_ref::<&str>().copied())
+        .unwrap_or("no message")
+        .to_owned()
+}
+
+fn phases(world: &mut World, undecided: &mut usize) -> Result<(), String> {
+    start(world)?;
+    for client in 0..CLIENTS {
+        let (works, stamps) = (world.work(client), world.work(client));
+        let bank = world.work(client);
+        let mut other = world.work(client);
+        other.reads_only = other.random.chance(300);
+        if world.plan.clients.contains(&client) {
+            world.spawn(client, works.operations());
+            world.spawn(client, other.operations());
+            world.spawn(client, stamps.timestamps());
+            if bank.v2 {
+                let other = world.work(client);
+                world.spawn(client, bank.transfers());
+                world.spawn(client, other.transfers());
+                let seats = world.work(client);
+                world.spawn(client, seats.seats());
+                let counts = world.work(client);
+                world.spawn(client, counts.counts());
+                let cleans = world.work(client);
+                world.spawn(client, cleans.cleans());
+                let returns = world.work(client);
+                world.spawn(client, returns.returns());
+                if world.plan.seed % PERIOD as u64 == PHASES {
+                    let late = world.work(client);
+                    world.spawn(client, late.commits_late());
+                }
+                if has_client_go(world.plan.seed) {
+                    let go = world.work(client);
+                    world.spawn(client, go.acts_like_client_go());
+                }
+                if has_doubts(world.plan.seed) {
+                    let doubts = world.work(client);
+                    world.spawn(client, doubts.doubts());
+                }
+            }
+        }
+    }
+    if has_doubts(world.plan.seed) && world.plan.clients.contains(&0) {
+        let (reads, races) = (world.work(0), world.work(0));
+        world.spawn(0, reads.commits_after_reads());
+        world.spawn(0, races.races());
+    }
+    let regions = world.led_regions();
+    world.scheduler.lock().tell(Happening::Serves(regions));
+    let safety = world.plan.safety;
+    world.strikes_from = world.now();
+    world.strikes_until = world.now() + safety.as_nanos() as u64;
+    {
+        let mut scheduler = world.scheduler.lock();
+        if world.plan.noise != 0 {
+            scheduler.places = Places::new(world.plan.seed, world.plan.noise);
+        }
+        scheduler.after(Duration::from_secs(1), Event::Nemesis(Step::Strike(0)));
+    }
+    // ANCHOR: phases
+    lawful(world, |world| world.run_for(safety))?;
+    world.heal();
+    let ahead = stamps_ahead(world);
+    lawful(world, |world| world.run_for(QUIET))?;
+    world.history.lock().stop = true;
+    // Abandoned locks expire that much later if timestamps have run ahead.
+    lawful(world, |world| world.run_for(ahead))?;
+    settle(world)?;
+    *undecided = judge(world)?;
+    // ANCHOR_END: phases
+    Ok(())
+}
+
+/// Returns how far timestamps are, or may get, ahead of the true time because of clock jumps.
+fn stamps_ahead(world: &World) -> Duration {
+    let present_ms = EPOCH_MS + world.now() / 1_000_000;
+    let scheduler = world.scheduler.lock();
+    let ahead = world.pds.iter().filter_map(|pd| {
+        let bound_ms = pd.process.as_ref()?.member.cluster().tso_bound_ms();
+        let clock_ms = scheduler.clock(pd.machine()).wall_ms;
+        Some(clock_ms.max(bound_ms.saturating_sub(AHEAD_MAX_MS)))
+    });
+    let latest_ms = ahead.max().unwrap_or(present_ms);
+    Duration::from_millis(latest_ms.saturating_sub(present_ms))
+}
+
+/// Boots a cluster and waits until it serves.
+pub fn start(world: &mut World) -> Result<(), String> {
+    world.boot_all();
+    let serves = lawful(world, |world| world.run_until(START, World::is_serving))?;
+    if serves {
+        Ok(())
+    } else {
+        Err("a new cluster does not become ready".into())
+    }
+}
+
+fn lawful(world: &mut World, go: impl FnOnce(&mut World) -> bool) -> Result<bool, String> {
+    let went = go(world);
+    match world.scheduler.lock().violation.clone() {
+        Some(law) => Err(law),
+        None => Ok(went),
+    }
+}
+
+/// Waits until the clients have stopped and the cluster has converged, then does the final reads.
+pub fn settle(world: &mut World) -> Result<(), String> {
+    let ended = lawful(world, |world| {
+        world.run_until(CONVERGE, |world| world.history.lock().working == 0)
+    })?;
+    if !ended {
+        return Err("clients do not finish in a quiet cluster".into());
+    }
+    let equal = lawful(world, |world| {
+        world.run_until(CONVERGE, |world| convergence::differences(world).is_empty())
+    })?;
+    if !equal {
+        return Err(format!(
+            "replicas do not converge: {}",
+            convergence::differences(world).join("; ")
+        ));
+    }
+    for client in [0, 1] {
+        let work = world.work(client);
+        let reads = async move {
+            let session = work.session().await;
+            for key in KEYS {
+                session.perform(key, Kind::Get).await;
+            }
+        };
+        let done = world.finish(Duration::from_secs(30), reads);
+        lawful(world, |_| true)?;
+        done.ok_or("a quiet cluster does not answer")?;
+    }
+    if is_idle(world.plan.seed) {
+        let work = world.work(0);
+        let waits = async move { outlives(&work).await };
+        let left = world.finish(Duration::from_secs(60), waits);
+        lawful(world, |_| true)?;
+        match left {
+            Some(None) => {}
+            Some(Some(value)) => {
+                return Err(format!(
+                    "{value:?} had a TTL of {SHORT_S} s, but is read {IDLE:?} later"
+                ));
+            }
+            None => return Err("a quiet cluster does not answer".into()),
+        }
+        hibernation::quiet(world)?;
+        hibernation::lock_wait_ends(world)?;
+        lawful(world, |_| true)?;
+    }
+    // The locks of crashed clients must not block a reader for long.
+    let work = (0..CLIENTS)
+        .map(|client| world.work(client))
+        .find(|work| work.v2);
+    let looks = work.map(|work| async move {
+        work.clone().look_once().await;
+        work.counted().await;
+    });
+    if let Some(looks) = looks {
+        let done = world.finish(Duration::from_secs(10), looks);
+        lawful(world, |_| true)?;
+        done.ok_or("a quiet cluster does not return the accounts")?;
+    }
+    hibernation::all_answered(world)
+}
+
+/// Writes values with a short TTL, idles, and returns one that has failed to expire.
+async fn outlives(work: &Work) -> Option<Bytes> {
+    let session = work.session().await;
+    let pause = |time| sleep(&work.scheduler, Machine::Client(work.client), time);
+    pause(LOOKED_AT).await;
+    let mut short = Vec::new();
+    for key in KEYS {
+        let value = work.history.lock().value();
+        short.push(value.clone());
+        session.perform(key, Kind::Put(value, SHORT_S)).await;
+    }
+    pause(IDLE).await;
+    let mut left = None;
+    for key in KEYS {
+        left = left.or(session.perform(key, Kind::Get).await.flatten());
+    }
+    // An older value may remain if the put's outcome was unknown.
+    left.filter(|left| short.contains(left))
+}
+
+/// Checks the whole history, and returns the number of undecided keys.
+pub fn judge(world: &World) -> Result<usize, String> {
+    snapshot_isolation::check(&world.history.lock().bank, KEYS.len())?;
+    cycles::check(&world.history.lock().bank)?;
+    unique_insert::check(&world.history.lock().seats)?;
+    match linearizable::check(&world.history.lock().operations) {
+        Verdict::Linearizable => Ok(0),
+        Verdict::Undecided(keys) => Ok(keys),
+        Verdict::Broken(broken) => Err(broken.to_string()),
+    }
+}
+
+/// Returns the command that runs the binary from the repository root, with the current injected
+/// bug.
+pub fn command(arguments: &str) -> String {
+    let (feature, planted) = match planted::active() {
+        Some(bug) => (
+            " --features planted-bugs",
+            format!(" --planted {}", bug.name()),
+        ),
+        None => ("", String::new()),
+    };
+    format!("cargo run -p yadkv-simulation{feature} -- {arguments}{planted}")
+}

@@ -1,0 +1,32 @@
+//! The optional workloads and phases that a seed enables.
+
+/// One seed in this many runs the 2PC workload, and another runs the replica-read and self-conflict
+/// workloads.
+pub const PERIOD: usize = 16;
+
+/// The first seed with the 2PC workload.
+pub const PHASES: u64 = 7;
+
+/// The first seed with the replica-read and self-conflict workloads.
+pub const DOUBTS: u64 = 11;
+
+/// Returns whether a seed runs the replica-read and self-conflict workloads.
+pub fn has_doubts(seed: u64) -> bool {
+    seed % PERIOD as u64 == DOUBTS
+}
+
+/// Returns whether a seed has clients that act like client-go.
+pub fn has_client_go(seed: u64) -> bool {
+    seed % 4 == 1
+}
+
+/// Returns whether a seed ends with an idle phase. Such a seed runs without GC, which would wake
+/// regions.
+pub fn is_idle(seed: u64) -> bool {
+    seed % 12 == 6
+}
+
+/// Returns whether a seed sets placement rules. These seeds are odd, so they have no idle phase.
+pub fn has_rules(seed: u64) -> bool {
+    seed % 8 == 5
+}

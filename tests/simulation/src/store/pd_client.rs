@@ -1,0 +1,595 @@
+//! A simulated store's PD client, which mirrors the real server's background tasks.
+//!
+//! A store with empty disks first obtains and syncs its cluster and store ids. It then registers,
+//! creates its bootstrap regions and records that it has done so. After that it sends store and
+//! region heartbeats, reports lock waits and runs MVCC GC.
+//!
+//! Requests try each PD member in turn, and transient failures are retried after [`RETRY`].
+
+use super::schedule;
+use crate::calls::{Question, call};
+use crate::event::{Answer, StoreEvent};
+use crate::machine::{MEMBERS, Machine};
+use crate::scheduler::Shared;
+use crate::sdk_runtime::SimulatedRuntime;
+use crate::tasks::sleep;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::channel::mpsc;
+use futures::future::{Either, join4, select};
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use yadkv_client::{Client, Options};
+use yadkv_engine::Engine;
+use yadkv_engine::memory::Memory;
+use yadkv_proto::api::{PdRequest, PdResponse, StoreResponse};
+use yadkv_proto::codec;
+use yadkv_proto::deadlock::WaitForEntry;
+use yadkv_proto::metapb::{NodeState, Region, Store, StoreLabel, StoreState};
+use yadkv_proto::pdpb::{self, RegionHeartbeatRequest, RequestHeader};
+use yadkv_proto::storagepb::StoreRecord;
+use yadkv_proto::yadkvpb::{
+    ReportResolvedRequest, ReportResolvedResponse, ReportWaitsRequest, ReportWaitsResponse,
+};
+use yadkv_storage_core::dispatch::PendingLookup as Asked;
+use yadkv_storage_core::health::corruption;
+use yadkv_storage_core::mvcc::unresolved::{self, UnresolvedLock};
+use yadkv_storage_core::raftstore::message::ConfChangeTask;
+use yadkv_storage_core::raftstore::split::measure::Limits;
+use yadkv_storage_core::region::layout::{FORMAT, LOCK};
+use yadkv_storage_core::region::records;
+use yadkv_storage_core::region::registry::RegionRegistry;
+use yadkv_storage_core::region::view::RegionView;
+use yadkv_storage_core::txn::{deadlock, gc};
+
+const RETRY: Duration = Duration::from_millis(200);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that a hibernating region needs to regain its lease.
+const WAKE_TIME: Duration = Duration::from_millis(500);
+const HEARTBEAT: Duration = Duration::from_secs(3);
+/// The number of 100 ms polls for which a waiter may wait on an unlocked key, because the unlocking
+/// command may not have completed.
+const IN_VAIN_MAX: u32 = 5;
+
+/// A store's connection to PD.
+#[derive(Clone)]
+pub(super) struct Pd {
+    pub(super) scheduler: Shared,
+    pub(super) machine: Machine,
+    life: u64,
+}
+
+impl Pd {
+    pub(super) fn new(scheduler: Shared, machine: Machine) -> Self {
+        let life = scheduler.lock().life(machine);
+        Self {
+            scheduler,
+            machine,
+            life,
+        }
+    }
+
+    /// Tries the members in turn until one returns a response that satisfies `good`.
+    async fn insist<T: TryFrom<PdResponse>>(
+        &self,
+        request: impl Into<PdRequest>,
+        good: impl Fn(&T) -> bool,
+    ) -> T {
+        let request = request.into();
+        loop {
+            for member in 0..MEMBERS {
+                let answer = self.ask(member, request.clone()).await;
+                if let Some(answer) = answer.and_then(|answer| T::try_from(answer).ok())
+                    && good(&answer)
+                {
+                    return answer;
+                }
+            }
+            sleep(&self.scheduler, self.machine, RETRY).await;
+        }
+    }
+
+    /// Tries each member once and returns the first response.
+    pub(super) async fn ask_any<T: TryFrom<PdResponse>>(
+        &self,
+        request: impl Into<PdRequest>,
+    ) -> Option<T> {
+        let request = request.into();
+        for member in 0..MEMBERS {
+            if let Some(answer) = self.ask(member, request.clone()).await {
+                return T::try_from(answer).ok();
+            }
+        }
+        None
+    }
+
+    async fn ask(&self, member: usize, request: PdRequest) -> Option<PdResponse> {
+        let to = Machine::Pd(member);
+        match call(
+            &self.scheduler,
+            self.machine,
+            to,
+            Question::Pd(request),
+            CALL_TIMEOUT,
+        )
+        .await
+        {
+            Answer::Pd(response) => Some(*response),
+            _ => None,
+        }
+    }
+
+    async fn cluster(&self) -> u64 {
+        let id = |members: &pdpb::GetMembersResponse| {
+            members
+                .header
+                .as_ref()
+                .map_or(0, |header| header.cluster_id)
+        };
+        let members = self
+            .insist(pdpb::GetMembersRequest::default(), |members| {
+                id(members) != 0
+            })
+            .await;
+        id(&members)
+    }
+
+    pub(super) fn tell(&self, event: StoreEvent) {
+        schedule(
+            &mut self.scheduler.lock(),
+            self.machine,
+            self.life,
+            Duration::ZERO,
+            event,
+        );
+    }
+}
+
+fn header(cluster: u64, store: u64) -> Option<RequestHeader> {
+    Some(RequestHeader {
+        cluster_id: cluster,
+        sender_id: store,
+        ..Default::default()
+    })
+}
+
+/// Loads or allocates the store's identity, then opens its regions.
+pub async fn identity(scheduler: Shared, machine: Machine, kv: Memory) {
+    let pd = Pd::new(scheduler, machine);
+    let known = records::store_record(&kv).expect("a valid store record");
+    if known.is_none() {
+        let cluster = pd.cluster().await;
+        let request = pdpb::AllocIdRequest {
+            header: header(cluster, 0),
+            count: 1,
+        };
+        let allocated: pdpb::AllocIdResponse = pd
+            .insist(request, |answer: &pdpb::AllocIdResponse| answer.id != 0)
+            .await;
+        let record = StoreRecord {
+            format: FORMAT,
+            cluster_id: cluster,
+            store_id: allocated.id,
+            regions_created: false,
+        };
+        records::write_store_record(&kv, &record).expect("no engine error is injected");
+    }
+    pd.tell(StoreEvent::Open);
+}
+
+/// Returns whether a membership change adds a peer that has no id yet.
+pub(super) fn lacks_id(task: &ConfChangeTask) -> bool {
+    task.changes
+        .iter()
+        .any(|change| change.peer.is_some_and(|peer| peer.id == 0))
+}
+
+/// Allocates the new peer's id and resubmits the membership change.
+pub(super) async fn name(
+    scheduler: Shared,
+    machine: Machine,
+    region: u64,
+    mut task: Box<ConfChangeTask>,
+) {
+    let pd = Pd::new(scheduler, machine);
+    let request = pdpb::AllocIdRequest {
+        header: header(pd.cluster().await, 0),
+        count: 1,
+    };
+    let allocated: Option<pdpb::AllocIdResponse> = pd.ask_any(request).await;
+    let Some(id) = allocated.map(|answer| answer.id).filter(|id| *id != 0) else {
+        return;
+    };
+    for peer in task
+        .changes
+        .iter_mut()
+        .filter_map(|change| change.peer.as_mut())
+    {
+        peer.id = id;
+    }
+    pd.tell(StoreEvent::ChangePeers(region, task));
+}
+
+/// Fetches a timestamp for a waiting request.
+pub(super) async fn time(scheduler: Shared, machine: Machine, question: Box<Asked>) {
+    let pd = Pd::new(scheduler, machine);
+    let request = pdpb::GetMinTsRequest {
+        header: header(pd.cluster().await, 0),
+    };
+    let answer: Option<pdpb::GetMinTsResponse> = pd.ask_any(request).await;
+    let time = answer.and_then(|answer| answer.timestamp);
+    let ts = time.map_or(0, |time| (time.physical as u64) << 18 | time.logical as u64);
+    pd.tell(StoreEvent::Told(question, ts));
+}
+
+/// Returns a store's zone. Stores are assigned to three zones round-robin.
+pub fn zone(machine: Machine) -> usize {
+    match machine {
+        Machine::Store(number) => number % 3,
+        _ => 0,
+    }
+}
+
+/// Registers the store, creates its bootstrap regions and runs the background tasks until the
+/// process exits.
+pub async fn accompany(
+    scheduler: Shared,
+    machine: Machine,
+    (kv, directory): (Memory, Arc<RegionRegistry>),
+    record: StoreRecord,
+    reports: mpsc::Receiver<RegionHeartbeatRequest>,
+) {
+    let pd = Pd::new(scheduler, machine);
+    let header = header(record.cluster_id, record.store_id);
+    let store = Store {
+        id: record.store_id,
+        address: machine.address(),
+        state: StoreState::Up as i32,
+        node_state: NodeState::Serving as i32,
+        labels: vec![StoreLabel {
+            key: "zone".into(),
+            value: zone(machine).to_string(),
+        }],
+        ..Default::default()
+    };
+    let put = pdpb::PutStoreRequest {
+        header: header.clone(),
+        store: Some(store),
+    };
+    let fine = |answer: &pdpb::PutStoreResponse| {
+        answer
+            .header
+            .as_ref()
+            .is_some_and(|header| header.error.is_none())
+    };
+    pd.insist(put, fine).await;
+    if !record.regions_created {
+        create_first_regions(&pd, &kv, &record, header.clone()).await;
+    }
+    join4(
+        heartbeats(&pd, (&kv, &directory), header.clone()),
+        waits(&pd, (&kv, &directory), header.clone()),
+        old_states(&pd, (&kv, &directory), header.clone()),
+        region_reports(&pd, header, reports),
+    )
+    .await;
+}
+
+async fn create_first_regions(
+    pd: &Pd,
+    kv: &Memory,
+    record: &StoreRecord,
+    header: Option<RequestHeader>,
+) {
+    let request = pdpb::IsBootstrappedRequest {
+        header: header.clone(),
+    };
+    pd.insist(request, |answer: &pdpb::IsBootstrappedResponse| {
+        answer.bootstrapped
+    })
+    .await;
+    let request = pdpb::ScanRegionsRequest {
+        header,
+        ..Default::default()
+    };
+    let found = |answer: &pdpb::ScanRegionsResponse| !answer.regions.is_empty();
+    let response: pdpb::ScanRegionsResponse = pd.insist(request, found).await;
+    let regions: Vec<Region> = response
+        .regions
+        .into_iter()
+        .filter_map(|region| region.region)
+        .collect();
+    let ours = |region: &&Region| {
+        region
+            .peers
+            .iter()
+            .any(|peer| peer.store_id == record.store_id)
+    };
+    let wanted = regions.iter().filter(ours).count();
+    pd.tell(StoreEvent::Create(regions));
+    while records::load_regions(kv).map_or(0, |regions| regions.len()) < wanted {
+        sleep(&pd.scheduler, pd.machine, Duration::from_millis(10)).await;
+    }
+    let record = StoreRecord {
+        regions_created: true,
+        ..*record
+    };
+    records::write_store_record(kv, &record).expect("no engine error is injected");
+}
+
+async fn heartbeats(
+    pd: &Pd,
+    (kv, directory): (&Memory, &RegionRegistry),
+    header: Option<RequestHeader>,
+) {
+    let store_id = header.as_ref().map_or(0, |header| header.sender_id);
+    loop {
+        // The corruption poll reports a failure here as a violation.
+        let damage = corruption::report(kv, directory).unwrap_or_default();
+        let stats = pdpb::StoreStats {
+            damaged_regions_id: damage.regions.iter().map(|region| region.0).collect(),
+            is_busy: !damage.files.is_empty(),
+            store_id,
+            capacity: 1 << 40,
+            available: 1 << 39,
+            ..Default::default()
+        };
+        let request = pdpb::StoreHeartbeatRequest {
+            header: header.clone(),
+            stats: Some(stats),
+            ..Default::default()
+        };
+        for member in 0..MEMBERS {
+            if pd.ask(member, request.clone().into()).await.is_some() {
+                break;
+            }
+        }
+        if pd.scheduler.lock().places.machine(pd.machine).chance(200) {
+            pd.tell(StoreEvent::Flush);
+        }
+        sleep(&pd.scheduler, pd.machine, HEARTBEAT).await;
+    }
+}
+
+/// Detects lost wake-ups. Returns the waiters on unlocked keys, each with the number of consecutive
+/// polls that saw it.
+fn waits_in_vain(
+    pd: &Pd,
+    (kv, directory): (&Memory, &RegionRegistry),
+    waits: &[WaitForEntry],
+    before: &BTreeMap<(u64, Bytes), u32>,
+) -> BTreeMap<(u64, Bytes), u32> {
+    let scheduler = pd.scheduler.lock();
+    if scheduler.to_judge.get(&pd.machine) >= Some(&scheduler.now) {
+        // A woken waiter may still be queued for evaluation.
+        return BTreeMap::new();
+    }
+    drop(scheduler);
+    let (snapshot, views) = (kv.snapshot(), directory.all());
+    let is_free = |key: &Bytes| {
+        let key = codec::encode(key);
+        // The command that unlocked the key may still hold its latch.
+        let is_taken = views.iter().any(|view| view.latches().is_latched(&key));
+        !is_taken && matches!(snapshot.get(LOCK, &key), Ok(None))
+    };
+    let waits = waits.iter().map(|wait| (wait.txn, wait.key.clone()));
+    let mut in_vain = BTreeMap::new();
+    for wait in waits.filter(|(_, key)| is_free(key)) {
+        let seen = before.get(&wait).map_or(1, |seen| seen + 1);
+        if seen >= IN_VAIN_MAX {
+            let at = codec::encode(&wait.1);
+            let here = views.iter().filter(|view| view.range().contains(&at));
+            let here: Vec<_> = here.map(|view| (view.id(), view.eval_token())).collect();
+            let law = format!(
+                "transaction {} waits for {:?} at {}, which is unlocked there: {here:?}",
+                wait.0, wait.1, pd.machine
+            );
+            pd.scheduler.lock().violated(law);
+        }
+        in_vain.insert(wait, seen);
+    }
+    in_vain
+}
+
+/// Reports wait-for edges to PD and aborts the waits that form a deadlock.
+async fn waits(
+    pd: &Pd,
+    (kv, directory): (&Memory, &RegionRegistry),
+    header: Option<RequestHeader>,
+) {
+    let (mut told, mut in_vain) = (false, BTreeMap::new());
+    loop {
+        sleep(&pd.scheduler, pd.machine, Duration::from_millis(100)).await;
+        let now = pd.scheduler.lock().moment(pd.machine);
+        let waits = deadlock::wait_for_entries(directory, now);
+        if waits.is_empty() && !told {
+            continue;
+        }
+        told = !waits.is_empty();
+        in_vain = waits_in_vain(pd, (kv, directory), &waits, &in_vain);
+        let request = ReportWaitsRequest {
+            header: header.clone(),
+            waits,
+        };
+        let answer: Option<ReportWaitsResponse> = pd.ask_any(request).await;
+        let cycles = answer.map_or(Vec::new(), |answer| answer.cycles);
+        cycles
+            .iter()
+            .for_each(|cycle| deadlock::abort_victim(directory, &cycle.waits));
+    }
+}
+
+/// Runs MVCC GC: resolves abandoned locks through the SDK, reports the resolved ranges to PD and
+/// collects old versions.
+async fn old_states(
+    pd: &Pd,
+    (kv, directory): (&Memory, &RegionRegistry),
+    header: Option<RequestHeader>,
+) {
+    let limits = Limits::of(&super::config());
+    let mut target = 0;
+    let mut pace = (Duration::ZERO, Duration::ZERO);
+    loop {
+        let present = pd.scheduler.lock().moment(pd.machine);
+        let unseen = gc::regions_to_wake(directory, present, pace);
+        if target != 0 && !unseen.is_empty() {
+            unseen
+                .into_iter()
+                .for_each(|region| pd.tell(StoreEvent::Rouse(region)));
+            sleep(&pd.scheduler, pd.machine, WAKE_TIME).await;
+        }
+        let (mut ranges, mut left) = (Vec::new(), Vec::new());
+        for view in &directory.all() {
+            let now = || pd.scheduler.lock().moment(pd.machine);
+            // Include the locks that clients have encountered but cannot resolve.
+            left.extend(unresolved::take_due(&view, now(), kv).unwrap_or_default());
+            if target == 0 {
+                continue;
+            }
+            // Other checks report read errors.
+            if let Ok(Some(resolved)) = gc::resolved_ts(view, kv, target, now) {
+                ranges.push(resolved.range);
+                left.extend(resolved.unresolved);
+            }
+        }
+        let request = ReportResolvedRequest {
+            header: header.clone(),
+            ranges: gc::coalesce(ranges),
+            garbage: gc::garbage_rows(directory),
+            split_bytes: limits.bytes,
+            split_keys: limits.keys,
+        };
+        settle_all(pd, left).await;
+        let answer: Option<ReportResolvedResponse> = pd.ask_any(request).await;
+        let Some(told) = answer else {
+            sleep(&pd.scheduler, pd.machine, RETRY).await;
+            continue;
+        };
+        target = told.target;
+        for view in gc::due_regions(directory, kv, (told.safe_point, told.life_ms)) {
+            sweep(pd, &view, told.safe_point).await;
+        }
+        let again = Duration::from_millis(told.again_ms);
+        pace = (Duration::from_millis(told.life_ms), again);
+        sleep(&pd.scheduler, pd.machine, again).await;
+    }
+}
+
+async fn sweep(pd: &Pd, view: &RegionView, safe_point: u64) {
+    let mut stretch = Some(gc::first_batch(view, safe_point));
+    while let Some(request) = stretch {
+        let question = Question::Store(request.clone().into());
+        let asked = call(
+            &pd.scheduler,
+            pd.machine,
+            pd.machine,
+            question,
+            CALL_TIMEOUT,
+        );
+        stretch = match asked.await {
+            Answer::Store(answer) => match *answer {
+                StoreResponse::Sweep(done) => gc::next_batch(&request, &done),
+                _ => None,
+            },
+            _ => None,
+        };
+    }
+}
+
+/// Resolves the locks of expired transactions and leaves live ones alone.
+async fn settle_all(pd: &Pd, left: Vec<UnresolvedLock>) {
+    if left.is_empty() {
+        return;
+    }
+    let runtime = SimulatedRuntime {
+        scheduler: pd.scheduler.clone(),
+        machine: pd.machine,
+        copies: None,
+    };
+    let endpoints = (0..MEMBERS).map(|number| Machine::Pd(number).address());
+    let options = Options {
+        timeout: CALL_TIMEOUT,
+        ..Options::default()
+    };
+    if let Ok(client) = Client::connect_with(Arc::new(runtime), endpoints, options).await {
+        for one in left {
+            let _ = client.transactions().settle(one.lock).await;
+        }
+    }
+}
+
+async fn region_reports(
+    pd: &Pd,
+    header: Option<RequestHeader>,
+    mut reports: mpsc::Receiver<RegionHeartbeatRequest>,
+) {
+    loop {
+        let leader = |answer: &pdpb::GetMembersResponse| answer.leader.is_some();
+        let members: pdpb::GetMembersResponse =
+            pd.insist(pdpb::GetMembersRequest::default(), leader).await;
+        let url = members
+            .leader
+            .and_then(|leader| leader.client_urls.into_iter().next());
+        if let Some(Machine::Pd(leader)) = url.as_deref().and_then(Machine::at) {
+            pd.tell(StoreEvent::ReportAll);
+            stream(pd, leader, &header, &mut reports).await;
+        }
+        sleep(&pd.scheduler, pd.machine, RETRY).await;
+    }
+}
+
+/// Streams region heartbeats to the PD leader until the stream breaks.
+async fn stream(
+    pd: &Pd,
+    leader: usize,
+    header: &Option<RequestHeader>,
+    reports: &mut mpsc::Receiver<RegionHeartbeatRequest>,
+) {
+    // The stream breaks if the member restarts or its term changes.
+    let present = || {
+        let (scheduler, machine) = (pd.scheduler.lock(), Machine::Pd(leader));
+        let term = scheduler.terms.get(&machine).copied();
+        (scheduler.life(machine), term)
+    };
+    let begun = present();
+    loop {
+        // Poll an idle stream's leader, in place of a keep-alive.
+        let idle = pin!(sleep(&pd.scheduler, pd.machine, HEARTBEAT));
+        let report = match select(reports.next(), idle).await {
+            Either::Left((report, _)) => report,
+            Either::Right(_) => {
+                let request = pdpb::GetMembersRequest::default();
+                let Some(PdResponse::GetMembers(members)) = pd.ask(leader, request.into()).await
+                else {
+                    return;
+                };
+                let url = members
+                    .leader
+                    .and_then(|leader| leader.client_urls.into_iter().next());
+                let leads = url.as_deref().and_then(Machine::at) == Some(Machine::Pd(leader));
+                if !leads || present() != begun {
+                    return;
+                }
+                continue;
+            }
+        };
+        let Some(mut report) = report.filter(|_| present() == begun) else {
+            return;
+        };
+        report.header = header.clone();
+        match pd.ask(leader, report.into()).await {
+            Some(PdResponse::RegionHeartbeat(operator)) => {
+                if let Some(task) = ConfChangeTask::from_heartbeat(&operator) {
+                    let event = StoreEvent::ChangePeers(operator.region_id, Box::new(task));
+                    pd.tell(event);
+                }
+                if let Some(to) = operator.transfer_leader.and_then(|transfer| transfer.peer) {
+                    pd.tell(StoreEvent::Transfer(operator.region_id, to));
+                }
+            }
+            _ => return,
+        }
+    }
+}
