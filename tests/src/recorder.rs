@@ -141,7 +141,7 @@ impl Recorder {
             Verdict::Linearizable => {}
             Verdict::Undecided(some) if some * 1000 <= keys => {}
             Verdict::Undecided(some) => panic!("the checker gave up on {some} of {keys} keys"),
-            Verdict::Broken(broken) => panic!("seed {}: {broken}", self.seed),
+            Verdict::Violated(broken) => panic!("seed {}: {broken}", self.seed),
         }
         println!("recorder: {recorded:?}, {keys} keys are linearizable");
         recorded
@@ -179,7 +179,7 @@ impl Worker {
                 client: self.client,
                 key: key.clone(),
                 kind: kind.clone(),
-                begun: self.now(),
+                started: self.now(),
                 ended: u64::MAX,
                 outcome: Outcome::Unknown,
                 copies: Vec::new(),

@@ -3,7 +3,7 @@
 //! Every call completes exactly once for its caller: with a response, with `NotSent` if no process
 //! is listening, or with `Lost` after a connection reset or a timeout.
 
-use crate::event::{Answer, Event, Message};
+use crate::event::{Event, Message, RpcResult};
 use crate::machine::Machine;
 use crate::scheduler::Shared;
 use crate::waiters::Pending;
@@ -16,7 +16,7 @@ use yadkv_proto::api::{PdRequest, StoreRequest};
 
 /// The request of an RPC.
 #[allow(clippy::large_enum_variant, reason = "few at a time")]
-pub enum Question {
+pub enum RpcRequest {
     Store(StoreRequest),
     Pd(PdRequest),
 }
@@ -26,9 +26,9 @@ pub fn call(
     scheduler: &Shared,
     from: Machine,
     to: Machine,
-    question: Question,
+    rpc_request: RpcRequest,
     timeout: Duration,
-) -> impl Future<Output = Answer> + Send + 'static {
+) -> impl Future<Output = RpcResult> + Send + 'static {
     let id = {
         let mut scheduler = scheduler.lock();
         let id = scheduler.id();
@@ -39,9 +39,9 @@ pub fn call(
             waker: None,
         };
         scheduler.calls.0.insert(id, pending);
-        let message = match question {
-            Question::Store(request) => Message::StoreCall(id, Box::new(request)),
-            Question::Pd(request) => Message::PdCall(id, Box::new(request), false),
+        let message = match rpc_request {
+            RpcRequest::Store(request) => Message::StoreCall(id, Box::new(request)),
+            RpcRequest::Pd(request) => Message::PdCall(id, Box::new(request), false),
         };
         scheduler.send(from, to, message);
         scheduler.after(timeout, Event::TimedOut(id));
@@ -59,12 +59,12 @@ struct Call {
 }
 
 impl Future for Call {
-    type Output = Answer;
+    type Output = RpcResult;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<RpcResult> {
         let mut scheduler = self.scheduler.lock();
         let Some(pending) = scheduler.calls.0.get_mut(&self.id) else {
-            return Poll::Ready(Answer::Failed(CallError::Lost(
+            return Poll::Ready(RpcResult::Failed(CallError::Lost(
                 "polled after completion".into(),
             )));
         };

@@ -25,7 +25,7 @@ pub enum Event {
     /// A message arrives.
     Arrive(Machine, Box<Message>),
     /// An RPC response arrives.
-    Answered(u64, Answer),
+    Response(u64, RpcResult),
     /// An RPC times out.
     TimedOut(u64),
     /// A sleeping task wakes.
@@ -69,49 +69,49 @@ pub enum StoreEvent {
     /// A read or transaction command takes its next step.
     Read(u64),
     /// PD has returned the bootstrap regions.
-    Create(Vec<Region>),
+    Bootstrap(Vec<Region>),
     /// All regions send heartbeats to a new PD leader.
     ReportAll,
     /// A leader transfer is requested.
-    Transfer(u64, Peer),
+    TransferLeader(u64, Peer),
     /// A manual split is requested.
-    Cut(u64, Bytes),
+    RequestSplit(u64, Bytes),
     /// PD has allocated the ids for a split.
-    Split(Box<AllocatedSplit>),
+    SplitIds(Box<AllocatedSplit>),
     /// The report of the split that produced this region version has finished or failed.
     SplitReported(RegionId, u64),
     /// A flush has made these applied indexes durable.
     Flushed(Vec<(RegionId, Index)>),
     /// A region's size check runs.
-    Look(Box<SizeCheckTask>),
+    SizeCheck(Box<SizeCheckTask>),
     /// A replica's data is hashed for a consistency check.
     Digest(Box<DigestTask>),
     /// The data engine flushes on its own.
     Flush,
     /// The Raft logs have grown too large.
-    ShortenLogs,
+    CompactLogs,
     /// A membership change is requested.
     ChangePeers(u64, Box<ConfChangeTask>),
     /// A snapshot is read and sent.
     SendSnapshot(Box<SendTask>),
     /// A snapshot transfer times out.
-    SnapshotLate(Transfer),
+    SnapshotTimeout(SnapshotId),
     /// Snapshot installations and peer destructions take their next step.
-    MoveStep,
+    LifecycleStep,
     /// The store polls for corrupt files.
-    LookForDamage,
+    PollCorruption,
     /// The store deletes corrupt files that no replica needs.
-    Sweep,
+    DeleteCorruptFiles,
     /// PD has returned a region's descriptor.
     Located(Box<Region>, Moment),
     /// PD no longer knows a region, and has returned the one that contains its start key.
-    Vanished(RegionId, Box<Region>),
+    RegionGone(RegionId, Box<Region>),
     /// A region is woken so that it acquires a lease.
-    Rouse(RegionId),
+    Wake(RegionId),
     /// A merge is requested.
     Merge(RegionId, Box<MergeTask>),
     /// A waiting request gets its timestamp from PD, or 0 on failure.
-    Told(Box<PendingLookup>, u64),
+    Timestamp(Box<PendingLookup>, u64),
 }
 
 /// A step of a placement driver's process.
@@ -144,9 +144,9 @@ pub enum Message {
     /// An RPC to PD, with its id and whether another member has forwarded it.
     PdCall(u64, Box<PdRequest>, bool),
     /// All chunks of a snapshot.
-    Snapshot(Box<Transit>),
+    Snapshot(Box<SnapshotData>),
     /// The result of a snapshot that this machine sent.
-    SnapshotEnd(Transfer, bool),
+    SnapshotEnd(SnapshotId, bool),
     /// Notifies the PD member with this id of its removal.
     Removed(u64),
     /// An operator that the placement driver pushes to a store.
@@ -155,10 +155,10 @@ pub enum Message {
 
 /// Identifies a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Transfer {
+pub struct SnapshotId {
     pub from: Machine,
     /// The sender's boot id.
-    pub life: u64,
+    pub boot_id: u64,
     pub region: RegionId,
     /// The receiving peer.
     pub to: PeerId,
@@ -168,14 +168,14 @@ pub struct Transfer {
 
 /// A snapshot in flight.
 #[derive(Debug)]
-pub struct Transit {
-    pub transfer: Transfer,
+pub struct SnapshotData {
+    pub transfer: SnapshotId,
     pub chunks: Vec<SnapshotChunk>,
 }
 
 /// The result of an RPC.
 #[derive(Debug)]
-pub enum Answer {
+pub enum RpcResult {
     Store(Box<StoreResponse>),
     Pd(Box<PdResponse>),
     Failed(CallError),

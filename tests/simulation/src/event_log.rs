@@ -4,7 +4,7 @@
 //! Every replica logs the changes of its region, and the report removes the duplicates.
 
 use crate::fault::Action;
-use crate::fault::plan::Cause;
+use crate::fault::plan::ActionId;
 use crate::machine::Machine;
 use std::collections::BTreeMap;
 use yadkv_proto::codec;
@@ -12,17 +12,17 @@ use yadkv_proto::metapb::{Peer, PeerRole, Region};
 use yadkv_storage_core::raftstore::apply::Change;
 
 /// The number of characters shown of a region boundary.
-const BORDER_MAX: usize = 16;
+const BOUNDARY_MAX: usize = 16;
 
 /// An entry of the event log.
 #[derive(Clone, Debug)]
-pub enum Happening {
+pub enum LoggedEvent {
     /// A planned fault action was executed.
-    Ordered(Cause, Action),
+    Action(ActionId, Action),
     /// A follow-up action was executed: the end of a fault, or a triggered trap.
-    Followed(Action),
+    FollowUp(Action),
     /// A machine was first seen as the leader of a term.
-    Leads {
+    Elected {
         /// The region, or 0 for PD.
         region: u64,
         term: u64,
@@ -32,29 +32,29 @@ pub enum Happening {
     Changed {
         /// The region's id, `version` and `conf_ver` after the change.
         epoch: (u64, u64, u64),
-        words: String,
+        description: String,
     },
     /// The cluster is ready, with these leaders on each store.
-    Serves(BTreeMap<usize, Vec<String>>),
+    Ready(BTreeMap<usize, Vec<String>>),
     /// A process starts.
-    Boots(Machine),
+    Started(Machine),
     /// All faults end.
-    Heals,
+    Healed,
 }
 
-impl Happening {
+impl LoggedEvent {
     /// Creates the entry for an applied region change.
     pub fn changed(change: &Change, stores: &BTreeMap<u64, usize>) -> Self {
         let region = change.region();
         let epoch = region.region_epoch.unwrap_or_default();
         Self::Changed {
             epoch: (region.id, epoch.version, epoch.conf_ver),
-            words: words(change, stores),
+            description: description(change, stores),
         }
     }
 }
 
-fn words(change: &Change, stores: &BTreeMap<u64, usize>) -> String {
+fn description(change: &Change, stores: &BTreeMap<u64, usize>) -> String {
     let region = change.region();
     let id = region.id;
     match change {
@@ -84,16 +84,16 @@ fn words(change: &Change, stores: &BTreeMap<u64, usize>) -> String {
 
 /// Formats a region's id and key range.
 pub fn range(region: &Region) -> String {
-    let (start, end) = (border(&region.start_key), border(&region.end_key));
+    let (start, end) = (boundary(&region.start_key), boundary(&region.end_key));
     format!("{} [{start}..{end})", region.id)
 }
 
 /// Formats the start of a boundary key, decoded if possible.
-fn border(key: &[u8]) -> String {
+fn boundary(key: &[u8]) -> String {
     let decoded = codec::decode(key).ok();
     let shown = decoded.as_deref().unwrap_or(key).escape_ascii().to_string();
     let shown = shown.replace("\\x00", "\\0");
-    match shown.char_indices().nth(BORDER_MAX) {
+    match shown.char_indices().nth(BOUNDARY_MAX) {
         Some((end, _)) => format!("{}…", &shown[..end]),
         None => shown,
     }

@@ -4,14 +4,14 @@
 //! The report omits individual messages, all but the last [`LEADERS_MAX`] leader changes, and
 //! operations that are unrelated to the violation.
 
-use crate::check::linearizable::{self, Broken, Verdict};
-use crate::event_log::Happening;
+use crate::check::linearizable::{self, Verdict, Violation};
+use crate::event_log::LoggedEvent;
 use crate::fault::Action;
 use crate::fault::plan::Plan;
 use crate::history::{Kind, Operation, Outcome};
 use crate::machine::Machine;
 use crate::planted;
-use crate::run::{Ended, command};
+use crate::run::{FinishedRun, command};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
@@ -26,88 +26,88 @@ const AFTER: usize = 8;
 const TOGETHER: u64 = 300_000_000;
 
 /// Renders the report of a failed run.
-pub fn tell(ended: &Ended, failure: &str) -> String {
-    let mut story = head(ended);
+pub fn render(ended: &FinishedRun, failure: &str) -> String {
+    let mut text = head(ended);
     let broken = broken(ended);
     let mut lines = faults(ended);
-    lines.extend(thinned(leaders(ended), LEADERS_MAX, "leader changes"));
-    lines.extend(thinned(changes(ended), CHANGES_MAX, "region changes"));
+    lines.extend(keep_last(leaders(ended), LEADERS_MAX, "leader changes"));
+    lines.extend(keep_last(changes(ended), CHANGES_MAX, "region changes"));
     lines.extend(broken.as_ref().map(operations).unwrap_or_default());
     lines.sort();
     for (at, line) in lines {
-        let _ = writeln!(story, "{:>8.3} s  {line}", at as f64 / 1e9);
+        let _ = writeln!(text, "{:>8.3} s  {line}", at as f64 / 1e9);
     }
-    let law = match broken {
+    let violation = match broken {
         Some(_) => failure.lines().next().unwrap_or_default(),
         None => failure,
     };
     let _ = writeln!(
-        story,
-        "{:>8.3} s  VIOLATION: {law}",
+        text,
+        "{:>8.3} s  VIOLATION: {violation}",
         ended.world.now() as f64 / 1e9
     );
     if broken.is_some() {
-        let _ = writeln!(story, "The operations marked with ? cannot be linearized.");
+        let _ = writeln!(text, "The operations marked with ? cannot be linearized.");
     }
     let _ = write!(
-        story,
+        text,
         "Reproduce: {}",
         command(&ended.world.plan.to_string())
     );
-    story
+    text
 }
 
-fn head(ended: &Ended) -> String {
+fn head(ended: &FinishedRun) -> String {
     let world = &ended.world;
     let plan = &world.plan;
     let bug = planted::active().map_or(String::new(), |bug| {
         format!(", injected bug: {}", bug.name())
     });
-    let mut story = format!("Seed {}{bug}\n", plan.seed);
+    let mut text = format!("Seed {}{bug}\n", plan.seed);
     let clients: Vec<String> = plan.clients.iter().map(ToString::to_string).collect();
     let clients = match clients.is_empty() {
         true => "no clients".to_owned(),
         false => format!("clients {}", clients.join(", ")),
     };
     let _ = writeln!(
-        story,
+        text,
         "{} PD members, {} stores, {clients}; faults for {:.1} s, from {:.3} s on{}",
         world.pds.len(),
         world.stores.len(),
         plan.safety.as_secs_f64(),
-        world.strikes_from as f64 / 1e9,
+        world.faults_from as f64 / 1e9,
         if plan == &Plan::of(plan.seed) {
             ""
         } else {
             "; part of the seed"
         },
     );
-    story
+    text
 }
 
 type Line = (u64, String);
 
-fn faults(ended: &Ended) -> Vec<Line> {
+fn faults(ended: &FinishedRun) -> Vec<Line> {
     let scheduler = ended.world.scheduler.lock();
-    let line = |(at, what): &(u64, Happening)| match what {
-        Happening::Ordered(cause, action) => Some((*at, format!("{cause:<6} {action}"))),
-        Happening::Followed(action @ (Action::PowerLoss(..) | Action::Isolate(..))) => {
+    let line = |(at, what): &(u64, LoggedEvent)| match what {
+        LoggedEvent::Action(cause, action) => Some((*at, format!("{cause:<6} {action}"))),
+        LoggedEvent::FollowUp(action @ (Action::PowerLoss(..) | Action::Isolate(..))) => {
             Some((*at, format!("trap   {action}")))
         }
-        Happening::Heals => Some((*at, "all faults end".to_owned())),
-        Happening::Boots(machine) if *at > ended.world.strikes_from => {
+        LoggedEvent::Healed => Some((*at, "all faults end".to_owned())),
+        LoggedEvent::Started(machine) if *at > ended.world.faults_from => {
             Some((*at, format!("       {machine} starts")))
         }
         _ => None,
     };
-    scheduler.chronicle.iter().filter_map(line).collect()
+    scheduler.event_log.iter().filter_map(line).collect()
 }
 
 /// Lists the elections since the start of the fault phase, grouped by machine.
-fn leaders(ended: &Ended) -> Vec<Line> {
+fn leaders(ended: &FinishedRun) -> Vec<Line> {
     let mut joined: Vec<(u64, Machine, Vec<String>)> = Vec::new();
-    for (at, what) in &ended.world.scheduler.lock().chronicle {
-        let Happening::Leads {
+    for (at, what) in &ended.world.scheduler.lock().event_log {
+        let LoggedEvent::Elected {
             region,
             term,
             machine: leader,
@@ -115,7 +115,7 @@ fn leaders(ended: &Ended) -> Vec<Line> {
         else {
             continue;
         };
-        if *at < ended.world.strikes_from {
+        if *at < ended.world.faults_from {
             continue;
         }
         let led = match region {
@@ -137,12 +137,12 @@ fn leaders(ended: &Ended) -> Vec<Line> {
 }
 
 /// Lists each region change once.
-fn changes(ended: &Ended) -> Vec<Line> {
+fn changes(ended: &FinishedRun) -> Vec<Line> {
     let mut known = BTreeSet::new();
     let mut lines = Vec::new();
-    for (at, what) in &ended.world.scheduler.lock().chronicle {
+    for (at, what) in &ended.world.scheduler.lock().event_log {
         match what {
-            Happening::Serves(led) => {
+            LoggedEvent::Ready(led) => {
                 let line = |(store, regions): (&usize, &Vec<String>)| {
                     (
                         *at,
@@ -151,8 +151,10 @@ fn changes(ended: &Ended) -> Vec<Line> {
                 };
                 lines.extend(led.iter().map(line));
             }
-            Happening::Changed { epoch, words } if known.insert((*epoch, words.clone())) => {
-                lines.push((*at, format!("       {words}")));
+            LoggedEvent::Changed { epoch, description }
+                if known.insert((*epoch, description.clone())) =>
+            {
+                lines.push((*at, format!("       {description}")));
             }
             _ => {}
         }
@@ -161,7 +163,7 @@ fn changes(ended: &Ended) -> Vec<Line> {
 }
 
 /// Keeps the last `most` lines and adds a count of the omitted ones.
-fn thinned(mut lines: Vec<Line>, most: usize, what: &str) -> Vec<Line> {
+fn keep_last(mut lines: Vec<Line>, most: usize, what: &str) -> Vec<Line> {
     let over = lines.len().saturating_sub(most);
     let dropped = lines.drain(..over).next_back();
     if let Some((at, _)) = dropped {
@@ -171,20 +173,20 @@ fn thinned(mut lines: Vec<Line>, most: usize, what: &str) -> Vec<Line> {
 }
 
 /// Returns the non-linearizable key, if that is the failure.
-fn broken(ended: &Ended) -> Option<Broken> {
+fn broken(ended: &FinishedRun) -> Option<Violation> {
     ended
         .failure
         .as_ref()
         .filter(|failure| failure.contains("not linearizable"))?;
     match linearizable::check(&ended.world.history.lock().operations) {
-        Verdict::Broken(broken) => Some(broken),
+        Verdict::Violated(broken) => Some(broken),
         _ => None,
     }
 }
 
 /// Lists the operations around the first that cannot be linearized, and the write whose value it
 /// read.
-fn operations(broken: &Broken) -> Vec<Line> {
+fn operations(broken: &Violation) -> Vec<Line> {
     let first = broken.first();
     let near = first.saturating_sub(BEFORE)..first + AFTER;
     let found = broken.operations.get(first).and_then(|(_, one)| found(one));
@@ -194,7 +196,7 @@ fn operations(broken: &Broken) -> Vec<Line> {
         if near.contains(&number) || wrote {
             let fits = *placed || operation.outcome == Outcome::Unknown;
             let mark = if fits { ' ' } else { '?' };
-            lines.push((operation.begun, format!("     {mark} {operation}")));
+            lines.push((operation.started, format!("     {mark} {operation}")));
         }
     }
     lines
@@ -219,10 +221,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_lines_stay_and_the_others_are_counted() {
+    fn keeps_the_last_lines_and_counts_the_rest() {
         let lines = |count: u64| (0..count).map(|at| (at, format!("line {at}"))).collect();
-        assert_eq!(thinned(lines(3), 3, "lines"), lines(3));
-        let thin = thinned(lines(5), 2, "lines");
+        assert_eq!(keep_last(lines(3), 3, "lines"), lines(3));
+        let thin = keep_last(lines(5), 2, "lines");
         assert_eq!(thin.len(), 3);
         assert_eq!(thin[0], (2, "       (3 lines omitted)".to_owned()));
         assert_eq!(

@@ -7,8 +7,8 @@
 //! The hosts do not share their main loops, which differ too much: a store has several workers,
 //! traps and effects.
 
-use crate::event::Answer;
-use crate::event_log::Happening;
+use crate::event::RpcResult;
+use crate::event_log::LoggedEvent;
 use crate::machine::Machine;
 use crate::scheduler::Shared;
 use std::time::Duration;
@@ -29,30 +29,30 @@ pub fn begin(scheduler: &Shared, machine: Machine, disks: Disks<'_>) -> u64 {
     disks.kv.restart();
     disks.raft.restart();
     let mut scheduler = scheduler.lock();
-    let life = scheduler.life(machine) + 1;
-    scheduler.lives.insert(machine, life);
-    crate::note!(scheduler, "{machine} boots with id {life}");
-    scheduler.tell(Happening::Boots(machine));
-    life
+    let boot_id = scheduler.boot_id(machine) + 1;
+    scheduler.boot_ids.insert(machine, boot_id);
+    crate::note!(scheduler, "{machine} boots with id {boot_id}");
+    scheduler.log_event(LoggedEvent::Started(machine));
+    boot_id
 }
 
 /// Kills a process. Each disk keeps a random prefix of its unsynced batches.
 pub fn end(scheduler: &Shared, machine: Machine, disks: Disks<'_>, power_loss: bool) {
     let mut scheduler = scheduler.lock();
-    let life = scheduler.life(machine) + 1;
-    scheduler.lives.insert(machine, life);
+    let boot_id = scheduler.boot_id(machine) + 1;
+    scheduler.boot_ids.insert(machine, boot_id);
     if !power_loss {
         crate::note!(scheduler, "{machine} crashes");
         for call in scheduler.calls.at(machine) {
             let reset = CallError::Lost("connection reset".into());
-            scheduler.answer(machine, call, Answer::Failed(reset));
+            scheduler.respond(machine, call, RpcResult::Failed(reset));
         }
     } else {
         crate::note!(scheduler, "{machine} loses power");
     }
     for (name, disk) in [("data", disks.kv), ("logs", disks.raft)] {
         let unsynced = disk.unsynced();
-        let keep = scheduler.places.machine(machine).below(unsynced as u64 + 1) as usize;
+        let keep = scheduler.rngs.machine(machine).below(unsynced as u64 + 1) as usize;
         crate::note!(
             scheduler,
             "{machine} {name}: {keep} of {unsynced} unsynced batches survive"
@@ -69,9 +69,9 @@ pub fn fsync(scheduler: &Shared, machine: Machine) -> Duration {
         .get(&machine)
         .copied()
         .unwrap_or_default();
-    slow + match scheduler.places.machine(machine).below(100) {
-        0 => scheduler.places.machine(machine).millis(5, 40),
-        1..=9 => scheduler.places.machine(machine).millis(1, 5),
-        _ => scheduler.places.machine(machine).micros(150, 900),
+    slow + match scheduler.rngs.machine(machine).below(100) {
+        0 => scheduler.rngs.machine(machine).millis(5, 40),
+        1..=9 => scheduler.rngs.machine(machine).millis(1, 5),
+        _ => scheduler.rngs.machine(machine).micros(150, 900),
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The number of PD members in every simulated cluster.
-pub const MEMBERS: usize = 3;
+pub const PD_MEMBERS: usize = 3;
 
 /// The true wall clock at the start of a run, in Unix milliseconds.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;

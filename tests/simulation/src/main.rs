@@ -17,9 +17,9 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use yadkv_simulation::failure_report;
-use yadkv_simulation::fault::plan::{Part, Plan, parse_list};
+use yadkv_simulation::fault::plan::{FaultSelector, Plan, parse_list};
 use yadkv_simulation::fleet::scenario::Scenario;
-use yadkv_simulation::parallel::{processors, run_many};
+use yadkv_simulation::parallel::{cpu_count, run_many};
 use yadkv_simulation::planted::Planted;
 use yadkv_simulation::run::{run, run_plan, run_untraced};
 use yadkv_simulation::shrink::{RUNS_MAX, shrink};
@@ -90,7 +90,7 @@ impl Arguments {
     fn plan(&self) -> Result<Plan, String> {
         let mut plan = Plan::of(self.first());
         if let Some(only) = &self.only {
-            plan.only = Some(parse_list::<Part>(only)?.into_iter().collect());
+            plan.only = Some(parse_list::<FaultSelector>(only)?.into_iter().collect());
         }
         if let Some(clients) = &self.clients {
             let wrong = |error| format!("invalid client list {clients:?}: {error}");
@@ -154,10 +154,13 @@ fn run_fleet(arguments: &FleetArgs) -> Result<bool, String> {
     };
     let mut fine = true;
     for scenario in scenarios {
-        let begun = Instant::now();
+        let started = Instant::now();
         let report = scenario.run(arguments.stores, arguments.regions);
-        fine &= report.wrong.is_none() && report.faults == 0;
-        println!("{report} ({:.1} s of work)", begun.elapsed().as_secs_f64());
+        fine &= report.violation.is_none() && report.faults == 0;
+        println!(
+            "{report} ({:.1} s of work)",
+            started.elapsed().as_secs_f64()
+        );
     }
     Ok(fine)
 }
@@ -167,8 +170,8 @@ fn many(arguments: &Arguments) -> bool {
     let first = arguments.first();
     let alone = arguments.seed.map_or(50, |_| 1);
     let seeds = arguments.seeds.unwrap_or(alone);
-    let begun = Instant::now();
-    let jobs = arguments.jobs.unwrap_or_else(processors);
+    let started = Instant::now();
+    let jobs = arguments.jobs.unwrap_or_else(cpu_count);
     let failed = AtomicU64::new(0);
     let run = match arguments.trace || seeds == 1 {
         true => run,
@@ -184,7 +187,7 @@ fn many(arguments: &Arguments) -> bool {
         println!("{report}");
     });
     let failed = failed.into_inner();
-    let minutes = begun.elapsed().as_secs_f64() / 60.0;
+    let minutes = started.elapsed().as_secs_f64() / 60.0;
     println!(
         "{seeds} seeds, {failed} failed, {:.1} seeds per minute",
         seeds as f64 / minutes
@@ -199,7 +202,7 @@ fn one(plan: &Plan, trace: bool) -> bool {
     match &ended.failure {
         Some(failure) => {
             show_tail(trace, &report.tail);
-            println!("{}", failure_report::tell(&ended, failure));
+            println!("{}", failure_report::render(&ended, failure));
         }
         None => println!("{report}"),
     }

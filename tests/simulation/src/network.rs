@@ -17,7 +17,7 @@ pub const TIMEOUT_NOW: u32 = 14;
 #[derive(Debug, Default)]
 pub struct Network {
     /// Blocked directed links.
-    pub cuts: BTreeSet<(Machine, Machine)>,
+    pub blocked: BTreeSet<(Machine, Machine)>,
     /// Directed links with added latency.
     pub slow: BTreeMap<(Machine, Machine), Duration>,
     /// The per mille of messages that are lost.
@@ -31,19 +31,19 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn is_cut(&self, from: Machine, to: Machine) -> bool {
-        self.cuts.contains(&(from, to))
+    pub fn is_blocked(&self, from: Machine, to: Machine) -> bool {
+        self.blocked.contains(&(from, to))
     }
 
     /// Blocks a link in both directions.
-    pub fn cut(&mut self, one: Machine, other: Machine) {
-        self.cuts.extend([(one, other), (other, one)]);
+    pub fn partition(&mut self, one: Machine, other: Machine) {
+        self.blocked.extend([(one, other), (other, one)]);
     }
 
     /// Restores a link in both directions.
-    pub fn mend(&mut self, one: Machine, other: Machine) {
-        self.cuts.remove(&(one, other));
-        self.cuts.remove(&(other, one));
+    pub fn reconnect(&mut self, one: Machine, other: Machine) {
+        self.blocked.remove(&(one, other));
+        self.blocked.remove(&(other, one));
     }
 
     /// Clears all faults.
@@ -59,7 +59,7 @@ impl Network {
         to: Machine,
         transfer: bool,
     ) -> Vec<Duration> {
-        if self.is_cut(from, to) || random.chance(self.loss) {
+        if self.is_blocked(from, to) || random.chance(self.loss) {
             return Vec::new();
         }
         let copies = if random.chance(self.duplicate) { 2 } else { 1 };
@@ -82,7 +82,7 @@ impl Network {
 
     /// Returns the delay of an RPC request or response, or `None` if it is lost.
     pub fn call(&self, random: &mut Random, from: Machine, to: Machine) -> Option<Duration> {
-        if self.is_cut(from, to) || random.chance(self.loss / 2) {
+        if self.is_blocked(from, to) || random.chance(self.loss / 2) {
             return None;
         }
         let held = if random.chance(self.straggle / 2) {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 /// Returns the number of available CPUs.
-pub fn processors() -> usize {
+pub fn cpu_count() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
@@ -16,7 +16,7 @@ pub fn run_many(
     seeds: Range<u64>,
     jobs: usize,
     run: fn(u64) -> Report,
-    told: impl Fn(Report) + Sync,
+    reported: impl Fn(Report) + Sync,
 ) {
     let next = AtomicU64::new(seeds.start);
     let bug = planted::active();
@@ -27,7 +27,7 @@ pub fn run_many(
             if seed >= seeds.end {
                 return;
             }
-            told(run(seed));
+            reported(run(seed));
         }
     };
     thread::scope(|scope| {

@@ -13,13 +13,13 @@
 //! Logs are so short ([`KEEP_ENTRIES`]) that a member needs a snapshot after a few seconds of
 //! downtime.
 
-use crate::calls::{Question, call};
+use crate::calls::{RpcRequest, call};
 use crate::check::durability;
-use crate::check::invariants::Laws;
-use crate::event::{Answer, Event, Message, PdEvent};
+use crate::check::invariants::Invariants;
+use crate::event::{Event, Message, PdEvent, RpcResult};
 use crate::fault::{Action, Step};
 use crate::lifecycle::{self, Disks, fsync};
-use crate::machine::{MEMBERS, Machine};
+use crate::machine::{Machine, PD_MEMBERS};
 use crate::scheduler::{Scheduler, Shared};
 use crate::tasks::sleep;
 use std::collections::VecDeque;
@@ -47,7 +47,7 @@ const CHUNK_BYTES: u64 = 1 << 10;
 
 /// The timeout of a join request.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-const JOIN_AGAIN: Duration = Duration::from_millis(300);
+const JOIN_RETRY: Duration = Duration::from_millis(300);
 
 /// In seeds with automatic merges, this short pause makes every region eligible.
 const MERGE_PAUSE: Duration = Duration::from_secs(1);
@@ -71,10 +71,10 @@ pub struct PdHost {
     /// The id from before the directory was lost, until the new member has replaced it.
     pub former: Option<PeerId>,
     /// The membership returned by the join request.
-    told: Option<Vec<MemberAddress>>,
+    joined_members: Option<Vec<MemberAddress>>,
     /// The number of data directories so far, and whether the current one has been opened.
     directory: (u64, bool),
-    borders: Vec<bytes::Bytes>,
+    split_keys: Vec<bytes::Bytes>,
     /// True if PD merges regions soon after they split.
     merges: bool,
     gc_life: Duration,
@@ -86,22 +86,22 @@ pub struct InstallTrap {
     /// True for a power loss, false for a process crash.
     pub power_loss: bool,
     /// The time until the restart.
-    pub dark: Duration,
+    pub downtime: Duration,
 }
 
 /// A running member.
 pub struct Process {
-    life: u64,
+    boot_id: u64,
     pub member: Member,
     inbox: VecDeque<Input>,
-    doing: Doing,
+    phase: Phase,
     next_tick: Moment,
     /// The number of installed snapshots that have been counted.
     installed: u64,
 }
 
-enum Doing {
-    Nothing,
+enum Phase {
+    Idle,
     Scheduled,
     Writing(Box<(Round, WriteBatch)>),
     Syncing(Box<Round>),
@@ -110,7 +110,12 @@ enum Doing {
 impl PdHost {
     /// Creates a machine with empty disks. The given boundaries pre-split the key space, and stay
     /// unless `merges` is set.
-    pub fn new(number: usize, borders: Vec<bytes::Bytes>, merges: bool, gc_life: Duration) -> Self {
+    pub fn new(
+        number: usize,
+        split_keys: Vec<bytes::Bytes>,
+        merges: bool,
+        gc_life: Duration,
+    ) -> Self {
         Self {
             number,
             kv: Memory::new(FAMILIES.len()),
@@ -120,9 +125,9 @@ impl PdHost {
             trap: None,
             id: PeerId(number as u64 + 1),
             former: None,
-            told: None,
+            joined_members: None,
             directory: (1, false),
-            borders,
+            split_keys,
             merges,
             gc_life,
         }
@@ -136,18 +141,18 @@ impl PdHost {
     pub fn boot(&mut self, scheduler: &Shared) {
         self.powered = true;
         let machine = self.machine();
-        let life = lifecycle::begin(scheduler, machine, self.disks());
-        if self.former.is_some() && self.told.is_none() {
+        let boot_id = lifecycle::begin(scheduler, machine, self.disks());
+        if self.former.is_some() && self.joined_members.is_none() {
             let request = JoinMemberRequest {
                 address: self.own_address(),
-                life: self.own_life(),
+                life: self.incarnation(),
                 commands: release::COMMANDS,
                 ..JoinMemberRequest::default()
             };
-            let joining = join(scheduler.clone(), self.number, life, request);
+            let joining = join(scheduler.clone(), self.number, boot_id, request);
             return scheduler.lock().spawned.push((machine, Box::pin(joining)));
         }
-        self.open(scheduler, life);
+        self.open(scheduler, boot_id);
     }
 
     /// Returns the listen address, which changes with each new directory.
@@ -157,13 +162,13 @@ impl PdHost {
 
     /// Returns the data directory's incarnation. A real server draws it at random; here it only has
     /// to be unique.
-    fn own_life(&self) -> u64 {
+    fn incarnation(&self) -> u64 {
         (self.number as u64 + 1) << 32 | self.directory.0
     }
 
     /// Opens the member after its join request has succeeded.
-    fn joined(&mut self, scheduler: &Shared, life: u64, joined: &JoinMemberResponse) {
-        if self.process.is_some() || scheduler.lock().life(self.machine()) != life {
+    fn joined(&mut self, scheduler: &Shared, boot_id: u64, joined: &JoinMemberResponse) {
+        if self.process.is_some() || scheduler.lock().boot_id(self.machine()) != boot_id {
             return;
         }
         self.id = PeerId(joined.member_id);
@@ -171,21 +176,29 @@ impl PdHost {
             learns: place.id == joined.member_id,
             ..address(PeerId(place.id), &place.address)
         };
-        self.told = Some(joined.members.iter().map(member).collect());
+        self.joined_members = Some(joined.members.iter().map(member).collect());
         scheduler.lock().members.insert(self.id.0, self.number);
-        self.open(scheduler, life);
+        self.open(scheduler, boot_id);
     }
 
-    fn open(&mut self, scheduler: &Shared, life: u64) {
-        let (machine, own, own_life) = (self.machine(), self.id, self.own_life());
+    fn open(&mut self, scheduler: &Shared, boot_id: u64) {
+        let (machine, own, incarnation) = (self.machine(), self.id, self.incarnation());
         let mut scheduler = scheduler.lock();
-        let formed = (0..MEMBERS).map(|number| {
+        let formed = (0..PD_MEMBERS).map(|number| {
             let id = PeerId(number as u64 + 1);
             address(id, &Machine::Pd(number).address())
         });
-        let members = self.told.clone().unwrap_or_else(|| formed.collect());
-        let mut config = Config::new(own, members, life, scheduler.places.machine(machine).draw());
-        config.bootstrap.borders = self.borders.clone();
+        let members = self
+            .joined_members
+            .clone()
+            .unwrap_or_else(|| formed.collect());
+        let mut config = Config::new(
+            own,
+            members,
+            boot_id,
+            scheduler.rngs.machine(machine).draw(),
+        );
+        config.bootstrap.borders = self.split_keys.clone();
         config.log.keep_entries = KEEP_ENTRIES;
         config.log.chunk_bytes = CHUNK_BYTES;
         config.gc.life = self.gc_life;
@@ -202,18 +215,25 @@ impl PdHost {
             true => Start::Restart,
         };
         let now = scheduler.clock(machine);
-        match Member::open(config, own_life, Arc::new(self.kv.clone()), log, start, now) {
+        match Member::open(
+            config,
+            incarnation,
+            Arc::new(self.kv.clone()),
+            log,
+            start,
+            now,
+        ) {
             Ok(member) => {
                 let next_tick = now.moment.after(TICK);
                 self.process = Some(Process {
-                    life,
+                    boot_id,
                     member,
                     inbox: VecDeque::new(),
-                    doing: Doing::Nothing,
+                    phase: Phase::Idle,
                     next_tick,
                     installed: 0,
                 });
-                scheduler.after(TICK, Event::Pd(self.number, life, PdEvent::Tick));
+                scheduler.after(TICK, Event::Pd(self.number, boot_id, PdEvent::Tick));
             }
             Err(error) => scheduler.violated(format!("{machine} cannot open: {error}")),
         }
@@ -227,7 +247,7 @@ impl PdHost {
         self.directory = (self.directory.0 + 1, false);
         if as_new {
             self.former = Some(self.id);
-            self.told = None;
+            self.joined_members = None;
         }
     }
 
@@ -246,14 +266,20 @@ impl PdHost {
     }
 
     /// Handles one event.
-    pub fn step(&mut self, scheduler: &Shared, life: u64, event: PdEvent, laws: &mut Laws) {
+    pub fn step(
+        &mut self,
+        scheduler: &Shared,
+        boot_id: u64,
+        event: PdEvent,
+        invariants: &mut Invariants,
+    ) {
         if let PdEvent::Joined(joined) = &event {
-            return self.joined(scheduler, life, joined);
+            return self.joined(scheduler, boot_id, joined);
         }
         if self
             .process
             .as_ref()
-            .is_none_or(|process| process.life != life)
+            .is_none_or(|process| process.boot_id != boot_id)
         {
             return;
         }
@@ -262,7 +288,7 @@ impl PdHost {
             PdEvent::Tick => {
                 scheduler
                     .lock()
-                    .after(TICK, Event::Pd(self.number, life, PdEvent::Tick));
+                    .after(TICK, Event::Pd(self.number, boot_id, PdEvent::Tick));
                 self.wake(scheduler);
             }
             PdEvent::Handle => self.handle(scheduler),
@@ -282,7 +308,7 @@ impl PdHost {
         if let Some(process) = &self.process {
             let term = process.member.term().0;
             scheduler.lock().terms.insert(self.machine(), term);
-            laws.after_pd(scheduler, self.number, &process.member, &self.kv);
+            invariants.after_pd(scheduler, self.number, &process.member, &self.kv);
         }
         if is_tick {
             self.recount(scheduler);
@@ -293,8 +319,8 @@ impl PdHost {
     fn recount(&self, scheduler: &Shared) {
         let process = self.process.as_ref();
         if let Some(wrong) = process.and_then(|process| process.member.miscounted()) {
-            let law = format!("{} has wrong scheduler counts: {wrong}", self.machine());
-            scheduler.lock().violated(law);
+            let violation = format!("{} has wrong scheduler counts: {wrong}", self.machine());
+            scheduler.lock().violated(violation);
         }
     }
 
@@ -338,13 +364,14 @@ impl PdHost {
             }
             Message::PdCall(call, request, passed_on) => {
                 let Some(process) = &self.process else {
-                    let refused = Answer::Failed(CallError::NotSent("connection refused".into()));
-                    return scheduler.lock().answer(machine, call, refused);
+                    let refused =
+                        RpcResult::Failed(CallError::NotSent("connection refused".into()));
+                    return scheduler.lock().respond(machine, call, refused);
                 };
                 let reply = reply(
                     scheduler.clone(),
                     machine,
-                    process.life,
+                    process.boot_id,
                     call,
                     request.clone(),
                     passed_on,
@@ -390,20 +417,23 @@ impl PdHost {
         let Some(process) = &mut self.process else {
             return;
         };
-        if matches!(process.doing, Doing::Nothing) {
-            process.doing = Doing::Scheduled;
+        if matches!(process.phase, Phase::Idle) {
+            process.phase = Phase::Scheduled;
             let mut scheduler = scheduler.lock();
             let delay = scheduler
-                .places
+                .rngs
                 .machine(Machine::Pd(self.number))
                 .micros(5, 40);
-            scheduler.after(delay, Event::Pd(self.number, process.life, PdEvent::Handle));
+            scheduler.after(
+                delay,
+                Event::Pd(self.number, process.boot_id, PdEvent::Handle),
+            );
         }
     }
 
     fn later(&self, scheduler: &mut Scheduler, delay: Duration, event: PdEvent) {
-        let life = self.process.as_ref().map_or(0, |process| process.life);
-        scheduler.after(delay, Event::Pd(self.number, life, event));
+        let boot_id = self.process.as_ref().map_or(0, |process| process.boot_id);
+        scheduler.after(delay, Event::Pd(self.number, boot_id, event));
     }
 
     fn handle(&mut self, scheduler: &Shared) {
@@ -420,14 +450,14 @@ impl PdHost {
         }
         let mut scheduler = scheduler.lock();
         // The thread may be descheduled here for longer than its lease.
-        let delay = if scheduler.places.machine(Machine::Pd(self.number)).chance(2) {
+        let delay = if scheduler.rngs.machine(Machine::Pd(self.number)).chance(2) {
             scheduler
-                .places
+                .rngs
                 .machine(Machine::Pd(self.number))
                 .millis(50, 900)
         } else {
             scheduler
-                .places
+                .rngs
                 .machine(Machine::Pd(self.number))
                 .micros(2, 20)
         };
@@ -457,11 +487,11 @@ impl PdHost {
                 }
                 let batch = std::mem::take(&mut round.batch);
                 let send_now = std::mem::take(&mut round.send_now);
-                process.doing = Doing::Writing(Box::new((round, batch)));
+                process.phase = Phase::Writing(Box::new((round, batch)));
                 self.send(scheduler, send_now);
                 let mut scheduler = scheduler.lock();
                 let delay = scheduler
-                    .places
+                    .rngs
                     .machine(Machine::Pd(self.number))
                     .micros(10, 60);
                 return self.later(&mut scheduler, delay, PdEvent::LogWritten);
@@ -475,12 +505,12 @@ impl PdHost {
         let Some(process) = &mut self.process else {
             return;
         };
-        let Doing::Writing(writing) = std::mem::replace(&mut process.doing, Doing::Nothing) else {
+        let Phase::Writing(writing) = std::mem::replace(&mut process.phase, Phase::Idle) else {
             return;
         };
         let (round, batch) = *writing;
         let sync = round.must_sync;
-        process.doing = Doing::Syncing(Box::new(round));
+        process.phase = Phase::Syncing(Box::new(round));
         if !batch.is_empty() {
             self.raft
                 .write(batch, Durability::Buffered)
@@ -498,7 +528,7 @@ impl PdHost {
         let Some(process) = &mut self.process else {
             return;
         };
-        let Doing::Syncing(round) = std::mem::replace(&mut process.doing, Doing::Scheduled) else {
+        let Phase::Syncing(round) = std::mem::replace(&mut process.phase, Phase::Scheduled) else {
             return;
         };
         if round.must_sync {
@@ -528,10 +558,10 @@ impl PdHost {
         let Some(process) = &mut self.process else {
             return;
         };
-        process.doing = Doing::Nothing;
+        process.phase = Phase::Idle;
         let pushes = process.member.pushes();
         if let Some(index) = process.member.flush(clock) {
-            let flushed = Event::Pd(self.number, process.life, PdEvent::Flushed(index));
+            let flushed = Event::Pd(self.number, process.boot_id, PdEvent::Flushed(index));
             let delay = fsync(scheduler, machine);
             scheduler.lock().after(delay, flushed);
         }
@@ -557,8 +587,8 @@ impl PdHost {
         let machine = self.machine();
         let mut scheduler = scheduler.lock();
         for envelope in envelopes {
-            if let Some(law) = durability::too_early(&self.raft, &envelope) {
-                scheduler.violated(law);
+            if let Some(violation) = durability::check_message(&self.raft, &envelope) {
+                scheduler.violated(violation);
             }
             let to = envelope.to.map_or(0, |peer| peer.id);
             let Some(to) = scheduler.members.get(&to).copied().map(Machine::Pd) else {
@@ -588,35 +618,35 @@ fn address(id: PeerId, address: &str) -> MemberAddress {
 }
 
 /// Sends a join request to the other members in turn until one accepts it.
-async fn join(scheduler: Shared, number: usize, life: u64, request: JoinMemberRequest) {
+async fn join(scheduler: Shared, number: usize, boot_id: u64, request: JoinMemberRequest) {
     let machine = Machine::Pd(number);
-    for other in (0..MEMBERS).cycle().filter(|other| *other != number) {
-        let question = Question::Pd(request.clone().into());
+    for other in (0..PD_MEMBERS).cycle().filter(|other| *other != number) {
+        let rpc_request = RpcRequest::Pd(request.clone().into());
         let asked = call(
             &scheduler,
             machine,
             Machine::Pd(other),
-            question,
+            rpc_request,
             JOIN_TIMEOUT,
         );
-        if let Answer::Pd(answer) = asked.await
+        if let RpcResult::Pd(answer) = asked.await
             && let PdResponse::JoinMember(joined) = *answer
         {
-            let joined = Event::Pd(number, life, PdEvent::Joined(Box::new(joined)));
+            let joined = Event::Pd(number, boot_id, PdEvent::Joined(Box::new(joined)));
             return scheduler.lock().after(Duration::ZERO, joined);
         }
-        sleep(&scheduler, machine, JOIN_AGAIN).await;
+        sleep(&scheduler, machine, JOIN_RETRY).await;
     }
 }
 
 /// Schedules the trap's crash after the state is replaced, at a random point of the log reset.
 fn spring(scheduler: &Shared, machine: Machine, trap: InstallTrap) {
     let end = match trap.power_loss {
-        true => Action::PowerLoss(machine, trap.dark),
-        false => Action::Crash(machine, trap.dark),
+        true => Action::PowerLoss(machine, trap.downtime),
+        false => Action::Crash(machine, trap.downtime),
     };
     let mut scheduler = scheduler.lock();
-    let at = scheduler.places.machine(machine).micros(0, 1500);
+    let at = scheduler.rngs.machine(machine).micros(0, 1500);
     scheduler.after(at, Event::Nemesis(Step::Follow(end)));
 }
 
@@ -624,14 +654,14 @@ fn spring(scheduler: &Shared, machine: Machine, trap: InstallTrap) {
 fn reply(
     scheduler: Shared,
     machine: Machine,
-    life: u64,
+    boot_id: u64,
     call: u64,
     request: Box<PdRequest>,
     passed_on: bool,
 ) -> Reply {
     Box::new(move |answer: Result<PdResponse, Refusal>| {
         let mut scheduler = scheduler.lock();
-        if scheduler.life(machine) != life {
+        if scheduler.boot_id(machine) != boot_id {
             return;
         }
         let stream = matches!(
@@ -639,18 +669,18 @@ fn reply(
             PdRequest::Tso(_) | PdRequest::RegionHeartbeat(_) | PdRequest::QueryRegion(_)
         );
         let answer = match answer {
-            Ok(response) => Answer::Pd(Box::new(response)),
+            Ok(response) => RpcResult::Pd(Box::new(response)),
             Err(Refusal::NotLeader { leader: Some(url) }) if !passed_on && !stream => {
                 if let Some(leader) = Machine::at(&url) {
                     return scheduler.send(machine, leader, Message::PdCall(call, request, true));
                 }
-                Answer::Failed(CallError::Lost("the leader's address is unknown".into()))
+                RpcResult::Failed(CallError::Lost("the leader's address is unknown".into()))
             }
             Err(refusal @ (Refusal::NotLeader { .. } | Refusal::Unavailable(_))) => {
-                Answer::Failed(CallError::Lost(refusal.to_string()))
+                RpcResult::Failed(CallError::Lost(refusal.to_string()))
             }
-            Err(refusal) => Answer::Failed(CallError::Refused(refusal.to_string())),
+            Err(refusal) => RpcResult::Failed(CallError::Refused(refusal.to_string())),
         };
-        scheduler.answer(machine, call, answer);
+        scheduler.respond(machine, call, answer);
     })
 }

@@ -66,14 +66,14 @@ impl Random {
 
 /// The generators of machines and links.
 #[derive(Debug)]
-pub struct Places {
+pub struct Generators {
     seed: u64,
     noise: u64,
     /// Keyed by a machine, or by the two ends of a link.
     generators: BTreeMap<(Machine, Option<Machine>), Random>,
 }
 
-impl Places {
+impl Generators {
     /// Creates the generators of a seed. Each `noise` gives a different set.
     pub fn new(seed: u64, noise: u64) -> Self {
         Self {

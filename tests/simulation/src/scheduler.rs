@@ -7,11 +7,11 @@
 //!
 //! A machine's monotonic clock never goes backwards, but its wall clock may jump.
 
-use crate::event::{Answer, Event, Message};
-use crate::event_log::Happening;
-use crate::machine::{Clock, EPOCH_MS, MEMBERS, Machine};
+use crate::event::{Event, Message, RpcResult};
+use crate::event_log::LoggedEvent;
+use crate::machine::{Clock, EPOCH_MS, Machine, PD_MEMBERS};
 use crate::network::Network;
-use crate::random::{Places, Random};
+use crate::random::{Generators, Random};
 use crate::trace::Trace;
 use crate::waiters::{Calls, Timer};
 use parking_lot::Mutex;
@@ -31,9 +31,9 @@ pub struct Scheduler {
     /// The RNG for setting up the cluster and its clients.
     pub random: Random,
     /// The RNGs for delays, message loss and disk behaviour.
-    pub places: Places,
+    pub rngs: Generators,
     /// The RNG of the current fault or action.
-    pub dice: Random,
+    pub fault_rng: Random,
     pub network: Network,
     /// A machine without an entry has exact clocks.
     pub clocks: BTreeMap<Machine, Clock>,
@@ -48,12 +48,12 @@ pub struct Scheduler {
     /// The time until which each machine's apply thread is stalled.
     pub stalled_apply: BTreeMap<Machine, u64>,
     /// The time until which each machine delays evaluated commands.
-    pub held_verdicts: BTreeMap<Machine, u64>,
+    pub delayed_commands: BTreeMap<Machine, u64>,
     /// The time until which each machine has commands waiting for evaluation. One of them may be a
     /// woken lock waiter.
-    pub to_judge: BTreeMap<Machine, u64>,
+    pub evaluating_until: BTreeMap<Machine, u64>,
     /// Each machine's boot id. Responses from earlier ones are dropped.
-    pub lives: BTreeMap<Machine, u64>,
+    pub boot_ids: BTreeMap<Machine, u64>,
     /// Each PD member's current term.
     pub terms: BTreeMap<Machine, u64>,
     /// The machine number of each store id, including stores that lost their disks.
@@ -74,7 +74,7 @@ pub struct Scheduler {
     /// id and the request's name.
     pub unanswered: BTreeMap<u64, (Machine, u64, &'static str)>,
     /// Proposals that thrifty replication deferred for a follower.
-    pub put_off: u64,
+    pub deferred: u64,
     /// Snapshots that placement drivers installed.
     pub pd_snapshots: u64,
     /// RPCs in flight.
@@ -84,7 +84,7 @@ pub struct Scheduler {
     next_id: u64,
     pub trace: Trace,
     /// The events for the failure report, with times in nanoseconds.
-    pub chronicle: Vec<(u64, Happening)>,
+    pub event_log: Vec<(u64, LoggedEvent)>,
     /// Tasks to start.
     pub spawned: Vec<(Machine, futures::future::BoxFuture<'static, ()>)>,
     /// The first invariant violation.
@@ -101,8 +101,8 @@ impl Scheduler {
             sequence: 0,
             queue: BTreeMap::new(),
             random: Random::new(seed),
-            places: Places::new(seed, 0),
-            dice: Random::new(seed),
+            rngs: Generators::new(seed, 0),
+            fault_rng: Random::new(seed),
             network: Network::default(),
             clocks: BTreeMap::new(),
             paused: BTreeMap::new(),
@@ -110,12 +110,12 @@ impl Scheduler {
             slow_data: BTreeSet::new(),
             steady: false,
             stalled_apply: BTreeMap::new(),
-            held_verdicts: BTreeMap::new(),
-            to_judge: BTreeMap::new(),
-            lives: BTreeMap::new(),
+            delayed_commands: BTreeMap::new(),
+            evaluating_until: BTreeMap::new(),
+            boot_ids: BTreeMap::new(),
             terms: BTreeMap::new(),
             stores: BTreeMap::new(),
-            members: (0..MEMBERS)
+            members: (0..PD_MEMBERS)
                 .map(|number| (number as u64 + 1, number))
                 .collect(),
             lost_stores: BTreeSet::new(),
@@ -124,13 +124,13 @@ impl Scheduler {
             compared: 0,
             missed_leaders: 0,
             unanswered: BTreeMap::new(),
-            put_off: 0,
+            deferred: 0,
             pd_snapshots: 0,
             calls: Calls::default(),
             timers: BTreeMap::new(),
             next_id: 0,
             trace: Trace::default(),
-            chronicle: Vec::new(),
+            event_log: Vec::new(),
             spawned: Vec::new(),
             violation: None,
         }
@@ -186,8 +186,8 @@ impl Scheduler {
     }
 
     /// Returns a machine's current boot id.
-    pub fn life(&self, machine: Machine) -> u64 {
-        self.lives.get(&machine).copied().unwrap_or(0)
+    pub fn boot_id(&self, machine: Machine) -> u64 {
+        self.boot_ids.get(&machine).copied().unwrap_or(0)
     }
 
     /// Sends a message; the network decides when, whether and how often it arrives.
@@ -200,7 +200,7 @@ impl Scheduler {
                     .is_some_and(|m| m.kind == crate::network::TIMEOUT_NOW);
                 let delays = self
                     .network
-                    .raft(self.places.link(from, to), from, to, transfers);
+                    .raft(self.rngs.link(from, to), from, to, transfers);
                 if delays.is_empty() {
                     crate::note!(
                         self,
@@ -216,7 +216,7 @@ impl Scheduler {
                 }
             }
             other => {
-                let link = self.places.link(from, to);
+                let link = self.rngs.link(from, to);
                 let Some(mut delay) = self.network.call(link, from, to) else {
                     return;
                 };
@@ -231,26 +231,26 @@ impl Scheduler {
     }
 
     /// Sends an RPC response to the caller.
-    pub fn answer(&mut self, from: Machine, call: u64, answer: Answer) {
+    pub fn respond(&mut self, from: Machine, call: u64, answer: RpcResult) {
         let Some(caller) = self.calls.caller(call) else {
             return;
         };
         if let Some(delay) = self
             .network
-            .call(self.places.link(from, caller), from, caller)
+            .call(self.rngs.link(from, caller), from, caller)
         {
-            self.after(delay, Event::Answered(call, answer));
+            self.after(delay, Event::Response(call, answer));
         }
     }
 
     /// Appends an entry to the event log.
-    pub fn tell(&mut self, what: Happening) {
-        self.chronicle.push((self.now, what));
+    pub fn log_event(&mut self, what: LoggedEvent) {
+        self.event_log.push((self.now, what));
     }
 
     /// Records an invariant violation. Only the first is kept.
-    pub fn violated(&mut self, law: String) {
-        crate::note!(self, "VIOLATION {law}");
-        self.violation.get_or_insert(law);
+    pub fn violated(&mut self, violation: String) {
+        crate::note!(self, "VIOLATION {violation}");
+        self.violation.get_or_insert(violation);
     }
 }

@@ -3,8 +3,8 @@
 //! A call that finds no process fails with `NotSent`. One that loses its connection or times out
 //! fails with `Lost`.
 
-use crate::calls::{Question, call};
-use crate::event::Answer;
+use crate::calls::{RpcRequest, call};
+use crate::event::RpcResult;
 use crate::history::{History, Outcome};
 use crate::machine::Machine;
 use crate::scheduler::Shared;
@@ -26,7 +26,7 @@ pub struct SimulatedRuntime {
     /// The machine whose clock and links the SDK uses.
     pub machine: Machine,
     /// Records which attempts of a write may have been executed.
-    pub copies: Option<Copies>,
+    pub copies: Option<WriteAttempts>,
 }
 
 impl Runtime for SimulatedRuntime {
@@ -43,7 +43,7 @@ impl Runtime for SimulatedRuntime {
     }
 
     fn random(&self) -> u64 {
-        self.scheduler.lock().places.machine(self.machine).draw()
+        self.scheduler.lock().rngs.machine(self.machine).draw()
     }
 
     fn pd(
@@ -59,14 +59,14 @@ impl Runtime for SimulatedRuntime {
             &self.scheduler,
             self.machine,
             to,
-            Question::Pd(request),
+            RpcRequest::Pd(request),
             timeout,
         );
         async move {
             match asked.await {
-                Answer::Pd(response) => Ok(*response),
-                Answer::Failed(error) => Err(error),
-                Answer::Store(_) => Err(CallError::Lost("a store answered".into())),
+                RpcResult::Pd(response) => Ok(*response),
+                RpcResult::Failed(error) => Err(error),
+                RpcResult::Store(_) => Err(CallError::Lost("a store answered".into())),
             }
         }
         .boxed()
@@ -82,24 +82,24 @@ impl Runtime for SimulatedRuntime {
             return futures::future::ready(Err(unknown(address))).boxed();
         };
         let request = match self.machine {
-            Machine::Client(HASTY) => hasty(request),
+            Machine::Client(NO_MIN_COMMIT_TS) => without_min_commit_ts(request),
             _ => request,
         };
         let keys = written(&request);
         let (copies, scheduler) = (self.copies.clone(), self.scheduler.clone());
         let sent = scheduler.lock().now;
-        let question = Question::Store(request);
-        let asked = call(&self.scheduler, self.machine, to, question, timeout);
+        let rpc_request = RpcRequest::Store(request);
+        let asked = call(&self.scheduler, self.machine, to, rpc_request, timeout);
         async move {
             let answer = match asked.await {
-                Answer::Store(response) => Ok(*response),
-                Answer::Failed(error) => Err(error),
-                Answer::Pd(_) => Err(CallError::Lost("a placement driver answered".into())),
+                RpcResult::Store(response) => Ok(*response),
+                RpcResult::Failed(error) => Err(error),
+                RpcResult::Pd(_) => Err(CallError::Lost("a placement driver answered".into())),
             };
             if let Some(copies) = copies {
-                let (fate, times) = (fate(&answer), (sent, scheduler.lock().now));
+                let (attempt_result, times) = (classify(&answer), (sent, scheduler.lock().now));
                 keys.iter()
-                    .for_each(|key| copies.answered(key, times, fate));
+                    .for_each(|key| copies.answered(key, times, attempt_result));
             }
             answer
         }
@@ -109,9 +109,9 @@ impl Runtime for SimulatedRuntime {
 
 /// This client sends 1PC requests without `min_commit_ts`, as upstream clients do. Only the store's
 /// `max_ts` then keeps its commits above earlier reads.
-const HASTY: usize = 3;
+const NO_MIN_COMMIT_TS: usize = 3;
 
-fn hasty(request: StoreRequest) -> StoreRequest {
+fn without_min_commit_ts(request: StoreRequest) -> StoreRequest {
     match request {
         StoreRequest::KvPrewrite(prewrite) if prewrite.try_one_pc => {
             let min_commit_ts = 0;
@@ -137,21 +137,21 @@ fn written(request: &StoreRequest) -> Vec<Bytes> {
 }
 
 /// Classifies the result of one attempt of a write.
-fn fate(answer: &Result<StoreResponse, CallError>) -> Fate {
+fn classify(answer: &Result<StoreResponse, CallError>) -> AttemptResult {
     let error = match answer {
-        Err(CallError::Lost(_)) => return Fate::Unknown,
-        Err(_) => return Fate::NotDone,
+        Err(CallError::Lost(_)) => return AttemptResult::Unknown,
+        Err(_) => return AttemptResult::NotDone,
         Ok(StoreResponse::RawPut(response)) => &response.region_error,
         Ok(StoreResponse::RawBatchPut(response)) => &response.region_error,
         Ok(StoreResponse::RawDelete(response)) => &response.region_error,
         Ok(StoreResponse::RawBatchDelete(response)) => &response.region_error,
-        Ok(_) => return Fate::NotDone,
+        Ok(_) => return AttemptResult::NotDone,
     };
     match error {
-        None => Fate::Done,
-        Some(error) if error.stale_command.is_some() => Fate::Unknown,
-        Some(error) if error.undetermined_result.is_some() => Fate::Unknown,
-        Some(_) => Fate::NotDone,
+        None => AttemptResult::Done,
+        Some(error) if error.stale_command.is_some() => AttemptResult::Unknown,
+        Some(error) if error.undetermined_result.is_some() => AttemptResult::Unknown,
+        Some(_) => AttemptResult::NotDone,
     }
 }
 
@@ -161,7 +161,7 @@ fn unknown(address: &str) -> CallError {
 
 /// The result of one attempt of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum AttemptResult {
     /// The attempt took effect.
     Done,
     /// The attempt will never take effect.
@@ -171,13 +171,13 @@ pub enum Fate {
 
 /// Records the attempts of a session's in-flight writes.
 #[derive(Clone)]
-pub struct Copies {
+pub struct WriteAttempts {
     history: Arc<Mutex<History>>,
     /// The history indexes of the in-flight operations.
     pub(crate) open: Arc<Mutex<Vec<usize>>>,
 }
 
-impl Copies {
+impl WriteAttempts {
     pub fn new(history: Arc<Mutex<History>>) -> Self {
         Self {
             history,
@@ -187,17 +187,17 @@ impl Copies {
 
     /// Records the result of an attempt for the key `command`, which has its wire prefix. One key
     /// of a batch may be done even if the whole call later ends as unknown.
-    pub fn answered(&self, command: &[u8], (sent, now): (u64, u64), fate: Fate) {
+    pub fn answered(&self, command: &[u8], (sent, now): (u64, u64), attempt_result: AttemptResult) {
         let mut history = self.history.lock();
         for number in self.open.lock().iter() {
             let operation = &mut history.operations[*number];
             if !command.ends_with(&operation.key.1) {
                 continue;
             }
-            match fate {
-                Fate::Done => (operation.ended, operation.outcome) = (now, Outcome::Done),
-                Fate::NotDone => {}
-                Fate::Unknown => operation.copies.push(sent),
+            match attempt_result {
+                AttemptResult::Done => (operation.ended, operation.outcome) = (now, Outcome::Done),
+                AttemptResult::NotDone => {}
+                AttemptResult::Unknown => operation.copies.push(sent),
             }
         }
     }

@@ -5,14 +5,14 @@
 pub const PERIOD: usize = 16;
 
 /// The first seed with the 2PC workload.
-pub const PHASES: u64 = 7;
+pub const TWO_PHASE: u64 = 7;
 
 /// The first seed with the replica-read and self-conflict workloads.
-pub const DOUBTS: u64 = 11;
+pub const REPLICA_READS: u64 = 11;
 
 /// Returns whether a seed runs the replica-read and self-conflict workloads.
-pub fn has_doubts(seed: u64) -> bool {
-    seed % PERIOD as u64 == DOUBTS
+pub fn has_replica_reads(seed: u64) -> bool {
+    seed % PERIOD as u64 == REPLICA_READS
 }
 
 /// Returns whether a seed has clients that act like client-go.

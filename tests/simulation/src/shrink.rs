@@ -8,9 +8,9 @@
 //! Shrinking is deterministic. After [`RUNS_MAX`] runs it returns a plan that still fails but may
 //! not be minimal.
 
-use crate::event_log::Happening;
-use crate::fault::plan::{Cause, Part, Plan};
-use crate::run::{Ended, run_plan};
+use crate::event_log::LoggedEvent;
+use crate::fault::plan::{ActionId, FaultSelector, Plan};
+use crate::run::{FinishedRun, run_plan};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -30,21 +30,21 @@ pub struct Shrunk {
 
 /// Returns a failure's signature: its first line without numbers, quoted keys and the details after
 /// a colon.
-pub fn law(failure: &str) -> String {
+pub fn signature(failure: &str) -> String {
     let line = failure.lines().next().unwrap_or_default();
     let unquoted: String = line.split('"').step_by(2).collect();
     let (place, rest) = unquoted.split_once(": ").unwrap_or((&unquoted, ""));
     // A panic is identified by its message.
-    let words = if place == "panic" { rest } else { place };
-    let mut law = String::new();
-    for letter in words.chars() {
+    let description = if place == "panic" { rest } else { place };
+    let mut violation = String::new();
+    for letter in description.chars() {
         match letter.is_ascii_digit() {
-            true if law.ends_with('#') => {}
-            true => law.push('#'),
-            false => law.push(letter),
+            true if violation.ends_with('#') => {}
+            true => violation.push('#'),
+            false => violation.push(letter),
         }
     }
-    law
+    violation
 }
 
 /// Returns a subsequence of `items` for which `fails` still holds. If `fails` is deterministic, no
@@ -85,7 +85,7 @@ pub fn shrink(seed: u64) -> Option<Shrunk> {
     let failure = ended.failure.clone()?;
     let causes = causes(&ended);
     let mut search = Search {
-        law: law(&failure),
+        signature: signature(&failure),
         runs: 1,
         tried: BTreeMap::new(),
         best: (plan, failure),
@@ -115,29 +115,29 @@ pub fn shrink(seed: u64) -> Option<Shrunk> {
 
 /// Returns the executed actions of a run, with their times in nanoseconds from the start of the
 /// fault phase.
-pub fn causes(ended: &Ended) -> BTreeMap<Cause, u64> {
+pub fn causes(ended: &FinishedRun) -> BTreeMap<ActionId, u64> {
     let scheduler = ended.world.scheduler.lock();
-    let happened = scheduler.chronicle.iter();
+    let happened = scheduler.event_log.iter();
     let ordered = happened.filter_map(|(at, what)| match what {
-        Happening::Ordered(cause, _) => Some((*cause, at.saturating_sub(ended.world.strikes_from))),
+        LoggedEvent::Action(cause, _) => Some((*cause, at.saturating_sub(ended.world.faults_from))),
         _ => None,
     });
     ordered.collect()
 }
 
-fn failed_at(ended: &Ended) -> u64 {
-    ended.world.now().saturating_sub(ended.world.strikes_from)
+fn failed_at(ended: &FinishedRun) -> u64 {
+    ended.world.now().saturating_sub(ended.world.faults_from)
 }
 
 struct Search {
-    law: String,
+    signature: String,
     runs: usize,
     /// Plans that were run, and whether they fail.
     tried: BTreeMap<String, bool>,
     /// The smallest failing plan and its failure.
     best: (Plan, String),
     /// That plan's executed actions, in nanoseconds from the start of the fault phase.
-    causes: BTreeMap<Cause, u64>,
+    causes: BTreeMap<ActionId, u64>,
     /// The time of its failure, on the same scale.
     failed_at: u64,
 }
@@ -156,12 +156,12 @@ impl Search {
         let others = (0..=noises).filter(|noise| *noise != own);
         std::iter::once(own).chain(others).any(|noise| {
             let plan = plan.clone();
-            self.fails_so(Plan { noise, ..plan })
+            self.fails_exactly(Plan { noise, ..plan })
         })
     }
 
     /// Returns whether a plan fails with exactly its own delays.
-    fn fails_so(&mut self, plan: Plan) -> bool {
+    fn fails_exactly(&mut self, plan: Plan) -> bool {
         if let Some(known) = self.tried.get(&plan.to_string()) {
             return *known && self.best.0 == plan;
         }
@@ -170,7 +170,7 @@ impl Search {
         }
         self.runs += 1;
         let ended = run_plan(&plan);
-        let same = |failure: &String| law(failure) == self.law;
+        let same = |failure: &String| signature(failure) == self.signature;
         let failure = ended.failure.clone().filter(same);
         self.tried.insert(plan.to_string(), failure.is_some());
         let Some(failure) = failure else {
@@ -182,25 +182,25 @@ impl Search {
         true
     }
 
-    fn only(&mut self, parts: impl IntoIterator<Item = Part>) -> bool {
+    fn only(&mut self, parts: impl IntoIterator<Item = FaultSelector>) -> bool {
         let only = Some(parts.into_iter().collect());
         let plan = self.best.0.clone();
         self.fails(Plan { only, ..plan })
     }
 
     fn strikes(&mut self) {
-        let strikes = self.causes.keys().map(|cause| cause.strike);
+        let strikes = self.causes.keys().map(|cause| cause.fault);
         let strikes: BTreeSet<u64> = strikes.collect();
         let strikes = Vec::from_iter(strikes);
         ddmin(&strikes, |kept| {
-            self.only(kept.iter().copied().map(Part::Strike))
+            self.only(kept.iter().copied().map(FaultSelector::Fault))
         });
     }
 
     fn actions(&mut self) {
-        let causes: Vec<Cause> = self.causes.keys().copied().collect();
+        let causes: Vec<ActionId> = self.causes.keys().copied().collect();
         ddmin(&causes, |kept| {
-            self.only(kept.iter().copied().map(Part::Action))
+            self.only(kept.iter().copied().map(FaultSelector::Action))
         });
     }
 
@@ -224,7 +224,7 @@ impl Search {
         for end in ends {
             let safety = Duration::from_millis(end);
             let plan = self.best.0.clone();
-            if safety >= plan.safety || self.fails_so(Plan { safety, ..plan }) {
+            if safety >= plan.safety || self.fails_exactly(Plan { safety, ..plan }) {
                 return;
             }
         }
@@ -238,7 +238,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_left_is_what_is_needed(
+        fn shrinks_to_the_required_items(
             items in 1..40_u64,
             needed in proptest::collection::btree_set(0..40_u64, 0..6),
         ) {
@@ -249,7 +249,7 @@ mod tests {
         }
 
         #[test]
-        fn one_of_two_ways_to_fail_is_left(pair in 0..19_u64, single in 20..40_u64) {
+        fn keeps_one_of_two_failure_causes(pair in 0..19_u64, single in 20..40_u64) {
             let all = Vec::from_iter(0..40_u64);
             let both = [pair, pair + 1];
             let fails = |kept: &[u64]| {
@@ -261,21 +261,24 @@ mod tests {
     }
 
     #[test]
-    fn a_law_has_no_numbers_and_no_keys() {
-        let law_of = |number, key: &str| {
-            law(&format!(
+    fn signature_omits_numbers_and_keys() {
+        let signature_of = |number, key: &str| {
+            signature(&format!(
                 "key \"{key}\" of API V{number} is not linearizable\n? more"
             ))
         };
-        assert_eq!(law_of(1, "b"), law_of(2, "item: 7"));
+        assert_eq!(signature_of(1, "b"), signature_of(2, "item: 7"));
         assert_ne!(
-            law_of(1, "b"),
-            law("region 7 has two leaders in term 3: peers 1 and 2")
+            signature_of(1, "b"),
+            signature("region 7 has two leaders in term 3: peers 1 and 2")
         );
         assert_eq!(
-            law("region 7 has two leaders in term 3: peers 1 and 2"),
-            law("region 21 has two leaders in term 12: peers 8 and 9")
+            signature("region 7 has two leaders in term 3: peers 1 and 2"),
+            signature("region 21 has two leaders in term 12: peers 8 and 9")
         );
-        assert_ne!(law("panic: no entry 7"), law("panic: a second answer"));
+        assert_ne!(
+            signature("panic: no entry 7"),
+            signature("panic: a second answer")
+        );
     }
 }

@@ -20,12 +20,12 @@ use std::time::Duration;
 
 type Ready = Arc<Mutex<VecDeque<u64>>>;
 
-struct Bell {
+struct TaskWaker {
     task: u64,
     ready: Ready,
 }
 
-impl ArcWake for Bell {
+impl ArcWake for TaskWaker {
     fn wake_by_ref(this: &Arc<Self>) {
         let mut ready = this.ready.lock();
         if !ready.contains(&this.task) {
@@ -37,7 +37,7 @@ impl ArcWake for Bell {
 struct Task {
     machine: Machine,
     future: BoxFuture<'static, ()>,
-    bell: Arc<Bell>,
+    task_waker: Arc<TaskWaker>,
 }
 
 /// All tasks.
@@ -54,7 +54,7 @@ impl Tasks {
         loop {
             for (machine, future) in std::mem::take(&mut scheduler.lock().spawned) {
                 self.next += 1;
-                let bell = Arc::new(Bell {
+                let task_waker = Arc::new(TaskWaker {
                     task: self.next,
                     ready: self.ready.clone(),
                 });
@@ -63,7 +63,7 @@ impl Tasks {
                     Task {
                         machine,
                         future,
-                        bell,
+                        task_waker,
                     },
                 );
                 self.ready.lock().push_back(self.next);
@@ -74,7 +74,7 @@ impl Tasks {
             let Some(task) = self.tasks.get_mut(&id) else {
                 continue;
             };
-            let waker = waker(task.bell.clone());
+            let waker = waker(task.task_waker.clone());
             let mut context = Context::from_waker(&waker);
             if task.future.as_mut().poll(&mut context).is_ready() {
                 self.tasks.remove(&id);

@@ -1,6 +1,6 @@
 //! The RPCs and timers that tasks wait for. The scheduler owns them, and events complete them.
 
-use crate::event::Answer;
+use crate::event::RpcResult;
 use crate::machine::Machine;
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -10,7 +10,7 @@ use std::task::Waker;
 pub(crate) struct Pending {
     pub(crate) from: Machine,
     pub(crate) to: Machine,
-    pub(crate) answer: Option<Answer>,
+    pub(crate) answer: Option<RpcResult>,
     pub(crate) waker: Option<Waker>,
 }
 
@@ -28,7 +28,7 @@ impl Calls {
     }
 
     /// Completes a call, unless it has already completed.
-    pub fn end(&mut self, call: u64, answer: Answer) {
+    pub fn end(&mut self, call: u64, answer: RpcResult) {
         if let Some(pending) = self.0.get_mut(&call)
             && pending.answer.is_none()
         {

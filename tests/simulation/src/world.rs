@@ -4,13 +4,13 @@
 //! tasks that were woken. Everything runs on one thread, so the same seed gives the same run.
 
 use crate::check::atomicity::GC_LIFE;
-use crate::check::invariants::Laws;
-use crate::event::{Answer, Event, Message};
-use crate::event_log::{Happening, range};
+use crate::check::invariants::Invariants;
+use crate::event::{Event, Message, RpcResult};
+use crate::event_log::{LoggedEvent, range};
 use crate::fault::Step;
-use crate::fault::plan::{Cause, Plan};
+use crate::fault::plan::{ActionId, Plan};
 use crate::history::History;
-use crate::machine::MEMBERS;
+use crate::machine::PD_MEMBERS;
 use crate::machine::{Clock, Machine};
 use crate::pd::PdHost;
 use crate::random::Random;
@@ -18,7 +18,7 @@ use crate::scheduler::{Scheduler, Shared};
 use crate::seed::is_idle;
 use crate::store::StoreHost;
 use crate::tasks::Tasks;
-use crate::workload::Work;
+use crate::workload::ClientTask;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -34,26 +34,26 @@ pub struct World {
     pub pds: Vec<PdHost>,
     pub stores: Vec<StoreHost>,
     pub history: Arc<Mutex<History>>,
-    pub laws: Laws,
+    pub invariants: Invariants,
     tasks: Tasks,
     /// Faults so far.
     pub faults: u64,
     /// Events so far.
     pub events: u64,
     /// The start of the fault phase, in nanoseconds.
-    pub strikes_from: u64,
+    pub faults_from: u64,
     /// The end of the fault phase, in nanoseconds.
-    pub strikes_until: u64,
+    pub faults_until: u64,
     pub plan: Plan,
     /// The id of the current fault's next action.
-    pub next_action: Cause,
+    pub next_action: ActionId,
 }
 
 impl World {
     /// Creates stopped machines with empty disks and skewed clocks.
     pub fn new(seed: u64, stores: usize) -> Self {
         let mut scheduler = Scheduler::new(seed);
-        let machines = (0..MEMBERS)
+        let machines = (0..PD_MEMBERS)
             .map(Machine::Pd)
             .chain((0..stores).map(Machine::Store));
         for machine in machines.chain((0..4).map(Machine::Client)) {
@@ -71,21 +71,21 @@ impl World {
         };
         Self {
             scheduler: Arc::new(Mutex::new(scheduler)),
-            pds: (0..MEMBERS)
-                .map(|number| PdHost::new(number, borders(), seed % 4 == MERGES, gc_life))
+            pds: (0..PD_MEMBERS)
+                .map(|number| PdHost::new(number, split_keys(), seed % 4 == MERGES, gc_life))
                 .collect(),
             stores: (0..stores)
                 .map(|number| StoreHost::new(number, workers))
                 .collect(),
             history: Arc::default(),
-            laws: Laws::default(),
+            invariants: Invariants::default(),
             tasks: Tasks::default(),
             faults: 0,
             events: 0,
-            strikes_from: 0,
-            strikes_until: 0,
+            faults_from: 0,
+            faults_until: 0,
             plan: Plan::of(seed),
-            next_action: Cause::default(),
+            next_action: ActionId::default(),
         }
     }
 
@@ -121,7 +121,7 @@ impl World {
         match machine {
             Machine::Pd(number) => self.pds[number].kill(&self.scheduler, power_loss),
             Machine::Store(number) => {
-                self.laws.closed(number);
+                self.invariants.closed(number);
                 self.stores[number].kill(&self.scheduler, power_loss);
             }
             Machine::Client(_) => return,
@@ -149,16 +149,16 @@ impl World {
         };
         self.events += 1;
         match event {
-            Event::Store(number, life, event) => {
-                self.stores[number].step(&self.scheduler, life, event, &mut self.laws)
+            Event::Store(number, boot_id, event) => {
+                self.stores[number].step(&self.scheduler, boot_id, event, &mut self.invariants)
             }
-            Event::Pd(number, life, event) => {
-                self.pds[number].step(&self.scheduler, life, event, &mut self.laws)
+            Event::Pd(number, boot_id, event) => {
+                self.pds[number].step(&self.scheduler, boot_id, event, &mut self.invariants)
             }
             Event::Arrive(machine, message) => self.arrive(machine, *message),
-            Event::Answered(call, answer) => self.scheduler.lock().calls.end(call, answer),
+            Event::Response(call, answer) => self.scheduler.lock().calls.end(call, answer),
             Event::TimedOut(call) => {
-                let lost = Answer::Failed(CallError::Lost("timed out".into()));
+                let lost = RpcResult::Failed(CallError::Lost("timed out".into()));
                 self.scheduler.lock().calls.end(call, lost);
             }
             Event::Wake(_, timer) => {
@@ -166,10 +166,12 @@ impl World {
                     timer.fire();
                 }
             }
-            Event::Nemesis(Step::Strike(number)) => self.strike(number),
-            Event::Nemesis(Step::Do(cause, action)) => self.carry_out(cause, action),
+            Event::Nemesis(Step::Fault(number)) => self.start_fault(number),
+            Event::Nemesis(Step::Do(cause, action)) => self.execute_planned(cause, action),
             Event::Nemesis(Step::Follow(action)) => {
-                self.scheduler.lock().tell(Happening::Followed(action));
+                self.scheduler
+                    .lock()
+                    .log_event(LoggedEvent::FollowUp(action));
                 self.act(action);
             }
         }
@@ -258,7 +260,7 @@ impl World {
         for region in self.regions() {
             let store = self.leader(region);
             let host = store.and_then(|store| self.stores[store].runs());
-            let view = host.and_then(|running| running.directory.get(RegionId(region)));
+            let view = host.and_then(|running| running.registry.get(RegionId(region)));
             if let (Some(store), Some(view)) = (store, view) {
                 led.entry(store).or_default().push(range(view.region()));
             }
@@ -284,14 +286,14 @@ impl World {
     /// Returns whether every bootstrap region has a leader.
     pub fn is_serving(&self) -> bool {
         let regions = self.regions();
-        let expected = yadkv_placement_core::bootstrap::borders(&borders()).len() + 1;
+        let expected = yadkv_placement_core::bootstrap::borders(&split_keys()).len() + 1;
         regions.len() == expected && regions.iter().all(|region| self.leader(*region).is_some())
     }
 
     /// Creates a task of a client, with its own RNG.
-    pub fn work(&self, client: usize) -> Work {
+    pub fn client_task(&self, client: usize) -> ClientTask {
         let choices = self.scheduler.lock().random.draw();
-        Work {
+        ClientTask {
             scheduler: self.scheduler.clone(),
             history: self.history.clone(),
             client,
@@ -340,7 +342,7 @@ const MERGES: u64 = 3;
 
 /// Returns the bootstrap split keys, which give three raw V1 regions and two each for keyspace
 /// DEFAULT's raw and transactional keys.
-fn borders() -> Vec<Bytes> {
+fn split_keys() -> Vec<Bytes> {
     vec![
         Bytes::from_static(b"g"),
         Bytes::from_static(b"o"),

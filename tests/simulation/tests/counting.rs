@@ -6,13 +6,13 @@ use yadkv_simulation::run::start;
 use yadkv_simulation::world::World;
 
 #[test]
-fn those_that_wait_for_each_other_go_on_soon() {
+fn deadlocks_are_resolved_quickly() {
     let mut world = World::new(7, 3);
     start(&mut world).unwrap();
     world.scheduler.lock().steady = true;
     for client in [1, 1, 1, 3, 3, 3] {
-        let work = world.work(client);
-        world.spawn(client, work.counts());
+        let work = world.client_task(client);
+        world.spawn(client, work.increment_counters());
     }
     world.run_for(Duration::from_secs(20));
     world.history.lock().stop = true;
@@ -20,8 +20,8 @@ fn those_that_wait_for_each_other_go_on_soon() {
         world.history.lock().working == 0
     });
     assert!(ended, "a client is still waiting");
-    let looks = world.work(1).counted();
-    world.finish(Duration::from_secs(5), looks).unwrap();
+    let lookups = world.client_task(1).verify_counters();
+    world.finish(Duration::from_secs(5), lookups).unwrap();
     assert_eq!(world.scheduler.lock().violation, None);
     let counts = world.history.lock().counts;
     println!("{counts:?}");

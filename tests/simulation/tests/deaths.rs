@@ -7,7 +7,7 @@ use yadkv_simulation::run::start;
 use yadkv_simulation::world::World;
 
 /// The lock TTL after a client's last heartbeat, plus one second.
-const PATIENCE: Duration = Duration::from_secs(4);
+const LOCK_EXPIRY: Duration = Duration::from_secs(4);
 
 /// Starts a cluster in which only abandoned locks can delay a reader.
 fn steady() -> World {
@@ -21,21 +21,21 @@ fn steady() -> World {
 /// Returns, for each crash point of a commit with `count` keys, whether the transaction committed.
 fn deaths(count: usize) -> Vec<bool> {
     let mut world = steady();
-    let (mut happened, mut ends, mut life) = (Vec::new(), 0, 1);
+    let (mut happened, mut ends, mut boot_id) = (Vec::new(), 0, 1);
     for round in 1..1000 {
         // Use fresh keys in both regions, so that earlier rounds do not interfere.
         let letters = ["b", "q"].into_iter().cycle().zip(0..count);
         let keys = letters.map(|(letter, number)| format!("{letter}{round}/{number}"));
         let keys: Vec<String> = keys.collect();
-        let dying = world.work(1).commit_and_die(keys.clone(), life);
-        let ended = world.finish(PATIENCE, dying).expect("a quiet cluster");
-        let reading = world.work(3).read_together(keys);
-        let found = world.finish(PATIENCE, reading);
-        let found = found.unwrap_or_else(|| panic!("crash point {life}: the reader is blocked"));
+        let dying = world.client_task(1).commit_and_die(keys.clone(), boot_id);
+        let ended = world.finish(LOCK_EXPIRY, dying).expect("a quiet cluster");
+        let reading = world.client_task(3).read_together(keys);
+        let found = world.finish(LOCK_EXPIRY, reading);
+        let found = found.unwrap_or_else(|| panic!("crash point {boot_id}: the reader is blocked"));
         let is_there = found[0].is_some();
         assert!(
             found.iter().all(|value| value.is_some() == is_there),
-            "crash point {life}: {found:?}"
+            "crash point {boot_id}: {found:?}"
         );
         if ended {
             assert!(is_there, "the commit was acknowledged");
@@ -45,17 +45,17 @@ fn deaths(count: usize) -> Vec<bool> {
             }
             // Responses sometimes arrive together, so the number of await points varies. Repeat the
             // last ones.
-            life -= 2;
+            boot_id -= 2;
             continue;
         }
         happened.push(is_there);
-        life += 1;
+        boot_id += 1;
     }
     panic!("the commit never finished");
 }
 
 #[test]
-fn whoever_dies_at_any_await_of_a_commit_leaves_all_of_it_or_nothing() {
+fn commit_is_atomic_if_the_client_crashes_at_any_await() {
     // A small transaction prewrites all keys at once, and a large one its primary first.
     for count in [3, 300] {
         let happened = deaths(count);
@@ -67,13 +67,15 @@ fn whoever_dies_at_any_await_of_a_commit_leaves_all_of_it_or_nothing() {
 }
 
 #[test]
-fn what_was_committed_at_one_key_is_soon_so_at_all() {
+fn partial_commit_is_soon_completed() {
     let mut world = steady();
     let keys = ["b/part", "q/part"];
-    let dying = world.work(1).commit_in_part(keys);
-    let died = world.finish(PATIENCE, dying).expect("a quiet cluster");
+    let dying = world.client_task(1).commit_in_part(keys);
+    let died = world.finish(LOCK_EXPIRY, dying).expect("a quiet cluster");
     died.expect("both keys are locked, one is committed");
-    let reading = world.work(3).read_together(keys.map(String::from).to_vec());
+    let reading = world
+        .client_task(3)
+        .read_together(keys.map(String::from).to_vec());
     // The locks have a TTL of 20 s.
     let found = world.finish(Duration::from_secs(1), reading);
     let found = found.expect("the reader is not blocked");

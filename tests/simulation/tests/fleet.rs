@@ -8,7 +8,7 @@ use yadkv_simulation::fleet::scenario::Scenario;
 fn run(scenario: Scenario) -> Report {
     let report = scenario.run(9, 300);
     println!("{report}");
-    assert_eq!(report.wrong, None);
+    assert_eq!(report.violation, None);
     assert_eq!(
         (report.faults, report.after),
         (0, 0),
@@ -18,7 +18,7 @@ fn run(scenario: Scenario) -> Report {
 }
 
 /// Also checks that PD copies little more than necessary and that the data ends up balanced.
-fn run_evenly(scenario: Scenario) {
+fn run_and_expect_balance(scenario: Scenario) {
     let report = run(scenario);
     assert!(report.surplus <= 1.1, "{report}");
     let (least, most) = report.data;
@@ -27,21 +27,21 @@ fn run_evenly(scenario: Scenario) {
 
 #[test]
 fn stores_join() {
-    run_evenly(Scenario::Join);
-    run_evenly(Scenario::Skew);
+    run_and_expect_balance(Scenario::Join);
+    run_and_expect_balance(Scenario::Skew);
 }
 
 #[test]
 fn stores_leave() {
-    run_evenly(Scenario::Drain);
-    run_evenly(Scenario::Loss);
+    run_and_expect_balance(Scenario::Drain);
+    run_and_expect_balance(Scenario::Loss);
 }
 
 /// With this many stores, each stage of a scheduling pass is a separate step.
 #[test]
 fn one_of_very_many_stores_is_lost() {
     let report = Scenario::Loss.run(132, 440);
-    assert_eq!((&report.wrong, report.faults), (&None, 0), "{report}");
+    assert_eq!((&report.violation, report.faults), (&None, 0), "{report}");
     assert!(
         report.copies >= 10,
         "the lost replicas are replaced: {report}"
@@ -50,15 +50,15 @@ fn one_of_very_many_stores_is_lost() {
 
 #[test]
 fn a_zone_is_lost() {
-    run_evenly(Scenario::Zone);
+    run_and_expect_balance(Scenario::Zone);
 }
 
 #[test]
-fn a_store_that_comes_and_goes_moves_no_data() {
+fn flapping_store_moves_no_data() {
     assert_eq!(run(Scenario::Flap).copies, 0);
 }
 
 #[test]
-fn the_placement_driver_starts_anew_meanwhile() {
-    run_evenly(Scenario::Office);
+fn pd_restarts_during_scheduling() {
+    run_and_expect_balance(Scenario::PdRestart);
 }

@@ -10,24 +10,24 @@ use yadkv_simulation::fault::plan::Plan;
 use yadkv_simulation::planted::{Planted, set};
 use yadkv_simulation::run::{run, run_plan};
 use yadkv_simulation::seed::has_rules;
-use yadkv_simulation::seed::{DOUBTS, PERIOD, has_client_go, is_idle};
-use yadkv_simulation::shrink::{law, shrink};
+use yadkv_simulation::seed::{PERIOD, REPLICA_READS, has_client_go, is_idle};
+use yadkv_simulation::shrink::{shrink, signature};
 
 /// The number of seeds tried per bug.
 const SEEDS_MAX: u64 = 200;
 
 /// Injects a bug and runs seeds until one fails. Its message must contain one of `signs`.
-fn found(bug: Planted, signs: &[&str]) {
-    found_by(0..SEEDS_MAX, bug, signs);
+fn found(bug: Planted, symptoms: &[&str]) {
+    found_by(0..SEEDS_MAX, bug, symptoms);
 }
 
 /// Uses only the seeds with the replica-read and self-conflict workloads.
-fn found_by_doubts(bug: Planted, signs: &[&str]) {
-    let seeds = (DOUBTS..).step_by(PERIOD).take(SEEDS_MAX as usize);
-    found_by(seeds, bug, signs);
+fn found_by_replica_reads(bug: Planted, symptoms: &[&str]) {
+    let seeds = (REPLICA_READS..).step_by(PERIOD).take(SEEDS_MAX as usize);
+    found_by(seeds, bug, symptoms);
 }
 
-fn found_by(seeds: impl Iterator<Item = u64>, bug: Planted, signs: &[&str]) {
+fn found_by(seeds: impl Iterator<Item = u64>, bug: Planted, symptoms: &[&str]) {
     set(Some(bug));
     let failed = seeds.map(run).find(|report| report.failure.is_some());
     set(None);
@@ -35,7 +35,7 @@ fn found_by(seeds: impl Iterator<Item = u64>, bug: Planted, signs: &[&str]) {
     let failure = report.failure.unwrap();
     println!("{} found by seed {}: {failure}", bug.name(), report.seed);
     assert!(
-        signs.iter().any(|sign| failure.contains(sign)),
+        symptoms.iter().any(|sign| failure.contains(sign)),
         "found in an unexpected way: {failure}"
     );
     assert_eq!(
@@ -46,12 +46,12 @@ fn found_by(seeds: impl Iterator<Item = u64>, bug: Planted, signs: &[&str]) {
 }
 
 #[test]
-fn a_skipped_fsync() {
-    found(Planted::FsyncSkipped, &FORGETFUL);
+fn finds_fsync_skipped() {
+    found(Planted::FsyncSkipped, &LOST_WRITE);
 }
 
 /// The symptoms of a store that loses acknowledged writes.
-const FORGETFUL: [&str; 7] = [
+const LOST_WRITE: [&str; 7] = [
     "not linearizable",
     "applies a different entry",
     "panic",
@@ -62,40 +62,40 @@ const FORGETFUL: [&str; 7] = [
 ];
 
 /// Expects the durability check to fail, which needs no power loss and therefore few seeds.
-fn found_as_it_leaves(bug: Planted) {
+fn found_by_durability_check(bug: Planted) {
     found_by(0..SEEDS_MAX / 10, bug, &["before it is durable"]);
 }
 
 #[test]
-fn a_sync_that_counts_for_what_was_written_later() {
-    found_as_it_leaves(Planted::SyncCountsForLater);
+fn finds_sync_counts_for_later() {
+    found_by_durability_check(Planted::SyncCountsForLater);
 }
 
 #[test]
-fn a_sync_that_counts_for_those_that_began_after_it() {
-    found_as_it_leaves(Planted::SyncCountsForYounger);
+fn finds_sync_counts_for_younger() {
+    found_by_durability_check(Planted::SyncCountsForYounger);
 }
 
 #[test]
-fn an_answer_that_overtakes_what_was_written_before() {
-    found_as_it_leaves(Planted::RoundOvertakes);
+fn finds_round_overtakes() {
+    found_by_durability_check(Planted::RoundOvertakes);
 }
 
 /// The symptoms of a stale raw or transactional read.
 const STALE_READ: [&str; 2] = ["not linearizable", "wrote it at"];
 
 #[test]
-fn a_clock_read_before_the_engine() {
+fn finds_clock_before_engine() {
     found(Planted::ClockBeforeEngine, &STALE_READ);
 }
 
 #[test]
-fn an_engine_read_before_the_delegate() {
+fn finds_engine_before_delegate() {
     found(Planted::EngineBeforeDelegate, &STALE_READ);
 }
 
 #[test]
-fn a_restarted_voter_that_votes() {
+fn finds_restarted_voter_votes() {
     found(
         Planted::RestartedVoterVotes,
         &["two lease holders", "not linearizable", "timestamp"],
@@ -103,7 +103,7 @@ fn a_restarted_voter_that_votes() {
 }
 
 #[test]
-fn a_lease_kept_after_a_transfer() {
+fn finds_lease_kept_after_transfer() {
     found(
         Planted::LeaseKeptAfterTransfer,
         &["two lease holders", "not linearizable"],
@@ -111,7 +111,7 @@ fn a_lease_kept_after_a_transfer() {
 }
 
 #[test]
-fn a_vote_sent_before_the_hard_state() {
+fn finds_vote_before_hard_state() {
     found(
         Planted::VoteBeforeHardState,
         &[
@@ -123,17 +123,17 @@ fn a_vote_sent_before_the_hard_state() {
 }
 
 #[test]
-fn a_size_that_is_told_before_it_is_known() {
+fn finds_unknown_size_told() {
     found(Planted::UnknownSizeTold, &["it has"]);
 }
 
 #[test]
-fn a_region_that_rests_although_its_clock_has_to_move_on() {
+fn finds_rests_while_values_expire() {
     found(Planted::RestsWhileValuesExpire, &["had a TTL"]);
 }
 
 #[test]
-fn a_lease_that_beats_between_stores_renew() {
+fn finds_beats_renew_leases() {
     // In an idle phase the bug shows differently, as an isolated leader that does not step down.
     let busy = (0..SEEDS_MAX).filter(|seed| !is_idle(*seed));
     found_by(
@@ -144,38 +144,38 @@ fn a_lease_that_beats_between_stores_renew() {
 }
 
 /// Uses only the seeds that end with an idle phase.
-fn found_by_quiet(bug: Planted, sign: &str) {
+fn found_when_idle(bug: Planted, sign: &str) {
     let quiet = (0..).filter(|seed| is_idle(*seed));
     found_by(quiet.take(SEEDS_MAX as usize), bug, &[sign]);
 }
 
 #[test]
-fn a_silent_store_that_wakes_what_others_lead() {
-    found_by_quiet(Planted::SilenceWakesAll, "and that wakes");
+fn finds_silence_wakes_all() {
+    found_when_idle(Planted::SilenceWakesAll, "and that wakes");
 }
 
 #[test]
-fn regions_that_rest_only_if_all_stores_are_alive() {
-    found_by_quiet(Planted::RestsWithAllOnly, "never hibernate");
+fn finds_rests_with_all_only() {
+    found_when_idle(Planted::RestsWithAllOnly, "never hibernate");
 }
 
 #[test]
-fn a_leader_that_rests_on_although_it_is_cut_off() {
-    found_by_quiet(Planted::RestsCutOff, "leads region");
+fn finds_rests_cut_off() {
+    found_when_idle(Planted::RestsCutOff, "leads region");
 }
 
 #[test]
-fn a_store_that_starts_anew_and_is_taken_for_the_one_that_led() {
-    found_by_quiet(Planted::RestartUnnoticed, "followers wait for it");
+fn finds_restart_unnoticed() {
+    found_when_idle(Planted::RestartUnnoticed, "followers wait for it");
 }
 
 #[test]
-fn moves_that_are_not_counted() {
+fn finds_moves_uncounted() {
     found(Planted::MovesUncounted, &["wrong scheduler counts"]);
 }
 
 #[test]
-fn replicas_that_keep_others_out_of_their_zone_although_they_have_to_go() {
+fn finds_lost_replicas_isolate() {
     found(
         Planted::LostReplicasIsolate,
         &["is drained", "do not converge"],
@@ -183,19 +183,19 @@ fn replicas_that_keep_others_out_of_their_zone_although_they_have_to_go() {
 }
 
 #[test]
-fn replicas_that_stay_where_no_rule_wants_them() {
+fn finds_rules_forget_voters() {
     let seeds = (0..).filter(|seed| has_rules(*seed));
     let seeds = seeds.take(SEEDS_MAX as usize);
     found_by(seeds, Planted::RulesForgetVoters, &["violates its rule on"]);
 }
 
 #[test]
-fn a_timestamp_bound_read_too_early() {
+fn finds_tso_bound_read_too_early() {
     found(Planted::TsoBoundReadTooEarly, &["timestamp"]);
 }
 
 #[test]
-fn a_lease_renewed_during_a_split() {
+fn finds_lease_renewed_during_split() {
     found(
         Planted::LeaseRenewedDuringSplit,
         &["two lease holders", "not linearizable"],
@@ -203,20 +203,20 @@ fn a_lease_renewed_during_a_split() {
 }
 
 #[test]
-fn an_epoch_that_is_not_checked_when_applied() {
-    let signs = [
+fn finds_epoch_unchecked_at_apply() {
+    let symptoms = [
         "not linearizable",
         "do not converge",
         "finds a difference",
         "panic",
         "although it was committed at",
     ];
-    found(Planted::EpochUncheckedAtApply, &signs);
+    found(Planted::EpochUncheckedAtApply, &symptoms);
 }
 
 #[test]
-fn a_split_that_is_not_synced() {
-    let signs = [
+fn finds_split_not_synced() {
+    let symptoms = [
         "not linearizable",
         "two leaders",
         "applies a different entry",
@@ -226,26 +226,26 @@ fn a_split_that_is_not_synced() {
         "cannot open",
         "two lease holders",
     ];
-    found(Planted::SplitNotSynced, &signs);
+    found(Planted::SplitNotSynced, &symptoms);
 }
 
 #[test]
-fn a_log_truncated_before_the_data_is_flushed() {
+fn finds_log_truncated_before_flush() {
     found(Planted::LogTruncatedBeforeFlush, &["cannot open"]);
 }
 
 #[test]
-fn a_log_that_is_kept_when_an_installation_goes_on() {
+fn finds_log_kept_on_resume() {
     found(Planted::LogKeptOnResume, &["cannot open"]);
 }
 
 #[test]
-fn a_reset_of_a_log_that_is_not_synced() {
-    found_as_it_leaves(Planted::ResetNotSynced);
+fn finds_reset_not_synced() {
+    found_by_durability_check(Planted::ResetNotSynced);
 }
 
 #[test]
-fn a_snapshot_ahead_of_its_data() {
+fn finds_snapshot_ahead_of_data() {
     found(
         Planted::SnapshotAheadOfData,
         &[
@@ -260,7 +260,7 @@ fn a_snapshot_ahead_of_its_data() {
 }
 
 #[test]
-fn a_snapshot_over_old_data() {
+fn finds_old_data_kept() {
     found(
         Planted::OldDataKept,
         &["do not converge", "finds a difference", "not linearizable"],
@@ -268,8 +268,8 @@ fn a_snapshot_over_old_data() {
 }
 
 #[test]
-fn members_that_change_under_the_old_epoch() {
-    let signs = [
+fn finds_members_under_old_epoch() {
+    let symptoms = [
         "do not converge",
         "finds a difference",
         "not linearizable",
@@ -278,78 +278,78 @@ fn members_that_change_under_the_old_epoch() {
         // A replica that was destroyed because of stale membership receives entries to apply.
         "not open for apply",
     ];
-    found(Planted::MembersUnderOldEpoch, &signs);
+    found(Planted::MembersUnderOldEpoch, &symptoms);
 }
 
 #[test]
-fn a_lease_kept_by_a_merge() {
-    let signs = ["two lease holders", "not linearizable"];
-    found(Planted::LeaseKeptByMerge, &signs);
+fn finds_lease_kept_by_merge() {
+    let symptoms = ["two lease holders", "not linearizable"];
+    found(Planted::LeaseKeptByMerge, &symptoms);
 }
 
 #[test]
-fn a_merge_that_is_not_synced() {
-    let signs = [
+fn finds_merge_not_synced() {
+    let symptoms = [
         "cannot open",
         "do not converge",
         "finds a difference",
         "not linearizable",
     ];
-    found(Planted::MergeNotSynced, &signs);
+    found(Planted::MergeNotSynced, &symptoms);
 }
 
 #[test]
-fn a_rollback_without_proof() {
-    let signs = [
+fn finds_rollback_without_proof() {
+    let symptoms = [
         "two lease holders",
         "do not converge",
         "finds a difference",
         "not linearizable",
         "apply fails",
     ];
-    found(Planted::RollbackWithoutProof, &signs);
+    found(Planted::RollbackWithoutProof, &symptoms);
 }
 
 #[test]
-fn a_check_that_does_not_pause() {
+fn finds_check_not_paused() {
     found(Planted::CheckNotPaused, &["finds a difference"]);
 }
 
 #[test]
-fn a_damaged_file_that_is_taken_away_early() {
-    let signs = ["not linearizable", "do not converge", "finds a difference"];
-    found(Planted::DamagedFileDiscardedEarly, &signs);
+fn finds_damaged_file_discarded_early() {
+    let symptoms = ["not linearizable", "do not converge", "finds a difference"];
+    found(Planted::DamagedFileDiscardedEarly, &symptoms);
 }
 
 #[test]
-fn damage_that_is_read_as_nothing() {
+fn finds_damage_read_as_missing() {
     found(Planted::DamageReadAsMissing, &["not linearizable"]);
 }
 
 #[test]
-fn a_write_past_the_row_cache() {
+fn finds_write_past_rows() {
     found(Planted::WritePastRows, &["not linearizable"]);
 }
 
 #[test]
-fn a_placement_drivers_log_truncated_before_its_state_is_synced() {
+fn finds_pd_log_truncated_before_sync() {
     found(Planted::PdLogTruncatedBeforeSync, &["cannot open"]);
 }
 
 #[test]
-fn a_snapshot_over_the_old_state_of_a_placement_driver() {
-    let signs = ["has a different state", "cannot open", "do not converge"];
-    found(Planted::PdOldStateKept, &signs);
+fn finds_pd_old_state_kept() {
+    let symptoms = ["has a different state", "cannot open", "do not converge"];
+    found(Planted::PdOldStateKept, &symptoms);
 }
 
 #[test]
-fn a_placement_drivers_log_that_is_kept_when_an_installation_goes_on() {
+fn finds_pd_log_kept_on_resume() {
     found(Planted::PdLogKeptOnResume, &["cannot open"]);
 }
 
 #[test]
-fn a_placement_driver_that_lost_its_directory_and_counts() {
-    let signs = [
+fn finds_pd_lost_member_counts() {
+    let symptoms = [
         "has a different state",
         "timestamp",
         "two leaders",
@@ -359,35 +359,35 @@ fn a_placement_driver_that_lost_its_directory_and_counts() {
         "panic",
         "map",
     ];
-    found(Planted::PdLostMemberCounts, &signs);
+    found(Planted::PdLostMemberCounts, &symptoms);
 }
 
 #[test]
-fn a_failing_seed_shrinks_to_a_story() {
+fn failing_seed_shrinks_to_a_short_report() {
     set(Some(Planted::FsyncSkipped));
     let whole = run(0).failure.expect("seed 0 finds the bug");
     let shrunk = shrink(0).expect("it fails again");
     let ended = run_plan(&shrunk.plan);
-    let story = failure_report::tell(&ended, &shrunk.failure);
+    let text = failure_report::render(&ended, &shrunk.failure);
     set(None);
-    println!("{story}");
+    println!("{text}");
     assert_eq!(ended.failure.as_ref(), Some(&shrunk.failure), "it repeats");
     assert_eq!(
-        law(&shrunk.failure),
-        law(&whole),
+        signature(&shrunk.failure),
+        signature(&whole),
         "the violation is the same"
     );
     assert!(shrunk.actions.1 <= 2, "{:?} actions", shrunk.actions);
-    assert!(story.lines().count() <= 60);
+    assert!(text.lines().count() <= 60);
     let ends = ["loses power", "crashes"];
-    assert!(ends.iter().any(|end| story.contains(end)) && story.contains("VIOLATION: "));
-    assert!(story.ends_with(&format!("{} --planted fsync-skipped", shrunk.plan)));
+    assert!(ends.iter().any(|end| text.contains(end)) && text.contains("VIOLATION: "));
+    assert!(text.ends_with(&format!("{} --planted fsync-skipped", shrunk.plan)));
     assert_ne!(shrunk.plan, Plan::of(0));
     assert_eq!(run_plan(&shrunk.plan).failure, None, "without the bug");
 }
 
 #[test]
-fn latches_that_are_free_before_the_outcome_is_known() {
+fn finds_latch_freed_early() {
     found(
         Planted::LatchFreedEarly,
         &[
@@ -401,22 +401,22 @@ fn latches_that_are_free_before_the_outcome_is_known() {
 }
 
 #[test]
-fn a_prewrite_that_comes_again_and_locks() {
-    found(Planted::RepeatedPrewriteLocks, &HALF);
+fn finds_repeated_prewrite_locks() {
+    found(Planted::RepeatedPrewriteLocks, &PARTIAL_COMMIT);
 }
 
 #[test]
-fn a_rollback_that_leaves_no_trace() {
-    found(Planted::MarkForgotten, &HALF);
+fn finds_mark_forgotten() {
+    found(Planted::MarkForgotten, &PARTIAL_COMMIT);
 }
 
 #[test]
-fn a_commit_below_what_readers_have_pushed_it_to() {
-    found(Planted::CommitBelowMinimum, &HALF);
+fn finds_commit_below_minimum() {
+    found(Planted::CommitBelowMinimum, &PARTIAL_COMMIT);
 }
 
 /// The symptoms of a read that does not match its snapshot.
-const TORN: [&str; 5] = [
+const TORN_READ: [&str; 5] = [
     "although",
     "finds",
     "no order",
@@ -425,33 +425,33 @@ const TORN: [&str; 5] = [
 ];
 
 #[test]
-fn a_read_that_tells_late_how_far_it_looks() {
-    found(Planted::MarkRaisedLate, &TORN);
+fn finds_mark_raised_late() {
+    found(Planted::MarkRaisedLate, &TORN_READ);
 }
 
 #[test]
-fn a_read_past_what_is_being_committed() {
-    found(Planted::ComingUnseen, &TORN);
+fn finds_coming_unseen() {
+    found(Planted::ComingUnseen, &TORN_READ);
 }
 
 #[test]
-fn what_is_being_committed_and_hidden_early() {
-    found(Planted::ComingDroppedEarly, &TORN);
+fn finds_coming_dropped_early() {
+    found(Planted::ComingDroppedEarly, &TORN_READ);
 }
 
 #[test]
-fn a_new_leader_that_does_not_know_how_far_was_read() {
-    found(Planted::MarkNotSynced, &TORN);
+fn finds_mark_not_synced() {
+    found(Planted::MarkNotSynced, &TORN_READ);
 }
 
 #[test]
-fn a_transaction_that_its_locks_have_committed_and_somebody_rolls_back() {
-    found(Planted::AsyncPrimaryRolledBack, &HALF);
+fn finds_async_primary_rolled_back() {
+    found(Planted::AsyncPrimaryRolledBack, &PARTIAL_COMMIT);
 }
 
 /// The symptoms of a transaction that committed partly, or was rolled back after its
 /// acknowledgement.
-const HALF: [&str; 8] = [
+const PARTIAL_COMMIT: [&str; 8] = [
     "although",
     "finds",
     "no order",
@@ -463,96 +463,96 @@ const HALF: [&str; 8] = [
 ];
 
 #[test]
-fn a_verdict_that_outlives_its_term() {
-    found_by_doubts(Planted::VerdictKeptOverTerms, &HALF);
+fn finds_verdict_kept_over_terms() {
+    found_by_replica_reads(Planted::VerdictKeptOverTerms, &PARTIAL_COMMIT);
 }
 
 #[test]
-fn a_read_that_looks_for_a_lock_last() {
-    found(Planted::StateBeforeLock, &TORN);
+fn finds_state_before_lock() {
+    found(Planted::StateBeforeLock, &TORN_READ);
 }
 
 #[test]
-fn a_key_that_is_locked_after_all() {
-    found(Planted::SecondaryUnmarked, &HALF);
+fn finds_secondary_unmarked() {
+    found(Planted::SecondaryUnmarked, &PARTIAL_COMMIT);
 }
 
 #[test]
-fn a_lock_for_a_transaction_that_has_ended() {
-    found_by_client_go(Planted::StaleLockDecides, &HALF);
+fn finds_stale_lock_decides() {
+    found_by_client_go(Planted::StaleLockDecides, &PARTIAL_COMMIT);
 }
 
 #[test]
-fn a_commit_after_a_merge_by_what_was_read_of_one_part() {
-    found_by_doubts(Planted::MarkKeptOverMerge, &["although it was read"]);
+fn finds_mark_kept_over_merge() {
+    found_by_replica_reads(Planted::MarkKeptOverMerge, &["although it was read"]);
 }
 
 #[test]
-fn a_waiter_that_nobody_wakes() {
+fn finds_waiter_not_woken() {
     found(Planted::WaiterNotWoken, &["which is unlocked there"]);
 }
 
 #[test]
-fn a_transaction_that_begins_before_the_safe_point() {
-    found(Planted::OldStartAccepted, &HALF);
+fn finds_old_start_accepted() {
+    found(Planted::OldStartAccepted, &PARTIAL_COMMIT);
 }
 
 #[test]
-fn a_read_before_the_safe_point() {
-    found(Planted::ReadBelowSafePoint, &TORN);
+fn finds_read_below_safe_point() {
+    found(Planted::ReadBelowSafePoint, &TORN_READ);
 }
 
 #[test]
-fn a_refusal_by_who_leads_no_more() {
-    let signs = ["although it was deleted", "learns that a key exists"];
-    found_by_doubts(Planted::VerdictUnconfirmed, &signs);
+fn finds_verdict_unconfirmed() {
+    let symptoms = ["although it was deleted", "learns that a key exists"];
+    found_by_replica_reads(Planted::VerdictUnconfirmed, &symptoms);
 }
 
 #[test]
-fn locks_that_are_ended_in_part() {
-    found_by_doubts(Planted::ResolvedOnePage, &["although all its locks"]);
+fn finds_resolved_one_page() {
+    found_by_replica_reads(Planted::ResolvedOnePage, &["although all its locks"]);
 }
 
 #[test]
-fn a_sweep_that_keeps_nobody_away() {
-    found(Planted::SweepWithoutLatch, &HALF);
+fn finds_sweep_without_latch() {
+    found(Planted::SweepWithoutLatch, &PARTIAL_COMMIT);
 }
 
 #[test]
-fn a_cleanup_of_what_its_locks_have_committed() {
-    found(Planted::CleanupOfAsyncPrimary, &HALF);
+fn finds_cleanup_of_async_primary() {
+    found(Planted::CleanupOfAsyncPrimary, &PARTIAL_COMMIT);
 }
 
 #[test]
-fn a_store_that_trusts_every_resolver() {
-    found(Planted::ResolverTrusted, &HALF);
+fn finds_resolver_trusted() {
+    found(Planted::ResolverTrusted, &PARTIAL_COMMIT);
 }
 
-fn found_by_client_go(bug: Planted, signs: &[&str]) {
+fn found_by_client_go(bug: Planted, symptoms: &[&str]) {
     found_by(
         (0..SEEDS_MAX).filter(|seed| has_client_go(*seed)),
         bug,
-        signs,
+        symptoms,
     );
 }
 
 #[test]
-fn a_resolver_that_trusts_a_pessimistic_lock() {
+fn finds_pessimistic_lock_decides() {
     found_by_client_go(Planted::PessimisticLockDecides, &["although"]);
 }
 
 #[test]
-fn an_async_commit_that_is_decided_before_its_ttl() {
+fn finds_async_commit_decided_early() {
     found_by_client_go(Planted::AsyncCommitDecidedEarly, &["although"]);
 }
 
 #[test]
-fn a_status_check_that_does_not_raise_max_ts() {
+fn finds_status_keeps_max_ts() {
     found_by_client_go(Planted::StatusKeepsMaxTs, &["had passed its lock"]);
 }
 
 #[test]
-fn a_lock_wait_that_hibernation_makes_endless() {
+fn finds_wait_outlives_hibernation() {
     let seeds = (0..SEEDS_MAX).filter(|seed| is_idle(*seed));
     found_by(seeds, Planted::WaitOutlivesHibernation, &["unanswered"]);
 }

@@ -5,7 +5,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::sync::Mutex;
-use yadkv_simulation::parallel::{processors, run_many};
+use yadkv_simulation::parallel::{cpu_count, run_many};
 use yadkv_simulation::run::{run, run_untraced};
 
 fn number(name: &str) -> Option<u64> {
@@ -14,13 +14,13 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn seeds_keep_every_law() {
+fn seeds_uphold_all_invariants() {
     let first = number("SEED").unwrap_or(0);
     let count = number("SEEDS").unwrap_or(if number("SEED").is_some() { 1 } else { 50 });
-    let (mut undecided, mut copies, mut put_off) = (0, 0, 0);
+    let (mut undecided, mut copies, mut deferred) = (0, 0, 0);
     let (mut merged, mut compared, mut pd_snapshots) = (0, 0, 0);
     let reports = Mutex::new(Vec::new());
-    run_many(first..first + count, processors(), run_untraced, |report| {
+    run_many(first..first + count, cpu_count(), run_untraced, |report| {
         println!("{report}");
         reports.lock().unwrap().push(report);
     });
@@ -37,14 +37,14 @@ fn seeds_keep_every_law() {
         assert!(report.faults >= 5, "seed {seed} has too few faults");
         undecided += report.undecided;
         copies += report.copies;
-        put_off += report.put_off;
+        deferred += report.deferred;
         merged += report.merged;
         compared += report.compared;
         pd_snapshots += report.pd_snapshots;
     }
     if count >= 10 {
         assert!(copies > 0, "no write was sent again");
-        assert!(put_off > 0, "thrifty replication deferred nothing");
+        assert!(deferred > 0, "thrifty replication deferred nothing");
         assert!(merged > 0, "no region was merged");
         assert!(compared > 0, "no replicas were compared");
         assert!(pd_snapshots > 0, "no PD member installed a snapshot");
@@ -56,7 +56,7 @@ fn seeds_keep_every_law() {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn runs_are_deterministic() {
     for seed in [3, 4, 5] {
         let (one, other) = (run(seed), run(seed));
         assert_eq!(one.trace, other.trace, "seed {seed}");

@@ -29,7 +29,7 @@ use std::time::Duration;
 use yadkv_simulation::fault::Action;
 use yadkv_simulation::history::{Kind, Operation, Outcome};
 use yadkv_simulation::machine::Machine;
-use yadkv_simulation::run::{judge, settle, start};
+use yadkv_simulation::run::{check_history, converge, start};
 use yadkv_simulation::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -89,10 +89,10 @@ impl Scene {
         let mut world = World::new(seed, 3);
         start(&mut world)?;
         for client in (0..4).filter(|_| !idle) {
-            let work = world.work(client).operations();
+            let work = world.client_task(client).operations();
             world.spawn(client, work);
-            let stamps = world.work(client).timestamps();
-            world.spawn(client, stamps);
+            let tso_client = world.client_task(client).timestamps();
+            world.spawn(client, tso_client);
         }
         let hit = (None, None);
         let mut scene = Self { seed, world, hit };
@@ -115,11 +115,11 @@ impl Scene {
                 }
                 Ok(String::new())
             }
-            "jump_clocks" => self.clocks_astray(next()?.parse()?),
+            "jump_clocks" => self.jump_clocks(next()?.parse()?),
             "boot" => {
                 self.world.boot_all();
                 let serves = self.until(10 * SECOND, World::is_serving)?;
-                Ok(said(
+                Ok(wording(
                     serves,
                     "every region has a leader",
                     "regions stay without leader",
@@ -147,7 +147,7 @@ impl Scene {
             "timestamps" => {
                 let most = self.world.history.lock().timestamps + 20;
                 let enough = self.until(SECOND, |world| world.history.lock().timestamps > most)?;
-                Ok(said(enough, "timestamps advance", "too few timestamps"))
+                Ok(wording(enough, "timestamps advance", "too few timestamps"))
             }
             "put" => {
                 let (key, value) = (next()?.to_owned(), next()?.to_owned());
@@ -181,7 +181,7 @@ impl Scene {
         Ok(String::new())
     }
 
-    fn clocks_astray(&mut self, by: i64) -> Shown {
+    fn jump_clocks(&mut self, by: i64) -> Shown {
         for (number, machine) in self.world.servers().into_iter().enumerate() {
             let by = if number % 2 == 0 { by } else { -by };
             self.world.act(Action::StepClock(machine, by));
@@ -193,7 +193,7 @@ impl Scene {
 
     fn pass(&mut self, time: Duration) -> Shown {
         self.world.run_for(time);
-        self.lawful(String::new())
+        self.unless_violated(String::new())
     }
 
     fn until(
@@ -202,12 +202,12 @@ impl Scene {
         holds: impl FnMut(&World) -> bool,
     ) -> Result<bool, Box<dyn Error>> {
         let held = self.world.run_until(limit, holds);
-        self.lawful(held)
+        self.unless_violated(held)
     }
 
-    fn lawful<T>(&self, value: T) -> Result<T, Box<dyn Error>> {
+    fn unless_violated<T>(&self, value: T) -> Result<T, Box<dyn Error>> {
         match self.world.scheduler.lock().violation.clone() {
-            Some(law) => Err(law.into()),
+            Some(violation) => Err(violation.into()),
             None => Ok(value),
         }
     }
@@ -217,7 +217,7 @@ impl Scene {
             .into_iter()
             .find(|known| *known == key)
             .ok_or("the key must be one of the workload's keys")?;
-        let mut work = self.world.work(PATIENT);
+        let mut work = self.world.client_task(PATIENT);
         work.repeats = repeats;
         let value = Bytes::from(value);
         let kind = Kind::Put(value.clone(), 0);
@@ -227,7 +227,7 @@ impl Scene {
             one.outcome == Outcome::Done && one.kind == Kind::Put(value.clone(), 0)
         };
         let acknowledged = self.world.history.lock().operations.iter().any(done);
-        self.lawful(said(acknowledged, "acknowledged", "not acknowledged"))
+        self.unless_violated(wording(acknowledged, "acknowledged", "not acknowledged"))
     }
 
     /// Heals all faults, stops the clients and runs the final checks.
@@ -235,9 +235,9 @@ impl Scene {
         self.world.heal();
         self.pass(3 * SECOND)?;
         self.world.history.lock().stop = true;
-        settle(&mut self.world)?;
-        let undecided = judge(&self.world)?;
-        Ok(said(
+        converge(&mut self.world)?;
+        let undecided = check_history(&self.world)?;
+        Ok(wording(
             undecided == 0,
             "replicas converged, history is linearizable",
             "the linearizability checker gave up",
@@ -250,7 +250,7 @@ fn time(written: &str) -> Result<Duration, Box<dyn Error>> {
     Ok(Duration::from_secs_f64(seconds.parse()?))
 }
 
-fn said(holds: bool, yes: &str, no: &str) -> String {
+fn wording(holds: bool, yes: &str, no: &str) -> String {
     if holds { yes } else { no }.to_owned()
 }
 

@@ -15,7 +15,7 @@ use yadkv_storage_core::region::layout::{DEFAULT, LOCK, WRITE};
 
 /// The outcomes of all transactions seen so far.
 #[derive(Default)]
-pub struct Fates {
+pub struct AtomicityCheck {
     /// `commit_ts` by `start_ts`, or 0 for a rollback.
     ended: BTreeMap<u64, u64>,
     /// The highest `commit_ts`.
@@ -26,7 +26,7 @@ pub struct Fates {
 pub const GC_LIFE: Duration = Duration::from_secs(3);
 const LOGICAL_BITS: u32 = 18;
 
-impl Fates {
+impl AtomicityCheck {
     /// Checks a batch that a store is about to apply.
     pub fn applying(&mut self, batch: &WriteBatch) -> Result<(), String> {
         let mut unlocked = None;
@@ -66,7 +66,7 @@ impl Fates {
         if !counts && is_forgotten {
             return Ok(());
         }
-        let words = |commit| match commit {
+        let description = |commit| match commit {
             0 => "rolled back".to_owned(),
             commit => format!("committed at {commit}"),
         };
@@ -76,8 +76,8 @@ impl Fates {
         let key = codec::decode(split_ts(key).0).unwrap_or_default();
         Err(format!(
             "transaction {start} is {} at key {key:?}, although it was {} before",
-            words(commit),
-            words(first)
+            description(commit),
+            description(first)
         ))
     }
 }
@@ -102,19 +102,19 @@ mod tests {
     }
 
     #[test]
-    fn one_transaction_ends_once() {
-        let mut fates = Fates::default();
-        assert_eq!(fates.applying(&committed(b"key      ", 7, 9)), Ok(()));
-        assert_eq!(fates.applying(&committed(b"other    ", 7, 9)), Ok(()));
+    fn transaction_has_one_outcome() {
+        let mut atomicity = AtomicityCheck::default();
+        assert_eq!(atomicity.applying(&committed(b"key      ", 7, 9)), Ok(()));
+        assert_eq!(atomicity.applying(&committed(b"other    ", 7, 9)), Ok(()));
         let mut rolled_back = WriteBatch::new();
         rolled_back.put(
             DEFAULT,
             versioned(b"key      ", 5),
             TxnRecord::RolledBack.encode(),
         );
-        assert_eq!(fates.applying(&rolled_back), Ok(()));
+        assert_eq!(atomicity.applying(&rolled_back), Ok(()));
 
-        let later = fates
+        let later = atomicity
             .applying(&committed(b"third    ", 7, 10))
             .expect_err("it ended at 9");
         assert!(later.contains("committed at 10"), "{later}");
@@ -124,15 +124,15 @@ mod tests {
             versioned(b"key      ", 7),
             TxnRecord::RolledBack.encode(),
         );
-        assert!(fates.applying(&once_more).is_err(), "it was committed");
+        assert!(atomicity.applying(&once_more).is_err(), "it was committed");
         let much_later = committed(b"key      ", 8, 3001 << LOGICAL_BITS);
-        assert_eq!(fates.applying(&much_later), Ok(()));
+        assert_eq!(atomicity.applying(&much_later), Ok(()));
         assert_eq!(
-            fates.applying(&once_more),
+            atomicity.applying(&once_more),
             Ok(()),
             "GC may have removed the commit"
         );
-        let after_all = fates
+        let after_all = atomicity
             .applying(&committed(b"key      ", 5, 8))
             .expect_err("it was rolled back");
         assert!(after_all.contains("it was rolled back"), "{after_all}");

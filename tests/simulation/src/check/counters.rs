@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_law_is_seen_to_be_broken() {
+    fn each_violation_is_detected() {
         let counts = Counts {
             committed: 3,
             unknown: 1,

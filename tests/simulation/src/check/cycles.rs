@@ -15,7 +15,7 @@
 //!
 //! See Adya, "Weak Consistency" (1999), and Kingsbury and Alvaro, "Elle" (2020).
 
-use crate::history::bank::{Bank, End, Transaction};
+use crate::history::bank::{Bank, Transaction, TxnOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The successors of each transaction, flagged if the edge is an anti-dependency.
@@ -36,8 +36,8 @@ pub fn check(bank: &Bank) -> Result<(), String> {
             }
             match next.pop() {
                 Some(next) if way.contains(&next) => {
-                    let circle = way.iter().skip_while(|place| **place != next);
-                    let numbers: Vec<_> = circle.map(|(number, _)| number.to_string()).collect();
+                    let cycle = way.iter().skip_while(|place| **place != next);
+                    let numbers: Vec<_> = cycle.map(|(number, _)| number.to_string()).collect();
                     return Err(format!(
                         "no order explains this cycle of transactions: {}",
                         numbers.join(", ")
@@ -66,12 +66,12 @@ fn steps(after: &After, (number, was_anti): (usize, bool)) -> Vec<(usize, bool)>
 fn order(bank: &Bank) -> Result<After, String> {
     let all = || bank.transactions.iter().enumerate();
     let seen: BTreeSet<usize> = all()
-        .flat_map(|(_, one)| one.reads.iter().filter_map(|(_, found)| found.by))
+        .flat_map(|(_, one)| one.reads.iter().filter_map(|(_, found)| found.writer))
         .collect();
     let happened = |(number, one): &(usize, &Transaction)| match one.end {
-        End::Committed(_) => true,
-        End::Unknown => seen.contains(number),
-        End::Nothing => false,
+        TxnOutcome::Committed(_) => true,
+        TxnOutcome::Unknown => seen.contains(number),
+        TxnOutcome::Aborted => false,
     };
     // Maps each version of an account to the transaction that replaced it.
     let mut replaced = BTreeMap::new();
@@ -81,10 +81,10 @@ fn order(bank: &Bank) -> Result<After, String> {
             .iter()
             .filter(|(account, _)| one.writes.contains(account));
         for (account, found) in written {
-            if let Some(other) = replaced.insert((*account, found.by), number) {
+            if let Some(other) = replaced.insert((*account, found.writer), number) {
                 return Err(format!(
                     "lost update of account {account}: transactions {other} and {number} both replace what {:?} wrote",
-                    found.by
+                    found.writer
                 ));
             }
         }
@@ -97,10 +97,10 @@ fn order(bank: &Bank) -> Result<After, String> {
     };
     for (number, one) in all() {
         for (account, found) in &one.reads {
-            if let Some(by) = found.by {
+            if let Some(by) = found.writer {
                 follows(by, number, false);
             }
-            if let Some(next) = replaced.get(&(*account, found.by)) {
+            if let Some(next) = replaced.get(&(*account, found.writer)) {
                 follows(number, *next, true);
             }
         }
@@ -117,31 +117,31 @@ mod tests {
     fn one(reads: &[(usize, Option<usize>)], writes: &[usize]) -> Transaction {
         let found = |by| Balance {
             amount: 0,
-            by,
+            writer: by,
             times: 0,
         };
         Transaction {
             start: 0,
-            told: 0,
+            acknowledged_ts: 0,
             reads: reads
                 .iter()
                 .map(|(account, by)| (*account, found(*by)))
                 .collect(),
             writes: writes.to_vec(),
-            end: End::Committed(0),
+            end: TxnOutcome::Committed(0),
         }
     }
 
     fn verdict(transactions: Vec<Transaction>) -> String {
         let bank = Bank {
             transactions,
-            told: 0,
+            acknowledged_ts: 0,
         };
         check(&bank).err().unwrap_or_default()
     }
 
     #[test]
-    fn circles_are_found_but_for_those_that_snapshots_allow() {
+    fn finds_cycles_that_snapshot_isolation_forbids() {
         let first = || one(&[(0, None), (1, None)], &[0, 1]);
         assert_eq!(
             verdict(vec![first(), one(&[(0, Some(0)), (1, Some(0))], &[])]),
@@ -153,7 +153,7 @@ mod tests {
             "a torn read"
         );
         let unknown = Transaction {
-            end: End::Unknown,
+            end: TxnOutcome::Unknown,
             ..first()
         };
         assert!(verdict(vec![unknown, torn]).contains("no order"));

@@ -18,7 +18,7 @@ const UNWATCHED: [Planted; 2] = [Planted::FsyncSkipped, Planted::VoteBeforeHardS
 
 /// Returns the violation, if any, of sending `envelope` from a machine whose Raft logs are on
 /// `disk`.
-pub fn too_early(disk: &Memory, envelope: &Envelope) -> Option<String> {
+pub fn check_message(disk: &Memory, envelope: &Envelope) -> Option<String> {
     let message = envelope.message.as_ref()?;
     let votes = grants_vote(message);
     if !(votes || acknowledges(message)) || UNWATCHED.into_iter().any(planted::is) {
@@ -58,14 +58,14 @@ mod tests {
     use yadkv_proto::yadkvpb::RaftMessage;
 
     /// raft-rs's `MsgRequestVote`.
-    const ASKS_FOR_VOTE: u32 = 5;
+    const REQUEST_VOTE: u32 = 5;
 
     #[test]
-    fn a_vote_may_leave_once_it_is_synced_and_only_to_its_candidate() {
+    fn vote_is_sent_only_after_sync_and_to_its_candidate() {
         let disk = Memory::new(FAMILIES.len());
         let log = LogStore::open(Arc::new(disk.clone()), 0).unwrap();
         let request = RaftMessage {
-            kind: ASKS_FOR_VOTE,
+            kind: REQUEST_VOTE,
             from: 2,
             to: 1,
             term: FIRST_TERM.0 + 1,
@@ -81,11 +81,11 @@ mod tests {
             ..Envelope::default()
         };
         disk.write(batch, Durability::Buffered).unwrap();
-        let law = "peer 1 of region r7 votes for 2 in term 6 before it is durable";
-        assert_eq!(too_early(&disk, &envelope).unwrap(), law);
+        let violation = "peer 1 of region r7 votes for 2 in term 6 before it is durable";
+        assert_eq!(check_message(&disk, &envelope).unwrap(), violation);
         disk.sync().unwrap();
-        assert_eq!(too_early(&disk, &envelope), None);
+        assert_eq!(check_message(&disk, &envelope), None);
         envelope.message.as_mut().unwrap().to = 3;
-        assert!(too_early(&disk, &envelope).is_some());
+        assert!(check_message(&disk, &envelope).is_some());
     }
 }

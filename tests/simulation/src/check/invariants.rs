@@ -8,9 +8,9 @@
 //! - PD members have the same state at the same applied index, across restarts too.
 //! - The region map of every PD member covers the key space without gaps or overlaps.
 
-use super::atomicity::Fates;
+use super::atomicity::AtomicityCheck;
 use super::replicas::placement_state;
-use crate::event_log::Happening;
+use crate::event_log::LoggedEvent;
 use crate::machine::Machine;
 use crate::scheduler::Shared;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ use yadkv_storage_core::region::view::RegionView;
 
 /// The observations that the invariants are checked against.
 #[derive(Default)]
-pub struct Laws {
+pub struct Invariants {
     /// The leader by region and term. Region 0 stands for PD.
     leaders: BTreeMap<(u64, u64), u64>,
     /// The term and hash of each entry, by region and index.
@@ -43,10 +43,10 @@ pub struct Laws {
     maps: BTreeMap<usize, u64>,
     /// The hash of PD's state at each applied index.
     states: BTreeMap<u64, u64>,
-    pub fates: Fates,
+    pub atomicity: AtomicityCheck,
 }
 
-impl Laws {
+impl Invariants {
     /// Records the applied indexes of a store that has just started.
     pub fn opened<'a>(&mut self, store: usize, peers: impl Iterator<Item = &'a Peer>) {
         self.closed(store);
@@ -75,11 +75,11 @@ impl Laws {
             let found = (entry.term, hash(&entry.data) ^ hash(&entry.context));
             let first = *self.entries.entry((region.0, entry.index)).or_insert(found);
             if first != found {
-                let law = format!(
+                let violation = format!(
                     "store {store} applies a different entry at index {} of region {region} (term {}, first term {})",
                     entry.index, entry.term, first.0
                 );
-                scheduler.lock().violated(law);
+                scheduler.lock().violated(violation);
             }
         }
     }
@@ -97,7 +97,7 @@ impl Laws {
             let region = peer.id().0;
             if peer.is_leader() {
                 let leader = (Machine::Store(store), peer.view().peer().id);
-                self.leads(scheduler, region, peer.node().term().0, leader);
+                self.check_leader(scheduler, region, peer.node().term().0, leader);
             }
             let applied = peer.applied().index.0;
             let before = self.applied.insert((store, region), applied).unwrap_or(0);
@@ -107,10 +107,10 @@ impl Laws {
                 ));
             }
         }
-        self.one_lease(scheduler, store, directory);
+        self.check_leases(scheduler, store, directory);
     }
 
-    fn leads(
+    fn check_leader(
         &mut self,
         scheduler: &Shared,
         region: u64,
@@ -118,12 +118,12 @@ impl Laws {
         (machine, peer): (Machine, u64),
     ) {
         let first = *self.leaders.entry((region, term)).or_insert_with(|| {
-            let leads = Happening::Leads {
+            let leads = LoggedEvent::Elected {
                 region,
                 term,
                 machine,
             };
-            scheduler.lock().tell(leads);
+            scheduler.lock().log_event(leads);
             peer
         });
         if first != peer {
@@ -135,7 +135,7 @@ impl Laws {
 
     /// Checks that leases do not overlap. An overlap can start only when a store acquires or
     /// extends a lease, so only changed leases are compared.
-    fn one_lease(&mut self, scheduler: &Shared, store: usize, directory: &RegionRegistry) {
+    fn check_leases(&mut self, scheduler: &Shared, store: usize, directory: &RegionRegistry) {
         let mut scheduler = scheduler.lock();
         let now = scheduler.moment(Machine::Store(store));
         let lease = |view: Arc<RegionView>| {
@@ -161,12 +161,12 @@ impl Laws {
                     view.range().overlaps(other_view.range())
                 };
                 if let Some((view, _)) = new.iter().find(overlaps) {
-                    let law = format!(
+                    let violation = format!(
                         "keys of regions {} and {} have two lease holders: store{store} and store{other}",
                         view.id(),
                         other_view.id()
                     );
-                    scheduler.violated(law);
+                    scheduler.violated(violation);
                 }
             }
         }
@@ -176,18 +176,18 @@ impl Laws {
     pub fn after_pd(&mut self, scheduler: &Shared, pd: usize, member: &Member, kv: &Memory) {
         if member.is_leader() {
             let leader = (Machine::Pd(pd), pd as u64);
-            self.leads(scheduler, 0, member.term().0, leader);
+            self.check_leader(scheduler, 0, member.term().0, leader);
         }
         let cluster = member.cluster();
         let applied = cluster.applied().0.0;
         if self.maps.insert(pd, applied) == Some(applied) {
             return;
         }
-        self.same_state(scheduler, pd, kv, applied);
+        self.check_pd_state(scheduler, pd, kv, applied);
         if !cluster.is_bootstrapped() {
             return;
         }
-        let life = scheduler.lock().life(Machine::Pd(pd));
+        let boot_id = scheduler.lock().boot_id(Machine::Pd(pd));
         let mut end = Some(Bytes::new());
         for region in cluster.regions().iter() {
             if end.as_ref() != Some(&region.start_key) {
@@ -197,7 +197,7 @@ impl Laws {
                 ));
             }
             end = (!region.end_key.is_empty()).then(|| region.end_key.clone());
-            self.epoch(scheduler, pd, life, region);
+            self.check_epoch(scheduler, pd, boot_id, region);
         }
         if end.is_some() {
             scheduler
@@ -206,13 +206,13 @@ impl Laws {
         }
     }
 
-    fn same_state(&mut self, scheduler: &Shared, pd: usize, kv: &Memory, applied: u64) {
+    fn check_pd_state(&mut self, scheduler: &Shared, pd: usize, kv: &Memory, applied: u64) {
         let pairs = placement_state(kv);
-        let words = pairs.iter().flat_map(|(family, key, value)| {
+        let description = pairs.iter().flat_map(|(family, key, value)| {
             let lengths = [u64::from(*family), key.len() as u64, value.len() as u64];
             lengths.into_iter().chain([hash(key), hash(value)])
         });
-        let bytes: Vec<u8> = words.flat_map(u64::to_be_bytes).collect();
+        let bytes: Vec<u8> = description.flat_map(u64::to_be_bytes).collect();
         let state = hash(&bytes);
         if *self.states.entry(applied).or_insert(state) != state {
             scheduler.lock().violated(format!(
@@ -221,13 +221,13 @@ impl Laws {
         }
     }
 
-    fn epoch(&mut self, scheduler: &Shared, pd: usize, life: u64, region: &Region) {
+    fn check_epoch(&mut self, scheduler: &Shared, pd: usize, boot_id: u64, region: &Region) {
         let epoch = region
             .region_epoch
             .map_or((0, 0), |epoch| (epoch.version, epoch.conf_ver));
         let before = self
             .epochs
-            .insert((pd, life, region.id), epoch)
+            .insert((pd, boot_id, region.id), epoch)
             .unwrap_or_default();
         if epoch.0 < before.0 || epoch.1 < before.1 {
             scheduler.lock().violated(format!(

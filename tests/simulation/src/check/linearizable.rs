@@ -45,20 +45,20 @@ pub enum Verdict {
     /// An order exists for every key.
     Linearizable,
     /// No order exists for a key.
-    Broken(Broken),
+    Violated(Violation),
     /// The search gave up on this many keys.
     Undecided(usize),
 }
 
 /// A key whose history is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     pub key: Key,
     /// The key's operations by start time, flagged if they are in the longest valid order found.
     pub operations: Vec<(bool, Operation)>,
 }
 
-impl Broken {
+impl Violation {
     /// Returns the index of the first completed operation that is not in that order.
     pub fn first(&self) -> usize {
         let without = |(placed, operation): &(bool, Operation)| {
@@ -68,7 +68,7 @@ impl Broken {
     }
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for Violation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (api, key) = (1 + u8::from(self.key.0), self.key.1.escape_ascii());
         write!(formatter, "key \"{key}\" of API V{api} is not linearizable")?;
@@ -94,7 +94,7 @@ pub fn check(operations: &[Operation]) -> Verdict {
             Ok(false) => undecided += 1,
             Err(operations) => {
                 let key = key.clone();
-                return Verdict::Broken(Broken { key, operations });
+                return Verdict::Violated(Violation { key, operations });
             }
         }
     }
@@ -117,7 +117,7 @@ fn check_key(all: Vec<&Operation>) -> Result<bool, Vec<(bool, Operation)>> {
     });
     let copies: Vec<Operation> = operations.iter().flat_map(|one| copies(one)).collect();
     operations.extend(&copies);
-    operations.sort_by_key(|operation| operation.begun);
+    operations.sort_by_key(|operation| operation.started);
     let mut search = Search {
         placed: vec![0; operations.len().div_ceil(64)],
         left: operations
@@ -130,7 +130,7 @@ fn check_key(all: Vec<&Operation>) -> Result<bool, Vec<(bool, Operation)>> {
         steps: 0,
         best: (usize::MAX, Vec::new()),
     };
-    match search.go(None, false) {
+    match search.search(None, false) {
         true => Ok(true),
         false if search.steps >= STEPS_MAX => Ok(false),
         false => Err(search.longest()),
@@ -142,7 +142,7 @@ fn check_key(all: Vec<&Operation>) -> Result<bool, Vec<(bool, Operation)>> {
 fn copies(operation: &Operation) -> impl Iterator<Item = Operation> {
     let own = usize::from(operation.outcome == Outcome::Unknown);
     operation.copies.iter().skip(own).map(|sent| Operation {
-        begun: *sent,
+        started: *sent,
         ended: u64::MAX,
         outcome: Outcome::Unknown,
         copies: Vec::new(),
@@ -162,7 +162,9 @@ fn unread(operations: &[&Operation]) -> Vec<bool> {
         }
     }
     let is_unread = |one: &&Operation| match (&one.kind, &one.outcome) {
-        (Kind::Put(value, 0), Outcome::Done) => !read.contains(value) && existed < Some(one.begun),
+        (Kind::Put(value, 0), Outcome::Done) => {
+            !read.contains(value) && existed < Some(one.started)
+        }
         _ => false,
     };
     operations.iter().map(is_unread).collect()
@@ -185,7 +187,7 @@ struct Search<'a> {
 impl Search<'_> {
     /// Places the remaining operations. `value` is the operation that wrote the current value. If
     /// `unseen` is set, that write has an unknown outcome and the next operation must observe it.
-    fn go(&mut self, value: Option<usize>, unseen: bool) -> bool {
+    fn search(&mut self, value: Option<usize>, unseen: bool) -> bool {
         if self.left == 0 {
             return true;
         }
@@ -199,22 +201,23 @@ impl Search<'_> {
         let candidates = self.candidates();
         let plain = |number: &&usize| {
             let known = self.operations[**number].outcome != Outcome::Unknown;
-            known && self.looks(**number) && self.place(**number, value) == Some(value)
+            known && self.reads_value(**number) && self.place(**number, value) == Some(value)
         };
         if let Some(number) = candidates.iter().find(plain) {
-            return self.go_on(*number, value);
+            return self.try_next(*number, value);
         }
         let unread = candidates
             .iter()
             .copied()
             .find(|number| self.unread[*number]);
         candidates.iter().copied().enumerate().any(|(at, number)| {
-            let waits = unread.is_some_and(|first| first != number) && !self.looks(number);
+            let waits = unread.is_some_and(|first| first != number) && !self.reads_value(number);
             if waits || self.has_twin(number, &candidates[..at]) {
                 return false;
             }
-            let next = (!unseen || self.looks(number)).then(|| self.place(number, value));
-            next.flatten().is_some_and(|next| self.go_on(number, next))
+            let next = (!unseen || self.reads_value(number)).then(|| self.place(number, value));
+            next.flatten()
+                .is_some_and(|next| self.try_next(number, next))
         })
     }
 
@@ -223,24 +226,24 @@ impl Search<'_> {
         let own = self.operations[number];
         let is_same = |other: &Operation| other.kind == own.kind && other.outcome == own.outcome;
         // Writes with a TTL are not interchangeable, because expiry depends on their times.
-        let is_timeless = matches!(own.kind, Kind::Put(_, 0) | Kind::Delete);
-        is_timeless && sooner.iter().any(|other| is_same(self.operations[*other]))
+        let has_no_ttl = matches!(own.kind, Kind::Put(_, 0) | Kind::Delete);
+        has_no_ttl && sooner.iter().any(|other| is_same(self.operations[*other]))
     }
 
     /// Places an operation, searches on from there, and backtracks.
-    fn go_on(&mut self, number: usize, next: Option<usize>) -> bool {
+    fn try_next(&mut self, number: usize, next: Option<usize>) -> bool {
         self.steps += 1;
         let known = usize::from(self.operations[number].outcome != Outcome::Unknown);
         self.placed[number / 64] |= 1 << (number % 64);
         self.left -= known;
-        let found = self.go(next, known == 0);
+        let found = self.search(next, known == 0);
         self.placed[number / 64] &= !(1 << (number % 64));
         self.left += known;
         found
     }
 
     /// Returns whether an operation's result or effect depends on the current value.
-    fn looks(&self, number: usize) -> bool {
+    fn reads_value(&self, number: usize) -> bool {
         let kind = &self.operations[number].kind;
         !matches!(kind, Kind::Put(..) | Kind::Delete)
     }
@@ -253,13 +256,13 @@ impl Search<'_> {
             if self.placed[number / 64] & (1 << (number % 64)) != 0 {
                 continue;
             }
-            if operation.begun > first_end {
+            if operation.started > first_end {
                 break;
             }
             first_end = first_end.min(operation.ended);
             candidates.push(number);
         }
-        candidates.retain(|number| self.operations[*number].begun <= first_end);
+        candidates.retain(|number| self.operations[*number].started <= first_end);
         candidates.sort_by_key(|number| self.operations[*number].ended);
         candidates
     }
@@ -270,23 +273,23 @@ impl Search<'_> {
         let operation = self.operations[number];
         let present = value.and_then(|writer| self.written(writer));
         let may_be_gone = value.is_none_or(|writer| self.may_expire(writer, operation.ended));
-        let after_look = |found: Option<&Bytes>| match found {
+        let after_read = |found: Option<&Bytes>| match found {
             None => may_be_gone.then_some(None),
             Some(_) => (found == present).then_some(value),
         };
         match (&operation.kind, &operation.outcome) {
-            (Kind::Get, Outcome::Value(found)) => after_look(found.as_ref()),
+            (Kind::Get, Outcome::Value(found)) => after_read(found.as_ref()),
             (Kind::Exists, Outcome::Exists(exists)) if *exists => value.map(|_| value),
             (Kind::Exists, Outcome::Exists(_)) => may_be_gone.then_some(None),
             (Kind::Put(..), _) => Some(Some(number)),
             (Kind::Delete, _) => Some(None),
             (Kind::Swap(_, new), Outcome::Swapped(true, found)) => {
-                after_look(found.as_ref())?;
+                after_read(found.as_ref())?;
                 Some(new.as_ref().map(|_| number))
             }
-            (Kind::Swap(..), Outcome::Swapped(false, found)) => after_look(found.as_ref()),
+            (Kind::Swap(..), Outcome::Swapped(false, found)) => after_read(found.as_ref()),
             (Kind::Swap(expected, new), Outcome::Unknown) => {
-                let fits = after_look(expected.as_ref()).is_some();
+                let fits = after_read(expected.as_ref()).is_some();
                 fits.then_some(new.as_ref().map(|_| number))
             }
             _ => None,
@@ -305,7 +308,7 @@ impl Search<'_> {
             return false;
         };
         let skew = 2 * SKEW_MAX_MS.unsigned_abs() * 1_000_000;
-        ended >= (self.operations[writer].begun + ttl_s * 1_000_000_000).saturating_sub(skew)
+        ended >= (self.operations[writer].started + ttl_s * 1_000_000_000).saturating_sub(skew)
     }
 
     /// Returns all operations, flagged if they are in the longest order found.
@@ -321,31 +324,31 @@ impl Search<'_> {
 mod tests {
     use super::*;
 
-    fn operation(begun: u64, ended: u64, kind: Kind, outcome: Outcome) -> Operation {
+    fn operation(started: u64, ended: u64, kind: Kind, outcome: Outcome) -> Operation {
         let key = (false, Bytes::from_static(b"k"));
         Operation {
             client: 0,
             key,
             kind,
-            begun,
+            started,
             ended,
             outcome,
             copies: Vec::new(),
         }
     }
 
-    fn put(begun: u64, ended: u64, value: &'static str) -> Operation {
+    fn put(started: u64, ended: u64, value: &'static str) -> Operation {
         operation(
-            begun,
+            started,
             ended,
             Kind::Put(Bytes::from_static(value.as_bytes()), 0),
             Outcome::Done,
         )
     }
 
-    fn get(begun: u64, ended: u64, value: Option<&'static str>) -> Operation {
+    fn get(started: u64, ended: u64, value: Option<&'static str>) -> Operation {
         let found = value.map(|value| Bytes::from_static(value.as_bytes()));
-        operation(begun, ended, Kind::Get, Outcome::Value(found))
+        operation(started, ended, Kind::Get, Outcome::Value(found))
     }
 
     fn unknown(mut write: Operation) -> Operation {
@@ -355,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_is_seen() {
+    fn stale_read_is_detected() {
         let fine = [
             put(1, 2, "a"),
             put(3, 6, "b"),
@@ -364,18 +367,18 @@ mod tests {
         ];
         assert_eq!(check(&fine), Verdict::Linearizable);
         let stale = [put(1, 2, "a"), put(3, 4, "b"), get(5, 6, Some("a"))];
-        assert!(matches!(check(&stale), Verdict::Broken(_)));
+        assert!(matches!(check(&stale), Verdict::Violated(_)));
         let back = [
             put(1, 2, "a"),
             put(3, 10, "b"),
             get(4, 5, Some("b")),
             get(6, 7, Some("a")),
         ];
-        assert!(matches!(check(&back), Verdict::Broken(_)));
+        assert!(matches!(check(&back), Verdict::Violated(_)));
     }
 
     #[test]
-    fn an_unknown_write_may_come_late_or_never_but_once() {
+    fn undetermined_write_applies_at_most_once() {
         let never = [
             put(1, 2, "a"),
             unknown(put(3, 4, "b")),
@@ -396,22 +399,27 @@ mod tests {
             get(7, 8, Some("a")),
             get(9, 10, Some("b")),
         ];
-        assert!(matches!(check(&twice), Verdict::Broken(_)));
+        assert!(matches!(check(&twice), Verdict::Violated(_)));
     }
 
     #[test]
     fn an_acknowledged_write_must_not_vanish() {
         let lost = [put(1, 2, "a"), get(3, 4, None)];
-        assert!(matches!(check(&lost), Verdict::Broken(_)));
+        assert!(matches!(check(&lost), Verdict::Violated(_)));
     }
 
     #[test]
-    fn a_swap_is_judged_by_what_it_found() {
-        let swap = |begun, ended, expected, new, outcome| {
+    fn swap_is_checked_against_its_previous_value() {
+        let swap = |started, ended, expected, new, outcome| {
             let some = |value: Option<&'static str>| {
                 value.map(|value| Bytes::from_static(value.as_bytes()))
             };
-            operation(begun, ended, Kind::Swap(some(expected), some(new)), outcome)
+            operation(
+                started,
+                ended,
+                Kind::Swap(some(expected), some(new)),
+                outcome,
+            )
         };
         let found = Some(Bytes::from_static(b"a"));
         let fine = [
@@ -437,24 +445,24 @@ mod tests {
             ),
             swap(5, 6, Some("a"), Some("c"), Outcome::Swapped(true, found)),
         ];
-        assert!(matches!(check(&both), Verdict::Broken(_)));
+        assert!(matches!(check(&both), Verdict::Violated(_)));
     }
 
     #[test]
-    fn an_expired_value_is_gone_for_good_and_not_too_soon() {
+    fn expiry_is_permanent_and_never_early() {
         let second = 1_000_000_000;
         let mut write = put(1, 2, "a");
         write.kind = Kind::Put(Bytes::from_static(b"a"), 10);
         let gone = [write.clone(), get(8 * second, 8 * second + 1, None)];
         assert_eq!(check(&gone), Verdict::Linearizable);
         let soon = [write.clone(), get(second, second + 1, None)];
-        assert!(matches!(check(&soon), Verdict::Broken(_)));
+        assert!(matches!(check(&soon), Verdict::Violated(_)));
         let revived = [
             write,
             get(8 * second, 8 * second + 1, None),
             get(9 * second, 9 * second + 1, Some("a")),
         ];
-        assert!(matches!(check(&revived), Verdict::Broken(_)));
+        assert!(matches!(check(&revived), Verdict::Violated(_)));
     }
 
     #[test]
@@ -467,14 +475,14 @@ mod tests {
             [put(1, 2, "a"), write, get(8 * second, 8 * second + 1, None)]
         };
         assert_eq!(check(&lost(4)), Verdict::Linearizable);
-        assert!(matches!(check(&lost(0)), Verdict::Broken(_)));
+        assert!(matches!(check(&lost(0)), Verdict::Violated(_)));
     }
 
     #[test]
-    fn a_copy_may_undo_a_newer_write_once() {
+    fn duplicate_may_undo_a_newer_write_once() {
         let mut repeated = put(1, 20, "a");
         repeated.copies = vec![2];
-        let story = |repeated: Operation, last| {
+        let text = |repeated: Operation, last| {
             [
                 repeated,
                 put(21, 22, "b"),
@@ -484,22 +492,22 @@ mod tests {
                 get(29, 30, Some(last)),
             ]
         };
-        assert_eq!(check(&story(repeated.clone(), "c")), Verdict::Linearizable);
+        assert_eq!(check(&text(repeated.clone(), "c")), Verdict::Linearizable);
         // A further effect needs a further copy.
         assert!(matches!(
-            check(&story(repeated.clone(), "a")),
-            Verdict::Broken(_)
+            check(&text(repeated.clone(), "a")),
+            Verdict::Violated(_)
         ));
         repeated.copies.push(10);
-        assert_eq!(check(&story(repeated.clone(), "a")), Verdict::Linearizable);
+        assert_eq!(check(&text(repeated.clone(), "a")), Verdict::Linearizable);
         repeated.copies.clear();
-        assert!(matches!(check(&story(repeated, "c")), Verdict::Broken(_)));
+        assert!(matches!(check(&text(repeated, "c")), Verdict::Violated(_)));
     }
 
     #[test]
     fn a_repeated_write_without_outcome_has_as_many_effects_as_copies() {
         let mut repeated = unknown(put(1, 2, "a"));
-        let story = |repeated: Operation| {
+        let text = |repeated: Operation| {
             [
                 repeated,
                 get(3, 4, Some("a")),
@@ -509,16 +517,16 @@ mod tests {
         };
         repeated.copies = vec![1];
         assert!(matches!(
-            check(&story(repeated.clone())),
-            Verdict::Broken(_)
+            check(&text(repeated.clone())),
+            Verdict::Violated(_)
         ));
         repeated.copies = vec![1, 2];
-        assert_eq!(check(&story(repeated)), Verdict::Linearizable);
+        assert_eq!(check(&text(repeated)), Verdict::Linearizable);
     }
 
     /// Compares the checker with a brute-force search on small random histories.
     #[test]
-    fn shortcuts_lose_no_order() {
+    fn pruned_search_matches_exhaustive_search() {
         let mut random = crate::random::Random::new(1);
         let mut verdicts = [0, 0];
         for _ in 0..30_000 {
@@ -534,7 +542,7 @@ mod tests {
     /// Clients that wait for an election produce such a history. Placing the fast put first is
     /// wrong, but that shows only after all other writes.
     #[test]
-    fn many_writes_at_once_are_judged() {
+    fn handles_many_concurrent_writes() {
         let mut history = vec![put(0, 10, "last"), get(200, 201, Some("last"))];
         for number in 0..40 {
             let value = Kind::Put(number.to_string().into(), 0);
@@ -543,15 +551,15 @@ mod tests {
         }
         assert_eq!(check(&history), Verdict::Linearizable);
         history.push(get(202, 203, Some("7")));
-        assert!(matches!(check(&history), Verdict::Broken(_)));
+        assert!(matches!(check(&history), Verdict::Violated(_)));
     }
 
     fn random_history(random: &mut crate::random::Random) -> Vec<Operation> {
         const VALUES: [&str; 3] = ["a", "b", "c"];
         let bytes = |value: &'static str| Bytes::from_static(value.as_bytes());
         let one = |random: &mut crate::random::Random| {
-            let begun = random.below(12);
-            let ended = begun + 1 + random.below(5);
+            let started = random.below(12);
+            let ended = started + 1 + random.below(5);
             let some = |random: &mut crate::random::Random| {
                 random.chance(700).then(|| bytes(random.pick(&VALUES)))
             };
@@ -566,7 +574,7 @@ mod tests {
                 }
             };
             let lost = kind != Kind::Get && random.chance(400);
-            let operation = operation(begun, ended, kind, outcome);
+            let operation = operation(started, ended, kind, outcome);
             if lost { unknown(operation) } else { operation }
         };
         let count = random.between(3, 8);
@@ -584,7 +592,7 @@ mod tests {
             let operation = &operations[*number];
             if left
                 .iter()
-                .any(|other| operations[*other].ended < operation.begun)
+                .any(|other| operations[*other].ended < operation.started)
             {
                 return false;
             }

@@ -15,13 +15,13 @@ use yadkv_storage_core::region::layout::DATA;
 use yadkv_storage_core::region::records;
 
 /// The tolerated size error in bytes. Each split rounds the sizes of the new regions down.
-const ROUNDED: u64 = 8;
+const ROUNDING_BYTES: u64 = 8;
 
 /// A column family, key and value.
 pub type Pair = (u8, Vec<u8>, Vec<u8>);
 
 /// Counts a finished consistency check, and records a violation if replicas differed.
-pub fn checked(scheduler: &mut Scheduler, report: &Report) {
+pub fn record_consistency_check(scheduler: &mut Scheduler, report: &Report) {
     scheduler.compared += usize::from(report.compared.len() > 1);
     if report.difference.is_some() {
         scheduler.violated(format!(
@@ -31,17 +31,17 @@ pub fn checked(scheduler: &mut Scheduler, report: &Report) {
 }
 
 /// Returns a violation if a region heartbeat reports less than half of the region's real size.
-pub fn told_too_little(
+pub fn check_reported_size(
     store: usize,
     kv: &Memory,
     peer: &Peer,
     report: &RegionHeartbeatRequest,
 ) -> Option<String> {
-    let (region, told) = (report.region.as_ref()?, report.approximate_kv_size);
+    let (region, reported) = (report.region.as_ref()?, report.approximate_kv_size);
     let id = RegionId(region.id);
     let applied = records::load_apply_state(kv, id).ok()??;
     // The worker may not have received the latest apply result yet.
-    if told == 0 || applied != peer.applied() {
+    if reported == 0 || applied != peer.applied() {
         return None;
     }
     // A split or merge since the heartbeat has changed the region's range.
@@ -54,9 +54,10 @@ pub fn told_too_little(
         .map(|(_, key, value)| key.len() + value.len())
         .sum();
     // The leader may have counted more entries since it built the heartbeat.
-    let known = peer.known_size().unwrap_or(0).max(told);
-    (known + ROUNDED < there as u64 / 2)
-        .then(|| format!("store{store} reports that region {id} has {told} bytes: it has {there}"))
+    let known = peer.known_size().unwrap_or(0).max(reported);
+    (known + ROUNDING_BYTES < there as u64 / 2).then(|| {
+        format!("store{store} reports that region {id} has {reported} bytes: it has {there}")
+    })
 }
 
 /// Returns PD's replicated state, which is the whole content of its engine.

@@ -12,7 +12,7 @@ use yadkv_proto::storagepb::{Place, Rule};
 pub const VOTERS: usize = 3;
 
 /// The expected placement of one region.
-pub struct Asked {
+pub struct ExpectedPlacement {
     pub learners: usize,
     /// The stores that may have replicas, with their zones.
     pub stores: BTreeMap<u64, usize>,
@@ -22,7 +22,7 @@ pub struct Asked {
     pub leaders: BTreeSet<u64>,
 }
 
-pub fn asked(cluster: &Cluster, region: &Region) -> Asked {
+pub fn expected_placement(cluster: &Cluster, region: &Region) -> ExpectedPlacement {
     let covers = |rule: &&Rule| {
         let ends_there = !region.end_key.is_empty()
             && (rule.end_key.is_empty() || region.end_key <= rule.end_key);
@@ -60,7 +60,7 @@ pub fn asked(cluster: &Cluster, region: &Region) -> Asked {
     }
     let learners = rule.map_or(0, |rule| rule.learners as usize);
     let leaders = those(&in_use, rule.map_or(&[][..], |rule| &rule.leaders));
-    Asked {
+    ExpectedPlacement {
         learners: learners.min(in_use.len().saturating_sub(VOTERS)),
         stores,
         kept: kept.into_keys().collect(),

@@ -11,14 +11,14 @@
 //!
 //! A write with an unknown outcome may be read, but takes no part in the ordering checks.
 
-use crate::history::bank::{Balance, Bank, End, FIRST, Transaction};
+use crate::history::bank::{Balance, Bank, INITIAL_BALANCE, Transaction, TxnOutcome};
 use std::collections::BTreeMap;
 
 /// Returns an error for the first violation.
 pub fn check(bank: &Bank, accounts: usize) -> Result<(), String> {
     let mut written: BTreeMap<usize, Vec<(u64, usize)>> = BTreeMap::new();
     for (number, one) in bank.transactions.iter().enumerate() {
-        if let End::Committed(commit) = one.end {
+        if let TxnOutcome::Committed(commit) = one.end {
             for account in &one.writes {
                 written.entry(*account).or_default().push((commit, number));
             }
@@ -36,10 +36,10 @@ pub fn check(bank: &Bank, accounts: usize) -> Result<(), String> {
         }
     }
     for (number, one) in bank.transactions.iter().enumerate() {
-        if one.start < one.told {
+        if one.start < one.acknowledged_ts {
             return Err(format!(
                 "transaction {number} began at {}, after an acknowledged commit at {}",
-                one.start, one.told
+                one.start, one.acknowledged_ts
             ));
         }
         for (account, found) in &one.reads {
@@ -47,7 +47,7 @@ pub fn check(bank: &Bank, accounts: usize) -> Result<(), String> {
             read(bank, (number, one), *account, *found, commits)?;
         }
         let total: i64 = one.reads.iter().map(|(_, balance)| balance.amount).sum();
-        if one.reads.len() == accounts && total != FIRST * accounts as i64 {
+        if one.reads.len() == accounts && total != INITIAL_BALANCE * accounts as i64 {
             return Err(format!(
                 "transaction {number} finds {total} in total: {one:?}"
             ));
@@ -59,13 +59,13 @@ pub fn check(bank: &Bank, accounts: usize) -> Result<(), String> {
 /// Checks that the final versions account for every committed write.
 pub fn count(bank: &Bank, found: &[(usize, Balance)]) -> Result<(), String> {
     for (account, balance) in found {
-        let written = |end: fn(&End) -> bool| {
+        let written = |end: fn(&TxnOutcome) -> bool| {
             let writers = bank.transactions.iter();
             let writers = writers.filter(|one| end(&one.end) && one.writes.contains(account));
             writers.count() as u64
         };
-        let committed = written(|end| matches!(end, End::Committed(_)));
-        let unknown = written(|end| *end == End::Unknown);
+        let committed = written(|end| matches!(end, TxnOutcome::Committed(_)));
+        let unknown = written(|end| *end == TxnOutcome::Unknown);
         if !(committed..=committed + unknown).contains(&balance.times) {
             return Err(format!(
                 "account {account} was written {} times, by {committed} committed transactions \
@@ -86,12 +86,12 @@ fn read(
     commits: &[(u64, usize)],
 ) -> Result<(), String> {
     let at = reader.start;
-    let writer = found.by.and_then(|by| bank.transactions.get(by));
-    let since = match (found.by, writer.map(|writer| writer.end)) {
+    let writer = found.writer.and_then(|by| bank.transactions.get(by));
+    let since = match (found.writer, writer.map(|writer| writer.end)) {
         (None, _) => 0,
-        (Some(_), Some(End::Committed(commit))) if commit <= at => commit,
+        (Some(_), Some(TxnOutcome::Committed(commit))) if commit <= at => commit,
         // The writer's `commit_ts` is unknown.
-        (Some(_), Some(End::Unknown)) => return Ok(()),
+        (Some(_), Some(TxnOutcome::Unknown)) => return Ok(()),
         (Some(by), end) => {
             return Err(format!(
                 "transaction {number} reads at {at} what {by} has written to account {account}, whose outcome is: {end:?}"
@@ -113,10 +113,10 @@ fn read(
 mod tests {
     use super::*;
 
-    fn transaction(start: u64, end: End) -> Transaction {
+    fn transaction(start: u64, end: TxnOutcome) -> Transaction {
         Transaction {
             start,
-            told: 0,
+            acknowledged_ts: 0,
             reads: Vec::new(),
             writes: vec![0],
             end,
@@ -128,27 +128,27 @@ mod tests {
             reads: vec![(
                 0,
                 Balance {
-                    amount: FIRST,
-                    by,
+                    amount: INITIAL_BALANCE,
+                    writer: by,
                     times: 0,
                 },
             )],
             writes: Vec::new(),
-            ..transaction(start, End::Committed(start))
+            ..transaction(start, TxnOutcome::Committed(start))
         }
     }
 
     fn verdict(transactions: Vec<Transaction>) -> String {
         let bank = Bank {
             transactions,
-            told: 0,
+            acknowledged_ts: 0,
         };
         check(&bank, 1).err().unwrap_or_default()
     }
 
     #[test]
-    fn each_law_is_seen_to_be_broken() {
-        let first = || transaction(10, End::Committed(12));
+    fn each_violation_is_detected() {
+        let first = || transaction(10, TxnOutcome::Committed(12));
         assert_eq!(
             verdict(vec![first(), reads(12, Some(0)), reads(11, None)]),
             ""
@@ -156,25 +156,32 @@ mod tests {
         assert!(verdict(vec![first(), reads(12, None)]).contains("although 0 wrote it at 12"));
         assert!(verdict(vec![first(), reads(11, Some(0))]).contains("whose outcome is"));
         assert!(
-            verdict(vec![transaction(10, End::Nothing), reads(11, Some(0))]).contains("Nothing")
+            verdict(vec![
+                transaction(10, TxnOutcome::Aborted),
+                reads(11, Some(0))
+            ])
+            .contains("Aborted")
         );
         assert_eq!(
-            verdict(vec![transaction(10, End::Unknown), reads(11, Some(0))]),
+            verdict(vec![
+                transaction(10, TxnOutcome::Unknown),
+                reads(11, Some(0))
+            ]),
             ""
         );
-        let second = transaction(11, End::Committed(14));
+        let second = transaction(11, TxnOutcome::Committed(14));
         assert!(verdict(vec![first(), second]).contains("lost update"));
         let mut poor = reads(20, None);
         poor.reads[0].1.amount = 99;
         assert!(verdict(vec![poor]).contains("99 in total"));
         let bank = Bank {
-            transactions: vec![first(), transaction(20, End::Unknown)],
-            told: 0,
+            transactions: vec![first(), transaction(20, TxnOutcome::Unknown)],
+            acknowledged_ts: 0,
         };
         let counted = |times| {
             let balance = Balance {
                 amount: 0,
-                by: None,
+                writer: None,
                 times,
             };
             count(&bank, &[(0, balance)])
@@ -182,7 +189,7 @@ mod tests {
         assert_eq!((counted(1), counted(2)), (Ok(()), Ok(())));
         assert!(counted(0).is_err() && counted(3).is_err());
         let mut early = reads(20, None);
-        early.told = 21;
+        early.acknowledged_ts = 21;
         assert!(verdict(vec![early]).contains("after an acknowledged commit"));
     }
 }

@@ -1,9 +1,9 @@
 //! Describes actions for failure reports.
 
 use crate::fault::Action;
-use crate::fault::Change;
-use crate::fault::Deed;
-use crate::fault::Stretch;
+use crate::fault::DirectOperation;
+use crate::fault::FileRange;
+use crate::fault::PeerChange;
 use std::fmt;
 use std::time::Duration;
 
@@ -17,19 +17,19 @@ impl fmt::Display for Action {
                 write!(formatter, "{machine} loses power for {}", shown(*time))
             }
             Self::Boot(machine) => write!(formatter, "{machine} starts"),
-            Self::Cut(one, other, time) => write!(
+            Self::Partition(one, other, time) => write!(
                 formatter,
                 "{one} and {other} are partitioned for {}",
                 shown(*time)
             ),
-            Self::CutOneWay(from, to, time) => {
+            Self::PartitionOneWay(from, to, time) => {
                 write!(
                     formatter,
                     "{to} receives nothing from {from} for {}",
                     shown(*time)
                 )
             }
-            Self::Mend(one, other) => write!(formatter, "{one} and {other} are reconnected"),
+            Self::Reconnect(one, other) => write!(formatter, "{one} and {other} are reconnected"),
             Self::Isolate(machine, time) => {
                 write!(
                     formatter,
@@ -74,43 +74,47 @@ impl fmt::Display for Action {
             Self::StallApply(machine, time) => {
                 write!(formatter, "{machine} applies nothing for {}", shown(*time))
             }
-            Self::HoldVerdicts(machine, time) => write!(
+            Self::DelayCommands(machine, time) => write!(
                 formatter,
                 "{machine} delays evaluated transaction commands for {}",
                 shown(*time)
             ),
-            order => order.order(formatter),
+            order => order.describe_request(formatter),
         }
     }
 }
 
 impl Action {
     /// Describes requests and traps.
-    fn order(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn describe_request(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Insider(key, deed, late) => {
-                let deed = match deed {
-                    Deed::Put => "puts to",
-                    Deed::Get => "reads",
-                    Deed::Swap => "inserts",
+            Self::DirectRequest(key, operation, late) => {
+                let operation = match operation {
+                    DirectOperation::Put => "puts to",
+                    DirectOperation::Get => "reads",
+                    DirectOperation::Swap => "inserts",
                 };
-                let borders = if *late { "oldest" } else { "newest" };
+                let which = if *late { "oldest" } else { "newest" };
                 write!(
                     formatter,
-                    "a client {deed} {key:?} at the leader with the {borders} region version"
+                    "a client {operation} {key:?} at the leader with the {which} region version"
                 )
             }
             Self::HoldTransfers(time) => {
                 write!(formatter, "MsgTimeoutNow is delayed for {}", shown(*time))
             }
             Self::PassTransfers => write!(formatter, "MsgTimeoutNow is no longer delayed"),
-            Self::Split(border) => {
-                write!(formatter, "request: split at \"{}\"", border.escape_ascii())
+            Self::Split(boundary) => {
+                write!(
+                    formatter,
+                    "request: split at \"{}\"",
+                    boundary.escape_ascii()
+                )
             }
             Self::Transfer(region, to) => {
                 write!(formatter, "request: transfer region {region} to store{to}")
             }
-            Self::Trap(store) => write!(
+            Self::TrapVote(store) => write!(
                 formatter,
                 "a trap: the power of store{store} fails when it next writes a vote"
             ),
@@ -121,18 +125,18 @@ impl Action {
                     "a trap: pd{pd} {what} when it installs a snapshot"
                 )
             }
-            Self::Members(region, change) => {
+            Self::ConfChange(region, change) => {
                 let change = match change {
-                    Change::Learn => "add a learner",
-                    Change::Promote => "promote a learner",
-                    Change::Exchange => "swap a voter and a learner",
-                    Change::Drop => "remove a learner",
-                    Change::Remove => "remove a voter",
-                    Change::Leave => "leave joint consensus",
+                    PeerChange::AddLearner => "add a learner",
+                    PeerChange::Promote => "promote a learner",
+                    PeerChange::Exchange => "swap a voter and a learner",
+                    PeerChange::RemoveLearner => "remove a learner",
+                    PeerChange::RemoveVoter => "remove a voter",
+                    PeerChange::LeaveJoint => "leave joint consensus",
                 };
                 write!(formatter, "request: {change} in region {region}")
             }
-            Self::Merge(border, left) => {
+            Self::Merge(boundary, left) => {
                 let (source, target) = if *left {
                     ("left", "right")
                 } else {
@@ -141,10 +145,10 @@ impl Action {
                 write!(
                     formatter,
                     "request: merge the region {source} of \"{}\" into the {target} one",
-                    border.escape_ascii()
+                    boundary.escape_ascii()
                 )
             }
-            Self::ShortenLogs => write!(formatter, "request: truncate all Raft logs"),
+            Self::CompactLogs => write!(formatter, "request: truncate all Raft logs"),
             disks => disks.disks(formatter),
         }
     }
@@ -152,14 +156,14 @@ impl Action {
     /// Describes disk faults and administrative commands.
     fn disks(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Damage(store, Stretch { v2, first, last }) => {
+            Self::Corrupt(store, FileRange { v2, first, last }) => {
                 let keys = if *v2 { "V2" } else { "V1" };
                 write!(
                     formatter,
                     "{keys} data of store{store} from {first:?} to {last:?} is corrupted"
                 )
             }
-            Self::MergeTables(store) => {
+            Self::CompactData(store) => {
                 write!(
                     formatter,
                     "a compaction on store{store} reads any corrupt data"
@@ -172,7 +176,7 @@ impl Action {
             ),
             Self::Drain(store, true) => write!(formatter, "request: drain store{store}"),
             Self::Drain(store, false) => write!(formatter, "request: keep store{store}"),
-            Self::Rule(rule, wish) => wish.words(*rule, formatter),
+            Self::Rule(rule, spec) => spec.describe(*rule, formatter),
             Self::RemoveStore(store) => write!(formatter, "request: remove store id {store}"),
             Self::LoseMember(pd, down) => write!(
                 formatter,

@@ -5,7 +5,7 @@ mod display;
 pub mod plan;
 pub mod rule;
 
-use crate::fault::plan::Cause;
+use crate::fault::plan::ActionId;
 use crate::machine::Machine;
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
     /// Chooses and starts the fault with this number.
-    Strike(u64),
+    Fault(u64),
     /// Executes a delayed action of a fault.
-    Do(Cause, Action),
+    Do(ActionId, Action),
     /// Executes a follow-up: the end of a fault, or a triggered trap.
     Follow(Action),
 }
@@ -31,11 +31,11 @@ pub enum Action {
     /// Starts a process.
     Boot(Machine),
     /// Blocks a link in both directions.
-    Cut(Machine, Machine, Duration),
+    Partition(Machine, Machine, Duration),
     /// Blocks a link in one direction.
-    CutOneWay(Machine, Machine, Duration),
+    PartitionOneWay(Machine, Machine, Duration),
     /// Restores a link.
-    Mend(Machine, Machine),
+    Reconnect(Machine, Machine),
     /// Partitions a server from the other servers of its kind, but not from clients.
     Isolate(Machine, Duration),
     /// Partitions a server from all machines.
@@ -59,10 +59,10 @@ pub enum Action {
     /// Stalls a machine's apply thread.
     StallApply(Machine, Duration),
     /// Delays transaction commands between their evaluation and their proposal or response.
-    HoldVerdicts(Machine, Duration),
+    DelayCommands(Machine, Duration),
     /// Sends an operation directly to a key's leader with the newest region version or, if the flag
     /// is set, the oldest.
-    Insider(&'static str, Deed, bool),
+    DirectRequest(&'static str, DirectOperation, bool),
     /// Delays `MsgTimeoutNow` messages.
     HoldTransfers(Duration),
     /// Ends [`Self::HoldTransfers`].
@@ -72,20 +72,20 @@ pub enum Action {
     /// Requests the transfer of a region's leadership to a store.
     Transfer(u64, usize),
     /// Cuts a store's power while it writes its next vote.
-    Trap(usize),
+    TrapVote(usize),
     /// Crashes a PD member or, if the flag is set, cuts its power while it installs its next
     /// snapshot.
     TrapInstall(usize, bool),
     /// Requests a membership change of a region.
-    Members(u64, Change),
+    ConfChange(u64, PeerChange),
     /// Requests a merge across a boundary. If the flag is set, the left region is the source.
     Merge(&'static [u8], bool),
     /// Makes every store truncate its Raft logs.
-    ShortenLogs,
+    CompactLogs,
     /// Corrupts a key range on a store, if the cluster can tolerate that.
-    Damage(usize, Stretch),
+    Corrupt(usize, FileRange),
     /// Runs a compaction on a store, which finds latent corruption.
-    MergeTables(usize),
+    CompactData(usize),
     /// Cuts a store's power and wipes both disks, if the cluster can tolerate that.
     LoseDisks(usize, Duration),
     /// Asks PD to remove the store with this id, which has lost its disks.
@@ -93,7 +93,7 @@ pub enum Action {
     /// Drains a store or, if the flag is false, returns it to service.
     Drain(usize, bool),
     /// Sets or removes a placement rule.
-    Rule(usize, rule::Wish),
+    Rule(usize, rule::RuleSpec),
     /// Cuts a PD member's power and wipes its directory, if the cluster can tolerate that.
     LoseMember(usize, Duration),
     /// Asks the PD leader to readmit a member that has lost its directory.
@@ -102,24 +102,24 @@ pub enum Action {
 
 /// A membership change of a region.
 #[derive(Clone, Copy, Debug)]
-pub enum Change {
+pub enum PeerChange {
     /// Adds a learner on a store without a replica.
-    Learn,
+    AddLearner,
     /// Promotes a learner to voter.
     Promote,
     /// Promotes a learner and demotes a follower, using joint consensus.
     Exchange,
     /// Removes a learner.
-    Drop,
+    RemoveLearner,
     /// Removes a voter other than the leader.
-    Remove,
+    RemoveVoter,
     /// Leaves the joint configuration.
-    Leave,
+    LeaveJoint,
 }
 
 /// The inclusive key range of a corrupt SST file.
 #[derive(Clone, Copy, Debug)]
-pub struct Stretch {
+pub struct FileRange {
     /// True for API V2 keys.
     pub v2: bool,
     pub first: &'static str,
@@ -128,7 +128,7 @@ pub struct Stretch {
 
 /// An operation on a raw API V1 key.
 #[derive(Clone, Copy, Debug)]
-pub enum Deed {
+pub enum DirectOperation {
     Put,
     Get,
     /// Puts a new value if the key is absent.

@@ -19,38 +19,38 @@ pub const CLIENTS: usize = 4;
 
 /// Identifies one action of a fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Cause {
+pub struct ActionId {
     /// The zero-based number of the fault in its run.
-    pub strike: u64,
+    pub fault: u64,
     /// The zero-based number of the action in its fault.
     pub action: u64,
 }
 
-impl fmt::Display for Cause {
+impl fmt::Display for ActionId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}.{}", self.strike, self.action)
+        write!(formatter, "{}.{}", self.fault, self.action)
     }
 }
 
 /// One item of `--only`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum FaultSelector {
     /// All actions of a fault.
-    Strike(u64),
+    Fault(u64),
     /// One action.
-    Action(Cause),
+    Action(ActionId),
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for FaultSelector {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Strike(number) => number.fmt(formatter),
+            Self::Fault(number) => number.fmt(formatter),
             Self::Action(cause) => cause.fmt(formatter),
         }
     }
 }
 
-impl FromStr for Part {
+impl FromStr for FaultSelector {
     type Err = String;
 
     fn from_str(written: &str) -> Result<Self, String> {
@@ -59,9 +59,9 @@ impl FromStr for Part {
             parsed.map_err(|_| format!("{written:?} is neither FAULT nor FAULT.ACTION"))
         };
         Ok(match written.split_once('.') {
-            None => Self::Strike(number(written)?),
-            Some((strike, action)) => Self::Action(Cause {
-                strike: number(strike)?,
+            None => Self::Fault(number(written)?),
+            Some((fault, action)) => Self::Action(ActionId {
+                fault: number(fault)?,
                 action: number(action)?,
             }),
         })
@@ -73,7 +73,7 @@ impl FromStr for Part {
 pub struct Plan {
     pub seed: u64,
     /// The faults to inject, or `None` for all.
-    pub only: Option<BTreeSet<Part>>,
+    pub only: Option<BTreeSet<FaultSelector>>,
     /// The clients that run, in ascending order.
     pub clients: Vec<usize>,
     /// The duration of the fault phase.
@@ -89,24 +89,25 @@ impl Plan {
             seed,
             only: None,
             clients: (0..CLIENTS).collect(),
-            safety: SAFETY,
+            safety: FAULT_PHASE,
             noise: 0,
         }
     }
 
-    pub(crate) fn has_strike(&self, number: u64) -> bool {
-        let of_it = |part: &Part| match part {
-            Part::Strike(strike) => *strike == number,
-            Part::Action(cause) => cause.strike == number,
+    pub(crate) fn has_fault(&self, number: u64) -> bool {
+        let selects = |part: &FaultSelector| match part {
+            FaultSelector::Fault(fault) => *fault == number,
+            FaultSelector::Action(cause) => cause.fault == number,
         };
         self.only
             .as_ref()
-            .is_none_or(|parts| parts.iter().any(of_it))
+            .is_none_or(|parts| parts.iter().any(selects))
     }
 
-    pub(crate) fn has(&self, cause: Cause) -> bool {
+    pub(crate) fn has(&self, cause: ActionId) -> bool {
         self.only.as_ref().is_none_or(|parts| {
-            parts.contains(&Part::Strike(cause.strike)) || parts.contains(&Part::Action(cause))
+            parts.contains(&FaultSelector::Fault(cause.fault))
+                || parts.contains(&FaultSelector::Action(cause))
         })
     }
 }
@@ -149,14 +150,14 @@ pub fn parse_list<T: FromStr>(written: &str) -> Result<Vec<T>, T::Err> {
 }
 
 /// The default duration of the fault phase.
-pub const SAFETY: Duration = Duration::from_secs(24);
+pub const FAULT_PHASE: Duration = Duration::from_secs(24);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_is_repeated_by_what_it_shows() {
+    fn plan_displays_its_reproduction_arguments() {
         let mut plan = Plan::of(7);
         assert_eq!(plan.to_string(), "--seed 7");
         let parts = ["3", "7.2", "11"].map(|part| part.parse().expect("a part"));
@@ -170,18 +171,18 @@ mod tests {
             parse_list("3,11,7.2").map(BTreeSet::from_iter),
             Ok(parts.into())
         );
-        assert_eq!(parse_list::<Part>("none"), Ok(Vec::new()));
-        assert!(parse_list::<Part>("3,x").is_err());
+        assert_eq!(parse_list::<FaultSelector>("none"), Ok(Vec::new()));
+        assert!(parse_list::<FaultSelector>("3,x").is_err());
     }
 
     #[test]
-    fn a_plan_has_what_it_names() {
+    fn plan_includes_only_selected_faults() {
         let mut plan = Plan::of(7);
-        let cause = |strike, action| Cause { strike, action };
-        assert!(plan.has_strike(5) && plan.has(cause(5, 1)));
-        plan.only = Some([Part::Strike(3), Part::Action(cause(5, 1))].into());
+        let cause = |fault, action| ActionId { fault, action };
+        assert!(plan.has_fault(5) && plan.has(cause(5, 1)));
+        plan.only = Some([FaultSelector::Fault(3), FaultSelector::Action(cause(5, 1))].into());
         assert!(plan.has(cause(3, 0)) && plan.has(cause(3, 9)) && plan.has(cause(5, 1)));
-        assert!(plan.has_strike(5) && !plan.has(cause(5, 0)));
-        assert!(!plan.has_strike(4) && !plan.has(cause(4, 0)));
+        assert!(plan.has_fault(5) && !plan.has(cause(5, 0)));
+        assert!(!plan.has_fault(4) && !plan.has(cause(4, 0)));
     }
 }

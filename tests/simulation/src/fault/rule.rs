@@ -10,28 +10,28 @@ pub(crate) const RULES: [(&str, &[u8], &[u8]); 2] = [
 
 /// The new content of a placement rule.
 #[derive(Clone, Copy, Debug)]
-pub enum Wish {
+pub enum RuleSpec {
     /// Leaders in this zone.
-    Led(usize),
+    LeadersIn(usize),
     /// No replica in this zone.
-    Without(usize),
+    AvoidZone(usize),
     /// One additional learner.
     Learner,
     /// The rule is removed.
-    Nothing,
+    Remove,
 }
 
-impl Wish {
+impl RuleSpec {
     /// Describes the change for a failure report.
-    pub(super) fn words(self, rule: usize, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+    pub(super) fn describe(self, rule: usize, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, start, end) = RULES[rule];
         let (start, end) = (start.escape_ascii(), end.escape_ascii());
         write!(formatter, "rule {name}, \"{start}\" to \"{end}\": ")?;
         match self {
-            Self::Led(zone) => write!(formatter, "leaders in zone {zone}"),
-            Self::Without(zone) => write!(formatter, "no replica in zone {zone}"),
+            Self::LeadersIn(zone) => write!(formatter, "leaders in zone {zone}"),
+            Self::AvoidZone(zone) => write!(formatter, "no replica in zone {zone}"),
             Self::Learner => write!(formatter, "one learner"),
-            Self::Nothing => write!(formatter, "removed"),
+            Self::Remove => write!(formatter, "removed"),
         }
     }
 }

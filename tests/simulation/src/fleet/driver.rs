@@ -67,7 +67,11 @@ impl Driver {
 
     /// Sends a request and returns an immediate response. A deferred response, as some heartbeats
     /// get, is dropped.
-    pub(super) fn ask(&mut self, request: impl Into<PdRequest>, now_ms: u64) -> Option<PdResponse> {
+    pub(super) fn request(
+        &mut self,
+        request: impl Into<PdRequest>,
+        now_ms: u64,
+    ) -> Option<PdResponse> {
         let answers = self.answers.clone();
         answers.lock().clear();
         let slot = answers.clone();
@@ -126,7 +130,7 @@ impl Driver {
 
     pub(super) fn running(&self) -> Vec<&Operator> {
         match self.member.leadership() {
-            Leadership::Leader(office) => office.operators().running().collect(),
+            Leadership::Leader(leadership) => leadership.operators().running().collect(),
             _ => Vec::new(),
         }
     }

@@ -31,12 +31,12 @@ const STEP_MS: u64 = 50;
 const ELECTION_MS: u64 = 2000;
 /// The region heartbeat interval.
 const REPORT_MS: u64 = 60_000;
-const BEAT_MS: u64 = 3000;
+const STORE_HEARTBEAT_MS: u64 = 3000;
 const TICK_MS: u64 = 100;
 /// The minimum interval over which a leader reports load.
 const COUNT_MS: u64 = 5000;
 /// A store's snapshot bandwidth per millisecond.
-const BYTES_A_MS: u64 = 100 * MIB / 1000;
+const BYTES_PER_MS: u64 = 100 * MIB / 1000;
 const MIB: u64 = 1 << 20;
 const ZONES: u64 = 3;
 /// The gets per second of a hot region. One region in [`HOT`] is hot, so hot regions get half of
@@ -50,10 +50,10 @@ const FIRST_REGIONS_MAX: u64 = 4000;
 
 /// A mock store.
 #[derive(Clone, Debug)]
-struct Machine {
+struct MockStore {
     zone: u64,
     capacity: u64,
-    lives: bool,
+    is_alive: bool,
     /// The total size of the store's replicas.
     used: u64,
     copies: u64,
@@ -62,7 +62,7 @@ struct Machine {
 
 /// A mock region.
 #[derive(Clone, Debug)]
-struct Row {
+struct MockRegion {
     region: Region,
     leader: Peer,
     term: u64,
@@ -77,9 +77,9 @@ struct Row {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    Beat(u64),
+    StoreHeartbeat(u64),
     Report(u64),
-    /// A leader executes the operator step at this index of [`Fleet::asked`].
+    /// A leader executes the operator step at this index of [`Fleet::steps`].
     Do(usize),
     /// A snapshot has arrived: region, peer and source store.
     Copied(u64, u64, u64),
@@ -101,16 +101,16 @@ struct Counted {
 pub struct Fleet {
     now_ms: u64,
     pd: Driver,
-    stores: BTreeMap<u64, Machine>,
-    regions: BTreeMap<u64, Row>,
+    stores: BTreeMap<u64, MockStore>,
+    regions: BTreeMap<u64, MockRegion>,
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     sent: u64,
-    asked: Vec<RegionHeartbeatResponse>,
+    steps: Vec<RegionHeartbeatResponse>,
     /// The seed that selects the hot regions, or 0 for no load.
     heat: u64,
     counted: Counted,
     /// The first invariant violation.
-    wrong: Option<String>,
+    violation: Option<String>,
 }
 
 /// The result of a scenario.
@@ -138,7 +138,7 @@ pub struct Report {
     /// Regions with the wrong number of replicas, or avoidably two in one zone.
     pub faults: usize,
     /// The first invariant violation.
-    pub wrong: Option<String>,
+    pub violation: Option<String>,
 }
 
 impl fmt::Display for Report {
@@ -163,7 +163,7 @@ impl fmt::Display for Report {
         if let Some(load) = self.load {
             write!(f, ", load {}", percent(load))?;
         }
-        self.wrong
+        self.violation
             .as_ref()
             .map_or(Ok(()), |wrong| write!(f, "; VIOLATION: {wrong}"))
     }
@@ -184,7 +184,7 @@ fn header(cluster_id: u64) -> Option<RequestHeader> {
     })
 }
 
-fn border(number: u64, count: u64) -> bytes::Bytes {
+fn boundary(number: u64, count: u64) -> bytes::Bytes {
     match number {
         0 => bytes::Bytes::new(),
         number if number == count => bytes::Bytes::new(),
@@ -211,7 +211,7 @@ impl Fleet {
             1
         };
         let count = regions.div_ceil(parts) * parts;
-        let first = (1..count / parts).map(|number| border(number * parts, count));
+        let first = (1..count / parts).map(|number| boundary(number * parts, count));
         config.bootstrap.borders = first.collect();
         config.schedule.store_dead_time = Duration::from_secs(60);
         let mut fleet = Self {
@@ -221,10 +221,10 @@ impl Fleet {
             regions: BTreeMap::new(),
             events: BinaryHeap::new(),
             sent: 0,
-            asked: Vec::new(),
+            steps: Vec::new(),
             heat: 0,
             counted: Counted::default(),
-            wrong: None,
+            violation: None,
         };
         while fleet.cluster_id() == 0 || !fleet.pd.member().is_leader() {
             fleet.now_ms += TICK_MS;
@@ -255,7 +255,7 @@ impl Fleet {
                 header: header(self.cluster_id()),
                 count: count as u32,
             };
-            if let Some(PdResponse::AllocId(ids)) = self.pd.ask(request, self.now_ms) {
+            if let Some(PdResponse::AllocId(ids)) = self.pd.request(request, self.now_ms) {
                 return ids.id;
             }
             self.pass(TICK_MS);
@@ -279,17 +279,17 @@ impl Fleet {
             header: header(self.cluster_id()),
             store: Some(store),
         };
-        self.pd.ask(request, self.now_ms);
-        let machine = Machine {
+        self.pd.request(request, self.now_ms);
+        let machine = MockStore {
             zone,
             capacity,
-            lives: true,
+            is_alive: true,
             used: 0,
             copies: 0,
             started: (self.now_ms / 1000) as u32,
         };
         self.stores.insert(id, machine);
-        self.after(0, Event::Beat(id));
+        self.after(0, Event::StoreHeartbeat(id));
         id
     }
 
@@ -324,10 +324,10 @@ impl Fleet {
                 let mut region = old.clone();
                 if !is_last {
                     (region.id, next) = (next, next + 1);
-                    region.end_key = border(begin + part + 1, u64::MAX);
+                    region.end_key = boundary(begin + part + 1, u64::MAX);
                 }
                 if part > 0 {
-                    region.start_key = border(begin + part, u64::MAX);
+                    region.start_key = boundary(begin + part, u64::MAX);
                 }
                 region.region_epoch = Some(RegionEpoch {
                     conf_ver: 10,
@@ -352,7 +352,7 @@ impl Fleet {
                     header: header(self.cluster_id()),
                     regions: new.clone(),
                 };
-                self.pd.ask(request, self.now_ms);
+                self.pd.request(request, self.now_ms);
             }
             for region in new {
                 self.add(region);
@@ -368,7 +368,7 @@ impl Fleet {
                 store.used += bytes;
             }
         }
-        let row = Row {
+        let row = MockRegion {
             leader: region.peers[(mix(id) >> 32) as usize % region.peers.len()],
             region,
             term: 6,
@@ -390,37 +390,37 @@ impl Fleet {
                 && *due <= self.now_ms
             {
                 if let Some(Reverse((_, _, event))) = self.events.pop() {
-                    self.happen(event);
+                    self.handle(event);
                 }
             }
             self.pd.tick(self.now_ms);
             for asked in self.pd.pushes() {
-                self.is_asked(asked);
+                self.schedule_step(asked);
             }
         }
-        if self.wrong.is_none() {
-            self.wrong = self.pd.member().miscounted();
+        if self.violation.is_none() {
+            self.violation = self.pd.member().miscounted();
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle(&mut self, event: Event) {
         match event {
-            Event::Beat(store) => self.beat(store),
+            Event::StoreHeartbeat(store) => self.store_heartbeat(store),
             Event::Report(region) => {
                 self.after(REPORT_MS, Event::Report(region));
                 self.report(region);
             }
             Event::Do(at) => {
-                let asked = std::mem::take(&mut self.asked[at]);
-                self.carry_out(&asked);
+                let asked = std::mem::take(&mut self.steps[at]);
+                self.execute_step(&asked);
             }
             Event::Copied(region, peer, from) => self.copied(region, peer, from),
             Event::Elect(region) => self.elect(region),
         }
     }
 
-    fn beat(&mut self, id: u64) {
-        let Some(store) = self.stores.get(&id).filter(|store| store.lives) else {
+    fn store_heartbeat(&mut self, id: u64) {
+        let Some(store) = self.stores.get(&id).filter(|store| store.is_alive) else {
             return;
         };
         let stats = StoreStats {
@@ -436,12 +436,12 @@ impl Fleet {
             stats: Some(stats),
             store_report: None,
         };
-        self.pd.ask(request, self.now_ms);
-        self.after(BEAT_MS, Event::Beat(id));
+        self.pd.request(request, self.now_ms);
+        self.after(STORE_HEARTBEAT_MS, Event::StoreHeartbeat(id));
     }
 
-    fn lives(&self, store: u64) -> bool {
-        self.stores.get(&store).is_some_and(|store| store.lives)
+    fn is_alive(&self, store: u64) -> bool {
+        self.stores.get(&store).is_some_and(|store| store.is_alive)
     }
 
     /// Returns a region's gets per second.
@@ -475,12 +475,12 @@ impl Fleet {
         let Some(row) = self
             .regions
             .get(&id)
-            .filter(|row| self.lives(row.leader.store_id))
+            .filter(|row| self.is_alive(row.leader.store_id))
         else {
             return;
         };
         let peers = row.region.peers.iter();
-        let silent = peers.clone().filter(|peer| !self.lives(peer.store_id));
+        let silent = peers.clone().filter(|peer| !self.is_alive(peer.store_id));
         let silent = silent.map(|peer| PeerStats {
             peer: Some(*peer),
             down_seconds: 5,
@@ -502,25 +502,26 @@ impl Fleet {
         if let Some((counts, since)) = counts {
             counts.tell(&mut request, since, self.now_ms);
         }
-        if let Some(PdResponse::RegionHeartbeat(asked)) = self.pd.ask(request, self.now_ms) {
-            self.is_asked(asked);
+        if let Some(PdResponse::RegionHeartbeat(asked)) = self.pd.request(request, self.now_ms) {
+            self.schedule_step(asked);
         }
     }
 
-    fn is_asked(&mut self, asked: RegionHeartbeatResponse) {
+    fn schedule_step(&mut self, asked: RegionHeartbeatResponse) {
         if asked.region_id != 0 {
-            self.asked.push(asked);
-            self.after(STEP_MS, Event::Do(self.asked.len() - 1));
+            self.steps.push(asked);
+            self.after(STEP_MS, Event::Do(self.steps.len() - 1));
         }
     }
 
-    fn carry_out(&mut self, asked: &RegionHeartbeatResponse) {
+    fn execute_step(&mut self, asked: &RegionHeartbeatResponse) {
         let id = asked.region_id;
-        let heir = asked
+        let successor = asked
             .transfer_leader
             .as_ref()
             .and_then(|transfer| transfer.peer);
-        let heir_lives = heir.is_some_and(|heir| self.lives(heir.store_id));
+        let successor_is_alive =
+            successor.is_some_and(|successor| self.is_alive(successor.store_id));
         let Some(row) = self.regions.get_mut(&id) else {
             return;
         };
@@ -537,16 +538,18 @@ impl Fleet {
             .as_ref()
             .and_then(|transfer| transfer.peer)
         {
-            let heir = row
+            let successor = row
                 .region
                 .peers
                 .iter()
                 .find(|peer| peer.id == to.id)
                 .copied();
-            let Some(heir) = heir.filter(|heir| heir_lives && !row.empty.contains(&heir.id)) else {
+            let Some(successor) = successor
+                .filter(|successor| successor_is_alive && !row.empty.contains(&successor.id))
+            else {
                 return;
             };
-            (row.leader, row.term, row.counted_ms) = (heir, row.term + 1, self.now_ms);
+            (row.leader, row.term, row.counted_ms) = (successor, row.term + 1, self.now_ms);
             self.counted.transfers += 1;
             self.counted.last_ms = self.now_ms;
         }
@@ -617,7 +620,7 @@ impl Fleet {
         if let Some(store) = self.stores.get_mut(&new.store_id) {
             store.used += bytes;
         }
-        self.after(bytes * most / BYTES_A_MS, Event::Copied(id, new.id, from));
+        self.after(bytes * most / BYTES_PER_MS, Event::Copied(id, new.id, from));
     }
 
     fn copied(&mut self, id: u64, peer: u64, from: u64) {
@@ -643,7 +646,7 @@ impl Fleet {
         let lives: BTreeSet<u64> = self
             .stores
             .iter()
-            .filter(|(_, store)| store.lives)
+            .filter(|(_, store)| store.is_alive)
             .map(|(id, _)| *id)
             .collect();
         let Some(row) = self.regions.get_mut(&id) else {
@@ -669,7 +672,7 @@ impl Fleet {
     /// Kills a store and schedules elections for the regions that it leads.
     fn kill(&mut self, id: u64) {
         if let Some(store) = self.stores.get_mut(&id) {
-            store.lives = false;
+            store.is_alive = false;
         }
         let rows = self.regions.values();
         let led: Vec<u64> = rows
@@ -683,15 +686,15 @@ impl Fleet {
 
     fn revive(&mut self, id: u64) {
         if let Some(store) = self.stores.get_mut(&id) {
-            (store.lives, store.started) = (true, (self.now_ms / 1000) as u32);
+            (store.is_alive, store.started) = (true, (self.now_ms / 1000) as u32);
         }
-        self.after(0, Event::Beat(id));
+        self.after(0, Event::StoreHeartbeat(id));
     }
 
     fn remove(&mut self, id: u64) {
         let order = Order::Store(StoreId(id), StoreOrder::Remove);
         if let Err(refusal) = self.pd.order(order, self.now_ms) {
-            self.wrong
+            self.violation
                 .get_or_insert(format!("removing store {id} failed: {refusal}"));
         }
     }

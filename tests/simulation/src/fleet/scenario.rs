@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::metapb::PeerRole;
 
 /// A fleet has settled when no operator has run for this long.
-const REST_MS: u64 = 70_000;
+const STABLE_MS: u64 = 70_000;
 const AFTER_MS: u64 = 300_000;
 /// The time after which other regions become hot.
 const HEAT_MS: u64 = 600_000;
@@ -28,7 +28,7 @@ pub enum Scenario {
     /// A store fails and returns every 40 s for ten minutes.
     Flap,
     /// Stores join, and PD restarts during the rebalancing.
-    Office,
+    PdRestart,
     /// One region in a hundred gets half of the load, and the hot set changes after ten minutes.
     Hot,
 }
@@ -41,7 +41,7 @@ impl Scenario {
         Self::Zone,
         Self::Skew,
         Self::Flap,
-        Self::Office,
+        Self::PdRestart,
         Self::Hot,
     ];
 
@@ -54,7 +54,7 @@ impl Scenario {
             Self::Zone => "zone",
             Self::Skew => "skew",
             Self::Flap => "flap",
-            Self::Office => "office",
+            Self::PdRestart => "office",
             Self::Hot => "hot",
         }
     }
@@ -67,13 +67,13 @@ impl Scenario {
     pub fn run(self, stores: u64, regions: u64) -> Report {
         let mut fleet = Fleet::new(stores, regions);
         // The initial placement is not perfectly balanced.
-        fleet.rest();
-        let begun = fleet.now_ms;
+        fleet.run_until_stable();
+        let started = fleet.now_ms;
         fleet.counted = Counted::default();
         let ids: Vec<u64> = fleet.stores.keys().copied().collect();
         let joining = (stores / 8).max(1);
         match self {
-            Self::Join | Self::Office => {
+            Self::Join | Self::PdRestart => {
                 for number in 0..joining {
                     fleet.join(number % ZONES, 4 << 40);
                 }
@@ -109,19 +109,19 @@ impl Scenario {
                 fleet.heat = 2;
             }
         }
-        let least = fleet.least();
-        if self == Self::Office {
+        let least = fleet.minimum_bytes();
+        if self == Self::PdRestart {
             fleet.pass(20_000);
             fleet.pd.restart(fleet.now_ms);
         }
-        fleet.rest();
+        fleet.run_until_stable();
         let counted = fleet.counted;
         fleet.pass(AFTER_MS);
         let after =
             fleet.counted.copies + fleet.counted.transfers - counted.copies - counted.transfers;
         Report {
             name: self.name().into(),
-            seconds: counted.last_ms.saturating_sub(begun) as f64 / 1000.0,
+            seconds: counted.last_ms.saturating_sub(started) as f64 / 1000.0,
             copies: counted.copies,
             surplus: if counted.copies > 0 {
                 counted.bytes as f64 / least.max(1.0)
@@ -134,32 +134,32 @@ impl Scenario {
             data: fleet.deviation(|row| row.bytes as f64, true),
             leaders: fleet.deviation(|_| 1.0, false),
             load: (fleet.heat > 0).then(|| {
-                let gets = |row: &super::Row| fleet.gets(row.region.id) as f64;
+                let gets = |row: &super::MockRegion| fleet.gets(row.region.id) as f64;
                 fleet.deviation(gets, false)
             }),
             faults: fleet.faults(),
-            wrong: fleet.wrong,
+            violation: fleet.violation,
         }
     }
 }
 
 impl Fleet {
     /// Runs until PD stops scheduling.
-    fn rest(&mut self) {
-        let begun = self.now_ms;
+    fn run_until_stable(&mut self) {
+        let started = self.now_ms;
         let mut quiet_since = self.now_ms;
-        while self.now_ms - quiet_since < REST_MS {
+        while self.now_ms - quiet_since < STABLE_MS {
             self.pass(1000);
             if !self.pd.running().is_empty() || self.counted.last_ms > quiet_since {
                 quiet_since = self.now_ms;
             }
-            if self.now_ms - begun > END_MS {
+            if self.now_ms - started > END_MS {
                 let running = self.pd.running();
                 let running = running
                     .first()
                     .map(|one| (one.region.0, &one.reason, one.step()));
                 let wrong = format!("scheduling does not settle: {running:?}");
-                self.wrong.get_or_insert(wrong);
+                self.violation.get_or_insert(wrong);
                 return;
             }
         }
@@ -175,7 +175,7 @@ impl Fleet {
         let sharing = self
             .stores
             .iter()
-            .filter(|(id, store)| store.lives && stays(id));
+            .filter(|(id, store)| store.is_alive && stays(id));
         sharing
             .map(|(id, store)| (*id, (store.zone, store.capacity as f64)))
             .collect()
@@ -204,7 +204,7 @@ impl Fleet {
     }
 
     /// Returns the minimum bytes that must be copied to balance the fleet.
-    fn least(&self) -> f64 {
+    fn minimum_bytes(&self) -> f64 {
         let used = self
             .stores
             .iter()
@@ -218,7 +218,7 @@ impl Fleet {
     }
 
     /// Returns the lowest and highest relative deviation of a store from its share.
-    fn deviation(&self, mass: impl Fn(&super::Row) -> f64, data: bool) -> (f64, f64) {
+    fn deviation(&self, mass: impl Fn(&super::MockRegion) -> f64, data: bool) -> (f64, f64) {
         let mut has: BTreeMap<u64, f64> = self.sharing().keys().map(|id| (*id, 0.0)).collect();
         for row in self.regions.values() {
             let peers = row.region.peers.iter();
@@ -239,7 +239,7 @@ impl Fleet {
     fn faults(&self) -> usize {
         let sharing = self.sharing();
         let zones: BTreeSet<u64> = sharing.values().map(|(zone, _)| *zone).collect();
-        let bad = |row: &&super::Row| {
+        let bad = |row: &&super::MockRegion| {
             let peers = row.region.peers.iter();
             let voters: Vec<_> = peers
                 .filter(|peer| peer.role() == PeerRole::Voter)

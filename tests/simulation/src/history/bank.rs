@@ -1,15 +1,15 @@
 //! The records of the bank workload.
 
 /// The initial balance of an account.
-pub const FIRST: i64 = 100;
+pub const INITIAL_BALANCE: i64 = 100;
 
 /// The outcome of a transaction, as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum TxnOutcome {
     /// Committed at this timestamp.
     Committed(u64),
     /// The transaction had no effect.
-    Nothing,
+    Aborted,
     Unknown,
 }
 
@@ -18,7 +18,7 @@ pub enum End {
 pub struct Balance {
     pub amount: i64,
     /// The index of the writing transaction, or `None` for the initial balance.
-    pub by: Option<usize>,
+    pub writer: Option<usize>,
     /// The number of writes up to and including this version.
     pub times: u64,
 }
@@ -29,12 +29,12 @@ pub struct Transaction {
     /// The transaction's `start_ts`.
     pub start: u64,
     /// The highest `commit_ts` that was acknowledged to any client before the transaction began.
-    pub told: u64,
+    pub acknowledged_ts: u64,
     /// The accounts read, with the versions found.
     pub reads: Vec<(usize, Balance)>,
     /// The accounts written.
     pub writes: Vec<usize>,
-    pub end: End,
+    pub end: TxnOutcome,
 }
 
 /// The history of the bank workload.
@@ -43,13 +43,13 @@ pub struct Bank {
     /// The transactions, indexed by their number.
     pub transactions: Vec<Transaction>,
     /// The highest `commit_ts` acknowledged to any client.
-    pub told: u64,
+    pub acknowledged_ts: u64,
 }
 
 impl Bank {
     /// Counts the transactions that are known to have committed.
     pub fn committed(&self) -> usize {
-        let happened = |one: &&Transaction| matches!(one.end, End::Committed(_));
+        let happened = |one: &&Transaction| matches!(one.end, TxnOutcome::Committed(_));
         self.transactions.iter().filter(happened).count()
     }
 }

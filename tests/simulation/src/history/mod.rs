@@ -50,7 +50,7 @@ pub struct Operation {
     pub key: Key,
     pub kind: Kind,
     /// The invocation time in nanoseconds.
-    pub begun: u64,
+    pub started: u64,
     /// The response time in nanoseconds, or `u64::MAX` if the outcome is unknown.
     pub ended: u64,
     pub outcome: Outcome,
@@ -77,8 +77,8 @@ impl fmt::Display for Operation {
         }?;
         match &self.outcome {
             Outcome::Unknown => {
-                let begun = seconds(self.begun);
-                return write!(formatter, ": called at {begun:.6} s, outcome unknown");
+                let started = seconds(self.started);
+                return write!(formatter, ": called at {started:.6} s, outcome unknown");
             }
             Outcome::Done => write!(formatter, ": done"),
             Outcome::Value(found) => write!(formatter, ": {}", maybe(found)),
@@ -87,8 +87,8 @@ impl fmt::Display for Operation {
             Outcome::Swapped(true, _) => write!(formatter, ": done"),
             Outcome::Swapped(false, found) => write!(formatter, ": no, found {}", maybe(found)),
         }?;
-        let (begun, ended) = (seconds(self.begun), seconds(self.ended));
-        write!(formatter, " (from {begun:.6} to {ended:.6} s)")
+        let (started, ended) = (seconds(self.started), seconds(self.ended));
+        write!(formatter, " (from {started:.6} to {ended:.6} s)")
     }
 }
 
@@ -110,7 +110,7 @@ pub struct History {
     /// The counter workload's outcomes.
     pub counts: Counts,
     /// The unique-insert workload's attempts.
-    pub seats: Vec<Attempt>,
+    pub inserts: Vec<Attempt>,
     highest: u64,
     seen: BTreeSet<u64>,
     next_value: u64,

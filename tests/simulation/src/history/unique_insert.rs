@@ -2,13 +2,13 @@
 
 /// The outcome of an attempt, as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum TxnOutcome {
     /// Committed at this timestamp.
     Committed(u64),
     /// The key already existed.
-    Taken,
+    AlreadyExists,
     /// The transaction had no effect.
-    Nothing,
+    Aborted,
     Unknown,
 }
 
@@ -18,6 +18,6 @@ pub struct Attempt {
     /// The transaction's `start_ts`.
     pub start: u64,
     /// True for an insert, false for a delete.
-    pub takes: bool,
-    pub end: End,
+    pub is_insert: bool,
+    pub end: TxnOutcome,
 }

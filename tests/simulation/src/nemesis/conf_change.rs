@@ -5,7 +5,7 @@
 //! cost the quorum.
 
 use crate::event::StoreEvent;
-use crate::fault::{Action, Change};
+use crate::fault::{Action, PeerChange};
 use crate::machine::Machine;
 use crate::store::schedule;
 use crate::world::World;
@@ -21,22 +21,27 @@ const VOTERS_MIN: usize = 3;
 impl World {
     /// Moves a replica step by step, sometimes skipping steps or adding a leader transfer or power
     /// loss.
-    pub(super) fn strike_members(&mut self) {
+    pub(super) fn inject_conf_changes(&mut self) {
         let regions = self.regions();
         if regions.is_empty() {
             return;
         }
         let region = regions[self.below(regions.len() as u64) as usize];
         let mut at = Duration::ZERO;
-        let second = [Change::Promote, Change::Exchange][self.below(2) as usize];
-        for change in [Change::Learn, second, Change::Drop, Change::Remove] {
+        let second = [PeerChange::Promote, PeerChange::Exchange][self.below(2) as usize];
+        for change in [
+            PeerChange::AddLearner,
+            second,
+            PeerChange::RemoveLearner,
+            PeerChange::RemoveVoter,
+        ] {
             if self.chance(150) {
                 let stores = self.stores.len() as u64;
                 let to = self.below(stores) as usize;
                 self.later(at, Action::Transfer(region, to));
             }
             if !self.chance(150) {
-                self.later(at, Action::Members(region, change));
+                self.later(at, Action::ConfChange(region, change));
             }
             at += match self.chance(300) {
                 true => self.millis(1, 30),
@@ -44,31 +49,31 @@ impl World {
             };
         }
         if self.chance(300) {
-            self.later(at, Action::Members(region, Change::Leave));
+            self.later(at, Action::ConfChange(region, PeerChange::LeaveJoint));
         }
         if self.chance(300) {
-            let (store, dark) = (self.any_server(), self.millis(10, 400));
+            let (store, downtime) = (self.any_server(), self.millis(10, 400));
             let when = self.millis(0, at.as_millis() as u64 + 1);
-            self.later(when, Action::PowerLoss(store, dark));
+            self.later(when, Action::PowerLoss(store, downtime));
         }
     }
 
-    pub(super) fn shorten_logs(&mut self) {
+    pub(super) fn compact_logs(&mut self) {
         for store in 0..self.stores.len() {
             let machine = Machine::Store(store);
             let mut scheduler = self.scheduler.lock();
-            let life = scheduler.life(machine);
+            let boot_id = scheduler.boot_id(machine);
             schedule(
                 &mut scheduler,
                 machine,
-                life,
+                boot_id,
                 Duration::ZERO,
-                StoreEvent::ShortenLogs,
+                StoreEvent::CompactLogs,
             );
         }
     }
 
-    pub(super) fn change_members(&mut self, region: u64, change: Change) {
+    pub(super) fn change_members(&mut self, region: u64, change: PeerChange) {
         if self.is_replacing() {
             return;
         }
@@ -84,19 +89,19 @@ impl World {
         };
         let machine = Machine::Store(store);
         let mut scheduler = self.scheduler.lock();
-        let life = scheduler.life(machine);
+        let boot_id = scheduler.boot_id(machine);
         let event = StoreEvent::ChangePeers(region, Box::new(task));
-        schedule(&mut scheduler, machine, life, Duration::ZERO, event);
+        schedule(&mut scheduler, machine, boot_id, Duration::ZERO, event);
     }
 
     /// Returns the leader's store, its region descriptor and its peer id.
     fn led(&self, region: u64) -> Option<(usize, Region, u64)> {
         let store = self.leader(region)?;
-        let view = self.stores[store].runs()?.directory.get(RegionId(region))?;
+        let view = self.stores[store].runs()?.registry.get(RegionId(region))?;
         Some((store, view.region().clone(), view.peer().id))
     }
 
-    fn changes(&self, region: &Region, leader: u64, change: Change) -> Option<Vec<ChangePeer>> {
+    fn changes(&self, region: &Region, leader: u64, change: PeerChange) -> Option<Vec<ChangePeer>> {
         let of_role = |role: PeerRole| {
             let peers = region.peers.iter();
             let fits = peers.filter(|peer| peer.role() == role && peer.id != leader);
@@ -111,16 +116,16 @@ impl World {
         };
         use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
         Some(match change {
-            Change::Learn => vec![one(AddLearnerNode, self.new_peer(region)?)],
-            Change::Promote => vec![one(AddNode, of_role(PeerRole::Learner)?)],
-            Change::Exchange => vec![
+            PeerChange::AddLearner => vec![one(AddLearnerNode, self.new_peer(region)?)],
+            PeerChange::Promote => vec![one(AddNode, of_role(PeerRole::Learner)?)],
+            PeerChange::Exchange => vec![
                 one(AddNode, of_role(PeerRole::Learner)?),
                 one(AddLearnerNode, of_role(PeerRole::Voter)?),
             ],
-            Change::Drop => vec![one(RemoveNode, of_role(PeerRole::Learner)?)],
-            Change::Remove if voters <= VOTERS_MIN => return None,
-            Change::Remove => vec![one(RemoveNode, of_role(PeerRole::Voter)?)],
-            Change::Leave => Vec::new(),
+            PeerChange::RemoveLearner => vec![one(RemoveNode, of_role(PeerRole::Learner)?)],
+            PeerChange::RemoveVoter if voters <= VOTERS_MIN => return None,
+            PeerChange::RemoveVoter => vec![one(RemoveNode, of_role(PeerRole::Voter)?)],
+            PeerChange::LeaveJoint => Vec::new(),
         })
     }
 
@@ -137,7 +142,7 @@ impl World {
         if free.is_empty() {
             return None;
         }
-        let store_id = scheduler.dice.pick(&free);
+        let store_id = scheduler.fault_rng.pick(&free);
         Some(Peer {
             store_id,
             ..Peer::default()

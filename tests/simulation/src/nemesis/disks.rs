@@ -13,7 +13,7 @@
 //! all stores are running, that the quorum is caught up, and that no membership change is in
 //! progress.
 
-use crate::fault::{Action, Stretch};
+use crate::fault::{Action, FileRange};
 use crate::machine::Machine;
 use crate::store::StoreHost;
 use crate::world::World;
@@ -36,9 +36,9 @@ const KEYS: [&str; 12] = [
 /// The raw key prefix of keyspace DEFAULT.
 const PREFIX: &str = "r\0\0\0";
 /// The retry interval for removing a store.
-const ORDER_AGAIN: Duration = Duration::from_secs(1);
+const ADMIN_RETRY: Duration = Duration::from_secs(1);
 
-impl Stretch {
+impl FileRange {
     fn file(self, name: String) -> DamagedFile {
         let stored = |key: &str| match self.v2 {
             true => codec::encode(format!("{PREFIX}{key}").as_bytes()),
@@ -55,14 +55,14 @@ impl Stretch {
 
 impl World {
     /// Corrupts one to three files on one store, sometimes with a power loss of any server.
-    pub(super) fn strike_damage(&mut self) {
+    pub(super) fn inject_corruption(&mut self) {
         let store = self.below(self.stores.len() as u64) as usize;
         let mut at = Duration::ZERO;
         for _ in 0..=self.below(3) {
-            let stretch = self.any_stretch();
-            self.later(at, Action::Damage(store, stretch));
+            let file_range = self.any_file_range();
+            self.later(at, Action::Corrupt(store, file_range));
             let merged = at + self.millis(500, 12_000);
-            self.later(merged, Action::MergeTables(store));
+            self.later(merged, Action::CompactData(store));
             at += self.millis(0, 2500);
         }
         if self.chance(400) {
@@ -70,12 +70,12 @@ impl World {
                 0 => Machine::Store(store),
                 _ => self.any_server(),
             };
-            let (when, dark) = (self.millis(0, 4000), self.millis(10, 600));
-            self.later(when, Action::PowerLoss(machine, dark));
+            let (when, downtime) = (self.millis(0, 4000), self.millis(10, 600));
+            self.later(when, Action::PowerLoss(machine, downtime));
         }
     }
 
-    fn any_stretch(&self) -> Stretch {
+    fn any_file_range(&self) -> FileRange {
         let keys = KEYS.len() as u64;
         let (one, length) = match self.below(10) {
             // A single key, or two adjacent ones.
@@ -84,25 +84,26 @@ impl World {
             _ => (0, keys),
         };
         let last = (one + length).min(keys - 1);
-        Stretch {
+        FileRange {
             v2: self.chance(400),
             first: KEYS[one as usize],
             last: KEYS[last as usize],
         }
     }
 
-    pub(super) fn strike_lost_disk(&mut self) {
+    pub(super) fn inject_disk_loss(&mut self) {
         let store = self.below(self.stores.len() as u64) as usize;
         let down = self.millis(50, 3000);
         self.at_once(Action::LoseDisks(store, down));
     }
 
-    pub(super) fn damage(&mut self, store: usize, stretch: Stretch) {
-        if self.rots_beside(Some(store)) || self.is_replacing() || !self.can_spare(store) {
+    pub(super) fn corrupt(&mut self, store: usize, file_range: FileRange) {
+        if self.has_corruption_except(Some(store)) || self.is_replacing() || !self.can_spare(store)
+        {
             return;
         }
         let number = self.scheduler.lock().id();
-        let file = stretch.file(format!("{number:06}.sst"));
+        let file = file_range.file(format!("{number:06}.sst"));
         self.stores[store].kv.rot(file);
     }
 
@@ -130,7 +131,7 @@ impl World {
             return false;
         };
         let peers = running.workers.iter().flat_map(|one| one.worker.peers());
-        peers.chain(self.uncut(store)).all(|peer| {
+        peers.chain(self.unapplied_splits(store)).all(|peer| {
             let members = peer.view().region().peers.iter();
             let voters: Vec<_> = members
                 .filter(|member| member.role() != PeerRole::Learner)
@@ -141,14 +142,14 @@ impl World {
     }
 
     /// Returns whether any store other than `store` has corrupt data.
-    pub(super) fn rots_beside(&self, store: Option<usize>) -> bool {
+    pub(super) fn has_corruption_except(&self, store: Option<usize>) -> bool {
         let mut others = self.stores.iter().filter(|host| Some(host.number) != store);
         others.any(|host| !host.kv.rotten().is_empty())
     }
 
     /// Lets a compaction find latent corruption, which stops the engine and restarts the process.
-    pub(super) fn merge_tables(&mut self, store: usize) {
-        if self.now() < self.strikes_until && self.stores[store].kv.meet_damage() {
+    pub(super) fn compact_data(&mut self, store: usize) {
+        if self.now() < self.faults_until && self.stores[store].kv.meet_damage() {
             let soon = Duration::from_millis(200);
             self.take_down(Machine::Store(store), false, soon);
         }
@@ -157,24 +158,24 @@ impl World {
     /// Returns whether a store that lost its disks is still being replaced.
     pub fn is_replacing(&self) -> bool {
         let lost: Vec<u64> = self.scheduler.lock().lost_stores.iter().copied().collect();
-        lost.into_iter().any(|id| !self.is_buried(id))
+        lost.into_iter().any(|id| !self.is_tombstone(id))
     }
 
     /// Returns whether at least one PD member is running, and all running members have the store as
     /// a tombstone.
-    pub fn is_buried(&self, store: u64) -> bool {
+    pub fn is_tombstone(&self, store: u64) -> bool {
         let running = self.pds.iter().filter_map(|host| host.process.as_ref());
         let states = running.map(|process| {
             let stores = process.member.cluster().stores();
             stores.get(&StoreId(store)).map(|store| store.state())
         });
         let states: Vec<_> = states.collect();
-        let buried = |state: &Option<StoreState>| *state == Some(StoreState::Tombstone);
-        !states.is_empty() && states.iter().all(buried)
+        let is_tombstone = |state: &Option<StoreState>| *state == Some(StoreState::Tombstone);
+        !states.is_empty() && states.iter().all(is_tombstone)
     }
 
     pub(super) fn lose_disks(&mut self, store: usize, down: Duration) {
-        if !self.can_bear(store) {
+        if !self.can_lose_disks(store) {
             return;
         }
         let record = records::store_record(&self.stores[store].kv);
@@ -196,22 +197,22 @@ impl World {
     }
 
     /// Returns whether the store's disks can be lost without losing data.
-    fn can_bear(&self, store: usize) -> bool {
+    fn can_lose_disks(&self, store: usize) -> bool {
         let down = self.stores.iter().any(|host| host.runs().is_none());
-        if down || self.rots_beside(None) || self.is_replacing() {
+        if down || self.has_corruption_except(None) || self.is_replacing() {
             return false;
         }
         let Some(running) = self.stores[store].runs() else {
             return false;
         };
         let peers = running.workers.iter().flat_map(|one| one.worker.peers());
-        let mut peers = peers.chain(self.uncut(store));
+        let mut peers = peers.chain(self.unapplied_splits(store));
         peers.all(|peer| self.has_majority_without(peer.id(), store))
     }
 
     /// Returns other stores' replicas of regions that list this store as a member, but whose split
     /// it has not applied.
-    fn uncut(&self, store: usize) -> impl Iterator<Item = &peer::Peer> {
+    fn unapplied_splits(&self, store: usize) -> impl Iterator<Item = &peer::Peer> {
         let here = self.stores[store].runs();
         let counts = move |peer: &&peer::Peer| {
             let mut members = peer.view().region().peers.iter();
@@ -272,6 +273,6 @@ impl World {
             let order = Order::Store(StoreId(store), StoreOrder::Remove);
             self.pds[leader].order(&self.scheduler, order);
         }
-        self.follow(ORDER_AGAIN, Action::RemoveStore(store));
+        self.follow(ADMIN_RETRY, Action::RemoveStore(store));
     }
 }

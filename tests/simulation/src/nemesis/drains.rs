@@ -9,7 +9,7 @@ use yadkv_storage_core::region::records;
 
 impl World {
     /// Drains a store, and usually returns it to service soon afterwards.
-    pub(super) fn strike_drain(&mut self) {
+    pub(super) fn inject_drain(&mut self) {
         let store = self.below(self.stores.len() as u64) as usize;
         self.at_once(Action::Drain(store, true));
         if self.chance(600) {

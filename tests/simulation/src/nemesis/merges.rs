@@ -4,11 +4,11 @@
 //! Only boundaries that the simulation splits at are merged away. Keyspace boundaries stay, as PD
 //! would ensure.
 
-use super::BORDERS;
+use super::SPLIT_KEYS;
 use crate::event::StoreEvent;
 use crate::fault::Action;
-use crate::fault::Change;
-use crate::fault::Deed;
+use crate::fault::DirectOperation;
+use crate::fault::PeerChange;
 use crate::machine::Machine;
 use crate::store::schedule;
 use crate::workload::self_conflict;
@@ -20,39 +20,39 @@ use yadkv_storage_core::raftstore::message::MergeTask;
 
 impl World {
     /// Runs one to four merges, each possibly after a split and with a concurrent fault.
-    pub(super) fn strike_merge(&mut self) {
+    pub(super) fn inject_merge(&mut self) {
         let mut at = Duration::ZERO;
         for _ in 0..=self.below(4) {
-            let border = self.any_border();
+            let boundary = self.any_split_key();
             if self.chance(500) {
-                self.later(at, Action::Split(border));
+                self.later(at, Action::Split(boundary));
                 at += self.millis(20, 900);
             }
             let left = self.chance(500);
-            self.later(at, Action::Merge(border, left));
+            self.later(at, Action::Merge(boundary, left));
             let soon = at + self.millis(0, 12);
-            self.disturb_merge((border, left), at, soon);
+            self.disturb_merge((boundary, left), at, soon);
             at += self.millis(0, 800);
         }
         if self.chance(300) {
             let at = at + self.millis(0, 2000);
-            self.later(at, Action::ShortenLogs);
+            self.later(at, Action::CompactLogs);
         }
     }
 
     /// Usually injects a fault at about the time of a merge.
     fn disturb_merge(
         &mut self,
-        (border, left): (&'static [u8], bool),
+        (boundary, left): (&'static [u8], bool),
         at: Duration,
         soon: Duration,
     ) {
-        let sides = self.sides(border, left);
+        let sides = self.sides(boundary, left);
         let (source, target) = sides.map_or((0, 0), |(source, target)| (source.id, target.id));
         match self.below(24) {
             // A change to the target makes the merge fail.
-            0 => self.later(soon, Action::Split(self.any_border())),
-            1..=3 => self.later(soon, Action::Members(target, Change::Learn)),
+            0 => self.later(soon, Action::Split(self.any_split_key())),
+            1..=3 => self.later(soon, Action::ConfChange(target, PeerChange::AddLearner)),
             4 => {
                 let stores = self.stores.len() as u64;
                 let to = self.below(stores) as usize;
@@ -62,12 +62,12 @@ impl World {
             // A store with the source's log loses its applied state, and restarts after the source
             // is gone.
             5 | 15 | 16 => {
-                let ([store, ..], dark) = (self.three(), self.millis(50, 2000));
+                let ([store, ..], downtime) = (self.pick_three_stores(), self.millis(50, 2000));
                 let at = match self.below(2) {
                     0 => soon,
                     _ => at + self.millis(5, 90),
                 };
-                self.later(at, Action::PowerLoss(Machine::Store(store), dark));
+                self.later(at, Action::PowerLoss(Machine::Store(store), downtime));
             }
             // A replica receives the source's last entries, but neither their commit nor anything
             // later.
@@ -75,34 +75,40 @@ impl World {
                 let noise = Action::Noise(450, 0, 0, Duration::from_millis(40));
                 for key in ["a", "b", "h", "i", "p"] {
                     let before = at.saturating_sub(self.millis(1, 4));
-                    self.later(before, Action::Insider(key, Deed::Put, false));
+                    self.later(
+                        before,
+                        Action::DirectRequest(key, DirectOperation::Put, false),
+                    );
                 }
                 self.later(at + self.millis(0, 3), noise);
             }
             6 => {
-                let [store, ..] = self.three();
+                let [store, ..] = self.pick_three_stores();
                 let time = self.millis(500, 3000);
                 self.later(soon, Action::IsolateFully(Machine::Store(store), time));
             }
             7 => {
-                let dark = self.millis(10, 400);
+                let downtime = self.millis(10, 400);
                 for store in 0..self.stores.len() {
                     let at = soon + self.millis(0, 90);
-                    self.later(at, Action::PowerLoss(Machine::Store(store), dark));
+                    self.later(at, Action::PowerLoss(Machine::Store(store), downtime));
                 }
             }
             // A store loses contact with the source's leader but still follows the target.
             10..=14 => {
                 let leader = self.leader(source).unwrap_or_default();
-                let other = self.three().into_iter().find(|other| *other != leader);
+                let other = self
+                    .pick_three_stores()
+                    .into_iter()
+                    .find(|other| *other != leader);
                 let (one, other) = (Machine::Store(leader), other.map(Machine::Store));
                 let time = self.millis(800, 4000);
                 if let Some(other) = other {
-                    self.later(soon, Action::Cut(one, other, time));
+                    self.later(soon, Action::Partition(one, other, time));
                 }
             }
             8..=9 => {
-                let [store, ..] = self.three();
+                let [store, ..] = self.pick_three_stores();
                 let time = self.millis(500, 3000);
                 self.later(soon, Action::StallApply(Machine::Store(store), time));
             }
@@ -112,43 +118,46 @@ impl World {
 
     /// Stalls the source leader's apply during a merge. Clients write to the merged region's leader
     /// while others still use the old one.
-    pub(super) fn ambush_unapplied_merge(&mut self) {
-        let (border, keys) = [
+    pub(super) fn compound_unapplied_merge(&mut self) {
+        let (boundary, keys) = [
             (&b"c"[..], ["b", "h"]),
             (b"h", ["b", "h"]),
             (b"k", ["i", "p"]),
         ][self.below(3) as usize];
         let left = self.chance(500);
         let key = keys[usize::from(!left)];
-        self.at_once(Action::Split(border));
+        self.at_once(Action::Split(boundary));
         let Some((store, _)) = self.leading(key.as_bytes()) else {
             return;
         };
-        let mut others = self.three().into_iter().filter(|other| *other != store);
+        let mut others = self
+            .pick_three_stores()
+            .into_iter()
+            .filter(|other| *other != store);
         let [start, time] = [self.millis(300, 900), self.millis(1200, 3500)];
-        if let (Some(other), Some((_, target))) = (others.next_back(), self.sides(border, left)) {
+        if let (Some(other), Some((_, target))) = (others.next_back(), self.sides(boundary, left)) {
             self.later(start / 2, Action::Transfer(target.id, other));
         }
         self.later(start, Action::StallApply(Machine::Store(store), time));
         self.later(
             start + Duration::from_millis(1),
-            Action::Merge(border, left),
+            Action::Merge(boundary, left),
         );
         let mut at = start + self.millis(5, 60);
         while at < start + time {
-            let (deed, late) = match self.below(5) {
-                0..=1 => (Deed::Put, false),
-                2 => (Deed::Swap, true),
-                _ => (Deed::Get, true),
+            let (operation, late) = match self.below(5) {
+                0..=1 => (DirectOperation::Put, false),
+                2 => (DirectOperation::Swap, true),
+                _ => (DirectOperation::Get, true),
             };
-            self.later(at, Action::Insider(key, deed, late));
+            self.later(at, Action::DirectRequest(key, operation, late));
             at += self.millis(5, 60);
         }
     }
 
     /// Merges a region that has one reader into a region that has none.
-    pub(super) fn ambush_quiet_merge(&mut self) {
-        let [start, end] = self_conflict::BORDERS;
+    pub(super) fn compound_quiet_merge(&mut self) {
+        let [start, end] = self_conflict::SPLIT_KEYS;
         self.at_once(Action::Split(start));
         let cut = self.millis(200, 600);
         self.later(cut, Action::Split(end));
@@ -156,8 +165,8 @@ impl World {
     }
 
     /// Asks the leader on one side of a boundary to merge its region into the other side.
-    pub(super) fn merge(&mut self, border: &[u8], left: bool) {
-        let Some((source, target)) = self.sides(border, left) else {
+    pub(super) fn merge(&mut self, boundary: &[u8], left: bool) {
+        let Some((source, target)) = self.sides(boundary, left) else {
             return;
         };
         let Some(store) = self.leader(source.id) else {
@@ -170,23 +179,26 @@ impl World {
         };
         let machine = Machine::Store(store);
         let mut scheduler = self.scheduler.lock();
-        let life = scheduler.life(machine);
+        let boot_id = scheduler.boot_id(machine);
         let event = StoreEvent::Merge(id, Box::new(task));
-        schedule(&mut scheduler, machine, life, Duration::ZERO, event);
+        schedule(&mut scheduler, machine, boot_id, Duration::ZERO, event);
     }
 
     /// Returns the source and target at a boundary, as their leaders know them. The source is the
     /// left region if `left` is set.
-    fn sides(&self, border: &[u8], left: bool) -> Option<(Region, Region)> {
+    fn sides(&self, boundary: &[u8], left: bool) -> Option<(Region, Region)> {
         let led = self.regions().into_iter().filter_map(|region| {
-            let directory = &self.stores[self.leader(region)?].runs()?.directory;
+            let directory = &self.stores[self.leader(region)?].runs()?.registry;
             Some(directory.get(RegionId(region))?.region().clone())
         });
         let led: Vec<Region> = led.collect();
-        let ends = led.iter().find(|region| region.end_key == border)?.clone();
+        let ends = led
+            .iter()
+            .find(|region| region.end_key == boundary)?
+            .clone();
         let begins = led
             .iter()
-            .find(|region| region.start_key == border)?
+            .find(|region| region.start_key == boundary)?
             .clone();
         Some(match left {
             true => (ends, begins),
@@ -194,7 +206,7 @@ impl World {
         })
     }
 
-    fn any_border(&self) -> &'static [u8] {
-        BORDERS[self.below(BORDERS.len() as u64) as usize]
+    fn any_split_key(&self) -> &'static [u8] {
+        SPLIT_KEYS[self.below(SPLIT_KEYS.len() as u64) as usize]
     }
 }

@@ -1,6 +1,6 @@
 //! The nemesis, which chooses random faults and injects them into the [`World`].
 //!
-//! [`World::strike`] picks the next fault and expands it into [`Action`]s, which [`World::act`]
+//! [`World::start_fault`] picks the next fault and expands it into [`Action`]s, which [`World::act`]
 //! executes. Some bugs need several things to go wrong within milliseconds, so many faults are
 //! timed sequences ([`compound`]), such as a power loss while a vote is being written. Each action
 //! also occurs alone.
@@ -19,11 +19,11 @@ mod rules;
 mod timeline;
 
 use crate::event::{Event, StoreEvent};
-use crate::event_log::Happening;
-use crate::fault::{Action, Deed, Step};
+use crate::event_log::LoggedEvent;
+use crate::fault::{Action, DirectOperation, Step};
 use crate::machine::{Machine, SKEW_MAX_MS};
 use crate::pd::InstallTrap;
-use crate::seed::{has_doubts, has_rules};
+use crate::seed::{has_replica_reads, has_rules};
 use crate::store::{Trap, schedule};
 use crate::workload::stale_route;
 use crate::world::World;
@@ -55,15 +55,15 @@ impl World {
             Action::Crash(machine, down) => self.take_down(machine, false, down),
             Action::PowerLoss(machine, down) => self.take_down(machine, true, down),
             Action::Boot(machine) => self.boot(machine),
-            Action::Cut(one, other, time) => {
-                self.scheduler.lock().network.cut(one, other);
-                self.follow(time, Action::Mend(one, other));
+            Action::Partition(one, other, time) => {
+                self.scheduler.lock().network.partition(one, other);
+                self.follow(time, Action::Reconnect(one, other));
             }
-            Action::CutOneWay(one, other, time) => {
-                self.scheduler.lock().network.cuts.insert((one, other));
-                self.follow(time, Action::Mend(one, other));
+            Action::PartitionOneWay(one, other, time) => {
+                self.scheduler.lock().network.blocked.insert((one, other));
+                self.follow(time, Action::Reconnect(one, other));
             }
-            Action::Mend(one, other) => self.scheduler.lock().network.mend(one, other),
+            Action::Reconnect(one, other) => self.scheduler.lock().network.reconnect(one, other),
             Action::Isolate(machine, time) => self.isolate(machine, time, false),
             Action::IsolateFully(machine, time) => self.isolate(machine, time, true),
             Action::Pause(machine, time) => {
@@ -96,39 +96,41 @@ impl World {
                 let until = scheduler.now + time.as_nanos() as u64;
                 scheduler.stalled_apply.insert(machine, until);
             }
-            Action::HoldVerdicts(machine, time) => {
+            Action::DelayCommands(machine, time) => {
                 let mut scheduler = self.scheduler.lock();
                 let until = scheduler.now + time.as_nanos() as u64;
-                scheduler.held_verdicts.insert(machine, until);
+                scheduler.delayed_commands.insert(machine, until);
             }
-            Action::Insider(key, deed, late) => self.insider(key, deed, late),
+            Action::DirectRequest(key, operation, late) => {
+                self.direct_request(key, operation, late)
+            }
             Action::HoldTransfers(time) => {
                 self.scheduler.lock().network.straggle_transfers = 1000;
                 self.follow(time, Action::PassTransfers);
             }
             Action::PassTransfers => self.scheduler.lock().network.straggle_transfers = 0,
             Action::Transfer(region, to) => self.transfer(region, to),
-            Action::Split(border) => self.split(border),
-            Action::Members(region, change) => self.change_members(region, change),
-            Action::Merge(border, left) => self.merge(border, left),
-            Action::ShortenLogs => self.shorten_logs(),
-            Action::Damage(store, stretch) => self.damage(store, stretch),
-            Action::MergeTables(store) => self.merge_tables(store),
+            Action::Split(boundary) => self.split(boundary),
+            Action::ConfChange(region, change) => self.change_members(region, change),
+            Action::Merge(boundary, left) => self.merge(boundary, left),
+            Action::CompactLogs => self.compact_logs(),
+            Action::Corrupt(store, file_range) => self.corrupt(store, file_range),
+            Action::CompactData(store) => self.compact_data(store),
             Action::LoseDisks(store, down) => self.lose_disks(store, down),
             Action::RemoveStore(store) => self.remove_store(store),
             Action::Drain(store, away) => self.drain(store, away),
-            Action::Rule(rule, wish) => self.rule(rule, wish),
+            Action::Rule(rule, spec) => self.rule(rule, spec),
             Action::LoseMember(..) | Action::ReplaceMember(_) => self.act_on_member(action),
-            Action::Trap(store) => self.set_trap(store),
+            Action::TrapVote(store) => self.set_trap(store),
             Action::TrapInstall(pd, power_loss) => self.trap_install(pd, power_loss),
         }
     }
 
     fn set_trap(&mut self, store: usize) {
         let mut scheduler = self.scheduler.lock();
-        let dark = scheduler.dice.millis(30, 400);
-        let cut = scheduler.dice.millis(2500, 4000);
-        self.stores[store].trap = Some(Trap { dark, cut });
+        let downtime = scheduler.fault_rng.millis(30, 400);
+        let cut = scheduler.fault_rng.millis(2500, 4000);
+        self.stores[store].trap = Some(Trap { downtime, cut });
     }
 
     fn noise(&mut self, loss: u64, duplicate: u64, straggle: u64) {
@@ -166,23 +168,23 @@ impl World {
             .into_iter()
             .filter(|other| *other != machine && same(other))
         {
-            self.scheduler.lock().network.cut(machine, other);
-            self.follow(time, Action::Mend(machine, other));
+            self.scheduler.lock().network.partition(machine, other);
+            self.follow(time, Action::Reconnect(machine, other));
         }
     }
 
-    fn split(&mut self, border: &[u8]) {
-        let Some((store, view)) = self.leading(border) else {
+    fn split(&mut self, boundary: &[u8]) {
+        let Some((store, view)) = self.leading(boundary) else {
             return;
         };
         let machine = Machine::Store(store);
         let mut scheduler = self.scheduler.lock();
-        let life = scheduler.life(machine);
-        let cut = StoreEvent::Cut(view.id().0, Bytes::copy_from_slice(border));
-        schedule(&mut scheduler, machine, life, Duration::ZERO, cut);
+        let boot_id = scheduler.boot_id(machine);
+        let cut = StoreEvent::RequestSplit(view.id().0, Bytes::copy_from_slice(boundary));
+        schedule(&mut scheduler, machine, boot_id, Duration::ZERO, cut);
     }
 
-    fn insider(&mut self, key: &'static str, deed: Deed, late: bool) {
+    fn direct_request(&mut self, key: &'static str, operation: DirectOperation, late: bool) {
         let mut leading = self.all_leading(key.as_bytes());
         let chosen = match late {
             true => (!leading.is_empty()).then(|| leading.remove(0)),
@@ -197,7 +199,7 @@ impl World {
         };
         let to = Machine::Store(store);
         let (scheduler, history) = (self.scheduler.clone(), self.history.clone());
-        let put = stale_route::act(scheduler, history, to, context, (key, deed));
+        let put = stale_route::act(scheduler, history, to, context, (key, operation));
         self.scheduler
             .lock()
             .spawned
@@ -213,7 +215,7 @@ impl World {
     fn all_leading(&self, key: &[u8]) -> Vec<(usize, Arc<RegionView>)> {
         let led = self.regions().into_iter().filter_map(|region| {
             let store = self.leader(region)?;
-            let directory = &self.stores[store].runs()?.directory;
+            let directory = &self.stores[store].runs()?.registry;
             let view = directory.get(RegionId(region))?;
             view.range().contains(key).then_some((store, view))
         });
@@ -229,7 +231,7 @@ impl World {
         let Some(running) = self.stores[from].runs() else {
             return;
         };
-        let Some(view) = running.directory.get(RegionId(region)) else {
+        let Some(view) = running.registry.get(RegionId(region)) else {
             return;
         };
         let store = self.stores[to].runs().map(|running| running.store.0);
@@ -242,19 +244,22 @@ impl World {
             return;
         };
         let mut scheduler = self.scheduler.lock();
-        let life = scheduler.life(Machine::Store(from));
+        let boot_id = scheduler.boot_id(Machine::Store(from));
         schedule(
             &mut scheduler,
             Machine::Store(from),
-            life,
+            boot_id,
             Duration::ZERO,
-            StoreEvent::Transfer(region, *peer),
+            StoreEvent::TransferLeader(region, *peer),
         );
     }
 
     fn trap_install(&mut self, pd: usize, power_loss: bool) {
-        let dark = self.millis(10, 500);
-        self.pds[pd].trap = Some(InstallTrap { power_loss, dark });
+        let downtime = self.millis(10, 500);
+        self.pds[pd].trap = Some(InstallTrap {
+            power_loss,
+            downtime,
+        });
     }
 
     /// Ends all faults and starts all servers.
@@ -262,12 +267,12 @@ impl World {
         {
             let mut scheduler = self.scheduler.lock();
             crate::note!(scheduler, "-- all faults healed");
-            scheduler.tell(Happening::Heals);
+            scheduler.log_event(LoggedEvent::Healed);
             scheduler.network.heal();
             scheduler.slow_disks.clear();
             scheduler.slow_data.clear();
             scheduler.stalled_apply.clear();
-            scheduler.held_verdicts.clear();
+            scheduler.delayed_commands.clear();
             scheduler.paused.clear();
         }
         self.stores.iter_mut().for_each(|store| store.trap = None);
@@ -278,59 +283,65 @@ impl World {
     /// Starts the fault selected by a number below [`CHOICES`].
     fn choose(&mut self, choice: u64) {
         match choice {
-            _ if has_rules(self.plan.seed) && choice.is_multiple_of(12) => self.strike_rule(),
-            _ if has_doubts(self.plan.seed) && choice % 8 == 1 => self.ambush_quiet_merge(),
-            _ if has_doubts(self.plan.seed) && choice % 8 == 2 => self.ambush_verdicts(),
-            _ if has_doubts(self.plan.seed) && choice % 8 == 3 => self.ambush_deaf_leader(),
-            0..=11 => self.strike_process(),
-            12..=13 => self.strike_power_of_all(),
-            14..=15 | 120..=124 => self.ambush_logs(),
-            16..=25 => self.strike_links(),
-            26..=33 => self.strike_noise(),
-            34..=40 => self.strike_time(),
-            41..=44 => self.strike_regions(),
-            45..=54 => self.ambush_restarted_voter(),
-            55..=62 => self.ambush_vote(),
-            63..=70 => self.ambush_transfer(),
-            71..=82 => self.ambush_reader(),
-            83..=88 => self.ambush_new_leader(),
-            89..=91 => self.ambush_split(),
-            92..=95 => self.ambush_unapplied_split(),
-            96..=99 => self.ambush_timestamps(),
-            100..=113 => self.strike_members(),
-            114..=119 => self.ambush_verdicts(),
-            125..=139 => self.strike_merge(),
-            140..=149 => self.ambush_unapplied_merge(),
-            150..=159 => self.strike_damage(),
-            160..=163 => self.strike_lost_disk(),
-            164..=169 => self.ambush_member(),
-            170..=173 => self.ambush_lost_member(),
-            174..=179 => self.strike_drain(),
-            _ => self.ambush_laggard(),
+            _ if has_rules(self.plan.seed) && choice.is_multiple_of(12) => self.inject_rule(),
+            _ if has_replica_reads(self.plan.seed) && choice % 8 == 1 => {
+                self.compound_quiet_merge()
+            }
+            _ if has_replica_reads(self.plan.seed) && choice % 8 == 2 => {
+                self.compound_delayed_commands()
+            }
+            _ if has_replica_reads(self.plan.seed) && choice % 8 == 3 => {
+                self.compound_deaf_leader()
+            }
+            0..=11 => self.inject_process_fault(),
+            12..=13 => self.inject_total_power_loss(),
+            14..=15 | 120..=124 => self.compound_logs(),
+            16..=25 => self.inject_partition(),
+            26..=33 => self.inject_noise(),
+            34..=40 => self.inject_timing_fault(),
+            41..=44 => self.inject_region_fault(),
+            45..=54 => self.compound_restarted_voter(),
+            55..=62 => self.compound_vote(),
+            63..=70 => self.compound_transfer(),
+            71..=82 => self.compound_reader(),
+            83..=88 => self.compound_new_leader(),
+            89..=91 => self.compound_split(),
+            92..=95 => self.compound_unapplied_split(),
+            96..=99 => self.compound_timestamps(),
+            100..=113 => self.inject_conf_changes(),
+            114..=119 => self.compound_delayed_commands(),
+            125..=139 => self.inject_merge(),
+            140..=149 => self.compound_unapplied_merge(),
+            150..=159 => self.inject_corruption(),
+            160..=163 => self.inject_disk_loss(),
+            164..=169 => self.compound_member(),
+            170..=173 => self.compound_lost_member(),
+            174..=179 => self.inject_drain(),
+            _ => self.compound_laggard(),
         }
     }
 
     // These helpers hold the lock for one draw only, so one expression can contain several.
 
     fn millis(&self, start: u64, end: u64) -> Duration {
-        self.scheduler.lock().dice.millis(start, end)
+        self.scheduler.lock().fault_rng.millis(start, end)
     }
 
     fn below(&self, end: u64) -> u64 {
-        self.scheduler.lock().dice.below(end)
+        self.scheduler.lock().fault_rng.below(end)
     }
 
     fn chance(&self, permille: u64) -> bool {
-        self.scheduler.lock().dice.chance(permille)
+        self.scheduler.lock().fault_rng.chance(permille)
     }
 
     fn any_server(&self) -> Machine {
         let servers = self.servers();
-        self.scheduler.lock().dice.pick(&servers)
+        self.scheduler.lock().fault_rng.pick(&servers)
     }
 
     /// Picks three distinct stores in random order, preferring those with replicas.
-    fn three(&self) -> [usize; 3] {
+    fn pick_three_stores(&self) -> [usize; 3] {
         let mut scheduler = self.scheduler.lock();
         let mut stores: Vec<usize> = (0..self.stores.len())
             .filter(|number| has_replicas(self, *number))
@@ -338,11 +349,11 @@ impl World {
         if stores.len() < 3 {
             stores = (0..self.stores.len()).collect();
         }
-        let mut draw = || stores.remove(scheduler.dice.below(stores.len() as u64) as usize);
+        let mut draw = || stores.remove(scheduler.fault_rng.below(stores.len() as u64) as usize);
         [draw(), draw(), draw()]
     }
 
-    fn strike_process(&mut self) {
+    fn inject_process_fault(&mut self) {
         let machine = self.any_server();
         let down = self
             .servers()
@@ -354,13 +365,13 @@ impl World {
         }
         let (power, time) = {
             let mut scheduler = self.scheduler.lock();
-            let short = scheduler.dice.chance(500);
+            let short = scheduler.fault_rng.chance(500);
             let time = if short {
-                scheduler.dice.millis(10, 200)
+                scheduler.fault_rng.millis(10, 200)
             } else {
-                scheduler.dice.millis(200, 3000)
+                scheduler.fault_rng.millis(200, 3000)
             };
-            (scheduler.dice.chance(500), time)
+            (scheduler.fault_rng.chance(500), time)
         };
         self.at_once(if power {
             Action::PowerLoss(machine, time)
@@ -369,7 +380,7 @@ impl World {
         });
     }
 
-    fn strike_power_of_all(&mut self) {
+    fn inject_total_power_loss(&mut self) {
         for store in 0..self.stores.len() {
             let time = self.millis(10, 800);
             self.at_once(Action::PowerLoss(Machine::Store(store), time));
@@ -382,7 +393,7 @@ impl World {
         }
     }
 
-    fn strike_links(&mut self) {
+    fn inject_partition(&mut self) {
         let (one, other, time, kind) = (
             self.any_server(),
             self.any_server(),
@@ -390,21 +401,21 @@ impl World {
             self.below(4),
         );
         self.at_once(match kind {
-            0 => Action::Cut(one, other, time),
-            1 => Action::CutOneWay(one, other, time),
+            0 => Action::Partition(one, other, time),
+            1 => Action::PartitionOneWay(one, other, time),
             2 => Action::Isolate(one, time),
             _ => Action::IsolateFully(one, time),
         });
     }
 
-    fn strike_noise(&mut self) {
+    fn inject_noise(&mut self) {
         let time = self.millis(500, 3000);
         let action = {
             let mut scheduler = self.scheduler.lock();
             let (loss, duplicate, straggle) = (
-                scheduler.dice.below(150),
-                scheduler.dice.below(200),
-                scheduler.dice.below(100),
+                scheduler.fault_rng.below(150),
+                scheduler.fault_rng.below(200),
+                scheduler.fault_rng.below(100),
             );
             Action::Noise(loss, duplicate, straggle, time)
         };
@@ -412,11 +423,11 @@ impl World {
     }
 
     /// Splits regions and transfers leaders in quick succession.
-    fn strike_regions(&mut self) {
+    fn inject_region_fault(&mut self) {
         let mut at = Duration::ZERO;
         for _ in 0..=self.below(4) {
-            let border = BORDERS[self.below(BORDERS.len() as u64) as usize];
-            self.later(at, Action::Split(border));
+            let boundary = SPLIT_KEYS[self.below(SPLIT_KEYS.len() as u64) as usize];
+            self.later(at, Action::Split(boundary));
             if self.chance(500) {
                 let regions = self.regions();
                 let stores = self.stores.len() as u64;
@@ -430,7 +441,7 @@ impl World {
         }
     }
 
-    fn strike_time(&mut self) {
+    fn inject_timing_fault(&mut self) {
         let machine = self.any_server();
         let by = self.below(5000) as i64 - 2500;
         let time = self.millis(100, 2500);
@@ -444,7 +455,7 @@ impl World {
 }
 
 /// Split keys at and between the workloads' keys, in each key space.
-const BORDERS: [&[u8]; 11] = [
+const SPLIT_KEYS: [&[u8]; 11] = [
     b"b",
     b"c",
     b"h",
@@ -461,5 +472,5 @@ const BORDERS: [&[u8]; 11] = [
 fn has_replicas(world: &World, store: usize) -> bool {
     world.stores[store]
         .runs()
-        .is_some_and(|running| !running.directory.all().is_empty())
+        .is_some_and(|running| !running.registry.all().is_empty())
 }

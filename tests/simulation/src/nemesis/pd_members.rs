@@ -8,20 +8,20 @@
 //! voters, and have their incarnations recorded.
 
 use crate::fault::Action;
-use crate::machine::MEMBERS;
 use crate::machine::Machine;
+use crate::machine::PD_MEMBERS;
 use crate::world::World;
 use std::time::Duration;
 use yadkv_placement_core::{Member, Order, Standing};
 use yadkv_proto::placementpb::MemberRole;
 
 /// The retry interval for replacing a member.
-const ORDER_AGAIN: Duration = Duration::from_secs(1);
+const ADMIN_RETRY: Duration = Duration::from_secs(1);
 
 impl World {
     /// Isolates one follower, wipes the other and takes the leader down. The two remaining members
     /// lack committed entries and must not form a quorum.
-    pub(super) fn ambush_lost_member(&mut self) {
+    pub(super) fn compound_lost_member(&mut self) {
         let Some(leader) = self.pd_leader() else {
             return;
         };
@@ -72,7 +72,7 @@ impl World {
         self.kill(machine, true);
         // The member's configuration lists the initial members, so after a membership change it has
         // to join.
-        let changed = self.pds.iter().any(|host| host.id.0 > MEMBERS as u64);
+        let changed = self.pds.iter().any(|host| host.id.0 > PD_MEMBERS as u64);
         let as_new = self.chance(500) || changed;
         self.pds[pd].lose_disks(as_new);
         {
@@ -106,6 +106,6 @@ impl World {
         if let (Some(leader), Some(order)) = (self.pd_leader(), order) {
             self.pds[leader].order(&self.scheduler, order);
         }
-        self.follow(ORDER_AGAIN, Action::ReplaceMember(pd));
+        self.follow(ADMIN_RETRY, Action::ReplaceMember(pd));
     }
 }

@@ -4,7 +4,7 @@
 //! [`crate::check::rules`].
 
 use crate::fault::Action;
-use crate::fault::rule::{RULES, Wish};
+use crate::fault::rule::{RULES, RuleSpec};
 use crate::world::World;
 use bytes::Bytes;
 use yadkv_proto::api::PdRequest;
@@ -14,28 +14,28 @@ use yadkv_proto::yadkvpb::{RemoveRuleRequest, SetRuleRequest};
 
 impl World {
     /// Changes a rule, and usually changes it again soon afterwards.
-    pub(super) fn strike_rule(&mut self) {
+    pub(super) fn inject_rule(&mut self) {
         let rule = self.below(RULES.len() as u64) as usize;
-        let wish = self.any_wish();
-        self.at_once(Action::Rule(rule, wish));
+        let spec = self.any_rule_spec();
+        self.at_once(Action::Rule(rule, spec));
         if self.chance(600) {
-            let (later, wish) = (self.millis(200, 8000), self.any_wish());
-            self.later(later, Action::Rule(rule, wish));
+            let (later, spec) = (self.millis(200, 8000), self.any_rule_spec());
+            self.later(later, Action::Rule(rule, spec));
         }
     }
 
-    fn any_wish(&self) -> Wish {
+    fn any_rule_spec(&self) -> RuleSpec {
         let zone = self.below(3) as usize;
         match self.below(8) {
-            0..=2 => Wish::Led(zone),
-            3..=4 => Wish::Without(zone),
-            5..=6 => Wish::Learner,
-            _ => Wish::Nothing,
+            0..=2 => RuleSpec::LeadersIn(zone),
+            3..=4 => RuleSpec::AvoidZone(zone),
+            5..=6 => RuleSpec::Learner,
+            _ => RuleSpec::Remove,
         }
     }
 
     /// Sends a rule change to the PD leader.
-    pub(super) fn rule(&mut self, number: usize, wish: Wish) {
+    pub(super) fn rule(&mut self, number: usize, spec: RuleSpec) {
         let Some(leader) = self.pd_leader() else {
             return;
         };
@@ -53,19 +53,19 @@ impl World {
                 values: zones.map(|zone| zone.to_string()).collect(),
             }]
         };
-        match wish {
-            Wish::Led(zone) => rule.leaders = zones(&|one| one == zone),
-            Wish::Without(zone) => rule.stores = zones(&|one| one != zone),
-            Wish::Learner => rule.learners = 1,
-            Wish::Nothing => {}
+        match spec {
+            RuleSpec::LeadersIn(zone) => rule.leaders = zones(&|one| one == zone),
+            RuleSpec::AvoidZone(zone) => rule.stores = zones(&|one| one != zone),
+            RuleSpec::Learner => rule.learners = 1,
+            RuleSpec::Remove => {}
         }
         self.pds[leader].ask(&self.scheduler, |cluster_id| {
             let header = Some(RequestHeader {
                 cluster_id,
                 ..RequestHeader::default()
             });
-            match wish {
-                Wish::Nothing => PdRequest::RemoveRule(RemoveRuleRequest {
+            match spec {
+                RuleSpec::Remove => PdRequest::RemoveRule(RemoveRuleRequest {
                     header,
                     name: name.into(),
                 }),

@@ -3,8 +3,8 @@
 
 use super::CHOICES;
 use crate::event::Event;
-use crate::event_log::Happening;
-use crate::fault::plan::Cause;
+use crate::event_log::LoggedEvent;
+use crate::fault::plan::ActionId;
 use crate::fault::{Action, Step};
 use crate::random::Random;
 use crate::world::World;
@@ -12,25 +12,25 @@ use std::time::Duration;
 
 /// Separates the RNG paths of faults from those of machines and links, which start with the plan's
 /// noise number.
-const STRIKES: u64 = u64::MAX;
+const FAULT_STREAM: u64 = u64::MAX;
 
 impl World {
     /// Schedules the next fault, then chooses and starts this one unless the plan omits it.
-    pub fn strike(&mut self, number: u64) {
-        if self.now() >= self.strikes_until {
+    pub fn start_fault(&mut self, number: u64) {
+        if self.now() >= self.faults_until {
             return;
         }
         let choice = {
             let mut scheduler = self.scheduler.lock();
-            scheduler.dice = Random::derived(self.plan.seed, [STRIKES, number, 0]);
-            let pause = scheduler.dice.millis(500, 2200);
-            scheduler.after(pause, Event::Nemesis(Step::Strike(number + 1)));
-            scheduler.dice.below(CHOICES)
+            scheduler.fault_rng = Random::derived(self.plan.seed, [FAULT_STREAM, number, 0]);
+            let pause = scheduler.fault_rng.millis(500, 2200);
+            scheduler.after(pause, Event::Nemesis(Step::Fault(number + 1)));
+            scheduler.fault_rng.below(CHOICES)
         };
-        if self.plan.has_strike(number) {
+        if self.plan.has_fault(number) {
             self.faults += 1;
-            self.next_action = Cause {
-                strike: number,
+            self.next_action = ActionId {
+                fault: number,
                 action: 0,
             };
             self.choose(choice);
@@ -38,7 +38,7 @@ impl World {
     }
 
     /// Assigns the next action id, and returns it unless the plan omits the action.
-    fn ordered(&mut self) -> Option<Cause> {
+    fn next_action_id(&mut self) -> Option<ActionId> {
         let cause = self.next_action;
         self.next_action.action += 1;
         self.plan.has(cause).then_some(cause)
@@ -46,7 +46,7 @@ impl World {
 
     /// Schedules an action of the current fault.
     pub(super) fn later(&mut self, delay: Duration, action: Action) {
-        if let Some(cause) = self.ordered() {
+        if let Some(cause) = self.next_action_id() {
             let mut scheduler = self.scheduler.lock();
             scheduler.after(delay, Event::Nemesis(Step::Do(cause, action)));
         }
@@ -54,19 +54,22 @@ impl World {
 
     /// Executes an action of the current fault immediately.
     pub(super) fn at_once(&mut self, action: Action) {
-        if let Some(cause) = self.ordered() {
-            self.carry_out(cause, action);
+        if let Some(cause) = self.next_action_id() {
+            self.execute_planned(cause, action);
         }
     }
 
     /// Logs a planned action and executes it with its own RNG.
-    pub fn carry_out(&mut self, cause: Cause, action: Action) {
-        let own = Random::derived(self.plan.seed, [STRIKES, cause.strike, cause.action + 1]);
-        let of_strike = std::mem::replace(&mut self.scheduler.lock().dice, own);
+    pub fn execute_planned(&mut self, cause: ActionId, action: Action) {
+        let own = Random::derived(
+            self.plan.seed,
+            [FAULT_STREAM, cause.fault, cause.action + 1],
+        );
+        let outer_rng = std::mem::replace(&mut self.scheduler.lock().fault_rng, own);
         self.scheduler
             .lock()
-            .tell(Happening::Ordered(cause, action));
+            .log_event(LoggedEvent::Action(cause, action));
         self.act(action);
-        self.scheduler.lock().dice = of_strike;
+        self.scheduler.lock().fault_rng = outer_rng;
     }
 }

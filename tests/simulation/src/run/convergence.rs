@@ -5,7 +5,7 @@
 //! fails unless [`differences`] becomes empty.
 
 use crate::check::replicas::{Pair, content, placement_state};
-use crate::check::rules::{Asked, VOTERS, asked};
+use crate::check::rules::{ExpectedPlacement, VOTERS, expected_placement};
 use crate::event_log::range;
 use crate::pd::{KEEP_ENTRIES, PdHost};
 use crate::store::StoreHost;
@@ -27,10 +27,10 @@ pub fn differences(world: &World) -> Vec<String> {
     let mut found: BTreeMap<u64, Vec<(usize, Content)>> = BTreeMap::new();
     let mut leaders: BTreeMap<u64, usize> = BTreeMap::new();
     let mut descriptors = BTreeMap::new();
-    let mut complaints = Vec::new();
+    let mut problems = Vec::new();
     for host in &world.stores {
         let Some(running) = host.runs() else {
-            complaints.push(format!("store{} is not running", host.number));
+            problems.push(format!("store{} is not running", host.number));
             continue;
         };
         for peer in running
@@ -40,14 +40,14 @@ pub fn differences(world: &World) -> Vec<String> {
         {
             if peer.prepared_merge().is_some() {
                 let region = peer.id();
-                complaints.push(format!(
+                problems.push(format!(
                     "region {region} waits for a merge on store{}",
                     host.number
                 ));
             }
             let Some(content) = content(&host.kv, peer.view().range()) else {
                 let region = peer.id();
-                complaints.push(format!(
+                problems.push(format!(
                     "region {region} is corrupt on store{}",
                     host.number
                 ));
@@ -66,65 +66,69 @@ pub fn differences(world: &World) -> Vec<String> {
     }
     let leader = world.pd_leader().map(|pd| &world.pds[pd]);
     let cluster = leader.and_then(|pd| Some(pd.process.as_ref()?.member.cluster()));
-    let wishes: BTreeMap<u64, Asked> = match cluster {
+    let placements: BTreeMap<u64, ExpectedPlacement> = match cluster {
         Some(cluster) => {
             let regions = descriptors.iter();
             regions
-                .map(|(id, region)| (*id, asked(cluster, region)))
+                .map(|(id, region)| (*id, expected_placement(cluster, region)))
                 .collect()
         }
         None => {
-            complaints.push("PD has no leader".to_owned());
+            problems.push("PD has no leader".to_owned());
             BTreeMap::new()
         }
     };
     for (region, replicas) in found {
-        let learners = wishes.get(&region).map_or(0, |asked| asked.learners);
+        let learners = placements.get(&region).map_or(0, |asked| asked.learners);
         let peers = descriptors.get(&region).map(|known| &known.peers[..]);
-        complaints.extend(members_complaints(
+        problems.extend(membership_problems(
             world,
             region,
             &replicas,
             (peers, learners),
         ));
         if leaders.get(&region) != Some(&1) {
-            complaints.push(format!("region {region} has no single leader"));
+            problems.push(format!("region {region} has no single leader"));
         }
         let (first, rest) = replicas
             .split_first()
             .expect("a region was found on a store");
         for other in rest.iter().filter(|other| other.1 != first.1) {
             let (left, right) = (first.1.0, other.1.0);
-            complaints.push(format!(
+            problems.push(format!(
                 "region {region}: store{} and store{} differ ({left:?}, {right:?})",
                 first.0, other.0
             ));
         }
     }
-    complaints.extend(disk_complaints(world));
-    complaints.extend(map_differences(world, &descriptors));
+    problems.extend(disk_problems(world));
+    problems.extend(map_differences(world, &descriptors));
     if let Some(cluster) = cluster {
-        complaints.extend(place_complaints(world, cluster, (&descriptors, &wishes)));
+        problems.extend(placement_problems(
+            world,
+            cluster,
+            (&descriptors, &placements),
+        ));
     }
-    complaints.extend(running_operators(world));
-    complaints.extend(placement_differences(world));
-    complaints
+    problems.extend(running_operators(world));
+    problems.extend(placement_differences(world));
+    problems
 }
 
 /// Checks a region's number of replicas and their roles.
-fn members_complaints(
+fn membership_problems(
     world: &World,
     region: u64,
     replicas: &[(usize, Content)],
     (peers, learners): (Option<&[Peer]>, usize),
 ) -> Vec<String> {
-    let mut complaints = Vec::new();
+    let mut problems = Vec::new();
     if replicas.len() != VOTERS + learners {
         let shown: Vec<_> = replicas
             .iter()
             .map(|one| shown(world, region, one.0))
             .collect();
-        complaints.push(format!(
+        problems.push(format!(
             "region {region} has {} replicas: {}",
             replicas.len(),
             shown.join(", ")
@@ -138,17 +142,17 @@ fn members_complaints(
     if let Some(peers) = peers.filter(|peers| !fits(peers)) {
         let show = |peer: &Peer| format!("{}@{} {:?}", peer.id, peer.store_id, peer.role());
         let peers: Vec<_> = peers.iter().map(show).collect();
-        complaints.push(format!(
+        problems.push(format!(
             "region {region} should have {learners} learners: {peers:?}"
         ));
     }
-    complaints
+    problems
 }
 
 /// Describes a store's view of a region.
 fn shown(world: &World, region: u64, store: usize) -> String {
     let running = world.stores[store].runs();
-    let view = running.and_then(|running| running.directory.get(RegionId(region)));
+    let view = running.and_then(|running| running.registry.get(RegionId(region)));
     view.map_or(format!("store{store}"), |view| {
         let epoch = view.region().region_epoch.unwrap_or_default();
         let halted = if view.is_halted() { ", halted" } else { "" };
@@ -161,37 +165,37 @@ fn shown(world: &World, region: u64, store: usize) -> String {
 }
 
 /// Lists corrupt files that still exist, and stores that lost their disks but are not tombstones.
-fn disk_complaints(world: &World) -> Vec<String> {
+fn disk_problems(world: &World) -> Vec<String> {
     let damaged = |host: &StoreHost| {
         let files = host.kv.damaged().unwrap_or_default();
         let names = files.into_iter().map(|file| file.name);
-        let words = |name| format!("{name} of store{} is corrupt", host.number);
-        names.map(words).collect::<Vec<_>>()
+        let description = |name| format!("{name} of store{} is corrupt", host.number);
+        names.map(description).collect::<Vec<_>>()
     };
-    let mut complaints: Vec<String> = world.stores.iter().flat_map(damaged).collect();
+    let mut problems: Vec<String> = world.stores.iter().flat_map(damaged).collect();
     let lost: Vec<u64> = world.scheduler.lock().lost_stores.iter().copied().collect();
-    let stay = lost.into_iter().filter(|store| !world.is_buried(*store));
-    complaints.extend(
+    let stay = lost.into_iter().filter(|store| !world.is_tombstone(*store));
+    problems.extend(
         stay.map(|store| format!("store {store} has lost its disks but is not a tombstone")),
     );
-    complaints
+    problems
 }
 
 /// Lists replicas on drained stores, regions in too few zones, and placement rule violations.
-fn place_complaints(
+fn placement_problems(
     world: &World,
     cluster: &Cluster,
-    (regions, wishes): (&BTreeMap<u64, Region>, &BTreeMap<u64, Asked>),
+    (regions, placements): (&BTreeMap<u64, Region>, &BTreeMap<u64, ExpectedPlacement>),
 ) -> Vec<String> {
     let drained = cluster.stores().values().filter(|store| is_drained(store));
     let drained: BTreeSet<u64> = drained.map(|store| store.id).collect();
-    let mut complaints = Vec::new();
-    for ((id, region), asked) in regions.iter().zip(wishes.values()) {
+    let mut problems = Vec::new();
+    for ((id, region), asked) in regions.iter().zip(placements.values()) {
         let mut stores = region.peers.iter().map(|peer| peer.store_id);
         if let Some(store) =
             stores.find(|store| drained.contains(store) && !asked.kept.contains(store))
         {
-            complaints.push(format!(
+            problems.push(format!(
                 "region {id} is still on store {store}, which is drained"
             ));
         }
@@ -202,25 +206,25 @@ fn place_complaints(
             .iter()
             .find(|store| !asked.stores.contains_key(store))
         {
-            complaints.push(format!("region {id} violates its rule on store {store}"));
+            problems.push(format!("region {id} violates its rule on store {store}"));
         }
         let zones = asked.stores.values().collect::<BTreeSet<_>>();
         let zones = zones.len().min(VOTERS);
         let apart = voters.iter().filter_map(|store| asked.stores.get(store));
         if apart.collect::<BTreeSet<_>>().len() < zones {
-            complaints.push(format!("region {id} is in fewer than {zones} zones"));
+            problems.push(format!("region {id} is in fewer than {zones} zones"));
         }
         let leader = world.leader(*id);
         let leader = leader.and_then(|store| Some(world.stores[store].runs()?.store.0));
         let leads_elsewhere = leader.is_some_and(|leader| !asked.leaders.contains(&leader));
         if leads_elsewhere && !asked.leaders.is_disjoint(&voters) {
-            complaints.push(format!(
+            problems.push(format!(
                 "region {id} should have its leader on {:?}",
                 asked.leaders
             ));
         }
     }
-    complaints
+    problems
 }
 
 /// Lists the regions whose descriptor on the first PD member differs from the leader's. PD's map
@@ -235,18 +239,18 @@ fn map_differences(world: &World, leaders: &BTreeMap<u64, Region>) -> Vec<String
     let ids = map.keys().chain(leaders.keys()).copied();
     let differ = |id: &u64| map.get(id).copied() != leaders.get(id);
     let ids: BTreeSet<u64> = ids.filter(differ).collect();
-    let complain = |id| format!("region {id}: PD has a different descriptor");
-    ids.into_iter().map(complain).collect()
+    let describe = |id| format!("region {id}: PD has a different descriptor");
+    ids.into_iter().map(describe).collect()
 }
 
 /// Lists the operators that are still running.
 fn running_operators(world: &World) -> Vec<String> {
     let processes = world.pds.iter().filter_map(|host| host.process.as_ref());
-    let offices = processes.filter_map(|process| match process.member.leadership() {
-        Leadership::Leader(office) => Some(office),
+    let leaderships = processes.filter_map(|process| match process.member.leadership() {
+        Leadership::Leader(leadership) => Some(leadership),
         _ => None,
     });
-    let running = offices.flat_map(|office| office.operators().running());
+    let running = leaderships.flat_map(|leadership| leadership.operators().running());
     let show = |one: &Operator| {
         let step = one.step().map(ToString::to_string).unwrap_or_default();
         format!(

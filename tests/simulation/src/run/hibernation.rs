@@ -15,16 +15,16 @@ use yadkv_proto::id::RegionId;
 use yadkv_storage_core::raftstore::peer::Peer;
 
 /// The time allowed for every region to hibernate.
-const TO_REST: Duration = Duration::from_secs(60);
+const HIBERNATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// The length of the idle period.
 const QUIET: Duration = Duration::from_secs(20);
 /// The time after which an unreachable store has been detected and its leaders have stepped down.
-const NOTICED: Duration = Duration::from_secs(6);
+const DETECTION_TIME: Duration = Duration::from_secs(6);
 /// The downtime of a restart, which is too short for failure detection.
-const AWAY: Duration = Duration::from_millis(200);
+const DOWNTIME: Duration = Duration::from_millis(200);
 /// Long enough for a restarted store's first liveness heartbeats, but shorter than its election
 /// timeout.
-const BEATEN: Duration = Duration::from_millis(800);
+const LIVENESS_WAIT: Duration = Duration::from_millis(800);
 /// Longer than any wait in a store.
 const RESPONSE_MAX: Duration = Duration::from_secs(3);
 /// Longer than a region takes to hibernate after a write.
@@ -36,7 +36,7 @@ pub fn all_answered(world: &mut World) -> Result<(), String> {
     let oldest = |world: &World| {
         let scheduler = world.scheduler.lock();
         let mut open = scheduler.unanswered.range(..last).map(|(_, open)| *open);
-        open.find(|(store, life, _)| scheduler.life(*store) == *life)
+        open.find(|(store, boot_id, _)| scheduler.boot_id(*store) == *boot_id)
     };
     world.run_until(RESPONSE_MAX, |world| oldest(world).is_none());
     match oldest(world) {
@@ -49,7 +49,9 @@ pub fn all_answered(world: &mut World) -> Result<(), String> {
 
 /// Checks that a lock wait in a hibernating region gets its response in time.
 pub fn lock_wait_ends(world: &mut World) -> Result<(), String> {
-    let waits = world.work(1).waits_for_an_abandoned_lock(HIBERNATED_MS);
+    let waits = world
+        .client_task(1)
+        .waits_for_an_abandoned_lock(HIBERNATED_MS);
     world.finish(Duration::from_secs(30), waits);
     all_answered(world)
 }
@@ -58,7 +60,7 @@ pub fn lock_wait_ends(world: &mut World) -> Result<(), String> {
 pub fn quiet(world: &mut World) -> Result<(), String> {
     let silent = (world.plan.seed / 12) as usize % world.stores.len();
     let missed = world.scheduler.lock().missed_leaders;
-    all_rest(world).map_err(|regions| format!("idle {regions} stay awake"))?;
+    wait_for_hibernation(world).map_err(|regions| format!("idle {regions} stay awake"))?;
     world.run_for(QUIET);
     if world.scheduler.lock().missed_leaders != missed {
         return Err("a hibernating region lost its leader without a fault".into());
@@ -71,10 +73,10 @@ pub fn quiet(world: &mut World) -> Result<(), String> {
     let cut_off = Machine::Store(silent);
     for machine in world.servers() {
         if machine != cut_off {
-            world.scheduler.lock().network.cut(cut_off, machine);
+            world.scheduler.lock().network.partition(cut_off, machine);
         }
     }
-    world.run_for(NOTICED);
+    world.run_for(DETECTION_TIME);
     let woken = woken(world, &others) - before;
     let most = led.len() * others.len();
     if woken > most {
@@ -87,32 +89,32 @@ pub fn quiet(world: &mut World) -> Result<(), String> {
             "store{silent} is isolated but still leads region {region}"
         ));
     }
-    all_rest(world).map_err(|regions| {
+    wait_for_hibernation(world).map_err(|regions| {
         format!("store{silent} is unreachable, and {regions} never hibernate")
     })?;
     world.heal();
-    starts_anew(world)
+    check_restart(world)
 }
 
 /// Restarts the store with the most leaders, faster than failure detection. Its hibernating
 /// followers must notice that it no longer leads.
-fn starts_anew(world: &mut World) -> Result<(), String> {
-    all_rest(world).map_err(|regions| format!("idle {regions} stay awake"))?;
+fn check_restart(world: &mut World) -> Result<(), String> {
+    wait_for_hibernation(world).map_err(|regions| format!("idle {regions} stay awake"))?;
     let stores = 0..world.stores.len();
     let Some(store) = stores.max_by_key(|store| led_by(world, *store).len()) else {
         return Ok(());
     };
     let led = led_by(world, store);
     world.kill(Machine::Store(store), false);
-    world.run_for(AWAY);
+    world.run_for(DOWNTIME);
     world.boot(Machine::Store(store));
-    world.run_for(BEATEN);
+    world.run_for(LIVENESS_WAIT);
     let others = (0..world.stores.len()).filter(|other| *other != store);
     let others: Vec<usize> = others.collect();
     let waits = |region: &u64| {
         let mut others = others.iter();
-        let rests = others.any(|other| is(world, *other, *region, Peer::is_hibernating));
-        rests && world.leader(*region).is_none()
+        let hibernates = others.any(|other| is(world, *other, *region, Peer::is_hibernating));
+        hibernates && world.leader(*region).is_none()
     };
     match led.iter().find(|region| waits(region)) {
         Some(region) => Err(format!(
@@ -124,19 +126,19 @@ fn starts_anew(world: &mut World) -> Result<(), String> {
 
 /// Waits until every region's leader has hibernated once. The error lists the regions that have
 /// not.
-fn all_rest(world: &mut World) -> Result<(), String> {
-    let mut rested: BTreeSet<u64> = BTreeSet::new();
-    let all = world.run_until(TO_REST, |world| {
+fn wait_for_hibernation(world: &mut World) -> Result<(), String> {
+    let mut hibernated: BTreeSet<u64> = BTreeSet::new();
+    let all = world.run_until(HIBERNATION_TIMEOUT, |world| {
         let regions = world.regions();
-        let resting = regions.iter().filter(|region| {
+        let hibernating = regions.iter().filter(|region| {
             let leader = world.leader(**region);
             leader.is_some_and(|store| is(world, store, **region, Peer::is_hibernating))
         });
-        rested.extend(resting.copied());
-        regions.iter().all(|region| rested.contains(region))
+        hibernated.extend(hibernating.copied());
+        regions.iter().all(|region| hibernated.contains(region))
     });
     let mut regions = world.regions();
-    regions.retain(|region| !rested.contains(region));
+    regions.retain(|region| !hibernated.contains(region));
     all.then_some(()).ok_or(format!("regions {regions:?}"))
 }
 

@@ -15,16 +15,16 @@ pub mod hibernation;
 use crate::check::linearizable::{self, Verdict};
 use crate::check::{cycles, snapshot_isolation, unique_insert};
 use crate::event::Event;
-use crate::event_log::Happening;
+use crate::event_log::LoggedEvent;
 use crate::fault::Step;
 use crate::fault::plan::{CLIENTS, Plan};
 use crate::history::Kind;
 use crate::machine::{EPOCH_MS, Machine};
 use crate::planted;
-use crate::random::Places;
-use crate::seed::{PERIOD, PHASES, has_client_go, has_doubts, is_idle};
+use crate::random::Generators;
+use crate::seed::{PERIOD, TWO_PHASE, has_client_go, has_replica_reads, is_idle};
 use crate::tasks::sleep;
-use crate::workload::{KEYS, Work};
+use crate::workload::{ClientTask, KEYS};
 use crate::world::World;
 use bytes::Bytes;
 use std::fmt;
@@ -42,7 +42,7 @@ const CONVERGE: Duration = Duration::from_secs(60);
 const IDLE: Duration = Duration::from_secs(9);
 const SHORT_S: u64 = 2;
 /// The time for which size checks keep regions awake after the workload's deletions.
-const LOOKED_AT: Duration = Duration::from_secs(32);
+const SIZE_CHECK_WAIT: Duration = Duration::from_secs(32);
 /// The time allowed for a new cluster to become ready.
 const START: Duration = Duration::from_secs(15);
 
@@ -67,7 +67,7 @@ pub struct Report {
     /// Consistency checks that compared at least two replicas.
     pub compared: usize,
     /// Proposals that thrifty replication deferred for a follower.
-    pub put_off: u64,
+    pub deferred: u64,
     /// Snapshots that placement drivers installed.
     pub pd_snapshots: u64,
     /// Write attempts with an unknown outcome.
@@ -86,7 +86,7 @@ pub struct Report {
 }
 
 /// A finished run.
-pub struct Ended {
+pub struct FinishedRun {
     /// The final state of the cluster.
     pub world: World,
     /// The violation, if the run failed.
@@ -134,15 +134,15 @@ pub fn run(seed: u64) -> Report {
 
 /// Runs a seed without tracing, which is much faster.
 pub fn run_untraced(seed: u64) -> Report {
-    carry_out(&Plan::of(seed), false).report()
+    execute(&Plan::of(seed), false).report()
 }
 
 /// Runs a seed, or part of it.
-pub fn run_plan(plan: &Plan) -> Ended {
-    carry_out(plan, true)
+pub fn run_plan(plan: &Plan) -> FinishedRun {
+    execute(plan, true)
 }
 
-fn carry_out(plan: &Plan, traces: bool) -> Ended {
+fn execute(plan: &Plan, traces: bool) -> FinishedRun {
     let mut world = World::new(plan.seed, 3 + (plan.seed % 3) as usize);
     world.scheduler.lock().trace.is_on = traces;
     world.plan = plan.clone();
@@ -151,16 +151,16 @@ fn carry_out(plan: &Plan, traces: bool) -> Ended {
     let failure = match ended {
         Ok(Ok(())) => None,
         Ok(Err(failure)) => Some(failure),
-        Err(panic) => Some(format!("panic: {}", words(&*panic))),
+        Err(panic) => Some(format!("panic: {}", panic_message(&*panic))),
     };
-    Ended {
+    FinishedRun {
         world,
         failure,
         undecided,
     }
 }
 
-impl Ended {
+impl FinishedRun {
     pub fn report(&self) -> Report {
         let world = &self.world;
         let history = world.history.lock();
@@ -181,7 +181,7 @@ impl Ended {
             merged: scheduler.merged.len(),
             rolled_back: scheduler.rolled_back.len(),
             compared: scheduler.compared,
-            put_off: scheduler.put_off,
+            deferred: scheduler.deferred,
             pd_snapshots: scheduler.pd_snapshots,
             copies: history.operations.iter().map(|one| one.copies.len()).sum(),
             transactions: history.bank.committed(),
@@ -194,7 +194,7 @@ impl Ended {
     }
 }
 
-fn words(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or(panic.downcast_ref::<&str>().copied())
         .unwrap_or("no message")
@@ -204,74 +204,77 @@ fn words(panic: &(dyn std::any::Any + Send)) -> String {
 fn phases(world: &mut World, undecided: &mut usize) -> Result<(), String> {
     start(world)?;
     for client in 0..CLIENTS {
-        let (works, stamps) = (world.work(client), world.work(client));
-        let bank = world.work(client);
-        let mut other = world.work(client);
+        let (works, tso_client) = (world.client_task(client), world.client_task(client));
+        let bank = world.client_task(client);
+        let mut other = world.client_task(client);
         other.reads_only = other.random.chance(300);
         if world.plan.clients.contains(&client) {
             world.spawn(client, works.operations());
             world.spawn(client, other.operations());
-            world.spawn(client, stamps.timestamps());
+            world.spawn(client, tso_client.timestamps());
             if bank.v2 {
-                let other = world.work(client);
+                let other = world.client_task(client);
                 world.spawn(client, bank.transfers());
                 world.spawn(client, other.transfers());
-                let seats = world.work(client);
-                world.spawn(client, seats.seats());
-                let counts = world.work(client);
-                world.spawn(client, counts.counts());
-                let cleans = world.work(client);
-                world.spawn(client, cleans.cleans());
-                let returns = world.work(client);
-                world.spawn(client, returns.returns());
-                if world.plan.seed % PERIOD as u64 == PHASES {
-                    let late = world.work(client);
-                    world.spawn(client, late.commits_late());
+                let inserter = world.client_task(client);
+                world.spawn(client, inserter.unique_inserts());
+                let counts = world.client_task(client);
+                world.spawn(client, counts.increment_counters());
+                let cleans = world.client_task(client);
+                world.spawn(client, cleans.resolve_locks());
+                let returns = world.client_task(client);
+                world.spawn(client, returns.reinsert());
+                if world.plan.seed % PERIOD as u64 == TWO_PHASE {
+                    let late = world.client_task(client);
+                    world.spawn(client, late.two_phase_commits());
                 }
                 if has_client_go(world.plan.seed) {
-                    let go = world.work(client);
+                    let go = world.client_task(client);
                     world.spawn(client, go.acts_like_client_go());
                 }
-                if has_doubts(world.plan.seed) {
-                    let doubts = world.work(client);
-                    world.spawn(client, doubts.doubts());
+                if has_replica_reads(world.plan.seed) {
+                    let replica_reader = world.client_task(client);
+                    world.spawn(client, replica_reader.double_check());
                 }
             }
         }
     }
-    if has_doubts(world.plan.seed) && world.plan.clients.contains(&0) {
-        let (reads, races) = (world.work(0), world.work(0));
+    if has_replica_reads(world.plan.seed) && world.plan.clients.contains(&0) {
+        let (reads, races) = (world.client_task(0), world.client_task(0));
         world.spawn(0, reads.commits_after_reads());
         world.spawn(0, races.races());
     }
     let regions = world.led_regions();
-    world.scheduler.lock().tell(Happening::Serves(regions));
+    world
+        .scheduler
+        .lock()
+        .log_event(LoggedEvent::Ready(regions));
     let safety = world.plan.safety;
-    world.strikes_from = world.now();
-    world.strikes_until = world.now() + safety.as_nanos() as u64;
+    world.faults_from = world.now();
+    world.faults_until = world.now() + safety.as_nanos() as u64;
     {
         let mut scheduler = world.scheduler.lock();
         if world.plan.noise != 0 {
-            scheduler.places = Places::new(world.plan.seed, world.plan.noise);
+            scheduler.rngs = Generators::new(world.plan.seed, world.plan.noise);
         }
-        scheduler.after(Duration::from_secs(1), Event::Nemesis(Step::Strike(0)));
+        scheduler.after(Duration::from_secs(1), Event::Nemesis(Step::Fault(0)));
     }
     // ANCHOR: phases
-    lawful(world, |world| world.run_for(safety))?;
+    unless_violated(world, |world| world.run_for(safety))?;
     world.heal();
-    let ahead = stamps_ahead(world);
-    lawful(world, |world| world.run_for(QUIET))?;
+    let ahead = timestamp_lead(world);
+    unless_violated(world, |world| world.run_for(QUIET))?;
     world.history.lock().stop = true;
     // Abandoned locks expire that much later if timestamps have run ahead.
-    lawful(world, |world| world.run_for(ahead))?;
-    settle(world)?;
-    *undecided = judge(world)?;
+    unless_violated(world, |world| world.run_for(ahead))?;
+    converge(world)?;
+    *undecided = check_history(world)?;
     // ANCHOR_END: phases
     Ok(())
 }
 
 /// Returns how far timestamps are, or may get, ahead of the true time because of clock jumps.
-fn stamps_ahead(world: &World) -> Duration {
+fn timestamp_lead(world: &World) -> Duration {
     let present_ms = EPOCH_MS + world.now() / 1_000_000;
     let scheduler = world.scheduler.lock();
     let ahead = world.pds.iter().filter_map(|pd| {
@@ -286,7 +289,7 @@ fn stamps_ahead(world: &World) -> Duration {
 /// Boots a cluster and waits until it serves.
 pub fn start(world: &mut World) -> Result<(), String> {
     world.boot_all();
-    let serves = lawful(world, |world| world.run_until(START, World::is_serving))?;
+    let serves = unless_violated(world, |world| world.run_until(START, World::is_serving))?;
     if serves {
         Ok(())
     } else {
@@ -294,23 +297,23 @@ pub fn start(world: &mut World) -> Result<(), String> {
     }
 }
 
-fn lawful(world: &mut World, go: impl FnOnce(&mut World) -> bool) -> Result<bool, String> {
+fn unless_violated(world: &mut World, go: impl FnOnce(&mut World) -> bool) -> Result<bool, String> {
     let went = go(world);
     match world.scheduler.lock().violation.clone() {
-        Some(law) => Err(law),
+        Some(violation) => Err(violation),
         None => Ok(went),
     }
 }
 
 /// Waits until the clients have stopped and the cluster has converged, then does the final reads.
-pub fn settle(world: &mut World) -> Result<(), String> {
-    let ended = lawful(world, |world| {
+pub fn converge(world: &mut World) -> Result<(), String> {
+    let ended = unless_violated(world, |world| {
         world.run_until(CONVERGE, |world| world.history.lock().working == 0)
     })?;
     if !ended {
         return Err("clients do not finish in a quiet cluster".into());
     }
-    let equal = lawful(world, |world| {
+    let equal = unless_violated(world, |world| {
         world.run_until(CONVERGE, |world| convergence::differences(world).is_empty())
     })?;
     if !equal {
@@ -320,7 +323,7 @@ pub fn settle(world: &mut World) -> Result<(), String> {
         ));
     }
     for client in [0, 1] {
-        let work = world.work(client);
+        let work = world.client_task(client);
         let reads = async move {
             let session = work.session().await;
             for key in KEYS {
@@ -328,14 +331,14 @@ pub fn settle(world: &mut World) -> Result<(), String> {
             }
         };
         let done = world.finish(Duration::from_secs(30), reads);
-        lawful(world, |_| true)?;
+        unless_violated(world, |_| true)?;
         done.ok_or("a quiet cluster does not answer")?;
     }
     if is_idle(world.plan.seed) {
-        let work = world.work(0);
-        let waits = async move { outlives(&work).await };
+        let work = world.client_task(0);
+        let waits = async move { find_unexpired(&work).await };
         let left = world.finish(Duration::from_secs(60), waits);
-        lawful(world, |_| true)?;
+        unless_violated(world, |_| true)?;
         match left {
             Some(None) => {}
             Some(Some(value)) => {
@@ -347,29 +350,29 @@ pub fn settle(world: &mut World) -> Result<(), String> {
         }
         hibernation::quiet(world)?;
         hibernation::lock_wait_ends(world)?;
-        lawful(world, |_| true)?;
+        unless_violated(world, |_| true)?;
     }
     // The locks of crashed clients must not block a reader for long.
     let work = (0..CLIENTS)
-        .map(|client| world.work(client))
+        .map(|client| world.client_task(client))
         .find(|work| work.v2);
-    let looks = work.map(|work| async move {
-        work.clone().look_once().await;
-        work.counted().await;
+    let lookups = work.map(|work| async move {
+        work.clone().verify_accounts().await;
+        work.verify_counters().await;
     });
-    if let Some(looks) = looks {
-        let done = world.finish(Duration::from_secs(10), looks);
-        lawful(world, |_| true)?;
+    if let Some(lookups) = lookups {
+        let done = world.finish(Duration::from_secs(10), lookups);
+        unless_violated(world, |_| true)?;
         done.ok_or("a quiet cluster does not return the accounts")?;
     }
     hibernation::all_answered(world)
 }
 
 /// Writes values with a short TTL, idles, and returns one that has failed to expire.
-async fn outlives(work: &Work) -> Option<Bytes> {
+async fn find_unexpired(work: &ClientTask) -> Option<Bytes> {
     let session = work.session().await;
     let pause = |time| sleep(&work.scheduler, Machine::Client(work.client), time);
-    pause(LOOKED_AT).await;
+    pause(SIZE_CHECK_WAIT).await;
     let mut short = Vec::new();
     for key in KEYS {
         let value = work.history.lock().value();
@@ -386,14 +389,14 @@ async fn outlives(work: &Work) -> Option<Bytes> {
 }
 
 /// Checks the whole history, and returns the number of undecided keys.
-pub fn judge(world: &World) -> Result<usize, String> {
+pub fn check_history(world: &World) -> Result<usize, String> {
     snapshot_isolation::check(&world.history.lock().bank, KEYS.len())?;
     cycles::check(&world.history.lock().bank)?;
-    unique_insert::check(&world.history.lock().seats)?;
+    unique_insert::check(&world.history.lock().inserts)?;
     match linearizable::check(&world.history.lock().operations) {
         Verdict::Linearizable => Ok(0),
         Verdict::Undecided(keys) => Ok(keys),
-        Verdict::Broken(broken) => Err(broken.to_string()),
+        Verdict::Violated(broken) => Err(broken.to_string()),
     }
 }
 

@@ -6,9 +6,9 @@
 //! responses and notifies the workers.
 
 use super::{Running, StoreHost};
-use crate::check::invariants::Laws;
+use crate::check::invariants::Invariants;
 use crate::event::StoreEvent;
-use crate::event_log::Happening;
+use crate::event_log::LoggedEvent;
 use crate::planted::{self, Planted};
 use crate::scheduler::Shared;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub enum State {
 }
 
 impl StoreHost {
-    pub(super) fn hand_over(
+    pub(super) fn submit_to_apply(
         &mut self,
         scheduler: &Shared,
         tasks: Vec<ApplyTask>,
@@ -39,11 +39,11 @@ impl StoreHost {
         let Some(running) = self.running() else {
             return;
         };
-        running.handed_over.add(tasks);
+        running.apply_queue.add(tasks);
         for order in orders {
-            running.handed_over.push_barrier(order);
+            running.apply_queue.push_barrier(order);
         }
-        if !running.handed_over.is_empty() && matches!(running.apply, State::Idle) {
+        if !running.apply_queue.is_empty() && matches!(running.apply, State::Idle) {
             running.apply = State::Scheduled;
             self.apply_soon(scheduler, StoreEvent::ApplyPrepare);
         }
@@ -53,10 +53,10 @@ impl StoreHost {
         let mut scheduler = scheduler.lock();
         // Apply sometimes falls behind, which reads must tolerate.
         let slow = scheduler.slow_data.contains(&self.machine());
-        let delay = match scheduler.places.machine(self.machine()).below(1000) {
-            0..100 if slow => scheduler.places.machine(self.machine()).millis(500, 2500),
-            0..5 => scheduler.places.machine(self.machine()).millis(20, 400),
-            _ => scheduler.places.machine(self.machine()).micros(10, 150),
+        let delay = match scheduler.rngs.machine(self.machine()).below(1000) {
+            0..100 if slow => scheduler.rngs.machine(self.machine()).millis(500, 2500),
+            0..5 => scheduler.rngs.machine(self.machine()).millis(20, 400),
+            _ => scheduler.rngs.machine(self.machine()).micros(10, 150),
         };
         let stalled = scheduler.stalled_apply.get(&self.machine()).copied();
         let stalled = stalled.unwrap_or_default().saturating_sub(scheduler.now);
@@ -64,25 +64,25 @@ impl StoreHost {
         self.later(&mut scheduler, delay, event);
     }
 
-    pub(super) fn prepare(&mut self, scheduler: &Shared, laws: &mut Laws) {
+    pub(super) fn prepare(&mut self, scheduler: &Shared, invariants: &mut Invariants) {
         let Some(running) = self.running() else {
             return;
         };
-        let bytes_max = running.front.config.apply_bytes;
+        let bytes_max = running.dispatcher.config.apply_bytes;
         let mut resumed = std::mem::take(&mut running.continues);
         let mut tasks = Vec::new();
         // Work that was waiting for the previous write runs before anything else in the queue.
         while !resumed {
-            match running.handed_over.next(bytes_max) {
+            match running.apply_queue.next(bytes_max) {
                 Some(Next::Apply(taken)) => {
                     tasks = taken;
                     break;
                 }
                 Some(Next::Barrier(Barrier::Lifecycle(order))) => {
                     running.applier.suspend(order.region());
-                    running.moves.add(order);
+                    running.lifecycle.add(order);
                     self.step_soon(scheduler);
-                    return self.prepare(scheduler, laws);
+                    return self.prepare(scheduler, invariants);
                 }
                 Some(Next::Barrier(Barrier::Forget(region))) => running.applier.forget(region),
                 Some(Next::Barrier(Barrier::Resume(region))) => {
@@ -95,13 +95,13 @@ impl StoreHost {
             running.apply = State::Idle;
             return;
         }
-        running.judge_entries(scheduler, laws, &tasks);
+        running.check_entries(scheduler, invariants, &tasks);
         match running.applier.prepare(tasks) {
             Ok(mut prepared) => {
                 let rest = std::mem::take(&mut prepared.remaining);
-                running.handed_over.requeue(rest);
-                if let Err(law) = laws.fates.applying(&prepared.batch) {
-                    scheduler.lock().violated(law);
+                running.apply_queue.requeue(rest);
+                if let Err(violation) = invariants.atomicity.applying(&prepared.batch) {
+                    scheduler.lock().violated(violation);
                 }
                 running.apply = State::Writing(Box::new(prepared));
             }
@@ -138,7 +138,7 @@ impl StoreHost {
             return;
         };
         running.continues |= running.applier.on_batch_written();
-        let more = running.continues || !running.handed_over.is_empty();
+        let more = running.continues || !running.apply_queue.is_empty();
         if more {
             running.apply = State::Scheduled;
         }
@@ -153,9 +153,9 @@ impl StoreHost {
 
 impl Running {
     /// Checks the tasks' entries, including those that were left in the log.
-    fn judge_entries(&self, scheduler: &Shared, laws: &mut Laws, tasks: &[ApplyTask]) {
+    fn check_entries(&self, scheduler: &Shared, invariants: &mut Invariants, tasks: &[ApplyTask]) {
         for task in tasks {
-            laws.applying(scheduler, self.store, task.region, &task.entries);
+            invariants.applying(scheduler, self.store, task.region, &task.entries);
             let mut peers = self
                 .workers
                 .iter()
@@ -167,7 +167,7 @@ impl Running {
             while next <= task.last
                 && let Ok(entries) = self.log.entries(task.region, next, task.last)
             {
-                laws.applying(scheduler, self.store, task.region, &entries);
+                invariants.applying(scheduler, self.store, task.region, &entries);
                 next = Index(next.0 + entries.len() as u64);
             }
         }
@@ -181,8 +181,8 @@ fn note_changes(scheduler: &Shared, applied: &[Progress]) {
         let region = change.region();
         let version = region.region_epoch.map_or(0, |epoch| epoch.version);
         let counted = (RegionId(region.id), version);
-        let changed = Happening::changed(change, &scheduler.stores);
-        scheduler.tell(changed);
+        let changed = LoggedEvent::changed(change, &scheduler.stores);
+        scheduler.log_event(changed);
         match change {
             Change::Absorbed(_) => drop(scheduler.merged.insert(counted)),
             Change::MergeRolledBack(_) => drop(scheduler.rolled_back.insert(counted)),

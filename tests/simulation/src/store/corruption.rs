@@ -16,15 +16,15 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 impl StoreHost {
     /// Starts polling and deletion with independent phases.
-    pub(super) fn watch_damage(&self, scheduler: &mut Scheduler) {
-        let first = scheduler.places.machine(self.machine()).millis(0, 1000);
-        self.later(scheduler, first, StoreEvent::LookForDamage);
-        self.later(scheduler, INTERVAL, StoreEvent::Sweep);
+    pub(super) fn watch_corruption(&self, scheduler: &mut Scheduler) {
+        let first = scheduler.rngs.machine(self.machine()).millis(0, 1000);
+        self.later(scheduler, first, StoreEvent::PollCorruption);
+        self.later(scheduler, INTERVAL, StoreEvent::DeleteCorruptFiles);
     }
 
     /// Notifies the workers of the regions that may have corrupt data.
-    pub(super) fn look_for_damage(&mut self, scheduler: &Shared) {
-        self.later(&mut scheduler.lock(), INTERVAL, StoreEvent::LookForDamage);
+    pub(super) fn poll_corruption(&mut self, scheduler: &Shared) {
+        self.later(&mut scheduler.lock(), INTERVAL, StoreEvent::PollCorruption);
         let looked = corruption::find(&self.kv);
         let Some(running) = self.running() else {
             return;
@@ -37,15 +37,15 @@ impl StoreHost {
                     .violated(format!("polling for corruption fails: {error}"));
             }
         };
-        let last = std::mem::replace(&mut running.damage, found.clone());
-        let halts = !running.directory.halted().is_empty();
+        let last = std::mem::replace(&mut running.corruption, found.clone());
+        let halts = !running.registry.halted().is_empty();
         if !found.files.is_empty() || found != last || halts {
-            self.note_damage(scheduler, &found, &last);
+            self.trace_corruption(scheduler, &found, &last);
             self.broadcast(scheduler, || Input::Corrupt(found.regions.clone()));
         }
     }
 
-    fn note_damage(&self, scheduler: &Shared, found: &Corruption, last: &Corruption) {
+    fn trace_corruption(&self, scheduler: &Shared, found: &Corruption, last: &Corruption) {
         if found != last {
             let (machine, files) = (self.machine(), found.files.len());
             let mut scheduler = scheduler.lock();
@@ -57,18 +57,18 @@ impl StoreHost {
         }
     }
 
-    pub(super) fn sweep_again(&mut self, scheduler: &Shared) {
-        self.later(&mut scheduler.lock(), INTERVAL, StoreEvent::Sweep);
-        self.sweep(scheduler);
+    pub(super) fn on_deletion_timer(&mut self, scheduler: &Shared) {
+        self.later(&mut scheduler.lock(), INTERVAL, StoreEvent::DeleteCorruptFiles);
+        self.delete_corrupt_files(scheduler);
     }
 
     /// Deletes corrupt files, unless a snapshot installation or peer destruction is in progress.
-    pub(super) fn sweep(&mut self, scheduler: &Shared) {
+    pub(super) fn delete_corrupt_files(&mut self, scheduler: &Shared) {
         let Some(running) = self.running() else {
             return;
         };
         let kv = running.rows.clone();
-        if running.moves.is_moving() || kv.damaged().is_ok_and(|files| files.is_empty()) {
+        if running.lifecycle.is_moving() || kv.damaged().is_ok_and(|files| files.is_empty()) {
             return;
         }
         match corruption::discard_files(&*kv, &[]) {

@@ -16,8 +16,8 @@ pub mod snapshot;
 pub mod split;
 pub mod worker;
 
-use crate::check::invariants::Laws;
-use crate::event::{Answer, Event, Message, StoreEvent};
+use crate::check::invariants::Invariants;
+use crate::event::{Event, Message, RpcResult, StoreEvent};
 use crate::lifecycle::{self, Disks};
 use crate::machine::Machine;
 use crate::scheduler::{Scheduler, Shared};
@@ -89,14 +89,14 @@ pub struct StoreHost {
 #[derive(Clone, Copy, Debug)]
 pub struct Trap {
     /// The time until the restart.
-    pub dark: Duration,
+    pub downtime: Duration,
     /// The time for which the candidate is isolated.
     pub cut: Duration,
 }
 
 /// A store process.
 pub struct Process {
-    pub life: u64,
+    pub boot_id: u64,
     /// Present once the regions are open.
     pub running: Option<Running>,
 }
@@ -107,21 +107,21 @@ pub struct Running {
     /// Worker threads.
     pub workers: Vec<WorkerHost>,
     /// The region state that is shared with readers.
-    pub directory: Arc<RegionRegistry>,
+    pub registry: Arc<RegionRegistry>,
     applier: Applier,
-    front: Dispatcher,
+    dispatcher: Dispatcher,
     /// Transaction commands that are waiting for evaluation.
-    desk: Arc<CommandQueue>,
+    commands: Arc<CommandQueue>,
     /// The data engine behind the row cache.
     rows: Arc<Rows>,
     apply: apply::State,
-    handed_over: ApplyQueue,
+    apply_queue: ApplyQueue,
     log: LogStore,
     /// True if apply has work left without new tasks.
     continues: bool,
-    moves: snapshot::Moves,
+    lifecycle: snapshot::PeerLifecycle,
     /// The corruption that was last reported to the workers.
-    damage: Corruption,
+    corruption: Corruption,
     jobs: BTreeMap<u64, Job>,
     reports: mpsc::Sender<RegionHeartbeatRequest>,
 }
@@ -149,9 +149,9 @@ impl StoreHost {
     pub fn boot(&mut self, scheduler: &Shared) {
         self.powered = true;
         let machine = self.machine();
-        let life = lifecycle::begin(scheduler, machine, self.disks());
+        let boot_id = lifecycle::begin(scheduler, machine, self.disks());
         self.process = Some(Process {
-            life,
+            boot_id,
             running: None,
         });
         let identity = pd_client::identity(scheduler.clone(), machine, self.kv.clone());
@@ -179,41 +179,47 @@ impl StoreHost {
     }
 
     /// Handles one event.
-    pub fn step(&mut self, scheduler: &Shared, life: u64, event: StoreEvent, laws: &mut Laws) {
+    pub fn step(
+        &mut self,
+        scheduler: &Shared,
+        boot_id: u64,
+        event: StoreEvent,
+        invariants: &mut Invariants,
+    ) {
         if self
             .process
             .as_ref()
-            .is_none_or(|process| process.life != life)
+            .is_none_or(|process| process.boot_id != boot_id)
         {
             return;
         }
         match event {
-            StoreEvent::Open => self.open(scheduler, laws),
+            StoreEvent::Open => self.open(scheduler, invariants),
             StoreEvent::Tick(number) => self.tick(scheduler, number),
             StoreEvent::Loop(number) => self.make_round(scheduler, number),
             StoreEvent::LogWritten(number) => self.write_log(scheduler, number),
             StoreEvent::LogSynced(number) => self.log_synced(scheduler, number),
             StoreEvent::SyncEnded(number, written) => self.sync_ended(scheduler, number, written),
-            StoreEvent::ApplyPrepare => self.prepare(scheduler, laws),
+            StoreEvent::ApplyPrepare => self.prepare(scheduler, invariants),
             StoreEvent::ApplyWritten => self.write_data(scheduler),
             StoreEvent::ApplyFinished => self.finish(scheduler),
-            StoreEvent::Read(job) => self.read_on(scheduler, job),
-            StoreEvent::Create(regions) => {
+            StoreEvent::Read(job) => self.step_job(scheduler, job),
+            StoreEvent::Bootstrap(regions) => {
                 self.broadcast(scheduler, || Input::Bootstrap(regions.clone()))
             }
             StoreEvent::ReportAll => self.broadcast(scheduler, || Input::ReportAll),
-            StoreEvent::Transfer(region, to) => {
+            StoreEvent::TransferLeader(region, to) => {
                 let region = RegionId(region);
                 self.input(scheduler, region, Input::TransferLeader { region, to });
             }
-            StoreEvent::Cut(region, key) => self.cut(scheduler, region, key),
-            StoreEvent::Split(task) => {
+            StoreEvent::RequestSplit(region, key) => self.request_split(scheduler, region, key),
+            StoreEvent::SplitIds(task) => {
                 self.input(scheduler, RegionId(task.region.id), Input::SplitIds(*task));
             }
             StoreEvent::SplitReported(region, version) => {
                 self.input(scheduler, region, Input::SplitReported(region, version));
             }
-            StoreEvent::Look(task) => self.look(scheduler, &task),
+            StoreEvent::SizeCheck(task) => self.check_size(scheduler, &task),
             StoreEvent::Digest(task) => self.digest(scheduler, *task),
             StoreEvent::Flushed(positions) => {
                 self.kv.sync().expect("no engine error is injected");
@@ -222,9 +228,10 @@ impl StoreHost {
             StoreEvent::Flush => {
                 let _ = self.kv.sync();
             }
-            StoreEvent::ShortenLogs => self.broadcast(scheduler, || Input::CompactLogs),
+            StoreEvent::CompactLogs => self.broadcast(scheduler, || Input::CompactLogs),
             StoreEvent::ChangePeers(region, task) if pd_client::lacks_id(&task) => {
-                let named = pd_client::name(scheduler.clone(), self.machine(), region, task);
+                let named =
+                    pd_client::allocate_peer_id(scheduler.clone(), self.machine(), region, task);
                 scheduler
                     .lock()
                     .spawned
@@ -234,12 +241,16 @@ impl StoreHost {
                 let region = RegionId(region);
                 self.input(scheduler, region, Input::ChangePeers(region, *task));
             }
-            StoreEvent::Told(question, ts) => self.told(scheduler, *question, ts),
+            StoreEvent::Timestamp(rpc_request, ts) => {
+                self.resume_with_timestamp(scheduler, *rpc_request, ts)
+            }
             StoreEvent::SendSnapshot(task) => self.send_snapshot(scheduler, &task),
-            StoreEvent::SnapshotLate(transfer) => self.snapshot_ended(scheduler, transfer, false),
-            StoreEvent::MoveStep => self.take_step(scheduler),
-            StoreEvent::LookForDamage => self.look_for_damage(scheduler),
-            StoreEvent::Sweep => self.sweep_again(scheduler),
+            StoreEvent::SnapshotTimeout(transfer) => {
+                self.snapshot_ended(scheduler, transfer, false)
+            }
+            StoreEvent::LifecycleStep => self.take_step(scheduler),
+            StoreEvent::PollCorruption => self.poll_corruption(scheduler),
+            StoreEvent::DeleteCorruptFiles => self.on_deletion_timer(scheduler),
             StoreEvent::Located(region, asked) => {
                 self.input(
                     scheduler,
@@ -247,27 +258,27 @@ impl StoreHost {
                     Input::Located(*region, asked),
                 );
             }
-            StoreEvent::Vanished(region, owner) => {
+            StoreEvent::RegionGone(region, owner) => {
                 self.input(scheduler, region, Input::RegionGone(region, *owner));
             }
-            StoreEvent::Rouse(region) => self.input(scheduler, region, Input::Wake(region)),
+            StoreEvent::Wake(region) => self.input(scheduler, region, Input::Wake(region)),
             StoreEvent::Merge(region, task) => {
                 self.input(scheduler, region, Input::Merge(region, *task));
             }
         }
         // Any step may have released a latch or lock that other commands wait for.
-        self.judge_later(scheduler);
+        self.schedule_commands(scheduler);
         if let Some(running) = self.runs() {
-            laws.after_store(
+            invariants.after_store(
                 scheduler,
                 self.number,
                 peers(&running.workers),
-                &running.directory,
+                &running.registry,
             );
         }
     }
 
-    fn open(&mut self, scheduler: &Shared, laws: &mut Laws) {
+    fn open(&mut self, scheduler: &Shared, invariants: &mut Invariants) {
         let machine = self.machine();
         let record = records::store_record(&self.kv)
             .expect("a valid store record")
@@ -277,7 +288,7 @@ impl StoreHost {
             scheduler.stores.insert(record.store_id, self.number);
             (
                 scheduler.clock(machine),
-                scheduler.places.machine(machine).draw(),
+                scheduler.rngs.machine(machine).draw(),
             )
         };
         let Some(process) = &mut self.process else {
@@ -293,7 +304,7 @@ impl StoreHost {
         let store = StoreId(record.store_id);
         let parts = Parts {
             store,
-            boot_id: process.life,
+            boot_id: process.boot_id,
             seed,
             config: Config {
                 // Every other store always uses thrifty replication.
@@ -309,14 +320,14 @@ impl StoreHost {
         let workers = match open_workers(&parts, self.workers, now) {
             Ok(workers) => workers,
             Err(error) => {
-                let story = format!("{machine} cannot open its regions: {error}");
-                return scheduler.lock().violated(story);
+                let text = format!("{machine} cannot open its regions: {error}");
+                return scheduler.lock().violated(text);
             }
         };
-        laws.opened(self.number, peers(&workers));
+        invariants.opened(self.number, peers(&workers));
         let (reports, received) = mpsc::channel(REPORTS_MAX);
         let config = config();
-        let desk = Arc::new(CommandQueue::default());
+        let queue = Arc::new(CommandQueue::default());
         // No simulated client sends future timestamps, so disable that check.
         let present = TsoEstimate::default();
         present.update(u64::MAX, Moment(0));
@@ -329,52 +340,48 @@ impl StoreHost {
             // Disk stall detection is unused, because a stall is modelled as a pause of the whole
             // machine.
             disk_stalls: StallDetector::new(1),
-            scheduler: desk.clone(),
+            scheduler: queue.clone(),
             entry_level: release::ENTRIES.into(),
             v1_owner: V1Ownership::new(V1Owner::Raw),
             tso: present,
         };
         let seen = (self.kv.clone(), directory.clone());
-        let companion = pd_client::accompany(scheduler.clone(), machine, seen, record, received);
+        let pd_task = pd_client::run(scheduler.clone(), machine, seen, record, received);
         process.running = Some(Running {
             store,
             workers,
             applier: Applier::new(kv, parts.log.clone(), directory.clone(), config.apply_bytes),
-            directory,
-            front,
-            desk,
+            registry: directory,
+            dispatcher: front,
+            commands: queue,
             rows,
             apply: apply::State::Idle,
-            handed_over: ApplyQueue::new(config.apply_queue_bytes),
+            apply_queue: ApplyQueue::new(config.apply_queue_bytes),
             log: parts.log.clone(),
             continues: false,
-            moves: snapshot::Moves::new(parts.engines()),
-            damage: Corruption::default(),
+            lifecycle: snapshot::PeerLifecycle::new(parts.engines()),
+            corruption: Corruption::default(),
             jobs: BTreeMap::new(),
             reports,
         });
-        self.begin(&mut scheduler.lock(), companion);
+        self.begin(&mut scheduler.lock(), pd_task);
     }
 
     /// Starts the ticks and background tasks.
-    fn begin(
-        &self,
-        scheduler: &mut Scheduler,
-        companion: impl Future<Output = ()> + Send + 'static,
-    ) {
-        let (machine, life) = (self.machine(), self.life());
+    fn begin(&self, scheduler: &mut Scheduler, pd_task: impl Future<Output = ()> + Send + 'static) {
+        let (machine, boot_id) = (self.machine(), self.boot_id());
         crate::note!(scheduler, "{machine} begins to serve");
         for number in 0..self.workers as usize {
             schedule(
                 scheduler,
                 machine,
-                life,
+                boot_id,
                 Duration::from_millis(100),
                 StoreEvent::Tick(number),
             );
         }
-        self.watch_damage(scheduler);
-        scheduler.spawned.push((machine, Box::pin(companion)));
+        self.watch_corruption(scheduler);
+        scheduler.spawned.push((machine, Box::pin(pd_task)));
     }
 
     /// Handles a message from the network.
@@ -391,24 +398,25 @@ impl StoreHost {
                     Input::Raft(envelope),
                 );
             }
-            Message::Operator(operator) => self.carry_out_operator(scheduler, *operator),
+            Message::Operator(operator) => self.execute_operator(scheduler, *operator),
             Message::Snapshot(transit) => self.receive_snapshot(scheduler, *transit),
             Message::SnapshotEnd(transfer, arrived) => {
                 self.snapshot_ended(scheduler, transfer, arrived);
             }
             Message::StoreCall(call, request) => {
                 if self.running().is_none() {
-                    let refused = Answer::Failed(CallError::NotSent("connection refused".into()));
-                    return scheduler.lock().answer(machine, call, refused);
+                    let refused =
+                        RpcResult::Failed(CallError::NotSent("connection refused".into()));
+                    return scheduler.lock().respond(machine, call, refused);
                 }
                 self.submit(scheduler, call, *request);
             }
             Message::PdCall(..) | Message::Removed(_) => {}
         }
-        self.judge_later(scheduler);
+        self.schedule_commands(scheduler);
     }
 
-    fn carry_out_operator(&mut self, scheduler: &Shared, operator: RegionHeartbeatResponse) {
+    fn execute_operator(&mut self, scheduler: &Shared, operator: RegionHeartbeatResponse) {
         let region = RegionId(operator.region_id);
         if let Some(task) = ConfChangeTask::from_heartbeat(&operator) {
             self.input(scheduler, region, Input::ChangePeers(region, task));
@@ -430,23 +438,23 @@ impl StoreHost {
     fn submit(&mut self, scheduler: &Shared, call: u64, request: StoreRequest) {
         let machine = self.machine();
         let Some(process) = &self.process else { return };
-        let (life, shared) = (process.life, scheduler.clone());
+        let (boot_id, shared) = (process.boot_id, scheduler.clone());
         let number = {
             let mut scheduler = scheduler.lock();
             let number = scheduler.id();
-            let open = (machine, life, request.name());
+            let open = (machine, boot_id, request.name());
             scheduler.unanswered.insert(number, open);
             number
         };
         let reply: Reply = Box::new(move |response| {
             let mut scheduler = shared.lock();
             scheduler.unanswered.remove(&number);
-            if scheduler.life(machine) == life {
-                scheduler.answer(machine, call, Answer::Store(Box::new(response)));
+            if scheduler.boot_id(machine) == boot_id {
+                scheduler.respond(machine, call, RpcResult::Store(Box::new(response)));
             }
         });
         self.admit(scheduler, request, reply);
-        self.judge_later(scheduler);
+        self.schedule_commands(scheduler);
     }
 
     /// Returns the store's mutable state, once its regions are open.
@@ -459,13 +467,13 @@ impl StoreHost {
         self.process.as_ref()?.running.as_ref()
     }
 
-    fn life(&self) -> u64 {
-        self.process.as_ref().map_or(0, |process| process.life)
+    fn boot_id(&self) -> u64 {
+        self.process.as_ref().map_or(0, |process| process.boot_id)
     }
 
     /// Schedules an event for the current process.
     fn later(&self, scheduler: &mut Scheduler, delay: Duration, event: StoreEvent) {
-        schedule(scheduler, self.machine(), self.life(), delay, event);
+        schedule(scheduler, self.machine(), self.boot_id(), delay, event);
     }
 }
 
@@ -480,12 +488,12 @@ fn empty_disks() -> (Memory, Memory) {
 pub fn schedule(
     scheduler: &mut Scheduler,
     machine: Machine,
-    life: u64,
+    boot_id: u64,
     delay: Duration,
     event: StoreEvent,
 ) {
     if let Machine::Store(number) = machine {
-        scheduler.after(delay, Event::Store(number, life, event));
+        scheduler.after(delay, Event::Store(number, boot_id, event));
     }
 }
 

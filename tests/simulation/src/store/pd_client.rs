@@ -7,9 +7,9 @@
 //! Requests try each PD member in turn, and transient failures are retried after [`RETRY`].
 
 use super::schedule;
-use crate::calls::{Question, call};
-use crate::event::{Answer, StoreEvent};
-use crate::machine::{MEMBERS, Machine};
+use crate::calls::{RpcRequest, call};
+use crate::event::{RpcResult, StoreEvent};
+use crate::machine::{Machine, PD_MEMBERS};
 use crate::scheduler::Shared;
 use crate::sdk_runtime::SimulatedRuntime;
 use crate::tasks::sleep;
@@ -51,36 +51,36 @@ const WAKE_TIME: Duration = Duration::from_millis(500);
 const HEARTBEAT: Duration = Duration::from_secs(3);
 /// The number of 100 ms polls for which a waiter may wait on an unlocked key, because the unlocking
 /// command may not have completed.
-const IN_VAIN_MAX: u32 = 5;
+const UNLOCKED_POLLS_MAX: u32 = 5;
 
 /// A store's connection to PD.
 #[derive(Clone)]
 pub(super) struct Pd {
     pub(super) scheduler: Shared,
     pub(super) machine: Machine,
-    life: u64,
+    boot_id: u64,
 }
 
 impl Pd {
     pub(super) fn new(scheduler: Shared, machine: Machine) -> Self {
-        let life = scheduler.lock().life(machine);
+        let boot_id = scheduler.lock().boot_id(machine);
         Self {
             scheduler,
             machine,
-            life,
+            boot_id,
         }
     }
 
     /// Tries the members in turn until one returns a response that satisfies `good`.
-    async fn insist<T: TryFrom<PdResponse>>(
+    async fn call_until<T: TryFrom<PdResponse>>(
         &self,
         request: impl Into<PdRequest>,
         good: impl Fn(&T) -> bool,
     ) -> T {
         let request = request.into();
         loop {
-            for member in 0..MEMBERS {
-                let answer = self.ask(member, request.clone()).await;
+            for member in 0..PD_MEMBERS {
+                let answer = self.call(member, request.clone()).await;
                 if let Some(answer) = answer.and_then(|answer| T::try_from(answer).ok())
                     && good(&answer)
                 {
@@ -92,31 +92,31 @@ impl Pd {
     }
 
     /// Tries each member once and returns the first response.
-    pub(super) async fn ask_any<T: TryFrom<PdResponse>>(
+    pub(super) async fn call_any<T: TryFrom<PdResponse>>(
         &self,
         request: impl Into<PdRequest>,
     ) -> Option<T> {
         let request = request.into();
-        for member in 0..MEMBERS {
-            if let Some(answer) = self.ask(member, request.clone()).await {
+        for member in 0..PD_MEMBERS {
+            if let Some(answer) = self.call(member, request.clone()).await {
                 return T::try_from(answer).ok();
             }
         }
         None
     }
 
-    async fn ask(&self, member: usize, request: PdRequest) -> Option<PdResponse> {
+    async fn call(&self, member: usize, request: PdRequest) -> Option<PdResponse> {
         let to = Machine::Pd(member);
         match call(
             &self.scheduler,
             self.machine,
             to,
-            Question::Pd(request),
+            RpcRequest::Pd(request),
             CALL_TIMEOUT,
         )
         .await
         {
-            Answer::Pd(response) => Some(*response),
+            RpcResult::Pd(response) => Some(*response),
             _ => None,
         }
     }
@@ -129,18 +129,18 @@ impl Pd {
                 .map_or(0, |header| header.cluster_id)
         };
         let members = self
-            .insist(pdpb::GetMembersRequest::default(), |members| {
+            .call_until(pdpb::GetMembersRequest::default(), |members| {
                 id(members) != 0
             })
             .await;
         id(&members)
     }
 
-    pub(super) fn tell(&self, event: StoreEvent) {
+    pub(super) fn notify(&self, event: StoreEvent) {
         schedule(
             &mut self.scheduler.lock(),
             self.machine,
-            self.life,
+            self.boot_id,
             Duration::ZERO,
             event,
         );
@@ -166,7 +166,7 @@ pub async fn identity(scheduler: Shared, machine: Machine, kv: Memory) {
             count: 1,
         };
         let allocated: pdpb::AllocIdResponse = pd
-            .insist(request, |answer: &pdpb::AllocIdResponse| answer.id != 0)
+            .call_until(request, |answer: &pdpb::AllocIdResponse| answer.id != 0)
             .await;
         let record = StoreRecord {
             format: FORMAT,
@@ -176,7 +176,7 @@ pub async fn identity(scheduler: Shared, machine: Machine, kv: Memory) {
         };
         records::write_store_record(&kv, &record).expect("no engine error is injected");
     }
-    pd.tell(StoreEvent::Open);
+    pd.notify(StoreEvent::Open);
 }
 
 /// Returns whether a membership change adds a peer that has no id yet.
@@ -187,7 +187,7 @@ pub(super) fn lacks_id(task: &ConfChangeTask) -> bool {
 }
 
 /// Allocates the new peer's id and resubmits the membership change.
-pub(super) async fn name(
+pub(super) async fn allocate_peer_id(
     scheduler: Shared,
     machine: Machine,
     region: u64,
@@ -198,7 +198,7 @@ pub(super) async fn name(
         header: header(pd.cluster().await, 0),
         count: 1,
     };
-    let allocated: Option<pdpb::AllocIdResponse> = pd.ask_any(request).await;
+    let allocated: Option<pdpb::AllocIdResponse> = pd.call_any(request).await;
     let Some(id) = allocated.map(|answer| answer.id).filter(|id| *id != 0) else {
         return;
     };
@@ -209,19 +209,19 @@ pub(super) async fn name(
     {
         peer.id = id;
     }
-    pd.tell(StoreEvent::ChangePeers(region, task));
+    pd.notify(StoreEvent::ChangePeers(region, task));
 }
 
 /// Fetches a timestamp for a waiting request.
-pub(super) async fn time(scheduler: Shared, machine: Machine, question: Box<Asked>) {
+pub(super) async fn fetch_timestamp(scheduler: Shared, machine: Machine, rpc_request: Box<Asked>) {
     let pd = Pd::new(scheduler, machine);
     let request = pdpb::GetMinTsRequest {
         header: header(pd.cluster().await, 0),
     };
-    let answer: Option<pdpb::GetMinTsResponse> = pd.ask_any(request).await;
+    let answer: Option<pdpb::GetMinTsResponse> = pd.call_any(request).await;
     let time = answer.and_then(|answer| answer.timestamp);
     let ts = time.map_or(0, |time| (time.physical as u64) << 18 | time.logical as u64);
-    pd.tell(StoreEvent::Told(question, ts));
+    pd.notify(StoreEvent::Timestamp(rpc_request, ts));
 }
 
 /// Returns a store's zone. Stores are assigned to three zones round-robin.
@@ -234,7 +234,7 @@ pub fn zone(machine: Machine) -> usize {
 
 /// Registers the store, creates its bootstrap regions and runs the background tasks until the
 /// process exits.
-pub async fn accompany(
+pub async fn run(
     scheduler: Shared,
     machine: Machine,
     (kv, directory): (Memory, Arc<RegionRegistry>),
@@ -264,14 +264,14 @@ pub async fn accompany(
             .as_ref()
             .is_some_and(|header| header.error.is_none())
     };
-    pd.insist(put, fine).await;
+    pd.call_until(put, fine).await;
     if !record.regions_created {
         create_first_regions(&pd, &kv, &record, header.clone()).await;
     }
     join4(
         heartbeats(&pd, (&kv, &directory), header.clone()),
-        waits(&pd, (&kv, &directory), header.clone()),
-        old_states(&pd, (&kv, &directory), header.clone()),
+        report_waits(&pd, (&kv, &directory), header.clone()),
+        run_gc(&pd, (&kv, &directory), header.clone()),
         region_reports(&pd, header, reports),
     )
     .await;
@@ -286,7 +286,7 @@ async fn create_first_regions(
     let request = pdpb::IsBootstrappedRequest {
         header: header.clone(),
     };
-    pd.insist(request, |answer: &pdpb::IsBootstrappedResponse| {
+    pd.call_until(request, |answer: &pdpb::IsBootstrappedResponse| {
         answer.bootstrapped
     })
     .await;
@@ -295,7 +295,7 @@ async fn create_first_regions(
         ..Default::default()
     };
     let found = |answer: &pdpb::ScanRegionsResponse| !answer.regions.is_empty();
-    let response: pdpb::ScanRegionsResponse = pd.insist(request, found).await;
+    let response: pdpb::ScanRegionsResponse = pd.call_until(request, found).await;
     let regions: Vec<Region> = response
         .regions
         .into_iter()
@@ -308,7 +308,7 @@ async fn create_first_regions(
             .any(|peer| peer.store_id == record.store_id)
     };
     let wanted = regions.iter().filter(ours).count();
-    pd.tell(StoreEvent::Create(regions));
+    pd.notify(StoreEvent::Bootstrap(regions));
     while records::load_regions(kv).map_or(0, |regions| regions.len()) < wanted {
         sleep(&pd.scheduler, pd.machine, Duration::from_millis(10)).await;
     }
@@ -341,13 +341,13 @@ async fn heartbeats(
             stats: Some(stats),
             ..Default::default()
         };
-        for member in 0..MEMBERS {
-            if pd.ask(member, request.clone().into()).await.is_some() {
+        for member in 0..PD_MEMBERS {
+            if pd.call(member, request.clone().into()).await.is_some() {
                 break;
             }
         }
-        if pd.scheduler.lock().places.machine(pd.machine).chance(200) {
-            pd.tell(StoreEvent::Flush);
+        if pd.scheduler.lock().rngs.machine(pd.machine).chance(200) {
+            pd.notify(StoreEvent::Flush);
         }
         sleep(&pd.scheduler, pd.machine, HEARTBEAT).await;
     }
@@ -355,14 +355,14 @@ async fn heartbeats(
 
 /// Detects lost wake-ups. Returns the waiters on unlocked keys, each with the number of consecutive
 /// polls that saw it.
-fn waits_in_vain(
+fn check_lost_wake_ups(
     pd: &Pd,
     (kv, directory): (&Memory, &RegionRegistry),
     waits: &[WaitForEntry],
     before: &BTreeMap<(u64, Bytes), u32>,
 ) -> BTreeMap<(u64, Bytes), u32> {
     let scheduler = pd.scheduler.lock();
-    if scheduler.to_judge.get(&pd.machine) >= Some(&scheduler.now) {
+    if scheduler.evaluating_until.get(&pd.machine) >= Some(&scheduler.now) {
         // A woken waiter may still be queued for evaluation.
         return BTreeMap::new();
     }
@@ -375,45 +375,45 @@ fn waits_in_vain(
         !is_taken && matches!(snapshot.get(LOCK, &key), Ok(None))
     };
     let waits = waits.iter().map(|wait| (wait.txn, wait.key.clone()));
-    let mut in_vain = BTreeMap::new();
+    let mut unlocked_waits = BTreeMap::new();
     for wait in waits.filter(|(_, key)| is_free(key)) {
         let seen = before.get(&wait).map_or(1, |seen| seen + 1);
-        if seen >= IN_VAIN_MAX {
+        if seen >= UNLOCKED_POLLS_MAX {
             let at = codec::encode(&wait.1);
             let here = views.iter().filter(|view| view.range().contains(&at));
             let here: Vec<_> = here.map(|view| (view.id(), view.eval_token())).collect();
-            let law = format!(
+            let violation = format!(
                 "transaction {} waits for {:?} at {}, which is unlocked there: {here:?}",
                 wait.0, wait.1, pd.machine
             );
-            pd.scheduler.lock().violated(law);
+            pd.scheduler.lock().violated(violation);
         }
-        in_vain.insert(wait, seen);
+        unlocked_waits.insert(wait, seen);
     }
-    in_vain
+    unlocked_waits
 }
 
 /// Reports wait-for edges to PD and aborts the waits that form a deadlock.
-async fn waits(
+async fn report_waits(
     pd: &Pd,
     (kv, directory): (&Memory, &RegionRegistry),
     header: Option<RequestHeader>,
 ) {
-    let (mut told, mut in_vain) = (false, BTreeMap::new());
+    let (mut reported, mut unlocked_waits) = (false, BTreeMap::new());
     loop {
         sleep(&pd.scheduler, pd.machine, Duration::from_millis(100)).await;
         let now = pd.scheduler.lock().moment(pd.machine);
         let waits = deadlock::wait_for_entries(directory, now);
-        if waits.is_empty() && !told {
+        if waits.is_empty() && !reported {
             continue;
         }
-        told = !waits.is_empty();
-        in_vain = waits_in_vain(pd, (kv, directory), &waits, &in_vain);
+        reported = !waits.is_empty();
+        unlocked_waits = check_lost_wake_ups(pd, (kv, directory), &waits, &unlocked_waits);
         let request = ReportWaitsRequest {
             header: header.clone(),
             waits,
         };
-        let answer: Option<ReportWaitsResponse> = pd.ask_any(request).await;
+        let answer: Option<ReportWaitsResponse> = pd.call_any(request).await;
         let cycles = answer.map_or(Vec::new(), |answer| answer.cycles);
         cycles
             .iter()
@@ -423,7 +423,7 @@ async fn waits(
 
 /// Runs MVCC GC: resolves abandoned locks through the SDK, reports the resolved ranges to PD and
 /// collects old versions.
-async fn old_states(
+async fn run_gc(
     pd: &Pd,
     (kv, directory): (&Memory, &RegionRegistry),
     header: Option<RequestHeader>,
@@ -437,7 +437,7 @@ async fn old_states(
         if target != 0 && !unseen.is_empty() {
             unseen
                 .into_iter()
-                .for_each(|region| pd.tell(StoreEvent::Rouse(region)));
+                .for_each(|region| pd.notify(StoreEvent::Wake(region)));
             sleep(&pd.scheduler, pd.machine, WAKE_TIME).await;
         }
         let (mut ranges, mut left) = (Vec::new(), Vec::new());
@@ -461,35 +461,35 @@ async fn old_states(
             split_bytes: limits.bytes,
             split_keys: limits.keys,
         };
-        settle_all(pd, left).await;
-        let answer: Option<ReportResolvedResponse> = pd.ask_any(request).await;
-        let Some(told) = answer else {
+        resolve_locks(pd, left).await;
+        let answer: Option<ReportResolvedResponse> = pd.call_any(request).await;
+        let Some(reported) = answer else {
             sleep(&pd.scheduler, pd.machine, RETRY).await;
             continue;
         };
-        target = told.target;
-        for view in gc::due_regions(directory, kv, (told.safe_point, told.life_ms)) {
-            sweep(pd, &view, told.safe_point).await;
+        target = reported.target;
+        for view in gc::due_regions(directory, kv, (reported.safe_point, reported.life_ms)) {
+            gc_region(pd, &view, reported.safe_point).await;
         }
-        let again = Duration::from_millis(told.again_ms);
-        pace = (Duration::from_millis(told.life_ms), again);
+        let again = Duration::from_millis(reported.again_ms);
+        pace = (Duration::from_millis(reported.life_ms), again);
         sleep(&pd.scheduler, pd.machine, again).await;
     }
 }
 
-async fn sweep(pd: &Pd, view: &RegionView, safe_point: u64) {
-    let mut stretch = Some(gc::first_batch(view, safe_point));
-    while let Some(request) = stretch {
-        let question = Question::Store(request.clone().into());
+async fn gc_region(pd: &Pd, view: &RegionView, safe_point: u64) {
+    let mut gc_batch = Some(gc::first_batch(view, safe_point));
+    while let Some(request) = gc_batch {
+        let rpc_request = RpcRequest::Store(request.clone().into());
         let asked = call(
             &pd.scheduler,
             pd.machine,
             pd.machine,
-            question,
+            rpc_request,
             CALL_TIMEOUT,
         );
-        stretch = match asked.await {
-            Answer::Store(answer) => match *answer {
+        gc_batch = match asked.await {
+            RpcResult::Store(answer) => match *answer {
                 StoreResponse::Sweep(done) => gc::next_batch(&request, &done),
                 _ => None,
             },
@@ -499,7 +499,7 @@ async fn sweep(pd: &Pd, view: &RegionView, safe_point: u64) {
 }
 
 /// Resolves the locks of expired transactions and leaves live ones alone.
-async fn settle_all(pd: &Pd, left: Vec<UnresolvedLock>) {
+async fn resolve_locks(pd: &Pd, left: Vec<UnresolvedLock>) {
     if left.is_empty() {
         return;
     }
@@ -508,7 +508,7 @@ async fn settle_all(pd: &Pd, left: Vec<UnresolvedLock>) {
         machine: pd.machine,
         copies: None,
     };
-    let endpoints = (0..MEMBERS).map(|number| Machine::Pd(number).address());
+    let endpoints = (0..PD_MEMBERS).map(|number| Machine::Pd(number).address());
     let options = Options {
         timeout: CALL_TIMEOUT,
         ..Options::default()
@@ -527,13 +527,14 @@ async fn region_reports(
 ) {
     loop {
         let leader = |answer: &pdpb::GetMembersResponse| answer.leader.is_some();
-        let members: pdpb::GetMembersResponse =
-            pd.insist(pdpb::GetMembersRequest::default(), leader).await;
+        let members: pdpb::GetMembersResponse = pd
+            .call_until(pdpb::GetMembersRequest::default(), leader)
+            .await;
         let url = members
             .leader
             .and_then(|leader| leader.client_urls.into_iter().next());
         if let Some(Machine::Pd(leader)) = url.as_deref().and_then(Machine::at) {
-            pd.tell(StoreEvent::ReportAll);
+            pd.notify(StoreEvent::ReportAll);
             stream(pd, leader, &header, &mut reports).await;
         }
         sleep(&pd.scheduler, pd.machine, RETRY).await;
@@ -551,9 +552,9 @@ async fn stream(
     let present = || {
         let (scheduler, machine) = (pd.scheduler.lock(), Machine::Pd(leader));
         let term = scheduler.terms.get(&machine).copied();
-        (scheduler.life(machine), term)
+        (scheduler.boot_id(machine), term)
     };
-    let begun = present();
+    let started = present();
     loop {
         // Poll an idle stream's leader, in place of a keep-alive.
         let idle = pin!(sleep(&pd.scheduler, pd.machine, HEARTBEAT));
@@ -561,7 +562,7 @@ async fn stream(
             Either::Left((report, _)) => report,
             Either::Right(_) => {
                 let request = pdpb::GetMembersRequest::default();
-                let Some(PdResponse::GetMembers(members)) = pd.ask(leader, request.into()).await
+                let Some(PdResponse::GetMembers(members)) = pd.call(leader, request.into()).await
                 else {
                     return;
                 };
@@ -569,24 +570,24 @@ async fn stream(
                     .leader
                     .and_then(|leader| leader.client_urls.into_iter().next());
                 let leads = url.as_deref().and_then(Machine::at) == Some(Machine::Pd(leader));
-                if !leads || present() != begun {
+                if !leads || present() != started {
                     return;
                 }
                 continue;
             }
         };
-        let Some(mut report) = report.filter(|_| present() == begun) else {
+        let Some(mut report) = report.filter(|_| present() == started) else {
             return;
         };
         report.header = header.clone();
-        match pd.ask(leader, report.into()).await {
+        match pd.call(leader, report.into()).await {
             Some(PdResponse::RegionHeartbeat(operator)) => {
                 if let Some(task) = ConfChangeTask::from_heartbeat(&operator) {
                     let event = StoreEvent::ChangePeers(operator.region_id, Box::new(task));
-                    pd.tell(event);
+                    pd.notify(event);
                 }
                 if let Some(to) = operator.transfer_leader.and_then(|transfer| transfer.peer) {
-                    pd.tell(StoreEvent::Transfer(operator.region_id, to));
+                    pd.notify(StoreEvent::TransferLeader(operator.region_id, to));
                 }
             }
             _ => return,

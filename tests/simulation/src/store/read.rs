@@ -37,7 +37,7 @@ pub enum Job {
     /// A read that ReadIndex has confirmed.
     Confirmed(ConfirmedRead),
     /// A transaction command to evaluate.
-    Judge(Box<TxnCommand>),
+    Evaluate(Box<TxnCommand>),
     /// An evaluated transaction command.
     Conclude(Box<Evaluated>),
     /// For an injected bug: a read that accesses the engine before it is dispatched.
@@ -53,7 +53,7 @@ pub struct Lease {
     response: Option<StoreResponse>,
     clock: Option<Moment>,
     /// The rows that a transactional get has read so far. Writes may happen between two lookups.
-    looks: Vec<Cached>,
+    lookups: Vec<Cached>,
 }
 
 impl StoreHost {
@@ -67,7 +67,7 @@ impl StoreHost {
                 | StoreRequest::RawScan(_)
         );
         if read && planted::is(Planted::EngineBeforeDelegate) {
-            self.keep(scheduler, Job::Early(request, reply));
+            self.schedule_job(scheduler, Job::Early(request, reply));
         } else {
             self.decide(scheduler, request, reply, None);
         }
@@ -84,14 +84,15 @@ impl StoreHost {
         let Some(running) = self.running() else {
             return;
         };
-        match running.front.submit(request, reply, now) {
+        match running.dispatcher.submit(request, reply, now) {
             Next::Done => {}
-            Next::AskPd(question) => {
-                let told = pd_client::time(scheduler.clone(), self.machine(), question);
+            Next::AskPd(rpc_request) => {
+                let fetch =
+                    pd_client::fetch_timestamp(scheduler.clone(), self.machine(), rpc_request);
                 scheduler
                     .lock()
                     .spawned
-                    .push((self.machine(), Box::pin(told)));
+                    .push((self.machine(), Box::pin(fetch)));
             }
             Next::Send(region, input) => self.input(scheduler, region, input),
             Next::Read(read, task) => {
@@ -100,58 +101,66 @@ impl StoreHost {
                     task,
                     response,
                     clock: None,
-                    looks: Vec::new(),
+                    lookups: Vec::new(),
                 };
-                self.keep(scheduler, Job::Lease(Box::new(lease)));
+                self.schedule_job(scheduler, Job::Lease(Box::new(lease)));
             }
         }
     }
 
     /// Resumes a request that waited for a timestamp. `ts` is 0 if PD did not respond.
-    pub(super) fn told(&mut self, scheduler: &Shared, question: PendingLookup, ts: u64) {
+    pub(super) fn resume_with_timestamp(
+        &mut self,
+        scheduler: &Shared,
+        rpc_request: PendingLookup,
+        ts: u64,
+    ) {
         let PendingLookup {
             lookup: about,
             request,
             reply,
-        } = question;
+        } = rpc_request;
         let Some(running) = self.running() else {
             return;
         };
         match about {
-            PdLookup::MaxTs(office) if ts != 0 => {
-                running.front.sync(&office, ts);
+            PdLookup::MaxTs(leadership) if ts != 0 => {
+                running.dispatcher.sync(&leadership, ts);
                 self.decide(scheduler, request, reply, None);
             }
             _ => {
                 let busy = region_error::busy("the placement driver does not answer yet");
-                running.front.reject(&request, reply, busy);
+                running.dispatcher.reject(&request, reply, busy);
             }
         }
     }
 
     pub(super) fn serve_later(&mut self, scheduler: &Shared, read: ConfirmedRead) {
-        self.keep(scheduler, Job::Confirmed(read));
+        self.schedule_job(scheduler, Job::Confirmed(read));
     }
 
     /// Schedules every queued transaction command for evaluation, each with its own delay.
-    pub(super) fn judge_later(&mut self, scheduler: &Shared) {
-        while let Some(command) = self.running().and_then(|running| running.desk.next()) {
-            self.keep(scheduler, Job::Judge(command));
+    pub(super) fn schedule_commands(&mut self, scheduler: &Shared) {
+        while let Some(command) = self.running().and_then(|running| running.commands.next()) {
+            self.schedule_job(scheduler, Job::Evaluate(command));
         }
     }
 
-    fn keep(&mut self, scheduler: &Shared, job: Job) {
+    fn schedule_job(&mut self, scheduler: &Shared, job: Job) {
         let (id, delay) = {
             let mut scheduler = scheduler.lock();
             let held = match job {
-                Job::Conclude(_) => scheduler.held_verdicts.get(&self.machine()),
+                Job::Conclude(_) => scheduler.delayed_commands.get(&self.machine()),
                 _ => None,
             };
             let held = held.map_or(0, |until| until.saturating_sub(scheduler.now));
             let pause = pause(&mut scheduler, self.machine());
-            if let Job::Judge(_) = job {
+            if let Job::Evaluate(_) = job {
                 let until = scheduler.now + pause.as_nanos() as u64;
-                let latest = scheduler.to_judge.entry(self.machine()).or_default();
+                let latest = scheduler
+                    .evaluating_until
+                    .entry(self.machine())
+                    .or_default();
                 *latest = until.max(*latest);
             }
             (scheduler.id(), pause + Duration::from_nanos(held))
@@ -163,41 +172,41 @@ impl StoreHost {
     }
 
     /// Runs the next step of a job.
-    pub(super) fn read_on(&mut self, scheduler: &Shared, id: u64) {
+    pub(super) fn step_job(&mut self, scheduler: &Shared, id: u64) {
         let Some(running) = self.running() else {
             return;
         };
         let rows = running.rows.clone();
         match running.jobs.remove(&id) {
-            Some(Job::Lease(lease)) => self.lease_on(scheduler, &rows, lease),
+            Some(Job::Lease(lease)) => self.step_lease_read(scheduler, &rows, lease),
             Some(Job::Confirmed(read)) if read.is_txn_command() => {
                 let now = scheduler.lock().moment(self.machine());
                 if let Some(running) = self.running() {
-                    let command = running.front.confirmed_command(read, now);
-                    running.desk.schedule(command);
+                    let command = running.dispatcher.confirmed_command(read, now);
+                    running.commands.schedule(command);
                 }
             }
             Some(Job::Confirmed(read)) => read.serve(&*rows),
-            Some(Job::Judge(command)) => {
+            Some(Job::Evaluate(command)) => {
                 // The server tries the cached path first. That would always succeed here, so
                 // alternate to cover both paths.
-                let judged = match id.is_multiple_of(2) {
+                let evaluated = match id.is_multiple_of(2) {
                     true => command.evaluate_cached(&*rows),
                     false => Err(command),
                 };
-                let judged = judged.unwrap_or_else(|command| command.evaluate(&*rows));
-                self.keep(scheduler, Job::Conclude(Box::new(judged)));
+                let evaluated = evaluated.unwrap_or_else(|command| command.evaluate(&*rows));
+                self.schedule_job(scheduler, Job::Conclude(Box::new(evaluated)));
             }
-            Some(Job::Conclude(judged)) => {
+            Some(Job::Conclude(evaluated)) => {
                 let now = scheduler.lock().moment(self.machine());
-                if let Some((region, input)) = judged.next(now) {
+                if let Some((region, input)) = evaluated.next(now) {
                     self.input(scheduler, region, input);
                 }
             }
             Some(Job::Early(request, reply)) => {
-                let view = running.directory.get(region_of(&request));
-                let response = view.and_then(|view| look(view, &*rows, &request));
-                self.keep(scheduler, Job::Decide(request, reply, response));
+                let view = running.registry.get(region_of(&request));
+                let response = view.and_then(|view| read_unchecked(view, &*rows, &request));
+                self.schedule_job(scheduler, Job::Decide(request, reply, response));
             }
             Some(Job::Decide(request, reply, response)) => {
                 self.decide(scheduler, request, reply, response);
@@ -206,16 +215,16 @@ impl StoreHost {
         }
     }
 
-    fn lease_on(&mut self, scheduler: &Shared, rows: &Rows, mut lease: Box<Lease>) {
+    fn step_lease_read(&mut self, scheduler: &Shared, rows: &Rows, mut lease: Box<Lease>) {
         let region = region_of(&lease.task.request);
         let Some(clock) = lease.clock else {
             if lease.response.is_none() {
                 let (responder, request) = (&lease.task.responder, &lease.task.request);
                 let cached = match request {
                     StoreRequest::KvGet(_) => {
-                        match look_on(&lease.read, rows, request, &mut lease.looks) {
+                        match next_lookup(&lease.read, rows, request, &mut lease.lookups) {
                             ControlFlow::Continue(()) => {
-                                return self.keep(scheduler, Job::Lease(lease));
+                                return self.schedule_job(scheduler, Job::Lease(lease));
                             }
                             ControlFlow::Break(cached) => cached,
                         }
@@ -230,7 +239,7 @@ impl StoreHost {
             } else {
                 lease.clock = Some(scheduler.lock().moment(self.machine()));
             }
-            return self.keep(scheduler, Job::Lease(lease));
+            return self.schedule_job(scheduler, Job::Lease(lease));
         };
         let confirmed = lease.read.confirm(clock);
         let Lease { task, response, .. } = *lease;
@@ -247,16 +256,16 @@ fn region_of(request: &StoreRequest) -> RegionId {
 
 /// Performs one more lookup of a transactional get, replaying the earlier ones. Breaks with the
 /// result after the last.
-fn look_on(
+fn next_lookup(
     read: &LeaseRead,
     rows: &Rows,
     request: &StoreRequest,
-    looks: &mut Vec<Cached>,
+    lookups: &mut Vec<Cached>,
 ) -> ControlFlow<Option<StoreResponse>> {
     let (asked, new) = (Cell::new(0), RefCell::new(None));
-    let look = |family, key: &[u8]| {
+    let lookup = |family, key: &[u8]| {
         asked.set(asked.get() + 1);
-        match looks.get(asked.get() - 1) {
+        match lookups.get(asked.get() - 1) {
             Some(known) => Ok(known.clone()),
             None if new.borrow().is_some() => Ok(Cached::Unknown),
             None => {
@@ -266,16 +275,16 @@ fn look_on(
             }
         }
     };
-    let response = read.evaluate_with(look, request);
-    looks.extend(new.into_inner());
-    match asked.get() > looks.len() {
+    let response = read.evaluate_with(lookup, request);
+    lookups.extend(new.into_inner());
+    match asked.get() > lookups.len() {
         true => ControlFlow::Continue(()),
         false => ControlFlow::Break(response),
     }
 }
 
 /// Evaluates a read against the engine without any leadership check.
-fn look(
+fn read_unchecked(
     view: Arc<RegionView>,
     engine: &dyn Engine,
     request: &StoreRequest,
@@ -300,12 +309,12 @@ fn look(
 /// disk.
 fn pause(scheduler: &mut Scheduler, machine: Machine) -> Duration {
     let hangs =
-        scheduler.slow_data.contains(&machine) && scheduler.places.machine(machine).chance(500);
-    match scheduler.places.machine(machine).below(100) {
-        _ if hangs => scheduler.places.machine(machine).millis(50, 2500),
-        0..=5 if scheduler.steady => scheduler.places.machine(machine).micros(5, 100),
-        0..=1 => scheduler.places.machine(machine).millis(200, 1500),
-        2..=5 => scheduler.places.machine(machine).millis(1, 50),
-        _ => scheduler.places.machine(machine).micros(5, 100),
+        scheduler.slow_data.contains(&machine) && scheduler.rngs.machine(machine).chance(500);
+    match scheduler.rngs.machine(machine).below(100) {
+        _ if hangs => scheduler.rngs.machine(machine).millis(50, 2500),
+        0..=5 if scheduler.steady => scheduler.rngs.machine(machine).micros(5, 100),
+        0..=1 => scheduler.rngs.machine(machine).millis(200, 1500),
+        2..=5 => scheduler.rngs.machine(machine).millis(1, 50),
+        _ => scheduler.rngs.machine(machine).micros(5, 100),
     }
 }

@@ -7,7 +7,7 @@
 
 use super::StoreHost;
 use super::pd_client::Pd;
-use crate::event::{Message, StoreEvent, Transfer, Transit};
+use crate::event::{Message, SnapshotData, SnapshotId, StoreEvent};
 use crate::machine::Machine;
 use crate::scheduler::Shared;
 use parking_lot::Mutex;
@@ -31,17 +31,17 @@ use yadkv_storage_core::region::records;
 const SEND_MAX: Duration = Duration::from_secs(6);
 
 /// A process's snapshot transfers, installations and peer destructions.
-pub struct Moves {
+pub struct PeerLifecycle {
     places: Engines,
     waiting: VecDeque<LifecycleTask>,
     moving: Vec<LifecycleJob>,
     /// Regions with a snapshot that is received but not yet installed.
     arriving: Arc<Mutex<BTreeSet<RegionId>>>,
     /// Sent snapshots whose result is pending.
-    sending: Vec<Transfer>,
+    sending: Vec<SnapshotId>,
 }
 
-impl Moves {
+impl PeerLifecycle {
     pub(super) fn new(places: Engines) -> Self {
         Self {
             places,
@@ -65,30 +65,30 @@ impl Moves {
 impl StoreHost {
     pub(super) fn send_later(&mut self, scheduler: &Shared, task: SendTask) {
         let mut scheduler = scheduler.lock();
-        let delay = match scheduler.places.machine(self.machine()).chance(100) {
-            true => scheduler.places.machine(self.machine()).millis(50, 800),
-            false => scheduler.places.machine(self.machine()).millis(1, 20),
+        let delay = match scheduler.rngs.machine(self.machine()).chance(100) {
+            true => scheduler.rngs.machine(self.machine()).millis(50, 800),
+            false => scheduler.rngs.machine(self.machine()).millis(1, 20),
         };
         let event = StoreEvent::SendSnapshot(Box::new(task));
         self.later(&mut scheduler, delay, event);
     }
 
     pub(super) fn send_snapshot(&mut self, scheduler: &Shared, task: &SendTask) {
-        let (machine, life) = (self.machine(), self.life());
+        let (machine, boot_id) = (self.machine(), self.boot_id());
         let kv = self.kv.clone();
         let cluster = cluster(self);
         let Some(running) = self.running() else {
             return;
         };
         let mut guard = scheduler.lock();
-        let transfer = Transfer {
+        let transfer = SnapshotId {
             from: machine,
-            life,
+            boot_id,
             region: task.region,
             to: PeerId(task.to.id),
             id: guard.id(),
         };
-        running.moves.sending.push(transfer);
+        running.lifecycle.sending.push(transfer);
         let to = guard.stores.get(&task.to.store_id).copied();
         let view = kv.snapshot();
         let read = SnapshotSender::begin(&*view, cluster, task).and_then(|mut sending| {
@@ -100,7 +100,7 @@ impl StoreHost {
             drop(guard);
             return self.snapshot_ended(scheduler, transfer, false);
         };
-        let transit = Transit { transfer, chunks };
+        let transit = SnapshotData { transfer, chunks };
         crate::note!(
             guard,
             "{machine} -> store{to} snapshot of region {}",
@@ -111,24 +111,29 @@ impl StoreHost {
             Machine::Store(to),
             Message::Snapshot(Box::new(transit)),
         );
-        self.later(&mut guard, SEND_MAX, StoreEvent::SnapshotLate(transfer));
+        self.later(&mut guard, SEND_MAX, StoreEvent::SnapshotTimeout(transfer));
     }
 
     /// Reports the result of an outgoing snapshot to the worker.
-    pub(super) fn snapshot_ended(&mut self, scheduler: &Shared, transfer: Transfer, arrived: bool) {
-        if self.life() != transfer.life {
+    pub(super) fn snapshot_ended(
+        &mut self,
+        scheduler: &Shared,
+        transfer: SnapshotId,
+        arrived: bool,
+    ) {
+        if self.boot_id() != transfer.boot_id {
             return;
         }
         let Some(running) = self.running() else {
             return;
         };
         let known = running
-            .moves
+            .lifecycle
             .sending
             .iter()
             .position(|one| *one == transfer);
         let Some(known) = known else { return };
-        running.moves.sending.remove(known);
+        running.lifecycle.sending.remove(known);
         let (region, to) = (transfer.region, transfer.to);
         let sent = Input::SnapshotSent {
             region,
@@ -138,7 +143,7 @@ impl StoreHost {
         self.input(scheduler, region, sent);
     }
 
-    pub(super) fn receive_snapshot(&mut self, scheduler: &Shared, transit: Transit) {
+    pub(super) fn receive_snapshot(&mut self, scheduler: &Shared, transit: SnapshotData) {
         let transfer = transit.transfer;
         match self.stage(scheduler, transit) {
             Ok(Some(received)) => {
@@ -166,9 +171,9 @@ impl StoreHost {
     fn stage(
         &mut self,
         scheduler: &Shared,
-        transit: Transit,
+        transit: SnapshotData,
     ) -> Result<Option<StagedSnapshot>, ReceiveError> {
-        let (machine, life, kv) = (self.machine(), self.life(), self.kv.clone());
+        let (machine, boot_id, kv) = (self.machine(), self.boot_id(), self.kv.clone());
         let cluster = cluster(self);
         let Some(running) = self.running() else {
             return Ok(None);
@@ -177,9 +182,9 @@ impl StoreHost {
         let first = chunks.next().and_then(|chunk| chunk.head);
         let StoreId(store) = running.store;
         let head = Header::check(first.unwrap_or_default(), cluster, StoreId(store))?;
-        head.check_overlap(&running.directory)?;
+        head.check_overlap(&running.registry)?;
         let (transfer, set) = (transit.transfer, head.staging_name());
-        let arriving = running.moves.arriving.clone();
+        let arriving = running.lifecycle.arriving.clone();
         if !arriving.lock().insert(transfer.region) {
             return Err(ReceiveError::Conflict("another one is arriving".into()));
         }
@@ -191,7 +196,7 @@ impl StoreHost {
         let (intake, scheduler) = (self.kv.clone(), scheduler.clone());
         let notify = Box::new(move |end: SnapshotOutcome| {
             let mut scheduler = scheduler.lock();
-            if scheduler.life(machine) != life {
+            if scheduler.boot_id(machine) != boot_id {
                 return;
             }
             arriving.lock().remove(&transfer.region);
@@ -204,11 +209,11 @@ impl StoreHost {
 
     pub(super) fn step_soon(&mut self, scheduler: &Shared) {
         let mut scheduler = scheduler.lock();
-        let delay = match scheduler.places.machine(self.machine()).chance(100) {
-            true => scheduler.places.machine(self.machine()).millis(20, 600),
-            false => scheduler.places.machine(self.machine()).micros(300, 8000),
+        let delay = match scheduler.rngs.machine(self.machine()).chance(100) {
+            true => scheduler.rngs.machine(self.machine()).millis(20, 600),
+            false => scheduler.rngs.machine(self.machine()).micros(300, 8000),
         };
-        self.later(&mut scheduler, delay, StoreEvent::MoveStep);
+        self.later(&mut scheduler, delay, StoreEvent::LifecycleStep);
     }
 
     /// Performs one durable step of every installation and destruction, and schedules the next step
@@ -217,7 +222,7 @@ impl StoreHost {
         let Some(running) = self.running() else {
             return;
         };
-        let moves = &mut running.moves;
+        let moves = &mut running.lifecycle;
         moves
             .moving
             .extend(moves.waiting.drain(..).map(LifecycleTask::begin));
@@ -229,7 +234,7 @@ impl StoreHost {
                 for moved in moved {
                     self.moved(scheduler, moved);
                 }
-                self.sweep(scheduler);
+                self.delete_corrupt_files(scheduler);
             }
             Err(error) => scheduler
                 .lock()
@@ -256,16 +261,16 @@ impl StoreHost {
             ..GetRegionByIdRequest::default()
         };
         let ask = async move {
-            let owner: Option<GetRegionResponse> = pd.ask_any(by_key).await;
-            let known: Option<GetRegionById> = pd.ask_any(by_id).await;
+            let owner: Option<GetRegionResponse> = pd.call_any(by_key).await;
+            let known: Option<GetRegionById> = pd.call_any(by_id).await;
             let (Some(owner), Some(known)) = (owner, known) else {
                 return;
             };
             let refused = known.0.header.is_none_or(|header| header.error.is_some());
             match (known.0.region, owner.region) {
-                (Some(known), _) => pd.tell(StoreEvent::Located(Box::new(known), asked)),
+                (Some(known), _) => pd.notify(StoreEvent::Located(Box::new(known), asked)),
                 (None, Some(owner)) if !refused => {
-                    pd.tell(StoreEvent::Vanished(region, Box::new(owner)));
+                    pd.notify(StoreEvent::RegionGone(region, Box::new(owner)));
                 }
                 _ => {}
             }

@@ -26,12 +26,9 @@ const RETRY: Duration = Duration::from_millis(100);
 
 impl StoreHost {
     /// Submits a manual split with the current epoch and ignores the response.
-    pub(super) fn cut(&mut self, scheduler: &Shared, region: u64, key: Bytes) {
+    pub(super) fn request_split(&mut self, scheduler: &Shared, region: u64, key: Bytes) {
         let region = RegionId(region);
-        let Some(view) = self
-            .runs()
-            .and_then(|running| running.directory.get(region))
-        else {
+        let Some(view) = self.runs().and_then(|running| running.registry.get(region)) else {
             return;
         };
         let context = Context {
@@ -40,16 +37,16 @@ impl StoreHost {
             peer: Some(*view.peer()),
             ..Default::default()
         };
-        let nobody = Responder::new(Kind::SplitRegion, Box::new(|_| {}));
+        let ignored = Responder::new(Kind::SplitRegion, Box::new(|_| {}));
         let task = SplitTask {
             context: Box::new(context),
             keys: vec![key],
-            responder: nobody,
+            responder: ignored,
         };
         self.input(scheduler, region, Input::Split(task));
     }
 
-    pub(super) fn tell_splits(
+    pub(super) fn send_split_requests(
         &mut self,
         scheduler: &Shared,
         ids: Vec<SplitIdRequest>,
@@ -68,7 +65,7 @@ impl StoreHost {
         let pd = Pd::new(scheduler.clone(), machine);
         let mut scheduler = scheduler.lock();
         for request in ids {
-            let task = give_ids(pd.clone(), header.clone(), request);
+            let task = allocate_ids(pd.clone(), header.clone(), request);
             scheduler.spawned.push((machine, Box::pin(task)));
         }
         for split in reports {
@@ -77,7 +74,7 @@ impl StoreHost {
         }
     }
 
-    pub(super) fn look(&mut self, scheduler: &Shared, task: &SizeCheckTask) {
+    pub(super) fn check_size(&mut self, scheduler: &Shared, task: &SizeCheckTask) {
         let region = RegionId(task.region.id);
         let kv: Arc<dyn Engine> = Arc::new(self.kv.clone());
         // The size check fails on corrupt data.
@@ -96,17 +93,17 @@ impl StoreHost {
     }
 }
 
-async fn give_ids(pd: Pd, header: Option<RequestHeader>, request: SplitIdRequest) {
+async fn allocate_ids(pd: Pd, header: Option<RequestHeader>, request: SplitIdRequest) {
     let ask = AskBatchSplitRequest {
         header,
         region: Some(request.region.clone()),
         split_count: request.keys.len() as u32,
         reason: 0,
     };
-    let answer: Option<AskBatchSplitResponse> = pd.ask_any(ask).await;
+    let answer: Option<AskBatchSplitResponse> = pd.call_any(ask).await;
     let ids = answer.map(|answer| answer.ids).unwrap_or_default();
     if let Some(task) = request.with_ids(ids) {
-        pd.tell(StoreEvent::Split(Box::new(task)));
+        pd.notify(StoreEvent::SplitIds(Box::new(task)));
     }
 }
 
@@ -114,11 +111,11 @@ async fn report(pd: Pd, header: Option<RequestHeader>, split: SplitReport) {
     let regions = split.regions;
     let report = ReportBatchSplitRequest { header, regions };
     for _ in 0..REPORT_TRIES {
-        let answer: Option<ReportBatchSplitResponse> = pd.ask_any(report.clone()).await;
+        let answer: Option<ReportBatchSplitResponse> = pd.call_any(report.clone()).await;
         if answer.is_some() {
             break;
         }
         sleep(&pd.scheduler, pd.machine, RETRY).await;
     }
-    pd.tell(StoreEvent::SplitReported(split.region, split.version));
+    pd.notify(StoreEvent::SplitReported(split.region, split.version));
 }

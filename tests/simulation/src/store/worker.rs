@@ -43,7 +43,7 @@ pub struct WorkerHost {
     mailbox: BTreeMap<RegionId, Progress>,
     /// Finished installations and destructions, which are delivered after earlier apply results.
     moved: Vec<LifecycleDone>,
-    doing: Doing,
+    phase: Phase,
     next_tick: Moment,
     /// The start time of the last iteration.
     last_round: Moment,
@@ -51,9 +51,9 @@ pub struct WorkerHost {
     syncing: VecDeque<Moment>,
 }
 
-enum Doing {
+enum Phase {
     /// Waiting for an input or a tick.
-    Nothing,
+    Idle,
     /// A loop is scheduled.
     Scheduled,
     /// The batch is being written.
@@ -69,7 +69,7 @@ impl WorkerHost {
             inbox: VecDeque::new(),
             mailbox: BTreeMap::new(),
             moved: Vec::new(),
-            doing: Doing::Nothing,
+            phase: Phase::Idle,
             next_tick: now.after(TICK),
             last_round: now,
             syncing: VecDeque::new(),
@@ -136,10 +136,10 @@ impl StoreHost {
         let Some(worker) = self.worker(number) else {
             return;
         };
-        if matches!(worker.doing, Doing::Nothing) {
-            worker.doing = Doing::Scheduled;
+        if matches!(worker.phase, Phase::Idle) {
+            worker.phase = Phase::Scheduled;
             let mut scheduler = scheduler.lock();
-            let delay = scheduler.places.machine(self.machine()).micros(5, 60);
+            let delay = scheduler.rngs.machine(self.machine()).micros(5, 60);
             self.later(&mut scheduler, delay, StoreEvent::Loop(number));
         }
     }
@@ -159,7 +159,7 @@ impl StoreHost {
         };
         let hangs = |began: &Moment| now.moment.since(*began) > SYNC_STALL_TIMEOUT;
         if host.syncing.front().is_some_and(hangs) {
-            host.doing = Doing::Nothing;
+            host.phase = Phase::Idle;
             return;
         }
         host.last_round = now.moment;
@@ -188,15 +188,15 @@ impl StoreHost {
         let effects = std::mem::take(&mut round.effects);
         let batch = std::mem::take(&mut round.batch);
         let wait = !batch.is_empty();
-        host.doing = Doing::Writing(Box::new((round, batch)));
+        host.phase = Phase::Writing(Box::new((round, batch)));
         self.spring_trap(scheduler, &send_now);
         self.send(scheduler, send_now);
-        self.carry_out(scheduler, effects);
+        self.execute_effects(scheduler, effects);
         if !wait {
             return self.write_log(scheduler, number);
         }
         let mut scheduler = scheduler.lock();
-        let delay = scheduler.places.machine(self.machine()).micros(10, 60);
+        let delay = scheduler.rngs.machine(self.machine()).micros(10, 60);
         self.later(&mut scheduler, delay, StoreEvent::LogWritten(number));
     }
 
@@ -204,7 +204,7 @@ impl StoreHost {
         let Some(host) = self.worker(number) else {
             return;
         };
-        let Doing::Writing(writing) = std::mem::replace(&mut host.doing, Doing::Nothing) else {
+        let Phase::Writing(writing) = std::mem::replace(&mut host.phase, Phase::Idle) else {
             return;
         };
         let (round, batch) = *writing;
@@ -223,10 +223,10 @@ impl StoreHost {
             };
             host.worker.written(round);
             self.begin_sync(scheduler, number, votes);
-            return self.go_on(scheduler, number);
+            return self.wake_if_busy(scheduler, number);
         }
         if let Some(host) = self.worker(number) {
-            host.doing = Doing::Syncing(Box::new(round));
+            host.phase = Phase::Syncing(Box::new(round));
         }
         if !sync {
             return self.log_synced(scheduler, number);
@@ -237,7 +237,7 @@ impl StoreHost {
 
     fn waits_for_disk(&self, scheduler: &Shared) -> bool {
         let mut scheduler = scheduler.lock();
-        scheduler.places.machine(self.machine()).below(2) == 0
+        scheduler.rngs.machine(self.machine()).below(2) == 0
     }
 
     /// Draws the duration of a sync, and triggers an armed trap if the batch has a vote.
@@ -260,7 +260,7 @@ impl StoreHost {
         if !host.worker.wants_sync() || host.syncing.len() == SYNCS_MAX {
             return;
         }
-        if !host.syncing.is_empty() && scheduler.lock().places.machine(machine).below(2) == 0 {
+        if !host.syncing.is_empty() && scheduler.lock().rngs.machine(machine).below(2) == 0 {
             return;
         }
         host.worker.sync_started();
@@ -276,10 +276,10 @@ impl StoreHost {
         let Some(host) = self.worker(number) else {
             return;
         };
-        if matches!(host.doing, Doing::Writing(_)) {
+        if matches!(host.phase, Phase::Writing(_)) {
             // The worker sees the completion only after its current write.
             let mut scheduler = scheduler.lock();
-            let delay = scheduler.places.machine(self.machine()).micros(5, 30);
+            let delay = scheduler.rngs.machine(self.machine()).micros(5, 30);
             return self.later(
                 &mut scheduler,
                 delay,
@@ -295,13 +295,13 @@ impl StoreHost {
             send: host.worker.sync_finished(now),
             ..Effects::default()
         };
-        self.carry_out(scheduler, effects);
+        self.execute_effects(scheduler, effects);
         // An iteration that is in progress reschedules itself.
-        self.go_on(scheduler, number);
+        self.wake_if_busy(scheduler, number);
     }
 
     /// Schedules the next loop if there is something to do.
-    fn go_on(&mut self, scheduler: &Shared, number: usize) {
+    fn wake_if_busy(&mut self, scheduler: &Shared, number: usize) {
         let now = scheduler.lock().clock(self.machine()).moment;
         let Some(host) = self.worker(number) else {
             return;
@@ -324,7 +324,7 @@ impl StoreHost {
         let Some(host) = self.worker(number) else {
             return;
         };
-        let Doing::Syncing(round) = std::mem::replace(&mut host.doing, Doing::Nothing) else {
+        let Phase::Syncing(round) = std::mem::replace(&mut host.phase, Phase::Idle) else {
             return;
         };
         if round.must_sync && !planted::is(Planted::FsyncSkipped) {
@@ -334,11 +334,11 @@ impl StoreHost {
             send: host.worker.persisted(*round, now),
             ..Effects::default()
         };
-        self.carry_out(scheduler, effects);
-        self.go_on(scheduler, number);
+        self.execute_effects(scheduler, effects);
+        self.wake_if_busy(scheduler, number);
     }
 
-    fn carry_out(&mut self, scheduler: &Shared, effects: Effects) {
+    fn execute_effects(&mut self, scheduler: &Shared, effects: Effects) {
         let Effects {
             send,
             apply,
@@ -346,29 +346,29 @@ impl StoreHost {
             ids,
             split_reports,
             flush,
-            size_checks: looks,
+            size_checks,
             digests,
             checks,
-            split_peers: adopt,
+            split_peers,
             snapshots,
-            lifecycle_tasks: moves,
+            lifecycle_tasks,
             merges,
             releases: yields,
             forget,
             lifecycle_acks: settled,
             lookups,
             heartbeats: reports,
-            stats: tally,
+            stats,
         } = effects;
-        if tally.deferred > 0 {
-            scheduler.lock().put_off += tally.deferred;
+        if stats.deferred > 0 {
+            scheduler.lock().deferred += stats.deferred;
         }
         self.send(scheduler, send);
         let settled = settled.into_iter().map(Barrier::Resume);
-        let moves = moves.into_iter().map(Barrier::Lifecycle);
+        let lifecycle_tasks = lifecycle_tasks.into_iter().map(Barrier::Lifecycle);
         let forgotten = forget.into_iter().map(Barrier::Forget);
-        let orders = settled.chain(moves).chain(forgotten).collect();
-        self.hand_over(scheduler, apply, orders);
+        let orders = settled.chain(lifecycle_tasks).chain(forgotten).collect();
+        self.submit_to_apply(scheduler, apply, orders);
         for call in merges {
             self.input(scheduler, call.target, Input::CommitMerge(Box::new(call)));
         }
@@ -384,32 +384,32 @@ impl StoreHost {
         for read in reads {
             self.serve_later(scheduler, read);
         }
-        for adopted in adopt {
+        for adopted in split_peers {
             let region = RegionId(adopted.region.id);
             self.input(scheduler, region, Input::StartSplitPeers(vec![adopted]));
         }
-        self.tell_splits(scheduler, ids, split_reports);
+        self.send_split_requests(scheduler, ids, split_reports);
         if !flush.is_empty() {
             let mut scheduler = scheduler.lock();
-            let delay = scheduler.places.machine(self.machine()).millis(1, 400);
+            let delay = scheduler.rngs.machine(self.machine()).millis(1, 400);
             self.later(&mut scheduler, delay, StoreEvent::Flushed(flush));
         }
-        for look in looks {
+        for task in size_checks {
             let mut scheduler = scheduler.lock();
-            let delay = scheduler.places.machine(self.machine()).millis(1, 50);
-            self.later(&mut scheduler, delay, StoreEvent::Look(Box::new(look)));
+            let delay = scheduler.rngs.machine(self.machine()).millis(1, 50);
+            self.later(&mut scheduler, delay, StoreEvent::SizeCheck(Box::new(task)));
         }
         for task in digests {
             let mut scheduler = scheduler.lock();
-            let delay = scheduler.places.machine(self.machine()).millis(1, 400);
+            let delay = scheduler.rngs.machine(self.machine()).millis(1, 400);
             self.later(&mut scheduler, delay, StoreEvent::Digest(Box::new(task)));
         }
         for report in checks {
-            replicas::checked(&mut scheduler.lock(), &report);
+            replicas::record_consistency_check(&mut scheduler.lock(), &report);
         }
         for report in &reports {
-            if let Some(law) = self.check_reported_size(report) {
-                scheduler.lock().violated(law);
+            if let Some(violation) = self.check_reported_size(report) {
+                scheduler.lock().violated(violation);
             }
         }
         if let Some(running) = self.running() {
@@ -424,15 +424,15 @@ impl StoreHost {
         let id = RegionId(report.region.as_ref()?.id);
         let mut workers = self.runs()?.workers.iter();
         let peer = workers.find_map(|worker| worker.worker.peer(id))?;
-        replicas::told_too_little(self.number, &self.kv, peer, report)
+        replicas::check_reported_size(self.number, &self.kv, peer, report)
     }
 
     fn send(&mut self, scheduler: &Shared, envelopes: Vec<Envelope>) {
         let machine = self.machine();
         let mut scheduler = scheduler.lock();
         for envelope in envelopes {
-            if let Some(law) = durability::too_early(&self.raft, &envelope) {
-                scheduler.violated(law);
+            if let Some(violation) = durability::check_message(&self.raft, &envelope) {
+                scheduler.violated(violation);
             }
             let store = envelope.to.map_or(0, |peer| peer.store_id);
             let Some(to) = scheduler.stores.get(&store).copied().map(Machine::Store) else {
@@ -465,7 +465,7 @@ impl StoreHost {
             return;
         };
         let isolate = Action::Isolate(Machine::Store(candidate), trap.cut);
-        let delay = scheduler.places.machine(self.machine()).micros(1200, 2500);
+        let delay = scheduler.rngs.machine(self.machine()).micros(1200, 2500);
         scheduler.after(delay, Event::Nemesis(Step::Follow(isolate)));
     }
 
@@ -474,10 +474,10 @@ impl StoreHost {
         self.trap = None;
         let mut scheduler = scheduler.lock();
         let at = scheduler
-            .places
+            .rngs
             .machine(self.machine())
             .micros(0, write.as_micros() as u64 + 500);
-        let cut = Action::PowerLoss(self.machine(), trap.dark);
+        let cut = Action::PowerLoss(self.machine(), trap.downtime);
         scheduler.after(at, Event::Nemesis(Step::Follow(cut)));
     }
 }

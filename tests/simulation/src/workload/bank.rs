@@ -3,10 +3,10 @@
 //!
 //! Some clients crash at a random point of their commit, with requests still in flight.
 
-use super::{KEYS, Work};
+use super::{ClientTask, KEYS};
 use crate::check::atomicity::GC_LIFE;
 use crate::check::snapshot_isolation;
-use crate::history::bank::{Balance, End, FIRST, Transaction as Noted};
+use crate::history::bank::{Balance, INITIAL_BALANCE, Transaction as Noted, TxnOutcome};
 use bytes::Bytes;
 use futures::future::{Either, select};
 use futures::{StreamExt, TryStreamExt};
@@ -18,7 +18,7 @@ use yadkv_client::{
 
 /// Encodes a balance together with its writer and write count.
 fn stored(balance: Balance) -> Bytes {
-    let by = balance.by.unwrap_or(0);
+    let by = balance.writer.unwrap_or(0);
     Bytes::from(format!("{} {by} {}", balance.amount, balance.times))
 }
 
@@ -36,25 +36,25 @@ fn balance(value: Option<&Bytes>) -> Balance {
     match (value, read) {
         (Some(_), Some((amount, by, times))) => Balance {
             amount,
-            by: Some(by),
+            writer: Some(by),
             times,
         },
         // Map an invalid value to one that fails the check.
         (Some(_), None) => Balance {
             amount: i64::MIN / 64,
-            by: Some(usize::MAX),
+            writer: Some(usize::MAX),
             times: 0,
         },
         (None, _) => Balance {
-            amount: FIRST,
-            by: None,
+            amount: INITIAL_BALANCE,
+            writer: None,
             times: 0,
         },
     }
 }
 
 /// Begins a transaction in a healthy cluster and returns its `start_ts` too.
-pub(super) async fn begun(client: &TransactionClient) -> (Transaction, Timestamp) {
+pub(super) async fn begin_with_ts(client: &TransactionClient) -> (Transaction, Timestamp) {
     let transaction = client.begin().await.expect("begin sends no request");
     let start = transaction.start().await;
     (
@@ -65,29 +65,29 @@ pub(super) async fn begun(client: &TransactionClient) -> (Transaction, Timestamp
 
 /// Returns whether a `TooOld` error is legitimate. A crashed client's lock can block a reader for
 /// longer than the simulation's GC life time.
-pub(super) async fn has_aged(
+pub(super) async fn is_past_gc_life(
     client: &TransactionClient,
     start: Timestamp,
     error: &TransactionError,
 ) -> bool {
-    let (_, now) = begun(client).await;
+    let (_, now) = begin_with_ts(client).await;
     let age = Duration::from_millis(now.physical_ms - start.physical_ms);
     matches!(error, TransactionError::TooOld { .. }) && age >= GC_LIFE
 }
 
-impl Work {
+impl ClientTask {
     /// Runs transactions until the workload is stopped.
     pub async fn transfers(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
-            let told = self.history.lock().bank.told;
+            let acknowledged_ts = self.history.lock().bank.acknowledged_ts;
             let transaction = client.begin().await.expect("begin sends no request");
             if let Ok(start) = transaction.start().await {
-                let number = self.note(start, told);
-                let end = self.carry_out(number, transaction).await;
+                let number = self.note(start, acknowledged_ts);
+                let end = self.execute(number, transaction).await;
                 let mut history = self.history.lock();
-                if let End::Committed(commit) = end {
-                    history.bank.told = history.bank.told.max(commit);
+                if let TxnOutcome::Committed(commit) = end {
+                    history.bank.acknowledged_ts = history.bank.acknowledged_ts.max(commit);
                 }
                 history.bank.transactions[number].end = end;
                 drop(history);
@@ -104,86 +104,90 @@ impl Work {
     }
 
     /// Reads all accounts once and checks their write counts.
-    pub async fn look_once(mut self) {
+    pub async fn verify_accounts(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         let (number, looked) = loop {
-            let told = self.history.lock().bank.told;
-            let (transaction, start) = begun(&client).await;
-            let number = self.note(start, told);
-            match self.look(number, &transaction).await {
-                Err(error) if has_aged(&client, start, &error).await => {}
+            let acknowledged_ts = self.history.lock().bank.acknowledged_ts;
+            let (transaction, start) = begin_with_ts(&client).await;
+            let number = self.note(start, acknowledged_ts);
+            match self.read_accounts(number, &transaction).await {
+                Err(error) if is_past_gc_life(&client, start, &error).await => {}
                 looked => break (number, looked),
             }
         };
         if let Err(error) = looked {
-            let law = format!("a quiet cluster does not return the accounts: {error}");
-            self.scheduler.lock().violated(law);
+            let violation = format!("a quiet cluster does not return the accounts: {error}");
+            self.scheduler.lock().violated(violation);
         }
         let counted = {
             let bank = &self.history.lock().bank;
             snapshot_isolation::count(bank, &bank.transactions[number].reads)
         };
-        if let Err(law) = counted {
-            self.scheduler.lock().violated(law);
+        if let Err(violation) = counted {
+            self.scheduler.lock().violated(violation);
         }
     }
 
-    fn note(&self, start: Timestamp, told: u64) -> usize {
+    fn note(&self, start: Timestamp, acknowledged_ts: u64) -> usize {
         let mut history = self.history.lock();
         history.bank.transactions.push(Noted {
             start: start.version(),
-            told,
+            acknowledged_ts,
             reads: Vec::new(),
             writes: Vec::new(),
-            end: End::Unknown,
+            end: TxnOutcome::Unknown,
         });
         history.bank.transactions.len() - 1
     }
 
-    async fn carry_out(&mut self, number: usize, transaction: Transaction) -> End {
+    async fn execute(&mut self, number: usize, transaction: Transaction) -> TxnOutcome {
         let prepared = match self.random.below(100) {
-            0..=29 => self.look(number, &transaction).await,
+            0..=29 => self.read_accounts(number, &transaction).await,
             _ => self.transfer(number, &transaction).await,
         };
         if let Err(error) = prepared {
             return self.ended(&error);
         }
-        let is_mortal = self.random.chance(120);
-        let life = self.random.between(0, 60);
+        let crashes = self.random.chance(120);
+        let boot_id = self.random.between(0, 60);
         let commit = pin!(transaction.commit());
-        let done = match is_mortal {
+        let done = match crashes {
             false => commit.await,
             true => {
-                let death = pin!(self.sleep(life));
+                let death = pin!(self.sleep(boot_id));
                 match select(commit, death).await {
                     Either::Left((done, _)) => done,
-                    Either::Right(_) => return End::Unknown,
+                    Either::Right(_) => return TxnOutcome::Unknown,
                 }
             }
         };
         match done {
-            Ok(commit) => End::Committed(commit.version()),
+            Ok(commit) => TxnOutcome::Committed(commit.version()),
             Err(error) => self.ended(&error),
         }
     }
 
     /// Converts an error to an outcome. An unexpected error is a violation.
-    fn ended(&self, error: &TransactionError) -> End {
+    fn ended(&self, error: &TransactionError) -> TxnOutcome {
         match error {
-            TransactionError::Undetermined { .. } => return End::Unknown,
+            TransactionError::Undetermined { .. } => return TxnOutcome::Unknown,
             TransactionError::Conflict { .. }
             | TransactionError::TooOld { .. }
             | TransactionError::Client(Error::Unavailable { .. }) => {}
             error => {
-                let law = format!("client{}: a transaction fails: {error}", self.client);
-                self.scheduler.lock().violated(law);
+                let violation = format!("client{}: a transaction fails: {error}", self.client);
+                self.scheduler.lock().violated(violation);
             }
         }
-        End::Nothing
+        TxnOutcome::Aborted
     }
 
     /// Reads all accounts from one snapshot.
-    async fn look(&mut self, number: usize, transaction: &Transaction) -> TransactionResult<()> {
+    async fn read_accounts(
+        &mut self,
+        number: usize,
+        transaction: &Transaction,
+    ) -> TransactionResult<()> {
         let found: Vec<(usize, Balance)> = if self.random.chance(500) {
             let values = transaction.batch_get(KEYS).await?;
             values
@@ -231,7 +235,7 @@ impl Work {
             reads.push((account, found));
             let new = Balance {
                 amount: found.amount + change,
-                by: Some(number),
+                writer: Some(number),
                 times: found.times + 1,
             };
             transaction.put(KEYS[account], stored(new))?;

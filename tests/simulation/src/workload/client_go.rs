@@ -5,7 +5,7 @@
 //! Each client has keys of its own. The SDK, the stores' resolvers and the other workloads' scans resolve its locks. A scenario that
 //! meets a fault is abandoned, which leaves further locks behind.
 
-use super::Work;
+use super::ClientTask;
 use super::rpc::{put, stored};
 use bytes::Bytes;
 use futures::future::join;
@@ -28,13 +28,13 @@ const MAX_COMMIT_MS: u64 = 2000;
 
 /// One transaction, driven command by command. Each method returns `None` unless the command succeeded.
 struct Transaction<'a> {
-    work: &'a Work,
+    work: &'a ClientTask,
     header: Option<RequestHeader>,
     start_ts: u64,
     ttl_ms: u64,
 }
 
-impl Work {
+impl ClientTask {
     /// Runs random scenarios until the workload is stopped.
     pub async fn acts_like_client_go(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();

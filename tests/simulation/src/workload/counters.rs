@@ -1,8 +1,8 @@
 //! A pessimistic workload that locks two counters in random order and increments both, which
 //! exercises deadlock detection. [`crate::check::counters`] checks the results.
 
-use super::Work;
-use super::bank::{begun, has_aged};
+use super::ClientTask;
+use super::bank::{begin_with_ts, is_past_gc_life};
 use crate::check::counters;
 use bytes::Bytes;
 use yadkv_client::{Error, Transaction, TransactionError, TransactionResult};
@@ -16,9 +16,9 @@ fn number(value: Option<&Bytes>) -> u64 {
     text.map_or(0, |text| text.parse().unwrap_or(u64::MAX))
 }
 
-impl Work {
+impl ClientTask {
     /// Increments the counters until the workload is stopped.
-    pub async fn counts(mut self) {
+    pub async fn increment_counters(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
             let transaction = client.begin().await.expect("begin sends no request");
@@ -47,16 +47,16 @@ impl Work {
                     | TransactionError::Client(Error::Unavailable { .. }),
                 ) => {}
                 Err(error) => {
-                    let law = format!("client{}: counting fails: {error}", self.client);
-                    self.scheduler.lock().violated(law);
+                    let violation = format!("client{}: counting fails: {error}", self.client);
+                    self.scheduler.lock().violated(violation);
                 }
             }
             if self.random.chance(300)
-                && let Ok(look) = client.begin().await
-                && let Ok(found) = numbers(&look).await
-                && let Err(law) = counters::check(&found, None)
+                && let Ok(lookup) = client.begin().await
+                && let Ok(found) = numbers(&lookup).await
+                && let Err(violation) = counters::check(&found, None)
             {
-                self.scheduler.lock().violated(law);
+                self.scheduler.lock().violated(violation);
             }
             let pause = self.random.between(5, 80);
             self.sleep(pause).await;
@@ -65,24 +65,24 @@ impl Work {
     }
 
     /// Checks the final values after all clients have stopped.
-    pub async fn counted(self) {
+    pub async fn verify_counters(self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         let counts = self.history.lock().counts;
         let found = loop {
-            let (transaction, start) = begun(&client).await;
+            let (transaction, start) = begin_with_ts(&client).await;
             match numbers(&transaction).await {
-                Err(error) if has_aged(&client, start, &error).await => {}
+                Err(error) if is_past_gc_life(&client, start, &error).await => {}
                 found => break found,
             }
         };
-        let judged = match found {
+        let evaluated = match found {
             Ok(found) => counters::check(&found, Some(counts)),
             Err(error) => Err(format!(
                 "a quiet cluster does not return the counters: {error}"
             )),
         };
-        if let Err(law) = judged {
-            self.scheduler.lock().violated(law);
+        if let Err(violation) = evaluated {
+            self.scheduler.lock().violated(violation);
         }
     }
 }

@@ -1,16 +1,16 @@
 //! A client that crashes at a chosen await point of its commit, and a reader that inspects the
 //! result.
 
-use super::Work;
+use super::ClientTask;
 use bytes::Bytes;
 use futures::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 
-impl Work {
+impl ClientTask {
     /// Writes all keys in one transaction, and crashes when the commit is pending for the given
     /// number of times. Returns whether the commit finished first.
-    pub async fn commit_and_die(self, keys: Vec<String>, mut life: u64) -> bool {
+    pub async fn commit_and_die(self, keys: Vec<String>, mut polls_left: u64) -> bool {
         let client = self.connect(|| self.runtime()).await.transactions();
         let transaction = client.begin().await.expect("a quiet cluster");
         for key in keys {
@@ -20,8 +20,8 @@ impl Work {
         let ended = poll_fn(|context| match commit.as_mut().poll(context) {
             Poll::Ready(ended) => Poll::Ready(Some(ended)),
             Poll::Pending => {
-                life -= 1;
-                match life {
+                polls_left -= 1;
+                match polls_left {
                     0 => Poll::Ready(None),
                     _ => Poll::Pending,
                 }

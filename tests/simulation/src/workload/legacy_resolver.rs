@@ -8,7 +8,7 @@
 //! itself.
 
 use super::rpc::{LOGICAL_BITS, put, stored};
-use super::{KEYS, Work};
+use super::{ClientTask, KEYS};
 use bytes::Bytes;
 use yadkv_client::TransactionClient;
 use yadkv_proto::kvrpcpb::{
@@ -20,28 +20,30 @@ use yadkv_proto::kvrpcpb::{
 use yadkv_proto::pdpb::RequestHeader;
 
 /// The keys of abandoned transactions. They start in different regions.
-const LEFT: [&str; 2] = ["left/c", "left/r"];
-const LEFT_TTL_MS: u64 = 200;
+const ABANDONED: [&str; 2] = ["left/c", "left/r"];
+const ABANDONED_TTL_MS: u64 = 200;
 
-impl Work {
+impl ClientTask {
     /// Resolves locks until the workload is stopped.
-    pub async fn cleans(mut self) {
+    pub async fn resolve_locks(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
             let pause = self.random.between(50, 700);
             self.sleep(pause).await;
             // An attempt that hits a fault is abandoned.
             if self.random.chance(300) {
-                let left = LEFT.map(stored);
+                let left = ABANDONED.map(stored);
                 // Some transactions prewrite so slowly that their TTL expires in between.
                 let slow_ms = match self.random.chance(500) {
-                    true => self.random.between(LEFT_TTL_MS, 1500),
+                    true => self.random.between(ABANDONED_TTL_MS, 1500),
                     false => 0,
                 };
-                let locked = self.leave(&left, LEFT_TTL_MS, slow_ms).await;
-                let pause = self.random.between(LEFT_TTL_MS, 2 * LEFT_TTL_MS);
+                let locked = self
+                    .prewrite_and_abandon(&left, ABANDONED_TTL_MS, slow_ms)
+                    .await;
+                let pause = self.random.between(ABANDONED_TTL_MS, 2 * ABANDONED_TTL_MS);
                 self.sleep(pause).await;
-                let key = self.random.pick(&LEFT);
+                let key = self.random.pick(&ABANDONED);
                 match locked {
                     // Stores resolve such locks before returning them from a scan, so act like a
                     // resolver that saw the lock earlier.
@@ -49,22 +51,22 @@ impl Work {
                         let _ = self.roll_back(&left[0], start).await;
                     }
                     _ => {
-                        let _ = self.clean(stored(key), true).await;
+                        let _ = self.resolve_key(stored(key), true).await;
                     }
                 }
                 if let Some((start, _)) = locked {
-                    self.find_left(&client, key, start).await;
+                    self.verify_abandoned(&client, key, start).await;
                 }
             }
             let (key, scans) = (self.random.pick(&KEYS), self.random.chance(500));
-            let _ = self.clean(stored(key), scans).await;
+            let _ = self.resolve_key(stored(key), scans).await;
         }
         self.history.lock().working -= 1;
     }
 
     /// Checks that a fully prewritten async-commit transaction is committed: the key has its value
     /// or a later one.
-    async fn find_left(&self, client: &TransactionClient, key: &str, start: u64) {
+    async fn verify_abandoned(&self, client: &TransactionClient, key: &str, start: u64) {
         let transaction = client.begin().await.expect("begin sends no request");
         let Ok(found) = transaction.get(key.to_owned()).await else {
             return;
@@ -74,16 +76,21 @@ impl Work {
             .and_then(|value| std::str::from_utf8(value).ok());
         let by: Option<u64> = text.and_then(|text| text.parse().ok());
         if by.is_none_or(|by| by < start) {
-            let law = format!(
+            let violation = format!(
                 "{key} has the value of {by:?}, although transaction {start} had locked all keys"
             );
-            self.scheduler.lock().violated(law);
+            self.scheduler.lock().violated(violation);
         }
     }
 
     /// Prewrites two keys with async commit, `wait_ms` apart, and abandons the transaction. Returns
     /// its `start_ts` and `commit_ts`.
-    async fn leave(&self, keys: &[Bytes; 2], lock_ttl: u64, wait_ms: u64) -> Option<(u64, u64)> {
+    async fn prewrite_and_abandon(
+        &self,
+        keys: &[Bytes; 2],
+        lock_ttl: u64,
+        wait_ms: u64,
+    ) -> Option<(u64, u64)> {
         let header = self.header().await?;
         let start_version = self.now(&header).await?;
         // A primary that is prewritten last may have the higher `min_commit_ts`. One that is
@@ -120,7 +127,7 @@ impl Work {
     /// Abandons an async-commit transaction after committing only its secondary key.
     pub async fn commit_in_part(self, keys: [&str; 2]) -> Option<()> {
         let keys = keys.map(stored);
-        let (start_version, commit_version) = self.leave(&keys, 20_000, 0).await?;
+        let (start_version, commit_version) = self.prewrite_and_abandon(&keys, 20_000, 0).await?;
         let request = |context| CommitRequest {
             context,
             start_version,
@@ -133,10 +140,10 @@ impl Work {
         (done.region_error.is_none() && done.error.is_none()).then_some(())
     }
 
-    async fn clean(&self, key: Bytes, scans: bool) -> Option<()> {
+    async fn resolve_key(&self, key: Bytes, scans: bool) -> Option<()> {
         let header = self.header().await?;
         let now = self.now(&header).await?;
-        let met: Vec<LockInfo> = match scans {
+        let encountered: Vec<LockInfo> = match scans {
             true => {
                 let request = |context| ScanLockRequest {
                     context,
@@ -162,9 +169,9 @@ impl Work {
         let is_over = |lock: &LockInfo| {
             (lock.lock_version >> LOGICAL_BITS) + lock.lock_ttl < now >> LOGICAL_BITS
         };
-        for lock in met.into_iter().filter(is_over) {
+        for lock in encountered.into_iter().filter(is_over) {
             let commit_version = match scans && lock.use_async_commit {
-                true => self.misjudge(&header, &lock, now).await?,
+                true => self.commit_ts_without_primary(&header, &lock, now).await?,
                 false => {
                     self.roll_back(&lock.primary_lock, lock.lock_version)
                         .await?
@@ -199,7 +206,7 @@ impl Work {
 
     /// Computes a `commit_ts` from the secondary locks alone, as the Rust client does. 0 means
     /// rolled back.
-    async fn misjudge(
+    async fn commit_ts_without_primary(
         &self,
         header: &Option<RequestHeader>,
         lock: &LockInfo,

@@ -1,4 +1,4 @@
-//! The workloads of simulated clients. Each runs as a method of [`Work`], through the real SDK or
+//! The workloads of simulated clients. Each runs as a method of [`ClientTask`], through the real SDK or
 //! with handcrafted RPCs.
 //!
 //! Clients differ by their number in API version, attempt timeout, and whether they resend lost
@@ -20,7 +20,7 @@ pub mod two_phase;
 pub mod unique_insert;
 
 use crate::history::History;
-use crate::machine::{MEMBERS, Machine};
+use crate::machine::{PD_MEMBERS, Machine};
 use crate::random::Random;
 use crate::scheduler::Shared;
 use crate::sdk_runtime::SimulatedRuntime;
@@ -35,7 +35,7 @@ pub const KEYS: [&str; 6] = ["b", "q", "a", "h", "i", "p"];
 
 /// One concurrent task of a simulated client.
 #[derive(Clone)]
-pub struct Work {
+pub struct ClientTask {
     pub scheduler: Shared,
     pub history: Arc<Mutex<History>>,
     /// The client's number.
@@ -49,7 +49,7 @@ pub struct Work {
     pub random: Random,
 }
 
-impl Work {
+impl ClientTask {
     fn machine(&self) -> Machine {
         Machine::Client(self.client)
     }
@@ -73,7 +73,7 @@ impl Work {
             ..Options::default()
         };
         loop {
-            let endpoints = (0..MEMBERS).map(|number| Machine::Pd(number).address());
+            let endpoints = (0..PD_MEMBERS).map(|number| Machine::Pd(number).address());
             let connected =
                 Client::connect_with(Arc::new(runtime()), endpoints, options.clone()).await;
             match connected {

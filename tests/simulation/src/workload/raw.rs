@@ -3,7 +3,7 @@
 //! Every written value is unique, and a compare-and-swap expects only a value that was read before.
 
 use super::session::{Scan, Session};
-use super::{KEYS, Work};
+use super::{ClientTask, KEYS};
 use crate::history::Kind;
 use crate::random::Random;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use yadkv_client::{Error, ScanOptions};
 
 /// Scan bounds. An empty one is unbounded.
-const BORDERS: [&str; 5] = ["", "b", "h", "m", "p"];
+const SCAN_BOUNDS: [&str; 5] = ["", "b", "h", "m", "p"];
 
 /// A generated operation.
 enum Call {
@@ -22,7 +22,7 @@ enum Call {
     Scan(Scan),
 }
 
-impl Work {
+impl ClientTask {
     /// Runs random operations until the workload is stopped.
     pub async fn operations(mut self) {
         let session = self.session().await;
@@ -50,8 +50,8 @@ impl Work {
             match client.timestamp().await {
                 Ok(given) => {
                     let broken = self.history.lock().timestamp(floor, given);
-                    if let Some(law) = broken {
-                        self.scheduler.lock().violated(law);
+                    if let Some(violation) = broken {
+                        self.scheduler.lock().violated(violation);
                     }
                 }
                 Err(error @ Error::TimestampFallback { .. }) => {
@@ -112,7 +112,7 @@ async fn many(session: &Session, call: Call) {
 
 fn scan(random: &mut Random) -> Scan {
     let limit = random.chance(500).then(|| random.between(1, 4) as usize);
-    let (one, other) = (random.pick(&BORDERS), random.pick(&BORDERS));
+    let (one, other) = (random.pick(&SCAN_BOUNDS), random.pick(&SCAN_BOUNDS));
     let (start, end) = if other.is_empty() || one <= other {
         (one, other)
     } else {

@@ -3,12 +3,12 @@
 //!
 //! Each key has a single writer, so every read must return the last write.
 
-use super::Work;
+use super::ClientTask;
 use yadkv_client::{Error, TransactionClient, TransactionError, TransactionResult};
 
-impl Work {
+impl ClientTask {
     /// Runs until the workload is stopped.
-    pub async fn returns(mut self) {
+    pub async fn reinsert(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         let key = format!("return/{}", self.client);
         // The last written value, or `None` after an unknown outcome.
@@ -18,8 +18,8 @@ impl Work {
                 && let Some(last) = &last
                 && found != *last
             {
-                let law = format!("{key} is {found:?}, although {last:?} was written last");
-                self.scheduler.lock().violated(law);
+                let violation = format!("{key} is {found:?}, although {last:?} was written last");
+                self.scheduler.lock().violated(violation);
             }
             visits += 1;
             let value = (visits % 2 == 1).then(|| visits.to_string());
@@ -34,8 +34,8 @@ impl Work {
                     | TransactionError::Client(Error::Unavailable { .. }),
                 ) => {}
                 Err(error) => {
-                    let law = format!("{key} cannot be written: {error}");
-                    self.scheduler.lock().violated(law);
+                    let violation = format!("{key} cannot be written: {error}");
+                    self.scheduler.lock().violated(violation);
                 }
             }
             let pause = match value {

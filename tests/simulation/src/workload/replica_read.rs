@@ -5,7 +5,7 @@
 //! that evaluates requests. After resolving a transaction in a region, it scans for remaining
 //! locks.
 
-use super::Work;
+use super::ClientTask;
 use super::rpc::{TIMEOUT, put, stored};
 use bytes::Bytes;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use yadkv_proto::pdpb::RequestHeader;
 const KEYS: u64 = 5;
 const TTL_MS: u64 = 3_000;
 /// The timeout and retry interval of a 1PC request.
-pub(super) const SOON: Duration = Duration::from_millis(100);
+pub(super) const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
 const TRIES: u32 = 30;
 
 /// Builds a 1PC prewrite with one mutation.
@@ -36,29 +36,29 @@ pub(super) fn one_phase(change: Mutation, start_version: u64) -> PrewriteRequest
     }
 }
 
-impl Work {
+impl ClientTask {
     /// Runs random checks until the workload is stopped.
-    pub async fn doubts(mut self) {
+    pub async fn double_check(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
             let pause = self.random.between(10, 300);
             self.sleep(pause).await;
             // A check that hits a fault is abandoned.
             let _ = match self.random.chance(700) {
-                true => self.deletes(&client).await,
-                false => self.ends_all().await,
+                true => self.check_deletion(&client).await,
+                false => self.check_region_resolve().await,
             };
         }
         self.history.lock().working -= 1;
     }
 
     /// Checks that no replica, not even a deposed leader, reports a deleted key as existing.
-    async fn deletes(&self, client: &TransactionClient) -> Option<()> {
+    async fn check_deletion(&self, client: &TransactionClient) -> Option<()> {
         let name = format!("doubt/{}", self.client);
         let header = self.header().await?;
         let key = stored(&name);
         if self.delete(&header, &key).await.is_some() {
-            self.ask_all(&header, &key).await;
+            self.check_all_replicas(&header, &key).await;
         }
         // Re-create the key, so that a replica that misses the next deletion still has it.
         let transaction = client.begin().await.ok()?;
@@ -82,7 +82,7 @@ impl Work {
                 ..one_phase(deletion.clone(), start_version)
             };
             let (region, leader) = self.region(header, key).await?;
-            let asked = self.replica(header, (&region, leader), request, SOON);
+            let asked = self.replica(header, (&region, leader), request, SHORT_TIMEOUT);
             if let Some(PrewriteResponse {
                 one_pc_commit_ts: 1..,
                 ..
@@ -90,12 +90,12 @@ impl Work {
             {
                 return Some(());
             }
-            self.sleep(SOON.as_millis() as u64).await;
+            self.sleep(SHORT_TIMEOUT.as_millis() as u64).await;
         }
         None
     }
 
-    async fn ask_all(&self, header: &Option<RequestHeader>, key: &Bytes) -> Option<()> {
+    async fn check_all_replicas(&self, header: &Option<RequestHeader>, key: &Bytes) -> Option<()> {
         let start_version = self.now(header).await?;
         let (region, _) = self.region(header, key).await?;
         for peer in region.peers.clone() {
@@ -119,15 +119,15 @@ impl Work {
             if errors.iter().any(|error| error.already_exist.is_some()) {
                 let store = peer.store_id;
                 let name = key.escape_ascii();
-                let law = format!("{name} exists on store {store}, although it was deleted");
-                self.scheduler.lock().violated(law);
+                let violation = format!("{name} exists on store {store}, although it was deleted");
+                self.scheduler.lock().violated(violation);
             }
         }
         Some(())
     }
 
     /// Checks that a region-wide `ResolveLock` leaves none of the transaction's locks.
-    async fn ends_all(&self) -> Option<()> {
+    async fn check_region_resolve(&self) -> Option<()> {
         let header = self.header().await?;
         let start_version = self.now(&header).await?;
         let key = |number: u64| stored(&format!("doubt/{}/{number}", self.client));
@@ -166,9 +166,9 @@ impl Work {
         let is_left = |lock: &yadkv_proto::kvrpcpb::LockInfo| lock.lock_version == start_version;
         if let Some(lock) = left.locks.iter().find(|lock| is_left(lock)) {
             let key = lock.key.escape_ascii();
-            let law =
+            let violation =
                 format!("{key} is locked by {start_version}, although all its locks were resolved");
-            self.scheduler.lock().violated(law);
+            self.scheduler.lock().violated(violation);
         }
         Some(())
     }

@@ -1,9 +1,9 @@
 //! Handcrafted RPCs to PD and stores, for workloads that send requests which the SDK never would.
 
-use super::Work;
-use crate::calls::{Question, call};
-use crate::event::Answer;
-use crate::machine::{MEMBERS, Machine};
+use super::ClientTask;
+use crate::calls::{RpcRequest, call};
+use crate::event::RpcResult;
+use crate::machine::{Machine, PD_MEMBERS};
 use bytes::Bytes;
 use std::time::Duration;
 use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
@@ -34,7 +34,7 @@ pub(super) fn put(key: &Bytes, start_version: u64) -> Mutation {
     }
 }
 
-impl Work {
+impl ClientTask {
     pub(super) async fn header(&self) -> Option<Option<RequestHeader>> {
         let members: GetMembersResponse = self.pd(GetMembersRequest::default()).await?;
         let cluster_id = members.header?.cluster_id;
@@ -53,16 +53,16 @@ impl Work {
 
     async fn pd<T: TryFrom<PdResponse>>(&self, request: impl Into<PdRequest>) -> Option<T> {
         let (request, machine) = (request.into(), Machine::Client(self.client));
-        for member in 0..MEMBERS {
-            let question = Question::Pd(request.clone());
+        for member in 0..PD_MEMBERS {
+            let rpc_request = RpcRequest::Pd(request.clone());
             let asked = call(
                 &self.scheduler,
                 machine,
                 Machine::Pd(member),
-                question,
+                rpc_request,
                 TIMEOUT,
             );
-            if let Answer::Pd(answer) = asked.await {
+            if let RpcResult::Pd(answer) = asked.await {
                 return T::try_from(*answer).ok();
             }
         }
@@ -103,7 +103,7 @@ impl Work {
         header: &Option<RequestHeader>,
         (region, peer): (&Region, Peer),
         request: impl Fn(Option<Box<Context>>) -> R,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<T> {
         let found: GetStoreResponse = self
             .pd(GetStoreRequest {
@@ -119,16 +119,16 @@ impl Work {
             ..Default::default()
         };
         context.set_api_version(ApiVersion::V2);
-        let question = Question::Store(request(Some(Box::new(context))).into());
+        let rpc_request = RpcRequest::Store(request(Some(Box::new(context))).into());
         let asked = call(
             &self.scheduler,
             Machine::Client(self.client),
             to,
-            question,
-            patience,
+            rpc_request,
+            timeout,
         );
         match asked.await {
-            Answer::Store(answer) => T::try_from(*answer).ok(),
+            RpcResult::Store(answer) => T::try_from(*answer).ok(),
             _ => None,
         }
     }

@@ -4,21 +4,21 @@
 //! It runs in the same seeds as [`super::replica_read`]. Its keys are in a separate keyspace, because
 //! other readers would immediately raise a `max_ts` that the region had lost.
 
-use super::Work;
-use super::replica_read::{SOON, one_phase};
+use super::ClientTask;
+use super::replica_read::{SHORT_TIMEOUT, one_phase};
 use super::rpc::put;
 use bytes::Bytes;
 use yadkv_proto::kvrpcpb::{GetRequest, GetResponse, PrewriteRequest, PrewriteResponse};
 use yadkv_proto::pdpb::RequestHeader;
 
 /// Split keys on both sides of [`READ`].
-pub const BORDERS: [&[u8]; 2] = [b"x\0\0\x01d\0\0\0\xfc", b"x\0\0\x01m\0\0\0\xfc"];
+pub const SPLIT_KEYS: [&[u8]; 2] = [b"x\0\0\x01d\0\0\0\xfc", b"x\0\0\x01m\0\0\0\xfc"];
 static READ: Bytes = Bytes::from_static(b"x\0\0\x01h");
 static RACED: Bytes = Bytes::from_static(b"x\0\0\x01b");
 /// The number of attempts for the second of two writes.
 const TRIES: u32 = 10;
 
-impl Work {
+impl ClientTask {
     /// Checks repeatedly that a 1PC commit gets a timestamp above that of an earlier read.
     pub async fn commits_after_reads(mut self) {
         while !self.history.lock().stop {
@@ -35,11 +35,11 @@ impl Work {
         let start = self.now(&header).await?;
         let (read_at, _) = self.read_now(&header, &READ).await?;
         self.sleep(pause).await;
-        let commit = self.commit_at_once(&header, &READ, start, 0).await?;
+        let commit = self.commit_one_phase(&header, &READ, start, 0).await?;
         if commit <= read_at {
-            let law =
+            let violation =
                 format!("{READ:?} is committed at {commit}, although it was read at {read_at}");
-            self.scheduler.lock().violated(law);
+            self.scheduler.lock().violated(violation);
         }
         Some(())
     }
@@ -59,14 +59,14 @@ impl Work {
         let header = self.header().await?;
         let (outer, inner) = (self.now(&header).await?, self.now(&header).await?);
         if self
-            .commit_at_once(&header, &RACED, inner, 0)
+            .commit_one_phase(&header, &RACED, inner, 0)
             .await
             .is_some()
         {
             return None;
         }
         for _ in 0..TRIES {
-            let committed = self.commit_at_once(&header, &RACED, outer, inner + 1);
+            let committed = self.commit_one_phase(&header, &RACED, outer, inner + 1);
             if committed.await.is_none() {
                 self.sleep(20).await;
                 continue;
@@ -74,10 +74,10 @@ impl Work {
             self.sleep(1500).await;
             let (_, found) = self.read_now(&header, &RACED).await?;
             if found != outer.to_string() {
-                let law = format!(
+                let violation = format!(
                     "{RACED:?} is {found:?}, although conflicting transaction {outer} was committed"
                 );
-                self.scheduler.lock().violated(law);
+                self.scheduler.lock().violated(violation);
             }
             break;
         }
@@ -85,7 +85,7 @@ impl Work {
     }
 
     /// Commits a put with 1PC, and returns its `commit_ts` if the response is prompt.
-    async fn commit_at_once(
+    async fn commit_one_phase(
         &self,
         header: &Option<RequestHeader>,
         key: &Bytes,
@@ -98,7 +98,7 @@ impl Work {
             ..one_phase(put(key, start_version), start_version)
         };
         let (region, leader) = self.region(header, key).await?;
-        let asked = self.replica(header, (&region, leader), request, SOON);
+        let asked = self.replica(header, (&region, leader), request, SHORT_TIMEOUT);
         let answer: PrewriteResponse = asked.await?;
         Some(answer.one_pc_commit_ts).filter(|commit| *commit != 0)
     }

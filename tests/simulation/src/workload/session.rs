@@ -7,13 +7,13 @@
 //! each spanning the whole call. A key that a scan does not return counts as absent, up to where
 //! the limit ended the scan.
 //!
-//! A client that resends lost writes may have several copies in flight, and [`Copies`] records
+//! A client that resends lost writes may have several copies in flight, and [`WriteAttempts`] records
 //! those that may take effect. The network itself never duplicates a request, because an HTTP/2
 //! stream over TCP delivers it once or breaks.
 
-use super::{KEYS, Work};
+use super::{ClientTask, KEYS};
 use crate::history::{Kind, Operation, Outcome};
-use crate::sdk_runtime::{Copies, SimulatedRuntime};
+use crate::sdk_runtime::{SimulatedRuntime, WriteAttempts};
 use bytes::Bytes;
 use std::time::Duration;
 use yadkv_client::{Error, RawClient, ScanOptions};
@@ -36,15 +36,15 @@ impl Scan {
 
 /// A connected client.
 pub struct Session {
-    work: Work,
+    work: ClientTask,
     raw: RawClient,
-    copies: Copies,
+    copies: WriteAttempts,
 }
 
-impl Work {
+impl ClientTask {
     /// Connects, retrying until it succeeds.
     pub async fn session(&self) -> Session {
-        let copies = Copies::new(self.history.clone());
+        let copies = WriteAttempts::new(self.history.clone());
         let runtime = || SimulatedRuntime {
             copies: Some(copies.clone()),
             ..self.runtime()
@@ -124,12 +124,12 @@ impl Session {
             keys.reverse();
         }
         let keys: Vec<_> = keys.into_iter().filter(|key| scan.covers(key)).collect();
-        let look = if scan.options.keys_only {
+        let lookup = if scan.options.keys_only {
             Kind::Exists
         } else {
             Kind::Get
         };
-        let numbers = self.begin(keys.iter().map(|key| (*key, look.clone())));
+        let numbers = self.begin(keys.iter().map(|key| (*key, lookup.clone())));
         let pairs = self.raw.scan_all(scan.start, scan.end, scan.options).await;
         let shown = pairs.map(|pairs| {
             let full = scan.options.limit.is_some_and(|limit| pairs.len() >= limit);
@@ -142,14 +142,14 @@ impl Session {
                     continue;
                 }
                 let found = pairs.next_if(|pair| pair.key == *key);
-                outcomes.push(match look {
+                outcomes.push(match lookup {
                     Kind::Exists => Outcome::Exists(found.is_some()),
                     _ => Outcome::Value(found.map(|pair| pair.value)),
                 });
             }
             if let Some(pair) = pairs.next() {
-                let law = format!("a scan returns {pair:?} out of order or range: {scan:?}");
-                self.work.scheduler.lock().violated(law);
+                let violation = format!("a scan returns {pair:?} out of order or range: {scan:?}");
+                self.work.scheduler.lock().violated(violation);
             }
             outcomes
         });
@@ -168,7 +168,7 @@ impl Session {
                 client: self.work.client,
                 key,
                 kind,
-                begun: scheduler.now,
+                started: scheduler.now,
                 ended: u64::MAX,
                 outcome: Outcome::Unknown,
                 copies: Vec::new(),
@@ -203,8 +203,9 @@ impl Session {
                 Err(Error::OutcomeUnknown { .. }) => {}
                 Err(error @ Error::Unavailable { .. }) => {
                     if !operation.copies.is_empty() || operation.outcome == Outcome::Done {
-                        let law = format!("{error}, but a copy of the write may have taken effect");
-                        scheduler.violated(law);
+                        let violation =
+                            format!("{error}, but a copy of the write may have taken effect");
+                        scheduler.violated(violation);
                     }
                     // The checker ignores a get with an unknown outcome, so this drops the
                     // operation.

@@ -5,9 +5,9 @@
 //! the old leader. [`crate::nemesis`] sends these operations directly to either leader, and they
 //! become part of the checked history.
 
-use crate::calls::{Question, call};
-use crate::event::Answer;
-use crate::fault::Deed;
+use crate::calls::{RpcRequest, call};
+use crate::event::RpcResult;
+use crate::fault::DirectOperation;
 use crate::history::{History, Kind, Operation, Outcome};
 use crate::machine::Machine;
 use crate::scheduler::Shared;
@@ -30,14 +30,14 @@ pub async fn act(
     history: Arc<Mutex<History>>,
     to: Machine,
     context: Context,
-    (key, deed): (&'static str, Deed),
+    (key, operation): (&'static str, DirectOperation),
 ) {
     let key = Bytes::from_static(key.as_bytes());
     let value = history.lock().value();
-    let kind = match deed {
-        Deed::Put => Kind::Put(value.clone(), 0),
-        Deed::Get => Kind::Get,
-        Deed::Swap => Kind::Swap(None, Some(value.clone())),
+    let kind = match operation {
+        DirectOperation::Put => Kind::Put(value.clone(), 0),
+        DirectOperation::Get => Kind::Get,
+        DirectOperation::Swap => Kind::Swap(None, Some(value.clone())),
     };
     let number = {
         let (mut scheduler, mut history) = (scheduler.lock(), history.lock());
@@ -46,15 +46,16 @@ pub async fn act(
             client: NUMBER,
             key: (false, key.clone()),
             kind,
-            begun: scheduler.now,
+            started: scheduler.now,
             ended: u64::MAX,
             outcome: Outcome::Unknown,
             copies: Vec::new(),
         });
         history.operations.len() - 1
     };
-    let question = Question::Store(request(deed, context, key, value));
-    let Answer::Store(response) = call(&scheduler, MACHINE, to, question, TIMEOUT).await else {
+    let rpc_request = RpcRequest::Store(request(operation, context, key, value));
+    let RpcResult::Store(response) = call(&scheduler, MACHINE, to, rpc_request, TIMEOUT).await
+    else {
         return;
     };
     // After an error the outcome stays unknown.
@@ -66,23 +67,23 @@ pub async fn act(
     }
 }
 
-fn request(deed: Deed, context: Context, key: Bytes, value: Bytes) -> StoreRequest {
+fn request(operation: DirectOperation, context: Context, key: Bytes, value: Bytes) -> StoreRequest {
     let context = Some(Box::new(context));
-    match deed {
-        Deed::Put => RawPutRequest {
+    match operation {
+        DirectOperation::Put => RawPutRequest {
             context,
             key,
             value,
             ..Default::default()
         }
         .into(),
-        Deed::Get => RawGetRequest {
+        DirectOperation::Get => RawGetRequest {
             context,
             key,
             ..Default::default()
         }
         .into(),
-        Deed::Swap => RawCasRequest {
+        DirectOperation::Swap => RawCasRequest {
             context,
             key,
             value,

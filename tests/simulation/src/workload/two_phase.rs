@@ -1,7 +1,7 @@
 //! A workload for some seeds: classic 2PC, as upstream clients use it, with a read between prewrite
 //! and commit.
 
-use super::Work;
+use super::ClientTask;
 use super::rpc::{put, stored};
 use bytes::Bytes;
 use yadkv_client::TransactionClient;
@@ -9,11 +9,11 @@ use yadkv_proto::kvrpcpb::{CommitRequest, CommitResponse, PrewriteRequest, Prewr
 
 /// Longer than most of these commits take.
 const ALIVE_TTL_MS: u64 = 2000;
-const PHASED: &str = "phased/c";
+const TWO_PHASE_KEY: &str = "phased/c";
 
-impl Work {
+impl ClientTask {
     /// Runs transactions until the workload is stopped.
-    pub async fn commits_late(mut self) {
+    pub async fn two_phase_commits(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
             let pause = self.random.between(100, 2000);
@@ -27,7 +27,7 @@ impl Work {
     /// Checks that a transaction does not commit below a reader that has read past its lock.
     async fn commit_late(&self, client: &TransactionClient) -> Option<()> {
         let header = self.header().await?;
-        let (key, start_version) = (stored(PHASED), self.now(&header).await?);
+        let (key, start_version) = (stored(TWO_PHASE_KEY), self.now(&header).await?);
         let request = |context| PrewriteRequest {
             context,
             mutations: vec![put(&key, start_version)],
@@ -45,16 +45,16 @@ impl Work {
         }
         let commit_version = self.now(&header).await?;
         let reads = client.begin().await.ok()?;
-        let found = by(reads.get(PHASED).await.ok()?.as_ref());
+        let found = by(reads.get(TWO_PHASE_KEY).await.ok()?.as_ref());
         let is_done = self.commit(&key, start_version, commit_version).await?;
         if !is_done {
             let commit_version = self.now(&header).await?;
             self.commit(&key, start_version, commit_version).await?;
         } else if found != Some(start_version) {
-            let law = format!(
-                "{PHASED} was read with the value of {found:?}, although {start_version} was committed before, at {commit_version}"
+            let violation = format!(
+                "{TWO_PHASE_KEY} was read with the value of {found:?}, although {start_version} was committed before, at {commit_version}"
             );
-            self.scheduler.lock().violated(law);
+            self.scheduler.lock().violated(violation);
         }
         Some(())
     }

@@ -3,30 +3,30 @@
 //!
 //! It exercises errors that a store returns without going through the Raft log.
 
-use super::Work;
-use crate::history::unique_insert::{Attempt, End};
+use super::ClientTask;
+use crate::history::unique_insert::{Attempt, TxnOutcome};
 use yadkv_client::{Transaction, TransactionError};
 
 /// The contended key.
-const SEAT: &str = "k";
+const KEY: &str = "k";
 
-impl Work {
+impl ClientTask {
     /// Runs until the workload is stopped.
-    pub async fn seats(mut self) {
+    pub async fn unique_inserts(mut self) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
             let transaction = client.begin().await.expect("begin sends no request");
             if let Ok(start) = transaction.start().await {
                 let takes = self.random.chance(600);
                 let start = start.version();
-                let end = self.change_seat(transaction, takes).await;
-                let attempt = Attempt { start, takes, end };
+                let end = self.insert_or_delete(transaction, takes).await;
+                let attempt = Attempt { start, is_insert: takes, end };
                 crate::note!(
                     self.scheduler.lock(),
                     "client{} unique insert: {attempt:?}",
                     self.client
                 );
-                self.history.lock().seats.push(attempt);
+                self.history.lock().inserts.push(attempt);
             }
             let pause = self.random.between(5, 80);
             self.sleep(pause).await;
@@ -34,21 +34,21 @@ impl Work {
         self.history.lock().working -= 1;
     }
 
-    async fn change_seat(&self, transaction: Transaction, takes: bool) -> End {
+    async fn insert_or_delete(&self, transaction: Transaction, takes: bool) -> TxnOutcome {
         let written = match takes {
-            true => transaction.insert(SEAT, "taken"),
-            false => transaction.delete(SEAT),
+            true => transaction.insert(KEY, "taken"),
+            false => transaction.delete(KEY),
         };
         let done = match written {
             Ok(()) => transaction.commit().await,
             Err(error) => Err(error),
         };
         match done {
-            Ok(commit) => End::Committed(commit.version()),
-            Err(TransactionError::AlreadyExists { .. }) => End::Taken,
-            Err(TransactionError::Undetermined { .. }) => End::Unknown,
+            Ok(commit) => TxnOutcome::Committed(commit.version()),
+            Err(TransactionError::AlreadyExists { .. }) => TxnOutcome::AlreadyExists,
+            Err(TransactionError::Undetermined { .. }) => TxnOutcome::Unknown,
             // The bank workload checks that other errors are legitimate.
-            Err(_) => End::Nothing,
+            Err(_) => TxnOutcome::Aborted,
         }
     }
 }
