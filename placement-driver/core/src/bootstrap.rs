@@ -1,25 +1,20 @@
-//! The first regions: how the empty key space is cut once enough stores have come.
+//! The initial regions of a cluster.
 //!
-//! *Place*: the leader's [`crate::member`] calls [`first_regions`] when `bootstrap.stores` stores have
-//! registered, and proposes the result as one entry.
+//! Once `bootstrap.stores` stores have registered, the leader proposes [`first_regions`] as one log
+//! entry. The key space is split at:
 //!
-//! ```text
-//! -inf ┊ borders of keyspace DEFAULT, raw ('r') and transactional ('x') ┊ sentinel ┊ +inf
-//!      ┊ enc(r000000) enc(r000001) enc(x000000) enc(x000001)            ┊ enc(FF…) ┊
-//!      ┊                  + bootstrap.borders                           ┊          ┊
-//! ```
+//! - the raw (`r`) and transactional (`x`) boundaries of keyspace `DEFAULT`: `enc(r000000)`,
+//!   `enc(r000001)`, `enc(x000000)` and `enc(x000001)`;
+//! - the sentinel `enc(FF…)` (see the raw calls in `proto/README.md`);
+//! - the keys in `bootstrap.borders`, at most a few thousand, so that the entry stays below a few
+//!   MiB.
 //!
-//! *Invariants*: epoch (1, 1); one voter on each chosen store; ids are new; the regions tile the key space.
+//! The regions tile the key space. Each has epoch (1, 1), fresh ids and one voter on every chosen
+//! store.
 //!
-//! *How a store learns of it*: IsBootstrapped turns true, then ScanRegions shows the regions; a store
-//! creates the peers whose `store_id` is its own in regions of epoch (1, 1) that it never had, and campaigns
-//! at once in those whose shown leader is its own peer.
-//!
-//! *Limits*: at most a few thousand configured borders, so that the entry stays below a few MiB.
-//!
-//! *Source*: `proto/README.md`, Raw calls, for the sentinel.
-//!
-//! *Next stop*: [`crate::schedule`], which takes over from here.
+//! A store waits for `IsBootstrapped` and then calls `ScanRegions`. It creates its peers of the
+//! epoch (1, 1) regions that it has never held, and campaigns immediately where its peer is listed
+//! as the leader.
 
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -29,18 +24,18 @@ use yadkv_proto::id::StoreId;
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::placementpb::Bootstrap;
 
-/// Length of the key above all user keys whose encoding is the sentinel border: clients that scan raw V1
-/// keys to an end would restart from the beginning if the last region could hold that end.
+/// The length of the sentinel key, which sorts after all user keys. Without this boundary, a raw V1
+/// client whose scan ends in the last region would restart from the beginning.
 const SENTINEL_BYTES: usize = 32;
 
-/// Borders that every cluster starts with.
+/// Returns the boundaries that every cluster starts with.
 pub fn fixed_borders() -> Vec<Bytes> {
     let mut borders = codec::keyspace_borders(0).to_vec();
     borders.push(encode(&[0xFF; SENTINEL_BYTES]));
     borders
 }
 
-/// All borders of the first regions, in order, each once.
+/// Returns all initial boundaries, sorted and deduplicated.
 pub fn borders(configured: &[Bytes]) -> Vec<Bytes> {
     let all: BTreeSet<Bytes> = fixed_borders()
         .into_iter()
@@ -49,12 +44,12 @@ pub fn borders(configured: &[Bytes]) -> Vec<Bytes> {
     all.into_iter().collect()
 }
 
-/// How many ids [`first_regions`] takes.
+/// Returns the number of ids that [`first_regions`] consumes.
 pub fn ids_needed(borders: usize, stores: usize) -> u64 {
     (borders as u64 + 1) * (stores as u64 + 1)
 }
 
-/// The first regions between `borders`, with a peer on each of `stores` and ids from `first_id` on.
+/// Builds the initial regions, with a peer on each of `stores` and ids starting at `first_id`.
 pub fn first_regions(
     borders: &[Bytes],
     stores: &[StoreId],

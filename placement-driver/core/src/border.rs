@@ -1,13 +1,9 @@
-//! Borders as people write them.
-//!
-//! *Place*: [`crate::config`] reads configured borders with [`parse`] and names refused ones with [`show`].
-//!
-//! *Next stop*: [`crate::region_map`].
+//! The text form of keys in settings and error messages.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use std::fmt::Write;
 
-/// Bytes as people write them: printable text with `\xNN` for the rest and for `\`.
+/// Formats a key as text, with `\xNN` for backslashes and unprintable bytes.
 pub fn show(bytes: &[u8]) -> String {
     bytes
         .iter()
@@ -17,12 +13,12 @@ pub fn show(bytes: &[u8]) -> String {
                 0x21..=0x7e => write!(text, "{}", char::from(*byte)),
                 _ => write!(text, "\\x{byte:02x}"),
             }
-            .expect("a String takes everything");
+            .expect("writing to a String cannot fail");
             text
         })
 }
 
-/// Reads `hex:` and digits, or text with `\xNN` (and `\\`).
+/// Parses `hex:` followed by digits, or text with `\xNN` and `\\` escapes.
 pub fn parse(text: &str) -> Result<Bytes, String> {
     if let Some(digits) = text.strip_prefix("hex:") {
         if digits.len() % 2 != 0 {

@@ -1,22 +1,19 @@
-//! The replicated state: what every member of the placement driver agrees on.
+//! The cluster metadata: PD's replicated state machine, and the leader's volatile heartbeat
+//! reports.
 //!
-//! *Place*: [`crate::member`] applies committed entries to it and reads it to answer; the engine keeps it.
+//! [`Cluster`] is the replicated part. A log entry carries a batch of commands. [`Cluster::apply`]
+//! validates each against the state left by the earlier ones, and updates both memory and a write
+//! batch. [`Cluster::close`] adds the applied index, so that data and index are written atomically.
+//! The batch is not synced, because the log replays whatever a crash loses.
 //!
-//! *Types to know*: [`Cluster`], [`Outcome`] (what became of a command), [`Reject`].
+//! # Invariants
 //!
-//! *Life of a command*: proposed in an `Entry` with others → committed → [`Cluster::apply`] judges it by
-//! the state that the earlier ones left, changes memory and the batch → the batch, closed by the applied
-//! position ([`Cluster::close`]), is written at once → the outcome answers the caller.
+//! - Apply is deterministic, and a rejected command changes nothing.
+//! - The id bound, the timestamp bound and the GC safe point never decrease.
+//! - The regions tile the key space.
+//! - An entry that is corrupt or too new stops the member; skipping it would make members diverge.
 //!
-//! *Invariants*: applying is deterministic, so all members hold the same; bounds and the safe point never
-//! fall; the regions tile the key space; a refused command changes nothing.
-//!
-//! *Limits and failure*: the batch is not synced, since the log replays what a crash loses. An entry that
-//! does not decode or is too new stops the member: skipping it would let the members diverge.
-//!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`crate::region_map`].
+//! See also "Safety hazards" in the manual.
 
 use crate::border;
 use crate::record::{self, FORMAT, LoadError, Records};
@@ -39,104 +36,84 @@ use yadkv_proto::placementpb::{
 use yadkv_proto::release;
 use yadkv_proto::storagepb::{Rule, Setting, V1Owner};
 
-/// Rules at once: each is compared with every store in every round of the schedulers.
+/// Every scheduler pass matches every rule against every store.
 const RULES_MAX: usize = 256;
-/// Settings that all members share: more than there are.
+/// The limit on cluster-wide settings, which exceeds the number that exist.
 const SETTINGS_MAX: usize = 256;
-/// Barriers at once.
 const BARRIERS_MAX: usize = 256;
 
-/// Name of the keyspace that exists from the start; its id is 0.
+/// The name of keyspace 0, which exists from bootstrap.
 pub const DEFAULT_KEYSPACE: &str = "DEFAULT";
 
-/// Why a command changed nothing.
+/// The reason why a command was rejected without effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reject {
-    /// Another living store has this address.
+    /// Another store in state Up has this address.
     #[error(
-        "address {address} belongs to store {}: if its data is lost, remove it (`yadkv ctl store remove {}`) and start this one again; else give this one its own address",
+        "address {address} belongs to store {}: if its data is lost, remove it (`yadkv ctl \
+         store remove {}`) and restart this store; otherwise use a different address",
         owner.0,
         owner.0
     )]
-    AddressTaken {
-        /// The address.
-        address: String,
-        /// Who has it.
-        owner: StoreId,
-    },
-    /// The store was removed from the cluster for good.
+    AddressTaken { address: String, owner: StoreId },
+    /// The store was permanently removed.
     #[error("store {id} is a tombstone: empty its data directory and start it as a new store", id = .0.0)]
     Tombstone(StoreId),
-    /// The id never came from this cluster.
-    #[error("store id {0} was not given out by this cluster: ask for one with AllocID")]
+    #[error("store id {0} was not allocated by this cluster: request one with AllocID")]
     UnknownId(StoreId),
-    /// The descriptors do not fit the map.
     #[error(transparent)]
     Misfit(#[from] Misfit),
-    /// Clients with transactions decode every border, and could not read this one.
+    /// Transactional clients decode every boundary and would fail on this one.
     #[error(
-        "transactions cannot have the V1 key space: a region begins at the raw key {0}. Use API V2, or a cluster without such borders"
+        "transactions cannot use the V1 key space: a region starts at the raw key {0}. Use API \
+         V2, or a cluster without raw region boundaries"
     )]
     RawBorder(String),
-    /// What is to stay may be gone.
-    #[error("what was replaced up to {safe_point} is gone: {ts} is before that")]
-    Collected {
-        /// What was asked for.
-        ts: u64,
-        /// From where on everything is there.
-        safe_point: u64,
-    },
-    /// Each is in every entry's record.
+    /// GC may already have removed the versions that a barrier should protect.
+    #[error("timestamp {ts} is below the GC safe point {safe_point}: use a later timestamp")]
+    Collected { ts: u64, safe_point: u64 },
+    /// Barriers are limited because they are rewritten with every entry.
     #[error("there are {0} GC barriers: delete some first")]
     TooManyBarriers(usize),
-    /// Each is in every entry's record.
-    #[error("there are {SETTINGS_MAX} shared settings: no more are kept")]
+    /// Settings are limited because they are rewritten with every entry.
+    #[error("the limit of {SETTINGS_MAX} cluster-wide settings has been reached")]
     TooManySettings,
-    /// A key would have two.
-    #[error("rule {0:?} is for some of these keys: remove it, or change its range first")]
+    #[error("rule {0:?} overlaps this range: remove it, or change its range first")]
     RulesOverlap(String),
-    /// All of them are looked at all the time.
     #[error("there are {RULES_MAX} rules: remove one first")]
     TooManyRules,
-    /// Nobody knows it.
     #[error("there is no rule {0:?}")]
     NoRule(String),
-    /// Names are how clients find them.
-    #[error("there is a keyspace {0:?} already")]
+    #[error("keyspace {0:?} already exists")]
     KeyspaceExists(String),
-    /// Its keys begin with its id.
-    #[error("there is no room for another keyspace: ids end at {}", u16::MAX)]
+    /// The id is part of every key, which limits its range.
+    #[error("no keyspace id is available: the highest is {}", u16::MAX)]
     TooManyKeyspaces,
-    /// It has no such future.
     #[error("keyspace {name:?} is {from}: it cannot become {to}")]
     KeyspaceState {
-        /// The keyspace.
         name: String,
-        /// What it is.
         from: &'static str,
-        /// What somebody wants.
         to: &'static str,
     },
-    /// Nobody knows it.
     #[error("there is no keyspace {0}")]
     NoKeyspace(u32),
-    /// It has been done before, by another.
-    #[error("done before")]
+    /// An earlier command has made this one obsolete.
+    #[error("another request has already made this change")]
     Done,
 }
 
-/// What became of a command.
 pub type Outcome = Result<(), Reject>;
 
-/// The replicated state.
+/// The replicated state machine.
 #[derive(Debug, Default)]
 pub struct Cluster {
     meta: ClusterRecord,
     stores: BTreeMap<StoreId, Store>,
-    /// Of these stores: each of their heartbeats is told.
+    /// The lowest log entry version among the stores, cached for heartbeat responses.
     entries: Option<u32>,
     regions: RegionMap,
-    /// Regions that begin where a person has cut, and until when that border stays, milliseconds since the epoch.
+    /// The regions that start at a manual split key, and until when that boundary is protected from
+    /// merges, in milliseconds since the Unix epoch.
     kept: BTreeMap<RegionId, u64>,
     leaders: BTreeMap<RegionId, LeaderHint>,
     keyspaces: BTreeMap<String, KeyspaceRecord>,
@@ -149,8 +126,8 @@ fn entries_of(stores: &BTreeMap<StoreId, Store>) -> Option<u32> {
 }
 
 impl Cluster {
-    /// Reads the state from an engine opened with [`record::FAMILIES`]. In a new engine the log is taken
-    /// to be applied up to (`first_index`, `first_term`), where a new log starts.
+    /// Loads the state from an engine opened with [`record::FAMILIES`]. An empty engine counts as
+    /// applied up to (`first_index`, `first_term`), where a new log starts.
     pub fn load(
         engine: &dyn Engine,
         first_index: Index,
@@ -166,7 +143,6 @@ impl Cluster {
         Self::of(records)
     }
 
-    /// The state that these records are.
     pub(crate) fn of(records: Records) -> Result<Self, LoadError> {
         let Records {
             cluster,
@@ -209,27 +185,28 @@ impl Cluster {
         })
     }
 
-    /// The cluster's id; none before the first leader chose it.
+    /// Returns the cluster id, or `None` until the first leader has chosen it.
     pub fn id(&self) -> Option<ClusterId> {
         (self.meta.cluster_id != 0).then_some(ClusterId(self.meta.cluster_id))
     }
 
-    /// Ids of the members that formed the cluster; empty before.
+    /// Returns the member ids, which are empty until the cluster has formed.
     pub fn member_ids(&self) -> &[u64] {
         &self.meta.member_ids
     }
 
-    /// All members, as soon as they are others than those that formed the cluster; empty before.
+    /// Returns the members. The list is empty until the first membership change.
     pub fn members(&self) -> &[MemberRecord] {
         &self.meta.members
     }
 
-    /// No member has ever had this id or a higher one; 0 before members change.
+    /// Returns the exclusive upper bound of all member ids ever used, or 0 before the first
+    /// membership change.
     pub fn member_id_bound(&self) -> u64 {
         self.meta.member_id_bound
     }
 
-    /// Other members, from the entry on that is being applied.
+    /// Applies a membership change.
     pub fn set_members(&mut self, entry: MembersEntry) {
         let meta = &mut self.meta;
         let ids: Vec<u64> = entry.members.iter().map(|member| member.id).collect();
@@ -239,7 +216,7 @@ impl Cluster {
             meta.lives.push(MemberLife {
                 member_id: *id,
                 life: entry.life,
-                // Entries apply one after the other, without gaps.
+                // Entries are applied in order and without gaps.
                 since: meta.applied_index + 1,
             });
         }
@@ -250,109 +227,107 @@ impl Cluster {
         meta.members = entry.members;
     }
 
-    /// The lives of members that were taken in, by id.
+    /// Returns the incarnations of the admitted members, ordered by id.
     pub fn lives(&self) -> &[MemberLife] {
         &self.meta.lives
     }
 
-    /// Who the V1 key space belongs to.
     pub fn v1_owner(&self) -> V1Owner {
         self.meta.v1_owner()
     }
 
-    /// The life of a member, if it was taken in.
+    /// Returns a member's incarnation, if it has been admitted.
     pub fn life(&self, member: PeerId) -> Option<&MemberLife> {
         let mut lives = self.meta.lives.iter();
         lives.find(|life| life.member_id == member.0)
     }
 
-    /// Ids below are, or may have been, given out.
+    /// Returns the exclusive upper bound of all ids that may have been allocated.
     pub fn id_bound(&self) -> u64 {
         self.meta.id_bound
     }
 
-    /// Timestamps with a physical part below are, or may have been, given out. Milliseconds since the epoch.
+    /// Returns the exclusive upper bound of the physical part of all issued timestamps, in
+    /// milliseconds since the Unix epoch.
     pub fn tso_bound_ms(&self) -> u64 {
         self.meta.tso_bound_ms
     }
 
-    /// What clients have named as a safe point: nothing goes by it.
+    /// Returns the safe point that clients have requested. GC ignores it.
     pub fn named_safe_point(&self) -> u64 {
         self.meta.gc_safe_point
     }
 
-    /// What transactions replaced at or before this timestamp goes; 0 at the start.
+    /// Returns the GC safe point, initially 0. GC removes versions that were superseded at or
+    /// before it.
     pub fn safe_point(&self) -> u64 {
         self.meta.safe_point
     }
 
-    /// What keeps the safe point back.
     pub fn barriers(&self) -> &[GcBarrier] {
         &self.meta.barriers
     }
 
-    /// What somebody has set for all members.
+    /// Returns the cluster-wide settings.
     pub fn settings(&self) -> &[Setting] {
         &self.meta.settings
     }
 
-    /// Last entry whose effect the state contains.
+    /// Returns the index and term of the last applied entry.
     pub fn applied(&self) -> (Index, Term) {
         (Index(self.meta.applied_index), Term(self.meta.applied_term))
     }
 
-    /// Whether the first regions exist.
     pub fn is_bootstrapped(&self) -> bool {
         !self.regions.is_empty()
     }
 
-    /// All stores by id.
     pub fn stores(&self) -> &BTreeMap<StoreId, Store> {
         &self.stores
     }
 
-    /// The lowest level of log entries that all stores can apply, also those that are away; none without stores.
+    /// Returns the log entry version that all stores can apply, including unresponsive ones.
+    /// Returns `None` if there are no stores.
     pub fn entries(&self) -> Option<u32> {
         self.entries
     }
 
-    /// Stores that are to be without replicas, or are gone for good.
+    /// Returns the stores that are draining, offline or tombstones.
     pub fn leaving_stores(&self) -> Vec<StoreId> {
         let leaving = (self.stores.iter()).filter(|(_, store)| store.state() != StoreState::Up);
         leaving.map(|(id, _)| *id).collect()
     }
 
-    /// The map of regions.
     pub fn regions(&self) -> &RegionMap {
         &self.regions
     }
 
-    /// Until when the border stays at which a region begins, milliseconds since the epoch; 0 if no person has cut there.
+    /// Returns until when a region's start key is protected from merges, in milliseconds since the
+    /// Unix epoch. Returns 0 if it is not a manual split key.
     pub fn kept_until_ms(&self, region: RegionId) -> u64 {
         self.kept.get(&region).copied().unwrap_or(0)
     }
 
-    /// The last known leader of a region.
+    /// Returns the last persisted leader of a region.
     pub fn leader_hint(&self, region: RegionId) -> Option<&LeaderHint> {
         self.leaders.get(&region)
     }
 
-    /// All keyspaces.
     pub fn keyspaces(&self) -> impl Iterator<Item = &KeyspaceRecord> {
         self.keyspaces.values()
     }
 
-    /// A keyspace by name.
     pub fn keyspace(&self, name: &str) -> Option<&KeyspaceRecord> {
         self.keyspaces.get(name)
     }
 
-    /// Where replicas are to be, by name.
+    /// Returns the placement rules by name.
     pub fn rules(&self) -> &BTreeMap<String, Rule> {
         &self.rules
     }
 
-    /// Whether the regions of a keyspace begin and end with it: clients go on at the next region, and must not find another one's keys.
+    /// Returns whether regions are split at all boundaries of a keyspace. Clients continue scans in
+    /// the next region and must not see another keyspace's keys.
     pub fn is_cut_out(&self, keyspace: &KeyspaceRecord) -> bool {
         let borders = borders_of(keyspace);
         let is_border = |key: &Bytes| {
@@ -377,8 +352,10 @@ impl Cluster {
             {
                 Ok(entry.commands)
             }
-            FORMAT => Err("a command of a newer release".to_owned()),
-            other => Err(format!("format {other}, this release knows {FORMAT}")),
+            FORMAT => Err("unknown command from a newer release".to_owned()),
+            other => Err(format!(
+                "format {other}, but this release supports {FORMAT}"
+            )),
         }
     }
 
@@ -390,7 +367,7 @@ impl Cluster {
         })
     }
 
-    /// Applies one command; changes go to memory and `batch`.
+    /// Applies one command to memory and to `batch`.
     pub fn apply(&mut self, command: Command, batch: &mut WriteBatch) -> Outcome {
         match command
             .operation
@@ -444,7 +421,7 @@ impl Cluster {
         }
     }
 
-    /// Closes a batch: everything up to (`index`, `term`) is in it.
+    /// Records in `batch` that all entries up to (`index`, `term`) have been applied.
     pub fn close(&mut self, index: Index, term: Term, batch: &mut WriteBatch) {
         assert!(
             index.0 > self.meta.applied_index,
@@ -515,7 +492,7 @@ impl Cluster {
         lives.push(MemberLife {
             member_id: admit.member_id,
             life: admit.life,
-            // Entries apply one after the other, without gaps.
+            // Entries are applied in order and without gaps.
             since: self.meta.applied_index + 1,
         });
         lives.sort_by_key(|life| life.member_id);
@@ -546,7 +523,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether the V1 key space may go to somebody. Once it is somebody's it stays so.
+    /// Checks that `owner` may claim the V1 key space. A claim is permanent.
     pub fn check_claim(&self, owner: V1Owner) -> Outcome {
         match (self.v1_owner(), owner) {
             (V1Owner::Raw, V1Owner::Nobody) if !self.is_bootstrapped() => {}
@@ -656,7 +633,8 @@ impl Cluster {
         }
         let last = self.keyspaces.values().map(|keyspace| keyspace.id).max();
         let next = last.map_or(0, |last| last + 1);
-        // Clients decode all borders of their keyspace: where raw V1 keys have cut there is none.
+        // Clients decode all boundaries in their keyspace, so skip ids whose range is split at a
+        // raw V1 key.
         let is_free = |id: &u16| {
             let parts = [b'r', b'x'].map(|mode| codec::keyspace(mode, *id));
             let starts = self.regions.iter().map(|region| &region.start_key);
@@ -688,7 +666,7 @@ impl Cluster {
         let (from, to) = (keyspace.state(), set.state());
         match (from, to) {
             (from, to) if from == to => return Ok(()),
-            // Everybody without a name of a keyspace is there.
+            // Clients that name no keyspace use this one, so it stays enabled.
             _ if keyspace.id == 0 => {}
             (Enabled, Disabled) | (Disabled, Enabled | Archived) | (Archived, Tombstone) => {
                 keyspace.set_state(to);
@@ -741,7 +719,7 @@ impl Cluster {
         batch.put(record::REGION, record::id_key(id.0), record::encode(&value));
     }
 
-    /// Keeps the hints that are newer than what is known, of regions that exist.
+    /// Stores the leader hints that are not stale and whose regions exist.
     fn note(&mut self, leaders: Vec<LeaderHint>, batch: &mut WriteBatch) {
         for hint in leaders {
             let id = RegionId(hint.region_id);
@@ -761,16 +739,17 @@ impl Cluster {
     }
 }
 
-/// Where the regions of a keyspace begin, and those behind it.
+/// Returns the start and end keys of a keyspace's raw and transactional ranges.
 pub fn borders_of(keyspace: &KeyspaceRecord) -> [Bytes; 4] {
-    // Ids are given out up to there.
+    // No larger id is ever allocated.
     codec::keyspace_borders(u16::try_from(keyspace.id).unwrap_or(u16::MAX))
 }
 
-/// What an Offline store bears that stays when it is empty. All others are Serving.
+/// The node state of an Offline store that remains in the cluster when empty. All other stores are
+/// Serving.
 const DRAINED: NodeState = NodeState::Preparing;
 
-/// Whether a store is being emptied, or is empty, and stays.
+/// Returns whether a store is draining or drained, as opposed to being decommissioned.
 pub fn is_drained(store: &Store) -> bool {
     store.state() == StoreState::Offline && store.node_state() == DRAINED
 }

@@ -1,4 +1,4 @@
-//! Commands against the replicated state, over a memory engine that is read back after each case.
+//! Tests of the replicated state machine over an in-memory engine.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -29,7 +29,7 @@ impl Rig {
         }
     }
 
-    /// Applies one command and checks that what was written reads back as what is in memory.
+    /// Applies one command and checks that the reloaded state equals the state in memory.
     fn apply(&mut self, operation: Operation) -> Outcome {
         let data = Cluster::encode(vec![Command {
             operation: Some(operation),
@@ -111,7 +111,8 @@ fn a_store_needs_its_own_id_and_address() {
     let taken = rig.put_store(2, "a:1").unwrap_err();
     assert_eq!(
         taken.to_string(),
-        "address a:1 belongs to store 1: if its data is lost, remove it (`yadkv ctl store remove 1`) and start this one again; else give this one its own address"
+        "address a:1 belongs to store 1: if its data is lost, remove it (`yadkv ctl store \
+         remove 1`) and restart this store; otherwise use a different address"
     );
     assert_eq!(rig.put_store(1, "b:1"), Ok(()));
     assert_eq!(rig.put_store(2, "a:1"), Ok(()));
@@ -140,7 +141,7 @@ fn keyspaces_have_ids_of_their_own_and_a_life() {
     let exists = Reject::KeyspaceExists("a".into());
     assert_eq!(rig.apply(make("a")), Err(exists));
     let id = |rig: &Rig, name| rig.cluster.keyspace(name).unwrap().id;
-    // Raw V1 keys have cut the part of 2.
+    // The range of keyspace 2 is split at a raw V1 key.
     assert_eq!((id(&rig, "a"), id(&rig, "b")), (1, 3));
     assert!(!rig.cluster.is_cut_out(rig.cluster.keyspace("a").unwrap()));
 
@@ -153,7 +154,7 @@ fn keyspaces_have_ids_of_their_own_and_a_life() {
         rig.apply(Operation::SetKeyspaceState(set)).is_ok()
     };
     use KeyspaceState::{Archived, Disabled, Enabled, Tombstone};
-    assert!(!set(0, Disabled), "DEFAULT is for everybody");
+    assert!(!set(0, Disabled), "DEFAULT cannot be disabled");
     assert!(!set(9, Disabled) && !set(1, Archived) && set(1, Disabled));
     assert!(set(1, Enabled) && set(1, Disabled) && set(1, Archived));
     assert!(!set(1, Enabled) && set(1, Tombstone) && !set(1, Disabled));

@@ -1,14 +1,7 @@
-//! What a placement driver member is told at its start, and the settings that operators change.
+//! The configuration of a PD member.
 //!
-//! *Place*: the server's command line and configuration file fill it → [`crate::Member::open`] checks and
-//! keeps it.
-//!
-//! *Types to know*: [`Config`], [`MemberAddress`], [`ScheduleConfig`], [`BootstrapConfig`], [`LogConfig`].
-//!
-//! *Life of a setting*: file or `--set` → the server's configuration → [`Config::validate`] (ranges and
-//! relations, each refusal naming field, value and allowed range).
-//!
-//! *Next stop*: [`crate::cluster`], the state that these settings shape.
+//! The server fills it from its command line and configuration file. [`Config::validate`] checks
+//! ranges and relations; each error names the setting, its value and the allowed range.
 
 use crate::border;
 use bytes::Bytes;
@@ -17,28 +10,26 @@ use std::time::Duration;
 use yadkv_proto::codec;
 use yadkv_proto::id::PeerId;
 
-/// How long a request may wait for a leader, a lease or an applied entry before it is refused.
+/// The longest time that a request waits for a leader, a lease or an applied entry before it is
+/// rejected.
 pub const HOLD_MAX: Duration = Duration::from_millis(1500);
 
-/// Most bytes of records after which a chunk of a member's state ends. With one record more, of less than 64 KiB, it is
-/// below 1 MiB.
+/// The largest target size of a snapshot chunk. A chunk may exceed it by one record of less than 64
+/// KiB, and so stays below 1 MiB.
 pub const CHUNK_BYTES_MAX: u64 = 960 << 10;
 const _: () = assert!(CHUNK_BYTES_MAX + (64 << 10) <= 1 << 20);
 
-/// A setting that cannot be used: refuse to start and show it.
+/// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} = {value} is not allowed: use {allowed}")]
 pub struct ConfigError {
-    /// Dotted name of the setting.
+    /// The dotted name of the setting.
     pub field: String,
-    /// What was given.
     pub value: String,
-    /// What may be given.
     pub allowed: String,
 }
 
 impl ConfigError {
-    /// A value outside of what its field allows.
     pub fn value(field: &str, value: impl ToString, allowed: &str) -> Self {
         Self {
             field: field.to_owned(),
@@ -48,47 +39,43 @@ impl ConfigError {
     }
 }
 
-/// One member of the placement driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberAddress {
-    /// Node id in the Raft group, from 1.
+    /// The Raft node id, starting at 1.
     pub id: PeerId,
-    /// Name that people see.
+    /// The display name.
     pub name: String,
-    /// Where clients reach it: `http://host:port`, or `https://` with TLS.
+    /// The URL for clients: `http://host:port`, or `https://` with TLS.
     pub client_url: String,
-    /// Where other members reach it, likewise.
+    /// The URL for other members, in the same form.
     pub peer_url: String,
-    /// It holds a copy of everything and does not vote: it is new.
+    /// True for a new member that replicates the state but does not vote yet.
     pub learns: bool,
 }
 
-/// Everything a member needs besides its engines.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Which of `members` this is.
+    /// The id of this member.
     pub member: PeerId,
-    /// All members, this one included; 1 to 7. Those of the first start; once members change, the cluster keeps the list.
+    /// The 1 to 7 initial members, including this one. After a membership change the replicated
+    /// list replaces it.
     pub members: Vec<MemberAddress>,
-    /// Different at every start of the process; keeps read contexts of two lives apart.
+    /// Unique per process start, which keeps ReadIndex contexts distinct across restarts.
     pub boot_id: u64,
-    /// Spreads election timeouts and chooses the cluster id.
+    /// The seed for election timeouts and the cluster id.
     pub seed: u64,
-    /// Scheduling and the life of stores.
     pub schedule: ScheduleConfig,
-    /// The first regions.
     pub bootstrap: BootstrapConfig,
-    /// How much of the Raft log stays.
     pub log: LogConfig,
-    /// How long old states stay.
     pub gc: GcConfig,
 }
 
-/// How long what transactions have replaced stays. Names start with `gc.`.
+/// The `gc.*` settings for MVCC garbage collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GcConfig {
-    /// Readers may look so far back, and a transaction that has locked nothing yet may take so long. Default 10 min, 1 s to 30
-    /// days. Too small: slow readers fail; too large: the disk fills with what nobody reads, and scans look over it.
+    /// The GC life time, which limits the age of snapshots and of transactions that hold no lock
+    /// yet. Default 10 min, range 1 s to 30 days. If it is too small, slow readers fail; if too
+    /// large, old versions fill the disk and slow down scans.
     pub life: Duration,
 }
 
@@ -100,18 +87,19 @@ impl Default for GcConfig {
     }
 }
 
-/// How much of the Raft log stays. Names start with `log.`.
+/// The `log.*` settings for Raft log retention and snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
-    /// Entries that stay, unless they are more than `keep_bytes`; a sixteenth more may be there. Default 100,000: hours
-    /// of a quiet cluster. Too small: a member that was away for a moment is sent the whole state; too large: the disk, and
-    /// a member that was away for long reads more entries than there is state.
+    /// The number of entries to retain, unless they exceed `keep_bytes`; the log may be a sixteenth
+    /// longer. Default 100,000, which covers hours in an idle cluster. If it is too small, a short
+    /// outage requires a snapshot; if too large, the log wastes disk space and is slower to replay
+    /// than a snapshot.
     pub keep_entries: u64,
-    /// Bytes of entries that stay, likewise. Default 64 MiB, about what large clusters have in state. Too small and too
-    /// large: as above; a start reads so much.
+    /// The bytes of entries to retain. Default 64 MiB, about the state size of a large cluster. The
+    /// trade-off is that of `keep_entries`, and startup reads this much.
     pub keep_bytes: u64,
-    /// Bytes of records in one chunk of the state that is sent to a member that lags. Default 512 KiB, 1 KiB to
-    /// [`CHUNK_BYTES_MAX`]. Too small: one network round trip for little; too large: heartbeats wait behind it.
+    /// The size of a snapshot chunk. Default 512 KiB, range 1 KiB to [`CHUNK_BYTES_MAX`]. Small
+    /// chunks waste round trips; large ones delay heartbeats.
     pub chunk_bytes: u64,
 }
 
@@ -125,7 +113,6 @@ impl Default for LogConfig {
     }
 }
 
-/// Members that vote.
 pub const VOTERS_MAX: usize = 7;
 /// Default of [`LogConfig::keep_entries`].
 pub const LOG_KEEP_ENTRIES: u64 = 100_000;
@@ -133,69 +120,71 @@ pub const LOG_KEEP_ENTRIES: u64 = 100_000;
 pub const LOG_KEEP_BYTES: u64 = 64 << 20;
 /// Default of [`LogConfig::chunk_bytes`].
 pub const LOG_CHUNK_BYTES: u64 = 512 << 10;
-/// Entries, or bytes, that may be kept at most.
+/// The upper limit of both `log.keep_entries` and `log.keep_bytes`.
 const LOG_KEEP_MAX: u64 = 1 << 34;
 
-/// What may change while a member runs. Each member goes by its own: where they differ, the leader's decides how stores and
-/// regions are judged, and each one's how long its own log stays. Nothing of it is in an entry, so members that apply the
-/// same stay the same. Who the members are, and the first regions, were settled once for all.
+/// The settings that can change at runtime.
+///
+/// If members differ, the leader's values govern scheduling, and each member's own values govern
+/// its log retention. Apply never reads them, so differences cannot make members diverge. The
+/// initial members and regions cannot change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changeable {
-    /// Scheduling and the life of stores.
     pub schedule: ScheduleConfig,
-    /// How much of the Raft log stays.
     pub log: LogConfig,
-    /// How long old states stay.
     pub gc: GcConfig,
 }
 
-/// When a store counts as gone, and how leaders are balanced. Names start with `schedule.`.
+/// The `schedule.*` settings for store liveness, repair and balancing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScheduleConfig {
-    /// Silence after which a store is Disconnected: no new leaders go there. Default 20 s. Too small: a
-    /// pause moves leaders about; too large: leaders are sent to a dead store.
+    /// The time without heartbeats after which a store is Disconnected and gets no new leaders.
+    /// Default 20 s. If it is too small, a pause moves leaders; if too large, leaders are sent to a
+    /// dead store.
     pub store_disconnect_time: Duration,
-    /// Silence after which a store is Down. Default 30 min; may equal the disconnect time, never be less.
-    /// Too small: a reboot costs a full copy of the store; too large: data stays under-replicated.
+    /// The time without heartbeats after which a store is Down. Default 30 min, and at least the
+    /// disconnect time. If it is too small, a reboot re-replicates the whole store; if too large,
+    /// data stays under-replicated.
     pub store_dead_time: Duration,
-    /// Whether leaders are spread evenly. Default true.
+    /// Enables leader balancing. Default true.
     pub balance_leaders: bool,
-    /// Whether data is spread evenly; if not, none is copied for the sake of load either. Default true.
+    /// Enables data balancing. If false, load balancing moves no replicas either. Default true.
     pub balance_data: bool,
-    /// What the labels of stores tell, widest first: no two replicas in one place where that is possible, and the first
-    /// level counts for more than all that follow. Default `zone,rack,host`; a store without the label `host` is on the host
-    /// of its address. Stores with other labels are refused.
+    /// The location labels, widest first. Replicas are isolated where possible, and each label
+    /// takes priority over all later ones. Default `zone,rack,host`; `host` defaults to the host in
+    /// the store's address. Stores with other labels are rejected.
     pub levels: Vec<String>,
-    /// How often schedulers look at the cluster, besides when an operator has ended. Default 1 s. Too small: work for nothing; too large:
-    /// balance comes late.
+    /// The interval between scheduler passes; a finished operator also triggers one. Default 1 s.
+    /// If it is too small, it wastes CPU; if too large, balancing is late.
     pub interval: Duration,
-    /// Time for each step of an operator, and a second more for each MiB that it copies. Default 3 min: three idle region
-    /// heartbeats. Too small: it is dropped before the region's leader hears of it; too large: a lost one blocks the region.
+    /// The timeout of each operator step, plus one second per MiB copied. Default 3 min, or three
+    /// idle region heartbeats. If it is too small, operators expire before they reach the region's
+    /// leader; if too large, a lost operator blocks its region.
     pub operator_timeout: Duration,
-    /// Leader transfers that may touch one store at a time. Default 8. Too small: slow balance; too large: a
-    /// wave of transfers at once.
+    /// The limit on concurrent leader transfers per store. Default 8. If it is too small, balancing
+    /// is slow; if too large, transfers come in bursts.
     pub operators_per_store_max: u32,
-    /// Voters that every region shall have. Default 3, 1 to 9. Too small: one lost disk loses data; too large: each
-    /// write costs more.
+    /// The number of voters per region. Default 3, range 1 to 9. If it is too small, one failed
+    /// disk loses data; if too large, every write costs more.
     pub replicas: u32,
-    /// Whether regions with lost, missing or superfluous replicas are mended. Default true.
+    /// Enables the repair of regions with lost, missing or surplus replicas. Default true.
     pub check_replicas: bool,
-    /// Replicas that may be made on one store at a time to make good for lost ones. To even data out a store may send or
-    /// receive so many times 64 MiB, and always one region. Default 8, 1 to 1024. Too small: a lost store takes long to make
-    /// good, a new one to fill; too large: clients feel it.
+    /// The limit on replicas being created on one store for repair. For balancing, a store may have
+    /// this many times 64 MiB in flight, and always one region. Default 8, range 1 to 1024. If it
+    /// is too small, repair and scale-out are slow; if too large, client latency suffers.
     pub snapshots_per_store_max: u32,
-    /// Whether leaders go from stores that have much to do to others, and regions are cut that have too much to do for one.
-    /// Default true.
+    /// Enables hot-leader scheduling and load-based splits. Default true.
     pub balance_load: bool,
-    /// Whether small neighbours become one region. Default true.
+    /// Enables the merging of small adjacent regions. Default true.
     pub merge_regions: bool,
-    /// How long regions stay that were cut; a new leader, who does not know of cuts, merges nothing for as long. Default
-    /// 5 min, 1 s to 30 days. Too small: what is cut for much to come is merged before it comes; too large: deleted data
-    /// leaves empty regions behind for longer.
+    /// The time after a split during which a region is not merged. A new PD leader does not know of
+    /// earlier splits and merges nothing for this long. Default 5 min, range 1 s to 30 days. If it
+    /// is too small, pre-split regions merge before they are filled; if too large, empty regions
+    /// linger.
     pub merge_pause: Duration,
-    /// How long borders stay that a person has asked for, also at the cluster's start. Default 1 day, up to 10
-    /// years; 0: as others. Too small: a range that was cut to be filled later is one region again; too large: what was cut
-    /// for once stays.
+    /// The time for which manual split keys, including those given at bootstrap, are protected from
+    /// merges. Default 1 day, at most 10 years; 0 disables it. If it is too small, a pre-split
+    /// range merges again; if too large, one-off splits linger.
     pub keep_borders: Duration,
 }
 
@@ -223,18 +212,17 @@ impl Default for ScheduleConfig {
 
 /// Default of [`ScheduleConfig::levels`].
 const LEVELS: [&str; 3] = ["zone", "rack", "host"];
-/// Levels at most: each costs a comparison for every two replicas.
+/// The limit on location labels. Each costs one comparison per pair of replicas.
 pub(crate) const LEVELS_MAX: usize = 8;
 
-/// The first regions. Names start with `bootstrap.`.
+/// The `bootstrap.*` settings for the initial regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapConfig {
-    /// Stores that must have registered before the first regions are written, and replicas of each first
-    /// region. Default 3; 1 for a single-node cluster. Too small: one copy only; too large: the cluster
-    /// never starts.
+    /// The number of stores that must register before bootstrap, and the replica count of the
+    /// initial regions. Default 3; use 1 for a single node. If it is too small, data lacks
+    /// redundancy; if too large, the cluster never starts.
     pub stores: u32,
-    /// Borders besides those that the protocol needs. Default none. In text as [`border::parse`] reads them:
-    /// `hex:` and hexadecimal digits, or text with `\xNN` for other bytes.
+    /// Additional initial split keys; none by default. [`border::parse`] reads their text form.
     pub borders: Vec<Bytes>,
 }
 
@@ -247,17 +235,16 @@ impl Default for BootstrapConfig {
     }
 }
 
-/// Replicas of a first region, at most.
 const BOOTSTRAP_STORES_MAX: u32 = 9;
-/// Configured borders, at most: all first regions travel in one entry.
+/// All initial regions must fit into one log entry.
 const BOOTSTRAP_BORDERS_MAX: usize = 4096;
-/// Bytes of one configured border, at most.
+/// The size limit of one configured split key.
 const BORDER_BYTES_MAX: usize = 8 << 10;
-/// Bytes of all configured borders together, at most.
+/// The size limit of all configured split keys together.
 const BORDERS_BYTES_MAX: usize = 1 << 20;
 
 impl Config {
-    /// A configuration with default settings.
+    /// Creates a configuration with default settings.
     pub fn new(member: PeerId, members: Vec<MemberAddress>, boot_id: u64, seed: u64) -> Self {
         Self {
             member,
@@ -271,7 +258,7 @@ impl Config {
         }
     }
 
-    /// Ids of all members, ascending.
+    /// Returns the ids of all members in ascending order.
     pub fn listed(&self) -> Vec<u64> {
         let ids: BTreeSet<_> = self.members.iter().map(|member| member.id.0).collect();
         ids.into_iter().collect()
@@ -286,20 +273,20 @@ impl Config {
             return Err(ConfigError::value("bootstrap.stores", stores, "1 to 9"));
         }
         if self.bootstrap.borders.len() > BOOTSTRAP_BORDERS_MAX {
-            let count = format!("{} borders", self.bootstrap.borders.len());
+            let count = format!("{} keys", self.bootstrap.borders.len());
             return Err(ConfigError::value(
                 "bootstrap.borders",
                 count,
-                "at most 4096 borders",
+                "at most 4096 keys",
             ));
         }
         let bytes: usize = self.bootstrap.borders.iter().map(Bytes::len).sum();
         if bytes > BORDERS_BYTES_MAX {
-            let shown = format!("{bytes} bytes of borders");
+            let shown = format!("{bytes} bytes of keys");
             return Err(ConfigError::value(
                 "bootstrap.borders",
                 shown,
-                "at most 1 MiB in all",
+                "at most 1 MiB in total",
             ));
         }
         for key in &self.bootstrap.borders {
@@ -308,14 +295,14 @@ impl Config {
                 return Err(ConfigError::value(
                     "bootstrap.borders",
                     border::show(key),
-                    "1 to 8192 bytes that do not go on after a whole memcomparable key",
+                    "1 to 8192 bytes with nothing after a complete memcomparable key",
                 ));
             }
         }
         Ok(())
     }
 
-    /// Checks what may change while a member runs.
+    /// Checks the settings that can change at runtime.
     pub(crate) fn validate_changeable(&self) -> Result<(), ConfigError> {
         self.validate_schedule()?;
         self.validate_log()
@@ -342,7 +329,7 @@ impl Config {
             return Err(ConfigError::value(
                 "members",
                 shown.join(", "),
-                "different ids from 1 and different client urls",
+                "unique ids of at least 1 and unique client URLs",
             ));
         }
         if !ids.contains(&self.member) {
@@ -465,13 +452,13 @@ impl Config {
     }
 }
 
-/// Whether something can be the name of a label.
+/// Returns whether `text` is a valid label name.
 fn is_name(text: &str) -> bool {
     let is_part = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
     !text.is_empty() && text.len() <= 63 && text.chars().all(is_part)
 }
 
-/// A duration in its largest whole unit.
+/// Formats a duration in its largest whole unit.
 fn show(duration: Duration) -> String {
     match duration.as_millis() {
         ms if ms % 3_600_000 == 0 && ms > 0 => format!("{}h", ms / 3_600_000),
@@ -513,8 +500,8 @@ mod tests {
         config.bootstrap.borders.push(behind.into());
         assert_eq!(
             config.validate().unwrap_err().to_string(),
-            "bootstrap.borders = a\\x00\\x00\\x00\\x00\\x00\\x00\\x00\\xf8x is not allowed: use 1 to 8192 bytes \
-             that do not go on after a whole memcomparable key"
+            "bootstrap.borders = a\\x00\\x00\\x00\\x00\\x00\\x00\\x00\\xf8x is not allowed: \
+             use 1 to 8192 bytes with nothing after a complete memcomparable key"
         );
     }
 }

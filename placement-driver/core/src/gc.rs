@@ -1,13 +1,9 @@
-//! Up to when old states may go: how far transactions are resolved, everywhere.
+//! Tracks, per key range, the timestamp up to which all locks are resolved.
 //!
-//! *Place*: stores tell how far they are in the regions that they lead ([`crate::member`]); what is true of the whole key space
-//! becomes the safe point.
-//!
-//! *Why ranges of keys*: regions are cut and merged, and others lead them. What was said of a range stays true.
-//!
-//! *Limits*: about one entry for each region while they differ, one in all when they are equally far.
-//!
-//! *Next stop*: `storage-node/core/src/txn/garbage.rs`.
+//! Stores report this for the regions that they lead, and the minimum over the key space bounds the
+//! GC safe point. Reports are indexed by key range because they remain true across splits, merges
+//! and leader changes. Adjacent ranges with equal timestamps share an entry, so there is at most
+//! about one per region.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -15,14 +11,13 @@ use std::ops::Bound;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::yadkvpb::ResolvedRange;
 
-/// What stores have said in this term of office.
+/// The reports received in this leader's term.
 #[derive(Debug)]
 pub struct Gc {
-    /// From each key on, up to when transactions are resolved.
+    /// The resolved timestamp from each key up to the next.
     resolved: BTreeMap<Bytes, u64>,
-    /// Rows that may be deleted, now or later, by who told of them.
+    /// The number of garbage rows that each store reported.
     garbage: BTreeMap<StoreId, u64>,
-    /// What was proposed last.
     pub(crate) proposed: u64,
 }
 
@@ -37,7 +32,7 @@ impl Default for Gc {
 }
 
 impl Gc {
-    /// Takes what a store says of the regions that it leads.
+    /// Records a store's report on the regions that it leads.
     pub fn report(&mut self, store: StoreId, ranges: Vec<ResolvedRange>, garbage: u64) {
         self.garbage.insert(store, garbage);
         for range in ranges {
@@ -76,13 +71,13 @@ impl Gc {
         }
     }
 
-    /// Up to when all are, and from which key on not further.
+    /// Returns the first key with the lowest resolved timestamp, and that timestamp.
     pub fn resolved(&self) -> (&[u8], u64) {
         let lowest = self.resolved.iter().min_by_key(|(_, ts)| **ts);
         lowest.map_or((&[], 0), |(key, ts)| (key, *ts))
     }
 
-    /// Rows that may be deleted, now or later, in all regions.
+    /// Returns the number of rows that GC can delete now or later.
     pub fn garbage(&self) -> u64 {
         let rows = self.garbage.values();
         rows.fold(0, |sum, rows| sum.saturating_add(*rows))
@@ -112,11 +107,10 @@ mod tests {
         assert_eq!((gc.resolved(), gc.garbage()), ((&b"m"[..], 8), 12));
         gc.report(StoreId(1), vec![range("m", "", 10)], 3);
         assert_eq!((gc.resolved(), gc.garbage()), ((&b""[..], 10), 10));
-        assert_eq!(gc.resolved.len(), 1, "equal neighbours are one");
+        assert_eq!(gc.resolved.len(), 1, "equal neighbours are coalesced");
     }
 
     proptest! {
-        /// Whatever is said of whichever ranges: of each key the last word counts.
         #[test]
         fn of_each_key_the_last_word_counts(
             said in prop::collection::vec((0..12_u8, 0..12_u8, 0..5_u64), 0..40),

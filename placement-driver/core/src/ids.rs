@@ -1,36 +1,30 @@
-//! Ids for stores, regions and peers: each given out once and never again.
+//! Allocates unique ids for stores, regions and peers.
 //!
-//! *Place*: the leader's [`crate::member`] owns one [`IdSource`] a term, made from the replicated bound
-//! after an entry of that term was applied.
-//!
-//! *Life of an id*: the bound is raised by a chunk through the log → ids of the chunk are given out from
-//! memory → the next leader starts at the bound, so the rest of the chunk is never used.
-//!
-//! *Invariants*: every id given is at or above the bound that was read at the start of the term and below
-//! an applied bound that this leader raised.
-//!
-//! *Next stop*: [`crate::bootstrap`], the first to need ids.
+//! The leader reserves a batch of ids by raising a replicated bound, and serves them from memory.
+//! Each leader starts at the bound that it reads after applying an entry of its own term, skipping
+//! the rest of its predecessor's batch. It only returns ids below a bound that it has raised and
+//! applied itself, so no id repeats.
 
 use std::ops::Range;
 
-/// Ids that one raise adds beyond the need. Smaller: more log entries; larger: more are wasted at each
-/// fail-over.
+/// The number of spare ids in each reservation. A smaller batch needs more log entries; a larger
+/// one wastes more ids per failover.
 pub const CHUNK: u64 = 1000;
-/// Ids that one call may take.
+/// The limit on ids per request.
 pub const COUNT_MAX: u64 = 100_000;
 
-/// The leader's source of ids.
+/// The id allocator of one leader term.
 #[derive(Debug)]
 pub struct IdSource {
     next: u64,
-    /// Applied bound: ids stay below.
+    /// The applied bound, exclusive.
     bound: u64,
-    /// Bound that has been proposed; at least `bound`.
+    /// The proposed bound, at least `bound`.
     proposed: u64,
 }
 
 impl IdSource {
-    /// A source above everything below `bound`, the bound that the replicated state holds.
+    /// Creates an allocator that starts at the replicated `bound`.
     pub fn new(bound: u64) -> Self {
         let next = bound.max(1);
         Self {
@@ -41,7 +35,7 @@ impl IdSource {
     }
 
     // ANCHOR: ids
-    /// Takes `count` ids in a row, or none if the chunk holds fewer: raise the bound and ask again.
+    /// Allocates `count` consecutive ids. Returns `None` if the bound must be raised first.
     pub fn take(&mut self, count: u64) -> Option<Range<u64>> {
         let end = self.next.checked_add(count)?;
         if end > self.bound {
@@ -52,12 +46,12 @@ impl IdSource {
         Some(ids)
     }
 
-    /// The id that is taken next, if there is one.
+    /// Returns the next id without allocating it.
     pub fn next(&self) -> Option<u64> {
         (self.next < self.bound).then_some(self.next)
     }
 
-    /// The bound to propose so that `count` ids can be taken, if none that suffices is on its way.
+    /// Returns the bound to propose for `count` more ids, unless a sufficient one is in flight.
     pub fn raise(&mut self, count: u64) -> Option<u64> {
         let need = self.next.saturating_add(count);
         if self.proposed >= need {
@@ -68,13 +62,13 @@ impl IdSource {
     }
 
     // ANCHOR_END: ids
-    /// A raise was applied.
+    /// Records that a higher bound was applied.
     pub fn raised(&mut self, bound: u64) {
         self.bound = self.bound.max(bound);
         self.proposed = self.proposed.max(bound);
     }
 
-    /// The proposed raise did not enter the log.
+    /// Records that the proposal did not enter the log.
     pub fn dropped(&mut self) {
         self.proposed = self.bound;
     }

@@ -1,38 +1,45 @@
-//! The deterministic part of the placement driver: identity, timestamps, ids, stores, the map of regions.
+//! The sans-IO core of the placement driver (PD): cluster metadata, timestamps, ids and scheduling.
 //!
-//! *Place*: the placement driver's server drives a [`Member`] with real clocks, disks and sockets, the
-//! simulation with made-up ones. A member uses `consensus` for its log and an `engine` for its state.
+//! The server drives a [`Member`] with real clocks, disks and sockets, and the simulation drives it
+//! with simulated ones. Each module below depends only on those listed after it.
 //!
-//! *Types to know*: [`Member`], [`Input`], [`Round`], [`Config`].
+//! | module | responsibility |
+//! |---|---|
+//! | [`member`] | routes inputs, ticks and apply results |
+//! | [`service`] | the leader's services: TSO, ids, GC, heartbeats, splits, admin commands, queries |
+//! | [`schedule`] | pure scheduling decisions, and the operators that execute them |
+//! | [`replica`] | PD's own Raft replica: log, lease reads, snapshots, membership |
+//! | [`cluster`] | the replicated state machine, the region map and heartbeat reports |
 //!
-//! *The loop* that every driver runs:
+//! # Driving a member
 //!
 //! ```text
-//! for each input:             member.handle(input, now)
-//! if member.goes_on():        member.handle(Input::GoOn, now), without waiting for another input
-//! while member.pending():     round = member.round(now)?          a clock read after the inputs
-//!     if a round came:        send round.send_now
-//!                             raft engine .write(round.batch, Synced if round.must_sync)
-//!                             send member.persisted(round, now)?
-//! if member.flush(now):       make the state's engine durable, on any thread → Input::Durable
+//! for each input:
+//!     member.handle(input, now)
+//! if member.has_scheduling_work():
+//!     member.handle(Input::ContinueScheduling, now)
+//! while member.pending():
+//!     if let Some(round) = member.round(now)?:     // read the clock after the inputs
+//!         send round.send_now
+//!         write round.batch to the Raft engine, synced if round.must_sync
+//!         send member.persisted(round, now)?
+//! if member.flush(now):
+//!     sync the state engine on any thread, then deliver Input::Durable
 //! ```
 //!
-//! `round` releases answers that need a lease covering its `now`, so it must be called, with a fresh clock,
-//! whenever [`Member::pending`] says so, even if no round comes out. The raft engine is opened with
-//! `yadkv_consensus::FAMILIES`, the state's with [`FAMILIES`].
+//! A *round* is one Raft Ready iteration. It also releases responses that wait for a lease check,
+//! so the driver must call it with a fresh clock reading whenever [`Member::pending`] is true, even
+//! if it returns nothing. Open the Raft engine with `yadkv_consensus::FAMILIES` and the state
+//! engine with [`FAMILIES`].
 //!
-//! *What is where*: [`member`] the replica · [`roster`] all of them · [`cluster`] the replicated state · [`region_map`] and [`pending`]
-//! the map and what does not tile yet · [`tso`], [`ids`] numbers given out once · [`clock`] the time behind timestamps · [`reports`] heartbeats, [`load`] what they say of work ·
-//! [`schedule`] balance · [`bootstrap`] the first regions · [`answer`] responses · [`border`] what callers
-//! are shown · [`record`] bytes on disk.
+//! # Joining as a store
 //!
-//! *How a store joins*: GetMembers gives the cluster id → AllocID gives a store id (0 in the cluster id of
-//! a request is refused) → PutStore → StoreHeartbeat every 3 s → IsBootstrapped turns true → ScanRegions with
-//! both bounds empty shows the regions: the store creates its own peers in those of epoch (1, 1) that it
-//! never had, and campaigns at once where the shown leader is its own peer → RegionHeartbeat from every
-//! leader.
-//!
-//! *Next stop*: [`member`].
+//! 1. `GetMembers` returns the cluster id, which later requests must carry; 0 is rejected.
+//! 2. `AllocID` returns a store id, and `PutStore` registers it.
+//! 3. The store sends `StoreHeartbeat` periodically and waits for `IsBootstrapped`.
+//! 4. It lists all regions with `ScanRegions` and creates its initial peers (see
+//!    [`crate::bootstrap`]).
+//! 5. Every region leader sends `RegionHeartbeat`.
 
 pub mod answer;
 pub mod bootstrap;

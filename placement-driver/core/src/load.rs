@@ -1,34 +1,32 @@
-//! How much a region has to do, from what its leaders count.
+//! The moving average of a region's load, computed from the counters in its heartbeats.
 //!
-//! *Place*: [`crate::reports`] keeps one for each region; [`crate::schedule`] spreads it over the stores.
-//!
-//! *Invariants*: a new leader, or new borders, begin to count anew: until they have, what was known stays.
-//!
-//! *Next stop*: [`crate::schedule::ledger`].
+//! The counters restart after a leader change, split or merge. The previous average stays in use
+//! until the first new sample arrives.
 
 use std::time::Duration;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::time::Moment;
 use yadkv_proto::work::{Counts, Work};
 
-/// Over so long work is averaged. Shorter: regions move after every breath of their users; longer: stores stay uneven.
+/// The averaging window. A shorter one moves regions after every burst; a longer one leaves stores
+/// imbalanced.
 const WINDOW: Duration = Duration::from_secs(120);
-/// How long the most that a region had to do is remembered, at least.
+/// The minimum time for which a region's peak load is remembered.
 const MEMORY: Duration = Duration::from_secs(150);
 
-/// Work a second.
+/// A region's load, in get-equivalents per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Load {
     mean: Work,
-    /// Time that the mean is made of.
+    /// The time that the mean covers.
     window: Duration,
-    /// The most that its leader had to do in this span of time, and in the one before.
+    /// The leader's peak load in the current and the previous period.
     most: [f64; 2],
     since: Moment,
 }
 
 impl Load {
-    /// What is known after a heartbeat; `same` says whether the region has the borders that it had.
+    /// Adds a heartbeat. `same` is false if the region's boundaries have changed.
     #[must_use]
     pub fn after(mut self, heartbeat: &RegionHeartbeatRequest, same: bool, now: Moment) -> Self {
         if !same {
@@ -54,27 +52,27 @@ impl Load {
         self
     }
 
-    /// Whether it was counted by this leader, between these borders.
+    /// Returns whether there is a sample for the current boundaries.
     pub fn is_counted(&self) -> bool {
         self.window > Duration::ZERO
     }
 
-    /// What the replica that leads has to do in a second, in gets.
+    /// Returns the load on the leader.
     pub fn leads(&self) -> u64 {
         self.mean.leads() as u64
     }
 
-    /// What it has to read of that.
+    /// Returns the part of the leader's load that is reads.
     pub fn reads(&self) -> u64 {
         self.mean.reads as u64
     }
 
-    /// Likewise each other replica.
+    /// Returns the load on each follower.
     pub fn follows(&self) -> u64 {
         self.mean.follows as u64
     }
 
-    /// The most that its leader had to do lately.
+    /// Returns the leader's recent peak load.
     pub fn most(&self) -> f64 {
         self.most[0].max(self.most[1])
     }
@@ -117,7 +115,7 @@ mod tests {
         let load = Load::default().after(&told(1000, 60), true, at(60));
         let silent = load.after(&RegionHeartbeatRequest::default(), false, at(61));
         assert_eq!(silent.leads(), 1000);
-        // Other borders: what was before tells nothing.
+        // The boundaries changed, so the earlier samples are discarded.
         assert_eq!(silent.after(&told(10, 10), true, at(71)).leads(), 10);
     }
 

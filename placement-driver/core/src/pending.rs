@@ -1,23 +1,14 @@
-//! Newer descriptors that do not tile yet, waiting for the rest of their split or merge.
+//! Buffers newer region descriptors until they tile the range that they replace.
 //!
-//! After a split each part reports alone, after a merge the grown region may report before its neighbour's
-//! last change is known. A descriptor waits here until it and others cover exactly what they replace; then
-//! all of them go into the map in one command.
+//! After a split, each new region reports separately. After a merge, the target may report before
+//! PD knows its neighbour's last change. A descriptor waits here until it and others cover a set of
+//! existing regions exactly; the leader then proposes them as one [`Replacement`].
 //!
-//! *Place*: [`crate::member`] gives every heartbeat with a new epoch to [`Pending::offer`] and proposes the
-//! [`Replacement`] that comes back. Volatile: a new leader hears it all again from the stores.
+//! Buffered descriptors never overlap, because the higher version wins, and none is older than the
+//! map. Beyond [`PENDING_MAX`] the oldest is evicted. The buffer is volatile: heartbeats restore it
+//! after an eviction or a PD failover.
 //!
-//! *Types to know*: [`Pending`], [`Offer`].
-//!
-//! *Invariants*: waiting descriptors never overlap (of two that do, the lower version is history); none is
-//! older than the map.
-//!
-//! *Limits*: at most [`PENDING_MAX`] descriptors; the longest waiting one leaves first. It comes back with
-//! its region's next heartbeat.
-//!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`crate::tso`].
+//! See also "Safety hazards" in the manual.
 
 use crate::region_map::{RegionMap, epoch_of, is_complete, succeeds};
 use std::collections::BTreeMap;
@@ -25,39 +16,36 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::Region;
 
-/// Waiting descriptors, at most.
 pub const PENDING_MAX: usize = 4096;
 
-/// A change of the map, to be proposed.
+/// A change to the region map. Both lists are in key order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Replacement {
-    /// Regions that leave, by start key.
     pub removed: Vec<RegionId>,
-    /// Regions that come, by start key.
     pub added: Vec<Region>,
 }
 
-/// What a reported descriptor means for the map.
+/// The result of comparing a reported descriptor with the map.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Offer {
-    /// The map says so already.
+    /// The map already has this descriptor.
     Known,
-    /// Older than the map, contradicting it at the same epoch, or incomplete: refuse the report.
+    /// The descriptor is stale or incomplete, or contradicts the map at the same epoch.
     Refused(&'static str),
-    /// Newer, but the rest is missing.
+    /// The descriptor is newer and has been buffered.
     Waiting,
-    /// Together with others it fits.
+    /// The descriptor completes a replacement.
     Fits(Replacement),
 }
 
 #[derive(Debug)]
 struct Waiting {
     region: Region,
-    /// Order of arrival.
+    /// The arrival sequence number.
     since: u64,
 }
 
-/// Descriptors that wait, by start key.
+/// The buffered descriptors, by start key.
 #[derive(Debug, Default)]
 pub struct Pending {
     waiting: BTreeMap<bytes::Bytes, Waiting>,
@@ -65,22 +53,19 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// How many descriptors wait.
     pub fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Whether none waits.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// Whether a descriptor of this region waits.
     pub fn waits(&self, id: RegionId) -> bool {
         self.waiting.values().any(|other| other.region.id == id.0)
     }
 
-    /// Considers a reported descriptor against the map.
+    /// Compares a reported descriptor with the map, and buffers it if necessary.
     pub fn offer(&mut self, map: &RegionMap, region: &Region) -> Offer {
         if !is_complete(region) {
             return Offer::Refused("the descriptor is incomplete");
@@ -124,7 +109,8 @@ impl Pending {
         }
     }
 
-    /// Lets a descriptor wait, in place of the older ones that it contradicts; false if it is the older.
+    /// Buffers a descriptor in place of older conflicting ones. Returns false if it is itself
+    /// stale.
     fn admit(&mut self, region: &Region, range: &KeyRange) -> bool {
         let rivals: Vec<_> = (self.waiting.iter())
             .filter(|(_, other)| {
@@ -159,9 +145,9 @@ impl Pending {
         true
     }
 
-    /// The smallest change around `range` that waiting descriptors can make whole, if there is one.
+    /// Returns the smallest complete replacement that contains `range`.
     fn fit(&self, map: &RegionMap, mut range: KeyRange) -> Option<Replacement> {
-        // Grow to the borders of the map, then of what waits there, until both agree.
+        // Extend the range to the map's boundaries, then to the buffered ones, until both agree.
         loop {
             let (first, last) = ends(map.overlapping(&range).map(|region| &**region))?;
             let whole = KeyRange::new(first, last);
@@ -184,7 +170,8 @@ impl Pending {
         }
     }
 
-    /// Waiting descriptors without a hole over `range`; the outer ones may reach beyond it.
+    /// Returns buffered descriptors that cover `range` without a gap. The outer ones may extend
+    /// beyond it.
     fn cover(&self, range: &KeyRange) -> Option<Vec<&Region>> {
         let upto = self
             .waiting
@@ -213,7 +200,7 @@ impl Pending {
         None
     }
 
-    /// Forgets what the map has overtaken. Call after the map changed.
+    /// Drops the descriptors that a change to the map has made stale.
     pub fn prune(&mut self, map: &RegionMap, changed: &KeyRange) {
         self.waiting.retain(|_, waiting| {
             let range = KeyRange::of(&waiting.region);
@@ -224,8 +211,8 @@ impl Pending {
         });
     }
 
-    /// A change that became possible because the map changed, if there is one: the place that a waiting
-    /// descriptor's id had may be free now.
+    /// Returns a replacement that a change to the map has unblocked, by freeing the id of a
+    /// buffered descriptor.
     pub fn recheck(&mut self, map: &RegionMap) -> Option<Replacement> {
         let ranges = self
             .waiting
@@ -238,7 +225,7 @@ impl Pending {
         Some(replacement)
     }
 
-    /// The versions that wait, for people to look at: (region, version).
+    /// Returns the id and version of each buffered descriptor, for diagnostics.
     pub fn versions(&self) -> Vec<(RegionId, u64)> {
         let regions = self.waiting.values().map(|waiting| &waiting.region);
         regions
@@ -247,7 +234,7 @@ impl Pending {
     }
 }
 
-/// First start and last end of regions in key order.
+/// Returns the first start key and the last end key of sorted regions.
 fn ends<'a>(regions: impl Iterator<Item = &'a Region>) -> Option<(bytes::Bytes, bytes::Bytes)> {
     let mut regions = regions.peekable();
     let first = regions.peek()?.start_key.clone();

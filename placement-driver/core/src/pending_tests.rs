@@ -56,7 +56,7 @@ fn a_split_waits_for_its_last_part() {
 fn a_merge_that_follows_an_unreported_split_brings_both_in() {
     let map = map(vec![region(1, "", "m", 1, 1), region(2, "m", "", 1, 1)]);
     let mut pending = Pending::default();
-    // 1 split at c (into 3 and 1), then 1 merged into 2; nobody saw the split.
+    // Region 1 split at c into 3 and 1, then merged into 2. The split was never reported.
     assert_eq!(
         pending.offer(&map, &region(3, "", "c", 1, 2)),
         Offer::Waiting
@@ -75,7 +75,7 @@ fn history_and_contradictions_are_refused() {
     assert_eq!(pending.offer(&map, &region(1, "", "m", 3, 5)), Offer::Known);
     assert!(
         refused(pending.offer(&map, &region(1, "", "m", 2, 6))),
-        "conf_ver back"
+        "conf_ver decreased"
     );
     assert!(
         refused(pending.offer(&map, &region(1, "", "c", 4, 5))),
@@ -99,7 +99,7 @@ fn history_and_contradictions_are_refused() {
     );
     assert!(
         refused(pending.offer(&map, &region(8, "b", "d", 1, 6))),
-        "overtaken while waiting"
+        "older than a buffered descriptor"
     );
     assert!(
         !refused(pending.offer(&map, &region(1, "", "m", 4, 5))),
@@ -116,7 +116,7 @@ fn an_id_that_moved_waits_for_its_old_place() {
     );
     let mut map = map(vec![old, left, right]);
     let mut pending = Pending::default();
-    // 1 split at c (into 3 and 1), took 2 and 7 in, and split at p (into 5 and 1).
+    // Region 1 split at c into 3 and 1, absorbed 2 and 7, and split at p into 5 and 1.
     assert_eq!(
         pending.offer(&map, &region(1, "p", "", 1, 5)),
         Offer::Waiting
@@ -132,7 +132,7 @@ fn an_id_that_moved_waits_for_its_old_place() {
         .unwrap();
 }
 
-/// The truth of which the map hears: splits, merges and membership changes by the book.
+/// A model of the real regions, which records a report for every change.
 struct Truth {
     regions: Vec<Region>,
     next_id: u64,
@@ -221,8 +221,8 @@ fn deliver(map: &mut RegionMap, pending: &mut Pending, report: &Region) {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(1024) })]
 
-    /// `RegionMap::replace` asserts the tiling after every change. Whatever was lost or came late, once
-    /// every living region has reported, the map is the truth.
+    /// `RegionMap::replace` asserts the tiling after every change. Despite lost and late reports,
+    /// the map must equal the model once every region has reported.
     #[test]
     fn the_map_always_tiles_and_ends_as_the_truth(
         steps in prop::collection::vec((any::<u8>(), any::<usize>(), any::<u8>()), 1..40),

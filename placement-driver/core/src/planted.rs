@@ -1,29 +1,27 @@
-//! Bugs that tests must be able to find, switched on per thread.
+//! Injected bugs that the tests must detect, enabled per thread.
 //!
-//! *Place*: consulted where the protecting rule is; only with the cargo feature `planted-bugs` can anything
-//! be switched on, and no shipped binary has it.
-//!
-//! *Next stop*: [`crate::member`].
+//! Each is checked next to the safeguard that it disables. They require the `planted-bugs` feature,
+//! which no released binary has.
 
-/// A bug to plant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
-    /// A new leader reads the timestamp bound when it is elected, before it has applied an entry of its own
-    /// term: an older leader's last raise may still be unapplied.
+    /// A new leader reads the timestamp bound before applying an entry of its own term, and may
+    /// miss its predecessor's last increase.
     TsoBoundReadTooEarly,
-    /// Entries leave the log whose effects the state engine may lose.
+    /// The log is truncated before the state engine has persisted the entries' effects.
     LogTruncatedBeforeFlush,
-    /// A snapshot is laid over what the member held.
+    /// A snapshot is installed without clearing the old state.
     OldStateKept,
-    /// An installation that a crash interrupted goes on without the reset of the log.
+    /// A snapshot installation resumes after a crash without resetting the log.
     LogKeptOnResume,
-    /// A member that comes back with an empty directory votes and counts at once.
+    /// A member that restarts with an empty directory votes immediately.
     LostMemberCounts,
-    /// What regions are asked to do is not counted as done.
+    /// Running operators are left out of the projected store load.
     MovesUncounted,
-    /// Replicas on stores that are lost, or leave, keep others out of their zone and all that would crowd another one.
+    /// Replicas on lost or draining stores count for isolation, which blocks repairs that would
+    /// share a zone.
     LostReplicasIsolate,
-    /// Replicas stay where their rule does not want them.
+    /// Voters stay on stores that their placement rule forbids.
     RulesForgetVoters,
 }
 
@@ -36,7 +34,7 @@ mod switch {
         static ACTIVE: Cell<Option<Planted>> = const { Cell::new(None) };
     }
 
-    /// Plants a bug into every member that this thread runs from now on; `None` removes it.
+    /// Injects a bug into every member that runs on this thread. `None` removes it.
     pub fn set(bug: Option<Planted>) {
         ACTIVE.set(bug);
     }

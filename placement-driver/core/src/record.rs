@@ -1,24 +1,18 @@
-//! What the placement driver's engine holds, byte by byte.
+//! The on-disk format of PD's replicated state.
 //!
-//! | family | key | value |
+//! | column family | key | value |
 //! |---|---|---|
-//! | `meta` | `cluster` | `placementpb.ClusterRecord`: identity, bounds, safe point, applied position |
+//! | `meta` | `cluster` | `placementpb.ClusterRecord`: id, bounds, safe point, applied index |
 //! | `meta` | `rule/` and the rule's name | `placementpb.RuleRecord` |
-//! | `meta` | `arrived` | `placementpb.ArrivedRecord`: a snapshot whose position the log may not begin at yet |
+//! | `meta` | `arrived` | `placementpb.ArrivedRecord`: marks a snapshot whose log reset may be pending |
 //! | `store` | store id, 8 bytes big-endian | `placementpb.StoreRecord` |
 //! | `region` | region id, 8 bytes big-endian | `placementpb.RegionRecord` |
 //! | `leader` | region id, 8 bytes big-endian | `placementpb.LeaderRecord` |
 //! | `keyspace` | keyspace id, 4 bytes big-endian | `placementpb.KeyspaceRecord` |
 //!
-//! *Place*: [`crate::cluster`] reads everything at the start and writes what an entry changed, in one batch
-//! with the applied position.
-//!
-//! *Invariants*: every value starts with field 1 = [`FORMAT`]; a reader refuses any other number.
-//!
-//! *Limits and failure*: a record that does not decode, or is newer than this release, stops the member at
-//! its start, with the family and key in the message.
-//!
-//! *Next stop*: [`crate::cluster`].
+//! A member loads all records at startup, and writes each change atomically with the applied index.
+//! Field 1 of every value is [`FORMAT`]. A record that is corrupt or has another format prevents
+//! startup, with an error that names its column family and key.
 
 use bytes::Bytes;
 use prost::Message;
@@ -29,7 +23,7 @@ use yadkv_proto::placementpb::{
     StoreRecord,
 };
 
-/// Families that the placement driver's engine is opened with, in this order.
+/// The column families of the state engine, in order.
 pub const FAMILIES: &[&str] = &["meta", "store", "region", "leader", "keyspace"];
 /// The cluster record.
 pub(crate) const META: Family = Family(0);
@@ -42,42 +36,33 @@ pub(crate) const LEADER: Family = Family(3);
 /// Keyspaces by id.
 pub(crate) const KEYSPACE: Family = Family(4);
 
-/// All of them.
 pub(crate) const ALL: [Family; 5] = [META, STORE, REGION, LEADER, KEYSPACE];
 
-/// Key of the one lasting record in [`META`].
 pub(crate) const CLUSTER_KEY: &[u8] = b"cluster";
-/// How the keys of rules begin there.
 const RULE_PREFIX: &str = "rule/";
-/// Key of the other one, which is there while a snapshot is being installed.
+/// The key of the marker that exists while a snapshot is being installed.
 pub(crate) const ARRIVED_KEY: &[u8] = b"arrived";
-/// Format of all records and entries of this release.
+/// The format version of all records and log entries.
 pub const FORMAT: u32 = 1;
 
-/// The engine's content cannot be used: the operator must look.
+/// A failure to load the state, which needs an operator's attention. Keys are in hexadecimal.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// Reading failed.
     #[error("cannot read the placement driver's state: {0}")]
     Engine(#[from] yadkv_engine::Error),
-    /// Bytes are not a record.
-    #[error("damaged record {key} in family {family}: {reason}")]
+    #[error("corrupt record {key} in column family {family}: {reason}")]
     Damaged {
-        /// Name of the family.
         family: &'static str,
-        /// The key, in hexadecimal.
         key: String,
-        /// What is wrong.
         reason: String,
     },
-    /// A newer release wrote it.
-    #[error("record {key} in family {family} has format {format}: start the release that wrote it")]
+    #[error(
+        "record {key} in column family {family} has format {format}: start the release that \
+         wrote it"
+    )]
     TooNew {
-        /// Name of the family.
         family: &'static str,
-        /// The key, in hexadecimal.
         key: String,
-        /// Its format.
         format: u32,
     },
 }
@@ -92,7 +77,7 @@ impl LoadError {
     }
 }
 
-/// A message that starts with its format.
+/// A message whose first field is its format version.
 pub(crate) trait Versioned: Message + Default {
     fn format(&self) -> u32;
 }
@@ -115,7 +100,6 @@ versioned!(
     Entry
 );
 
-/// Decodes a record found at `key`.
 pub(crate) fn decode<R: Versioned>(
     family: Family,
     key: &[u8],
@@ -133,22 +117,20 @@ pub(crate) fn decode<R: Versioned>(
     }
 }
 
-/// Encodes a record.
 pub(crate) fn encode(record: &impl Message) -> Bytes {
     record.encode_to_vec().into()
 }
 
-/// Key of a store, region or leader.
+/// Returns the key of a store, region or leader record.
 pub(crate) fn id_key(id: u64) -> Bytes {
     Bytes::copy_from_slice(&id.to_be_bytes())
 }
 
-/// Key of a rule.
 pub(crate) fn rule_key(name: &str) -> Bytes {
     format!("{RULE_PREFIX}{name}").into()
 }
 
-/// Everything that members replicate, as records.
+/// The replicated state as decoded records.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
     pub(crate) cluster: Option<ClusterRecord>,
@@ -160,7 +142,6 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    /// All that an engine holds.
     pub(crate) fn load(engine: &dyn Engine) -> Result<Self, LoadError> {
         let mut records = Self::default();
         let view = engine.snapshot();
@@ -179,7 +160,7 @@ impl Records {
         Ok(records)
     }
 
-    /// One more; whether it is one that members replicate.
+    /// Decodes and adds a record. Returns false if the key is not part of the replicated state.
     pub(crate) fn add(
         &mut self,
         family: Family,
@@ -211,7 +192,7 @@ mod tests {
     use super::*;
     use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 
-    /// What is on disk stays readable: these bytes may never change for format 1.
+    /// These bytes must never change for format 1, so that existing data stays readable.
     #[test]
     fn region_record_bytes_are_golden() {
         let record = RegionRecord {
@@ -252,7 +233,8 @@ mod tests {
         let error = decode::<StoreRecord>(STORE, &id_key(1), &newer).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "record 0000000000000001 in family store has format 2: start the release that wrote it"
+            "record 0000000000000001 in column family store has format 2: start the release \
+             that wrote it"
         );
         assert!(decode::<StoreRecord>(STORE, b"k", b"\xff\xff").is_err());
         assert!(decode::<StoreRecord>(STORE, b"k", b"").is_err());

@@ -1,24 +1,23 @@
-//! The map of key ranges to regions: always a tiling of the whole key space.
+//! The region map, which always tiles the whole key space.
 //!
-//! *Place*: part of the replicated [`crate::cluster::Cluster`]; changed only by applied commands; read to
-//! answer look-ups and by the schedulers.
-//!
-//! *Types to know*: [`RegionMap`], [`Misfit`] (why a set of descriptors cannot replace another).
+//! The map is replicated, so only applied commands change it. A change replaces a set of regions
+//! with another that covers exactly the same keys:
 //!
 //! ```text
 //! replaced   [a ........ m)[m ... z)          one split region and its neighbour, merged later
 //! added      [a .. c)[c ............ z)       exactly the same keys: no hole, no overlap
 //! ```
 //!
-//! *Invariants* (asserted after every change): once there is a region, the first starts at minus infinity,
-//! each starts where the one before ends, the last ends at plus infinity; at every key the version never
-//! falls, and for one id neither part of the epoch falls.
+//! # Invariants
 //!
-//! *Limits*: everything is in memory, about 300 bytes a region.
+//! Every change is checked against these rules:
 //!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost.
+//! - After bootstrap, the first region starts at minus infinity, each starts where the previous one
+//!   ends, and the last ends at plus infinity.
+//! - The version at a key never decreases, and neither part of a region's epoch does.
 //!
-//! *Next stop*: [`crate::pending`], where heartbeats that do not tile yet wait.
+//! The whole map is in memory, at about 300 bytes per region. See also "Safety hazards" in the
+//! manual.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -29,27 +28,26 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 
-/// Bytes of a border: an encoded key of 8 KiB and room to spare.
+/// The size limit of a boundary, which is ample for an encoded 8 KiB key.
 const BORDER_BYTES_MAX: usize = 32 << 10;
-/// Replicas of a region.
 const PEERS_MAX: usize = 64;
 
-/// Why descriptors cannot take the place of others. The map stays as it was.
+/// The reason why a replacement was rejected. The map is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Misfit {
-    /// A region to replace is not in the map: it was replaced before.
+    /// The region has already been replaced.
     #[error("region {0} is not in the map")]
     Unknown(RegionId),
-    /// The descriptor misses its id, epoch or peers, is too large, or its range is empty.
+    /// The descriptor lacks an id, epoch or peers, is too large, or has an empty range.
     #[error("descriptor of region {0} is incomplete")]
     Incomplete(RegionId),
     /// Another region uses this id.
     #[error("region {0} is in the map already")]
     Taken(RegionId),
-    /// The epoch would go back, or stand still while the descriptor changes.
-    #[error("epoch of region {0} would go back")]
+    /// The epoch would decrease, or the descriptor would change within one epoch.
+    #[error("epoch of region {0} is stale")]
     Stale(RegionId),
-    /// The ranges have a hole, overlap, or cover something else.
+    /// The ranges leave a gap, overlap, or cover different keys.
     #[error("the regions do not cover exactly what they replace")]
     Cover,
 }
@@ -61,12 +59,11 @@ pub struct RegionMap {
     by_id: BTreeMap<RegionId, Arc<Region>>,
 }
 
-/// The epoch of a descriptor; (0, 0) if it has none.
+/// Returns a region's epoch, or (0, 0) if it has none.
 pub fn epoch_of(region: &Region) -> RegionEpoch {
     region.region_epoch.unwrap_or_default()
 }
 
-/// Whether one region ends where the other begins.
 pub fn are_neighbours(one: &Region, other: &Region) -> bool {
     let ends =
         |left: &Region, right: &Region| !left.end_key.is_empty() && left.end_key == right.start_key;
@@ -74,7 +71,7 @@ pub fn are_neighbours(one: &Region, other: &Region) -> bool {
 }
 
 impl RegionMap {
-    /// Builds the map from what was stored; the regions must tile the key space or be none.
+    /// Builds the map from stored regions, which must be empty or tile the key space.
     pub fn load(regions: Vec<Region>) -> Result<Self, Misfit> {
         let mut map = Self::default();
         if !regions.is_empty() {
@@ -83,14 +80,14 @@ impl RegionMap {
         Ok(map)
     }
 
-    /// Puts the first regions into the empty map.
+    /// Inserts the initial regions into an empty map.
     pub fn first(&mut self, regions: Vec<Region>) -> Result<(), Misfit> {
-        assert!(self.is_empty(), "first regions come once");
+        assert!(self.is_empty(), "the map is bootstrapped only once");
         let added = checked(regions)?;
         if !tiles(&added, &KeyRange::default()) {
             return Err(Misfit::Cover);
         }
-        // In one go: a tree that grows by one at a time takes twice as long, and more memory.
+        // Building the trees in bulk is faster and more compact than inserting one by one.
         self.by_id = (added.iter())
             .map(|region| (RegionId(region.id), region.clone()))
             .collect();
@@ -102,7 +99,7 @@ impl RegionMap {
     }
 
     // ANCHOR: replace
-    /// Puts `added` in the place of `removed`, or says why not and changes nothing.
+    /// Replaces `removed` with `added`. On error the map is unchanged.
     pub fn replace(&mut self, removed: &[RegionId], added: Vec<Region>) -> Result<(), Misfit> {
         let added = checked(added)?;
         self.check(removed, &added)?;
@@ -119,7 +116,7 @@ impl RegionMap {
     }
     // ANCHOR_END: replace
 
-    /// Whether `replace` would succeed. `added` is sorted by start key.
+    /// Validates a replacement. `added` is sorted by start key.
     fn check(&self, removed: &[RegionId], added: &[Arc<Region>]) -> Result<(), Misfit> {
         let mut old = Vec::with_capacity(removed.len());
         for id in removed {
@@ -159,9 +156,9 @@ impl RegionMap {
         assert_eq!(
             self.by_id.len(),
             self.by_start.len(),
-            "a region has one place"
+            "both indexes hold the same regions"
         );
-        // The whole walk is quick only for small maps; a change itself has been checked above.
+        // A full scan is too slow for large maps, and the change itself has been validated.
         if cfg!(debug_assertions) {
             let regions: Vec<_> = self.by_start.values().collect();
             assert!(
@@ -171,17 +168,14 @@ impl RegionMap {
         }
     }
 
-    /// Number of regions.
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Whether there is no region: the cluster is not bootstrapped.
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
 
-    /// The regions before and behind one.
     pub fn neighbours(&self, region: &Region) -> impl Iterator<Item = &Arc<Region>> {
         let before = self.by_start.range(..region.start_key.clone()).next_back();
         let behind = self.by_start.get(&region.end_key);
@@ -189,17 +183,16 @@ impl RegionMap {
         before.map(|(_, before)| before).into_iter().chain(behind)
     }
 
-    /// The region with this id.
     pub fn by_id(&self, id: RegionId) -> Option<&Arc<Region>> {
         self.by_id.get(&id)
     }
 
-    /// The ids of all regions, ascending.
+    /// Returns all region ids in ascending order.
     pub fn ids(&self) -> impl Iterator<Item = RegionId> + '_ {
         self.by_id.keys().copied()
     }
 
-    /// The region that contains `key`; none only in the empty map.
+    /// Returns the region that contains `key`, or `None` before bootstrap.
     pub fn by_key(&self, key: &[u8]) -> Option<&Arc<Region>> {
         let upto = (Bound::Unbounded, Bound::Included(key));
         self.by_start
@@ -215,7 +208,7 @@ impl RegionMap {
         Some(region)
     }
 
-    /// The regions that hold keys of `range`, in key order.
+    /// Returns the regions that overlap `range`, in key order.
     pub fn overlapping<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = &'a Arc<Region>> {
         let first = self
             .by_key(&range.start)
@@ -227,17 +220,18 @@ impl RegionMap {
             .take_while(|region| range.end.is_empty() || region.start_key < range.end)
     }
 
-    /// All regions in key order.
+    /// Returns all regions in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Region>> {
         self.by_start.values()
     }
 }
 
 // ANCHOR: succeeds
-/// Whether `new` may follow `old` at keys that both cover.
+/// Returns whether `new` may supersede `old` at the keys that both cover.
 ///
-/// One id: neither part goes back and something rises; the range changes only with the version. Different
-/// ids: the version rises, since it does so in every split and merge.
+/// For the same id, one part of the epoch must increase and neither may decrease, and the range may
+/// change only with the version. For different ids the version must increase, as it does in every
+/// split and merge.
 pub fn succeeds(new: &Region, old: &Region) -> bool {
     let (new_epoch, old_epoch) = (epoch_of(new), epoch_of(old));
     if new.id != old.id {
@@ -250,7 +244,7 @@ pub fn succeeds(new: &Region, old: &Region) -> bool {
 }
 // ANCHOR_END: succeeds
 
-/// Whether a descriptor has all that the map relies on.
+/// Returns whether a descriptor is well formed.
 pub fn is_complete(region: &Region) -> bool {
     let peers = &region.peers;
     let unique = |id: fn(&Peer) -> u64| {
@@ -281,7 +275,7 @@ fn checked(mut regions: Vec<Region>) -> Result<Vec<Arc<Region>>, Misfit> {
     }
 }
 
-/// Whether `regions`, sorted by start key, cover `range` exactly once.
+/// Returns whether `regions`, sorted by start key, cover `range` exactly once.
 fn tiles<R: AsRef<Region>>(regions: &[R], range: &KeyRange) -> bool {
     let (Some(first), Some(last)) = (regions.first(), regions.last()) else {
         return false;

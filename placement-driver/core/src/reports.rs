@@ -1,15 +1,8 @@
-//! What stores and region leaders say of themselves: volatile, and known to the leader only.
+//! The latest store and region heartbeats, which only the PD leader keeps, in memory.
 //!
-//! *Place*: [`crate::member`] records heartbeats here; answers and schedulers read it. A new leader starts
-//! empty and hears everything again within a heartbeat interval; until then the replicated hints serve.
-//!
-//! *Types to know*: [`Reports`], [`Condition`] (how alive a store is), [`Lead`] (who leads a region).
-//!
-//! *Invariants*: a region's term never falls; in one term a region has one leader.
-//!
-//! *Limits*: one entry a store and one a region of the replicated state; nothing unknown is kept.
-//!
-//! *Next stop*: [`crate::schedule`].
+//! A new leader starts empty and relies on the persisted leader hints for up to one heartbeat
+//! interval. There is at most one entry per store and region of the replicated state. A region's
+//! term never decreases, and it has one leader per term.
 
 use crate::cluster::is_drained;
 use crate::config::ScheduleConfig;
@@ -23,25 +16,25 @@ use yadkv_proto::metapb::{Peer, Region, Store, StoreState};
 use yadkv_proto::pdpb::{PeerStats, RegionHeartbeatRequest, StoreStats};
 use yadkv_proto::time::Moment;
 
-/// How alive a store is.
+/// A store's liveness and lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
-    /// Heard of within the disconnect time.
+    /// A heartbeat arrived within `schedule.store_disconnect_time`.
     Up,
-    /// Silent for longer; nothing new goes there.
+    /// Heartbeats are overdue, so the store gets no new leaders or replicas.
     Disconnected,
-    /// Silent for the dead time: its replicas count as lost.
+    /// No heartbeat arrived within `schedule.store_dead_time`, so its replicas count as lost.
     Down,
-    /// Being emptied; it stays.
+    /// The store is being emptied and remains in the cluster.
     Draining,
-    /// Being emptied, and gone after that.
+    /// The store is being emptied and will then be removed.
     Offline,
-    /// Gone for good.
+    /// The store was permanently removed.
     Tombstone,
 }
 
 impl Condition {
-    /// The name that HTTP and the command line show.
+    /// Returns the name used by the HTTP API and the CLI.
     pub fn name(self) -> &'static str {
         match self {
             Self::Up => "Up",
@@ -53,7 +46,7 @@ impl Condition {
         }
     }
 
-    /// Whether its replicas are to go elsewhere while it still serves them.
+    /// Returns whether the store is being emptied while it still serves its replicas.
     pub fn leaves(self) -> bool {
         matches!(self, Self::Draining | Self::Offline)
     }
@@ -62,13 +55,11 @@ impl Condition {
 /// A store's last heartbeat.
 #[derive(Clone, Debug)]
 pub struct StoreReport {
-    /// What it said.
     pub stats: StoreStats,
-    /// When it was heard.
     pub at: Moment,
-    /// When it was heard again after a silence, or after it had started anew; none if it was there all along.
+    /// The time of its last reconnect or restart, if there was one.
     pub back: Option<Moment>,
-    /// Bytes that it has for data, free or used; rounded, so that what others do on the disk changes nothing.
+    /// The free plus used bytes, rounded so that other users of the disk do not affect balancing.
     pub capacity: f64,
 }
 
@@ -92,40 +83,37 @@ impl StoreReport {
     }
 }
 
-/// Silence after which a store has to settle again: a few heartbeats.
+/// The gap, a few heartbeats long, after which a heartbeat counts as a reconnect.
 const SILENCE_MIN: Duration = Duration::from_secs(15);
-/// Sizes of disks are told apart in steps of a third of their double, 26 %.
+/// Capacities are rounded to this many steps per doubling, which are 26 % apart.
 const CAPACITY_STEPS: f64 = 3.0;
 
 /// A region's last heartbeat.
 #[derive(Clone, Debug)]
 pub struct Lead {
-    /// The leader.
+    /// The region's leader.
     pub peer: Peer,
-    /// In this Raft term of the region.
     pub term: Term,
-    /// When it was heard.
     pub at: Moment,
-    /// In this version of the region.
+    /// The version in the region's epoch.
     pub version: u64,
-    /// Approximate size of the region, bytes.
+    /// The approximate size.
     pub size_bytes: u64,
-    /// The same, if it is more than what was written since somebody began to count. Stores of the first release never know it.
+    /// The size, if it is complete rather than a count of recent writes. Stores of the first
+    /// release never report it.
     pub known_bytes: Option<u64>,
-    /// Approximate number of keys.
+    /// The approximate number of keys.
     pub keys: u64,
-    /// What there is to do.
     pub load: Load,
-    /// None of most regions: there may be a million.
+    /// Boxed because it is rare and there may be a million regions.
     unfit: Option<Box<Unfit>>,
 }
 
-/// Peers that are not as they should be.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Unfit {
-    /// They lag behind.
+    /// The lagging peers.
     pending: Vec<PeerId>,
-    /// The leader does not hear them, and for how long it had not when it said so.
+    /// The unresponsive peers, with their downtime at the time of the heartbeat.
     down: Vec<(PeerId, Duration)>,
 }
 
@@ -145,7 +133,7 @@ impl Unfit {
 }
 
 impl Lead {
-    /// Peers that lag, or that the leader does not hear.
+    /// Returns the peers that are lagging or down.
     fn unfit(&self) -> impl Iterator<Item = PeerId> {
         let unfit = self.unfit.iter();
         unfit.flat_map(|unfit| {
@@ -154,14 +142,13 @@ impl Lead {
         })
     }
 
-    /// Whether a peer lags behind.
     pub fn lags(&self, peer: PeerId) -> bool {
         let unfit = self.unfit.as_ref();
         unfit.is_some_and(|unfit| unfit.pending.contains(&peer))
     }
 
-    /// For how long the leader has not heard a peer; none if it hears it. Goes on counting between two reports: the
-    /// leader says at once when the peer speaks again.
+    /// Returns a peer's downtime, or `None` if it is up. The time grows between heartbeats, because
+    /// the leader reports a recovery immediately.
     pub fn silence_of(&self, peer: PeerId, now: Moment) -> Option<Duration> {
         let mut down = self.unfit.as_ref()?.down.iter();
         let (_, silence) = down.find(|(down, _)| *down == peer)?;
@@ -169,18 +156,18 @@ impl Lead {
     }
 }
 
-/// Everything heard in this term of office.
+/// The heartbeats received in this leader's term.
 #[derive(Debug)]
 pub struct Reports {
     since: Moment,
     stores: BTreeMap<StoreId, StoreReport>,
     disks: Disks,
-    /// Boxed: the map leaves room for as many again.
+    /// Boxed because up to half of a B-tree's slots are empty.
     leads: BTreeMap<RegionId, Box<Lead>>,
 }
 
 impl Reports {
-    /// Nothing heard yet. Silence counts from `now`: what was before is not known.
+    /// Creates an empty set, in which every store counts as last seen at `now`.
     pub fn new(now: Moment) -> Self {
         Self {
             since: now,
@@ -190,7 +177,6 @@ impl Reports {
         }
     }
 
-    /// Records a store's heartbeat.
     pub fn store(&mut self, stats: StoreStats, now: Moment) {
         let id = StoreId(stats.store_id);
         let syncs = stats.op_latencies.iter().find(|pair| pair.key == LOG_SYNC);
@@ -202,38 +188,35 @@ impl Reports {
         self.stores.insert(id, report);
     }
 
-    /// The last heartbeat of a store.
     pub fn of_store(&self, store: StoreId) -> Option<&StoreReport> {
         self.stores.get(&store)
     }
 
-    /// Whether the disk of a store is much slower than those of others.
+    /// Returns whether a store's disk is much slower than the others.
     pub fn is_slow(&self, store: StoreId) -> bool {
         self.disks.is_slow(store)
     }
 
-    /// Whether a store said last that its disk hangs.
+    /// Returns whether a store last reported a stalled disk.
     pub fn is_hung(&self, store: StoreId) -> bool {
         let report = self.stores.get(&store);
         let mut told = report.iter().flat_map(|report| &report.stats.op_latencies);
         told.any(|pair| pair.key == LOG_HANG)
     }
 
-    /// Whether a store says that its data of a region is damaged.
     pub fn is_damaged(&self, store: StoreId, region: RegionId) -> bool {
         let report = self.stores.get(&store);
         report.is_some_and(|report| report.stats.damaged_regions_id.contains(&region.0))
     }
 
-    /// Peers of a region that should neither lead nor come to vote: they lag, or the leader does not hear them, or their
-    /// data is damaged.
+    /// Returns the peers that must not lead or be promoted, because they are lagging, down or
+    /// corrupt.
     pub fn unfit(&self, region: &Region) -> Vec<PeerId> {
         let id = RegionId(region.id);
         let unheard = self.lead(id).into_iter().flat_map(Lead::unfit);
         unheard.chain(self.damaged(region)).collect()
     }
 
-    /// Regions whose data on a store is damaged.
     pub fn damaged_on(&self, store: StoreId) -> Vec<RegionId> {
         let report = self.of_store(store);
         let damaged = report.map(|report| &report.stats.damaged_regions_id);
@@ -245,7 +228,6 @@ impl Reports {
             .collect()
     }
 
-    /// Peers of a region whose data is damaged.
     pub fn damaged(&self, region: &Region) -> Vec<PeerId> {
         let id = RegionId(region.id);
         let is_damaged = |peer: &&Peer| self.is_damaged(StoreId(peer.store_id), id);
@@ -253,7 +235,7 @@ impl Reports {
         damaged.map(|peer| PeerId(peer.id)).collect()
     }
 
-    /// How long a store has been silent, as far as this leader knows.
+    /// Returns the time since a store's last heartbeat, or since this leader's term began.
     pub fn silence(&self, store: StoreId, now: Moment) -> Duration {
         let heard = self
             .stores
@@ -262,7 +244,6 @@ impl Reports {
         now.since(heard.max(self.since))
     }
 
-    /// How alive a store is.
     pub fn condition(&self, store: &Store, config: &ScheduleConfig, now: Moment) -> Condition {
         match store.state() {
             StoreState::Tombstone => return Condition::Tombstone,
@@ -277,7 +258,8 @@ impl Reports {
         }
     }
 
-    /// Records a region's heartbeat, or says why it is history. Whether the leader changed is the answer.
+    /// Records a region heartbeat unless it is stale or invalid. Returns whether the leader or term
+    /// changed.
     pub fn region(
         &mut self,
         heartbeat: &RegionHeartbeatRequest,
@@ -291,7 +273,7 @@ impl Reports {
         let term = Term(heartbeat.term);
         let is_member = |peer: &Peer| (peer.id, peer.store_id) == (leader.id, leader.store_id);
         if !region.peers.iter().any(is_member) {
-            return Err("the leader is no peer of the region");
+            return Err("the leader is not a peer of the region");
         }
         let id = RegionId(region.id);
         let known = self.leads.get(&id);
@@ -304,7 +286,7 @@ impl Reports {
         }
         let changed = known.is_none_or(|known| known.peer.id != leader.id || known.term != term);
         let version = region.region_epoch.unwrap_or_default().version;
-        // A new leader may not know what the one before did.
+        // A new region leader may not know the size that its predecessor reported.
         let told = (heartbeat.approximate_kv_size > 0).then_some(heartbeat.approximate_kv_size);
         let before = known.filter(|known| known.version == version);
         let lead = Lead {
@@ -326,12 +308,11 @@ impl Reports {
         Ok(changed)
     }
 
-    /// The reported leader of a region.
     pub fn lead(&self, region: RegionId) -> Option<&Lead> {
         self.leads.get(&region).map(Box::as_ref)
     }
 
-    /// Forgets a region that left the map.
+    /// Drops the report of a region that has left the map.
     pub fn forget(&mut self, region: RegionId) {
         self.leads.remove(&region);
     }

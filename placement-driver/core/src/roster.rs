@@ -1,38 +1,32 @@
-//! Who belongs to the placement driver: what it means to Raft, and one step from one set of members to the next.
+//! The membership of PD's Raft group, and the conf changes between memberships.
 //!
-//! *Place*: [`crate::member`] opens its node with it, and proposes what it is to be; [`crate::cluster`] keeps it.
-//!
-//! *Life of a member*:
 //! ```text
-//!        joins            is added
-//! (none) ─────▶ Learner ─────────────────────────▶ Voter ─────────────────────▶ (none)
-//!                  └─ takes a voter's place ─▶ Joining ─▶ Voter     Leaving ─▶ (none)
-//!                                              two majorities decide as long as there is one of these
+//! (none) ──join──▶ Learner ──promote──▶ Voter ──remove──▶ (none)
+//!
+//! replacement:     Learner ──▶ Joining ──▶ Voter
+//!                  Voter ────▶ Leaving ──▶ (none)
 //! ```
 //!
-//! *Why a place is taken in a joint state*: with four voters, of which one is dead, the next one to go would stop the
-//! others. Like this there are three at any time.
+//! A replacement uses joint consensus (Raft paper, section 6): two quorums decide while any member
+//! is Joining or Leaving. Adding the new voter first would give four voters with one dead, so that
+//! one more failure would stop the group. With joint consensus each configuration has three.
 //!
-//! *Invariants*: ids never come back: who was removed is known by its own.
-//!
-//! *Source*: Raft paper section 6.
-//!
-//! *Next stop*: `yadkv_consensus::members`.
+//! Member ids are never reused, so a removed member is recognised by its id.
 
 use crate::config::{Config, MemberAddress, VOTERS_MAX};
 use yadkv_consensus::{MemberChange, Members, MembersChange};
 use yadkv_proto::id::PeerId;
 use yadkv_proto::placementpb::{MemberRecord, MemberRole};
 
-/// Members of all roles: one more may learn, to take a place.
+/// The limit on members of all roles, which leaves space for one learner to replace a voter.
 pub const MEMBERS_MAX: usize = VOTERS_MAX + 1;
 
-/// All members, by id.
+/// All members, ordered by id.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Roster(Vec<MemberRecord>);
 
 impl Roster {
-    /// As the cluster keeps them, or (before it does) as this member was told at its first start.
+    /// Returns the replicated membership, or the configured one if it has never changed.
     pub fn of(kept: &[MemberRecord], config: &Config) -> Self {
         let configured = || {
             let record = |member: &MemberAddress| MemberRecord {
@@ -53,7 +47,7 @@ impl Roster {
         Self(members)
     }
 
-    /// How others reach them, with or without TLS as this member does.
+    /// Returns the members' addresses, with the URL scheme of `own_url`.
     pub fn addresses(&self, own_url: &str) -> Vec<MemberAddress> {
         let scheme = own_url
             .split_once("://")
@@ -71,17 +65,14 @@ impl Roster {
         self.0.iter().map(place).collect()
     }
 
-    /// Every one.
     pub fn records(&self) -> &[MemberRecord] {
         &self.0
     }
 
-    /// One of them.
     pub fn get(&self, id: PeerId) -> Option<&MemberRecord> {
         self.0.iter().find(|member| member.id == id.0)
     }
 
-    /// What one of them is.
     pub fn role(&self, id: PeerId) -> Option<MemberRole> {
         self.get(id).map(MemberRecord::role)
     }
@@ -94,24 +85,22 @@ impl Roster {
         fits.map(|member| PeerId(member.id)).collect()
     }
 
-    /// Those that vote from now on.
+    /// Returns the voters of the incoming configuration.
     pub fn voters(&self) -> Vec<PeerId> {
         self.with(&[MemberRole::Voter, MemberRole::Joining])
     }
 
-    /// Those that hold a copy and do not count.
     pub fn learners(&self) -> Vec<PeerId> {
         self.with(&[MemberRole::Learner])
     }
 
-    /// Whether two majorities decide.
     pub fn is_joint(&self) -> bool {
         !self
             .with(&[MemberRole::Joining, MemberRole::Leaving])
             .is_empty()
     }
 
-    /// As Raft sees them.
+    /// Converts the membership to a Raft configuration.
     pub fn raft(&self) -> Members {
         Members {
             voters: self.voters(),
@@ -124,7 +113,6 @@ impl Roster {
         }
     }
 
-    /// One more that learns.
     #[must_use]
     pub fn joined_by(&self, id: PeerId, address: &str) -> Self {
         let mut next = self.clone();
@@ -136,27 +124,25 @@ impl Roster {
         next
     }
 
-    /// A learner votes.
     #[must_use]
     pub fn voting(&self, id: PeerId) -> Self {
         self.having(id, MemberRole::Voter)
     }
 
-    /// One less.
     #[must_use]
     pub fn without(&self, id: PeerId) -> Self {
         let others = self.0.iter().filter(|member| member.id != id.0);
         Self(others.cloned().collect())
     }
 
-    /// A learner is about to take a voter's place.
+    /// Returns the joint configuration in which the learner `new` replaces the voter `old`.
     #[must_use]
     pub fn replacing(&self, old: PeerId, new: PeerId) -> Self {
         self.having(old, MemberRole::Leaving)
             .having(new, MemberRole::Joining)
     }
 
-    /// It has.
+    /// Returns the configuration after leaving joint consensus.
     #[must_use]
     pub fn settled(&self) -> Self {
         let mut next = self.clone();
@@ -177,7 +163,7 @@ impl Roster {
         next
     }
 
-    /// What leads from these members to the next ones; none if that is not exactly one step.
+    /// Returns the conf change that leads to `next`, or `None` unless exactly one is needed.
     pub fn step_to(&self, next: &Self) -> Option<MembersChange> {
         let ids = self.0.iter().chain(&next.0).map(|member| PeerId(member.id));
         let mut changes = Vec::new();
@@ -207,7 +193,7 @@ impl Roster {
     }
 }
 
-/// `host:port` of a URL.
+/// Returns the `host:port` of a URL.
 fn address(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
 }
@@ -256,7 +242,7 @@ mod tests {
         let less = votes.without(PeerId(1));
         let change = MemberChange::Remove(PeerId(1));
         assert_eq!(votes.step_to(&less), Some(MembersChange::Simple(change)));
-        assert_eq!(old.step_to(&votes), None, "a new one learns first");
+        assert_eq!(old.step_to(&votes), None, "a member must join as a learner");
         assert_eq!(old.step_to(&old), None);
         let both = old.without(PeerId(1)).without(PeerId(2));
         assert_eq!(old.step_to(&both), None);

@@ -1,53 +1,49 @@
-//! Stores whose disks crawl: every write waits for its leader's disk, so they are to lead nothing.
+//! Slow-store detection. Every write waits for its leader's disk, so a slow store should lead no
+//! regions.
 //!
-//! *Place*: [`crate::reports`] shows it each heartbeat of a store; schedulers go by what it says.
-//!
-//! *Life of a store*: its syncs take much longer than the median store's, and longer than [`SLOW_MIN`], in [`REPORTS`] heartbeats in a
-//! row → it is slow → they have been quick for [`REST`] → it is like others again.
-//!
-//! *Why compared*: where all disks are slow there is no better place. No more than a third of the stores are slow at once.
-//!
-//! *Next stop*: [`crate::schedule`].
+//! A store becomes slow when its sync latency exceeds both [`SLOW_MIN`] and a multiple of the
+//! median in [`REPORTS`] consecutive heartbeats. It recovers after being fast for [`REST`]. The
+//! test is relative, because moving leaders does not help if all disks are slow. At most a third of
+//! the stores count as slow.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::time::Moment;
 
-/// A sync that takes less is felt by nobody who waits for a network as well.
+/// Latency below this is insignificant next to the network's.
 const SLOW_MIN: Duration = Duration::from_millis(20);
-/// As many times the median make a store slow.
+/// A sync is slow above this multiple of the median.
 const SLOW_TIMES: u32 = 5;
-/// Less than so many times the median is quick.
+/// A sync is fast below this multiple of the median.
 const QUICK_TIMES: u32 = 2;
-/// Heartbeats: half a minute, unless they are set otherwise.
+/// The number of consecutive slow heartbeats, which take 30 s by default.
 const REPORTS: u32 = 3;
-/// How long a disk has to be quick before leaders return: else they would come and go with every compaction.
+/// The recovery delay, which keeps leaders from moving with every compaction.
 const REST: Duration = Duration::from_secs(60);
-/// Who has said nothing of its disk for so long is gone, or has nothing to write: it counts no more.
+/// A store that reports no latency for this long is down or idle, and is ignored.
 const FORGOTTEN: Duration = Duration::from_secs(600);
-/// Stores for each one that may be slow.
+/// At most one store in this many counts as slow.
 const STORES: usize = 3;
 
-/// What the stores have said of their disks in this term of office.
+/// The sync latencies reported in this leader's term.
 #[derive(Debug, Default)]
 pub struct Disks(BTreeMap<StoreId, Disk>);
 
 #[derive(Debug, Default)]
 struct Disk {
-    /// How long a sync takes.
     sync: Duration,
-    /// When it said so.
     at: Moment,
-    /// Heartbeats in a row that said so much.
+    /// The number of consecutive slow reports.
     slow: u32,
-    /// Since when it is quick.
+    /// The time since which the disk has been fast.
     quick: Option<Moment>,
     is_slow: bool,
 }
 
 impl Disks {
-    /// How long the syncs of a store took since its last heartbeat. Without any it stays what it was.
+    /// Records a store's sync latency since its last heartbeat. A store without syncs keeps its
+    /// status.
     pub fn report(&mut self, store: StoreId, sync: Duration, now: Moment) {
         self.0.retain(|_, disk| now.since(disk.at) < FORGOTTEN);
         let disk = self.0.entry(store).or_default();
@@ -79,13 +75,12 @@ impl Disks {
                 ?sync,
                 ?median,
                 is_slow,
-                "a disk has changed"
+                "slow-store status changed"
             );
             disk.is_slow = is_slow;
         }
     }
 
-    /// Whether a store is slow.
     pub fn is_slow(&self, store: StoreId) -> bool {
         self.0.get(&store).is_some_and(|disk| disk.is_slow)
     }
@@ -95,7 +90,7 @@ impl Disks {
 mod tests {
     use super::*;
 
-    /// Heartbeats of so many stores every ten seconds, in which the syncs of the last ones take as long as told.
+    /// A detector, the current time and the number of stores.
     struct Rig(Disks, Moment, u64);
 
     impl Rig {
@@ -103,7 +98,8 @@ mod tests {
             Self(Disks::default(), Moment(0), stores)
         }
 
-        /// The slow ones after so many heartbeats.
+        /// Sends heartbeats ten seconds apart, with the given latencies for the last stores.
+        /// Returns the slow stores.
         fn beat(&mut self, times: usize, last_ms: &[u64]) -> Vec<u64> {
             for _ in 0..times {
                 self.1 = self.1.after(Duration::from_secs(10));
@@ -127,14 +123,18 @@ mod tests {
         assert_eq!(rig.beat(1, &[1]), [0; 0], "a stall");
         assert_eq!(rig.beat(3, &[200]), [3]);
         assert_eq!(rig.beat(6, &[1]), [3]);
-        assert_eq!(rig.beat(1, &[200]), [3], "it begins anew");
+        assert_eq!(rig.beat(1, &[200]), [3], "the recovery delay restarts");
         assert_eq!(rig.beat(7, &[1]), [0; 0]);
     }
 
     #[test]
     fn slow_is_who_is_slower_than_the_others() {
         assert_eq!(Rig::new(3).beat(9, &[200, 200, 200]), [0; 0]);
-        assert_eq!(Rig::new(3).beat(9, &[19]), [0; 0], "nobody feels it");
+        assert_eq!(
+            Rig::new(3).beat(9, &[19]),
+            [0; 0],
+            "below the minimum latency"
+        );
         assert_eq!(Rig::new(5).beat(9, &[200, 200]), [4], "a third at most");
         assert_eq!(Rig::new(2).beat(9, &[200]), [0; 0], "one would lead all");
     }

@@ -1,79 +1,71 @@
-//! Timestamps: strictly rising over the whole cluster, for ever.
+//! The timestamp oracle (TSO), which issues strictly increasing timestamps across all leaders.
 //!
-//! *Place*: the leader's [`crate::member`] owns one [`Oracle`] a term, made from the replicated bound after
-//! an entry of that term was applied. The member sends a block out only if its lease still covers a clock
-//! read after [`Oracle::take`].
-//!
-//! The member passes the cluster clock ([`crate::clock`]) in place of the wall clock, so the physical part neither follows a jump
-//! at once nor stands still after one.
-//!
-//! *Types to know*: [`Oracle`], [`Block`], [`Taken`].
-//!
-//! *Life of a block*: `take(count)` → physical follows the wall clock forwards, never back; logical counts
-//! within one millisecond → below the replicated bound it is given; at the bound the caller waits until a
-//! raise is applied.
+//! The physical part follows the clock and never goes back; the logical part counts within one
+//! millisecond. The clock is the cluster clock ([`crate::clock`]), so the physical part neither
+//! follows a jump at once nor stalls after one.
 //!
 //! ```text
 //! wall clock ──────────────●───── physical ≥ wall ──────────|bound
 //!                           └─ 300 to 500 ms ahead ─────────┘   next leader starts at the bound
 //! ```
 //!
-//! *Invariants*: every physical given is below an applied bound; a new oracle starts at the bound it read;
-//! a block lies within one physical millisecond and its last logical is below 2^18.
+//! # Invariants
 //!
-//! *Limits and failure*: when the clock stands or steps back, 2^18 timestamps last for one millisecond of
-//! real time, as with a running clock; who wants more waits.
+//! - Every physical time is below an applied, replicated bound. At the bound, requests wait until a
+//!   higher one is applied.
+//! - A leader starts at the bound that it reads after applying an entry of its own term.
+//! - A block is sent only if the lease covers a clock reading taken after [`Oracle::take`].
+//! - A block lies within one millisecond, and its logical parts are below 2^18.
 //!
-//! *Source*: `proto/README.md`, Timestamps; `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`crate::ids`], which gives numbers out the same way.
+//! Even if the clock stalls or steps back, the oracle issues at most 2^18 timestamps per
+//! millisecond of real time; further requests wait. See the timestamps in `proto/README.md`. See
+//! also "Safety hazards" in the manual.
 
 use std::time::Duration;
 use yadkv_proto::time::{Moment, Now};
 
 /// Logical timestamps in one physical millisecond.
 pub const LOGICAL_MAX: u64 = 1 << 18;
-/// How far ahead of the present a raise puts the bound. More would expire living locks at a fail-over,
-/// since the next leader starts there.
+/// The distance by which a new bound leads the clock. The next leader starts there, so a larger one
+/// would expire live locks at a failover.
 pub const AHEAD_MAX_MS: u64 = 500;
-/// A raise is due when less than this is left. Less would make callers wait for the raise.
+/// The remaining distance at which the bound is raised. A smaller one would make requests wait.
 pub const AHEAD_MIN_MS: u64 = 300;
 
-/// `count` timestamps `(physical, logical - count + 1 ..= logical)`.
+/// The `count` timestamps `(physical, logical - count + 1 ..= logical)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Block {
     /// Milliseconds since the Unix epoch.
     pub physical: u64,
-    /// Largest logical of the block, below 2^18.
+    /// The largest logical part in the block.
     pub logical: u64,
 }
 
-/// What became of a wish for timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Taken {
-    /// These. Send them only under a lease that covers a later clock reading.
+    /// Timestamps that may be sent once the lease covers a later clock reading.
     Block(Block),
-    /// The bound or the clock is in the way: ask again after a raise or at the next tick.
+    /// The bound or the rate limit was reached. Retry after the next increase or tick.
     Wait,
 }
 
-/// The leader's source of timestamps.
+/// The timestamp oracle of one leader term.
 #[derive(Debug)]
 pub struct Oracle {
-    /// Physical part of the last block.
+    /// The physical part of the last block.
     physical: u64,
-    /// Next unused logical in `physical`, up to 2^18.
+    /// The next unused logical part, at most 2^18.
     logical: u64,
-    /// Applied bound: physical stays below.
+    /// The applied bound, exclusive.
     bound_ms: u64,
-    /// Bound that has been proposed; at least `bound_ms`.
+    /// The proposed bound, at least `bound_ms`.
     proposed_ms: u64,
-    /// When the physical part last followed a clock, and its value then: how fast it may run by itself.
+    /// The moment and value at which the physical part last followed the clock, for the rate limit.
     anchor: (Moment, u64),
 }
 
 impl Oracle {
-    /// A source above everything below `bound_ms`, the bound that the replicated state holds.
+    /// Creates an oracle that starts no earlier than the replicated `bound_ms`.
     pub fn new(bound_ms: u64, now: Now) -> Self {
         let physical = bound_ms.max(now.wall_ms);
         Self {
@@ -86,7 +78,7 @@ impl Oracle {
     }
 
     // ANCHOR: take
-    /// Takes `count` timestamps, 1 to 2^18.
+    /// Allocates `count` timestamps, between 1 and 2^18.
     pub fn take(&mut self, count: u64, now: Now) -> Taken {
         assert!(
             (1..=LOGICAL_MAX).contains(&count),
@@ -113,18 +105,18 @@ impl Oracle {
     }
     // ANCHOR_END: take
 
-    /// The present as timestamps have it, milliseconds since the Unix epoch: none will be given before it, by whichever leader. A
-    /// clock that has jumped ahead is followed only as far as the next leader will begin.
+    /// Returns the current physical time, below which no leader will issue a timestamp. A clock
+    /// that has jumped ahead is followed only up to the bound, where the next leader would start.
     pub fn present_ms(&mut self, now: Now) -> u64 {
         let reached = now.wall_ms.min(self.bound_ms.saturating_sub(1));
         if self.take(1, now) == Taken::Wait && reached > self.physical {
-            // Nobody has raised the bound lately: what lies below it is over all the same.
+            // The bound has not been raised recently, but the time below it has still passed.
             (self.physical, self.logical, self.anchor) = (reached, 0, (now.moment, reached));
         }
         self.physical.min(self.bound_ms)
     }
 
-    /// The bound to propose now, if one is due. The caller proposes it, or calls [`Oracle::dropped`].
+    /// Returns a new bound if one is due. The caller must propose it or call [`Oracle::dropped`].
     pub fn raise(&mut self, now: Now) -> Option<u64> {
         let present = now.wall_ms.max(self.physical);
         if self.proposed_ms > present + AHEAD_MIN_MS {
@@ -134,18 +126,18 @@ impl Oracle {
         Some(self.proposed_ms)
     }
 
-    /// A raise was applied.
+    /// Records that a higher bound was applied.
     pub fn raised(&mut self, bound_ms: u64) {
         self.bound_ms = self.bound_ms.max(bound_ms);
         self.proposed_ms = self.proposed_ms.max(bound_ms);
     }
 
-    /// The proposed raise did not enter the log.
+    /// Records that the proposal did not enter the log.
     pub fn dropped(&mut self) {
         self.proposed_ms = self.bound_ms;
     }
 
-    /// The applied bound, milliseconds since the Unix epoch.
+    /// Returns the applied bound, in milliseconds since the Unix epoch.
     pub fn bound_ms(&self) -> u64 {
         self.bound_ms
     }
@@ -211,8 +203,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(512) })]
 
-        /// Clocks step either way, leaders come and go with the applied bound: every block lies above
-        /// all earlier ones and below the bound, and none before what was called the present.
+        /// Despite clock steps and failovers, every block is above all earlier ones, below the
+        /// bound, and not before a reported current time.
         #[test]
         fn timestamps_rise_for_ever(steps in prop::collection::vec((0u8..7, 1u64..=LOGICAL_MAX, 0u64..2000), 1..200)) {
             let (mut moment, mut wall, mut bound, mut proposed) = (0u64, 5_000_000u64, 0u64, None);

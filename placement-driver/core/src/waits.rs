@@ -1,14 +1,11 @@
-//! Transactions that wait for each other's locks, on whichever stores: one of them has to give way.
+//! The cluster-wide deadlock detector, which finds cycles in the wait-for graph.
 //!
-//! *Place*: stores tell the leader of the placement driver who waits there, all of it each time
-//! ([`crate::member::Member`]). So there is nothing to take back, and a new leader knows everything after a moment.
+//! Each store reports all its lock waits every time, so edges need no explicit removal and a new PD
+//! leader soon has the whole graph. The victim is the youngest transaction in a cycle: it has done
+//! the least work, and every store gets the same choice.
 //!
-//! *Why the youngest gives way*: it has done least, and every store that asks hears of the same one.
-//!
-//! *Limits*: what a store has said counts for [`KNOWN`]. A wait that ended since may still be in a cycle: the store ends only one
-//! that is there, and the transaction that it belongs to begins again for nothing.
-//!
-//! *Next stop*: `storage-node/core/src/txn/deadlock.rs`.
+//! A report is valid for [`KNOWN`], so a cycle may contain a wait that has ended. A store aborts
+//! only waits that still exist, and the worst case is an unnecessary retry.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,28 +15,27 @@ use yadkv_proto::id::StoreId;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::Cycle;
 
-/// A few times as long as stores are silent between two reports.
+/// The lifetime of a report, a few times the reporting interval.
 const KNOWN: Duration = Duration::from_millis(500);
 
-/// How long deadlocks are remembered, for people, and how many.
+/// The age and length limits of the deadlock history.
 const REMEMBERED: Duration = Duration::from_secs(3600);
 const REMEMBERED_MAX: usize = 64;
-/// Waits that people are shown.
+/// The number of waits in the overview.
 const SHOWN_MAX: usize = 32;
 
-/// What stores have said of late.
 #[derive(Debug, Default)]
 pub struct Waits {
     stores: BTreeMap<StoreId, (Moment, Vec<WaitForEntry>)>,
-    /// The oldest first.
+    /// The deadlock history, oldest first.
     deadlocks: VecDeque<(Moment, Cycle)>,
 }
 
-/// Waits by who waits.
+/// The wait-for edges, by waiting transaction.
 type Graph<'a> = BTreeMap<u64, Vec<&'a WaitForEntry>>;
 
 impl Waits {
-    /// Takes all waits of a store; those cycles in which one of them is to end.
+    /// Replaces a store's waits. Returns the cycles whose victim waits on that store.
     pub fn report(&mut self, store: StoreId, waits: Vec<WaitForEntry>, now: Moment) -> Vec<Cycle> {
         self.stores.retain(|_, (said, _)| said.after(KNOWN) > now);
         if waits.is_empty() {
@@ -67,7 +63,7 @@ impl Waits {
         cycles
     }
 
-    /// The longest waits of all stores.
+    /// Returns the longest waits of all stores.
     pub fn longest(&self, now: Moment) -> Vec<WaitForEntry> {
         let fresh = self
             .stores
@@ -79,7 +75,7 @@ impl Waits {
         waits
     }
 
-    /// Deadlocks of the last hour, the latest first, with how long ago each was.
+    /// Returns the deadlocks of the last hour with their ages, newest first.
     pub fn deadlocks(&self, now: Moment) -> Vec<(Duration, Cycle)> {
         let ago = self.deadlocks.iter().rev();
         let ago = ago.map(|(at, cycle)| (now.since(*at), cycle.clone()));
@@ -87,7 +83,7 @@ impl Waits {
     }
 }
 
-/// A store asks again while the answer may be lost: that is the same one.
+/// Adds a deadlock to the history once, even if a store repeats its report after a lost response.
 fn remember(deadlocks: &mut VecDeque<(Moment, Cycle)>, cycle: &Cycle, now: Moment) {
     let youngest = |cycle: &Cycle| cycle.waits.first().map(|wait| wait.txn);
     if deadlocks
@@ -102,15 +98,15 @@ fn remember(deadlocks: &mut VecDeque<(Moment, Cycle)>, cycle: &Cycle, now: Momen
     deadlocks.push_back((now, cycle.clone()));
 }
 
-/// Some cycle, from its youngest transaction on.
+/// Finds a cycle and returns it starting at its youngest transaction.
 fn cycle<'a>(graph: &Graph<'a>) -> Option<Vec<&'a WaitForEntry>> {
-    // Nothing leads from these back to where it came from.
+    // No cycle is reachable from these transactions.
     let mut done = BTreeSet::new();
     for start in graph.keys() {
         if done.contains(start) {
             continue;
         }
-        // The way so far, and of each transaction on it which wait comes next.
+        // The depth-first search stack, with each transaction's next edge, and the edges followed.
         let (mut path, mut way) = (vec![(*start, 0_usize)], Vec::<&WaitForEntry>::new());
         while let Some((at, next)) = path.last_mut() {
             let (at, number) = (*at, *next);
@@ -166,7 +162,7 @@ mod tests {
             told(&waits.report(one, vec![wait(3, 5), wait(4, 3)], now)),
             Vec::<Vec<u64>>::new()
         );
-        // 5 waits for 3 by way of 4: it is the youngest, and waits on the other store.
+        // Transaction 5 waits for 3 through 4. It is the youngest, and waits on the second store.
         assert_eq!(told(&waits.report(two, vec![wait(5, 4)], now)), [[5, 4, 3]]);
         assert!(
             waits
@@ -176,7 +172,7 @@ mod tests {
         assert_eq!(
             told(&waits.report(two, vec![wait(5, 4)], now)),
             [[5, 4, 3]],
-            "the answer was lost"
+            "the response was lost"
         );
         assert_eq!(waits.deadlocks(now).len(), 1);
         assert_eq!(waits.longest(now).len(), 3);
@@ -184,12 +180,12 @@ mod tests {
             waits
                 .report(two, vec![wait(5, 4)], now.after(KNOWN))
                 .is_empty(),
-            "store 1 is silent"
+            "the report of store 1 expired"
         );
     }
 
     proptest! {
-        /// Whoever waits for whom: what is told are cycles, and without those that give way nobody waits for itself.
+        /// Every result is a cycle, and removing the victims makes the graph acyclic.
         #[test]
         fn nobody_waits_for_itself_in_the_end(
             edges in prop::collection::vec((1..12_u64, 1..12_u64), 0..30),
@@ -206,7 +202,7 @@ mod tests {
             let gone: Vec<u64> = cycles.iter().map(|cycle| cycle.waits[0].txn).collect();
             let mut left = edges;
             left.retain(|(txn, _)| !gone.contains(txn));
-            // Whoever waits for nobody that waits is done; again and again, until nobody is left.
+            // Repeatedly remove the waits whose lock holder is not waiting.
             while !left.is_empty() {
                 let waiting: Vec<u64> = left.iter().map(|(txn, _)| *txn).collect();
                 let before = left.len();

@@ -1,9 +1,8 @@
-//! What is kept of old states, as clients ask for it.
+//! Read-only MVCC garbage collection (GC) requests.
 //!
-//! *Why nothing advances by a client's word*: it knows neither the other clients nor how late it is. The cluster raises its safe
-//! point itself ([`crate::member`]); whoever wants to is told where it is.
-//!
-//! *Next stop*: [`crate::gc`].
+//! A client cannot advance the safe point, because it knows neither the other clients nor the
+//! current timestamp. The cluster advances it automatically, and the `Advance*` requests only
+//! return its current value.
 
 use super::Known;
 use yadkv_proto::pdpb::{
@@ -13,9 +12,9 @@ use yadkv_proto::pdpb::{
 };
 use yadkv_proto::placementpb::GcBarrier;
 
-const BY_ITSELF: &str = "the safe point rises by itself";
+const BY_ITSELF: &str = "the safe point advances automatically";
 
-/// A barrier as callers see it.
+/// Converts a barrier to its wire form.
 pub(crate) fn info(barrier: &GcBarrier, now_ms: u64) -> GcBarrierInfo {
     let left_s = barrier.expires_ms.saturating_sub(now_ms).div_ceil(1000);
     GcBarrierInfo {
@@ -28,7 +27,6 @@ pub(crate) fn info(barrier: &GcBarrier, now_ms: u64) -> GcBarrierInfo {
     }
 }
 
-/// All of them.
 pub(crate) fn barriers(known: &Known<'_>) -> Vec<GcBarrierInfo> {
     let barriers = known.cluster.barriers().iter();
     barriers
@@ -50,7 +48,7 @@ fn scoped(known: &Known<'_>, scope: Option<KeyspaceScope>, without_barriers: boo
     }
 }
 
-/// GetGCState.
+/// Handles `GetGCState`.
 pub(super) fn state(known: &Known<'_>, request: &GetGcStateRequest) -> GetGcStateResponse {
     let scope = request.keyspace_scope;
     GetGcStateResponse {
@@ -60,7 +58,7 @@ pub(super) fn state(known: &Known<'_>, request: &GetGcStateRequest) -> GetGcStat
     }
 }
 
-/// GetAllKeyspacesGCStates: one for all.
+/// Handles `GetAllKeyspacesGCStates`. All keyspaces share one state.
 pub(super) fn all_states(
     known: &Known<'_>,
     request: &GetAllKeyspacesGcStatesRequest,
@@ -72,7 +70,7 @@ pub(super) fn all_states(
     }
 }
 
-/// AdvanceTxnSafePoint.
+/// Handles `AdvanceTxnSafePoint`.
 pub(super) fn advance_txn(known: &Known<'_>) -> AdvanceTxnSafePointResponse {
     let safe_point = known.cluster.safe_point();
     AdvanceTxnSafePointResponse {
@@ -83,7 +81,7 @@ pub(super) fn advance_txn(known: &Known<'_>) -> AdvanceTxnSafePointResponse {
     }
 }
 
-/// AdvanceGCSafePoint.
+/// Handles `AdvanceGCSafePoint`.
 pub(super) fn advance_gc(known: &Known<'_>) -> AdvanceGcSafePointResponse {
     let safe_point = known.cluster.safe_point();
     AdvanceGcSafePointResponse {

@@ -1,6 +1,7 @@
-//! The keyspaces of API V2, once their borders are in the map. DEFAULT is there with the first regions.
+//! API V2 keyspace lookups.
 //!
-//! *Next stop*: [`crate::member`], `keyspaces`, which makes others.
+//! A keyspace is visible once regions have been split at its boundaries. `DEFAULT` exists from
+//! bootstrap.
 
 use super::Known;
 use yadkv_proto::api::LoadKeyspaceById;
@@ -14,7 +15,7 @@ use yadkv_proto::keyspacepb::{
 use yadkv_proto::pdpb::ErrorType;
 use yadkv_proto::placementpb::KeyspaceRecord;
 
-/// A keyspace as clients know it.
+/// Converts a keyspace to its wire form.
 pub(crate) fn meta(record: &KeyspaceRecord) -> KeyspaceMeta {
     let seconds = |ms: u64| (ms / 1000) as i64;
     KeyspaceMeta {
@@ -40,7 +41,8 @@ fn found(known: &Known<'_>, record: Option<&KeyspaceRecord>, wanted: &str) -> Lo
     }
 }
 
-/// LoadKeyspace: what clients begin with. Not all of them look at the state.
+/// Handles `LoadKeyspace`, which clients send at startup. A keyspace that is not enabled is an
+/// error, because some clients ignore the state.
 pub(super) fn by_name(known: &Known<'_>, name: &str) -> LoadKeyspaceResponse {
     let record = known.cluster.keyspace(name);
     match record.map(KeyspaceRecord::state) {
@@ -55,7 +57,7 @@ pub(super) fn by_name(known: &Known<'_>, name: &str) -> LoadKeyspaceResponse {
     }
 }
 
-/// LookupKeyspace: those of a name, none or one.
+/// Handles `LookupKeyspace`. At most one keyspace has the name.
 pub(super) fn look_up(
     known: &Known<'_>,
     request: &LookupKeyspaceRequest,
@@ -67,7 +69,7 @@ pub(super) fn look_up(
     }
 }
 
-/// LoadKeyspaceByID.
+/// Handles `LoadKeyspaceByID`.
 pub(super) fn by_id(known: &Known<'_>, request: &LoadKeyspaceByIdRequest) -> LoadKeyspaceById {
     let id = match &request.keyspace {
         Some(Wanted::Id(id)) => Some(*id),
@@ -80,7 +82,7 @@ pub(super) fn by_id(known: &Known<'_>, request: &LoadKeyspaceByIdRequest) -> Loa
     LoadKeyspaceById(found(known, record, &wanted))
 }
 
-/// GetAllKeyspaces, from an id on.
+/// Handles `GetAllKeyspaces`, starting at the requested id.
 pub(super) fn all(known: &Known<'_>, request: &GetAllKeyspacesRequest) -> GetAllKeyspacesResponse {
     let start = match &request.start_keyspace {
         Some(StartKeyspace::StartId(id)) => *id,

@@ -1,22 +1,14 @@
-//! The calls that every member answers at once, even without a quorum: GetMembers and GetClusterInfo.
+//! `GetMembers` and `GetClusterInfo`, which every member serves immediately, even without a quorum.
 //!
-//! *Place*: called by [`crate::member`] for any role.
-//!
-//! *Invariants*: the leader is absent when unknown; client urls carry `http://`.
-//!
-//! *Limits and failure*: before the first leader gave the cluster its identity there is no id to put into
-//! the header, and the member refuses instead: clients skip it and ask again.
-//!
-//! *Source*: `proto/README.md`, Start-up probes.
-//!
-//! *Next stop*: [`super::overview`].
+//! The leader is omitted when unknown, and client URLs include their scheme. Until the first leader
+//! has chosen a cluster id, a member rejects both requests, and clients try another member. See the
+//! start-up probes in `proto/README.md`.
 
 use super::header;
 use crate::config::MemberAddress;
 use yadkv_proto::id::PeerId;
 use yadkv_proto::pdpb;
 
-/// All members and the leader.
 pub fn get_members(
     cluster_id: u64,
     members: &[MemberAddress],
@@ -34,7 +26,7 @@ pub fn get_members(
     }
 }
 
-/// What kind of service this is. An empty list of modes would crash old Go clients.
+/// Returns the service mode. An empty list of modes would crash old Go clients.
 pub fn get_cluster_info(cluster_id: u64) -> pdpb::GetClusterInfoResponse {
     pdpb::GetClusterInfoResponse {
         header: header(cluster_id),

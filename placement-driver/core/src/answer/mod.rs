@@ -1,17 +1,11 @@
-//! Answers from state: pure functions from a request and what the leader knows to a response.
+//! Read-only queries: pure functions from a request and the leader's state to a response.
 //!
-//! *Place*: [`crate::member`] calls [`read`] when the leader may serve, and holds the answer back until its
-//! lease covers a later clock reading. The calls that need no leader are in [`members`].
+//! The leader calls [`read`] and holds the response until its lease covers a later clock reading.
+//! The requests in [`members`] need no leader.
 //!
-//! *Types to know*: [`Known`].
-//!
-//! *Invariants*: every response has a header with the cluster id; `error` is absent on success; a leader is
-//! absent when unknown, never an empty peer (except in ScanRegions' parallel lists, where the protocol wants
-//! one).
-//!
-//! *Source*: `proto/README.md`, Headers and Start-up probes.
-//!
-//! *Next stop*: [`regions`], then [`stores`].
+//! Every response header carries the cluster id, and has no `error` on success. An unknown region
+//! leader is omitted rather than sent as an empty peer, except in the parallel lists of
+//! `ScanRegions`. See the headers and start-up probes in `proto/README.md`.
 
 pub(crate) mod gc;
 pub(crate) mod keyspaces;
@@ -30,36 +24,35 @@ use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::pdpb::{self, ErrorType, PeerStats, ResponseHeader};
 use yadkv_proto::time::Moment;
 
-/// What the leader answers from.
+/// The state that queries read.
 #[derive(Clone, Copy)]
 pub struct Known<'a> {
-    /// The replicated state.
     pub cluster: &'a Cluster,
-    /// What was reported in this term of office.
+    /// The heartbeats received in this leader's term.
     pub reports: &'a Reports,
-    /// When it answers.
     pub now: Moment,
-    /// The same by the wall clock.
+    /// The same instant as `now`, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
 }
 
 impl Known<'_> {
-    /// The cluster's id on the wire; 0 before it has one.
+    /// Returns the cluster id, or 0 before one has been chosen.
     pub fn cluster_id(&self) -> u64 {
         self.cluster.id().unwrap_or(ClusterId::NONE).0
     }
 
-    /// The header of a success.
+    /// Returns a success header.
     pub fn header(&self) -> Option<ResponseHeader> {
         header(self.cluster_id())
     }
 
-    /// The header of a refusal that clients tell from a failure.
+    /// Returns an error header, which clients distinguish from a failed RPC.
     pub fn error(&self, kind: ErrorType, message: impl Into<String>) -> Option<ResponseHeader> {
         error(self.cluster_id(), kind, message)
     }
 
-    /// Who leads a region, as reported or last noted; none if unknown or no longer a peer.
+    /// Returns the region's reported leader, or else its persisted leader hint. A leader that is no
+    /// longer a peer is ignored.
     pub fn leader(&self, region: &Region) -> Option<Peer> {
         let id = RegionId(region.id);
         let reported = self.reports.lead(id).map(|lead| lead.peer);
@@ -71,7 +64,7 @@ impl Known<'_> {
         reported.filter(is_peer).or(noted.filter(is_peer))
     }
 
-    /// Peers of a region that lag, as its leader says.
+    /// Returns the peers that the region's leader reports as lagging.
     pub fn pending(&self, region: &Region) -> Vec<Peer> {
         let Some(lead) = self.reports.lead(RegionId(region.id)) else {
             return Vec::new();
@@ -80,7 +73,7 @@ impl Known<'_> {
         region.peers.iter().filter(lags).copied().collect()
     }
 
-    /// Peers of a region that its leader does not hear, and for how long.
+    /// Returns the peers that the region's leader reports as down, with their downtime.
     pub fn down(&self, region: &Region) -> Vec<PeerStats> {
         let Some(lead) = self.reports.lead(RegionId(region.id)) else {
             return Vec::new();
@@ -96,7 +89,7 @@ impl Known<'_> {
     }
 }
 
-/// The header of a success.
+/// Returns a success header.
 pub fn header(cluster_id: u64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
         cluster_id,
@@ -104,7 +97,7 @@ pub fn header(cluster_id: u64) -> Option<ResponseHeader> {
     })
 }
 
-/// The header of a refusal.
+/// Returns an error header.
 pub fn error(
     cluster_id: u64,
     kind: ErrorType,
@@ -117,7 +110,7 @@ pub fn error(
     Some(ResponseHeader { cluster_id, error })
 }
 
-/// The cluster id that a request carries; none for calls that need not name one.
+/// Returns the cluster id in a request, or `None` if the request does not require one.
 pub fn named_cluster(request: &PdRequest) -> Option<u64> {
     macro_rules! headers {
         ($($name:ident),*) => {
@@ -177,7 +170,7 @@ pub fn named_cluster(request: &PdRequest) -> Option<u64> {
     Some(header.as_ref().map_or(0, |header| header.cluster_id))
 }
 
-/// Answers a request that only reads; none for every other.
+/// Executes a read-only request. Returns `None` for any other request.
 pub fn read(known: &Known<'_>, request: &PdRequest) -> Option<PdResponse> {
     Some(match request {
         PdRequest::GetRegion(request) => PdResponse::GetRegion(regions::by_key(known, request)),

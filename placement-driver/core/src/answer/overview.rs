@@ -1,17 +1,11 @@
-//! Everything people and tools look at, in one value: what HTTP and metrics show.
+//! The cluster overview behind the HTTP API and the metrics.
 //!
-//! *Place*: [`crate::member`] makes it for [`crate::Input::Overview`], and its regions a few at a time for
-//! [`crate::Input::Regions`]: clients are served between these. The server puts them together ([`Overview::with`]) and turns it
-//! into JSON.
+//! [`crate::Input::Overview`] returns everything except the regions. [`crate::Input::Regions`]
+//! returns those in pages, so that the leader can serve clients in between, and the server combines
+//! both with [`Overview::with`]. Boundaries and counts are exactly those of the region map.
 //!
-//! *Types to know*: [`Overview`].
-//!
-//! *Invariants*: borders are true borders; counts are of true regions.
-//!
-//! *Limits*: costs a walk over all regions; asked for by people, not by clients. What changes during the walk is seen as it
-//! was or as it is.
-//!
-//! *Next stop*: the server's HTTP routes.
+//! A full overview visits every region, so it is meant for operators rather than clients. It is not
+//! atomic: a region that changes during the scan appears in its old or its new state.
 
 use super::Known;
 use crate::config::MemberAddress;
@@ -32,67 +26,61 @@ use yadkv_proto::storagepb::{Rule, V1Owner};
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::Cycle;
 
-/// Regions that are looked at in one go.
+/// The number of regions per page.
 const REGIONS_MAX: usize = 250;
 
-/// A store and how it is.
 #[derive(Clone, Debug)]
 pub struct StoreOverview {
-    /// What it registered as.
     pub store: Store,
-    /// How alive it is.
     pub condition: Condition,
-    /// Whether its disk is much slower than those of others, so that it leads nothing.
+    /// True if its disk is much slower than the others, so that it gets no leaders.
     pub is_slow: bool,
-    /// Whether its disk hangs.
+    /// True if its disk is stalled.
     pub is_hung: bool,
-    /// Its last heartbeat in this term of office.
+    /// The last heartbeat in this PD leader's term.
     pub stats: Option<StoreStats>,
-    /// Time since that heartbeat, or since the leader took office.
+    /// The time since that heartbeat, or since the term began.
     pub silence: Duration,
-    /// Regions with a peer on it.
+    /// The number of regions with a peer on the store.
     pub regions: usize,
-    /// Regions that it leads, as far as known.
+    /// The number of regions that it is known to lead.
     pub leaders: usize,
-    /// What it has of leaders as a part of its fair share, once all that was ordered is done; none if it is to have none.
+    /// Its leader count after all running operators, relative to its fair share. `None` if it has
+    /// no share.
     pub leader_share: Option<f64>,
-    /// Likewise of data.
+    /// Its data size, relative to its fair share.
     pub data_share: Option<f64>,
-    /// Likewise of work.
+    /// Its load, relative to its fair share.
     pub load_share: Option<f64>,
-    /// What it has to do in a second, in gets.
+    /// Its load in get-equivalents per second.
     pub load: u64,
-    /// How far it is, if it is being emptied.
     pub leaving: Option<Leaving>,
 }
 
-/// A store that is being emptied.
+/// The progress of a store that is being drained or decommissioned.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Leaving {
-    /// Since when, as far as this leader of the placement drivers knows.
+    /// The time since this PD leader first saw the store draining.
     pub since: Duration,
-    /// What is on it, bytes; an empty replica counts as well.
+    /// The remaining bytes, including a fixed weight for each replica.
     pub bytes: f64,
-    /// What went in a second on average since then.
+    /// The average number of bytes moved per second.
     pub rate: f64,
 }
 
 impl Leaving {
-    /// How long the rest takes at this rate; none while nothing went.
+    /// Estimates the remaining time. Returns `None` until some data has moved.
     pub fn left(&self) -> Option<Duration> {
         let seconds = self.bytes / self.rate;
         Duration::try_from_secs_f64(seconds).ok()
     }
 }
 
-/// How far stores are from their fair shares: 0.04 is 4 %.
+/// The deviation of the stores from their fair shares; 0.04 means 4 %.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Evenness {
-    /// Of leaders.
     pub leaders: f64,
-    /// Of data.
     pub data: f64,
-    /// Of work.
     pub load: f64,
 }
 
@@ -106,41 +94,37 @@ impl Evenness {
     }
 }
 
-/// A region and who leads it.
+/// A region with the statistics of its last heartbeat, if there was one.
 #[derive(Clone, Debug)]
 pub struct RegionOverview {
-    /// The descriptor, with true borders.
     pub region: Arc<Region>,
-    /// The leader, if known.
     pub leader: Option<Peer>,
-    /// The term in which it leads, and the time since it said so, if reported.
+    /// The leader's term and the age of its heartbeat.
     pub reported: Option<(Term, Duration)>,
-    /// Approximate size in bytes, if reported.
+    /// The approximate size.
     pub size_bytes: Option<u64>,
-    /// Approximate number of keys, if reported.
+    /// The approximate number of keys.
     pub keys: Option<u64>,
-    /// What its leader has to do in a second, in gets, if reported.
+    /// The leader's load in get-equivalents per second.
     pub load: Option<u64>,
-    /// What it has to read of that.
+    /// The part of `load` that is reads.
     pub reads: Option<u64>,
-    /// Peers that lag, as its leader says.
+    /// The peers that the leader reports as lagging.
     pub pending: Vec<Peer>,
-    /// Peers that its leader does not hear.
+    /// The peers that the leader reports as down.
     pub down: Vec<PeerStats>,
-    /// What each replica counts for among the data of its store.
+    /// The weight of each replica in its store's data size.
     pub mass: f64,
-    /// The rule that it is for, and whether that is obeyed.
+    /// The name of the region's placement rule, and whether the region satisfies it.
     pub rule: Option<Box<(String, bool)>>,
 }
 
-/// A rule for replicas, and what became of it.
 #[derive(Clone, Debug)]
 pub struct RuleOverview {
-    /// The rule.
     pub rule: Rule,
-    /// Regions that it is for.
+    /// The number of regions that the rule covers.
     pub regions: usize,
-    /// Those of them with a replica, or their leader, where it wants none.
+    /// The number of those whose replicas or leader violate it.
     pub astray: usize,
 }
 
@@ -154,67 +138,57 @@ impl RuleOverview {
     }
 }
 
-/// What is kept of old states, and why.
+/// The status of MVCC garbage collection.
 #[derive(Clone, Debug)]
 pub struct GcOverview {
-    /// What transactions replaced at or before this timestamp goes.
+    /// GC removes versions that were superseded at or before this timestamp.
     pub safe_point: u64,
-    /// How far back that is; 0 as long as there is none.
+    /// The age of the safe point, or 0 if there is none yet.
     pub age: Duration,
-    /// How long it stays at least.
+    /// The minimum retention of old versions.
     pub life: Duration,
-    /// Up to when the transactions of all regions are resolved, as told to this leader, and the first key from which on not
-    /// further.
+    /// The lowest resolved timestamp reported to this leader, and the first key that has it.
     pub resolved: (u64, Bytes),
-    /// Who needs old states.
     pub barriers: Vec<GcBarrierInfo>,
-    /// Rows that may be deleted, now or later.
+    /// The number of rows that GC can delete now or later.
     pub garbage: u64,
 }
 
-/// The whole cluster.
 #[derive(Clone, Debug)]
 pub struct Overview {
-    /// Old states.
     pub gc: GcOverview,
-    /// Its id.
     pub cluster_id: ClusterId,
-    /// The member that made this, and leads.
+    /// The PD leader, which produced this overview.
     pub leader: PeerId,
-    /// All members.
     pub members: Vec<MemberAddress>,
-    /// All stores by id.
+    /// All stores, ordered by id.
     pub stores: Vec<StoreOverview>,
-    /// How many regions there are.
     pub region_count: usize,
-    /// All regions in key order.
+    /// All regions, in key order.
     pub regions: Vec<RegionOverview>,
-    /// Voters that every region shall have.
+    /// The default number of voters per region.
     pub replicas: u32,
-    /// What the labels of stores tell, widest first.
+    /// The location labels, widest first.
     pub levels: Vec<String>,
-    /// How even the stores are.
     pub evenness: Evenness,
-    /// Transactions that wait for others, the longest waits first.
+    /// The current lock waits, longest first.
     pub waits: Vec<WaitForEntry>,
-    /// Those that waited for each other lately, each with how long ago that was.
+    /// Recent deadlocks, each with its age.
     pub deadlocks: Vec<(Duration, Cycle)>,
-    /// Where replicas are to be.
     pub rules: Vec<RuleOverview>,
-    /// Regions that cannot be mended, and why.
+    /// The regions that cannot be repaired, with the reason.
     pub stuck: BTreeMap<RegionId, String>,
-    /// Running operators, and after them those that ended last.
+    /// The running operators, followed by the most recently finished ones.
     pub operators: Vec<Operator>,
-    /// How many operators have ended since this leader took office.
+    /// The number of operators that have finished in this leader's term.
     pub ended: Ended,
-    /// Timestamps below are, or may have been, given out. Milliseconds since the epoch.
+    /// The exclusive upper bound of all issued timestamps, in milliseconds since the Unix epoch.
     pub tso_bound_ms: u64,
-    /// Who the V1 key space belongs to.
     pub v1_owner: V1Owner,
 }
 
 impl Overview {
-    /// Puts regions to it, and counts what stores have of them.
+    /// Adds the regions, and computes the per-store and per-rule counts from them.
     pub fn with(mut self, regions: Vec<RegionOverview>) -> Self {
         let mut counts: BTreeMap<u64, (usize, usize, f64)> = BTreeMap::new();
         let mut rules: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
@@ -250,7 +224,8 @@ impl Overview {
     }
 }
 
-/// Puts the next regions behind others, the last of which may have changed meanwhile; the key to go on from.
+/// Appends a page of regions, dropping earlier entries that it supersedes. Returns the start key of
+/// the next page.
 pub fn append(regions: &mut Vec<RegionOverview>, next: Vec<RegionOverview>) -> Option<Bytes> {
     let start = &next.first()?.region.start_key;
     while regions
@@ -262,7 +237,8 @@ pub fn append(regions: &mut Vec<RegionOverview>, next: Vec<RegionOverview>) -> O
     (!end.is_empty()).then(|| end.clone())
 }
 
-/// Stores of the overview; `leaving` knows since when a store is being emptied, and what it had.
+/// Describes all stores. The callback returns when a store began to drain and its size at that
+/// time.
 pub(crate) fn stores(
     known: &Known<'_>,
     view: &View<'_>,
@@ -293,7 +269,7 @@ pub(crate) fn stores(
     known.cluster.stores().iter().map(show).collect()
 }
 
-/// The next regions of the overview, from a key on.
+/// Returns one page of regions, starting at the key `from`.
 pub(crate) fn regions(
     known: &Known<'_>,
     ledger: &Ledger,

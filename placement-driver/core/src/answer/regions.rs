@@ -1,16 +1,13 @@
-//! Region look-ups: GetRegion, GetPrevRegion, GetRegionByID, ScanRegions, BatchScanRegions, QueryRegion.
+//! Region lookups: `GetRegion`, `GetPrevRegion`, `GetRegionByID`, `ScanRegions`, `BatchScanRegions`
+//! and `QueryRegion`.
 //!
-//! *Place*: called by [`super::read`].
+//! Every client sees the exact boundaries. A key does not reveal the kind of client: a raw V1
+//! client continues a scan at the boundary it received, which may look like an encoded key, and a
+//! rounded boundary would make it skip records. API V2 clients can decode every boundary they see,
+//! because splits inside their keyspaces use encoded keys.
 //!
-//! *Invariants*: everybody is shown borders as they are. Nobody can tell from a key who asks: a raw V1 client goes on
-//! at the border it was told, which may look like an encoding. A rounded border in return would make it skip records.
-//! Callers of API V2 can decode what they see because cuts inside their keyspaces are at encodings.
-//!
-//! *Limits*: a scan with limit 0 or below shows every region.
-//!
-//! *Source*: `proto/README.md`, Headers and Which keys travel where.
-//!
-//! *Next stop*: [`super::stores`].
+//! A scan limit of 0 or less means no limit. See the headers and key encodings in
+//! `proto/README.md`.
 
 use super::Known;
 use std::sync::Arc;
@@ -21,7 +18,6 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::Region;
 use yadkv_proto::pdpb::{self, ErrorType, ResponseHeader};
 
-/// The region that contains a key.
 pub fn by_key(known: &Known<'_>, request: &pdpb::GetRegionRequest) -> pdpb::GetRegionResponse {
     one(known, known.cluster.regions().by_key(&request.region_key))
 }
@@ -36,13 +32,12 @@ pub fn previous(known: &Known<'_>, request: &GetPrevRegion) -> GetPrevRegionResp
     GetPrevRegionResponse(one(known, region))
 }
 
-/// The region with an id.
 pub fn by_id(known: &Known<'_>, request: &pdpb::GetRegionByIdRequest) -> GetRegionById {
     let region = known.cluster.regions().by_id(RegionId(request.region_id));
     GetRegionById(one(known, region))
 }
 
-/// The regions of a range, in key order.
+/// Returns the regions of a range, in key order.
 pub fn scan(known: &Known<'_>, request: &pdpb::ScanRegionsRequest) -> pdpb::ScanRegionsResponse {
     let range = KeyRange::new(request.start_key.clone(), request.end_key.clone());
     let mut response = pdpb::ScanRegionsResponse {
@@ -59,8 +54,8 @@ pub fn scan(known: &Known<'_>, request: &pdpb::ScanRegionsRequest) -> pdpb::Scan
     response
 }
 
-/// The regions of several ranges, in the order of the ranges; one that holds the end of a range and the
-/// start of the next is shown once.
+/// Returns the regions of several ranges, in request order. A region that spans two consecutive
+/// ranges appears once.
 pub fn batch_scan(
     known: &Known<'_>,
     request: &pdpb::BatchScanRegionsRequest,
@@ -86,7 +81,7 @@ pub fn batch_scan(
     response
 }
 
-/// Many look-ups in one message: by key, by the key after, by id.
+/// Serves a batch of lookups by key, by following key and by id.
 pub fn query(known: &Known<'_>, request: &pdpb::QueryRegionRequest) -> pdpb::QueryRegionResponse {
     let map = known.cluster.regions();
     let mut response = pdpb::QueryRegionResponse {

@@ -1,4 +1,4 @@
-//! Look-ups over a map in which encodings and other borders alternate.
+//! Tests of region lookups in a map with both encoded and raw boundaries.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -19,7 +19,8 @@ fn peer_on(store_id: u64, region: u64) -> Peer {
     }
 }
 
-/// Regions 1 to 6: `-inf, enc(b), enc(b) 1, enc(b) 1 2 (not a key), enc(d), +inf` and a leader of region 2.
+/// Builds five regions, split at `enc(b)`, two raw keys and `enc(d)`, with a leader hint for
+/// region 2.
 fn cluster() -> Cluster {
     let raw = |more: &[u8]| Bytes::from([b"c0000000", more].concat());
     let borders = [
@@ -94,7 +95,8 @@ fn scan_ids(known: &Known<'_>, start: Bytes, end: Bytes, limit: i32) -> Vec<u64>
         .collect()
 }
 
-/// A raw client asks for the key at which the region before ended, whatever that looks like: nothing may be between.
+/// A raw client looks up the previous region's end key, whatever its form, and must not skip any
+/// key.
 #[test]
 fn the_walk_from_border_to_border_leaves_nothing_out() {
     with_known(|known| {

@@ -1,18 +1,11 @@
-//! Store look-ups: GetStore and GetAllStores.
-//!
-//! *Place*: called by [`super::read`].
-//!
-//! *Source*: `proto/README.md`, Headers: for an unknown store the header's error
-//! must be set and its text contain "invalid store ID" and "not found", which clients match.
-//!
-//! *Next stop*: [`super::members`].
+//! Store lookups: `GetStore` and `GetAllStores`.
 
 use super::Known;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::metapb::StoreState;
 use yadkv_proto::pdpb::{self, ErrorType};
 
-/// One store and its last heartbeat.
+/// Returns a store and its last heartbeat.
 pub fn get(known: &Known<'_>, request: &pdpb::GetStoreRequest) -> pdpb::GetStoreResponse {
     let id = StoreId(request.store_id);
     let Some(store) = known.cluster.stores().get(&id) else {
@@ -32,7 +25,6 @@ pub fn get(known: &Known<'_>, request: &pdpb::GetStoreRequest) -> pdpb::GetStore
     }
 }
 
-/// Every store.
 pub fn all(known: &Known<'_>, request: &pdpb::GetAllStoresRequest) -> pdpb::GetAllStoresResponse {
     let wanted = |store: &&yadkv_proto::metapb::Store| {
         !(request.exclude_tombstone_stores && store.state() == StoreState::Tombstone)
@@ -50,7 +42,8 @@ pub fn all(known: &Known<'_>, request: &pdpb::GetAllStoresRequest) -> pdpb::GetA
     }
 }
 
-/// What is said of a store that nobody registered.
+/// Returns the header error for an unregistered store. Clients match "invalid store ID" and "not
+/// found"; see `proto/README.md`.
 pub fn unknown_store(id: StoreId) -> String {
     format!("invalid store ID {}, not found", id.0)
 }

@@ -1,15 +1,4 @@
-//! Committed entries: into the state, onto disk, back to their callers.
-//!
-//! *Place*: `round` brings entries in the order of the log.
-//!
-//! *Life of an entry*: decode → each command is judged and changes memory and the batch → one batch for all
-//! entries, with the applied position, unsynced (the log replays, and keeps what is not flushed: [`super::truncate`]) →
-//! purposes are resolved with the outcomes.
-//!
-//! *Invariants*: memory never shows more than the engine was given: the batch is written before any outcome
-//! leaves.
-//!
-//! *Next stop*: [`crate::cluster`].
+//! Applies committed entries and completes the requests that proposed them.
 
 use super::call::{Refusal, Reply};
 use super::configure::shared;
@@ -27,12 +16,10 @@ use yadkv_proto::pdpb::{self, ErrorType};
 use yadkv_proto::time::Now;
 use yadkv_proto::yadkvpb::LogEntry;
 
-/// Kind of an entry that carries commands.
+/// The kind of an entry that carries commands.
 const NORMAL: u32 = 0;
 
 impl Member {
-    /// Applies committed entries. `Node::applied` is told by `persisted`, since `consensus` takes no input
-    /// between its two halves.
     pub(super) fn apply(&mut self, entries: Vec<LogEntry>, now: Now) -> Result<(), Fatal> {
         if entries.is_empty() {
             return Ok(());
@@ -53,7 +40,11 @@ impl Member {
                     self.apply_members(&entry).map_err(fatal)?;
                     vec![Ok(())]
                 }
-                kind => return Err(fatal(format!("kind {kind}, of a newer release"))),
+                kind => {
+                    return Err(fatal(format!(
+                        "unknown entry kind {kind} from a newer release"
+                    )));
+                }
             };
             self.cluster.close(index, term, &mut batch);
             applied.push((index, term, outcomes));
@@ -75,7 +66,6 @@ impl Member {
         }
     }
 
-    /// A command of this leader was applied.
     fn fulfil(&mut self, purpose: Purpose, outcome: Outcome, now: Now) {
         let Leadership::Leader(office) = &mut self.leadership else {
             return;
@@ -100,7 +90,6 @@ impl Member {
             Purpose::StoreState(reply)
             | Purpose::Admission(Some(reply))
             | Purpose::Members(reply) => {
-                // Another order was faster, to the same end or a later one.
                 let refused = |reject: Reject| Refusal::Invalid(reject.to_string());
                 reply(outcome.map_err(refused));
             }
@@ -115,7 +104,6 @@ impl Member {
                 reply(outcome.map(|()| shared(true)).map_err(refused));
             }
             Purpose::Rule(reply, answer) => {
-                // Regions have others to obey.
                 for region in self.cluster.regions().iter() {
                     office.scheduling.ledger.touch(RegionId(region.id));
                 }
@@ -158,7 +146,6 @@ impl Member {
         }));
     }
 
-    /// A replacement was applied or refused: the volatile state follows, the heartbeat is answered.
     fn map_changed(&mut self, change: MapChange, outcome: Outcome, now: Now) {
         let Leadership::Leader(office) = &mut self.leadership else {
             return;
@@ -201,7 +188,6 @@ impl Member {
         }
     }
 
-    /// Whether a region is in the map.
     pub(super) fn has_region(&self, id: RegionId) -> bool {
         self.cluster.regions().by_id(id).is_some()
     }

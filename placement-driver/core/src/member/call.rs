@@ -1,10 +1,4 @@
-//! What comes in and how it is answered.
-//!
-//! *Place*: the driver makes an [`Input`]; the member answers each [`Call`] exactly once, by taking it.
-//!
-//! *Types to know*: [`Input`], [`Refusal`].
-//!
-//! *Next stop*: [`super::serve`].
+//! The inputs of a member, and the callbacks that receive their results.
 
 use super::order::{Order, OrderReply};
 use crate::answer::overview::{Overview, RegionOverview};
@@ -15,81 +9,76 @@ use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::{ClusterId, Index, PeerId, RegionId};
 use yadkv_proto::yadkvpb::Envelope;
 
-/// Where the answer to a request goes. Called once.
+/// The callback for a response. Like every reply, it is called exactly once.
 pub type Reply = Box<dyn FnOnce(Result<PdResponse, Refusal>) + Send>;
-/// Where an overview goes. Called once.
 pub type OverviewReply = Box<dyn FnOnce(Result<Overview, Refusal>) + Send>;
 
-/// Where some regions of an overview go. Called once.
 pub type RegionsReply = Box<dyn FnOnce(Result<Vec<RegionOverview>, Refusal>) + Send>;
 
-/// Where the reasons for a region's place go; none if it is unknown, or has not reported. Called once.
+/// The callback for an explanation, which is `None` if the region is unknown or has not reported.
 pub type WhyReply = Box<dyn FnOnce(Result<Option<Why>, Refusal>) + Send>;
 
-/// Where the outcome of a change of settings goes. Called once.
 pub type ConfigureReply = Box<dyn FnOnce(Result<(), ConfigError>) + Send>;
 
-/// Everything that can happen to a member.
-// Unboxed: an input is moved into a channel and out of it, once.
+/// An event for a member to handle.
+// An input is only moved through one channel, so boxing would not pay off.
 #[allow(clippy::large_enum_variant)]
 pub enum Input {
-    /// 100 ms have passed. Missed ticks are given as one.
+    /// 100 ms have passed. Missed ticks are coalesced.
     Tick,
-    /// Nobody waits: the schedulers may go on ([`super::Member::goes_on`]).
+    /// No request is waiting, so the scheduler may run its next step.
     GoOn,
-    /// A Raft message of another member.
+    /// A message from another member.
     Raft(Envelope),
-    /// A call of a client or store.
+    /// A request from a client or store.
     Request(PdRequest, Reply),
-    /// Someone wants to look at everything but regions.
+    /// A request for the cluster overview, without regions.
     Overview(OverviewReply),
-    /// Someone wants to look at the next regions from this key on: so many that nobody else waits for long.
+    /// A request for one page of regions, starting at this key.
     Regions(Bytes, RegionsReply),
-    /// Someone wants to know why a region is where it is.
+    /// A request to explain a region's placement.
     Why(RegionId, WhyReply),
-    /// Someone orders something for a region.
+    /// An admin command.
     Order(Order, OrderReply),
-    /// Other settings for this member; the reply is called when they are in force, or refused.
+    /// New settings for this member. The reply follows once they are effective or rejected.
     Configure(Box<Changeable>, ConfigureReply),
-    /// A message to another member was lost.
+    /// A message to this member could not be delivered.
     Unreachable(PeerId),
-    /// Someone wants to know whether the member goes on; called at once.
+    /// A liveness probe, whose callback runs immediately.
     Ping(Box<dyn FnOnce() + Send>),
-    /// This member is about to stop: another one shall lead. Given again until one does.
+    /// This member is shutting down and should transfer leadership. Repeated until it has.
     Leave,
-    /// Another member says that this one was removed ([`super::Member::has_removed`]).
+    /// Another member reports that this one was removed ([`super::Member::has_removed`]).
     Removed,
-    /// The state engine holds everything up to this position durably, as [`super::Member::flush`] asked for.
+    /// The state engine is durable up to this index, as [`super::Member::flush`] requested.
     Durable(Index),
 }
 
-/// Why a call was not served. Nothing was done, except where the text says that it may have been.
+/// The reason why a request failed. It had no effect, unless the message says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Ask the leader (gRPC: UNAVAILABLE, unless the server forwards it).
+    /// Retry at the leader (gRPC `UNAVAILABLE`, unless the server forwards the request).
     #[error("not leader{}", leader.as_ref().map(|url| format!(", the leader is {url}")).unwrap_or_default())]
     NotLeader {
-        /// Its client url, if known.
+        /// The leader's client URL, if known.
         leader: Option<String>,
     },
-    /// The caller belongs to another cluster (gRPC: FAILED_PRECONDITION).
+    /// The caller belongs to another cluster (gRPC `FAILED_PRECONDITION`).
     #[error("mismatch cluster id, need {} but got {}", expected.0, found.0)]
     ClusterMismatch {
-        /// This cluster.
         expected: ClusterId,
-        /// What the request named.
         found: ClusterId,
     },
-    /// Try again (gRPC: UNAVAILABLE).
+    /// Retry later (gRPC `UNAVAILABLE`).
     #[error("{0}")]
     Unavailable(&'static str),
-    /// Never possible (gRPC: INVALID_ARGUMENT).
+    /// The request is invalid (gRPC `INVALID_ARGUMENT`).
     #[error("{0}")]
     Invalid(String),
 }
 
-/// A call that waits for its answer.
-// Unboxed: nearly every call is of the large kind.
+/// A request with its reply callback.
+// Nearly every call is of the large variant.
 #[allow(clippy::large_enum_variant)]
 pub(super) enum Call {
     Pd(PdRequest, Reply),
@@ -99,7 +88,7 @@ pub(super) enum Call {
     Order(Order, OrderReply),
 }
 
-/// An answer that is held until it may go.
+/// The response to a read, held until leadership is confirmed.
 pub(super) enum Answer {
     Pd(Box<PdResponse>),
     Overview(Box<Overview>),
@@ -108,7 +97,6 @@ pub(super) enum Answer {
 }
 
 impl Call {
-    /// Answers with a refusal.
     pub(super) fn refuse(self, refusal: Refusal) {
         match self {
             Self::Pd(_, reply) => reply(Err(refusal)),
@@ -119,14 +107,13 @@ impl Call {
         }
     }
 
-    /// Answers. The answer was made for this call.
     pub(super) fn answer(self, answer: Answer) {
         match (self, answer) {
             (Self::Pd(_, reply), Answer::Pd(response)) => reply(Ok(*response)),
             (Self::Overview(reply), Answer::Overview(overview)) => reply(Ok(*overview)),
             (Self::Regions(_, reply), Answer::Regions(regions)) => reply(Ok(regions)),
             (Self::Why(_, reply), Answer::Why(why)) => reply(Ok(*why)),
-            _ => unreachable!("an answer has the kind of its call"),
+            _ => unreachable!("a response has the same kind as its call"),
         }
     }
 }

@@ -1,11 +1,8 @@
-//! SplitRegions and SplitAndScatterRegions: somebody who is about to fill a range wants borders in it.
+//! `SplitRegions` and `SplitAndScatterRegions`, with which clients pre-split a range.
 //!
-//! *Life of a call*: the leaders of the regions that hold the keys are told to cut there, again and again → all keys are borders, or
-//! the time is over → answered with how many are. Parts that are to be spread have to report who leads them first.
-//!
-//! *Limits*: [`KEYS_MAX`] keys a call, [`CALLS_MAX`] calls at once. It is answered after [`PATIENCE`] at the latest: callers that want more ask again.
-//!
-//! *Next stop*: [`super::scatter`].
+//! PD repeatedly asks the region leaders to split until every key is a boundary or [`PATIENCE`] has
+//! passed. The response gives the finished percentage, and the client can retry for the rest.
+//! Scattering also waits for the new regions to report their leaders.
 
 use super::call::{Refusal, Reply};
 use super::leadership::Office;
@@ -25,20 +22,19 @@ use yadkv_proto::pdpb::{
 };
 use yadkv_proto::time::{Moment, Now};
 
-/// Keys of one call.
 const KEYS_MAX: usize = 4096;
-/// Calls that wait. Each is looked through whenever the map changes.
+/// The limit on waiting requests, each of which is examined after every map change.
 const CALLS_MAX: usize = 64;
-/// Less than a follower waits that passes the call on.
+/// Shorter than the timeout of a follower that forwards the request.
 const PATIENCE: Duration = Duration::from_millis(1200);
-/// Elections and other changes of a region take about that long.
+/// About the duration of an election or another region change.
 const AGAIN: Duration = Duration::from_millis(300);
 
-/// A call that waits for its borders.
+/// A request that waits for its splits.
 pub(super) struct Cut {
     keys: Vec<Bytes>,
     deadline: Moment,
-    /// When the leaders are told again.
+    /// The time at which the region leaders are asked again.
     next: Moment,
     scatters: bool,
     reply: Reply,
@@ -46,7 +42,7 @@ pub(super) struct Cut {
 
 impl std::fmt::Debug for Cut {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "Cut({} keys)", self.keys.len())
+        write!(formatter, "SplitRequest({} keys)", self.keys.len())
     }
 }
 
@@ -57,7 +53,7 @@ impl Cut {
 }
 
 impl Office {
-    /// Has the leader of a region cut it at these keys, or where its work is parted if there are none.
+    /// Asks a region's leader to split at `keys`, or by load if there are none.
     pub(super) fn order_cut(&mut self, region: &Region, keys: Vec<Bytes>, cluster: &Cluster) {
         let Some(lead) = self.reports.lead(RegionId(region.id)) else {
             return;
@@ -82,22 +78,22 @@ impl Office {
 }
 
 impl Member {
-    /// Takes a call in; only a leader in office comes here.
+    /// Starts a split request.
     pub(super) fn cut(&mut self, mut keys: Vec<Bytes>, scatters: bool, reply: Reply, now: Now) {
         keys.sort();
         keys.dedup();
         let is_border = |key: &Bytes| !key.is_empty() && codec::is_legal_border(key);
         if !(1..=KEYS_MAX).contains(&keys.len()) || !keys.iter().all(is_border) {
-            let reason = format!("name 1 to {KEYS_MAX} keys at which a region may begin");
+            let reason = format!("specify 1 to {KEYS_MAX} valid split keys");
             return reply(Err(Refusal::Invalid(reason)));
         }
         if !self.cluster.is_bootstrapped() {
-            let reason = "there are no regions yet: ask again once the stores have joined";
+            let reason = "there are no regions yet: retry once the stores have joined";
             return reply(Err(Refusal::Unavailable(reason)));
         }
         let Some(office) = self.office() else { return };
         if office.cuts.len() >= CALLS_MAX {
-            let reason = "too many calls wait for their borders: ask again";
+            let reason = "too many split requests are in progress: retry later";
             return reply(Err(Refusal::Unavailable(reason)));
         }
         office.cuts.push(Cut {
@@ -110,7 +106,7 @@ impl Member {
         self.cut_on(now);
     }
 
-    /// Answers what is done or late, and tells the leaders of the rest.
+    /// Responds to finished and expired requests, and repeats the split instructions of the others.
     pub(super) fn cut_on(&mut self, now: Now) {
         let Leadership::Leader(office) = &mut self.leadership else {
             return;

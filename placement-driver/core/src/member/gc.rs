@@ -1,16 +1,18 @@
-//! The safe point rises by itself, and whoever needs old states keeps it back.
+//! Advances the safe point of MVCC garbage collection (GC), and manages GC barriers.
 //!
-//! *Life of a safe point*: stores are told a time some way back (`gc.life`) → they say how far transactions are resolved up to it
-//! ([`crate::gc`]) → the lowest of all becomes the safe point by an entry, unless a barrier is lower → stores are told, and sweep.
+//! PD gives the stores a *GC target*, the current time less `gc.life`. They resolve locks up to it
+//! and report their progress. The minimum over all keys becomes the safe point through a log entry,
+//! unless a barrier is lower, and the stores then delete older versions. All keyspaces share one
+//! safe point.
 //!
-//! *Life of a barrier*: set by a client for what it is about to read, with a time to live → renewed, or deleted, or over.
+//! A client sets a *barrier* to protect the versions that it is about to read. The barrier lasts
+//! until it is deleted or its TTL expires without renewal.
 //!
-//! *Invariants*: the safe point never falls. A barrier is set at or above it, or refused: both are judged in the order of the log.
-//! No request can raise the safe point above the GC target, which is the current time less `gc.life`, or store a future timestamp.
+//! # Invariants
 //!
-//! *Limits*: one safe point for all keyspaces.
-//!
-//! *Next stop*: [`crate::cluster`].
+//! - The safe point never decreases, and a barrier below it is rejected. Both are checked at apply,
+//!   in log order.
+//! - No request can raise the safe point above the GC target or store a future timestamp.
 
 use super::Member;
 use super::call::{Refusal, Reply};
@@ -34,16 +36,16 @@ use yadkv_proto::time::Now;
 use yadkv_proto::yadkvpb::{ReportResolvedRequest, ReportResolvedResponse, ResolvedRange};
 
 const LOGICAL_BITS: u32 = 18;
-/// How often the safe point rises while old states live once.
+/// The number of times that the safe point advances per `gc.life`.
 const STEPS: u32 = 10;
-/// Bytes of a barrier's name.
 const NAME_BYTES_MAX: usize = 256;
 /// How far a barrier may lie in the future, for clients that derive its timestamp from their own clocks.
 const BARRIER_AHEAD_MAX_MS: u64 = 60_000;
-/// As what TiDB's own collector sets a safe point: it is no reader, and would stand in the way for ever.
+/// The service id of TiDB's GC worker. It is not a reader, and a barrier for it would block GC
+/// forever.
 const COLLECTOR: &[u8] = b"gc_worker";
 
-/// Who asked for a barrier, and in which call.
+/// The request that waits for a barrier change.
 pub(super) enum BarrierReply {
     /// UpdateServiceGCSafePoint.
     Service(UpdateServiceGcSafePointRequest, Reply),
@@ -59,7 +61,7 @@ impl BarrierReply {
         reply(Err(refusal));
     }
 
-    /// The command was applied, or refused for good.
+    /// Responds to a barrier request with its apply result.
     pub(super) fn answer(self, cluster: &Cluster, outcome: Outcome, now: Now) {
         let id = cluster.id().unwrap_or_default().0;
         let header = match &outcome {
@@ -68,7 +70,8 @@ impl BarrierReply {
         };
         match self {
             Self::Service(request, reply) => {
-                // Clients compare what they asked for with what comes back: that tells them that it is gone.
+                // Clients detect that versions are gone by comparing the response with their
+                // request.
                 let header = match outcome {
                     Err(Reject::Collected { .. }) => self::header(id),
                     _ => header,
@@ -104,7 +107,7 @@ impl BarrierReply {
     }
 }
 
-/// How far back a safe point is.
+/// Returns the age of a safe point, or zero if there is none.
 pub(super) fn age(safe_point: u64, now: Now) -> Duration {
     let age_ms = now.wall_ms.saturating_sub(safe_point >> LOGICAL_BITS);
     Duration::from_millis(match safe_point {
@@ -113,7 +116,6 @@ pub(super) fn age(safe_point: u64, now: Now) -> Duration {
     })
 }
 
-/// When something ends that lives for so many seconds from now.
 fn expires_ms(ttl_s: i64, now: Now) -> u64 {
     let ttl_ms = u64::try_from(ttl_s).unwrap_or(0).saturating_mul(1000);
     now.wall_ms.saturating_add(ttl_ms)
@@ -143,7 +145,7 @@ fn drop_future_ranges(ranges: &mut Vec<ResolvedRange>, store: StoreId, present_m
 }
 
 impl Member {
-    /// A store says how far it is, and is told what is next.
+    /// Handles `ReportResolved`: records a store's progress and returns the next GC target.
     pub(super) fn report_resolved(
         &mut self,
         mut request: ReportResolvedRequest,
@@ -154,7 +156,8 @@ impl Member {
         let store = StoreId(request.header.map_or(0, |header| header.sender_id));
         let (safe_point, knows) = (self.cluster.safe_point(), self.all_collect());
         let Some(office) = self.office() else { return };
-        // Not by the clock: stores commit nothing before what they are told, so it must not be in the future of timestamps.
+        // Use the oracle rather than the clock. Stores commit nothing below the target, so it must
+        // not be ahead of the timestamps.
         let present_ms = office.oracle.present_ms(now);
         let target = target(present_ms, life);
         drop_future_ranges(&mut request.ranges, store, present_ms);
@@ -181,7 +184,8 @@ impl Member {
             self.write(raise, Purpose::Nothing);
         }
         if now.wall_ms.saturating_sub(present_ms) > step / 2 {
-            // Nobody has asked for timestamps lately, as where all keys are raw: their present stands still.
+            // Without TSO requests, as in a raw-only cluster, the oracle's time would stall at the
+            // bound.
             self.raise_tso(now);
         }
         let again = (life / STEPS / 2).clamp(Duration::from_millis(100), Duration::from_secs(10));
@@ -222,7 +226,7 @@ impl Member {
         reply(Ok(PdResponse::UpdateGcSafePoint(response)));
     }
 
-    /// UpdateServiceGCSafePoint: a barrier of an earlier time.
+    /// Handles `UpdateServiceGCSafePoint`, the older API for barriers.
     pub(super) fn update_service_safe_point(
         &mut self,
         request: UpdateServiceGcSafePointRequest,
@@ -246,7 +250,7 @@ impl Member {
         }
     }
 
-    /// SetGCBarrier.
+    /// Handles `SetGCBarrier`.
     pub(super) fn set_gc_barrier(&mut self, request: SetGcBarrierRequest, reply: Reply, now: Now) {
         if request.ttl_seconds <= 0 || request.barrier_id.is_empty() || request.barrier_ts == 0 {
             let reason = "a GC barrier needs a name, a timestamp and a time to live";
@@ -281,8 +285,7 @@ impl Member {
             return reply.refuse(Refusal::Invalid(reason));
         }
         if !self.all_collect() {
-            let reason =
-                "GC barriers wait until every member of the placement driver runs this release";
+            let reason = "GC barriers are unavailable until every PD member runs this release";
             return reply.refuse(Refusal::Unavailable(reason));
         }
         let set = Operation::SetBarrier(SetBarrier {
@@ -291,7 +294,6 @@ impl Member {
         self.write(set, Purpose::Barrier(reply));
     }
 
-    /// DeleteGCBarrier.
     pub(super) fn delete_barrier(
         &mut self,
         name: &str,
@@ -309,7 +311,7 @@ impl Member {
         self.write(delete, Purpose::Barrier(reply(Some(barrier))));
     }
 
-    /// Barriers whose time is over go.
+    /// Deletes the barriers whose TTL has expired.
     pub(super) fn expire_barriers(&mut self, now: Now) {
         let barriers = self.cluster.barriers().iter();
         let over = barriers.filter(|barrier| barrier.expires_ms <= now.wall_ms);
@@ -322,7 +324,8 @@ impl Member {
         }
     }
 
-    /// Whether every member can apply these commands: all have said so, or one is in the log already.
+    /// Returns whether every member supports the GC commands: all have announced it, or one has
+    /// been applied already.
     fn all_collect(&self) -> bool {
         let begun = self.cluster.safe_point() > 0 || !self.cluster.barriers().is_empty();
         begun || (self.all_heard() && self.nobody_lags())

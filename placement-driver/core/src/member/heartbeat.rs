@@ -1,19 +1,4 @@
-//! Heartbeats of stores and of region leaders.
-//!
-//! *Place*: [`super::serve`] brings them; [`crate::reports`] and [`crate::pending`] keep what they say.
-//!
-//! *Life of a region heartbeat*:
-//! 1. While another change of its part of the map is under way it waits.
-//! 2. The descriptor is offered to the map: known, waiting for others, fitting, or history.
-//! 3. Fitting: the replacement is proposed, and the heartbeat goes on when it is applied.
-//! 4. The leader and its statistics are recorded; a stale term is refused.
-//! 5. The region's operator, if it has one, is the answer; an answer with region id 0 asks for nothing.
-//!
-//! *Invariants*: the map changes only through the log; a refused heartbeat changes nothing.
-//!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`crate::pending`].
+//! Store and region heartbeats.
 
 use super::call::{Call, Reply};
 use super::leadership::Office;
@@ -37,11 +22,11 @@ use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::release;
 use yadkv_proto::time::{Moment, Now};
 
-/// New operators that wait to be fetched; the rest travel with heartbeats.
+/// The limit on queued pushes. Further instructions are sent in heartbeat responses.
 const PUSHES_MAX: usize = 1024;
 
 impl Member {
-    /// A store says that it lives.
+    /// Handles `StoreHeartbeat`.
     pub(super) fn store_heartbeat(
         &mut self,
         request: StoreHeartbeatRequest,
@@ -65,8 +50,8 @@ impl Member {
         reply(Ok(PdResponse::StoreHeartbeat(response)));
     }
 
-    /// The kinds of log entries that every store can apply; 0 while another placement driver may lead that would let older
-    /// stores in.
+    /// Returns the log entry version that every store can apply. It is 0 while an older PD member
+    /// could become leader and admit older stores.
     fn entries(&self) -> u32 {
         let told = self.all_members_told();
         told.then(|| self.cluster.entries()).flatten().unwrap_or(0)
@@ -83,7 +68,7 @@ impl Member {
         }
     }
 
-    /// A region's leader reports.
+    /// Handles `RegionHeartbeat`.
     pub(super) fn region_heartbeat(
         &mut self,
         heartbeat: RegionHeartbeatRequest,
@@ -103,7 +88,7 @@ impl Member {
             );
         };
         if self.is_replacing(region) {
-            // Its leader says this once, so it must not be lost.
+            // The leader reports a change only once, so the heartbeat must not be dropped.
             let call = Call::Pd(PdRequest::RegionHeartbeat(heartbeat), reply);
             return self.park(call, deadline);
         }
@@ -138,8 +123,8 @@ impl Member {
         }
     }
 
-    /// Proposes a change of the map, unless one of its regions, which others wait for, is in another that is under
-    /// way: then the regions report again.
+    /// Proposes a change to the map. If it overlaps one in flight, it is dropped, and later
+    /// heartbeats repeat it.
     pub(super) fn queue_replacement(&mut self, replacement: Replacement, caller: Option<Caller>) {
         let Leadership::Leader(office) = &mut self.leadership else {
             return;
@@ -176,7 +161,7 @@ impl Member {
         );
     }
 
-    /// The map says what the heartbeat says, or will when others have reported: records it and answers.
+    /// Records a heartbeat whose descriptor is in the map or buffered, and responds to it.
     pub(super) fn region_heartbeat_applied(
         &mut self,
         heartbeat: RegionHeartbeatRequest,
@@ -192,7 +177,7 @@ impl Member {
             return;
         };
         if !is_in_map {
-            // A new part of a split whose siblings are missing: nothing to say about it yet.
+            // This region comes from a split whose other regions have not all reported.
             office.keep_early(id, heartbeat);
             return self.answer_heartbeat(reply, RegionHeartbeatResponse::default());
         }
@@ -232,8 +217,6 @@ impl Member {
         self.answer_heartbeat(reply, response);
     }
 
-    /// New operators since the last call, with the stores that lead their regions. A driver with an open
-    /// stream to such a store sends them at once; otherwise the answer to the next heartbeat brings them.
     pub fn pushes(&mut self) -> Vec<(StoreId, RegionHeartbeatResponse)> {
         match &mut self.leadership {
             Leadership::Leader(office) => std::mem::take(&mut office.pushes),
@@ -256,7 +239,6 @@ impl Member {
 }
 
 impl Office {
-    /// Lets the store that leads a region know of its operator.
     pub(super) fn push(&mut self, region: &Region, cluster: &Cluster, now: Moment) {
         let lead = self.reports.lead(RegionId(region.id));
         let Some(lead) = lead.filter(|_| self.pushes.len() < PUSHES_MAX) else {
@@ -282,7 +264,7 @@ impl Office {
     }
 }
 
-/// What a region's leader is told of its operator.
+/// Converts an operator's instruction to a heartbeat response.
 fn ask(asked: Ask, region: &Region, leader: Peer) -> RegionHeartbeatResponse {
     let mut response = RegionHeartbeatResponse {
         region_id: region.id,

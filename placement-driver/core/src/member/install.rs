@@ -1,35 +1,28 @@
-//! A state that arrived takes the place of this member's own.
+//! Installs a received snapshot in place of the local state.
 //!
-//! *Place*: a round begins it when a transfer is whole, `persisted` ends it; [`super::Member::open`] goes on with one
-//! that a crash interrupted.
-//!
-//! *Life of an installation*:
-//!
-//! | step | engine | durable after it |
+//! | step | engine | effect |
 //! |---|---|---|
-//! | exchange | state | all records are those of the transfer, and one says: arrived at (index, term) |
-//! | reset | log | the log begins there; term and vote stay |
-//! | open | | the node is a new one, which votes for nobody for a while |
-//! | forget | state | the record is gone (not synced) |
+//! | replace | state, synced | only the snapshot's records remain, plus a marker with its index and term |
+//! | reset | log, synced | the log starts at that index; term and vote are kept |
+//! | reopen | | a new Raft node starts, and withholds its vote as after a restart |
+//! | unmark | state, not synced | the marker is deleted |
 //!
-//! *Why so short*: a region stages its data beside the old and marks, clears, takes in. The placement driver's state is
-//! small: one batch clears and fills, so there is no moment at which some of it is there. Whatever a crash leaves is one
-//! of three:
-//! 1. Nothing of the exchange: the member is as it was, and is sent the state again.
-//! 2. The record, and a log that begins before its position: the log may be shorter, or hold other entries there. It is
-//!    reset, synced, before Raft loads. Nobody has used it since the exchange, so no vote or entry of it is younger.
-//! 3. The record, and a log that begins at its position or behind: the reset was done and the forgetting lost. The log
-//!    stays: it may hold what was acknowledged since. A log's beginning never goes back, so 2 and 3 are told apart by it.
+//! Unlike a region's data, PD's state is small enough to be replaced in one atomic batch. A crash
+//! therefore leaves one of three states:
 //!
-//! *Invariants*: between exchange and open this member hears no Raft message and sends none. The old log is not touched
-//! before the new state is durable.
+//! 1. No marker. The member is unchanged and receives the snapshot again.
+//! 2. A marker, and a log that starts before its index. The log may be short or conflicting, so
+//!    [`resume`] resets it before Raft loads. It has not been used since the replacement, so no
+//!    newer vote or entry is lost.
+//! 3. A marker, and a log that starts at or after its index. Only the deletion was lost. The log is
+//!    kept, because it may hold entries acknowledged since.
 //!
-//! *Limits*: the driver's thread writes the state and does nothing else meanwhile, for seconds where the disk is slow; a
-//! member that lags serves nobody anyway, and the leader waits for it.
+//! The start of a log never moves back, so it distinguishes cases 2 and 3. The old log is untouched
+//! until the new state is durable, and the member neither handles nor sends Raft messages until it
+//! has reopened.
 //!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`crate::cluster`].
+//! The write blocks the driver thread, for seconds on a slow disk. A lagging member serves no
+//! requests anyway, and the leader waits for it. See also "Safety hazards" in the manual.
 
 use super::receiving::Arrival;
 use super::truncate::Truncation;
@@ -46,7 +39,6 @@ use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::state_message::What;
 
 impl Member {
-    /// Exchanges the state; the round's batch resets the log.
     pub(super) fn install(&mut self, mut arrival: Box<Arrival>) -> Result<Round, Fatal> {
         let position = arrival.cluster.applied();
         let (index, term) = position;
@@ -73,7 +65,6 @@ impl Member {
         })
     }
 
-    /// The log begins at the position: this member goes on from there.
     pub(super) fn installed(&mut self, arrival: Arrival, now: Now) -> Result<(), Fatal> {
         let applied = arrival.cluster.applied().0;
         self.cluster = arrival.cluster;
@@ -97,7 +88,7 @@ impl Member {
     }
 }
 
-/// Goes on with an installation that a crash interrupted, before Raft loads.
+/// Completes an installation that a crash interrupted. Must run before Raft loads.
 pub(super) fn resume(config: &Config, kv: &dyn Engine, log: &LogStore) -> Result<(), OpenError> {
     let found = kv.get(record::META, record::ARRIVED_KEY)?;
     let Some(bytes) = found else {
@@ -106,7 +97,7 @@ pub(super) fn resume(config: &Config, kv: &dyn Engine, log: &LogStore) -> Result
     let arrived: ArrivedRecord = record::decode(record::META, record::ARRIVED_KEY, &bytes)?;
     let position = (Index(arrived.index), Term(arrived.term));
     if position.0 == Index(0) {
-        let reason = "no position";
+        let reason = "the snapshot index is 0";
         return Err(LoadError::damaged(record::META, record::ARRIVED_KEY, reason).into());
     }
     let kept = planted::is(Planted::LogKeptOnResume);
@@ -118,14 +109,13 @@ pub(super) fn resume(config: &Config, kv: &dyn Engine, log: &LogStore) -> Result
     Ok(forget(kv)?)
 }
 
-/// The log begins at the position, durably.
+/// Deletes the marker. The log reset must be durable.
 fn forget(kv: &dyn Engine) -> yadkv_engine::Result<()> {
     let mut batch = WriteBatch::new();
     batch.delete(record::META, record::ARRIVED_KEY);
     kv.write(batch, Durability::Buffered)
 }
 
-/// This member's place in the group.
 pub(super) fn open_node(
     config: &Config,
     log: &LogStore,

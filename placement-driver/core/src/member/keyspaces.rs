@@ -1,14 +1,9 @@
-//! Keyspaces beside DEFAULT: tenants of a cluster, each with keys of its own.
+//! Creates keyspaces, which give each tenant its own key range, and changes their state.
 //!
-//! *Life of a keyspace*: somebody names it → it is in the state, with the next id → the regions that hold its borders are cut there, by
-//! whoever leads → clients find it. It may be disabled, and enabled again, or be archived and buried for good: clients that begin then do
-//! not get it, its keys stay.
-//!
-//! *Limits*: 65,535 of them; a name has at most [`NAME_BYTES_MAX`] letters, digits, `-` and `_`.
-//!
-//! *Source*: PD's rules for names and states.
-//!
-//! *Next stop*: `yadkv_proto::codec`.
+//! A new keyspace gets the next free id, up to 65,535. It becomes visible to clients once this or a
+//! later leader has split the regions at its boundaries. It can be disabled and re-enabled, or
+//! archived and then made a tombstone; new clients cannot load it then, but its keys remain. Names
+//! and states follow the rules of TiKV's PD.
 
 use super::Member;
 use super::call::{Refusal, Reply};
@@ -28,7 +23,7 @@ use yadkv_proto::yadkvpb::{MakeKeyspaceRequest, MakeKeyspaceResponse};
 
 const NAME_BYTES_MAX: usize = 64;
 
-/// Who waits for a keyspace, and for which.
+/// The request that waits for a keyspace change.
 pub(super) enum KeyspaceReply {
     Made(String, Reply),
     Changed(u32, Reply),
@@ -42,28 +37,28 @@ impl KeyspaceReply {
 }
 
 impl Member {
-    /// Whether commands about keyspaces may enter the log.
+    /// Checks that every member supports the keyspace commands.
     fn all_know_keyspaces(&self) -> Result<(), Refusal> {
         match self.all_heard() && self.nobody_lags() {
             true => Ok(()),
             false => Err(Refusal::Unavailable(
-                "keyspaces wait until every member of the placement driver runs this release",
+                "keyspaces cannot be changed until every PD member runs this release",
             )),
         }
     }
 
-    /// MakeKeyspace.
+    /// Handles `MakeKeyspace`.
     pub(super) fn make_keyspace(&mut self, request: MakeKeyspaceRequest, reply: Reply, now: Now) {
         let name = request.name;
         let letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(letter) {
             let reason = format!(
-                "the name of a keyspace has 1 to {NAME_BYTES_MAX} letters, digits, \"-\" and \"_\""
+                "a keyspace name must have 1 to {NAME_BYTES_MAX} letters, digits, \"-\" and \"_\""
             );
             return reply(Err(Refusal::Invalid(reason)));
         }
         if !self.cluster.is_bootstrapped() {
-            let reason = "there are no regions yet: ask again once the stores have joined";
+            let reason = "there are no regions yet: retry once the stores have joined";
             return reply(Err(Refusal::Unavailable(reason)));
         }
         if let Err(refusal) = self.all_know_keyspaces() {
@@ -76,7 +71,7 @@ impl Member {
         self.write(make, Purpose::Keyspace(KeyspaceReply::Made(name, reply)));
     }
 
-    /// UpdateKeyspaceState.
+    /// Handles `UpdateKeyspaceState`.
     pub(super) fn set_keyspace_state(
         &mut self,
         request: &UpdateKeyspaceStateRequest,
@@ -90,7 +85,7 @@ impl Member {
             Some(Keyspace::Id(id)) => id,
             Some(Keyspace::KeyspaceIdentity(identity)) => identity.keyspace_id,
             None => {
-                let reason = "name the keyspace by its id";
+                let reason = "specify the keyspace by its id";
                 return reply(Err(Refusal::Invalid(reason.into())));
             }
         };
@@ -102,7 +97,7 @@ impl Member {
         self.write(set, Purpose::Keyspace(KeyspaceReply::Changed(id, reply)));
     }
 
-    /// The command was applied, or refused for good.
+    /// Responds to a keyspace request with its apply result.
     pub(super) fn answer_keyspace(&mut self, reply: KeyspaceReply, outcome: Outcome, now: Now) {
         let id = self.cluster_id_on_wire();
         let header = match &outcome {
@@ -139,7 +134,7 @@ impl Member {
         }
     }
 
-    /// Answers when the keyspace has regions of its own.
+    /// Splits regions at the keyspace's boundaries, and then responds.
     fn cut_out(
         &mut self,
         keyspace: &KeyspaceRecord,
@@ -154,7 +149,8 @@ impl Member {
                     ..
                 })) => Ok(PdResponse::MakeKeyspace(answer)),
                 Ok(_) => Err(Refusal::Unavailable(
-                    "the keyspace is made, its regions are not cut yet: clients will find it when they are",
+                    "the keyspace was created, but its regions are not split yet: clients can \
+                     use it once they are",
                 )),
                 Err(refusal) => Err(refusal),
             });
@@ -162,7 +158,7 @@ impl Member {
         self.cut(borders_of(keyspace).to_vec(), false, cut, now);
     }
 
-    /// Goes on with what an earlier leader, or a call that is over, has left.
+    /// Resumes the splits left unfinished by an earlier leader or an expired request.
     pub(super) fn cut_out_the_rest(&mut self, now: Now) {
         let count = self.cluster.keyspaces().count();
         let Leadership::Leader(office) = &mut self.leadership else {

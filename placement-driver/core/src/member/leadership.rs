@@ -1,17 +1,4 @@
-//! What a member is entitled to, and what a leader owns while it is in office.
-//!
-//! *Place*: [`super::Member`] calls [`Member::follow_role`] after every input, and takes office when an entry
-//! of its own term is applied.
-//!
-//! *Types to know*: [`Leadership`], [`Office`].
-//!
-//! *Legal moves*: Follower → Elected → Leader → Follower, Elected → Follower; a new term always passes
-//! through Follower.
-//!
-//! *Invariants*: the office starts empty, from bounds read after an own-term entry was applied; when it ends,
-//! every call it held is refused.
-//!
-//! *Next stop*: [`super::write`].
+//! A member's leadership, and the state that a leader owns during its term.
 
 use super::Member;
 use super::call::Refusal;
@@ -34,23 +21,21 @@ use yadkv_proto::placementpb::FormCluster;
 use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::time::{Moment, Now};
 
-/// What a member may do.
+/// A member's progress towards serving requests.
 #[derive(Debug)]
 pub enum Leadership {
-    /// Follows, or looks for a leader.
+    /// A follower or candidate.
     Follower,
-    /// Won the election; what earlier leaders committed is not applied yet.
+    /// Elected, but entries committed by earlier leaders may not be applied yet.
     Elected {
-        /// In this term.
         term: Term,
-        /// The bound at election: only a planted bug uses it.
+        /// The bound at the election. Only an injected bug uses it.
         tso_bound_ms: u64,
     },
-    /// In office: serves.
+    /// An entry of this term has been applied, so the leader serves requests.
     Leader(Box<Office>),
 }
 
-/// What the leader owns in one term.
 #[derive(Debug)]
 pub struct Office {
     pub(super) term: Term,
@@ -58,61 +43,42 @@ pub struct Office {
     pub(super) ids: IdSource,
     pub(super) reports: Reports,
     pub(super) pending: Pending,
-    /// What the leaders of those that are new have reported.
     pub(super) early: BTreeMap<RegionId, RegionHeartbeatRequest>,
-    /// Since when look-ups have waited for the leaders of regions.
     pub(super) awaited: BTreeMap<RegionId, Moment>,
     pub(super) operators: Operators,
     pub(super) scheduling: Scheduling,
-    /// Who waits for whose locks.
     pub(super) waits: Waits,
-    /// How far transactions are resolved.
     pub(super) gc: Gc,
-    /// Borders that somebody waits for.
     pub(super) cuts: Vec<Cut>,
-    /// Keyspaces that there were when all of them had regions of their own, which they keep.
     pub(super) cut_out: usize,
     pub(super) writing: Writing,
-    /// Regions in replacements that are under way.
     pub(super) replacing: BTreeSet<RegionId>,
-    /// Ids for regions that a person cuts, and until when their borders stay.
     pub(super) by_hand: BTreeMap<RegionId, u64>,
-    /// Regions whose leader is not noted yet.
     pub(super) to_note: BTreeSet<RegionId>,
-    /// The first regions are proposed.
     pub(super) bootstrapping: bool,
-    /// A store's last state is proposed.
     pub(super) burying: bool,
-    /// Members that told their life are proposed.
     pub(super) admitting: bool,
-    /// When it began.
     pub(super) since: Moment,
-    /// Last wish for timestamps.
     pub(super) stamped: Moment,
-    /// New operators for the stores that lead their regions.
     pub(super) pushes: Vec<(StoreId, RegionHeartbeatResponse)>,
     pub(super) next_note: Moment,
 }
 
 impl Office {
-    /// Who was heard, and what they said.
     pub fn reports(&self) -> &Reports {
         &self.reports
     }
 
-    /// What regions are asked to do.
     pub fn operators(&self) -> &Operators {
         &self.operators
     }
 
-    /// Descriptors that do not tile yet.
     pub fn pending(&self) -> &Pending {
         &self.pending
     }
 }
 
 impl Member {
-    /// The office, if this member holds it.
     pub(super) fn office(&mut self) -> Option<&mut Office> {
         match &mut self.leadership {
             Leadership::Leader(office) => Some(office),
@@ -120,7 +86,6 @@ impl Member {
         }
     }
 
-    /// Makes the leadership follow the Raft role.
     pub(super) fn follow_role(&mut self, now: Now) {
         let (leads, term) = (self.node.role() == Role::Leader, self.node.term());
         let held = match &self.leadership {
@@ -142,7 +107,6 @@ impl Member {
             }
             _ => {}
         }
-        // A lone member's own-term entry may be applied before its role is seen to have changed.
         if matches!(self.leadership, Leadership::Elected { .. }) && self.cluster.applied().1 == term
         {
             self.take_office(now);
@@ -227,8 +191,8 @@ impl Member {
     }
 }
 
-/// An identity that no other cluster has: the second of its birth and 32 bits of chance. Never 0, and
-/// positive as a signed number, since some clients read it as one.
+/// Generates a cluster id from the current second and 32 random bits. It is nonzero, and positive
+/// for clients that read it as signed.
 fn cluster_id(seed: u64, wall_ms: u64, term: Term) -> u64 {
     let mut mixed = seed ^ wall_ms.rotate_left(32) ^ term.0;
     for constant in [0xbf58_476d_1ce4_e5b9u64, 0x94d0_49bb_1331_11eb] {

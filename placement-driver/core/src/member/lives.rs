@@ -1,44 +1,41 @@
-//! Which directory a member speaks from, and whether it takes part.
+//! Incarnations, which keep a member that has lost its disk out of every quorum.
 //!
-//! A member whose disk is lost comes back under its id and knows nothing of what it acknowledged or whom it elected. If
-//! it counted, the majority that has an entry and the majority that elects the next leader might share nobody but it.
-//! So every data directory has a *life*, a random number; the state holds one life a member, and every message says
-//! who speaks and whom it takes the receiver for ([`Greeting`]).
+//! Such a member returns with its old id but without its votes and acknowledged entries. If it
+//! counted, the quorum that committed an entry and the quorum that elects the next leader might
+//! intersect only in it. Every data directory therefore has an *incarnation*, a random number
+//! (`life` in the protobufs). The replicated state records one per member, and every message has an
+//! incarnation header ([`Greeting`]) with the sender's own and the one it expects of the receiver.
 //!
-//! *Place*: [`super::Member::step`] asks [`Member::greeted`] before anything is heard; the leader's ticks take members in.
+//! | data directory | cluster | status |
+//! |---|---|---|
+//! | empty | not initialised | active: the first election needs no admission |
+//! | empty | knows no other incarnation | waiting: the leader admits it and sends a snapshot |
+//! | empty | knows another incarnation | lost: admitted only by an admin command |
+//! | not empty | has admitted a later incarnation | replaced |
 //!
-//! *Types to know*: [`Standing`].
+//! # Correctness
 //!
-//! *Life of a directory*:
-//! ```text
-//! nothing in it ─┬─ nobody has anything ──────────────▶ Member: the first election needs nobody's leave
-//!                └─ a cluster has begun ─▶ Waits ─┐
-//!                          the leader hears of it │ AdmitMember is committed, by others
-//!        another life of this id is known ─▶ Lost ┤ … only when somebody orders it
-//!                                                 ▼
-//!                        the state is sent whole ─▶ Member        its older directory ─▶ Replaced
-//! ```
+//! A member with an empty directory ignores Raft messages from an initialised cluster, so it
+//! neither votes nor acknowledges. Its `AdmitMember` entry is therefore committed by a quorum that
+//! excludes it and holds all earlier commits. It then atomically installs a snapshot that includes
+//! that entry, and only then stands in for its former incarnation. Any two quorums thus share a
+//! member that remembers (Raft paper, section 5.4).
 //!
-//! *Why it is safe*: who holds nothing in a cluster that has begun hears no Raft message, so it votes for nobody and
-//! acknowledges nothing. The entry that takes it in is therefore committed by a majority of the **others**, who hold all
-//! that was committed before. It begins with a state of that entry or a later one, in one step, and stands in for its
-//! former life from there on: every two majorities share a member that remembers.
+//! A cluster is *initialised* once the log has an entry with commands. A leader proposes one only
+//! after committing the empty entry of its term, so a quorum has a log by then and needs no empty
+//! member.
 //!
-//! *Why "has begun" is an entry with commands*: a leader proposes the first one when the empty entry of its term is
-//! committed. A majority has a log then, and needs nobody who has none.
+//! Of two incarnations, the one admitted later wins. A member that has not applied the admission
+//! yet learns the order from the log indexes in the headers.
 //!
-//! *Invariants*: of two lives of one id the one that was taken in later is right; who has not applied that yet sees it by
-//! the positions that greetings carry.
+//! # Limits
 //!
-//! *Limits*: a member that never heard of the cluster, and one that lost its directory, cannot know better than to begin
-//! a new one while nobody else is there. A release that sends no greeting is heard as long as no life of that member is
-//! known; in a cluster that it began, lives are taken in once all members have told theirs.
+//! A member that never reached the cluster and one that lost its directory form a new cluster if no
+//! other member is reachable. A release that sends no header is accepted while no incarnation is
+//! known for it. In a cluster formed by such a release, admission starts once all members have
+//! announced an incarnation.
 //!
-//! *Source*: Raft paper section 5.4; `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Scenario*: `tests/scenarios/lost_directory`.
-//!
-//! *Next stop*: [`super::sending`].
+//! `tests/scenarios/lost_directory` covers these cases. See also "Safety hazards" in the manual.
 
 use super::call::Refusal;
 use super::order::OrderReply;
@@ -56,53 +53,52 @@ use yadkv_proto::release;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::Greeting;
 
-/// How long ago a member may have spoken that counts as there. Longer: one that is gone is relied on; shorter: an order is refused
-/// for a lost message.
+/// The time after its last message for which a member counts as up. A longer one relies on dead
+/// members; a shorter one fails admin commands after one lost message.
 const HEARD_MAX: Duration = Duration::from_secs(3);
 
-/// What a member is among the others.
+/// A member's membership status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Standing {
-    /// It votes and counts.
+    /// The member takes part in Raft.
     #[default]
     Member,
-    /// It holds nothing while others have begun: the leader takes it in and sends it the state.
+    /// Its directory is empty in an initialised cluster. It waits for admission and a snapshot.
     Waits,
-    /// It holds nothing, but another directory of it is known: it neither votes nor counts until somebody orders that this
-    /// one takes the place.
+    /// Its directory is empty, but another incarnation is known. It stays out of Raft until an
+    /// admin command admits this one.
     Lost,
-    /// Another directory took the place of the one that it runs on: it neither votes nor counts.
+    /// A later incarnation has replaced its directory, so it stays out of Raft.
     Replaced,
-    /// The others go on without it.
+    /// The member was removed from the cluster.
     Removed,
 }
 
-/// What another member said last.
+/// The last incarnation header from another member.
 #[derive(Clone, Copy, Debug)]
 struct Heard {
-    /// 0: its release has none.
+    /// 0 if its release has no incarnations.
     life: u64,
     waits: bool,
     commands: u32,
     at: Moment,
 }
 
-/// What a member knows of lives beside the state. Volatile.
+/// This member's volatile knowledge of incarnations.
 #[derive(Debug, Default)]
 pub(super) struct Lives {
-    /// Of the directory; 0 for a member that has none, as in earlier releases.
+    /// The incarnation of the local directory, or 0 if an earlier release created it without one.
     own: u64,
-    /// The life that others know of this member, and since which position; the latest that was heard.
+    /// The latest incarnation that others have admitted for this member, with its log index.
     told: (u64, u64),
-    /// A cluster has begun, as far as this member knows.
+    /// True if the cluster is known to be initialised.
     begun: bool,
-    /// Another member says that this one was removed.
+    /// True if another member has reported this one as removed.
     removed: bool,
     heard: BTreeMap<PeerId, Heard>,
 }
 
 impl Lives {
-    /// What log and state say.
     pub(super) fn open(
         own: u64,
         cluster: &Cluster,
@@ -122,14 +118,13 @@ impl Lives {
         })
     }
 
-    /// A cluster that has begun took this directory in.
+    /// Records that this directory has joined an initialised cluster.
     pub(super) fn joined(&mut self) {
         self.begun = true;
     }
 }
 
 impl Member {
-    /// What this member is among the others, as far as it has heard.
     pub fn standing(&self) -> Standing {
         let Lives {
             own, told, begun, ..
@@ -153,13 +148,13 @@ impl Member {
         self.node.last_index() == FIRST_INDEX
     }
 
-    /// An entry with commands came, or was proposed. What does not fit an empty log tells nothing: the leader may be of a
-    /// release that does not take members in.
+    /// Records that an entry with commands was received or proposed. An append that an empty log
+    /// rejects does not count, because the leader may run a release that never admits members.
     pub(super) fn begun(&mut self) {
         self.lives.begun |= !self.holds_nothing();
     }
 
-    /// Since when the state that this member holds has its life; 0 if it has not.
+    /// Returns the index at which the local state admitted this incarnation, or 0.
     fn since(&self) -> u64 {
         let known = self.cluster.life(self.config.member);
         known
@@ -167,12 +162,13 @@ impl Member {
             .map_or(0, |known| known.since)
     }
 
-    /// Whether time may pass for Raft: it makes who follows campaign, and a leader of the past step down.
+    /// Returns whether to tick Raft. Ticks make a follower campaign, and a deposed leader step
+    /// down.
     pub(super) fn may_campaign(&self) -> bool {
         self.standing() == Standing::Member || self.node.role() == Role::Leader
     }
 
-    /// What this member says of itself, and of the receiver.
+    /// Builds the incarnation header for a message to `to`.
     pub(super) fn greeting(&self, to: PeerId) -> Option<Greeting> {
         let known = self.cluster.life(to).copied().unwrap_or_default();
         (self.lives.own != 0).then(|| Greeting {
@@ -188,7 +184,7 @@ impl Member {
         })
     }
 
-    /// Whether what a member says is heard. If not, it is told who is here, and whom its id belongs to.
+    /// Records a message's header, and returns whether its payload may be processed.
     pub(super) fn greeted(
         &mut self,
         from: PeerId,
@@ -214,14 +210,13 @@ impl Member {
         }
         let heard = match self.standing() {
             Standing::Member => itself || planted::is(Planted::LostMemberCounts),
-            // The leader that took it in sends the state.
+            // Accept only the snapshot from the leader that admitted this incarnation.
             Standing::Waits => {
                 itself && self.lives.told.0 == self.lives.own && matches!(said, Admitted::State(_))
             }
             Standing::Lost | Standing::Replaced | Standing::Removed => false,
         };
         let only_greets = matches!(said, Admitted::Nothing);
-        // A greeting is never answered by another one: that would go on for ever.
         if !heard && !only_greets && self.lives.own != 0 {
             let mut answer = address(self.config.member.0, from.0);
             answer.greeting = self.greeting(from);
@@ -230,29 +225,30 @@ impl Member {
         heard && !only_greets
     }
 
-    /// Another member says that this one was removed.
     pub(super) fn removed(&mut self) {
         self.lives.removed = true;
     }
 
-    /// What was heard of who is no member any more does not count.
+    /// Drops the contacts of former members.
     pub(super) fn forget_strangers(&mut self) {
         let roster = &self.roster;
         self.lives.heard.retain(|id, _| roster.get(*id).is_some());
     }
 
-    /// How long nothing was heard of another member.
+    /// Returns the time since the last message from a member.
     pub(super) fn silence(&self, member: PeerId, now: Now) -> Duration {
         let heard = self.lives.heard.get(&member);
         heard.map_or(Duration::MAX, |one| now.moment.since(one.at))
     }
 
-    /// Whether another member keeps up with this leader and answers. While nothing is written, one that is gone lacks nothing.
+    /// Returns whether a member is caught up and responsive. Both matter, because a dead member
+    /// stays caught up while nothing is written.
     pub(super) fn is_up(&self, member: PeerId, now: Now) -> bool {
         self.node.follows(member) && self.silence(member, now) < HEARD_MAX
     }
 
-    /// Whether a member says that its directory is empty although the cluster knows it by another one.
+    /// Returns whether a member reports an empty directory with an incarnation that is not
+    /// admitted.
     pub(super) fn is_lost(&self, member: PeerId, now: Now) -> bool {
         let heard = self.lives.heard.get(&member);
         let known = self.cluster.life(member).map_or(0, |known| known.life);
@@ -261,16 +257,16 @@ impl Member {
         })
     }
 
-    /// Refuses a state that was made before this member was taken in.
+    /// Rejects a snapshot that predates this member's admission.
     pub(super) fn check_life(&self, state: &Cluster) -> Result<(), String> {
         let known = state.life(self.config.member).map(|known| known.life);
         match self.standing() == Standing::Waits && known != Some(self.lives.own) {
-            true => Err("it is older than this member: send a newer one".into()),
+            true => Err("the snapshot predates this member's admission: send a newer one".into()),
             false => Ok(()),
         }
     }
 
-    /// Takes over what is newer.
+    /// Adopts any newer information from a header.
     fn listen(&mut self, greeting: &Greeting) {
         let before = self.standing();
         self.lives.begun |= greeting.begun;
@@ -279,11 +275,10 @@ impl Member {
         }
         let standing = self.standing();
         if standing != before {
-            tracing::info!(?standing, "heard what the others take this member for");
+            tracing::info!(?standing, "membership status changed");
         }
     }
 
-    /// Takes members in whose lives are not known, and sends the state to those that wait for it.
     pub(super) fn keep_members(&mut self, now: Now) {
         let strangers = self.strangers();
         let Some(office) = self.office() else { return };
@@ -306,13 +301,12 @@ impl Member {
         self.send_state(waiting, now);
     }
 
-    /// Whether all others have said something to this member.
+    /// Returns whether every other member has sent a message.
     pub(super) fn all_heard(&self) -> bool {
         let mut others = self.config.members.iter().map(|member| member.id);
         others.all(|id| id == self.config.member || self.lives.heard.contains_key(&id))
     }
 
-    /// Whether whoever was not heard is down: it may be what the change of members is for.
     pub(super) fn has_heard_all_up(&self, now: Now) -> bool {
         let Leadership::Leader(office) = &self.leadership else {
             return false;
@@ -320,20 +314,21 @@ impl Member {
         self.all_heard() || now.moment.since(office.since) >= HEARD_MAX
     }
 
-    /// Whether no member is known that would stop at a command of this release.
+    /// Returns whether no member is known to lack support for this release's commands.
     pub(super) fn nobody_lags(&self) -> bool {
         let mut heard = self.lives.heard.values();
         heard.all(|one| one.commands >= release::COMMANDS)
     }
 
-    /// Whether every member runs a release that has lives, as far as the state knows.
+    /// Returns whether every member has an admitted incarnation, and thus a release that supports
+    /// them.
     pub(super) fn all_members_told(&self) -> bool {
         let mut members = self.config.members.iter();
         members.all(|member| self.cluster.life(member.id).is_some())
     }
 
-    /// Members that told their life while the state has none of them. None in a cluster of an earlier release before all
-    /// have told theirs: who does not know the command stops at it.
+    /// Returns the admissions for members that have announced their first incarnation. A cluster
+    /// from an earlier release waits until all have, because the command would stop an old member.
     fn strangers(&self) -> Vec<AdmitMember> {
         let heard = |id: &PeerId| self.lives.heard.get(id).map(|one| one.life);
         let others = self.config.members.iter().map(|member| member.id);
@@ -359,11 +354,14 @@ impl Member {
             .collect()
     }
 
-    /// Somebody orders that the empty directory of a member takes the place of the one that is lost.
+    /// Admits the empty directory of a member in place of its lost one.
     pub(super) fn order_replacement(&mut self, member: PeerId, reply: OrderReply, now: Now) {
         match self.replacement(member, now) {
             Ok(admit) => {
-                tracing::warn!(member = member.0, "member begins anew, as ordered");
+                tracing::warn!(
+                    member = member.0,
+                    "admitting the member with an empty directory, as requested"
+                );
                 let admit = Operation::AdmitMember(admit);
                 self.write(admit, Purpose::Admission(Some(reply)));
             }
@@ -380,24 +378,28 @@ impl Member {
             ));
         }
         if !matches!(self.leadership, Leadership::Leader(_)) || member == self.config.member {
-            return Err(format!("member {id} leads: it has its data"));
+            return Err(format!(
+                "member {id} is the leader and has not lost its data"
+            ));
         }
         let recent = |one: &&Heard| now.moment.since(one.at) < HEARD_MAX;
         let Some(heard) = self.lives.heard.get(&member).filter(recent) else {
             return Err(format!(
-                "member {id} is not heard: start it with an empty directory, and with --join if members have changed since the cluster \
-                 began, or another one with --join; then order it again"
+                "member {id} is unreachable: start it with an empty directory (and --join if \
+                 the membership has ever changed), or start another member with --join; then \
+                 retry"
             ));
         };
         let known = self.cluster.life(member).map_or(0, |known| known.life);
         if !heard.waits {
             return Err(format!(
-                "member {id} has data in its directory: only an empty one takes the place of one that is lost"
+                "member {id} has data in its directory: only an empty directory can replace a \
+                 lost one"
             ));
         }
         if known == heard.life || known == 0 {
             return Err(format!(
-                "member {id} is taken in by itself: it serves when it has the state"
+                "member {id} is admitted automatically and will serve once it has a snapshot"
             ));
         }
         let others = listed.iter().map(|id| PeerId(*id));
@@ -406,8 +408,8 @@ impl Member {
         let majority = listed.len() / 2 + 1;
         if whole < majority {
             return Err(format!(
-                "besides member {id}, {majority} members have to be up and have the whole log, {whole} are: \
-                 start the others first"
+                "besides member {id}, {majority} members must be up and caught up, but only \
+                 {whole} are: start the others first"
             ));
         }
         Ok(AdmitMember {

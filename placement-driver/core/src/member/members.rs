@@ -1,21 +1,17 @@
-//! Members come, vote, take another's place, and go, while the others serve.
+//! Online membership changes of PD itself.
 //!
-//! *Place*: a new one calls JoinMember; people order the rest ([`super::order`]); the leader's ticks end what was begun.
+//! 1. A new member sends `JoinMember` with its incarnation. A conf change adds it as a learner, and
+//!    the response carries its id.
+//! 2. It opens with that id, reports an empty directory, and receives a snapshot.
+//! 3. An admin command promotes it, either as an additional voter or to replace one.
 //!
-//! *Life of a new member*:
-//! 1. It asks with the life of its empty directory → an entry makes it a learner with an id of its own, which is the answer.
-//! 2. It opens with that id, and says that it waits ([`super::lives`]) → it is sent the state, and follows.
-//! 3. Somebody lets it vote, alone or in the place of another member.
+//! Each entry holds the complete new membership, one conf change away from the old, and only one is
+//! in flight. A replacement takes two, and any leader completes it. A change is rejected unless a
+//! quorum of the new voters is up and caught up. The leader transfers leadership before it is
+//! removed.
 //!
-//! *Invariants*: an entry holds all members as they are from there on, one step from what they were. No step is begun after
-//! which fewer than a majority of the voters would have the whole log. Who leads does not go: another one leads first.
-//!
-//! *Limits and failure*: one step at a time. A place is taken in two; whoever leads then ends it. One who asks again with the
-//! same directory is told the same; with another one, as long as it has only learnt, it begins anew.
-//!
-//! *Source*: Raft paper section 6; Raft thesis 4.2.
-//!
-//! *Next stop*: [`crate::roster`].
+//! `JoinMember` is idempotent for one incarnation. A learner that retries with a new directory is
+//! admitted again. See section 6 of the Raft paper and section 4.2 of the thesis.
 
 use super::call::{Call, Refusal, Reply};
 use super::order::{Order, OrderReply};
@@ -36,21 +32,19 @@ use yadkv_proto::release;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{JoinMemberRequest, JoinMemberResponse, LogEntry, MemberPlace};
 
-/// What Raft has to know of an entry once it is applied.
 pub(super) type Step = (MembersChange, Members);
 
-/// How a new member is taken in.
 enum Entrance {
-    /// It has been.
+    /// This incarnation has already joined.
     Known(PeerId),
-    /// Its former directory is forgotten.
+    /// A learner has returned with a new directory.
     Anew(AdmitMember),
     New(PeerId),
 }
 
 impl Member {
-    /// Whether nobody else has ever voted, or was promised anything. The state alone does not know: a kill sets it back
-    /// behind the log.
+    /// Returns whether the group has never had another member. The log is checked too, because the
+    /// state may lag behind it after a crash.
     pub(super) fn has_always_been_alone(&self) -> Result<bool, OpenError> {
         let (cluster, own) = (&self.cluster, self.config.member);
         if self.config.listed() != [own.0] || !cluster.members().is_empty() {
@@ -65,7 +59,7 @@ impl Member {
         Ok(true)
     }
 
-    /// JoinMember; only a leader in office comes here.
+    /// Handles `JoinMember`.
     pub(super) fn join_member(&mut self, request: JoinMemberRequest, reply: Reply, now: Now) {
         match self.entrance(&request, now) {
             Err(refusal) => reply(Err(refusal)),
@@ -76,7 +70,11 @@ impl Member {
             }
             Ok(Entrance::New(id)) => {
                 let next = self.roster.joined_by(id, &request.address);
-                tracing::info!(member = id.0, address = request.address, "a member joins");
+                tracing::info!(
+                    member = id.0,
+                    address = request.address,
+                    "member is joining"
+                );
                 self.step_to(&next, request.life, Purpose::Join(reply, id), now);
             }
         }
@@ -92,7 +90,9 @@ impl Member {
             return invalid(format!("{:?} is not host:port", request.address));
         }
         if request.commands < release::COMMANDS {
-            return invalid("a new member runs the release of the others, or a later one".into());
+            return invalid(
+                "a new member must run the same release as the others, or a later one".into(),
+            );
         }
         let lives = self.cluster.lives();
         if let Some(known) = lives.iter().find(|known| known.life == request.life) {
@@ -103,8 +103,9 @@ impl Member {
             let id = same.id;
             if same.role() != MemberRole::Learner {
                 return invalid(format!(
-                    "member {id} has the address {} and votes: if its data is lost, start it as it was before, with an empty \
-                     directory and without --join, and it says what to do; else give the new one its own address",
+                    "address {} belongs to voting member {id}: if its data is lost, restart it \
+                     with an empty directory and without --join, and follow the advice in its \
+                     log; otherwise give the new member its own address",
                     request.address
                 ));
             }
@@ -119,11 +120,12 @@ impl Member {
                 "there are {MEMBERS_MAX} members: remove one first (`yadkv ctl member remove ID`)"
             ));
         }
-        // Once there was a change, whoever reads the log knows it.
+        // After one membership change, every member supports the entry.
         let begun = !self.cluster.members().is_empty();
         if !(begun || self.all_members_told() && self.nobody_lags() && self.has_heard_all_up(now)) {
             return Err(Refusal::Unavailable(
-                "a member runs an earlier release, or was not heard yet: start them all with this one, and ask again",
+                "a member runs an earlier release or has not been reached yet: start all \
+                 members with this release and retry",
             ));
         }
         let highest = self.roster.records().iter().map(|member| member.id + 1);
@@ -134,7 +136,7 @@ impl Member {
         Ok(Entrance::New(PeerId(next)))
     }
 
-    /// Says to a new member who it is.
+    /// Sends a new member its id and the member list.
     pub(super) fn answer_join(&self, id: PeerId, reply: Reply) {
         let place = |member: &MemberRecord| MemberPlace {
             id: member.id,
@@ -147,19 +149,17 @@ impl Member {
         })));
     }
 
-    /// A learner votes from now on.
     pub(super) fn order_vote(&mut self, id: PeerId, reply: OrderReply, now: Now) {
         let next = self.roster.voting(id);
         let refused = match self.roster.role(id) {
             Some(MemberRole::Learner) if !self.is_up(id, now) => Err(behind(id)),
             Some(MemberRole::Learner) => self.keeps_majority(&next, now),
-            Some(_) => Err(format!("member {} votes already", id.0)),
+            Some(_) => Err(format!("member {} is already a voter", id.0)),
             None => Err(self.unknown_member(id)),
         };
         self.order_step(refused.map(|()| next), reply, now);
     }
 
-    /// A member goes.
     pub(super) fn order_removal(
         &mut self,
         id: PeerId,
@@ -168,13 +168,13 @@ impl Member {
         now: Now,
     ) {
         if id == self.config.member && self.roster.voters().len() > 1 {
-            // Whoever leads next does it.
+            // The next leader executes the command.
             self.hand_over(now);
             return self.park(Call::Order(Order::RemoveMember(id), reply), deadline);
         }
         let next = self.roster.without(id);
         let refused = match self.roster.role(id) {
-            Some(_) if next.voters().is_empty() => Err("the last member cannot go".into()),
+            Some(_) if next.voters().is_empty() => Err("the last member cannot be removed".into()),
             Some(MemberRole::Learner) => Ok(()),
             Some(_) => self.keeps_majority(&next, now),
             None => Err(self.unknown_member(id)),
@@ -182,7 +182,7 @@ impl Member {
         self.order_step(refused.map(|()| next), reply, now);
     }
 
-    /// A learner takes a voter's place; which one, if there is only one.
+    /// Replaces a voter with a learner, which need not be named if there is only one.
     pub(super) fn order_succession(
         &mut self,
         (old, new): (PeerId, Option<PeerId>),
@@ -194,7 +194,7 @@ impl Member {
         let new = match (new, &learners[..]) {
             (Some(new), _) => new,
             (None, [only]) if !self.is_lost(old, now) => *only,
-            // Its own empty directory takes the place.
+            // Replace the member with its own new incarnation.
             _ => return self.order_replacement(old, reply, now),
         };
         if old == self.config.member {
@@ -210,21 +210,23 @@ impl Member {
             (Some(MemberRole::Voter), Some(MemberRole::Learner)) => {
                 self.keeps_majority(&next.settled(), now)
             }
-            (Some(MemberRole::Voter), Some(_)) => Err(format!("member {} votes already", new.0)),
-            (Some(_), _) => Err(format!("member {} does not vote: remove it", old.0)),
+            (Some(MemberRole::Voter), Some(_)) => {
+                Err(format!("member {} is already a voter", new.0))
+            }
+            (Some(_), _) => Err(format!("member {} is not a voter: remove it", old.0)),
             (None, _) => Err(self.unknown_member(old)),
         };
         self.order_step(refused.map(|()| next), reply, now);
     }
 
-    /// A member leads: answered by itself, when it does.
+    /// Transfers leadership. The command succeeds when it reaches the target as the leader.
     pub(super) fn order_lead(&mut self, id: PeerId, reply: OrderReply, deadline: Moment, now: Now) {
         let refused = match self.roster.role(id) {
             Some(_) if id == self.config.member => return reply(Ok(())),
-            Some(MemberRole::Learner) => format!("member {} does not vote", id.0),
+            Some(MemberRole::Learner) => format!("member {} is not a voter", id.0),
             Some(_) if !self.is_up(id, now) => behind(id),
             Some(_) => {
-                // One that fails is tried again with the next tick.
+                // A failed transfer is retried on the next tick.
                 let _ = self.node.transfer_leader(id, now.moment);
                 return self.park(Call::Order(Order::LeadMember(id), reply), deadline);
             }
@@ -242,19 +244,21 @@ impl Member {
         )
     }
 
-    /// Whether a majority of the voters to be has everything.
+    /// Checks that a quorum of the future voters is up and caught up.
     fn keeps_majority(&self, next: &Roster, now: Now) -> Result<(), String> {
         let voters = next.voters();
         if voters.len() > VOTERS_MAX {
-            return Err(format!("{VOTERS_MAX} members vote: remove one first"));
+            return Err(format!(
+                "there are already {VOTERS_MAX} voters: remove one first"
+            ));
         }
         let majority = voters.len() / 2 + 1;
         let whole = |id: &&PeerId| **id == self.config.member || self.is_up(**id, now);
         let whole = voters.iter().filter(whole).count();
         match whole < majority {
             true => Err(format!(
-                "of the {} members that would vote, {majority} have to be up and have the whole log, {whole} are: start the \
-                 others first",
+                "of the {} members that would vote, {majority} must be up and caught up, but \
+                 only {whole} are: start the others first",
                 voters.len()
             )),
             false => Ok(()),
@@ -268,10 +272,10 @@ impl Member {
         }
     }
 
-    /// Proposes other members.
+    /// Proposes the conf change that leads to `next`.
     fn step_to(&mut self, next: &Roster, life: u64, purpose: Purpose, now: Now) {
         let busy = Refusal::Unavailable(
-            "the members are changing, or another one is about to lead: ask again",
+            "a membership change or leader transfer is in progress: retry later",
         );
         let Some(change) = self.roster.step_to(next) else {
             return purpose.refuse(busy);
@@ -291,7 +295,7 @@ impl Member {
         }
     }
 
-    /// Ends the state in which two majorities decide.
+    /// Leaves joint consensus, if the group is in it.
     pub(super) fn keep_settled(&mut self, now: Now) {
         if !self.roster.is_joint() || self.node.is_changing() {
             return;
@@ -302,24 +306,26 @@ impl Member {
         }
     }
 
-    /// An entry says who the members are from here on.
     pub(super) fn apply_members(&mut self, entry: &LogEntry) -> Result<(), String> {
         let decoded = MembersEntry::decode(entry.context.clone());
         let decoded = decoded.map_err(|error| error.to_string())?;
         if decoded.format != FORMAT {
             let format = decoded.format;
-            return Err(format!("format {format}, this release knows {FORMAT}"));
+            return Err(format!(
+                "format {format}, but this release supports {FORMAT}"
+            ));
         }
         let next = Roster::of(&decoded.members, &self.config);
         let change = self.roster.step_to(&next);
-        let change = change.ok_or("the members are not one step from what they were")?;
+        let change =
+            change.ok_or("the new membership is not one conf change away from the old one")?;
         self.steps.push((change, next.raft()));
         self.cluster.set_members(decoded);
         self.take_roster();
         Ok(())
     }
 
-    /// Goes by the members that the state has.
+    /// Adopts the membership of the replicated state.
     pub(super) fn take_roster(&mut self) {
         let changed = !self.cluster.members().is_empty();
         let roster = Roster::of(self.cluster.members(), &self.config);
@@ -335,7 +341,7 @@ impl Member {
                     )
                 })
                 .collect();
-            tracing::info!(members = shown.join(", "), "members have changed");
+            tracing::info!(members = shown.join(", "), "membership changed");
         }
         if let Some(known) = self.config.members.first().filter(|_| changed) {
             self.config.members = roster.addresses(&known.client_url);
@@ -344,12 +350,11 @@ impl Member {
         self.forget_strangers();
     }
 
-    /// Who the members are.
     pub fn roster(&self) -> &Roster {
         &self.roster
     }
 
-    /// Whether another member, which says that it is one, was removed: nobody hears it.
+    /// Returns whether a member id has been removed, so that its messages are ignored.
     pub fn has_removed(&self, member: PeerId) -> bool {
         member.0 < self.cluster.member_id_bound() && self.roster.get(member).is_none()
     }
@@ -357,12 +362,12 @@ impl Member {
 
 fn behind(id: PeerId) -> String {
     format!(
-        "member {} is not heard, or does not have everything yet: start it, or try again",
+        "member {} is unreachable or not caught up: start it, or retry later",
         id.0
     )
 }
 
-/// Whether an entry gives the cluster other members than this one; also if nobody can tell.
+/// Returns whether an entry adds other members. An undecodable entry counts as doing so.
 fn brings_others(entry: &LogEntry, own: PeerId) -> bool {
     if entry.kind == MEMBERS_ENTRY {
         return true;

@@ -1,41 +1,4 @@
 //! One member of the placement driver.
-//!
-//! *Place*: the server's driver thread or the simulation → [`Member`] → `consensus::Node` and an engine.
-//!
-//! *Types to know*: [`Member`], [`Input`], [`Round`], [`Leadership`] (what this member is entitled to).
-//!
-//! *Life of a change* (PutStore, a split's heartbeat, a raised bound):
-//! 1. [`Member::handle`] checks it and queues a command with the purpose it serves ([`write`]).
-//! 2. [`Member::round`] packs what is queued into one entry and proposes it.
-//! 3. When it is committed, every member applies it in one batch ([`apply`]); the leader resolves the purpose:
-//!    answers the caller, lets timestamps and ids flow.
-//!
-//! *Life of a read*, timestamps included ([`read`], [`stamp`]):
-//! 1. [`Member::handle`] makes the answer from applied state, and holds it.
-//! 2. [`Member::round`], given a later clock reading, lets it go if the lease covers that reading; else the
-//!    read asks the other members (ReadIndex), and timestamps wait for a lease.
-//!
-//! ```text
-//!  Follower ──elected──▶ Elected ──own-term entry applied──▶ Leader(office)
-//!      ▲                    │                                    │
-//!      └────────────────────┴───────── term or role lost ◀───────┘   volatile state is dropped, callers refused
-//! ```
-//!
-//! *Life of the log*: each member takes out what it holds durably and nobody within the limits needs ([`truncate`]); a
-//! member that needs it nevertheless is sent the whole state ([`sending`], [`receiving`], [`install`]).
-//!
-//! *Who is a member*: a directory that was taken in; one that comes back empty is not ([`lives`]). Members come and go
-//! ([`members`]).
-//!
-//! *Invariants*: nothing is answered from state before an entry of the own term was applied; every call is
-//! answered exactly once; between `round` and `persisted` no input comes (asserted by `consensus`).
-//!
-//! *Limits and failure*: [`PARKED_MAX`] calls wait, each at most [`HOLD_MAX`]; more are refused at once. A
-//! failed write, a damaged log or an entry of a newer release is [`Fatal`]: the process stops.
-//!
-//! *Scenario*: `tests/scenarios/failover`.
-//!
-//! *Next stop*: [`serve`], where a call is looked at first.
 
 mod apply;
 mod call;
@@ -92,92 +55,76 @@ use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::state_message::What;
 use yadkv_proto::yadkvpb::{Envelope, Greeting, RaftMessage, StateMessage};
 
-/// Group id of the placement driver's own Raft group.
+/// The id of PD's own Raft group.
 pub const GROUP: RegionId = RegionId(0);
-/// Calls that wait for a leader, an office or an id chunk; and, apart from them, for a timestamp, and for a
-/// round of ReadIndex. When one of the three is full its callers are refused at once.
+/// The capacity of each of three queues: parked calls, TSO requests and ReadIndex reads. A full
+/// queue rejects requests immediately.
 pub const PARKED_MAX: usize = 16_384;
 
-/// A member that cannot start: show it to the operator.
+/// A failure to start a member, which needs an operator's attention.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// A setting is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The replicated state cannot be read.
     #[error(transparent)]
     State(#[from] LoadError),
-    /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] yadkv_consensus::OpenError),
-    /// Writing the first state failed.
     #[error(transparent)]
     Engine(#[from] yadkv_engine::Error),
-    /// The cluster was formed by other members.
     #[error(
-        "the cluster was formed by members {formed:?}, the configuration lists {listed:?}: correct the list"
+        "the cluster was formed by members {formed:?}, the configuration lists {listed:?}: \
+         correct the list"
     )]
-    OtherMembers {
-        /// Ids that the state holds.
-        formed: Vec<u64>,
-        /// Ids in the configuration.
-        listed: Vec<u64>,
-    },
-    /// The others go on without this member.
+    OtherMembers { formed: Vec<u64>, listed: Vec<u64> },
     #[error(
-        "member {0} was removed from the cluster: to have it again, start it with an empty directory and --join"
+        "member {0} was removed from the cluster: to add it again, start it with an empty \
+         directory and --join"
     )]
     Removed(u64),
 }
 
-/// The member must stop: going on would diverge or acknowledge what is not kept.
+/// An error after which the member must stop, or it would diverge or acknowledge data that is not
+/// durable.
 #[derive(Debug, thiserror::Error)]
 pub enum Fatal {
-    /// The engine failed.
     #[error("the placement driver's engine failed: {0}")]
     Engine(#[from] yadkv_engine::Error),
-    /// The log cannot be read.
-    #[error("the placement driver's log is damaged: {0}")]
+    #[error("the placement driver's Raft log is corrupt: {0}")]
     Log(String),
-    /// A committed entry cannot be applied by this release.
+    /// This release cannot apply a committed entry.
     #[error("cannot apply entry {index}: {reason}")]
-    Entry {
-        /// Its position.
-        index: Index,
-        /// Why.
-        reason: String,
-    },
+    Entry { index: Index, reason: String },
 }
 
-/// What one turn of the loop has to write and send.
+/// The writes and messages of one Raft Ready iteration.
 #[derive(Debug)]
 pub struct Round {
-    /// For the raft engine. May be empty.
+    /// The writes for the Raft engine, possibly none.
     pub batch: WriteBatch,
-    /// The batch must be on disk before [`Member::persisted`].
+    /// True if the batch must be synced before [`crate::Member::persisted`].
     pub must_sync: bool,
-    /// Leave before the batch is written.
+    /// The messages to send before writing the batch.
     pub send_now: Vec<Envelope>,
     work: Work,
 }
 
 impl Round {
-    /// Whether a snapshot was put in the place of the state, and the batch resets the log for it.
+    /// Returns whether a snapshot has replaced the state, so that the batch resets the log.
     pub fn installs(&self) -> bool {
         matches!(self.work, Work::Install(_))
     }
 }
 
-/// What [`Member::persisted`] goes on with.
+/// The work that remains after a round has been persisted.
 #[derive(Debug)]
 enum Work {
     Raft(Box<Ready>),
-    /// The log was shortened, or messages leave.
+    /// The round only truncates the log or sends messages.
     Nothing,
     Install(Box<Arrival>),
 }
 
-/// One replica of the placement driver.
 pub struct Member {
     config: Config,
     kv: Arc<dyn Engine>,
@@ -186,37 +133,25 @@ pub struct Member {
     cluster: Cluster,
     leadership: Leadership,
     clock: ClusterClock,
-    /// Calls that are looked at again when something changed, oldest first, with their deadline.
     parked: VecDeque<(Call, Moment)>,
-    /// Whether something changed for the parked calls.
     retry: bool,
-    /// Likewise by reports, which come in thousands: the calls are looked at once for all of them.
     retry_in_round: bool,
-    /// How far the log was committed at the last tick.
     ticked_commit: Index,
     reading: Reading,
     truncation: Truncation,
     lives: Lives,
     roster: Roster,
-    /// Of the roster that Raft does not know yet: it takes none before a round is written.
     steps: Vec<members::Step>,
     sendings: Sendings,
     receiving: Option<Receiving>,
-    /// A state that the next round installs: nothing of Raft is heard until then.
     arrival: Option<Box<Arrival>>,
-    /// The last state that was installed, for a leader that asks again.
     taken: Option<TransferId>,
     transfers: Transfers,
-    /// Parts of transfers that leave with the next round. One a member and input, at most.
     outbox: Vec<Envelope>,
-    /// Envelopes dropped because they were not for this group or member.
     dropped: u64,
 }
 
 impl Member {
-    /// Opens a member over its state's engine `kv` (opened with [`crate::FAMILIES`]) and its log. `start` says
-    /// whether this is the first start ever on this disk; if there is a log, it is taken as a restart. `life` is the number
-    /// that this disk was given then, by chance and never 0; 0 only if there is none.
     pub fn open(
         config: Config,
         life: u64,
@@ -285,7 +220,6 @@ impl Member {
         Ok(member)
     }
 
-    /// Takes one input. `now` is read before the call.
     pub fn handle(&mut self, input: Input, now: Now) {
         let now = self.read_clock(now);
         match input {
@@ -321,20 +255,18 @@ impl Member {
         }
     }
 
-    /// Lets a member lead that is up, if there is one.
+    /// Transfers leadership to a voter that is up, if there is one.
     fn hand_over(&mut self, now: Now) {
         let others = self.roster.voters().into_iter();
         let others = others.filter(|other| *other != self.config.member && self.is_up(*other, now));
         let silent = |other| (other, self.silence(other, now));
         let heir = self.node.heir(others.map(silent));
         if let Some(heir) = heir.filter(|_| self.is_leader()) {
-            // One under way goes on.
+            // A transfer that is already in progress continues.
             let _ = self.node.transfer_leader(heir, now.moment);
         }
     }
 
-    /// Releases what the lease at `now` allows, proposes what is queued, and collects what is to be written and sent. `now` is read after the last input was handled: a lease judged by an older reading could
-    /// cover an answer made after it ended.
     pub fn round(&mut self, now: Now) -> Result<Option<Round>, Fatal> {
         let now = self.read_clock(now);
         self.release(now);
@@ -376,7 +308,6 @@ impl Member {
         }))
     }
 
-    /// The round's batch was written, and synced if it had to be; what it returns is to be sent.
     pub fn persisted(&mut self, round: Round, now: Now) -> Result<Vec<Envelope>, Fatal> {
         let now = self.read_clock(now);
         let mut send = Vec::new();
@@ -385,7 +316,6 @@ impl Member {
                 let messages = self.node.persisted(*ready, now.moment);
                 for (change, members) in std::mem::take(&mut self.steps) {
                     self.node.change_members(&change, &members, now.moment);
-                    // Nobody can lead before he knows of it.
                     self.node.announce_commit();
                 }
                 self.node.applied(self.cluster.applied().0);
@@ -399,7 +329,6 @@ impl Member {
         Ok(send)
     }
 
-    /// Whether [`Member::round`] has something to do.
     pub fn pending(&self) -> bool {
         let queued =
             matches!(&self.leadership, Leadership::Leader(office) if office.writing.has_queued());
@@ -415,7 +344,6 @@ impl Member {
     fn tick(&mut self, now: Now) {
         if self.arrival.is_none() && self.may_campaign() {
             self.node.tick(now.moment);
-            // A few writes a second keep heartbeats away, and the others would always be an entry behind.
             let commit = self.node.commit();
             if std::mem::replace(&mut self.ticked_commit, commit) < commit {
                 self.node.announce_commit();
@@ -441,7 +369,6 @@ impl Member {
             return;
         }
         match said {
-            // The log that it speaks of is about to be replaced.
             Admitted::Raft(_) if self.arrival.is_some() => {}
             Admitted::Raft(message) => {
                 let commands = message.entries.iter().any(|entry| !entry.data.is_empty());
@@ -469,7 +396,6 @@ impl Member {
         }
     }
 
-    /// What follows any input: the leadership follows the role, waiting calls are looked at again.
     fn settle(&mut self, now: Now) {
         self.follow_role(now);
         self.keep_sending();
@@ -485,7 +411,7 @@ impl Member {
         self.give_stamps(now);
     }
 
-    /// The message inside, if it is from a member to this one.
+    /// Returns the sender and payload of a well-formed message from another member to this one.
     fn admit(&self, envelope: Envelope) -> Option<(PeerId, Admitted)> {
         let (from, to) = (envelope.from?.id, envelope.to?.id);
         let known = self.config.members.iter().any(|member| member.id.0 == from);
@@ -514,7 +440,7 @@ impl Member {
         messages.into_iter().map(wrap).collect()
     }
 
-    /// Part of a transfer leaves with the next round.
+    /// Queues a snapshot message for the next round.
     fn post(&mut self, to: PeerId, message: StateMessage) {
         let mut envelope = address(self.config.member.0, to.0);
         envelope.greeting = self.greeting(to);
@@ -522,7 +448,6 @@ impl Member {
         self.outbox.push(envelope);
     }
 
-    /// Keeps a call for later, or refuses it if too many wait.
     fn park(&mut self, call: Call, deadline: Moment) {
         if self.parked.len() >= PARKED_MAX {
             call.refuse(Refusal::Unavailable("too many calls wait for a leader"));
@@ -531,7 +456,6 @@ impl Member {
         self.parked.push_back((call, deadline));
     }
 
-    /// Refuses calls that have waited long enough.
     fn expire(&mut self, now: Now) {
         let (overdue, waiting) = std::mem::take(&mut self.parked)
             .into_iter()
@@ -553,14 +477,12 @@ impl Member {
         now.moment.after(HOLD_MAX)
     }
 
-    // State.
-
-    /// Whether this member leads and has taken office: it serves.
+    /// Returns whether this member is the leader and ready to serve.
     pub fn is_leader(&self) -> bool {
         matches!(self.leadership, Leadership::Leader(_)) && self.node.role() == Role::Leader
     }
 
-    /// Whom this member takes for the leader.
+    /// Returns the leader, as far as this member knows.
     pub fn leader(&self) -> Option<&MemberAddress> {
         let leader = self.node.leader()?;
         self.config
@@ -575,22 +497,18 @@ impl Member {
             .map(|leader| leader.client_url.clone())
     }
 
-    /// Raft term.
     pub fn term(&self) -> Term {
         self.node.term()
     }
 
-    /// The cluster's identity, once the first leader chose it and this member applied it.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.cluster.id()
     }
 
-    /// The replicated state.
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// What this member is entitled to.
     pub fn leadership(&self) -> &Leadership {
         &self.leadership
     }
@@ -600,27 +518,24 @@ impl Member {
         &self.clock
     }
 
-    /// The settings it runs with.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// Calls that wait, of all kinds.
     pub fn waiting(&self) -> usize {
         self.parked.len() + self.reading.len()
     }
 
-    /// Envelopes dropped because they were not for this group or member.
     pub fn dropped(&self) -> u64 {
         self.dropped
     }
 }
 
-/// What an envelope brings.
+/// The contents of an envelope.
 enum Admitted {
     Raft(RaftMessage),
     State(Box<StateMessage>),
-    /// It says who it is.
+    /// The envelope has only an incarnation header.
     Nothing,
 }
 

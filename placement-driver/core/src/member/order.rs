@@ -1,11 +1,7 @@
-//! What people order: members of a region, who leads it, which stores leave, and which member begins anew.
+//! Manual operators: admin commands that change a region's replicas or leader, or merge it.
 //!
-//! *Place*: [`super::serve`] brings an [`Order`]; it becomes an operator, ahead of those of the schedulers.
-//!
-//! *Limits and failure*: one order a region at a time. What makes no sense is refused with what is wrong and what to do;
-//! nothing is begun then.
-//!
-//! *Next stop*: [`crate::schedule::step`].
+//! A manual operator pre-empts a scheduler's, and a region has at most one. An invalid command is
+//! rejected with advice and has no effect.
 
 use super::call::{Call, Refusal};
 use super::{Leadership, Member};
@@ -21,45 +17,41 @@ use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole, Region};
 use yadkv_proto::time::{Moment, Now};
 
-/// Where the end of an order's examination goes. Called once.
+/// The callback that learns whether an admin command was accepted.
 pub type OrderReply = Box<dyn FnOnce(Result<(), Refusal>) + Send>;
 
-/// What a person wants of a store.
+/// An admin command for a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreOrder {
-    /// It gives its replicas away and leaves for good.
+    /// Moves its replicas away and removes it permanently.
     Remove,
-    /// It gives its replicas away and stays, empty.
+    /// Moves its replicas away and keeps it empty.
     Drain,
-    /// It stays after all.
+    /// Cancels a removal or drain.
     Keep,
 }
 
-/// What a person orders.
+/// An admin command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// A new voter on a store.
+    /// Adds a voter on a store.
     AddPeer(RegionId, StoreId),
-    /// The peer on a store leaves.
     RemovePeer(RegionId, StoreId),
-    /// The voter on one store gives its place to a new one on another.
+    /// Moves a replica from the first store to the second.
     MovePeer(RegionId, StoreId, StoreId),
-    /// The voter on a store leads.
     TransferLeader(RegionId, StoreId),
-    /// The first one becomes part of the second, its neighbour.
+    /// Merges the first region into the second, its neighbour.
     Merge(RegionId, RegionId),
-    /// Whatever the region is asked to do is given up.
+    /// Cancels the region's operator.
     Cancel(RegionId),
-    /// A store leaves, or stays.
     Store(StoreId, StoreOrder),
-    /// A member of the placement driver gives its place to another one that has learnt; or, if none is named and it comes
-    /// with an empty directory, to itself with that one.
+    /// Replaces a PD member with a learner. If none is named and the member has an empty directory,
+    /// admits that directory.
     ReplaceMember(PeerId, Option<PeerId>),
-    /// A member that learns votes from now on.
+    /// Promotes a PD learner to voter.
     AddMember(PeerId),
-    /// A member goes.
     RemoveMember(PeerId),
-    /// A member leads.
+    /// Transfers PD leadership to a member.
     LeadMember(PeerId),
 }
 
@@ -80,7 +72,7 @@ impl Order {
         })
     }
 
-    /// The store on which it makes a replica.
+    /// Returns the store on which the command creates a replica.
     fn makes(self) -> Option<StoreId> {
         match self {
             Self::AddPeer(_, store) | Self::MovePeer(_, _, store) => Some(store),
@@ -90,7 +82,7 @@ impl Order {
 }
 
 impl Member {
-    /// Examines an order and begins it; only a leader in office comes here.
+    /// Validates a command for region `id` and starts its operator.
     pub(super) fn order(&mut self, order: Order, reply: OrderReply, deadline: Moment, now: Now) {
         let Some(id) = order.region() else {
             match order {
@@ -127,13 +119,13 @@ impl Member {
             };
             name(&mut steps, ids);
         }
-        let mut operator = Operator::new(id, &region, steps, "ordered by hand".into());
+        let mut operator = Operator::new(id, &region, steps, "requested manually".into());
         operator.by_hand = true;
         let size = office.reports.lead(id).and_then(|lead| lead.known_bytes);
         operator.bytes = size.unwrap_or(0);
         if !office.operators.add(operator, now.moment) {
             let reason = format!(
-                "region {}, or the one that it is merged with, has an order already: cancel it first",
+                "region {} or its merge partner already has an operator: cancel it first",
                 id.0
             );
             return reply(Err(Refusal::Invalid(reason)));
@@ -142,14 +134,14 @@ impl Member {
         reply(Ok(()));
     }
 
-    /// What an order means, with 0 for the id of a new peer; none to cancel.
+    /// Translates a command into steps, in which new peers have id 0. Returns `None` to cancel.
     fn steps(&self, order: Order, id: RegionId, now: Now) -> Result<Option<Vec<Step>>, String> {
         let Leadership::Leader(office) = &self.leadership else {
             return Err("this member does not lead".into());
         };
         if matches!(order, Order::Cancel(_)) {
             let running = office.operators.of(id);
-            let none = || format!("region {} is not asked to do anything", id.0);
+            let none = || format!("region {} has no operator", id.0);
             return running.map(|_| None).ok_or_else(none);
         }
         let config = &self.config.schedule;
@@ -181,33 +173,36 @@ impl Member {
             Order::TransferLeader(_, store) => {
                 let to = region.peer_on(store)?;
                 if region.leader == store {
-                    return Err(format!("the peer on store {} leads already", store.0));
+                    return Err(format!(
+                        "the peer on store {} is already the leader",
+                        store.0
+                    ));
                 }
                 if to.role() != PeerRole::Voter {
-                    return Err(format!("the peer on store {} does not vote", store.0));
+                    return Err(format!("the peer on store {} is not a voter", store.0));
                 }
                 if region.unfit.contains(&PeerId(to.id)) {
                     return Err(format!(
-                        "the peer on store {} lags, is not heard, or its data is damaged",
+                        "the peer on store {} is lagging, down or corrupt",
                         store.0
                     ));
                 }
                 if let Some(rule) = view.led_elsewhere(region, store) {
                     return Err(format!(
-                        "rule {} wants region {} led elsewhere: change it first",
+                        "rule {} prefers another leader for region {}: change the rule first",
                         rule.name, id.0
                     ));
                 }
                 let from = region.leader;
                 vec![Step::TransferLeader { from, to }]
             }
-            // They are of no region.
+            // The other commands do not concern a region.
             _ => Vec::new(),
         };
         Ok(Some(steps))
     }
 
-    /// The source's replicas come to the stores of the target's; then it becomes part of it.
+    /// Validates a manual merge and returns its steps.
     fn merge(
         &self,
         view: &View<'_>,
@@ -227,13 +222,13 @@ impl Member {
         let border = match () {
             () if !end.is_empty() && end == into_start => end,
             () if !start.is_empty() && start == into_end => start,
-            () => return Err(format!("regions {id} and {} are no neighbours", target.0)),
+            () => return Err(format!("regions {id} and {} are not adjacent", target.0)),
         };
         let mut keyspaces = self.cluster.keyspaces();
         let is_theirs = keyspaces.any(|keyspace| borders_of(keyspace).contains(&border));
         if is_theirs || fixed_borders().contains(&border) {
             return Err(format!(
-                "the border between regions {id} and {} belongs to the keyspaces: it stays",
+                "regions {id} and {} cannot be merged across a keyspace boundary",
                 target.0
             ));
         }
@@ -252,7 +247,7 @@ fn reported(view: &View<'_>, id: RegionId) -> Result<RegionView, String> {
     region.ok_or_else(|| format!("region {} has not reported yet: try again", id.0))
 }
 
-/// Gives each new peer its id: the steps of one follow each other.
+/// Assigns ids to new peers. The steps of each peer must be consecutive.
 pub(super) fn name(steps: &mut [Step], mut ids: Range<u64>) {
     let mut id = 0;
     for step in steps {

@@ -1,11 +1,8 @@
-//! Regions that have too much to do for one store are cut by their leaders, who know where.
+//! Requests load-based splits, at most one per scheduler pass.
 //!
-//! *Life of a cut*: [`busy::region`] finds one that no move helps → its leader is told → it looks at requests, and cuts → the
-//! region has another version. If it has not after [`LOOK_TIME`], there is no border that parts the work.
-//!
-//! *Limits*: one region a round; one that stayed whole is not tried again for [`WHOLE_TIME`].
-//!
-//! *Next stop*: `yadkv_storage_core::split::busy`.
+//! The region's leader samples requests to choose the split keys. If the region's version is
+//! unchanged after [`LOOK_TIME`], no key divides its load, and it is not tried again for
+//! [`WHOLE_TIME`].
 
 use super::leadership::Office;
 use super::schedule::Round;
@@ -16,23 +13,23 @@ use std::time::Duration;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Moment;
 
-/// How long a region stays whole for which its leader has found no border: one key may be what everybody wants.
+/// The backoff for a region that could not be split, for example because of a single hot key.
 const WHOLE_TIME: Duration = Duration::from_secs(600);
-/// How long a leader looks for one, with time to spare.
+/// A generous bound on the time that a leader spends sampling.
 const LOOK_TIME: Duration = Duration::from_secs(30);
 
-/// Regions that were to be cut, in which version, and when.
+/// The region version and time of each recent split request.
 #[derive(Debug, Default)]
 pub(super) struct Parted(BTreeMap<RegionId, (u64, Moment)>);
 
 impl Parted {
-    /// For how long nobody has found where to cut a region that is to be.
+    /// Returns the time since a split was requested, if the leader found no split key.
     pub(super) fn whole(&self, map: &RegionMap, id: RegionId, now: Moment) -> Option<Duration> {
         let since = now.since(self.0.get(&id)?.1);
         (!self.may_part(map, id) && since >= LOOK_TIME).then_some(since)
     }
 
-    /// Whether it was not tried with a region as it is.
+    /// Returns whether no split has been requested for the region's current version.
     fn may_part(&self, map: &RegionMap, id: RegionId) -> bool {
         let version = map.by_id(id).map(|region| epoch_of(region).version);
         version != self.0.get(&id).map(|(version, _)| *version)
@@ -40,7 +37,6 @@ impl Parted {
 }
 
 impl Office {
-    /// Has a region cut that keeps its store busier than others.
     pub(super) fn part(&mut self, round: &Round<'_>) {
         let (map, parted) = (round.cluster.regions(), &mut self.scheduling.parted);
         let is_fresh = |at: Moment| round.now.since(at) < WHOLE_TIME;

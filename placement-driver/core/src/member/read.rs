@@ -1,19 +1,11 @@
-//! Reads: answered from applied state, released only under the lease of a later moment.
+//! Linearizable reads through the leader lease, with ReadIndex as the fallback.
 //!
-//! *Place*: [`super::serve`] brings reads, [`super::stamp`] holds timestamps here too; `round` releases.
+//! The leader computes a response from applied state and holds it. The next round brings a later
+//! clock reading, and the response is sent if the lease covers that reading. Checking the lease
+//! first would be unsafe, because a pause between the check and the read could outlast the lease.
 //!
-//! *Life of a read*: the answer is made → held → `round` brings a clock reading that is later than the answer:
-//! covered by the lease, it goes; not covered, the read is made again after a round of ReadIndex, and
-//! timestamps go back to wait for a lease.
-//!
-//! *Why the later reading*: a pause between looking at the clock and making the answer could outlive the
-//! lease; a lease that covers a moment after the answer was made proves that it was made under it.
-//!
-//! *Limits*: [`super::PARKED_MAX`] reads ask by ReadIndex, each at most 1.5 s.
-//!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`super::stamp`].
+//! Without a lease, the read is executed again after a ReadIndex round trip. At most [`PARKED_MAX`]
+//! reads wait for one, each for at most 1.5 s. See also "Safety hazards" in the manual.
 
 use super::call::{Answer, Call, Refusal};
 use super::leadership::Office;
@@ -28,27 +20,19 @@ use yadkv_consensus::{ReadReady, ReadToken};
 use yadkv_proto::id::Index;
 use yadkv_proto::time::{Moment, Now};
 
-/// A wish for timestamps.
 pub(super) struct Wish {
     pub(super) call: Call,
     pub(super) count: u64,
     pub(super) deadline: Moment,
 }
 
-/// Answers held and reads that wait.
 #[derive(Default)]
 pub(super) struct Reading {
-    /// Reads with their answers, until the next `round`.
     held: Vec<(Call, Answer)>,
-    /// Timestamps given but not sent, until the next `round`.
     pub(super) held_stamps: Vec<(Wish, Answer)>,
-    /// Wishes for timestamps, first come first served.
     pub(super) wishes: VecDeque<Wish>,
-    /// Reads that wait for a round of ReadIndex, with their deadline.
     asking: BTreeMap<ReadToken, (Vec<Call>, Moment)>,
-    /// Reads that wait until an index is applied.
     confirmed: Vec<(Index, Vec<Call>)>,
-    /// Calls in `asking` and `confirmed`.
     asking_calls: usize,
 }
 
@@ -61,7 +45,6 @@ impl Reading {
         self.wishes.len() + self.asking_calls
     }
 
-    /// The office ends: everything that waits is refused.
     pub(super) fn refuse_all(&mut self, refusal: &Refusal) {
         let all = std::mem::take(self);
         let held = all.held.into_iter().map(|(call, _)| call);
@@ -81,7 +64,6 @@ impl Reading {
 }
 
 impl Member {
-    /// Makes the answer to a read and holds it for the next `round`.
     pub(super) fn hold_read(&mut self, call: Call, now: Now) {
         match self.make_answer(&call, now) {
             Some(answer) => self.reading.held.push((call, answer)),
@@ -89,13 +71,11 @@ impl Member {
         }
     }
 
-    /// Whether the lease covers this moment.
     pub(super) fn covers(&self, moment: Moment) -> bool {
         self.node.lease().is_some_and(|until| moment < until)
     }
 
     // ANCHOR: release
-    /// Lets go what the lease covers at `now`; sends the rest the long way.
     pub(super) fn release(&mut self, now: Now) {
         if !self.reading.has_held() {
             return;
@@ -112,7 +92,6 @@ impl Member {
             }
             return;
         }
-        // The timestamps are thrown away; their wishes are the oldest again.
         for (wish, _) in stamps.into_iter().rev() {
             self.reading.wishes.push_front(wish);
         }
@@ -120,7 +99,6 @@ impl Member {
     }
     // ANCHOR_END: release
 
-    /// Starts a round of ReadIndex for these reads.
     fn ask(&mut self, calls: Vec<Call>, now: Now) {
         if calls.is_empty() {
             return;
@@ -143,7 +121,6 @@ impl Member {
         }
     }
 
-    /// Rounds of ReadIndex came back or were lost.
     pub(super) fn answer_reads(&mut self, ready: Vec<ReadReady>, lost: &[ReadToken], now: Now) {
         for token in lost {
             for call in self.take_asking(*token) {
@@ -180,7 +157,6 @@ impl Member {
         calls
     }
 
-    /// Refuses reads and wishes that have waited long enough.
     pub(super) fn expire_reading(&mut self, now: Now) {
         let overdue: Vec<_> = (self.reading.asking.iter())
             .filter(|(_, (_, deadline))| now.moment >= *deadline)
@@ -193,7 +169,6 @@ impl Member {
                 ));
             }
         }
-        // Wishes are in the order of their arrival, so of their deadlines.
         while self
             .reading
             .wishes
@@ -208,7 +183,6 @@ impl Member {
         }
     }
 
-    /// Looks at the cluster as the schedulers do.
     fn judge<T>(&self, office: &Office, now: Now, look: impl FnOnce(&View<'_>) -> T) -> T {
         let config = &self.config.schedule;
         let stores = office.stores(&self.cluster, config, now.moment);

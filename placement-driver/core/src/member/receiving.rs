@@ -1,25 +1,18 @@
-//! The receiving half of a transfer: records are checked and kept in memory until the last one is there.
+//! Receives a snapshot, validating and buffering its records until the last chunk.
 //!
-//! *Place*: the leader's chunks come with the Raft messages; what is whole goes to [`super::install`].
+//! Each chunk is acknowledged with the number of the next, and a duplicate is acknowledged again.
+//! Neither engine is touched until the records form a valid state at the index in the snapshot's
+//! header; the next round then installs it.
 //!
-//! *Types to know*: [`Receiving`].
+//! A snapshot is accepted only if its index is beyond the commit index and the log has no matching
+//! entry. Otherwise it is unnecessary, and installing it could discard later entries that this
+//! member has acknowledged. If the log conflicts at that committed index, none of its entries from
+//! there on was committed (Raft paper, section 7).
 //!
-//! *Life*: chunk 0: is it needed? → chunks are answered by the number of the next one → the last: the records make a
-//! state, of the position that the head said → an [`Arrival`], which the next round installs.
-//!
-//! *Invariants*: nothing touches engine or log before everything arrived and made a state. A transfer is taken only
-//! beyond what is committed here, and only if the log does not hold its position: else nothing is needed, and the log may
-//! hold entries behind it that this member has acknowledged. (If it has another entry at a committed position, then no
-//! entry from there on was ever committed.)
-//!
-//! *Limits and failure*: one transfer at a time, of at most [`STATE_BYTES_MAX`]: twice that in memory, as records and as a
-//! batch, and about four times that while it is installed, with the engine's own batch and tables. It is
-//! given up after [`SILENCE_MAX`]. What is damaged, out of order, newer than this release or of another cluster ends it,
-//! and the leader is told why. A chunk that comes again is answered again.
-//!
-//! *Source*: Raft paper section 7; `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`super::install`].
+//! One snapshot of at most [`STATE_BYTES_MAX`] is received at a time. It takes twice its size in
+//! memory, as records and as a batch, and about four times during installation. A transfer that is
+//! corrupt, out of order, too new or from another cluster is rejected with a reason. See also
+//! "Safety hazards" in the manual.
 
 use super::Member;
 use super::sending::TRANSFER_FORMAT;
@@ -34,13 +27,13 @@ use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::state_message::What;
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotHead, SnapshotPairs, StateMessage};
 
-/// Bytes of records that a member takes in. About half a million regions; a leader with more cannot help a member that
-/// lags.
+/// The size limit of a snapshot, about half a million regions. A lagging member cannot catch up
+/// with a larger state.
 const STATE_BYTES_MAX: usize = 128 << 20;
-/// How long a leader may say nothing.
+/// The time without a chunk after which a transfer is abandoned.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Which transfer: the leader, its term, and a number of its own.
+/// Identifies a transfer by its leader, term and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TransferId {
     pub(super) from: PeerId,
@@ -48,19 +41,19 @@ pub(super) struct TransferId {
     pub(super) number: u64,
 }
 
-/// A transfer that is arriving.
+/// A partly received snapshot.
 pub(super) struct Receiving {
     id: TransferId,
     cluster_id: u64,
     position: (Index, Term),
     opener: Opener,
     records: Records,
-    /// Takes the place of everything.
+    /// Replaces the whole state.
     batch: WriteBatch,
     heard: Moment,
 }
 
-/// A transfer that is whole.
+/// A complete snapshot that awaits installation.
 #[derive(Debug)]
 pub(super) struct Arrival {
     pub(super) id: TransferId,
@@ -87,7 +80,7 @@ impl Receiving {
         }
     }
 
-    /// Takes a chunk; true after the last.
+    /// Adds a chunk. Returns true after the last one.
     fn take(&mut self, chunk: SnapshotChunk) -> Result<bool, String> {
         let pairs = self.opener.open(chunk).map_err(|error| error.to_string())?;
         let Some(SnapshotPairs { family, pairs }) = pairs else {
@@ -95,7 +88,7 @@ impl Receiving {
         };
         let known = |known: &yadkv_engine::Family| u32::from(known.0) == family;
         let family = record::ALL.into_iter().find(known);
-        let family = family.ok_or("records of an unknown family: upgrade this member")?;
+        let family = family.ok_or("records of an unknown column family: upgrade this member")?;
         for pair in pairs {
             let replicated = self.records.add(family, &pair.key, &pair.value);
             if !replicated.map_err(|error| error.to_string())? {
@@ -109,12 +102,11 @@ impl Receiving {
         }
     }
 
-    /// The state that all chunks make.
     fn finish(self) -> Result<Arrival, String> {
         let cluster = Cluster::of(self.records).map_err(|error| error.to_string())?;
         let said = (self.cluster_id, self.position);
         if (cluster.id().unwrap_or_default().0, cluster.applied()) != said {
-            return Err("the records are not those that the head says".into());
+            return Err("the records do not match the snapshot header".into());
         }
         Ok(Arrival {
             id: self.id,
@@ -125,9 +117,9 @@ impl Receiving {
 }
 
 impl Member {
-    /// A leader sends a chunk.
+    /// Handles a chunk and returns the response, if one is due.
     pub(super) fn state_chunk(&mut self, id: TransferId, chunk: SnapshotChunk, now: Now) {
-        // What a leader of the past sends is of no use; one that is being installed is answered when it is.
+        // Ignore deposed leaders. A complete snapshot is acknowledged after its installation.
         let past = id.term < self.node.term().0 || self.node.role() == Role::Leader;
         let receiving = self.receiving.as_ref().map(|receiving| receiving.id);
         let older =
@@ -140,7 +132,7 @@ impl Member {
             _ if self.taken == Some(id) => Some(What::Taken(true)),
             other if chunk.number != 0 => {
                 self.receiving = other;
-                Some(What::Refused("nothing of this transfer is here".into()))
+                Some(What::Refused("unknown snapshot transfer".into()))
             }
             _ => Some(self.begin_receiving(id, &chunk, now)),
         };
@@ -196,36 +188,45 @@ impl Member {
         &self,
         head: Option<&'a SnapshotHead>,
     ) -> Result<(&'a SnapshotHead, (Index, Term)), String> {
-        let head = head.ok_or("the head is missing")?;
+        let head = head.ok_or("the snapshot header is missing")?;
         if head.format != TRANSFER_FORMAT {
             let (found, known) = (head.format, TRANSFER_FORMAT);
-            return Err(format!("format {found}, known is {known}: upgrade it"));
+            return Err(format!(
+                "format {found}, but this member supports {known}: upgrade it"
+            ));
         }
         let own = self.cluster.id().unwrap_or_default().0;
         if own != 0 && own != head.cluster_id {
-            return Err(format!("of cluster {}, this is {own}", head.cluster_id));
+            return Err(format!(
+                "snapshot of cluster {}, but this is cluster {own}",
+                head.cluster_id
+            ));
         }
         let applied = head.applied.unwrap_or_default();
         if applied.index == 0 || applied.term == 0 || applied.term > head.term {
-            return Err("the head contradicts itself".into());
+            return Err("the snapshot header is inconsistent".into());
         }
         Ok((head, (Index(applied.index), Term(applied.term))))
     }
 
-    /// Whether the log cannot lead to a position.
+    /// Returns whether the local log cannot reach this index and term.
     fn needs(&self, (index, term): (Index, Term)) -> bool {
         index > self.node.commit() && self.node.term_at(index) != Some(term)
     }
 
-    /// Refuses a state that this member could not be opened with.
+    /// Rejects a snapshot with which this member could not start.
     fn check(&self, arrival: Arrival) -> Result<Arrival, String> {
         let (formed, listed) = (arrival.cluster.member_ids(), self.config.listed());
         let changed = !arrival.cluster.members().is_empty();
         if changed && !formed.contains(&self.config.member.0) {
-            return Err(format!("its members are {formed:?}, this is none of them"));
+            return Err(format!(
+                "its members are {formed:?}, which do not include this member"
+            ));
         }
         if arrival.cluster.id().is_some() && !changed && formed != listed {
-            return Err(format!("formed by members {formed:?}, here are {listed:?}"));
+            return Err(format!(
+                "formed by members {formed:?}, but the configuration lists {listed:?}"
+            ));
         }
         self.check_life(&arrival.cluster)?;
         Ok(arrival)
@@ -240,7 +241,7 @@ impl Member {
         self.post(id.from, message);
     }
 
-    /// Lets go of a transfer that does not go on.
+    /// Abandons a stalled transfer.
     pub(super) fn expire_receiving(&mut self, now: Moment) {
         let silent = |receiving: &mut Receiving| now.since(receiving.heard) >= SILENCE_MAX;
         self.receiving.take_if(silent);

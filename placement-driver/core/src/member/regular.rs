@@ -1,9 +1,4 @@
-//! What the leader does at every tick: timestamps and members are looked after, the first regions written, leaders noted, operators
-//! scheduled.
-//!
-//! *Place*: [`super::leadership`] says who leads.
-//!
-//! *Next stop*: [`super::schedule`].
+//! The leader's periodic work.
 
 use super::Member;
 use super::leadership::Leadership;
@@ -17,16 +12,15 @@ use yadkv_proto::placementpb::{ClaimV1, LeaderHint, NoteLeaders, RaiseTsoBound};
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::time::Now;
 
-/// How often last known leaders are noted, and how many in one command. More often: log entries without
-/// use; less often: more stale hints after a fail-over.
+/// The interval and batch size for persisting leader hints. A shorter interval wastes log entries;
+/// a longer one leaves more stale hints after a failover.
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 const NOTES_MAX: usize = 256;
-/// How long after the last wish for timestamps the bound is kept ahead. Longer: log entries of an idle
-/// cluster; shorter: a pause makes the next caller wait for a raise.
+/// The time after the last request for which the bound is kept ahead. A longer one writes entries
+/// in an idle cluster; a shorter one makes requests wait after a pause.
 const STAMPS_WARM: Duration = Duration::from_secs(10);
 
 impl Member {
-    /// The leader's regular work.
     pub(super) fn keep_office(&mut self, now: Now) {
         let Some(office) = self.office() else { return };
         if now.moment.since(office.stamped) < STAMPS_WARM {
@@ -51,7 +45,7 @@ impl Member {
         }
     }
 
-    /// Proposes the first regions when enough stores have registered.
+    /// Proposes the initial regions once enough stores have registered.
     fn bootstrap(&mut self, now: Now) {
         let wanted = self.config.bootstrap.stores as usize;
         let up = |(id, store): (&StoreId, &yadkv_proto::metapb::Store)| {
@@ -70,7 +64,7 @@ impl Member {
         let borders = bootstrap::borders(&self.config.bootstrap.borders);
         let needed = bootstrap::ids_needed(borders.len(), stores.len());
         let opens = self.nobody_lags();
-        // Others than those that every cluster has were named by a person.
+        // Configured split keys count as manual splits.
         let named = !self.config.bootstrap.borders.is_empty();
         let keeps = self.config.schedule.keep_borders.as_millis() as u64;
         let keeps = (named && keeps > 0).then_some(keeps);
@@ -85,7 +79,7 @@ impl Member {
                 tracing::info!(
                     regions = first.regions.len(),
                     stores = stores.len(),
-                    "writing the first regions"
+                    "bootstrapping the initial regions"
                 );
                 office.bootstrapping = true;
                 if opens {
@@ -101,7 +95,6 @@ impl Member {
         }
     }
 
-    /// Bootstraps without waiting for the next tick: a store was registered or ids arrived.
     pub(super) fn bootstrap_soon(&mut self, now: Now) {
         if matches!(self.leadership, Leadership::Leader(_)) {
             self.bootstrap(now);

@@ -1,11 +1,7 @@
-//! What people want of the replicas of some ranges.
+//! Sets and removes placement rules.
 //!
-//! *Life of a rule*: checked: its borders, its levels, whether the stores can obey → an entry → regions are cut at its borders, by
-//! their leaders → the schedulers go by it.
-//!
-//! *Limits*: a name has at most [`NAME_BYTES_MAX`] letters, digits, `-` and `_`; a rule at most [`RULE_BYTES_MAX`] bytes.
-//!
-//! *Next stop*: [`crate::schedule::rules`].
+//! A rule is replicated once its range and labels are valid and the stores can satisfy it. The
+//! scheduler then splits regions at its boundaries and enforces it; see [`crate::schedule::rules`].
 
 use super::call::{Refusal, Reply};
 use super::leadership::Office;
@@ -30,20 +26,20 @@ const RULE_BYTES_MAX: usize = 32 << 10;
 const REPLICAS_MAX: u32 = 9;
 
 impl Member {
-    /// SetRule; only a leader in office comes here.
+    /// Handles `SetRule`.
     pub(super) fn set_rule(&mut self, request: SetRuleRequest, reply: Reply, now: Now) {
         let rule = request.rule.unwrap_or_default();
         let checked = self.check_rule(&rule);
         let lacks = self.lacks(&rule, now).filter(|_| !request.anyway);
         let checked = checked.and(lacks.map_or(Ok(()), |lacks| {
-            let reason = format!("rule {} cannot be obeyed: {lacks}", rule.name);
-            Err(reason + ". Add stores there, or set it anyway")
+            let reason = format!("rule {} cannot be satisfied: {lacks}", rule.name);
+            Err(reason + ". Add matching stores, or force it with --anyway")
         }));
         if let Err(reason) = checked {
             return reply(Err(Refusal::Invalid(reason)));
         }
         if !self.all_know_rules(&rule) {
-            let reason = "rules wait until every member of the placement driver runs this release";
+            let reason = "placement rules are unavailable until every PD member runs this release";
             return reply(Err(Refusal::Unavailable(reason)));
         }
         let answer = Box::new(PdResponse::SetRule(SetRuleResponse {}));
@@ -51,7 +47,7 @@ impl Member {
         self.write(set, Purpose::Rule(reply, answer));
     }
 
-    /// RemoveRule; likewise.
+    /// Handles `RemoveRule`.
     pub(super) fn remove_rule(&mut self, name: String, reply: Reply) {
         if !self.cluster.rules().contains_key(&name) {
             return reply(Err(Refusal::Invalid(format!("there is no rule {name:?}"))));
@@ -61,7 +57,8 @@ impl Member {
         self.write(remove, Purpose::Rule(reply, answer));
     }
 
-    /// Once there is one like it, whoever reads the log knows them.
+    /// Returns whether every member supports the rule. An existing rule with the same features
+    /// proves it.
     fn all_know_rules(&self, rule: &Rule) -> bool {
         let mut rules = self.cluster.rules().values();
         let known = rules.any(|one| one.learners > 0 || rule.learners == 0);
@@ -72,7 +69,7 @@ impl Member {
         let letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         if !(1..=NAME_BYTES_MAX).contains(&rule.name.len()) || !rule.name.bytes().all(letter) {
             return Err(format!(
-                "the name of a rule has 1 to {NAME_BYTES_MAX} letters, digits, \"-\" and \"_\""
+                "a rule name must have 1 to {NAME_BYTES_MAX} letters, digits, \"-\" and \"_\""
             ));
         }
         if rule.encoded_len() > RULE_BYTES_MAX {
@@ -84,11 +81,11 @@ impl Member {
         for border in borders {
             let is_legal = codec::is_legal_border(border);
             if !is_legal || (transactional && !codec::is_encoded(border)) {
-                return Err("no region may begin at a key where it begins or ends".into());
+                return Err("the rule's start or end key is not a valid region boundary".into());
             }
         }
         if !rule.end_key.is_empty() && rule.start_key >= rule.end_key {
-            return Err("it ends before it begins".into());
+            return Err("the rule's end key must be greater than its start key".into());
         }
         let most = rule.replicas.max(rule.learners);
         if most > REPLICAS_MAX {
@@ -100,10 +97,13 @@ impl Member {
         for place in places {
             if !levels.contains(&place.level) {
                 let known = levels.join(", ");
-                return Err(format!("stores have no level {:?}: {known}", place.level));
+                return Err(format!(
+                    "unknown location label {:?}: use one of {known}",
+                    place.level
+                ));
             }
             if place.values.is_empty() {
-                return Err(format!("which {}? Name one or more", place.level));
+                return Err(format!("label {} needs at least one value", place.level));
             }
         }
         Ok(())
@@ -121,7 +121,7 @@ impl Member {
 }
 
 impl Office {
-    /// Has regions cut where rules begin and end.
+    /// Requests splits at the boundaries of placement rules.
     pub(super) fn cut_at_rules(&mut self, round: &Round<'_>) {
         let map = round.cluster.regions();
         let mut missing: BTreeMap<RegionId, Vec<Bytes>> = BTreeMap::new();

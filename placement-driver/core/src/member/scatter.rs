@@ -1,16 +1,12 @@
-//! ScatterRegion and GetOperator: who has cut a range wants its parts on different stores before it fills them.
+//! `ScatterRegion` and `GetOperator`, with which a client spreads pre-split regions before filling
+//! them.
 //!
-//! *Place*: [`super::serve`] brings both calls; a transfer becomes an operator like those of the schedulers.
+//! Each leader moves to the voter whose store leads the fewest regions of the request, with ties
+//! broken by overall balance. The request's regions matter first because they are filled together,
+//! and one store could lead them all even in a balanced cluster. Replicas do not move.
 //!
-//! *Life of a region that is scattered*: its leadership goes to the voter whose store leads the fewest regions of this call, and of
-//! those the fewest of all → the client asks for the operator until it has ended. Where nothing is better, or the region has not
-//! reported yet, there is no operator; [`crate::schedule::balance`] evens the rest out.
-//!
-//! *Why among themselves*: they are filled together. A cluster may be even while one store leads all of them.
-//!
-//! *Limits*: replicas stay where they are. [`REGIONS_MAX`] regions a call.
-//!
-//! *Next stop*: [`crate::schedule::operator`].
+//! The client polls `GetOperator` until the transfer has finished. A region gets no operator if no
+//! store is better or it has not reported yet; regular balancing handles it later.
 
 use super::call::Reply;
 use super::{Leadership, Member};
@@ -28,13 +24,13 @@ use yadkv_proto::pdpb::{
 };
 use yadkv_proto::time::Now;
 
-/// Regions that one call may name; the others are told to have failed.
+/// The limit on regions per request. The rest are reported as failed.
 const REGIONS_MAX: usize = 4096;
-/// What clients wait for by this name. An operator's description is what stands before the colon of its reason.
+/// Clients match the operator's description, which is the text before the colon.
 const REASON: &str = "scatter-region: a client asked for it";
 
 impl Member {
-    /// ScatterRegion; only a leader in office comes here.
+    /// Handles `ScatterRegion`.
     #[allow(deprecated, reason = "old clients name one region")]
     pub(super) fn scatter(&mut self, request: ScatterRegionRequest, reply: Reply, now: Now) {
         let cluster_id = self.cluster_id_on_wire();
@@ -64,7 +60,7 @@ impl Member {
         })));
     }
 
-    /// Spreads the leaders of some regions; how many are not ready for that.
+    /// Starts the leader transfers, and returns the number of regions that are not ready.
     pub(super) fn scatter_regions(&mut self, asked: &[u64], now: Now) -> usize {
         let regions = self.cluster.regions();
         let config = &self.config.schedule;
@@ -86,7 +82,7 @@ impl Member {
         later
     }
 
-    /// GetOperator: the one that runs, else the last one that ended.
+    /// Handles `GetOperator` with the region's running operator, or else its last finished one.
     pub(super) fn operator_of(&mut self, request: &GetOperatorRequest, reply: Reply) {
         let cluster_id = self.cluster_id_on_wire();
         let Leadership::Leader(office) = &self.leadership else {
@@ -128,8 +124,8 @@ fn description(operator: &Operator) -> &str {
     reason.split_once(':').map_or(reason, |(kind, _)| kind)
 }
 
-/// Transfers after which these regions are led as evenly as their replicas allow, and how many are not ready: they have not reported,
-/// have an operator, or the replica lags that should lead.
+/// Returns the transfers that spread the regions' leaders, and the number of regions that are not
+/// ready because they have not reported, have an operator, or have a lagging target.
 fn spread(view: &View<'_>, regions: &[u64]) -> (Vec<Operator>, usize) {
     let regions: BTreeSet<_> = regions.iter().copied().map(RegionId).collect();
     let (mut all, mut own) = (view.leaders.clone(), BTreeMap::<StoreId, i64>::new());
@@ -151,7 +147,7 @@ fn spread(view: &View<'_>, regions: &[u64]) -> (Vec<Operator>, usize) {
         let stores = voters.map(|peer| StoreId(peer.store_id)).filter(takes);
         let stores = stores.filter(|to| view.led_elsewhere(&region, *to).is_none());
         let gains = stores.filter_map(|to| {
-            // Whoever asked wants it: it costs nothing.
+            // A requested move has no cost.
             let gain = all.worth(from, to, 1.0, 0.0)?.gain;
             Some(((count(from) - count(to) - 1, gain), to))
         });
@@ -206,7 +202,7 @@ mod tests {
         }
         assert_eq!(targets(&trial.see()), [2, 2, 2]);
         trial.silent = vec![2];
-        assert_eq!(targets(&trial.see()), [0; 0], "nobody else could lead");
+        assert_eq!(targets(&trial.see()), [0; 0], "no other store can lead");
     }
 
     #[test]
@@ -228,6 +224,9 @@ mod tests {
             Operator::new(RegionId(1), &Region::default(), Vec::new(), reason.into())
         };
         assert_eq!(description(&operator(REASON)), "scatter-region");
-        assert_eq!(description(&operator("ordered by hand")), "ordered by hand");
+        assert_eq!(
+            description(&operator("requested manually")),
+            "requested manually"
+        );
     }
 }

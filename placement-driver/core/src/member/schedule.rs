@@ -1,19 +1,14 @@
-//! The loop of the schedulers: mends regions, then evens the cluster out.
+//! The scheduler loop, which repairs regions and then balances the cluster.
 //!
-//! *Place*: [`super::leadership`] calls it at every tick; [`super::heartbeat`], [`super::apply`] and the operators say which
-//! regions changed.
+//! A *pass* runs every `schedule.interval`, and whenever an operator has finished:
 //!
-//! *Life of a round* (every `schedule.interval`, and when an operator has ended):
-//! 1. Regions that changed are counted anew, and are to be looked at; so are those of a store that changed, and a part of
-//!    all ([`TURN_MAX`] at most), so that each has its turn within a minute, or in a large cluster within several.
-//! 2. What can be mended is, the most endangered first.
-//! 3. Small neighbours become one.
-//! 4. Leaders and data move, one wish after the other, as long as a move pays.
-//! 5. A region that has too much to do for one store is to be cut by its leader.
+//! 1. Update the projected load, and queue the regions to check ([`patrol`]).
+//! 2. Start repairs, most endangered regions first.
+//! 3. Merge small adjacent regions.
+//! 4. Move leaders and replicas, one operator at a time, while a move is worthwhile.
+//! 5. Request the split of a region that is too hot for one store.
 //!
-//! *Limits*: [`LOOKS_MAX`] looks of each kind a round, which goes in steps ([`Member::goes_on`]): callers are answered between them.
-//!
-//! *Next stop*: [`crate::schedule`].
+//! A pass is divided into short steps, between which the member serves requests.
 
 use super::leadership::Office;
 use super::order::name;
@@ -39,92 +34,72 @@ use std::sync::Arc;
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::time::{Moment, Now};
 
-/// Regions that are looked at in one round to see whether they need mending, and likewise whether they are to be merged.
+/// The limit on replica checks per pass, and separately on merge checks.
 const LOOKS_MAX: usize = 4096;
-/// Of these, those whose turn it is: so few that what has changed does not have to wait for them.
+/// The part of that limit available to the patrol, so that changed regions do not wait behind it.
 const TURN_MAX: usize = LOOKS_MAX / 2;
-/// How many of them in one step: who asks something waits until it ends.
+/// The number of regions checked per step. Requests wait until a step ends.
 const STEP: usize = 16;
-/// Regions that are counted in one step: more than can be heard of between two, so that it ends.
+/// The number of regions projected per step. It exceeds the heartbeats between two steps, so the
+/// backlog drains.
 const COUNTS_MAX: usize = 64;
-/// Regions that are noted in one step to be looked at.
+/// The number of regions queued per step.
 const NOTES_MAX: usize = 128;
-/// With more stores than these, each stage of a round takes a step of its own.
+/// With more stores than this, every stage takes its own step.
 const STORES_AT_ONCE: usize = 128;
-/// Repairs that begin in one step.
+/// The limit on repairs started per step.
 const WISHES_MAX: usize = 64;
-/// Rounds within which every region has its turn.
+/// The number of passes in which the patrol visits every region.
 const ROUNDS: usize = 60;
-/// Ids that are asked for when there are none left for new peers.
+/// The number of ids to request when none is left for a new peer.
 const IDS: u64 = 64;
 
-/// What the schedulers remember from round to round.
 #[derive(Debug, Default)]
 pub(super) struct Scheduling {
     pub(super) ledger: Ledger,
-    /// Regions that cannot be mended, and why.
     pub(super) stuck: BTreeMap<RegionId, String>,
-    /// Stores that leave: since when, and what data they had then.
     pub(super) leaving: BTreeMap<StoreId, (Moment, f64)>,
     search: Search,
-    /// Regions that may need mending.
     to_check: BTreeSet<RegionId>,
-    /// The last of them that was looked at.
     looked: RegionId,
-    /// Regions that may be small enough to be merged.
     to_merge: BTreeSet<RegionId>,
-    /// The last of them that was looked at.
     merged: RegionId,
-    /// Where stores cut regions.
     pub(super) limits: BTreeMap<StoreId, Amount>,
-    /// Regions that were cut, and when.
     cut: BTreeMap<RegionId, Moment>,
-    /// When those were forgotten last that were cut long ago.
     forgotten: Moment,
-    /// Regions that were to be cut because they have too much to do.
     pub(super) parted: Parted,
-    /// The round that is under way, and the stores as they were when it began.
     under_way: Option<(Stage, Stores)>,
-    /// Whether the next step comes as soon as nobody waits.
     goes_on: bool,
-    /// Since when cuts are noted.
     since: Moment,
-    /// How stores were in the last round, and whether they had room.
     seen: BTreeMap<StoreId, (Condition, bool)>,
-    /// Stores that changed, and the last of their regions that is to be looked at for it.
     changed: BTreeMap<StoreId, RegionId>,
-    /// Regions whose data on a store was damaged in the last round.
     damaged: BTreeMap<StoreId, Vec<RegionId>>,
-    /// What was summed up for this round, since an operator began or ended.
     sums: OnceCell<Arc<Sums>>,
-    /// The last region that had its turn.
     turn: RegionId,
     next: Moment,
 }
 
-/// What a round does next.
+/// The next stage of a pass.
 #[derive(Debug)]
 enum Stage {
-    /// Sees which stores have changed.
+    /// Detects store changes.
     Watch,
-    /// Notes so many more of their regions.
+    /// Queues up to this many regions of changed stores.
     Changed(usize),
-    /// Gives so many more regions their turn.
+    /// Queues this many regions in rotation.
     Turn(usize),
-    /// Chooses what may need mending.
+    /// Selects the regions for the replica checker.
     Choose,
-    /// Mends these, the most endangered first.
+    /// Repairs these regions, most endangered first.
     Mend(VecDeque<RegionId>),
-    /// Merges these.
     Merge(VecDeque<RegionId>),
-    /// Sums the stores up anew: moves are weighed by how things are, not by how they were when the round began.
+    /// Recomputes the totals, so that moves are scored against the current state.
     Sum,
-    /// Moves and cuts.
+    /// Balances the stores and splits a hot region.
     EvenOut,
 }
 
 impl Scheduling {
-    /// Nothing is counted yet: the first round begins with all regions.
     pub(super) fn new(cluster: &Cluster, next: Moment) -> Self {
         let mut scheduling = Self {
             next,
@@ -135,7 +110,7 @@ impl Scheduling {
         scheduling
     }
 
-    /// The map has changed at these regions.
+    /// Records the time of a map change that is a split.
     pub(super) fn replaced(&mut self, cluster: &Cluster, regions: &[RegionId], now: Moment) {
         let all_exist = regions
             .iter()
@@ -145,7 +120,8 @@ impl Scheduling {
         }
     }
 
-    /// Regions of stores that changed are to be looked at, [`NOTES_MAX`] at once: to a new leader all stores change.
+    /// Queues the regions of changed stores, [`NOTES_MAX`] at a time, because a new leader may see
+    /// all stores change.
     fn look_at_changed(&mut self) {
         let mut left = NOTES_MAX;
         while let Some((store, last)) = self.changed.pop_first() {
@@ -161,7 +137,6 @@ impl Scheduling {
         }
     }
 
-    /// So many regions have their turn.
     fn take_turns(&mut self, count: usize) {
         let turn: Vec<_> = self.ledger.after(self.turn).take(count).collect();
         self.turn = turn.last().copied().unwrap_or_default();
@@ -169,7 +144,8 @@ impl Scheduling {
         self.to_check.extend(turn);
     }
 
-    /// Regions that a round looks at, which may be merged. What cannot be merged now has its turn again.
+    /// Takes the merge candidates for one pass. The patrol queues again those that cannot merge
+    /// now.
     fn choose_merges(&mut self) -> VecDeque<RegionId> {
         let looks = around(&self.to_merge, self.merged).take(LOOKS_MAX);
         let looks: BTreeSet<_> = looks.collect();
@@ -180,7 +156,8 @@ impl Scheduling {
         looks.into_iter().collect()
     }
 
-    /// Where the first store cuts a region; none while one of them has not told.
+    /// Returns the smallest split size among the live stores, or `None` until all have reported
+    /// one.
     fn limits(&self, stores: &Stores) -> Option<Amount> {
         let living = stores.by_id.iter().filter(|(_, store)| !store.is_lost());
         let limits = living.map(|(id, _)| self.limits.get(id).copied());
@@ -189,15 +166,12 @@ impl Scheduling {
 }
 
 impl Member {
-    /// Has the schedulers look at the next tick.
     pub(super) fn schedule_soon(&mut self, now: Now) {
         if let Leadership::Leader(office) = &mut self.leadership {
             office.scheduling.next = now.moment;
         }
     }
 
-    /// Whether the schedulers have more to do: [`Input::GoOn`](super::Input::GoOn) as soon as nobody waits; else they go on with
-    /// the next tick.
     pub fn goes_on(&self) -> bool {
         let Leadership::Leader(office) = &self.leadership else {
             return false;
@@ -205,7 +179,6 @@ impl Member {
         office.scheduling.goes_on
     }
 
-    /// A step of a round, if it is time for one. Where there are few regions, a round has one.
     pub(super) fn schedule(&mut self, now: Now) {
         let Leadership::Leader(office) = &mut self.leadership else {
             return;
@@ -238,7 +211,6 @@ impl Member {
         office.scheduling.under_way = Some((stage, stores));
     }
 
-    /// A round, if it is time for one.
     fn begin_round(&mut self, now: Now) -> Option<(Stage, Stores)> {
         let office = self.office()?;
         let is_turn = now.moment >= office.scheduling.next;
@@ -266,7 +238,6 @@ impl Member {
         Some((Stage::Watch, stores))
     }
 
-    /// Where the ledger differs from a new count, for the simulation.
     pub fn miscounted(&self) -> Option<String> {
         let Leadership::Leader(office) = &self.leadership else {
             return None;
@@ -283,7 +254,6 @@ impl Member {
     }
 }
 
-/// What stays the same during a round.
 #[derive(Clone, Copy)]
 pub(super) struct Round<'a> {
     pub(super) cluster: &'a Cluster,
@@ -306,7 +276,7 @@ impl<'a> Round<'a> {
 }
 
 impl Office {
-    /// Does a stage, or as much of it as fits into a step; what comes then.
+    /// Runs as much of a stage as fits into a step, and returns the next stage.
     fn go_on(&mut self, stage: Stage, round: &Round<'_>) -> Option<Stage> {
         Some(match stage {
             Stage::Watch => {
@@ -368,7 +338,7 @@ impl Office {
         Some(Footprint::of(region, lead, noted, operator))
     }
 
-    /// Counts the regions anew that changed.
+    /// Updates the projection of all changed regions.
     pub(super) fn count(&mut self, cluster: &Cluster) {
         self.count_some(cluster, usize::MAX);
     }
@@ -390,13 +360,11 @@ impl Office {
         self.scheduling.to_check.extend(counted);
     }
 
-    /// The stores as schedulers see them.
     pub(super) fn stores(&self, cluster: &Cluster, config: &ScheduleConfig, now: Moment) -> Stores {
         let rules = cluster.rules().values();
         Stores::of(cluster.stores(), rules, &self.reports, config, now)
     }
 
-    /// All that decisions are made by.
     pub(super) fn known<'a>(
         &'a self,
         cluster: &'a Cluster,
@@ -413,7 +381,7 @@ impl Office {
         }
     }
 
-    /// What a round goes by.
+    /// Returns the view for the current pass, with cached totals.
     pub(super) fn view<'a>(&'a self, round: &Round<'a>) -> View<'a> {
         let known = self.known(round.cluster, round.stores, round.config);
         let sums = &self.scheduling.sums;
@@ -421,7 +389,7 @@ impl Office {
         View::with(known, sums.clone())
     }
 
-    /// Regions of stores that changed are to be looked at.
+    /// Detects store changes and queues the affected regions.
     fn watch(&mut self, stores: &Stores, now: Moment) {
         let scheduling = &mut self.scheduling;
         for (id, store) in &stores.by_id {
@@ -432,12 +400,12 @@ impl Office {
             }
             let seen = (store.condition, store.room > 0);
             let before = scheduling.seen.insert(*id, seen);
-            // At first all regions are looked at anyway.
+            // A new leader checks all regions anyway.
             if before.is_some_and(|(condition, _)| condition != store.condition) {
                 scheduling.changed.insert(*id, RegionId(0));
             }
             if before != Some(seen) {
-                // It may be the place that they lacked.
+                // This store may be the target that stuck regions need.
                 scheduling.to_check.extend(scheduling.stuck.keys());
             }
             let leaves = store.condition.leaves();
@@ -452,7 +420,7 @@ impl Office {
         }
     }
 
-    /// Regions are mended before anything else is done with them.
+    /// Cancels the operators that block a repair.
     fn give_way(&mut self, round: &Round<'_>) {
         let view = self.view(round);
         let running = self.operators.running();
@@ -466,7 +434,6 @@ impl Office {
         }
     }
 
-    /// Regions that a round looks at, which may need mending, the most endangered first.
     fn choose_repairs(&mut self, round: &Round<'_>) -> VecDeque<RegionId> {
         let view = self.view(round);
         let some_are_lost = round.stores.by_id.values().any(StoreView::is_lost);
@@ -481,7 +448,7 @@ impl Office {
         queue.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Begins what mends the next regions.
+    /// Starts repairs for the next regions in the queue.
     fn mend(&mut self, queue: &mut VecDeque<RegionId>, round: &Round<'_>) {
         let next = queue.drain(..queue.len().min(STEP));
         let mut next = next.collect::<Vec<_>>().into_iter();
@@ -493,7 +460,7 @@ impl Office {
         }
     }
 
-    /// The next region of the queue that can be mended.
+    /// Checks queued regions until one yields an operator.
     fn next_repair(
         &mut self,
         queue: &mut impl Iterator<Item = RegionId>,
@@ -525,7 +492,6 @@ impl Office {
         wish
     }
 
-    /// Begins merges of the next regions, if they are wanted.
     fn merge(&mut self, queue: &mut VecDeque<RegionId>, round: &Round<'_>) {
         let (pause, scheduling) = (round.config.merge_pause, &mut self.scheduling);
         if round.now.since(scheduling.forgotten) >= pause / 8 {
@@ -552,7 +518,6 @@ impl Office {
         }
     }
 
-    /// The next region that should become part of a neighbour.
     fn next_merge(
         &self,
         looks: &mut impl Iterator<Item = RegionId>,
@@ -572,7 +537,7 @@ impl Office {
         looks.find_map(|id| merge::wish(&view, id, apart))
     }
 
-    /// Begins what evens the cluster out.
+    /// Starts balancing operators until no move is worthwhile.
     fn even_out(&mut self, round: &Round<'_>) {
         let mut search = std::mem::take(&mut self.scheduling.search);
         search.begin();
@@ -599,7 +564,7 @@ impl Office {
         self.scheduling.search = search;
     }
 
-    /// The id that the next new peer gets; none while more ids are on their way.
+    /// Returns the id for the next new peer, or `None` while more ids are being reserved.
     fn next_id(&mut self) -> Option<u64> {
         let next = self.ids.next();
         if next.is_none() && !self.scheduling.ledger.is_empty() {
@@ -608,13 +573,13 @@ impl Office {
         next
     }
 
-    /// Gives a region its operator, and counts it.
+    /// Starts an operator and adds it to the projected load.
     fn begin(&mut self, wish: Operator, round: &Round<'_>) -> bool {
         let region = round.cluster.regions().by_id(wish.region);
         let Some(region) = region else {
             return false;
         };
-        // Merges have taken theirs.
+        // A merge has already allocated its ids.
         let uses_id = wish.makes().is_some() && wish.target().is_none();
         let begins = self.operators.add(wish, round.now);
         if begins {

@@ -1,28 +1,20 @@
-//! The leader's half of a transfer: its whole state, to a member that lacks what is no longer in the log.
+//! Sends a snapshot of the whole state to a member that needs truncated log entries.
 //!
-//! *Place*: `consensus` names the member in a round; chunks leave with the Raft messages, answers come with them.
+//! The leader holds one engine snapshot, so the records match the applied index. The protocol is
+//! stop-and-wait, over the Raft transport:
 //!
-//! *Types to know*: [`Sendings`].
-//!
-//! *Life of a transfer*:
 //! ```text
-//! the member lags behind the log ─▶ one view of the state engine is held: position and records are of one moment
-//! chunk 0: the head ───────────────▶ wanted 1
-//! chunk 1 … n: records ────────────▶ wanted n + 1
-//! the last chunk ──────────────────▶ taken, when it is installed
-//! report to Raft: it sends entries again, or asks for the next transfer
+//! chunk 0: header       ──▶  Wanted(1)
+//! chunk n: records      ──▶  Wanted(n + 1)
+//! last chunk            ──▶  Taken, after installation
 //! ```
 //!
-//! *Invariants*: every member that `consensus` named is reported once, whatever became of its transfer, unless the term
-//! or the role has ended: then Raft has forgotten it.
+//! Each member has at most one transfer. A chunk is resent after [`RESEND`], and the transfer fails
+//! after [`SILENCE_MAX`] without a response. Every snapshot that Raft requests is reported back
+//! exactly once, so that Raft resumes appends or retries, unless the term or role has changed and
+//! Raft has forgotten it.
 //!
-//! *Limits and failure*: one transfer a member, one chunk under way in each, of at most [`crate::config::CHUNK_BYTES_MAX`] bytes of
-//! records and one record more; it is sent again after [`RESEND`], and the transfer given up after [`SILENCE_MAX`]
-//! without an answer. Then it begins anew.
-//!
-//! *Source*: Raft paper section 7; `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`super::receiving`].
+//! See section 7 of the Raft paper. See also "Safety hazards" in the manual.
 
 use super::Member;
 use crate::record::{self, FORMAT};
@@ -38,39 +30,37 @@ use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::state_message::What;
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotHead, StateMessage};
 
-/// Wire format of a transfer.
+/// The version of the wire format.
 pub(super) const TRANSFER_FORMAT: u32 = 1;
-/// How long a chunk waits for its answer before it is sent again.
 const RESEND: Duration = Duration::from_millis(500);
-/// How long a member may say nothing.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// How long it may say nothing after the last chunk: it installs the state, and its driver does nothing else.
+/// The timeout after the last chunk, while installation blocks the receiver's driver.
 const INSTALL_MAX: Duration = Duration::from_secs(120);
-/// How long a member that refused twice is left alone: it would do so again. One that started anew refuses what goes on.
+/// The backoff after two rejections in a row. A single one may only mean that the receiver has
+/// restarted.
 const REFUSED_WAIT: Duration = Duration::from_secs(10);
 
-/// What became of the transfers of this life.
+/// The snapshot counters since this process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Transfers {
-    /// Sent, and taken by the member.
+    /// Snapshots sent and accepted.
     pub sent: u64,
-    /// Begun to be sent, and not taken.
+    /// Snapshots that were started but not accepted.
     pub failed: u64,
-    /// Received and installed here.
+    /// Snapshots received and installed.
     pub installed: u64,
 }
 
-/// All transfers that this leader sends.
+/// The outgoing snapshots of one term.
 #[derive(Default)]
 pub(super) struct Sendings {
-    /// Of which term.
     term: Term,
-    /// How many were begun in it.
+    /// The number of transfers started in the term.
     begun: u64,
     running: BTreeMap<PeerId, Sending>,
-    /// Members whose transfer could not begin, or ended between two inputs of Raft.
+    /// The members whose failure is not reported yet, because Raft accepts no input during a round.
     lost: Vec<PeerId>,
-    /// Members that refused the last transfer.
+    /// The members that rejected their last snapshot.
     refused: BTreeSet<PeerId>,
 }
 
@@ -78,18 +68,16 @@ struct Sending {
     view: Box<dyn Snapshot + Send>,
     cutter: Cutter,
     transfer: u64,
-    /// The one under way.
+    /// The chunk in flight.
     chunk: SnapshotChunk,
-    /// When it was sent last.
+    /// The time at which it was last sent.
     sent: Moment,
-    /// When the member said something last.
+    /// The time of the last response.
     heard: Moment,
-    /// It has said no.
     refused: bool,
 }
 
 impl Sending {
-    /// How long nothing may be heard of the member.
     fn silence_max(&self) -> Duration {
         match (self.refused, self.chunk.last) {
             (true, _) => REFUSED_WAIT,
@@ -98,7 +86,6 @@ impl Sending {
         }
     }
 
-    /// How long the chunk under way waits for its answer.
     fn resend_after(&self) -> Duration {
         match self.chunk.last {
             true => RESEND * 4,
@@ -108,19 +95,18 @@ impl Sending {
 }
 
 impl Member {
-    /// Raft wants these members to be sent the state.
     pub(super) fn send_state(&mut self, members: Vec<PeerId>, now: Now) {
         for to in members {
             match self.begin_sending(now) {
                 Ok(sending) => {
                     let position = sending.chunk.head.as_ref().and_then(|head| head.applied);
                     let index = position.unwrap_or_default().index;
-                    tracing::info!(member = to.0, index, "sending the state");
+                    tracing::info!(member = to.0, index, "sending a snapshot");
                     self.sendings.running.insert(to, sending);
                     self.send_chunk(to, now.moment);
                 }
                 Err(reason) => {
-                    tracing::warn!(member = to.0, reason, "the state cannot be sent");
+                    tracing::warn!(member = to.0, reason, "cannot send a snapshot");
                     self.sendings.running.remove(&to);
                     self.sendings.lost.push(to);
                 }
@@ -128,7 +114,7 @@ impl Member {
         }
     }
 
-    /// Whether a transfer to a member is under way, or waits for its report.
+    /// Returns whether a transfer to a member is running or not yet reported.
     pub(super) fn is_sent_state(&self, to: PeerId) -> bool {
         self.sendings.running.contains_key(&to) || self.sendings.lost.contains(&to)
     }
@@ -185,7 +171,7 @@ impl Member {
         }
     }
 
-    /// A member answers.
+    /// Handles a receiver's response.
     pub(super) fn state_answered(&mut self, from: PeerId, message: StateMessage, now: Now) {
         let current = message.term == self.sendings.term.0;
         let running = self.sendings.running.get_mut(&from);
@@ -200,7 +186,7 @@ impl Member {
                 self.state_sent(from, true);
             }
             Some(What::Refused(reason)) => {
-                tracing::warn!(member = from.0, reason, "the state was refused");
+                tracing::warn!(member = from.0, reason, "snapshot was rejected");
                 match self.sendings.refused.insert(from) {
                     true => self.state_sent(from, false),
                     false => sending.refused = true,
@@ -212,10 +198,10 @@ impl Member {
                         sending.chunk = chunk;
                         self.send_chunk(from, now.moment);
                     }
-                    // The last one is under way: `taken` follows.
+                    // The last chunk is in flight, and `Taken` follows.
                     Ok(None) => {}
                     Err(error) => {
-                        tracing::warn!(member = from.0, %error, "the state cannot be read");
+                        tracing::warn!(member = from.0, %error, "cannot read the snapshot");
                         self.state_sent(from, false);
                     }
                 }
@@ -233,7 +219,7 @@ impl Member {
         self.node.report_snapshot(to, taken);
     }
 
-    /// Transfers end with the term; lost ones are reported.
+    /// Drops the transfers of a past term, and reports failed ones to Raft.
     pub(super) fn keep_sending(&mut self) {
         let leads = self.node.role() == Role::Leader && self.node.term() == self.sendings.term;
         if !leads {
@@ -245,7 +231,7 @@ impl Member {
         }
     }
 
-    /// Sends again what was not answered, gives up who says nothing.
+    /// Resends unacknowledged chunks and times out transfers.
     pub(super) fn tick_sending(&mut self, now: Moment) {
         let members: Vec<_> = self.sendings.running.keys().copied().collect();
         for to in members {
@@ -254,7 +240,7 @@ impl Member {
             };
             if now.since(sending.heard) >= sending.silence_max() {
                 let refused = sending.refused;
-                tracing::info!(member = to.0, refused, "the state is not sent");
+                tracing::info!(member = to.0, refused, "snapshot transfer abandoned");
                 self.state_sent(to, false);
             } else if now.since(sending.sent) >= sending.resend_after() && !sending.refused {
                 self.send_chunk(to, now);
@@ -262,7 +248,6 @@ impl Member {
         }
     }
 
-    /// What became of the transfers of this life.
     pub fn transfers(&self) -> Transfers {
         self.transfers
     }

@@ -1,19 +1,4 @@
-//! The first look at a call: who may answer it, and how.
-//!
-//! *Place*: [`super::Member`] brings every call here, and again when something changed for a parked one.
-//!
-//! *Life of a call*:
-//! 1. GetMembers and GetClusterInfo: answered by every member at once.
-//! 2. A follower that knows the leader refuses with its url; one that knows none parks the call.
-//! 3. A leader that is not in office yet parks it.
-//! 4. The cluster id is checked; then reads go to [`super::read`], timestamps to [`super::stamp`], changes to
-//!    [`super::write`], heartbeats to [`super::heartbeat`], splits to [`super::split`], orders to [`super::order`].
-//!
-//! *Limits*: a parked call waits at most 1.5 s in all, however often it is looked at.
-//!
-//! *Source*: `proto/README.md`, Headers.
-//!
-//! *Next stop*: [`super::read`].
+//! Validates and dispatches requests.
 
 use super::call::{Call, Refusal, Reply};
 use super::gc::BarrierReply;
@@ -35,16 +20,14 @@ use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{ClaimV1Response, ReportWaitsRequest, ReportWaitsResponse};
 
-/// Bytes of what a store may register as.
+/// The size limit of a store's registration.
 const STORE_BYTES_MAX: usize = 16 << 10;
 
 impl Member {
-    /// Looks at a call for the first time.
     pub(super) fn serve(&mut self, call: Call, now: Now) {
         self.serve_until(call, Self::deadline(now), now);
     }
 
-    /// Looks at a call that has to be answered by `deadline`.
     pub(super) fn serve_until(&mut self, call: Call, deadline: Moment, now: Now) {
         let call = match call {
             Call::Pd(request, reply) => match self.serve_anywhere(&request) {
@@ -68,7 +51,7 @@ impl Member {
         }
     }
 
-    /// The calls that need no leader.
+    /// Serves the requests that need no leader.
     fn serve_anywhere(&self, request: &PdRequest) -> Option<Result<PdResponse, Refusal>> {
         if !matches!(
             request,
@@ -78,7 +61,7 @@ impl Member {
         }
         let Some(ClusterId(id)) = self.cluster.id() else {
             return Some(Err(Refusal::Unavailable(
-                "the cluster has no identity yet: no leader was ever elected",
+                "the cluster has no id yet: no leader has been elected",
             )));
         };
         let leader = self.node.leader();
@@ -158,7 +141,6 @@ impl Member {
         }
     }
 
-    /// Queues a change; only a leader in office comes here.
     pub(super) fn write(&mut self, operation: Operation, purpose: Purpose) {
         match self.office() {
             Some(office) => office.writing.queue(operation, purpose),
@@ -166,7 +148,7 @@ impl Member {
         }
     }
 
-    /// Only what changes something needs an entry.
+    /// Handles `ClaimV1`. Only a claim that changes the owner needs a log entry.
     fn claim_v1(&mut self, owner: V1Owner, reply: Reply) {
         if !self.cluster.is_bootstrapped() {
             return reply(Err(Refusal::Unavailable("there are no regions yet")));
@@ -180,7 +162,7 @@ impl Member {
         self.write(Operation::ClaimV1(claim), Purpose::V1(reply));
     }
 
-    /// Says who the V1 key space belongs to.
+    /// Responds with the current owner.
     pub(super) fn answer_claim(&self, reply: Reply, outcome: Outcome) {
         let refused = match outcome {
             Ok(()) | Err(Reject::Done) => String::new(),
@@ -192,7 +174,6 @@ impl Member {
         })));
     }
 
-    /// Looks for transactions that wait for each other.
     fn report_waits(&mut self, request: ReportWaitsRequest, reply: Reply, now: Now) {
         let Some(office) = self.office() else { return };
         let store = StoreId(request.header.map_or(0, |header| header.sender_id));
@@ -200,12 +181,12 @@ impl Member {
         reply(Ok(PdResponse::ReportWaits(ReportWaitsResponse { cycles })));
     }
 
-    /// AllocID: `id` is the first of `count` ids in a row.
+    /// Handles `AllocID`. The response has the first of `count` consecutive ids.
     fn alloc_id(&mut self, request: pdpb::AllocIdRequest, reply: Reply, deadline: Moment) {
         let count = u64::from(request.count.max(1));
         if count > ids::COUNT_MAX {
             return reply(Err(Refusal::Invalid(format!(
-                "{count} ids in one call, at most {}",
+                "{count} ids requested, but the limit is {}",
                 ids::COUNT_MAX
             ))));
         }
@@ -223,19 +204,20 @@ impl Member {
         reply(Ok(PdResponse::AllocId(response)));
     }
 
-    /// PutStore, and the half of Bootstrap that matters here: the first regions are PD's own choice.
+    /// Handles `PutStore`, and `Bootstrap`, which only registers the store because PD creates the
+    /// initial regions itself.
     fn put_store(&mut self, store: Option<Store>, reply: Reply, bootstrap: bool) {
         let store = store.unwrap_or_default();
         let labels = check_labels(&store, &self.config.schedule.levels);
         if let Err(reason) = check_store(&store).and(labels) {
             return reply(Err(Refusal::Invalid(reason)));
         }
-        // Its log, or a snapshot, may hold what it would stop at.
+        // A log or snapshot may contain entries that this store cannot apply.
         let wanted = self.cluster.entries().unwrap_or(0);
         if release::entries(&store) < wanted {
             return reply(Err(Refusal::Invalid(format!(
-                "store {} runs release {}, which cannot apply what the logs of this cluster may hold: start the release of \
-                 the other stores",
+                "store {} runs release {}, which cannot apply this cluster's log entries: run \
+                 the same release as the other stores",
                 store.id,
                 release::own(&store)
             ))));
@@ -247,7 +229,7 @@ impl Member {
 
 fn check_store(store: &Store) -> Result<(), String> {
     if store.id == 0 {
-        return Err("invalid store ID 0: ask for one with AllocID".to_owned());
+        return Err("invalid store ID 0: request one with AllocID".to_owned());
     }
     if store.encoded_len() > STORE_BYTES_MAX {
         return Err(format!(

@@ -1,21 +1,11 @@
-//! Splits: ids for new regions, and the report that one has happened.
+//! `AskBatchSplit` and `ReportBatchSplit`, which a store sends before and after a split.
 //!
-//! *Place*: a store asks before it proposes a split, and reports when it is applied; the parts' heartbeats say the
-//! same later, one by one.
+//! The first allocates ids for the new regions and peers; unused ids are never reissued. The second
+//! offers all resulting regions to the map at once. PD responds after applying the change, so the
+//! store knows that clients can find the new boundaries.
 //!
-//! *Life of a split*: AskBatchSplit gives ids, which are used or wasted → the store's region splits →
-//! ReportBatchSplit offers all parts to the map at once → the replacement is proposed → answered when it is applied,
-//! so that a store knows when clients find the new borders here.
-//!
-//! *Invariants*: ids never repeat; the map changes only by a set that tiles what it replaces; a report says nothing
-//! that heartbeats could not say, and may come twice.
-//!
-//! *Limits*: [`CUTS_MAX`] cuts at once. A report that meets another change of the same regions waits for it, as calls
-//! wait for a leader.
-//!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`crate::pending`].
+//! A report is idempotent, and heartbeats later carry the same information. It is parked while
+//! another change to the same regions is in flight. See also "Safety hazards" in the manual.
 
 use super::call::{Call, Reply};
 use super::write::Caller;
@@ -32,14 +22,15 @@ use yadkv_proto::metapb::Region;
 use yadkv_proto::pdpb::{self, ErrorType, SplitId, SplitReason};
 use yadkv_proto::time::{Moment, Now};
 
-/// Regions that a person is cutting. Of more the first are cut like others.
+/// The limit on regions from unfinished manual splits. Beyond it, the oldest lose their merge
+/// protection.
 const BY_HAND_MAX: usize = 16 * CUTS_MAX;
 
-/// Why a request is refused; nothing was done.
+/// The header error of a request that had no effect.
 type Refused = (ErrorType, String);
 
 impl Member {
-    /// AskBatchSplit: an id for each new region and each of its peers.
+    /// Handles `AskBatchSplit`.
     pub(super) fn ask_split(
         &mut self,
         request: pdpb::AskBatchSplitRequest,
@@ -93,7 +84,7 @@ impl Member {
         let invalid = |message: String| Err((ErrorType::InvalidValue, message));
         let count = request.split_count as usize;
         if !(1..=CUTS_MAX).contains(&count) {
-            return invalid(format!("{count} cuts: ask for 1 to {CUTS_MAX}"));
+            return invalid(format!("invalid split count {count}: use 1 to {CUTS_MAX}"));
         }
         let Some(region) = request.region.as_ref().filter(|region| is_complete(region)) else {
             return invalid("the region's descriptor is missing or incomplete".to_owned());
@@ -105,12 +96,12 @@ impl Member {
         match self.cluster.regions().by_id(id) {
             Some(known) if epoch::is_stale(&epoch_of(region), &epoch_of(known)) => {
                 invalid(format!(
-                    "region {} has a newer epoch: ask again with the present one",
+                    "region {} has a newer epoch: retry with the current one",
                     id.0
                 ))
             }
             Some(_) => Ok(()),
-            // A part of a split that was not reported yet may split on.
+            // A region from a split that is not in the map yet may split again.
             None if office.pending.waits(id) => Ok(()),
             None => Err((
                 ErrorType::RegionNotFound,
@@ -122,7 +113,7 @@ impl Member {
         }
     }
 
-    /// ReportBatchSplit: all descriptors that took the place of one.
+    /// Handles `ReportBatchSplit`.
     pub(super) fn report_split(
         &mut self,
         request: pdpb::ReportBatchSplitRequest,
@@ -157,7 +148,7 @@ impl Member {
         }
     }
 
-    /// Whether a replacement is under way of a region that this descriptor names or touches.
+    /// Returns whether a map change is in flight for this region or one that it overlaps.
     pub(super) fn is_replacing(&self, region: &Region) -> bool {
         let Leadership::Leader(office) = &self.leadership else {
             return false;
@@ -185,12 +176,15 @@ impl Member {
     }
 }
 
-/// Parts of one region lie side by side and have one epoch.
+/// Checks that the regions are contiguous and share one epoch.
 fn check_report(regions: &[Region]) -> Result<(), Refused> {
     let invalid = |message: String| Err((ErrorType::InvalidValue, message));
     if !(2..=CUTS_MAX + 1).contains(&regions.len()) {
         let parts = regions.len();
-        return invalid(format!("{parts} parts: a split has 2 to {}", CUTS_MAX + 1));
+        return invalid(format!(
+            "{parts} regions reported: a split produces 2 to {}",
+            CUTS_MAX + 1
+        ));
     }
     if let Some(bad) = regions.iter().find(|region| !is_complete(region)) {
         return invalid(format!("descriptor of region {} is incomplete", bad.id));
@@ -202,7 +196,7 @@ fn check_report(regions: &[Region]) -> Result<(), Refused> {
             && epoch_of(&pair[0]) == epoch_of(&pair[1])
     });
     if ids.len() != regions.len() || !side_by_side {
-        return invalid("the parts do not lie side by side with one epoch".to_owned());
+        return invalid("the regions of a split must be contiguous and share one epoch".to_owned());
     }
     Ok(())
 }

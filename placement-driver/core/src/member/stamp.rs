@@ -1,18 +1,12 @@
-//! Timestamps on request: Tso and GetMinTS.
+//! The TSO service, which handles `Tso` and `GetMinTS`.
 //!
-//! *Place*: [`super::serve`] brings wishes; [`super::read`] releases what was given.
+//! Requests are served in arrival order, so the timestamps on a stream increase. A request gets a
+//! block from the [`Oracle`] while the leader has a lease, and the response is held until the lease
+//! also covers a later clock reading. At the timestamp bound, the whole queue waits until a higher
+//! bound is applied.
 //!
-//! *Life of a wish*: it joins the queue → given a block by [`crate::tso::Oracle`] while a lease covers the
-//! present → held until `round` brings a later clock reading that the lease covers too → sent. At the bound
-//! the whole queue waits until the raise is applied.
-//!
-//! *Invariants*: first come, first served: a stream's answers rise in the order of its requests.
-//!
-//! *Limits*: [`super::PARKED_MAX`] wishes wait, each at most 1.5 s; 1 to 2^18 timestamps a wish.
-//!
-//! *Source*: `proto/README.md`, Timestamps.
-//!
-//! *Next stop*: [`crate::tso`].
+//! At most [`PARKED_MAX`] requests wait, each for at most 1.5 s and for 1 to 2^18 timestamps. See
+//! `proto/README.md`.
 
 use super::call::{Answer, Call, Refusal};
 use super::read::Wish;
@@ -24,19 +18,19 @@ use yadkv_proto::pdpb::{GetMinTsResponse, Timestamp, TsoResponse};
 use yadkv_proto::time::{Moment, Now};
 
 impl Member {
-    /// Queues a wish for timestamps.
     pub(super) fn wish_stamps(&mut self, call: Call, deadline: Moment, now: Now) {
         let count = match &call {
             Call::Pd(PdRequest::Tso(request), _) => u64::from(request.count),
             _ => 1,
         };
         if !(1..=LOGICAL_MAX).contains(&count) {
-            let reason =
-                format!("{count} timestamps in one request, 1 to {LOGICAL_MAX} are possible");
+            let reason = format!("{count} timestamps requested: use 1 to {LOGICAL_MAX}");
             return call.refuse(Refusal::Invalid(reason));
         }
         if self.reading.wishes.len() >= PARKED_MAX {
-            return call.refuse(Refusal::Unavailable("too many calls wait for timestamps"));
+            return call.refuse(Refusal::Unavailable(
+                "too many requests are waiting for timestamps",
+            ));
         }
         if let Some(office) = self.office() {
             office.stamped = now.moment;
@@ -49,7 +43,7 @@ impl Member {
         self.raise_tso(now);
     }
 
-    /// Gives timestamps to as many wishes as bound and clock allow.
+    /// Allocates timestamps to as many requests as the bound and the clock allow.
     pub(super) fn give_stamps(&mut self, now: Now) {
         if self.reading.wishes.is_empty() || !self.covers(now.moment) {
             return;
@@ -73,7 +67,6 @@ impl Member {
         self.raise_tso_if_waited_for(now);
     }
 
-    /// Proposes a higher bound if wishes wait for one.
     pub(super) fn raise_tso_if_waited_for(&mut self, now: Now) {
         if !self.reading.wishes.is_empty() {
             self.raise_tso(now);

@@ -1,16 +1,9 @@
-//! Stores that are emptied: to leave for good, or to stay.
+//! Drains and decommissions stores.
 //!
-//! *Place*: [`super::order`] brings what people want; [`super::leadership`] looks regularly for stores that are empty.
-//!
-//! *Life of a store that leaves*: ordered → Offline: no new replicas, the replica checker makes good for those it has →
-//! no region of the map has a peer on it → Tombstone, for good. Until then it may be kept after all. One that is drained
-//! goes the same way, and is kept empty until somebody wants it back.
-//!
-//! *Invariants*: a store becomes a tombstone only when the map needs nothing of it.
-//!
-//! *Limits*: one burial is under way at a time.
-//!
-//! *Next stop*: [`crate::schedule::replica_checker`].
+//! An admin command sets a store Offline. It gets no new replicas, and the replica checker replaces
+//! those it has. Once no region in the map has a peer on it, it permanently becomes a Tombstone;
+//! until then the command can be reverted. A drained store is emptied in the same way, but stays
+//! until it is recommissioned.
 
 use super::call::Refusal;
 use super::order::{OrderReply, StoreOrder};
@@ -27,7 +20,7 @@ use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::time::Now;
 
 impl Member {
-    /// Examines what is wanted of a store and begins it; only a leader in office comes here.
+    /// Validates a store command and proposes the new state.
     pub(super) fn order_store(
         &mut self,
         store: StoreId,
@@ -40,7 +33,7 @@ impl Member {
             Ok(false) => return reply(Ok(())),
             Err(reason) => return reply(Err(Refusal::Invalid(reason))),
         }
-        tracing::info!(store = store.0, ?order, "store state ordered");
+        tracing::info!(store = store.0, ?order, "store state change requested");
         let state = match order {
             StoreOrder::Keep => StoreState::Up,
             StoreOrder::Drain | StoreOrder::Remove => StoreState::Offline,
@@ -49,7 +42,7 @@ impl Member {
         self.write(set_state(store, state, stays), Purpose::StoreState(reply));
     }
 
-    /// Whether the order changes anything, or why it cannot be followed.
+    /// Returns whether the command changes the store's state, or why it is not allowed.
     fn examine(&self, id: StoreId, order: StoreOrder, now: Now) -> Result<bool, String> {
         let Leadership::Leader(office) = &self.leadership else {
             return Err("this member does not lead".into());
@@ -63,7 +56,7 @@ impl Member {
             return Err(format!("store {} does not exist: list the stores", id.0));
         };
         if present == Condition::Tombstone {
-            let advice = "it comes back only as a new store, with an empty directory";
+            let advice = "it can rejoin only as a new store, with an empty directory";
             return Err(format!("store {} was removed: {advice}", id.0));
         }
         let wanted = match order {
@@ -73,8 +66,8 @@ impl Member {
         };
         if order == StoreOrder::Drain && !self.all_members_told() {
             return Err(
-                "a placement driver has not told yet that it knows drained stores: start this release on all of them, \
-                 or remove the store"
+                "not every PD member is known to support draining: run this release on all of \
+                 them, or remove the store"
                     .into(),
             );
         }
@@ -97,14 +90,16 @@ impl Member {
         let (left, wanted) = (up.len(), self.config.schedule.replicas as usize);
         if left < wanted {
             return Err(format!(
-                "{left} stores would be left and every region has {wanted} replicas: add a store first"
+                "{left} stores would be left and every region has {wanted} replicas: add a \
+                 store first"
             ));
         }
         let (rules, stores) = (self.cluster.rules().values(), self.cluster.stores());
         for rule in Rules::new(rules, stores, &self.config.schedule).iter() {
             if let Some(reason) = rule.needs(id, &up) {
                 return Err(format!(
-                    "placement rule {} needs store {}: {reason}. Add a matching store, or change the rule first",
+                    "placement rule {} needs store {}: {reason}. Add a matching store, or \
+                     change the rule first",
                     rule.name, id.0
                 ));
             }
@@ -112,7 +107,7 @@ impl Member {
         Ok(())
     }
 
-    /// Makes a tombstone of a store that leaves and that no region needs any more.
+    /// Proposes a tombstone for one decommissioned store that no region uses.
     pub(super) fn bury_empty_store(&mut self) {
         let Leadership::Leader(office) = &mut self.leadership else {
             return;
@@ -122,7 +117,8 @@ impl Member {
             .filter(|(_, store)| store.state() == StoreState::Offline && !is_drained(store))
             .map(|(id, _)| *id)
             .collect();
-        // The map has the last word, but may have a million regions.
+        // The map is authoritative but may have a million regions, so filter by the projection
+        // first.
         leaving.retain(|id| office.scheduling.ledger.account(*id).regions.is_empty());
         if leaving.is_empty() || office.burying || !office.replacing.is_empty() {
             return;

@@ -1,31 +1,22 @@
-//! Shortening the log: the last entries stay, on every member alike, and what the state engine holds durably may leave.
+//! Raft log compaction.
 //!
-//! *Place*: [`super::apply`] counts what it applied; `round` takes a prefix out; the driver makes the state durable when
-//! [`Member::flush`] asks for it, and says so with [`super::Input::Durable`].
+//! When the log exceeds `log.keep_entries` or `log.keep_bytes`, [`crate::Member::flush`] asks the
+//! driver to make the state engine durable. After [`crate::Input::Durable`], the next round's batch
+//! deletes a prefix and records the new start of the log.
 //!
-//! *Life of a prefix*:
-//! ```text
-//! more than `log.keep_entries` or `log.keep_bytes` lie behind it
-//!   → the state engine is asked to be durable up to what is applied now → it is (Input::Durable)
-//!   → the next round's batch takes the prefix out, together with where the log begins now
-//! ```
+//! A region's leader proposes its compactions, because thousands of logs share a disk and must stay
+//! short. PD has one log of small entries, so every member independently keeps the same long
+//! suffix. Any leader, even a new one that does not know its followers' progress, can then serve
+//! them from its log, and no command is needed.
 //!
-//! *Why each member decides alone*: a region's leader proposes its truncations, since it keeps a log as short as its
-//! slowest replica allows, of thousands on one disk. There is one log here, of small entries. So every member keeps the
-//! same last stretch, long enough for whoever may ask: a member that lacks at most as much is served from the log by
-//! **any** leader, a new one too, which does not know yet who lacks what. No entry, no new command, nothing to agree on.
+//! The state engine has no write-ahead log and loses unflushed data whenever the process exits, so
+//! only flushed entries are deleted. Entries that follow a snapshot in flight are kept too.
 //!
-//! *Invariants*: nothing leaves the log that the state engine could lose: without a log of its own it loses, at every
-//! end of the process, what was not flushed. What a transfer under way will need after it stays.
+//! Entries are counted in spans. After a change of settings, one span more than necessary may
+//! remain until the old spans are gone.
 //!
-//! *Limits*: a cut is due when a sixteenth more than what is kept is there ([`SLACK`]), so flushes are that rare; a lost
-//! answer is asked for again after [`ASK_MAX`]. Counted are stretches of a sixty-fourth of what is kept.
-//!
-//! *Source*: Raft paper section 7; `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Scenario*: `tests/scenarios/snapshot`.
-//!
-//! *Next stop*: [`super::sending`].
+//! See section 7 of the Raft paper and `tests/scenarios/snapshot`. See also "Safety hazards" in the
+//! manual.
 
 use super::{GROUP, Member};
 use crate::config::LogConfig;
@@ -38,16 +29,17 @@ use yadkv_proto::id::Index;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::LogEntry;
 
-/// The part of what is kept that may be there beyond it.
+/// Compaction waits until the log exceeds its limit by one part in this many, which keeps flushes
+/// rare.
 const SLACK: u64 = 16;
-/// The part of what is kept that is counted as one.
+/// The number of spans into which the retained log is divided.
 const STRETCH: u64 = 64;
-/// How long the state engine may take.
+/// The time after which a flush is requested again.
 const ASK_MAX: Duration = Duration::from_secs(60);
-/// Bytes that an entry takes besides its data, about.
+/// The approximate overhead of an entry.
 const ENTRY_BYTES: u64 = 32;
 
-/// Neighbouring entries.
+/// A run of consecutive entries.
 #[derive(Clone, Copy, Debug, Default)]
 struct Stretch {
     last: Index,
@@ -55,22 +47,21 @@ struct Stretch {
     bytes: u64,
 }
 
-/// What is known of the log's applied part.
+/// The size and durability of the applied part of the log.
 #[derive(Debug, Default)]
 pub(super) struct Truncation {
-    /// What is still in the log and applied, oldest first.
+    /// The applied entries that are still in the log, oldest first.
     stretches: VecDeque<Stretch>,
-    /// All of them.
     entries: u64,
     bytes: u64,
-    /// When the state engine was asked.
+    /// The time of the outstanding flush request.
     asked: Option<Moment>,
-    /// What the state engine holds durably, at least.
+    /// The index up to which the state engine is known to be durable.
     durable: Index,
 }
 
 impl Truncation {
-    /// Counts what a log holds up to what is applied.
+    /// Measures an existing log up to the applied index.
     pub(super) fn count(
         config: &LogConfig,
         log: &LogStore,
@@ -84,7 +75,6 @@ impl Truncation {
         Ok(counted)
     }
 
-    /// An entry was applied.
     pub(super) fn applied(&mut self, config: &LogConfig, entry: &LogEntry) {
         let full = |stretch: &Stretch| {
             stretch.entries * STRETCH >= config.keep_entries
@@ -103,7 +93,7 @@ impl Truncation {
         self.bytes += bytes;
     }
 
-    /// The end of what need not be kept, if that is enough to be worth it.
+    /// Returns the end of the prefix beyond the retention limits, if it is worth deleting.
     fn due(&self, config: &LogConfig) -> Option<Index> {
         let (mut entries, mut bytes) = (0, 0);
         let mut end = None;
@@ -121,19 +111,19 @@ impl Truncation {
         end.filter(|_| worth)
     }
 
-    /// The state engine holds everything up to `index` durably.
+    /// Records that the state engine is durable up to `index`.
     pub(super) fn durable(&mut self, index: Index) {
         self.asked = None;
         self.durable = self.durable.max(index);
     }
 
-    /// The last end of a stretch up to `limit`.
+    /// Returns the last span end at or before `limit`.
     fn end_within(&self, limit: Index) -> Option<Index> {
         let ends = self.stretches.iter().map(|stretch| stretch.last);
         ends.take_while(|end| *end <= limit).last()
     }
 
-    /// Everything up to `end` has left.
+    /// Records that the entries up to `end` were deleted.
     fn left(&mut self, end: Index) {
         while let Some(stretch) = self.stretches.front().copied()
             && stretch.last <= end
@@ -146,8 +136,7 @@ impl Truncation {
 }
 
 impl Member {
-    /// The position up to which the state engine shall be made durable (`Engine::sync`, on any thread), if one is wanted:
-    /// say that it is with [`super::Input::Durable`].
+    /// Returns the index up to which the state engine should be flushed, if a flush is due.
     pub fn flush(&mut self, now: Now) -> Option<Index> {
         let due = self.truncation.due(&self.config.log)?;
         let asked = self.truncation.asked;
@@ -159,22 +148,21 @@ impl Member {
         Some(self.cluster.applied().0)
     }
 
-    /// The prefix that may leave now.
+    /// Returns the end of the prefix that can be deleted now.
     pub(super) fn prefix(&self) -> Option<Index> {
         let due = self.truncation.due(&self.config.log)?;
         let durable = match planted::is(Planted::LogTruncatedBeforeFlush) {
             true => self.cluster.applied().0,
             false => self.truncation.durable,
         };
-        // Nobody lacks nothing and is sent the state: what is left are the positions of transfers, and the log's end.
+        // With no lag allowed, only snapshots in flight and the end of the log limit the result.
         let needed = self.node.replicated_index_within(0).unwrap_or(due);
         let limit = due.min(durable).min(needed);
-        // `consensus` knows as applied what `persisted` told it.
+        // The node learns the applied index only in `persisted`.
         let limit = limit.min(self.node.applied_index());
         self.truncation.end_within(limit)
     }
 
-    /// Takes it out of the log.
     pub(super) fn truncate(&mut self, batch: &mut WriteBatch) {
         if let Some(end) = self.prefix() {
             self.node.truncate(end, batch);
@@ -182,7 +170,7 @@ impl Member {
         }
     }
 
-    /// Applied entries that the log holds.
+    /// Returns the number of applied entries in the log.
     pub fn log_entries(&self) -> u64 {
         self.truncation.entries
     }
@@ -221,7 +209,7 @@ mod tests {
         }
         let mut truncation = fill(&config, 700, 10);
         let end = truncation.due(&config);
-        assert_eq!(end, Some(Index(60)), "whole stretches of ten");
+        assert_eq!(end, Some(Index(60)), "whole spans of ten");
         truncation.left(Index(60));
         assert_eq!(truncation.entries, 640);
         assert_eq!(truncation.due(&config), None);

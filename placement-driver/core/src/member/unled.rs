@@ -1,14 +1,13 @@
-//! Regions whose leader is not known yet, as the parts of a split are at first.
+//! Tracks region leaders: delays lookups until one is known, and persists leader hints.
 //!
-//! *Why look-ups wait*: the Rust client gives a raw scan up at a region without leader, and older ones, Python's among them, keep
-//! such a region in their cache for good.
+//! The new regions of a split have no known leader at first. The Rust client aborts a raw scan at a
+//! leaderless region, and older clients, including Python's, cache such a region forever.
+//! `GetRegion` therefore waits for up to [`WAIT_MAX`] per region. After that it responds
+//! immediately, or a client with a shorter timeout would never get to ask the replicas.
 //!
-//! *Why early reports are kept*: a part's leader may report before the map has the part, and then says nothing for a minute.
-//!
-//! *Limits*: a region is waited for during [`WAIT_MAX`]; then look-ups are told at once that no leader is known, or a caller with less
-//! patience would never get to ask the replicas. [`PENDING_MAX`] reports are kept, and as many regions waited for.
-//!
-//! *Next stop*: [`super::heartbeat`].
+//! A new region's leader may report before the region is in the map, and then not again for a
+//! minute, so such heartbeats are kept. Both they and the awaited regions are limited to
+//! [`PENDING_MAX`].
 
 use super::leadership::Office;
 use super::{Leadership, Member, PARKED_MAX};
@@ -20,16 +19,16 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::time::{Moment, Now};
 
-/// About an election, for a region whose first campaign fails; less than callers wait for an answer.
+/// Long enough for a second election, and shorter than client timeouts.
 const WAIT_MAX: Duration = Duration::from_millis(1200);
 
 impl Member {
-    /// Whether the look-up of a key, which has to be answered by `deadline`, waits for the leader of its region.
+    /// Returns whether a lookup of `key` should wait for the region's leader.
     pub(super) fn awaits_leader(&mut self, key: &[u8], deadline: Moment, now: Now) -> bool {
         let Leadership::Leader(office) = &mut self.leadership else {
             return false;
         };
-        // Calls that cannot do without waiting keep their room.
+        // Leave space for the calls that have to wait.
         let has_room = self.parked.len() < PARKED_MAX / 2;
         let has_time = deadline.since(now.moment) > HOLD_MAX - WAIT_MAX;
         let known = Known {
@@ -54,7 +53,7 @@ impl Member {
 }
 
 impl Office {
-    /// Keeps the report of a region that is not in the map yet.
+    /// Keeps the heartbeat of a region that is not in the map yet.
     pub(super) fn keep_early(&mut self, id: RegionId, report: RegionHeartbeatRequest) {
         let kept = self.early.get(&id);
         if kept.is_none_or(|kept| kept.term <= report.term) {
@@ -65,7 +64,7 @@ impl Office {
         }
     }
 
-    /// The region is in the map now.
+    /// Records the kept heartbeat of a region that has entered the map.
     pub(super) fn hear_early(&mut self, id: RegionId, now: Moment) {
         if let Some(report) = self.early.remove(&id)
             && self.reports.region(&report, now) == Ok(true)

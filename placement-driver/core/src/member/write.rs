@@ -1,20 +1,11 @@
-//! Changes on their way through the log.
+//! The leader's proposal queue.
 //!
-//! *Place*: any part of [`super::Member`] queues a command with its [`Purpose`]; `round` proposes; [`super::apply`]
-//! brings outcomes back.
+//! Each round packs the queued commands into as few entries as possible, and keeps their callbacks
+//! under the entry's index and term. A callback completes exactly once: with the apply result, when
+//! another term's entry takes its index, or when leadership is lost. In the last two cases the
+//! outcome is unknown.
 //!
-//! *Life of a command*: [`Writing::queue`] → [`Member::propose`] packs all queued commands into few entries →
-//! the table keeps their purposes under (index, term) → applied: [`Writing::take`] gives the purposes back, in
-//! the order of the commands.
-//!
-//! *Invariants*: a purpose is resolved once: by the outcome, by an entry of another term at its index, or when
-//! the office ends. In the last two cases the command may or may not have taken effect.
-//!
-//! *Limits*: [`ENTRY_BYTES_MAX`] an entry; [`QUEUED_MAX`] commands wait or are under way: more are refused.
-//!
-//! *Source*: `ARCHITECTURE.md`, How data would be lost.
-//!
-//! *Next stop*: [`super::apply`].
+//! See also "Safety hazards" in the manual.
 
 use super::call::{Refusal, Reply};
 use super::gc::BarrierReply;
@@ -34,66 +25,51 @@ use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::placementpb::{Command, RaiseIdBound};
 use yadkv_proto::time::Now;
 
-/// Bytes of commands that one entry is filled up to.
+/// The target size of an entry.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
-/// Commands queued or proposed at once.
+/// The limit on queued and in-flight commands. Further ones are rejected.
 pub(super) const QUEUED_MAX: usize = 65_536;
 
-/// What a command is for.
+/// The action to take when a command has been applied or has failed.
 pub(super) enum Purpose {
-    /// The cluster's identity.
     Form,
-    /// Timestamps wait for it.
     TsoBound,
-    /// Ids wait for it.
     IdBound,
-    /// The first regions.
     Bootstrap,
-    /// Nobody waits.
     Nothing,
-    /// A caller registered a store: by PutStore, or by Bootstrap (true).
+    /// A store registration. The flag is true if the request was `Bootstrap`.
     PutStore(Reply, bool),
-    /// A caller wants a store to leave, or to stay.
     StoreState(OrderReply),
-    /// A caller has set something for all members.
     Settings(Reply),
-    /// A caller says where replicas are to be, or does so no more; and what he is told.
+    /// A placement rule change, with the response to send on success.
     Rule(Reply, Box<PdResponse>),
-    /// A store that left is empty.
+    /// An empty decommissioned store becomes a tombstone.
     Burial,
-    /// A member is taken in, by itself or because somebody ordered it.
+    /// The admission of an incarnation, either automatic or by an admin command.
     Admission(Option<OrderReply>),
-    /// A new member wants to know who it is.
     Join(Reply, PeerId),
-    /// Somebody wants other members.
     Members(OrderReply),
     /// A client sent `UpdateGCSafePoint` with this timestamp.
     GcSafePoint(u64, Reply),
-    /// A store wants the V1 key space for its callers.
+    /// A claim of the V1 key space.
     V1(Reply),
-    /// A caller needs old states, or does so no more.
     Barrier(BarrierReply),
-    /// A caller makes a keyspace, or changes its state.
     Keyspace(KeyspaceReply),
-    /// Heartbeats or a report changed the map.
     Map(Box<MapChange>),
 }
 
-/// A change of the map under way.
+/// A change to the region map that is in flight.
 pub(super) struct MapChange {
-    /// Regions that leave or come.
+    /// The removed and added regions.
     pub(super) regions: Vec<RegionId>,
-    /// Who completed it; none if it became possible by another change.
+    /// The request that completed the change, or `None` if another change unblocked it.
     pub(super) caller: Option<Caller>,
 }
 
-/// Who told of a change of the map.
-// Unboxed: it is boxed together with the change.
+// It is already boxed as part of the change.
 #[allow(clippy::large_enum_variant)]
 pub(super) enum Caller {
-    /// A region's leader.
     Heartbeat(RegionHeartbeatRequest, Reply),
-    /// A store that split a region.
     Split(Reply),
 }
 
@@ -105,7 +81,6 @@ impl Caller {
 }
 
 impl Purpose {
-    /// The command did not enter the log, or nobody knows whether it did.
     pub(super) fn refuse(self, refusal: Refusal) {
         match self {
             Self::PutStore(reply, _)
@@ -137,12 +112,12 @@ impl Purpose {
     }
 }
 
-/// Commands that are queued and purposes that wait for the log.
+/// The queued commands, and the callbacks of proposed ones.
 #[derive(Default)]
 pub(super) struct Writing {
     queued: Vec<(Command, Purpose)>,
     proposed: BTreeMap<Index, (Term, Vec<Purpose>)>,
-    /// Purposes in `proposed`.
+    /// The number of callbacks in `proposed`.
     under_way: usize,
 }
 
@@ -158,10 +133,9 @@ impl fmt::Debug for Writing {
 }
 
 impl Writing {
-    /// Queues a command.
     pub(super) fn queue(&mut self, operation: Operation, purpose: Purpose) {
         if self.queued.len() + self.under_way >= QUEUED_MAX {
-            purpose.refuse(Refusal::Unavailable("too many changes are under way"));
+            purpose.refuse(Refusal::Unavailable("too many proposals are in flight"));
             return;
         }
         self.queued.push((
@@ -172,14 +146,14 @@ impl Writing {
         ));
     }
 
-    /// Purposes of an entry that was proposed, one for each of its commands.
+    /// Tracks a proposed entry, with one callback per command.
     pub(super) fn note(&mut self, proposal: Proposal, purposes: Vec<Purpose>) {
         self.under_way += purposes.len();
         let entry = (proposal.term, purposes);
         let replaced = self.proposed.insert(proposal.index, entry);
         assert!(
             replaced.is_none(),
-            "a leader gives an index once in its term"
+            "a leader assigns each index once per term"
         );
     }
 
@@ -187,7 +161,7 @@ impl Writing {
         !self.queued.is_empty()
     }
 
-    /// The purposes of the entry that was applied at (`index`, `term`), in the order of its commands.
+    /// Takes the callbacks of the entry applied at (`index`, `term`), in command order.
     pub(super) fn take(&mut self, index: Index, term: Term) -> Vec<Purpose> {
         let Some((proposed, purposes)) = self.proposed.remove(&index) else {
             return Vec::new();
@@ -198,13 +172,13 @@ impl Writing {
         }
         for purpose in purposes {
             purpose.refuse(Refusal::Unavailable(
-                "another leader's entry took the place; the outcome is unknown",
+                "another leader overwrote the entry; the outcome is unknown",
             ));
         }
         Vec::new()
     }
 
-    /// The office ends: the outcome of what is under way is unknown.
+    /// Fails all commands after leadership is lost.
     pub(super) fn refuse_all(self) {
         let under_way = self
             .proposed
@@ -222,7 +196,7 @@ impl Writing {
 }
 
 impl Office {
-    /// Proposes a higher id bound if `count` ids cannot be had otherwise.
+    /// Proposes a higher id bound, unless one that covers `count` more ids is in flight.
     pub(super) fn raise_ids(&mut self, count: u64) {
         if let Some(bound) = self.ids.raise(count) {
             self.writing.queue(
@@ -232,7 +206,6 @@ impl Office {
         }
     }
 
-    /// The command of this purpose did not enter the log: what was promised on it is taken back.
     fn drop_promise(&mut self, purpose: &Purpose) {
         match purpose {
             Purpose::TsoBound => self.oracle.dropped(),
@@ -251,7 +224,6 @@ impl Office {
 }
 
 impl Member {
-    /// Proposes everything that is queued.
     pub(super) fn propose(&mut self, now: Now) {
         loop {
             let Leadership::Leader(office) = &mut self.leadership else {
@@ -262,7 +234,6 @@ impl Member {
                 bytes += command.encoded_len();
                 bytes <= ENTRY_BYTES_MAX
             };
-            // A command above the limit travels alone.
             let count = office.writing.queued.iter().take_while(fits).count().max(1);
             let count = count.min(office.writing.queued.len());
             if count == 0 {

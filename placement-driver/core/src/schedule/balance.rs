@@ -1,19 +1,13 @@
-//! Evens leaders and data out, by moves that are worth their price. [`super::relieve`] does the same for load.
+//! Balances leaders and data across stores, using only moves whose gain exceeds their cost.
+//! [`super::relieve`] balances load.
 //!
-//! *Place*: [`crate::member`] asks for one move after the other until none pays; each counts in the ledger before the next
-//! is looked for. [`super::why`] asks the same functions, so that what it explains is what is done.
+//! The search starts at the fullest store, with nearly full disks first. For each of its healthy
+//! regions it finds the emptiest eligible target, and the move with the best ratio of gain to cost
+//! becomes an operator. The scheduler adds that operator to the projected load and repeats until no
+//! move is worthwhile. [`super::why`] calls the same functions, so explanations match decisions.
 //!
-//! *Types to know*: [`Search`], how far a round has looked; [`Bar`], why a store does not get a leader or a replica.
-//!
-//! *Life of a move*: the fullest store, nearly full disks before all others → its regions that are well → for each the emptiest store that may have it → the one
-//! that brings most for its price → an operator.
-//!
-//! *Invariants*: replicas are no closer to each other after a move than before; a region whose size nobody knows stays
-//! where it is.
-//!
-//! *Limits*: [`LOOKS_MAX`] regions a round; the next one goes on where this one stopped.
-//!
-//! *Next stop*: [`super::score`].
+//! A move never reduces the isolation of replicas, and a region of unknown size is never moved. A
+//! pass examines at most [`LOOKS_MAX`] regions, and the next resumes where it stopped.
 
 use super::ledger::around;
 use super::operator::Operator;
@@ -27,33 +21,31 @@ use std::fmt;
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole};
 
-/// Regions that are looked at in one round. More: the placement driver answers late; fewer: large clusters even out late.
+/// The limit on regions per pass. A higher one delays requests; a lower one slows the balancing of
+/// large clusters.
 const LOOKS_MAX: usize = 20_000;
 
-/// Why a store does not get a leader, or a replica.
+/// The reason why a store cannot receive a leader or a replica.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Bar {
-    /// It does not live, or leaves.
+    /// The store is not Up.
     State(Condition),
-    /// It refuses writes, or is behind.
+    /// The store rejects writes or has an apply backlog.
     Busy,
-    /// Its disk is much slower than those of others.
     Slow,
-    /// It was silent, or has just started.
+    /// The store has recently reconnected or restarted.
     Settles,
-    /// Its replica lags, is not heard, does not vote, or is damaged.
+    /// Its replica is lagging, down, corrupt or not a voter.
     Unfit,
-    /// It has a replica.
     Has,
-    /// Its disk has no room for it.
     Full,
-    /// Too much of what it or the sender has was not reported yet.
+    /// Too many regions have not reported yet.
     Unknown,
-    /// Replicas would be lost together.
+    /// The move would put replicas into the same failure domain.
     Near(String),
-    /// People want it elsewhere.
+    /// This placement rule forbids the move.
     Rule(String),
-    /// It, or who sends, does as much as it may already.
+    /// This store, the sender or the target, has reached its store limit.
     Budget(StoreId),
 }
 
@@ -62,33 +54,34 @@ impl fmt::Display for Bar {
         match self {
             Self::State(condition) => write!(f, "it is {}", condition.name()),
             Self::Busy => write!(f, "it is busy"),
-            Self::Slow => write!(f, "its disk is much slower than those of others"),
-            Self::Settles => write!(f, "it was silent less than 30 s ago"),
-            Self::Unfit => write!(f, "its replica lags, is not heard, or does not vote"),
-            Self::Has => write!(f, "it has a replica"),
-            Self::Full => write!(f, "its disk has no room for it"),
+            Self::Slow => write!(f, "its disk is much slower than the others"),
+            Self::Settles => write!(f, "it reconnected or restarted less than 30 s ago"),
+            Self::Unfit => write!(f, "its replica is lagging, down or not a voter"),
+            Self::Has => write!(f, "it already has a replica"),
+            Self::Full => write!(f, "its disk has too little free space"),
             Self::Unknown => write!(
                 f,
-                "not all of its regions have told their size and leader yet"
+                "not all of its regions have reported their size and leader yet"
             ),
             Self::Near(shared) => write!(f, "{shared}"),
-            Self::Rule(name) => write!(f, "rule {name} wants it elsewhere"),
+            Self::Rule(name) => write!(f, "rule {name} does not allow it"),
             Self::Budget(store) => write!(
                 f,
-                "store {} has enough to send and receive for now",
+                "store {} has reached its limit of concurrent operators",
                 store.0
             ),
         }
     }
 }
 
-/// How far a round has looked.
+/// The progress of the search within a pass.
 #[derive(Debug, Default)]
 pub struct Search {
     left: usize,
-    /// Stores without a leader, or a replica, whose move pays.
+    /// The stores that have no worthwhile leader transfer, and those that have no worthwhile
+    /// replica move.
     done: [BTreeSet<StoreId>; 2],
-    /// Where to go on with stores that have more regions than one round looks at.
+    /// The cursors of stores with more regions than one pass examines.
     next: BTreeMap<StoreId, RegionId>,
 }
 
@@ -96,13 +89,13 @@ const LEADERS: usize = 0;
 const DATA: usize = 1;
 
 impl Search {
-    /// Begins a round.
+    /// Starts a pass.
     pub fn begin(&mut self) {
         self.left = LOOKS_MAX;
         self.done = Default::default();
     }
 
-    /// These regions of a store, from where the last look stopped, as many as the round has left.
+    /// Returns a store's regions from its cursor on, up to the remaining budget of the pass.
     fn regions<'a>(
         &mut self,
         store: StoreId,
@@ -121,7 +114,7 @@ impl Search {
     }
 }
 
-/// The next transfer that pays.
+/// Returns the next worthwhile leader transfer.
 pub fn leaders(view: &View<'_>, search: &mut Search) -> Option<Operator> {
     let (ledger, all) = (view.known.ledger, view.leaders.emptiest());
     let has_time = |store: StoreId| {
@@ -153,7 +146,7 @@ pub fn leaders(view: &View<'_>, search: &mut Search) -> Option<Operator> {
                     (best, ratio) = (Some((region, *to)), worth.ratio());
                 }
             }
-            // No other region can go to an emptier one.
+            // No other region can have an emptier target.
             if best.as_ref().is_some_and(|(_, to)| *to == emptiest) {
                 break;
             }
@@ -171,11 +164,11 @@ pub fn leaders(view: &View<'_>, search: &mut Search) -> Option<Operator> {
     None
 }
 
-/// The next copy that pays. Its new peer gets the id `new_id`, or has to wait.
+/// Returns the next worthwhile replica move, provided that `new_id` has an id for the new peer.
 pub fn data(view: &View<'_>, search: &mut Search, new_id: Option<u64>) -> Option<Operator> {
     let ledger = view.known.ledger;
     let all = view.data.emptiest();
-    // Judged once for all regions, so that a cluster which is busy, or even, costs next to nothing.
+    // Filter the stores once for all regions, so that a busy or balanced cluster is cheap to check.
     let cramped = |store: &StoreId| view.store(*store).is_some_and(|store| store.is_cramped);
     let urgent = all.iter().any(|(_, store)| cramped(store));
     let takes = |(_, store): &&(f64, StoreId)| may_take(view, *store, urgent);
@@ -212,15 +205,14 @@ pub fn data(view: &View<'_>, search: &mut Search, new_id: Option<u64>) -> Option
     None
 }
 
-/// A copy that pays.
 struct Copy {
     region: RegionView,
     to: StoreId,
-    /// Who leads instead of the replica that goes.
+    /// The next leader, if the leader's replica is the one that moves.
     heir: Option<Peer>,
 }
 
-/// Whether some region could be copied to a store now.
+/// Returns whether a store can currently receive any replica.
 pub(super) fn may_take(view: &View<'_>, to: StoreId, urgent: bool) -> bool {
     let store = view.store(to);
     let takes = store.is_some_and(|store| store.takes_replicas() && !store.is_busy);
@@ -228,8 +220,8 @@ pub(super) fn may_take(view: &View<'_>, to: StoreId, urgent: bool) -> bool {
     takes && has_time && view.known.ledger.account(to).knows_data()
 }
 
-/// The emptiest store that may have a region's replica, if that pays more than `ratio`. What is cheap to judge goes first:
-/// this is asked for every region of a store.
+/// Returns the move to the emptiest eligible store, if it beats `ratio`. This runs for every region
+/// of a store, so cheap checks come first.
 fn best_taker(
     view: &View<'_>,
     id: RegionId,
@@ -253,7 +245,7 @@ fn best_taker(
     let place = after.iter().position(|store| *store == from)?;
     let mut region = None;
     for to in takers {
-        // Fuller ones are worth less.
+        // The remaining stores are fuller and score lower.
         copy_of_data(view, id, from, *to).filter(|worth| worth.beats(ratio))?;
         let worth = copy(view, id, from, *to).filter(|worth| worth.beats(ratio));
         after[place] = *to;
@@ -281,8 +273,8 @@ fn best_taker(
     None
 }
 
-/// Who leads a region whose leader's replica goes; none if another one leads, or nobody else can: then its only replica waits for
-/// the new one.
+/// Chooses the next leader when the replica on `from` moves. Returns `None` if that replica does
+/// not lead or no other can; a sole replica waits for the new one.
 fn heir(view: &View<'_>, region: &RegionView, from: StoreId) -> Option<Peer> {
     if region.leader != from {
         return None;
@@ -302,7 +294,7 @@ fn heir(view: &View<'_>, region: &RegionView, from: StoreId) -> Option<Peer> {
     best.map(|(_, heir)| heir)
 }
 
-/// Whether nothing has to be mended first.
+/// Returns whether a region needs no repair.
 pub(super) fn is_well(view: &View<'_>, region: &RegionView) -> bool {
     let peers = &region.region.peers;
     let votes = |peer: &Peer| peer.role() == PeerRole::Voter;
@@ -315,14 +307,14 @@ pub(super) fn is_well(view: &View<'_>, region: &RegionView) -> bool {
     is_whole && are_well && region.stores().into_iter().all(lives)
 }
 
-/// What a transfer is worth.
+/// Scores a leader transfer.
 pub fn transfer(view: &View<'_>, id: RegionId, from: StoreId, to: StoreId) -> Option<Worth> {
     let work = view.known.ledger.region(id)?.handed();
     let count = view.leaders.worth(from, to, 1.0, 1.0)?;
     Some(count + view.relief(from, to, work))
 }
 
-/// What a copy is worth whose replica does not lead, or is the only one; none if the region's size is unknown.
+/// Scores the move of a follower or a sole replica. Returns `None` if the size is unknown.
 pub fn copy(view: &View<'_>, id: RegionId, from: StoreId, to: StoreId) -> Option<Worth> {
     let footprint = view.known.ledger.region(id)?;
     let work = match footprint.stores.len() {
@@ -332,7 +324,7 @@ pub fn copy(view: &View<'_>, id: RegionId, from: StoreId, to: StoreId) -> Option
     Some(copy_of_data(view, id, from, to)? + view.relief(from, to, work as f64))
 }
 
-/// What a copy is worth if the replica leads that goes, and another one does instead.
+/// Scores the move of the leader's replica, including the leader transfer that precedes it.
 fn copy_led(
     view: &View<'_>,
     id: RegionId,
@@ -347,7 +339,7 @@ fn copy_led(
     Some(worth + view.load.shift(&load, LOAD_COST * all))
 }
 
-/// What a copy is worth if only its size matters.
+/// Scores a replica move by size alone.
 pub(super) fn copy_of_data(
     view: &View<'_>,
     id: RegionId,
@@ -362,7 +354,7 @@ pub(super) fn copy_of_data(
     view.data.worth(from, to, mass, mass + ledger.mean_mass())
 }
 
-/// Why a store may not lead a region now.
+/// Returns the reason why `to` cannot lead the region now, if any.
 pub fn transfer_bar(view: &View<'_>, region: &RegionView, to: StoreId) -> Option<Bar> {
     let (known, config) = (view.known, view.known.config);
     let store = view.store(to)?;
@@ -380,7 +372,7 @@ pub fn transfer_bar(view: &View<'_>, region: &RegionView, to: StoreId) -> Option
     })
 }
 
-/// Why a store may not have a replica of a region now that is on another one.
+/// Returns the reason why the replica on `from` cannot move to `to` now, if any.
 pub fn copy_bar(view: &View<'_>, region: &RegionView, from: StoreId, to: StoreId) -> Option<Bar> {
     let (known, config) = (view.known, view.known.config);
     let (store, stores) = (view.store(to)?, region.stores());
@@ -416,7 +408,7 @@ pub fn copy_bar(view: &View<'_>, region: &RegionView, from: StoreId, to: StoreId
     })
 }
 
-/// For people: who has too much, who too little.
+/// Describes the imbalance that motivates an operator.
 pub(super) fn reason(what: &str, spread: &Spread, from: StoreId, to: StoreId) -> String {
     let share = |store| 100.0 * spread.fullness(store).unwrap_or(0.0);
     format!(

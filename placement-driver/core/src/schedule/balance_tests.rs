@@ -1,4 +1,4 @@
-//! Single moves, and whole clusters that come to rest.
+//! Tests of single balancing moves and of convergence.
 
 use super::super::relieve;
 use super::super::trial::{DISK_BYTES, Trial};
@@ -9,7 +9,6 @@ use yadkv_proto::pdpb::RecordPair;
 
 const MIB: u64 = 1 << 20;
 
-/// The next move of either kind.
 fn next(trial: &mut Trial) -> Option<Operator> {
     trial.next_id += 1;
     let id = trial.next_id;
@@ -21,7 +20,7 @@ fn next(trial: &mut Trial) -> Option<Operator> {
         .or_else(|| relieve::load(&view, Some(id)))
 }
 
-/// Makes all moves that pay, one after the other; how many that were.
+/// Executes moves until none is worthwhile, and returns their number.
 fn settle(trial: &mut Trial) -> usize {
     for moves in 0..10_000 {
         let Some(wish) = next(trial) else {
@@ -29,7 +28,7 @@ fn settle(trial: &mut Trial) -> usize {
         };
         trial.carry_out(&wish);
     }
-    panic!("balancing does not end");
+    panic!("balancing does not converge");
 }
 
 fn leaders_of(trial: &mut Trial) -> Vec<usize> {
@@ -127,7 +126,7 @@ fn a_region_of_unknown_size_stays() {
 fn copies_keep_to_the_budget_of_who_sends() {
     let mut trial = Trial::new(5);
     trial.config.snapshots_per_store_max = 2;
-    // One store leads all, and stays the leader: it sends every copy.
+    // One store remains the leader of all regions, so it sends every snapshot.
     for _ in 0..30 {
         trial.region(&[1, 2, 3], Some(64 * MIB));
     }
@@ -147,7 +146,7 @@ fn a_disk_that_is_nearly_full_gives_first_and_more() {
     trial.config.replicas = 1;
     trial.config.snapshots_per_store_max = 1;
     trial.config.operators_per_store_max = 0;
-    // The first is the fullest, but has a disk that has room.
+    // Store 1 has the most data, but plenty of free space.
     for _ in 0..40 {
         trial.region(&[1], Some(64 * MIB));
     }
@@ -161,14 +160,14 @@ fn a_disk_that_is_nearly_full_gives_first_and_more() {
         trial.run(wish);
         Some(from)
     };
-    let stats = trial.stats.get_mut(&2).expect("it lives");
+    let stats = trial.stats.get_mut(&2).expect("the store is up");
     stats.available = 20 << 30;
     stats.used_size = DISK_BYTES - stats.available;
     let moves: Vec<_> = std::iter::from_fn(|| from(&mut trial)).collect();
     assert_eq!(moves, [2, 2, 2, 2, 1]);
 }
 
-/// Stores in zones, and regions with three replicas in different ones, where possible.
+/// Generates a store count, and a placement seed and size for each region.
 fn clusters() -> impl Strategy<Value = (u64, Vec<(u64, u64)>)> {
     let region = (any::<u64>(), prop_oneof![Just(0), 1..300u64]);
     (3..9u64, prop::collection::vec(region, 1..40))
@@ -177,8 +176,7 @@ fn clusters() -> impl Strategy<Value = (u64, Vec<(u64, u64)>)> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Whatever the sizes and places are: it comes to rest, evenly but for what one region weighs, and no two replicas
-    /// come nearer to each other than they were.
+    /// Balancing converges to within one region's weight and never reduces isolation.
     #[test]
     fn a_cluster_comes_to_rest_and_is_even((stores, regions) in clusters()) {
         let mut trial = Trial::new(stores);
@@ -204,7 +202,7 @@ proptest! {
         for (from, to) in pairs.filter(|(from, to)| from % 3 == to % 3) {
             let (from, to) = (StoreId(from), StoreId(to));
             let account = ledger.account(from);
-            // A leader's copy may cost more: the leadership goes as well.
+            // Moving a leader's replica may cost more, because it includes a leader transfer.
             for id in account.regions.difference(&account.led) {
                 let mass = ledger.region(*id).map_or(0.0, |footprint| ledger.mass(footprint));
                 let most = mass + 0.04 * fair * (1.0 + ledger.mean_mass() / mass);
@@ -228,7 +226,7 @@ fn leaders_go_where_there_is_less_to_do() {
         let leader = region % 3;
         let stores: Vec<_> = (0..3).map(|at| (leader + at) % 3 + 1).collect();
         trial.region(&stores, Some(1));
-        // One has half of the load.
+        // One region has half of the load.
         trial
             .busy
             .insert(region, if region == 5 { 32_000 } else { 1000 });
@@ -236,9 +234,9 @@ fn leaders_go_where_there_is_less_to_do() {
     assert!(settle(&mut trial) > 0);
     let loads = loads_of(&mut trial);
     let (least, most) = (loads.iter().min(), loads.iter().max());
-    // Its store gives others away, as long as it leads about half as many as they do.
+    // Its store sheds other leaders until it has about half as many as the other stores.
     assert!(most <= Some(&38_000) && least >= Some(&12_000), "{loads:?}");
-    // What nobody uses much stays where it is.
+    // Light load does not affect placement.
     trial.busy.values_mut().for_each(|gets| *gets /= 1000);
     trial.busy.insert(1, 300);
     settle(&mut trial);
@@ -256,7 +254,7 @@ fn replicas_leave_stores_that_have_much_to_do() {
             .busy
             .insert(region, if region % 5 == 0 { 9000 } else { 100 });
     }
-    // Whoever moves data by hand does so whatever the load is.
+    // With data balancing disabled, load moves no replicas either.
     trial.config.balance_data = false;
     let view = trial.see();
     assert_eq!(relieve::load(&view, Some(99)), None);

@@ -1,14 +1,13 @@
-//! How much may be under way at once, so that clients do not feel it.
+//! Store limits: bounds on concurrent operators, which protect client latency.
 //!
-//! *Types to know*: [`Traffic`], what running operators do to each store.
+//! The sender of a replica is the region's leader, not the replica that is removed. Each store may
+//! take part in:
 //!
-//! *Limits*, for each store, whether it sends or receives; a region's leader sends, not the replica that goes:
-//! - `schedule.operators_per_store_max` transfers of leaders;
-//! - `schedule.snapshots_per_store_max` replicas that are made on it to mend regions;
-//! - so many times [`REGION_BYTES_MIN`] of copies to even data out, where no region counts less than that, and
-//!   [`CRAMPED_TIMES`] as many from a disk that is nearly full. One of any size always fits.
-//!
-//! *Next stop*: [`super::operator`].
+//! - `schedule.operators_per_store_max` leader transfers;
+//! - `schedule.snapshots_per_store_max` repairs as the receiver;
+//! - that many times [`REGION_BYTES_MIN`] of balancing moves as sender or receiver, or
+//!   [`CRAMPED_TIMES`] as much to relieve a nearly full disk. One move of any size is always
+//!   allowed.
 
 use super::ledger::Ledger;
 use super::operator::Operators;
@@ -17,17 +16,19 @@ use crate::config::ScheduleConfig;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::id::{RegionId, StoreId};
 
-/// What a copy counts at least: small ones cost steps and syncs instead of bytes.
+/// The minimum size charged for a move. Small regions cost conf changes and syncs rather than
+/// bytes.
 pub const REGION_BYTES_MIN: u64 = 64 << 20;
 
-/// How much more may leave a disk that is nearly full: clients rather wait a little than are refused.
+/// The factor for moves off a nearly full disk, where higher latency is better than rejected
+/// writes.
 const CRAMPED_TIMES: u64 = 4;
 
-/// What running operators do to each store.
+/// The work that running operators cause on each store.
 #[derive(Clone, Debug, Default)]
 pub struct Traffic {
     stores: BTreeMap<StoreId, Busy>,
-    /// Regions with an operator, or that others are merged into.
+    /// The regions that have an operator or are the target of a merge.
     regions: BTreeSet<RegionId>,
 }
 
@@ -40,7 +41,6 @@ struct Busy {
 }
 
 impl Traffic {
-    /// Counts what runs.
     pub fn of(operators: &Operators, ledger: &Ledger) -> Self {
         let (mut stores, mut regions) = (BTreeMap::<StoreId, Busy>::new(), BTreeSet::new());
         for operator in operators.running() {
@@ -73,22 +73,23 @@ impl Traffic {
         self.stores.get(&store).copied().unwrap_or_default()
     }
 
-    /// Whether a region has an operator, or another one is merged into it.
+    /// Returns whether a region has an operator or is the target of a merge.
     pub fn is_busy(&self, region: RegionId) -> bool {
         self.regions.contains(&region)
     }
 
-    /// Whether another leader may go from or to a store.
+    /// Returns whether a store may give or receive one more leader.
     pub fn takes_transfer(&self, store: StoreId, config: &ScheduleConfig) -> bool {
         self.on(store).transfers < config.operators_per_store_max as usize
     }
 
-    /// Whether another replica may be made on a store to mend a region.
+    /// Returns whether a store may receive one more replica for repair.
     pub fn takes_repair(&self, store: StoreId, config: &ScheduleConfig) -> bool {
         self.on(store).made < config.snapshots_per_store_max as usize
     }
 
-    /// Whether a store may send or receive so many bytes more to even data out; `cramped`: from a disk that is nearly full.
+    /// Returns whether a store may send or receive `bytes` more for balancing. The limit is higher
+    /// if the source disk is nearly full.
     pub fn takes_copy(
         &self,
         store: StoreId,
@@ -102,12 +103,12 @@ impl Traffic {
         present == 0 || present.saturating_add(more) <= most
     }
 
-    /// Merges of regions with a replica on a store.
+    /// Returns the number of merging regions with a replica on a store.
     pub fn merges(&self, store: StoreId) -> usize {
         self.on(store).merges
     }
 
-    /// Bytes that copies bring to a store, or take from it.
+    /// Returns the snapshot bytes in flight to or from a store.
     pub fn bytes(&self, store: StoreId) -> u64 {
         self.on(store).bytes
     }

@@ -1,20 +1,17 @@
-//! Regions that have more to do than one store should: where no move evens the load out they are to be cut.
+//! Selects hot regions for a load-based split.
 //!
-//! *Place*: [`crate::member`] asks when nothing is left that [`super::balance`] would move, and has the region's leader find
-//! borders. Balancing then spreads the parts.
-//!
-//! *When*: a store has a quarter more to do than its share, and the busiest region that it leads would only carry that to
-//! another one. So there is no number to tune, and nothing is cut that a move would cure.
-//!
-//! *Next stop*: [`super::balance`].
+//! This runs after balancing has no moves left. A region qualifies if its store's load exceeds its
+//! share by a quarter, it is the hottest region that the store leads, and moving it would only
+//! overload another store. There is no threshold to tune, and no region is split when a move would
+//! do. The region's leader chooses the split keys, and balancing then spreads the new regions.
 
 use super::{StoreView, View};
 use yadkv_proto::id::{RegionId, StoreId};
 
-/// What a store may have to do, as a part of its share.
+/// The load, relative to its share, above which a store is overloaded.
 const FULL: f64 = 1.25;
 
-/// The region that is to be cut, of those that may.
+/// Returns the region to split, among those that `may` accepts.
 pub fn region(view: &View<'_>, may: impl Fn(RegionId) -> bool) -> Option<RegionId> {
     let stores = view.load.emptiest();
     let takes = |store: &StoreId| view.store(*store).is_some_and(StoreView::takes_leaders);
@@ -53,9 +50,9 @@ mod tests {
     #[test]
     fn what_no_move_evens_out_is_cut() {
         assert_eq!(found(&[(1, 9000), (2, 10), (3, 10)]), Some(1));
-        // One of them can go.
+        // Moving one of the two regions is enough.
         assert_eq!(found(&[(1, 4500), (1, 4500), (3, 10)]), None);
-        // Nobody has more to do than others, or much.
+        // The load is balanced, or too light to matter.
         assert_eq!(found(&[(1, 9000), (2, 9000), (3, 9000)]), None);
         assert_eq!(found(&[(1, 900), (2, 0), (3, 0)]), None);
     }

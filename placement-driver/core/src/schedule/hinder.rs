@@ -1,15 +1,13 @@
-//! What schedulers began, and what keeps a region from being mended: it is given up, and the region mended first.
+//! Finds operators that block a repair, so that the scheduler can cancel them before it checks
+//! replicas.
 //!
-//! *Place*: [`crate::member`] asks at the beginning of a round, before it looks for regions to mend.
+//! Two kinds are pre-empted:
 //!
-//! *When*:
-//! - a region is to become part of another one, and one of both lacks a replica;
-//! - a replica that is well is to give its place to another one, and another replica of the region is lost. Such a move may never
-//!   end: a leader that is to go has nobody to hand over to. The replica that it has made takes the place of the lost one.
+//! - A merge in which either region lacks a replica.
+//! - The move of a healthy replica while another replica is lost. It might never finish, because a
+//!   departing leader may have no transfer target. Its learner replaces the lost replica instead.
 //!
-//! *Never*: what a person asked for.
-//!
-//! *Next stop*: [`super::replica_checker`].
+//! Manual operators are never pre-empted.
 
 use super::operator::Operator;
 use super::replica_checker::lost;
@@ -18,7 +16,7 @@ use super::{RegionView, View};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::{Peer, PeerRole};
 
-/// Whether an operator keeps its region, or the one that it ends in, from being mended.
+/// Returns whether an operator blocks the repair of its region or its merge target.
 pub fn hinders(view: &View<'_>, operator: &Operator) -> bool {
     if operator.by_hand {
         return false;
@@ -39,7 +37,7 @@ fn lacks_replicas(view: &View<'_>, region: &RegionView) -> bool {
         || peers.iter().any(|peer| lost(view, region, peer).is_some())
 }
 
-/// Whether a replica that is well goes although another one is lost.
+/// Returns whether the steps remove a healthy replica while another is lost.
 fn moves_instead(view: &View<'_>, id: RegionId, steps: &[Step]) -> bool {
     let goes = steps.iter().find_map(|step| match step {
         Step::Exchange { remove, .. } => Some(*remove),
@@ -69,7 +67,7 @@ mod tests {
         super::hinders(&view, running.expect("it runs"))
     }
 
-    /// Four stores, a region on three of them, and what replaces the replica on the first.
+    /// Builds four stores and a region whose replica is moving from store 1 to store 4.
     fn moving(by_hand: bool) -> Trial {
         let mut trial = Trial::new(4);
         trial.region(&[1, 2, 3], Some(1));
@@ -82,24 +80,24 @@ mod tests {
     }
 
     fn rots(trial: &mut Trial, store: u64) {
-        let stats = trial.stats.get_mut(&store).expect("it lives");
+        let stats = trial.stats.get_mut(&store).expect("the store is up");
         stats.damaged_regions_id.push(1);
     }
 
     #[test]
     fn a_move_gives_way_when_another_replica_is_lost() {
         let mut trial = moving(false);
-        assert!(!hinders(&mut trial), "all are well");
+        assert!(!hinders(&mut trial), "all replicas are healthy");
         rots(&mut trial, 2);
-        assert!(hinders(&mut trial), "the data of another one is damaged");
+        assert!(hinders(&mut trial), "another replica is corrupt");
         rots(&mut trial, 1);
-        assert!(!hinders(&mut trial), "it replaces one that is lost as well");
+        assert!(!hinders(&mut trial), "the moving replica is lost too");
         let mut trial = moving(false);
         trial.be(3, Condition::Offline);
-        assert!(hinders(&mut trial), "the store of another one is to go");
+        assert!(hinders(&mut trial), "another replica's store is offline");
         let mut trial = moving(true);
         rots(&mut trial, 2);
-        assert!(!hinders(&mut trial), "a person wants it");
+        assert!(!hinders(&mut trial), "the operator is manual");
     }
 
     #[test]

@@ -1,17 +1,12 @@
-//! Where regions will be: what every store has once all that was ordered is done.
+//! The projected load of every store once all running operators have finished (operator influence
+//! in TiKV's PD).
 //!
-//! *Place*: [`crate::member`] says which regions were heard of, changed, or were given or lost an operator
-//! ([`Ledger::touch`]); before anybody judges by the ledger these are counted anew ([`Ledger::refresh`]).
+//! A heartbeat, map change or operator change marks a region dirty ([`Ledger::touch`]), and the
+//! scheduler recomputes dirty regions ([`Ledger::refresh`]) before it decides. Each region has
+//! exactly one [`Footprint`], so a move counts in full from its start and is reverted if it fails.
+//! The per-store totals equal the sums over the regions, which the simulation verifies.
 //!
-//! *Types to know*: [`Footprint`], one region; [`Account`], one store.
-//!
-//! *Invariants*: a region counts once, by one footprint that replaces the one before; so what is on its way counts fully
-//! from the moment it is ordered, and is taken back if it fails. The sums are those of the footprints: the simulation
-//! counts again after every step.
-//!
-//! *Limits*: one footprint a region, about 170 bytes; a change costs O(log n).
-//!
-//! *Next stop*: [`super::balance`].
+//! A region takes about 170 bytes, and an update costs O(log n).
 
 use super::operator::Operator;
 use super::step::Step;
@@ -21,10 +16,10 @@ use std::ops::Bound::{Excluded, Unbounded};
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::Region;
 
-/// What a replica without data counts: it costs memory, ticks and heartbeats.
+/// The weight of an empty replica, which still costs memory, ticks and heartbeats.
 const REPLICA_BYTES: u64 = 16 << 20;
 
-/// Regions from the one after `last` on, and then from the first: all have their turn.
+/// Iterates over all regions, starting after `last` and wrapping around.
 pub fn around(
     regions: &BTreeSet<RegionId>,
     last: RegionId,
@@ -33,20 +28,19 @@ pub fn around(
     after.chain(regions.range(..=last)).copied()
 }
 
-/// A region as it will be when its operator has ended.
+/// A region as it will be when its operator has finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Footprint {
-    /// Stores with a replica.
     pub stores: Vec<StoreId>,
-    /// The store that leads; as noted by earlier leaders of the placement drivers if the region has not reported yet.
+    /// The leader's store, from the persisted hint if the region has not reported yet.
     pub leader: Option<StoreId>,
-    /// Its size; none while nobody knows it.
+    /// The size, if known.
     pub bytes: Option<u64>,
-    /// Whether its leader has reported in this term of office.
+    /// True if the region has reported in this PD leader's term.
     pub heard: bool,
-    /// What its leader has to do in a second, in gets.
+    /// The leader's load, in get-equivalents per second.
     pub leads: u64,
-    /// What each other replica has.
+    /// The load on each follower.
     pub follows: u64,
 }
 
@@ -55,7 +49,7 @@ impl Footprint {
         (&self.stores, self.leader)
     }
 
-    /// Of a descriptor, its leader's report or what was noted of it, and its operator.
+    /// Projects a region from its descriptor, its heartbeat or leader hint, and its operator.
     pub fn of(
         region: &Region,
         lead: Option<&Lead>,
@@ -73,11 +67,11 @@ impl Footprint {
                 Step::AddLearner(peer) | Step::Promote(peer) => add(&mut stores, peer.store_id),
                 Step::Remove(peer) => stores.retain(|store| store.0 != peer.store_id),
                 Step::TransferLeader { to, .. } => leader = Some(StoreId(to.store_id)),
-                // Both replicas are there before it, and after it.
+                // These steps neither add nor remove a replica.
                 Step::Exchange { .. } | Step::LeaveJoint | Step::Merge(_) => {}
             }
         }
-        // Whoever leads a region that it leaves hands over first.
+        // A leader transfers leadership before it is removed.
         if leader.is_some_and(|leader| !stores.contains(&leader)) {
             leader = stores.first().copied();
         }
@@ -91,7 +85,7 @@ impl Footprint {
         }
     }
 
-    /// What goes with the leadership from one replica to another.
+    /// Returns the load that moves with the leadership.
     pub fn handed(&self) -> f64 {
         self.leads.saturating_sub(self.follows) as f64
     }
@@ -103,71 +97,68 @@ fn add(stores: &mut Vec<StoreId>, store: u64) {
     }
 }
 
-/// What a store will have.
+/// A store as it will be when all operators have finished.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Account {
-    /// Regions with a replica on it.
     pub regions: BTreeSet<RegionId>,
-    /// Those of them that it leads.
+    /// The regions that it leads.
     pub led: BTreeSet<RegionId>,
-    /// How many of these have not reported yet, and how many others it may lead: nobody knows who does.
+    /// The number of unreported regions that it leads or whose leader is unknown.
     pub unheard: usize,
-    /// Bytes of the replicas whose size is known.
+    /// The total size of the replicas whose size is known.
     pub bytes: u64,
-    /// How many replicas have a size that nobody knows.
+    /// The number of replicas of unknown size.
     pub unmeasured: usize,
-    /// What all its replicas have to do in a second, in gets.
+    /// The load of all replicas, in get-equivalents per second.
     pub load: u64,
-    /// Those that it leads and that have something to do, by how much.
+    /// The regions that it leads and that have any load, ordered by load.
     pub busy: BTreeSet<(u64, RegionId)>,
 }
 
-/// One in so many regions may be unknown to judge by the rest. More of them would weigh as much as what a move costs.
+/// Balancing tolerates one unreported region in this many. More would cause an error as large as
+/// the cost of a move.
 const UNKNOWN_PART: usize = 50;
 
 impl Account {
-    /// Whether enough of what it leads has reported to judge by it.
+    /// Returns whether enough regions have reported to balance leaders.
     pub fn knows_leaders(&self) -> bool {
         self.unheard * UNKNOWN_PART <= self.led.len()
     }
 
-    /// Whether enough of what it has is measured to judge by it.
+    /// Returns whether enough sizes are known to balance data.
     pub fn knows_data(&self) -> bool {
         self.unmeasured * UNKNOWN_PART <= self.regions.len()
     }
 }
 
-/// All regions and stores.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
-    /// Boxed: the map leaves room for as many again.
+    /// Boxed because up to half of a B-tree's slots are empty.
     footprints: BTreeMap<RegionId, Box<Footprint>>,
     accounts: BTreeMap<StoreId, Account>,
-    /// How many regions have a known size, and their bytes.
+    /// The number and total size of the regions whose size is known.
     measured: (usize, u64),
-    /// Regions whose footprint may have changed.
+    /// The regions whose projection may be out of date.
     touched: BTreeSet<RegionId>,
     none: Account,
 }
 
 impl Ledger {
-    /// Something changed that a region's footprint is made of.
     pub fn touch(&mut self, region: RegionId) {
         self.touched.insert(region);
     }
 
-    /// Likewise of many, by id.
     pub fn touch_all(&mut self, regions: impl Iterator<Item = RegionId>) {
         self.touched = regions.chain(std::mem::take(&mut self.touched)).collect();
     }
 
-    /// Whether all is counted that was touched.
+    /// Returns whether no region is dirty.
     pub fn is_fresh(&self) -> bool {
         self.touched.is_empty()
     }
 
-    /// Counts regions anew that were touched, at most so many, and says which: `footprint` gives what each has become, none if
-    /// it left.
+    /// Recomputes a limited number of dirty regions and returns them. The callback returns `None`
+    /// for a region that has left the map.
     pub fn refresh(
         &mut self,
         most: usize,
@@ -192,7 +183,7 @@ impl Ledger {
             Some(new) => self.footprints.insert(id, new),
             None => self.footprints.remove(&id),
         };
-        // Mostly it has only grown, or has more or less to do.
+        // Usually only the size or the load has changed.
         let stays = old.as_deref().map(Footprint::place) == new.as_deref().map(Footprint::place);
         if let Some(old) = old {
             self.count(id, &old, false);
@@ -229,7 +220,7 @@ impl Ledger {
         }
     }
 
-    /// Adds what a region counts on its stores, or takes it away.
+    /// Adds a region to its stores' totals, or subtracts it.
     fn count(&mut self, id: RegionId, footprint: &Footprint, comes: bool) {
         let bytes = footprint.bytes.unwrap_or(0);
         let change = |count: &mut usize| match comes {
@@ -270,34 +261,30 @@ impl Ledger {
         }
     }
 
-    /// A region, if it is in the map.
     pub fn region(&self, id: RegionId) -> Option<&Footprint> {
         self.footprints.get(&id).map(Box::as_ref)
     }
 
-    /// All regions by id, from the one after this on, and then from the first.
+    /// Iterates over all regions, starting after `last` and wrapping around.
     pub fn after(&self, last: RegionId) -> impl Iterator<Item = RegionId> + '_ {
         let before = self.footprints.range(..=last);
         let after = self.footprints.range((Excluded(last), Unbounded));
         after.chain(before).map(|(id, _)| *id)
     }
 
-    /// How many regions there are.
     pub fn len(&self) -> usize {
         self.footprints.len()
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.footprints.is_empty()
     }
 
-    /// What a store will have.
     pub fn account(&self, store: StoreId) -> &Account {
         self.accounts.get(&store).unwrap_or(&self.none)
     }
 
-    /// What a region without a known size counts.
+    /// Returns the mean region size, which stands in for unknown sizes.
     fn mean_bytes(&self) -> f64 {
         match self.measured {
             (0, _) => 0.0,
@@ -305,12 +292,12 @@ impl Ledger {
         }
     }
 
-    /// What a replica of average size counts.
+    /// Returns the weight of an average replica.
     pub fn mean_mass(&self) -> f64 {
         self.mean_bytes() + REPLICA_BYTES as f64
     }
 
-    /// What a replica of a region counts in a store's data.
+    /// Returns the weight of one replica in its store's data size.
     pub fn mass(&self, footprint: &Footprint) -> f64 {
         let bytes = footprint
             .bytes
@@ -318,20 +305,19 @@ impl Ledger {
         bytes + REPLICA_BYTES as f64
     }
 
-    /// Likewise of a region of the map.
     pub fn mass_of(&self, region: RegionId) -> f64 {
         self.region(region)
             .map_or(self.mean_mass(), |footprint| self.mass(footprint))
     }
 
-    /// All data that a store will have.
+    /// Returns the total weight of a store's replicas.
     pub fn data(&self, store: StoreId) -> f64 {
         let account = self.account(store);
         let unmeasured = account.unmeasured as f64 * self.mean_bytes();
         account.bytes as f64 + unmeasured + (account.regions.len() as u64 * REPLICA_BYTES) as f64
     }
 
-    /// Where another count of the same regions differs, for tests and simulation.
+    /// Describes the first difference from another projection, for tests and the simulation.
     pub fn difference(&self, other: &Self) -> Option<String> {
         let differs = |id: &&RegionId| self.footprints.get(id) != other.footprints.get(id);
         let regions = self.footprints.keys().chain(other.footprints.keys());
@@ -374,7 +360,6 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever came before, the sums are those of what is there now.
         #[test]
         fn sums_are_those_of_the_footprints(changes in prop::collection::vec((1..8u64, footprint()), 0..60)) {
             let (mut ledger, mut last) = (Ledger::default(), BTreeMap::new());
@@ -429,7 +414,7 @@ mod tests {
             [known(1), known(2), known(3)],
             [(true, true), (false, false), (true, true)]
         );
-        // Nobody knows who leads it: perhaps the first store, which has less to do than it seems.
+        // The leader is unknown, so store 1 may lead more regions than it appears to.
         let unled = Footprint {
             stores: vec![StoreId(1), StoreId(3)],
             leader: None,

@@ -1,18 +1,14 @@
-//! Small neighbours become one region: deleted data leaves no empty regions behind, each of which costs memory, ticks and
-//! heartbeats.
+//! The merge checker, which merges small adjacent regions. Even an empty region costs memory, ticks
+//! and heartbeats.
 //!
-//! *Place*: [`crate::member`] asks for regions that changed and for all in turn. Merges that people order take the same
+//! A region is merged if it is below an eighth of the split size and the result stays below half of
+//! it. Splits produce larger regions, so neither undoes the other. Both regions must be healthy, of
+//! known size, not recently split, and without recent load, so that a briefly idle hot range stays
+//! split.
+//!
+//! Merges never cross keyspace boundaries, which clients rely on, or placement rule boundaries.
+//! Manual split keys are protected for `schedule.keep_borders`. Manual merges use the same
 //! [`steps`].
-//!
-//! *When*: the region is smaller than an eighth of what stores cut, and both together than half of it. A cut leaves larger parts,
-//! so neither undoes the other. Both are well, measured, were not cut lately, and have little to do: a busy range that rests for a
-//! moment stays as it is.
-//!
-//! *Never*: over borders of keyspaces, which clients rely on, and of rules, and for a day over those that a person asked for.
-//!
-//! *Limits*: [`MERGES_MAX`] merges touch a store at once.
-//!
-//! *Next stop*: [`super::step`].
 
 use super::operator::Operator;
 use super::replica_checker::{Finding, check};
@@ -23,23 +19,20 @@ use yadkv_proto::codec;
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::Region;
 
-/// Merges that touch a store at once: each stops the writes of a region for a moment.
+/// The limit on concurrent merges per store. Each briefly blocks a region's writes.
 const MERGES_MAX: usize = 4;
-/// Parts of the size at which stores cut: a region that is smaller than one of these goes, into one with which it is smaller
-/// than one of those.
+/// The divisors of the split size that bound the source region and the merged region.
 const SMALL: u64 = 8;
 const TOGETHER: u64 = 2;
-/// Both together had less to do lately than such a part of what a store has.
+/// The combined peak load must be below a store's fair share divided by this.
 const IDLE: f64 = 4.0;
-/// Bytes of a keyspace's prefix: the mode and its number.
+/// The length of a keyspace prefix: the mode byte and the id.
 const PREFIX_BYTES: usize = 4;
 
-/// Bytes and keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Amount {
-    /// Bytes of keys and values.
+    /// The total size of keys and values.
     pub bytes: u64,
-    /// Number of keys.
     pub keys: u64,
 }
 
@@ -55,7 +48,7 @@ impl Amount {
         }
     }
 
-    /// What is larger than one of both.
+    /// Returns the component-wise minimum.
     pub fn min(self, other: Self) -> Self {
         Self {
             bytes: self.bytes.min(other.bytes),
@@ -64,18 +57,17 @@ impl Amount {
     }
 }
 
-/// What keeps regions apart.
 #[derive(Clone, Copy)]
 pub struct Apart<'a> {
-    /// Where stores cut regions.
+    /// The size at which stores split regions.
     pub limits: Amount,
-    /// Whether a region stays as it is for now.
+    /// Returns whether a region was split too recently to be merged.
     pub stays: &'a dyn Fn(RegionId) -> bool,
-    /// Whether the border stays at which a region begins.
+    /// Returns whether a region's start key is protected from merges.
     pub begins: &'a dyn Fn(RegionId) -> bool,
 }
 
-/// Whether the border is one that keyspaces have, or the one behind all keys.
+/// Returns whether a key is a keyspace boundary or the sentinel.
 fn is_fixed(border: &[u8]) -> bool {
     codec::decode(border).is_ok_and(|key| {
         let of_keyspace = key.len() == PREFIX_BYTES && matches!(key[0], b'r' | b'x');
@@ -83,7 +75,7 @@ fn is_fixed(border: &[u8]) -> bool {
     })
 }
 
-/// Has a region become part of a neighbour, if it is so small that it should. New peers have no ids yet.
+/// Returns an operator that merges a small region into a neighbour. New peers have no ids yet.
 pub fn wish(view: &View<'_>, id: RegionId, apart: Apart<'_>) -> Option<Operator> {
     let known = view.known.map.by_id(id)?;
     let amount = amount(view, id).filter(|amount| amount.is_below(SMALL, apart.limits))?;
@@ -117,7 +109,7 @@ pub fn wish(view: &View<'_>, id: RegionId, apart: Apart<'_>) -> Option<Operator>
     let (.., into) = targets.max_by_key(|(shared, bytes, _)| (*shared, *bytes))?;
     let steps = steps(view, &source, &into).ok()?;
     let reason = format!(
-        "merge: {} MiB, and less than half of a full region together with region {}",
+        "merge: {} MiB, and below half the split size when merged with region {}",
         amount.bytes >> 20,
         into.region.id
     );
@@ -126,7 +118,6 @@ pub fn wish(view: &View<'_>, id: RegionId, apart: Apart<'_>) -> Option<Operator>
     Some(wish)
 }
 
-/// The size of a region; none if nobody knows it.
 fn amount(view: &View<'_>, id: RegionId) -> Option<Amount> {
     let lead = view.known.reports.lead(id)?;
     Some(Amount {
@@ -135,13 +126,12 @@ fn amount(view: &View<'_>, id: RegionId) -> Option<Amount> {
     })
 }
 
-/// The most that a region had to do lately.
 fn most(view: &View<'_>, id: RegionId) -> f64 {
     let lead = view.known.reports.lead(id);
     lead.map_or(0.0, |lead| lead.load.most())
 }
 
-/// A region that may be merged now: it is well, nobody does anything with it, and it does not have to stay.
+/// Returns the region if it is healthy, has no operator, and may be merged now.
 fn free(view: &View<'_>, id: RegionId, apart: Apart<'_>) -> Option<RegionView> {
     if view.traffic.is_busy(id) || (apart.stays)(id) {
         return None;
@@ -153,20 +143,25 @@ fn free(view: &View<'_>, id: RegionId, apart: Apart<'_>) -> Option<RegionView> {
     (is_well && has_time).then_some(region)
 }
 
-/// The source's replicas come to the stores of the target's; then it becomes part of it. New peers have no ids yet.
+/// Returns the steps that move the source's replicas to the target's stores and then merge. New
+/// peers have no ids yet.
 pub fn steps(view: &View<'_>, source: &RegionView, into: &RegionView) -> Result<Vec<Step>, String> {
     let (id, target) = (source.region.id, into.region.id);
     let stores = |region: &Region| {
         stores_of(region).ok_or_else(|| {
             let id = region.id;
-            format!("the members of region {id} are changing, or one is a learner: try again when all vote")
+            format!(
+                "region {id} has a learner or a membership change in progress: retry when all \
+                 peers are voters"
+            )
         })
     };
     let (here, there) = (stores(&source.region)?, stores(&into.region)?);
     if here.len() != there.len() {
         let (here, there) = (here.len(), there.len());
         return Err(format!(
-            "region {id} has {here} replicas, region {target} has {there}: give them the same number first"
+            "region {id} has {here} replicas, region {target} has {there}: give them the same \
+             number first"
         ));
     }
     let leaving = here.iter().filter(|store| !there.contains(store));

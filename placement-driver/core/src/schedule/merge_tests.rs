@@ -1,4 +1,4 @@
-//! Which regions become part of which neighbours.
+//! Tests of the merge checker.
 
 use super::*;
 use crate::schedule::trial::Trial;
@@ -10,7 +10,7 @@ const LIMITS: Amount = Amount {
     keys: 1_000_000,
 };
 
-/// Into which region each one goes, and how many steps it takes.
+/// Returns the merge target and the number of steps for each region.
 fn wishes(trial: &mut Trial, stays: &[u64]) -> Vec<Option<(u64, usize)>> {
     let regions = trial.regions.len() as u64;
     let view = trial.see();
@@ -38,7 +38,7 @@ fn small_regions_go_into_neighbours_with_room() {
     assert_eq!(
         wishes(&mut trial, &[]),
         expected,
-        "the one on the same stores; else the replicas come there first"
+        "a target on the same stores is preferred; otherwise replicas move first"
     );
     assert_eq!(
         wishes(&mut trial, &[1]),
@@ -56,7 +56,7 @@ fn what_is_unknown_unwell_or_busy_stays() {
     trial.led[1].1 = Some(MIB);
     assert_eq!(wishes(&mut trial, &[]), [Some((2, 1)), Some((1, 1))]);
     trial.silent = vec![3];
-    assert_eq!(wishes(&mut trial, &[]), [None; 2], "a replica is not heard");
+    assert_eq!(wishes(&mut trial, &[]), [None; 2], "a replica is down");
     trial.silent.clear();
     let view = trial.see();
     let apart = Apart {
@@ -66,7 +66,11 @@ fn what_is_unknown_unwell_or_busy_stays() {
     };
     let wish = wish(&view, RegionId(1), apart).expect("both are small");
     trial.run(wish);
-    assert_eq!(wishes(&mut trial, &[]), [None; 2], "one merge of both");
+    assert_eq!(
+        wishes(&mut trial, &[]),
+        [None; 2],
+        "both are already merging"
+    );
 }
 
 #[test]

@@ -1,21 +1,18 @@
-//! Schedulers: pure functions from what the leader knows to what should change.
+//! Scheduling decisions: pure functions from a [`View`] of the cluster to a proposed operator.
 //!
-//! *Place*: [`crate::member`] builds a [`View`] for each decision, every `schedule.interval`, and gives the wish to
-//! [`operator::Operators`]; a region's leader hears of its operator in the answer to its next heartbeat.
+//! An *operator* is a sequence of steps for one region, such as adding a learner or transferring
+//! leadership. The *checkers* propose operators that repair and merge regions, and the *balancers*
+//! propose operators that even out leaders, data and load. The scheduler service calls them every
+//! `schedule.interval` and sends the steps to region leaders in heartbeat responses.
 //!
 //! ```text
-//! heartbeats ─▶ reports ─▶ ledger ─▶ replica_checker ─▶ operators ─▶ heartbeat answer
-//!                            ▲   ├──▶ merge, busy ─────▶   │
-//!                            │   └──▶ balance, relieve ▶   │
-//!                            └─────────── counts ──────────┘
+//! heartbeats ─▶ projected load ─▶ checkers, balancers ─▶ operators ─▶ heartbeat responses
+//!                     ▲                                      │
+//!                     └──────────────────────────────────────┘
 //! ```
 //!
-//! *Types to know*: [`View`], [`ledger::Ledger`], [`operator::Operator`].
-//!
-//! *Invariants*: the same view gives the same wish; a scheduler changes nothing itself. Right comes before even: repairs
-//! may make stores uneven, balancing never puts replicas where fewer would be lost together before.
-//!
-//! *Next stop*: [`replica_checker`], then [`balance`].
+//! The same view always yields the same proposal. Safety takes priority over balance: a repair may
+//! cause imbalance, but balancing never reduces the isolation of replicas.
 
 pub mod balance;
 pub mod budget;
@@ -53,41 +50,40 @@ use yadkv_proto::pdpb::StoreStats;
 use yadkv_proto::storagepb::Rule;
 use yadkv_proto::time::Moment;
 
-/// How long a store that was silent, or has started anew, is sent no leaders: it may fall silent again, and has to catch up.
+/// The time after a reconnect or restart during which a store gets no leaders. It has to catch up
+/// and may fail again.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
 
-/// What a slow store is to lead, as a part of what others do: so little that its last leader goes as well.
+/// The leader weight of a slow store, low enough to evict even its last leader.
 const SLOW_WEIGHT: f64 = 0.01;
 
-/// Work of a store in a second, in gets, below which it does not matter who does it.
+/// The store load, in get-equivalents per second, below which imbalance is ignored.
 const LOAD_MIN: f64 = 1000.0;
 
-/// What counts for the price of moved work: loads come and go, so stores may be a tenth apart, and more by what is moved.
+/// The cost factor for moving load. Load fluctuates, so stores may differ by a tenth plus the
+/// amount moved.
 pub const LOAD_COST: f64 = 4.0;
 
-/// A store as schedulers see it.
+/// A store as the schedulers see it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StoreView {
-    /// How alive it is.
     pub condition: Condition,
-    /// Whether its heartbeats arrive, which `condition` does not show for a store that is being emptied.
+    /// True if its heartbeats arrive, which `status` does not show for a store that is being emptied.
     pub is_responsive: bool,
-    /// Bytes that new replicas may take; none if it is busy or data on it is damaged.
+    /// The bytes available for new replicas; 0 if the store is busy or has corrupt data.
     pub room: u64,
-    /// Whether its disk is nearly full.
     pub is_cramped: bool,
-    /// Whether it refuses writes, or is behind with its work.
+    /// True if the store rejects writes or has an apply backlog.
     pub is_busy: bool,
-    /// Whether its disk is much slower than those of others: it leads nothing.
+    /// True if its disk is much slower than the others, so that it gets no leaders.
     pub is_slow: bool,
-    /// Whether it was heard without a gap for long enough to be sent leaders.
+    /// True if it has been connected for long enough to receive leaders.
     pub is_settled: bool,
-    /// Bytes that it has for data, free or used: its weight.
+    /// The free plus used bytes, which are its weight in data balancing.
     pub capacity: f64,
 }
 
 impl StoreView {
-    /// As it reports itself.
     pub fn of(store: &Store, reports: &Reports, config: &ScheduleConfig, now: Moment) -> Self {
         let report = reports.of_store(StoreId(store.id));
         Self {
@@ -107,34 +103,32 @@ impl StoreView {
         }
     }
 
-    /// Whether a new replica may come there.
     pub fn takes_replicas(&self) -> bool {
         self.condition == Condition::Up && self.room > 0
     }
 
-    /// Whether it may be sent leaders.
     pub fn takes_leaders(&self) -> bool {
         self.condition == Condition::Up && !self.is_busy && !self.is_slow && self.is_settled
     }
 
-    /// Whether its replicas are to be elsewhere.
+    /// Returns whether its replicas must be replaced on other stores.
     pub fn is_lost(&self) -> bool {
         !matches!(self.condition, Condition::Up | Condition::Disconnected)
     }
 }
 
-/// Free bytes that are left on the largest disk: what a store keeps back, and four snapshots of regions that are about to
-/// be cut.
+/// The space kept free on large disks: the store's own reserve plus four snapshots of full-size
+/// regions.
 const ROOM_BYTES: u64 = 2 << 30;
 
-/// Most free bytes of a disk that is nearly full; of smaller ones a tenth.
+/// A disk is nearly full below this many free bytes or a tenth of its capacity, whichever is less.
 const CRAMPED_BYTES: u64 = 32 << 30;
 
 fn is_cramped(stats: &StoreStats) -> bool {
     stats.available < CRAMPED_BYTES.min(stats.capacity / 10)
 }
 
-/// Bytes for new replicas: a twentieth of a small disk stays free.
+/// Returns the bytes available for new replicas. A twentieth of a small disk stays free.
 fn room(report: &StoreReport) -> u64 {
     let stats = &report.stats;
     let healthy = !stats.is_busy && stats.damaged_regions_id.is_empty();
@@ -146,21 +140,19 @@ fn room(report: &StoreReport) -> u64 {
     }
 }
 
-/// A region as schedulers see it.
+/// A region as the schedulers see it.
 #[derive(Clone, Debug)]
 pub struct RegionView {
-    /// The descriptor.
     pub region: Arc<Region>,
-    /// Its leader's store.
     pub leader: StoreId,
-    /// Peers that should not lead: lagging, not heard, or with damaged data.
+    /// The peers that are lagging, down or corrupt.
     pub unfit: Vec<PeerId>,
-    /// Stores that say that their data of it is damaged.
+    /// The stores that report their replica as corrupt.
     pub damaged: Vec<StoreId>,
 }
 
 impl RegionView {
-    /// The peer on a store that may lead at once.
+    /// Returns the peer on `store` if it is a healthy voter.
     pub fn heir(&self, store: StoreId) -> Option<Peer> {
         let fit = |peer: &&Peer| {
             peer.store_id == store.0
@@ -170,33 +162,27 @@ impl RegionView {
         self.region.peers.iter().find(fit).copied()
     }
 
-    /// The peer on a store, or what is wrong.
     pub fn peer_on(&self, store: StoreId) -> Result<Peer, String> {
         let mut peers = self.region.peers.iter();
         let found = peers.find(|peer| peer.store_id == store.0).copied();
         found.ok_or_else(|| format!("region {} has no peer on store {}", self.region.id, store.0))
     }
 
-    /// The stores with a replica.
     pub fn stores(&self) -> Vec<StoreId> {
         let peers = self.region.peers.iter();
         peers.map(|peer| StoreId(peer.store_id)).collect()
     }
 }
 
-/// The stores as they are in this round.
+/// The stores as of the start of a scheduler pass.
 #[derive(Clone, Debug, Default)]
 pub struct Stores {
-    /// All of them.
     pub by_id: BTreeMap<StoreId, StoreView>,
-    /// Where they stand.
     pub places: Places,
-    /// What people want of them.
     pub rules: Rules,
 }
 
 impl Stores {
-    /// As they report themselves.
     pub fn of<'a>(
         stores: &BTreeMap<StoreId, Store>,
         rules: impl Iterator<Item = &'a Rule>,
@@ -214,38 +200,27 @@ impl Stores {
     }
 }
 
-/// All that decisions are made by.
+/// The inputs of all scheduling decisions.
 #[derive(Clone, Copy, Debug)]
 pub struct Known<'a> {
-    /// The regions.
     pub map: &'a RegionMap,
-    /// What was heard of them.
     pub reports: &'a Reports,
-    /// Where they will be.
     pub ledger: &'a Ledger,
-    /// What they are asked to do.
     pub operators: &'a Operators,
-    /// The stores.
     pub stores: &'a Stores,
-    /// The settings.
     pub config: &'a ScheduleConfig,
 }
 
-/// What follows from what is known, for all decisions: true until an operator begins or ends.
+/// Aggregates of the inputs, valid until an operator starts or finishes.
 #[derive(Debug)]
 pub struct Sums {
-    /// Leaders over the stores.
     pub leaders: Spread,
-    /// Data over the stores.
     pub data: Spread,
-    /// Work over the stores.
     pub load: Spread,
-    /// What is under way.
     pub traffic: Traffic,
 }
 
 impl Sums {
-    /// Sums up what is known.
     pub fn of(known: &Known<'_>) -> Self {
         let stores = known.stores.by_id.iter();
         let sharing = stores.filter(|(_, store)| !store.is_lost());
@@ -270,10 +245,9 @@ impl Sums {
     }
 }
 
-/// What is known, and what follows from it.
+/// The scheduling inputs with their aggregates.
 #[derive(Clone, Debug)]
 pub struct View<'a> {
-    /// What it is made of.
     pub known: Known<'a>,
     sums: Arc<Sums>,
 }
@@ -287,28 +261,26 @@ impl Deref for View<'_> {
 }
 
 impl<'a> View<'a> {
-    /// Sums up what is known.
     pub fn new(known: Known<'a>) -> Self {
         Self::with(known, Arc::new(Sums::of(&known)))
     }
 
-    /// Of what was summed up before.
+    /// Creates a view with cached aggregates.
     pub fn with(known: Known<'a>, sums: Arc<Sums>) -> Self {
         Self { known, sums }
     }
 
-    /// A store.
     pub fn store(&self, id: StoreId) -> Option<&'a StoreView> {
         self.known.stores.by_id.get(&id)
     }
 
-    /// What it is worth that work goes from one store to another.
+    /// Scores moving the load `work` between two stores.
     pub fn relief(&self, from: StoreId, to: StoreId, work: f64) -> Worth {
         let worth = self.load.worth(from, to, work, LOAD_COST * work);
         worth.filter(|_| work > 0.0).unwrap_or_default()
     }
 
-    /// A region whose leader has reported.
+    /// Returns a region if its leader has reported.
     pub fn region(&self, id: RegionId) -> Option<RegionView> {
         let region = self.known.map.by_id(id)?;
         let lead = self.known.reports.lead(id)?;
@@ -323,28 +295,28 @@ impl<'a> View<'a> {
         })
     }
 
-    /// What people want of a region, if they do.
+    /// Returns the placement rule that covers a region.
     pub fn rule(&self, region: &Region) -> Option<&'a Ruled> {
         self.known.stores.rules.of(region)
     }
 
-    /// Voters that a region is to have.
+    /// Returns the required number of voters.
     pub fn replicas(&self, region: &Region) -> usize {
         let rule = self.rule(region);
         rule.map_or(self.known.config.replicas, |rule| rule.replicas) as usize
     }
 
-    /// Learners that a region is to have.
+    /// Returns the required number of learners.
     pub fn learners(&self, region: &Region) -> usize {
         self.rule(region).map_or(0, |rule| rule.learners) as usize
     }
 
-    /// The rule that keeps voters of a region off a store.
+    /// Returns the rule that forbids a voter of the region on `store`.
     pub fn forbids(&self, region: &Region, store: StoreId) -> Option<&'a Ruled> {
         self.rule(region).filter(|rule| !rule.allows(store))
     }
 
-    /// Where a region is to be led, of its replicas that can lead at once.
+    /// Returns the region's rule and those of its preferred leader stores that can lead now.
     pub fn preferred(&self, region: &RegionView) -> Option<(&'a Ruled, Vec<StoreId>)> {
         let rule = self.rule(&region.region)?;
         let leads = |store: &StoreId| {
@@ -355,20 +327,23 @@ impl<'a> View<'a> {
         (!stores.is_empty()).then_some((rule, stores))
     }
 
-    /// The rule that wants a region led by another replica than the one on a store.
+    /// Returns the rule that prefers another available leader over `store`.
     pub fn led_elsewhere(&self, region: &RegionView, store: StoreId) -> Option<&'a Ruled> {
         let (rule, stores) = self.preferred(region)?;
         (!stores.contains(&store)).then_some(rule)
     }
 
-    /// Whether a new replica of a region may come to a store; if not, why.
+    /// Checks that `store` may receive a new replica of the region.
     pub fn may_take(&self, region: &RegionView, store: StoreId) -> Result<(), String> {
         let Some(target) = self.store(store) else {
             return Err(format!("store {} does not exist: list the stores", store.0));
         };
         if region.peer_on(store).is_ok() {
             let id = region.region.id;
-            return Err(format!("region {id} has a peer on store {}", store.0));
+            return Err(format!(
+                "region {id} already has a peer on store {}",
+                store.0
+            ));
         }
         if target.condition != Condition::Up {
             let name = target.condition.name();
@@ -380,20 +355,20 @@ impl<'a> View<'a> {
         if let Some(rule) = self.forbids(&region.region, store) {
             let (id, name) = (region.region.id, &rule.name);
             return Err(format!(
-                "rule {name} keeps region {id} off store {}: change it first",
+                "rule {name} does not allow region {id} on store {}: change the rule first",
                 store.0
             ));
         }
         match target.takes_replicas() {
             true => Ok(()),
             false => Err(format!(
-                "store {} has no room left, is busy, or its data is damaged: choose another",
+                "store {} is full, busy or has corrupt data: choose another",
                 store.0
             )),
         }
     }
 
-    /// Those of these stores that live: replicas that are lost keep no place from others.
+    /// Filters out lost stores, whose replicas do not count for isolation.
     pub fn living(&self, stores: &[StoreId]) -> Vec<StoreId> {
         let lives = |id: &&StoreId| self.store(**id).is_some_and(|store| !store.is_lost());
         stores.iter().filter(lives).copied().collect()

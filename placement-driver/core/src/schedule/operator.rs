@@ -1,25 +1,17 @@
-//! Operators: what a region is asked to do, from the wish to its end.
+//! Operators: multi-step changes to a region, tracked from proposal to completion.
 //!
-//! *Place*: schedulers wish, [`Operators::add`] admits, the answer to a region's heartbeat carries it,
-//! later heartbeats show what became of it.
+//! [`Operators::add`] starts an operator. Heartbeat responses carry its current step to the
+//! region's leader, and later heartbeats show its progress. It ends in one of three states:
 //!
-//! *Types to know*: [`Operator`], [`Status`], [`Operators`]; [`super::step`] what it is made of.
+//! | status | condition |
+//! |---|---|
+//! | Success | the last step is done, or the region has merged into its target |
+//! | Cancel | the region split or left the map, a merge rolled back, a step became impossible, or on request |
+//! | Timeout | a step exceeded `schedule.operator_timeout` plus one second per MiB copied |
 //!
-//! *Legal moves*:
-//!
-//! | from | to | when |
-//! |---|---|---|
-//! | Running | Success | the region reports what the last step wants, or is part of the one it was to be merged into |
-//! | Running | Cancel | the region was cut or left the map, a merge was rolled back, a step became impossible, or somebody wants it |
-//! | Running | Timeout | a step takes longer than `schedule.operator_timeout`, and a second for each MiB of a region that is copied |
-//!
-//! *Invariants*: one operator a region, and none for the target of a merge. How many may run at once is for who wishes:
-//! [`super::budget`].
-//!
-//! *Limits*: one operator a region; [`ENDED_MAX`] ended ones are remembered for people to look at, and of each region the
-//! last one that changed it.
-//!
-//! *Next stop*: [`crate::answer`].
+//! A region has at most one operator, and a merge target has none. Proposers enforce the store
+//! limits in [`super::budget`]. The last [`ENDED_MAX`] finished operators, and each region's last
+//! successful one, are kept for diagnostics.
 
 use super::step::{Ask, Progress, Reported, Step};
 use crate::config::ScheduleConfig;
@@ -31,22 +23,17 @@ use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 use yadkv_proto::time::Moment;
 
-/// Ended operators that are remembered.
 pub const ENDED_MAX: usize = 64;
 
-/// How long a leader has for what it was asked before it is asked again: it may have refused, or never heard.
+/// The interval after which a step is sent again, because the leader may have rejected or missed
+/// it.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 
-/// Where an operator is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Waiting for the region to do it.
     Running,
-    /// Done.
     Success,
-    /// Overtaken by another change of the region.
     Cancel,
-    /// Not done in time.
     Timeout,
 }
 
@@ -56,35 +43,32 @@ impl Status {
     }
 }
 
-/// A wish of a scheduler or a person, and then an operator.
+/// A proposed, running or finished operator.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Operator {
-    /// The region.
     pub region: RegionId,
-    /// The version of the region that the wish was made under: a region that was cut is another one.
+    /// The region version for which the operator was created. A split invalidates it.
     pub version: u64,
-    /// The other part of its epoch when it was asked to merge: both rise when it is prepared for that, one when it is cut.
+    /// The last observed `conf_ver`. `PrepareMerge` increments both parts of the epoch, whereas a
+    /// split increments only the version.
     pub conf_ver: u64,
-    /// What to do, in order.
     pub steps: Vec<Step>,
-    /// How many steps are done.
+    /// The number of completed steps.
     pub done: usize,
-    /// Why, for people.
+    /// A human-readable reason.
     pub reason: String,
-    /// Whether a person wants it: schedulers' operators give way.
+    /// True for a manual operator, which pre-empts those of the schedulers.
     pub by_hand: bool,
-    /// Size of the replica that it makes, if known.
+    /// The size of the replica that it creates, or 0 if unknown.
     pub bytes: u64,
-    /// When its present step began.
+    /// The start of the current step.
     pub since: Moment,
-    /// When the leader was asked last.
+    /// The time at which a step was last sent.
     pub asked: Moment,
-    /// Where it is.
     pub status: Status,
 }
 
 impl Operator {
-    /// A wish.
     pub fn new(id: RegionId, region: &Region, steps: Vec<Step>, reason: String) -> Self {
         Self {
             region: id,
@@ -101,12 +85,12 @@ impl Operator {
         }
     }
 
-    /// The present step; none when all are done.
+    /// Returns the current step, or `None` when all are done.
     pub fn step(&self) -> Option<&Step> {
         self.steps.get(self.done)
     }
 
-    /// The store on which it makes a replica, as long as that replica does not vote.
+    /// Returns the store on which the operator creates a replica, until that replica is a voter.
     pub fn makes(&self) -> Option<StoreId> {
         self.steps
             .iter()
@@ -117,7 +101,8 @@ impl Operator {
             })
     }
 
-    /// The store that sends that replica: whoever `will_lead`, unless the present leader hands over only behind it.
+    /// Returns the store that sends the snapshot: `will_lead`, unless leadership is transferred
+    /// only after the learner is added.
     pub fn sender(&self, will_lead: Option<StoreId>) -> Option<StoreId> {
         let mut later = self.steps.iter();
         later.find(|step| matches!(step, Step::AddLearner(_)))?;
@@ -128,7 +113,7 @@ impl Operator {
         leads.or(will_lead)
     }
 
-    /// The region that it ends in.
+    /// Returns the merge target.
     pub fn target(&self) -> Option<RegionId> {
         match self.steps.last() {
             Some(Step::Merge(target)) => Some(*target),
@@ -136,8 +121,10 @@ impl Operator {
         }
     }
 
-    /// Goes on to the next step. A replica that is made later than the operator began gets a new id: others may have come to its
-    /// store and gone, and no store takes an older one after them. Not as long as there are no ids.
+    /// Advances to the next step. Returns false if that needs an id and none is available.
+    ///
+    /// A learner added by a later step gets a fresh id: other peers may have come and gone on its
+    /// store in the meantime, and the store would reject an older id.
     fn go_on(&mut self, ids: &mut IdSource, now: Moment) -> bool {
         if let Some(Step::AddLearner(Peer { id: old, .. })) = self.steps.get(self.done + 1) {
             let (old, Some(new)) = (*old, ids.take(1)) else {
@@ -151,12 +138,14 @@ impl Operator {
         true
     }
 
-    /// Whether only the end of a merge is left: then the region may be prepared for it, and leave the map.
+    /// Returns whether only the merge step remains, so that the region may be prepared or leave the
+    /// map.
     fn merges(&self) -> bool {
         matches!(self.step(), Some(Step::Merge(_)))
     }
 
-    /// How long a step may take: a copy has time for its size, or a slow disk would never finish one.
+    /// Returns the step timeout. It grows with the snapshot size, or a slow disk would never
+    /// finish.
     fn timeout(&self, config: &ScheduleConfig) -> Duration {
         let copies = self.makes().map_or(0, |_| self.bytes >> 20);
         config
@@ -170,48 +159,42 @@ impl Operator {
     }
 }
 
-/// How many operators of a term of office ended, and how.
+/// The number of operators that finished in this leader's term, by status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ended {
-    /// Done.
     pub success: u64,
-    /// Overtaken.
     pub cancel: u64,
-    /// Not done in time.
     pub timeout: u64,
 }
 
-/// Why a region is as it is.
+/// The reason and completion time of a region's last successful operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
-    /// The reason of the last operator that did what it should.
     pub reason: String,
-    /// When that was.
     pub at: Moment,
 }
 
-/// All operators.
 #[derive(Debug, Default)]
 pub struct Operators {
     running: BTreeMap<RegionId, Operator>,
     placed: BTreeMap<RegionId, Placed>,
-    /// Regions that were given an operator, or lost theirs, since somebody asked.
+    /// The regions whose operators started or finished since `take_changed`.
     changed: Vec<RegionId>,
     ended: VecDeque<Operator>,
     counts: Ended,
-    /// Some ended since somebody asked.
+    /// True if an operator has finished since this flag was last taken.
     room: bool,
 }
 
 impl Operators {
-    /// Whether a region has no operator and is not the target of one.
+    /// Returns whether a region has no operator and is not a merge target.
     pub fn is_free(&self, region: RegionId) -> bool {
         !self.running.contains_key(&region) && !self.is_target(region)
     }
 
-    /// Admits a wish unless its region has an operator, or another one does that it would be in the way of.
+    /// Starts an operator. Returns false if it conflicts with a running one.
     pub fn add(&mut self, mut wish: Operator, now: Moment) -> bool {
-        // A change of its target would undo a merge that is under way.
+        // A change to the target would roll back a merge in progress.
         let target = wish.target();
         if target.is_some_and(|target| !self.is_free(target)) || self.is_target(wish.region) {
             return false;
@@ -226,7 +209,7 @@ impl Operators {
             region = wish.region.0,
             steps = wish.steps.len(),
             reason = wish.reason,
-            "operator begins"
+            "operator started"
         );
         wish.since = now;
         self.changed.push(wish.region);
@@ -239,42 +222,39 @@ impl Operators {
         running.any(|running| running.target() == Some(region))
     }
 
-    /// The operator of a region.
     pub fn of(&self, region: RegionId) -> Option<&Operator> {
         self.running.get(&region)
     }
 
-    /// All running operators, by region.
+    /// Returns the running operators, ordered by region id.
     pub fn running(&self) -> impl Iterator<Item = &Operator> {
         self.running.values()
     }
 
-    /// Why a region is as it is, as far as this leader knows.
     pub fn placed(&self, region: RegionId) -> Option<&Placed> {
         self.placed.get(&region)
     }
 
-    /// Regions whose operators began or ended since they were taken last.
     pub fn changed(&self) -> &[RegionId] {
         &self.changed
     }
 
-    /// Regions whose operators began or ended since the last call.
+    /// Returns the regions whose operators started or finished since the last call.
     pub fn take_changed(&mut self) -> Vec<RegionId> {
         std::mem::take(&mut self.changed)
     }
 
-    /// How many have ended.
     pub fn counts(&self) -> Ended {
         self.counts
     }
 
-    /// Operators that ended, the latest last.
+    /// Returns the finished operators, oldest first.
     pub fn ended(&self) -> impl Iterator<Item = &Operator> {
         self.ended.iter()
     }
 
-    /// A region reported: its operator goes on or ends. What the leader is to be asked now.
+    /// Advances or finishes a region's operator after a heartbeat. Returns the next instruction for
+    /// its leader.
     pub fn observe(
         &mut self,
         reported: &Reported<'_>,
@@ -286,11 +266,11 @@ impl Operators {
         let RegionEpoch { version, conf_ver } = epoch_of(reported.region);
         let prepared = (operator.version + 1, operator.conf_ver + 1);
         if operator.merges() && (version, conf_ver) == prepared {
-            // Prepared: the next that is heard of it is the end, or the version after the rollback.
+            // The merge is prepared. Next the region either disappears or reports a rollback.
             operator.asked = now;
             return None;
         }
-        // A merge needs every replica: while one is away this region rather gets another one.
+        // A merge needs every replica, so repair takes priority while one is unhealthy.
         let is_kept = operator.merges() && !operator.by_hand && !reported.unfit.is_empty();
         if version != operator.version || is_kept {
             self.end(region, Status::Cancel);
@@ -300,7 +280,7 @@ impl Operators {
         operator.conf_ver = conf_ver;
         while let Some(step) = operator.step() {
             match step.judge(reported) {
-                // The learner may have come and gone: its id never comes back.
+                // The learner may have been added and removed, and its id must not be reused.
                 Progress::Ask(_) if overtaken && matches!(step, Step::AddLearner(_)) => {
                     self.end(region, Status::Cancel);
                     return None;
@@ -324,19 +304,19 @@ impl Operators {
         None
     }
 
-    /// Regions whose leaders have not done in time what they were asked.
+    /// Returns the regions whose current step should be sent again.
     pub fn to_ask_again(&self, now: Moment) -> Vec<RegionId> {
         let late = |operator: &&Operator| now.since(operator.asked) >= ASK_AGAIN;
         let late = self.running.values().filter(late);
         late.map(|operator| operator.region).collect()
     }
 
-    /// Whether some ended since the last call: others may begin.
+    /// Returns whether an operator has finished since the last call, which may let others start.
     pub fn take_room(&mut self) -> bool {
         std::mem::take(&mut self.room)
     }
 
-    /// Ends what is overdue.
+    /// Times out overdue operators.
     pub fn expire(&mut self, config: &ScheduleConfig, now: Moment) {
         let overdue = |operator: &&Operator| now.since(operator.since) > operator.timeout(config);
         let regions: Vec<_> = self
@@ -350,7 +330,7 @@ impl Operators {
         }
     }
 
-    /// A region has left the map: part of another one now, which is what its operator may have wanted.
+    /// Finishes the operator of a region that has left the map. For a merge this means success.
     pub fn left(&mut self, region: RegionId) {
         self.placed.remove(&region);
         match self.running.get(&region).map(Operator::merges) {
@@ -360,7 +340,6 @@ impl Operators {
         }
     }
 
-    /// Ends the operator of a region.
     pub fn cancel(&mut self, region: RegionId) {
         if self.running.contains_key(&region) {
             self.end(region, Status::Cancel);
@@ -377,7 +356,7 @@ impl Operators {
             region = region.0,
             ?status,
             reason = operator.reason,
-            "operator ended"
+            "operator finished"
         );
         match status {
             Status::Success => self.counts.success += 1,
@@ -458,7 +437,10 @@ mod tests {
         let mut operators = Operators::default();
         let start = Moment(0);
         assert!(operators.add(transfer(1), start));
-        assert!(!operators.add(transfer(1), start), "one a region");
+        assert!(
+            !operators.add(transfer(1), start),
+            "one operator per region"
+        );
         assert!(operators.add(transfer(2), start));
         assert!(operators.add(transfer(3), start));
         let both = [peer(1), peer(2)];
@@ -502,7 +484,7 @@ mod tests {
         for _ in 0..2 {
             assert!(observe(&mut operators, &heard(1), 1, &[]).is_some());
         }
-        // It came, and somebody removed it.
+        // The learner was added and then removed.
         assert_eq!(observe(&mut operators, &heard(3), 1, &[]), None);
         assert_eq!(operators.running().count(), 0);
     }
@@ -541,12 +523,12 @@ mod tests {
             region_epoch: Some(RegionEpoch { conf_ver, version }),
             ..region(1, &both)
         };
-        // What is heard of the region, and whether the merge goes on.
+        // Each case is a reported state and whether the merge continues.
         let cases = [
             (epoch(2, 2), &[][..], true, "it is prepared"),
-            (epoch(2, 2), &[2], true, "the target takes it in"),
-            (epoch(1, 2), &[], false, "it was cut"),
-            (epoch(1, 1), &[2], false, "a replica is not heard"),
+            (epoch(2, 2), &[2], true, "the target absorbs it"),
+            (epoch(1, 2), &[], false, "it was split"),
+            (epoch(1, 1), &[2], false, "a replica is down"),
         ];
         for (heard, unfit, goes_on, why) in cases {
             let mut operators = Operators::default();
@@ -570,7 +552,10 @@ mod tests {
         assert!(!operators.add(wish.clone(), Moment(0)));
         wish.by_hand = true;
         assert!(operators.add(wish.clone(), Moment(0)));
-        assert!(!operators.add(wish, Moment(0)), "one by hand");
+        assert!(
+            !operators.add(wish, Moment(0)),
+            "one manual operator per region"
+        );
         assert!(observe(&mut operators, &founders, 1, &[]).is_some());
         let learns = region(1, &[peer(1), peer(2), new]);
         assert_eq!(observe(&mut operators, &learns, 1, &[3]), None, "it lags");

@@ -1,17 +1,13 @@
-//! Where stores stand, and how far replicas are apart.
-//!
-//! *Types to know*: [`Places`], all stores by their labels; [`Crowding`], how many pairs of replicas would be lost together.
+//! The store topology, and the isolation of replicas across failure domains.
 //!
 //! ```text
-//! levels   zone        rack        host          widest first; `schedule.levels`
-//! store 1  a           3           h7            from `store.labels`, the host from its address if no label says it
-//! store 2  a           4           h9            shares zone a with store 1, and nothing below it
+//!           zone   rack   host    location labels (`schedule.levels`), widest first
+//! store 1   a      3      h7      `store.labels`; the host defaults to that of the address
+//! store 2   a      4      h9      shares only zone a with store 1
 //! ```
 //!
-//! *Invariants*: who shares no zone shares no rack and no host, whatever these are called. Where one of two stores has no
-//! label nobody knows whether they share that level; the next one decides.
-//!
-//! *Next stop*: [`super::replica_checker`].
+//! Labels are hierarchical: stores in different zones share no rack or host, whatever their names.
+//! If either store lacks a label, that level is skipped.
 
 use crate::config::LEVELS_MAX;
 use std::collections::BTreeMap;
@@ -20,25 +16,24 @@ use std::net::IpAddr;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::metapb::Store;
 
-/// The level that an address tells, if no label does.
+/// The label that defaults to the host in a store's address.
 const HOST: &str = "host";
 
-/// All stores by their labels.
 #[derive(Clone, Debug, Default)]
 pub struct Places {
     levels: Vec<String>,
-    /// The number of its value at each level; 0 is unknown.
+    /// Each store's interned label value at each level; 0 means unknown.
     stores: BTreeMap<StoreId, Vec<u32>>,
-    /// The values by number, from 1.
+    /// The interned values, numbered from 1.
     values: Vec<String>,
 }
 
-/// Pairs of replicas that share a place, the widest level first: fewer of the first count for more than all that follow.
+/// The number of replica pairs that share a failure domain at each level, widest first. It compares
+/// lexicographically, and lower is better.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Crowding([u32; LEVELS_MAX]);
 
 impl Places {
-    /// Of these stores, by these levels.
     pub fn new<'a>(stores: impl Iterator<Item = &'a Store>, levels: &[String]) -> Self {
         let mut numbers: BTreeMap<&str, u32> = BTreeMap::new();
         let mut places = Self {
@@ -60,7 +55,7 @@ impl Places {
         places
     }
 
-    /// The levels that two stores share, widest first. Below one in which they differ there are none.
+    /// Returns the levels that two stores share, down to the first at which they differ.
     fn shared(&self, one: StoreId, other: StoreId) -> impl Iterator<Item = usize> + '_ {
         let values = |id| self.stores.get(&id).map_or(&[][..], Vec::as_slice);
         let both = values(one).iter().zip(values(other)).enumerate();
@@ -69,7 +64,6 @@ impl Places {
             .map(|(level, _)| level)
     }
 
-    /// How crowded replicas on these stores are.
     pub fn crowding(&self, stores: &[StoreId]) -> Crowding {
         let mut pairs = [0; LEVELS_MAX];
         for (at, one) in stores.iter().enumerate() {
@@ -82,7 +76,7 @@ impl Places {
         Crowding(pairs)
     }
 
-    /// The first two of these stores that share the widest place, in words.
+    /// Returns the first pair of stores that share a failure domain at the widest level.
     pub fn closest(&self, stores: &[StoreId]) -> Option<Shared<'_>> {
         let pairs = stores.iter().enumerate();
         let pairs =
@@ -99,7 +93,7 @@ impl Places {
     }
 }
 
-/// Two stores in one place.
+/// Two stores in the same failure domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shared<'a> {
     level: &'a str,
@@ -125,7 +119,7 @@ pub(super) fn value<'a>(store: &'a Store, level: &str) -> Option<&'a str> {
     label.map(|label| label.value.as_str()).or_else(host)
 }
 
-/// The host of an address; loopback addresses are all of this machine.
+/// Returns the host of an address. All loopback addresses count as one host.
 fn host_of(address: &str) -> Option<&str> {
     let (host, _) = address.rsplit_once(':')?;
     let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
@@ -135,14 +129,14 @@ fn host_of(address: &str) -> Option<&str> {
     })
 }
 
-/// What is wrong with a store's labels; nothing if each names a level of its own.
+/// Checks that each label of a store is a location label and occurs once.
 pub fn check_labels(store: &Store, levels: &[String]) -> Result<(), String> {
     for (at, label) in store.labels.iter().enumerate() {
         let (name, value) = (&label.key, &label.value);
         if !levels.contains(name) {
             return Err(format!(
-                "store {} has the label {name}={value}, and this cluster knows the levels {}: correct store.labels there, \
-                 or schedule.levels of the placement drivers",
+                "store {} has the label {name}={value}, but the cluster's location labels are \
+                 {}: correct store.labels on the store, or schedule.levels on PD",
                 store.id,
                 levels.join(", ")
             ));
@@ -152,7 +146,7 @@ pub fn check_labels(store: &Store, levels: &[String]) -> Result<(), String> {
             .find(|earlier| earlier.key == *name);
         if let Some(earlier) = earlier {
             return Err(format!(
-                "store {} has the labels {name}={} and {name}={value}: leave one",
+                "store {} has the labels {name}={} and {name}={value}: remove one",
                 store.id, earlier.value
             ));
         }
@@ -169,7 +163,7 @@ mod tests {
         ["zone", "rack", "host"].map(String::from).to_vec()
     }
 
-    /// `zone=a,rack=3`, and an address.
+    /// Builds a store from labels such as `zone=a,rack=3`.
     fn store(id: u64, labels: &str, address: &str) -> Store {
         let label = |label: &str| {
             let (key, value) = label.split_once('=').expect("invariant: a label");
@@ -235,7 +229,7 @@ mod tests {
         assert_eq!(
             crowding(&[("host=p", "x:1"), ("host=q", "x:2")]),
             [0, 0, 0],
-            "a label goes first"
+            "a label overrides the address"
         );
     }
 
@@ -260,7 +254,7 @@ mod tests {
             Ok(())
         );
         for (labels, says) in [
-            ("zon=a", "knows the levels zone, rack, host"),
+            ("zon=a", "location labels are zone, rack, host"),
             ("zone=a,zone=b", "zone=a and zone=b"),
         ] {
             let refused = check_labels(&store(1, labels, "x:1"), &levels());

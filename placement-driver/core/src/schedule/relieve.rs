@@ -1,13 +1,9 @@
-//! Leaders go from stores that have much to do to others.
+//! The hot-leader scheduler, which moves leaders off overloaded stores.
 //!
-//! *Place*: [`crate::member`] asks after [`super::balance`], whose moves count what they do to the load as well.
-//!
-//! *How*: how much is best moved between two stores can be worked out. So only regions are looked at that have about as much
-//! to do: each goes to another replica, or, where all replicas are on busy stores, with its leader's replica to a store that is not.
-//!
-//! *Limits*: [`LOOKS`] regions of a store and [`TAKERS`] stores for each.
-//!
-//! *Next stop*: [`super::score`].
+//! It runs after leader and data balancing, whose scores also include load. The ideal load to move
+//! between two stores has a closed form, so only regions with about that load are considered.
+//! Leadership moves to another replica or, if all replicas are on busy stores, moves with the
+//! leader's replica to a new store.
 
 use super::balance::{copy_bar, copy_of_data, is_well, may_take, reason, transfer, transfer_bar};
 use super::ledger::Account;
@@ -19,12 +15,12 @@ use super::{LOAD_COST, RegionView, StoreView, View};
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole};
 
-/// Regions that are looked at, half of them below what is best moved.
+/// The number of candidate regions per store, half of them below the ideal load.
 const LOOKS: usize = 16;
-/// Stores to which a replica could go.
+/// The number of candidate targets for a replica move.
 const TAKERS: usize = 8;
 
-/// The next move that pays, of a store that has more to do than others. A new peer gets the id `new_id`, or has to wait.
+/// Returns the next worthwhile move off an overloaded store. A replica move requires `new_id`.
 pub fn load(view: &View<'_>, new_id: Option<u64>) -> Option<Operator> {
     let stores = view.load.emptiest();
     let leads = |store: &StoreId| view.store(*store).is_some_and(StoreView::takes_leaders);
@@ -36,7 +32,7 @@ pub fn load(view: &View<'_>, new_id: Option<u64>) -> Option<Operator> {
     let idlest = *takers.first()?;
     for (_, from) in stores.iter().rev() {
         let (work, most) = view.load.best(*from, idlest, LOAD_COST);
-        // Whoever has less to do can win less.
+        // The remaining stores have less load and would gain less.
         if most <= view.leaders.price(1.0) {
             return None;
         }
@@ -52,7 +48,7 @@ pub fn load(view: &View<'_>, new_id: Option<u64>) -> Option<Operator> {
             .filter(|region| region.leader == *from)
             .collect();
         let found = hand_over(view, &regions, *from).or_else(|| {
-            // Whoever wants no copies made for balance wants none for load.
+            // Disabling data balancing also disables replica moves for load.
             view.known.config.balance_data.then_some(())?;
             let takers = takers.iter().filter(|store| may_take(view, **store, false));
             let takers: Vec<_> = takers.take(TAKERS).copied().collect();
@@ -65,7 +61,7 @@ pub fn load(view: &View<'_>, new_id: Option<u64>) -> Option<Operator> {
     None
 }
 
-/// Regions that a store leads and that have about so much to do.
+/// Returns the regions led by a store whose load is closest to `work`.
 fn about(account: &Account, work: u64) -> Vec<RegionId> {
     let middle = (work, RegionId(u64::MAX));
     let below = account.busy.range(..=middle).rev().take(LOOKS / 2);
@@ -73,7 +69,7 @@ fn about(account: &Account, work: u64) -> Vec<RegionId> {
     below.chain(above).map(|(_, id)| *id).collect()
 }
 
-/// The best transfer to another replica.
+/// Returns the best leader transfer to an existing replica.
 fn hand_over(view: &View<'_>, regions: &[RegionView], from: StoreId) -> Option<Operator> {
     let moves = regions.iter().flat_map(|region| {
         let others = region.stores().into_iter().filter(|store| *store != from);
@@ -93,7 +89,7 @@ fn hand_over(view: &View<'_>, regions: &[RegionView], from: StoreId) -> Option<O
     Some(Operator::new(id, region, steps, reason))
 }
 
-/// The best move of a leader's replica that leads on the other store as well.
+/// Returns the best move of a leader's replica together with its leadership.
 fn take_along(
     view: &View<'_>,
     regions: &[RegionView],
@@ -119,7 +115,7 @@ fn take_along(
     let (_, region, to) = best.max_by(|one, other| one.0.total_cmp(&other.0))?;
     let remove = region.peer_on(from).ok()?;
     let add = learner(new_id, to);
-    // Somebody else leads meanwhile; of the only replica there is the new one takes over by itself.
+    // Another voter leads during the move. A sole replica transfers directly to the new one.
     let others = region.stores().into_iter().filter(|store| *store != from);
     let fit = others.filter_map(|store| region.heir(store));
     let heir = fit.min_by(|one, other| {

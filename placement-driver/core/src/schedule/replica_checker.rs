@@ -1,32 +1,27 @@
-//! Keeps every region at the number of replicas that is asked for, on stores that live, far from each other.
+//! The replica checker, which keeps every region fully replicated on live, well-isolated stores.
 //!
-//! *Place*: [`crate::member`] asks for regions that changed, that are on a store that changed, and for all in turn.
+//! It applies the first matching row:
 //!
-//! *What it does*, the first that applies:
-//!
-//! | a region | |
+//! | condition | action |
 //! |---|---|
-//! | in a joint state | leaves it |
-//! | led by a store that leaves, or not where its rule wants | is led by another one |
-//! | with a learner on a lost store | loses the learner |
-//! | with a voter on a lost store, and more voters than asked for | loses that voter |
-//! | with a voter on a lost store | gets a learner elsewhere, which takes its place |
-//! | with a voter whose data is damaged, and no store for another | loses that voter, if all the others are well |
-//! | with fewer voters than asked for | gets a learner, which is promoted |
-//! | with more voters than asked for | loses one that does not lead |
-//! | with a learner that nobody needs | loses it |
-//! | with fewer learners than its rule wants, or one elsewhere | gets one there |
-//! | with a replica where its rule wants none, and a place where it wants one | moves it there |
-//! | with voters that would be lost together, and a learner that would not | lets that one vote, and one of them learn |
-//! | with replicas that would be lost together, and a place where they would not | moves one there |
+//! | joint configuration | leave it |
+//! | leader on a draining store, or against its rule | transfer leadership |
+//! | learner on a lost store | remove it |
+//! | voter on a lost store, and surplus voters | remove it |
+//! | voter on a lost store | replace it through a learner |
+//! | corrupt voter, and no store for a replacement | remove it if all others are healthy |
+//! | too few voters | add a learner and promote it |
+//! | too many voters | remove a follower |
+//! | surplus learner | remove it |
+//! | voter on a store that its rule forbids | move it to an allowed store |
+//! | missing or misplaced learner | add one on an allowed store |
+//! | co-located voters, and a better isolated learner | swap their roles |
+//! | co-located replicas, and a better isolated store | move one there |
 //!
-//! A replica whose store says that its data is damaged counts as one on a lost store.
+//! A corrupt replica counts as lost. A region that has an operator is skipped.
 //!
-//! *Invariants*: a region with an operator is left alone. New replicas come on stores that are Up, have room, and have
-//! none of the region; of those that its rule wants, if there are any, the one that shares least with the other replicas, then the
-//! emptiest.
-//!
-//! *Next stop*: [`super::step`].
+//! A new replica goes to a store that is Up, has space and holds no replica of the region. The
+//! checker prefers stores that the rule allows, then the best isolation, then the emptiest store.
 
 use super::operator::Operator;
 use super::place::Crowding;
@@ -37,20 +32,18 @@ use crate::reports::Condition;
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole};
 
-/// What a look at a region found.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Finding {
-    /// It is as it should be, or somebody sees to it.
+    /// The region needs no repair, or already has an operator.
     Fine,
-    /// What would mend it.
     Wish(Operator),
-    /// It can be mended as soon as others are done.
+    /// The repair has to wait for a store limit or for ids.
     Waits,
-    /// It cannot be mended, and why.
+    /// The region cannot be repaired, for this reason.
     Stuck(String),
 }
 
-/// Looks at one region. A new peer gets the id `new_id`, or has to wait.
+/// Checks one region. A repair that adds a peer requires `new_id`.
 pub fn check(view: &View<'_>, id: RegionId, new_id: Option<u64>) -> Finding {
     if view.traffic.is_busy(id) {
         return Finding::Fine;
@@ -74,7 +67,7 @@ pub fn check(view: &View<'_>, id: RegionId, new_id: Option<u64>) -> Finding {
     }
 }
 
-/// How many replicas of a region are on stores that do not live: the most endangered are looked at first.
+/// Counts a region's replicas on lost stores, which determines its repair priority.
 pub fn lost_replicas(view: &View<'_>, id: RegionId) -> usize {
     let region = view.known.map.by_id(id);
     let peers = region.iter().flat_map(|region| &region.peers);
@@ -85,11 +78,11 @@ pub fn lost_replicas(view: &View<'_>, id: RegionId) -> usize {
     peers.filter(lost).count()
 }
 
-/// Whether a replica has to be replaced, and why.
+/// Returns the reason why a replica must be replaced, if any.
 pub(super) fn lost(view: &View<'_>, region: &RegionView, peer: &Peer) -> Option<String> {
     let store = StoreId(peer.store_id);
     if region.damaged.contains(&store) {
-        return Some(format!("data of store {} is damaged", store.0));
+        return Some(format!("replica on store {} is corrupt", store.0));
     }
     let known = view.store(store);
     let lost = known.is_none_or(|store| store.is_lost());
@@ -115,8 +108,8 @@ impl Checker<'_, '_> {
         footprint.and_then(|footprint| footprint.bytes).unwrap_or(0)
     }
 
-    /// Whether a damaged replica goes first and a new one comes after it, when its store has none of the damage left: two
-    /// of three that are well are as safe as with a third that is not.
+    /// Returns whether to remove a corrupt replica first, so that its own store can take the
+    /// replacement once it is clean. A corrupt third replica adds no safety to two healthy ones.
     fn heals_alone(&self, peer: &Peer, voters: usize) -> bool {
         let damaged = self.region.damaged.contains(&StoreId(peer.store_id));
         damaged && voters > 2 && self.targets(None, false).is_empty()
@@ -127,7 +120,7 @@ impl Checker<'_, '_> {
         let of_role = |role: PeerRole| peers.iter().filter(move |peer| peer.role() == role);
         let joint = [PeerRole::IncomingVoter, PeerRole::DemotingVoter];
         if peers.iter().any(|peer| joint.contains(&peer.role())) {
-            let reason = "the joint state is left over".into();
+            let reason = "region is still in a joint state".into();
             return Ok(Some((vec![Step::LeaveJoint], reason)));
         }
         if let Some(wish) = self.hand_over()? {
@@ -141,12 +134,12 @@ impl Checker<'_, '_> {
             Some((*peer, reason))
         };
         if let Some((lost, reason)) = of_role(PeerRole::Learner).find_map(lost) {
-            let wish = (vec![Step::Remove(lost)], format!("{reason}, of a learner"));
+            let wish = (vec![Step::Remove(lost)], format!("{reason} (learner)"));
             return Ok(Some(wish));
         }
         let learners: Vec<Peer> = of_role(PeerRole::Learner).copied().collect();
         let spare = self.spare(&learners);
-        // One that is to stay a learner votes rather than nobody.
+        // Promote a permanent learner if no other store can take a voter.
         let only = || {
             learners
                 .first()
@@ -168,7 +161,7 @@ impl Checker<'_, '_> {
             None if voters.len() > wanted => Ok(self.reduce(&voters)),
             None => match spare {
                 Some(learner) => {
-                    let reason = format!("learner {} is left over", learner.id);
+                    let reason = format!("learner {} is not needed", learner.id);
                     Ok(Some((vec![Step::Remove(learner)], reason)))
                 }
                 None => self.arrange(&voters, &learners),
@@ -176,7 +169,7 @@ impl Checker<'_, '_> {
         }
     }
 
-    /// Nobody is lost, and there are as many as asked for: they go where they belong.
+    /// Improves the placement of a region that has the right number of healthy voters.
     fn arrange(&self, voters: &[Peer], learners: &[Peer]) -> Result<Option<Wish>, Finding> {
         if let Some(wish) = self.obey(voters)? {
             return Ok(Some(wish));
@@ -190,7 +183,7 @@ impl Checker<'_, '_> {
         }
     }
 
-    /// Another replica leads if the region's rule wants that.
+    /// Transfers leadership to a store that the region's rule prefers.
     fn lead_by_rule(&self) -> Result<Option<Wish>, Finding> {
         let from = self.region.leader;
         let Some((rule, stores)) = self.view.preferred(self.region) else {
@@ -211,13 +204,13 @@ impl Checker<'_, '_> {
         {
             true => Ok(Some((
                 vec![Step::TransferLeader { from, to }],
-                format!("rule {}: its leader is to be elsewhere", rule.name),
+                format!("rule {}: leader is not on a preferred store", rule.name),
             ))),
             false => Err(Finding::Waits),
         }
     }
 
-    /// A replica that its rule does not want there goes where it does.
+    /// Moves a voter off a store that its rule forbids.
     fn obey(&self, voters: &[Peer]) -> Result<Option<Wish>, Finding> {
         let region = &self.region.region;
         let forbidden = |peer: &&Peer| self.view.forbids(region, StoreId(peer.store_id)).is_some();
@@ -227,10 +220,10 @@ impl Checker<'_, '_> {
         };
         let store = StoreId(goes.store_id);
         let name = self.view.rule(region).map_or("", |rule| &rule.name);
-        let reason = format!("rule {name}: not on store {}", store.0);
+        let reason = format!("rule {name}: voter not allowed on store {}", store.0);
         let targets = self.targets(Some(goes), true);
         if targets.is_empty() {
-            let reason = format!("{reason}, but no other store is where it may be and has room");
+            let reason = format!("{reason}, but no other matching store has space");
             return Err(Finding::Stuck(reason));
         }
         let add = learner(self.new_id.ok_or(Finding::Waits)?, self.free(targets)?);
@@ -243,7 +236,7 @@ impl Checker<'_, '_> {
         Ok(Some((steps, reason)))
     }
 
-    /// A learner beyond those that its rule wants.
+    /// Returns a learner in excess of those that the rule requires.
     fn spare(&self, learners: &[Peer]) -> Option<Peer> {
         let region = &self.region.region;
         let is_many = learners.len() > self.view.learners(region);
@@ -253,7 +246,7 @@ impl Checker<'_, '_> {
         last.filter(|_| is_many).copied()
     }
 
-    /// Learners that its rule wants: so many, and there.
+    /// Adds or moves learners to satisfy the rule.
     fn teach(&self, learners: &[Peer]) -> Result<Option<Wish>, Finding> {
         let region = &self.region.region;
         let Some(rule) = self.view.rule(region).filter(|rule| rule.learners > 0) else {
@@ -262,7 +255,10 @@ impl Checker<'_, '_> {
         let mut there = learners.iter();
         let goes = there.find(|peer| !rule.teaches(StoreId(peer.store_id)));
         let reason = match goes {
-            Some(peer) => format!("rule {}: no learner on store {}", rule.name, peer.store_id),
+            Some(peer) => format!(
+                "rule {}: learner not allowed on store {}",
+                rule.name, peer.store_id
+            ),
             None if learners.len() < rule.learners as usize => {
                 format!("rule {}: fewer than {} learners", rule.name, rule.learners)
             }
@@ -271,7 +267,7 @@ impl Checker<'_, '_> {
         let mut targets = self.targets(goes.copied(), false);
         targets.retain(|(_, store)| rule.teaches(*store));
         if targets.is_empty() {
-            let reason = format!("{reason}, but no other store is where they may be and has room");
+            let reason = format!("{reason}, but no other matching store has space");
             return Err(Finding::Stuck(reason));
         }
         let add = learner(self.new_id.ok_or(Finding::Waits)?, self.free(targets)?);
@@ -282,7 +278,7 @@ impl Checker<'_, '_> {
         Ok(Some((steps, reason)))
     }
 
-    /// The first of some stores that a copy can go to now.
+    /// Returns the first target that the store limits allow.
     fn free(&self, targets: Vec<(Crowding, StoreId)>) -> Result<StoreId, Finding> {
         let (bytes, config) = (self.bytes(), self.view.known.config);
         let traffic = &self.view.traffic;
@@ -292,7 +288,7 @@ impl Checker<'_, '_> {
             .ok_or(Finding::Waits)
     }
 
-    /// A store that leaves gives its leaders away first: that takes no copy.
+    /// Transfers leadership off a draining store. This comes first because it copies no data.
     fn hand_over(&self) -> Result<Option<Wish>, Finding> {
         let from = self.region.leader;
         let leaves = |store: &&super::StoreView| store.condition.leaves();
@@ -314,7 +310,7 @@ impl Checker<'_, '_> {
         match self.view.traffic.takes_transfer(from, config) {
             true => Ok(Some((
                 vec![Step::TransferLeader { from, to }],
-                format!("store {} leaves", from.0),
+                format!("store {} is being emptied", from.0),
             ))),
             false => Err(Finding::Waits),
         }
@@ -341,7 +337,8 @@ impl Checker<'_, '_> {
         Ok((vec![Step::AddLearner(new), Step::Promote(new)], reason))
     }
 
-    /// The one goes that its rule wants least, without which the others are farthest apart, on the fullest store, the newest.
+    /// Removes a surplus follower. In order, it prefers one that violates the rule, whose removal
+    /// leaves the best isolation, on the fullest store, and with the newest id.
     fn reduce(&self, voters: &[Peer]) -> Option<Wish> {
         let others = voters.iter();
         let others = others.filter(|peer| peer.store_id != self.region.leader.0);
@@ -372,7 +369,7 @@ impl Checker<'_, '_> {
         Some((vec![Step::Remove(*chosen)], reason))
     }
 
-    /// A learner votes instead of one of the voters that would be lost together: no data moves for it.
+    /// Improves isolation without moving data, by swapping the roles of a learner and a voter.
     fn exchange(&self, voters: &[Peer], learners: &[Peer]) -> Option<Wish> {
         let rule = self.view.rule(&self.region.region)?;
         let places = &self.view.known.stores.places;
@@ -405,7 +402,7 @@ impl Checker<'_, '_> {
         ))
     }
 
-    /// One of the replicas that would be lost together goes where fewer are, if there is such a place and time for it.
+    /// Moves a co-located replica to a better isolated store, within the store limits.
     fn part(&self, voters: &[Peer]) -> Result<Option<Wish>, Finding> {
         let (places, stores) = (&self.view.known.stores.places, self.region.stores());
         let present = places.crowding(&stores);
@@ -419,7 +416,7 @@ impl Checker<'_, '_> {
             let best = self.targets(Some(*peer), true).into_iter().next()?;
             (best.0 < present).then_some((best.0, *peer, best.1))
         };
-        // Who leads stays, if another one can go as well.
+        // Prefer moving a follower.
         let leads = |peer: &Peer| peer.store_id == self.region.leader.0;
         let moves = voters.iter().filter_map(better);
         let best = moves.min_by_key(|(crowding, peer, _)| (crowding.clone(), leads(peer)));
@@ -439,7 +436,8 @@ impl Checker<'_, '_> {
         Ok(Some((steps, format!("{shared}, store {} does not", to.0))))
     }
 
-    /// Where a new replica may come, best first; `goes` is the one whose place it takes, `obeys` whether its rule counts.
+    /// Returns the candidate stores for a new replica, best first. The arguments are the replica
+    /// that it replaces and whether to enforce the placement rule.
     fn targets(&self, goes: Option<Peer>, obeys: bool) -> Vec<(Crowding, StoreId)> {
         let stores = self.region.stores();
         let stays: Vec<_> = stores
@@ -487,7 +485,8 @@ impl Checker<'_, '_> {
         let is_healthy = store.is_responsive && !self.region.damaged.contains(&id);
         (store.condition.leaves() && is_healthy && rule.allows(id)).then(|| {
             format!(
-                "placement rule {} allows no other store that has space: add a matching store, change the rule, or keep store {}",
+                "placement rule {} allows no other store that has space: add a matching store, \
+                 change the rule, or keep store {}",
                 rule.name, id.0
             )
         })
@@ -499,7 +498,7 @@ impl Checker<'_, '_> {
             if let Some(reason) = goes.and_then(|peer| self.must_stay(peer)) {
                 return Err(Finding::Stuck(reason));
             }
-            // Rather there than not at all.
+            // Violating the rule is better than staying under-replicated.
             targets = self.targets(goes, false);
         }
         if targets.is_empty() {
@@ -508,7 +507,7 @@ impl Checker<'_, '_> {
         let config = self.view.known.config;
         let free =
             |(_, store): &(Crowding, StoreId)| self.view.traffic.takes_repair(*store, config);
-        // A worse place would have to be left again: rather wait for one as good as the best.
+        // Wait for a store with the best isolation, or the replica would have to move again.
         let best = targets[0].0.clone();
         let as_good = targets
             .into_iter()
@@ -518,7 +517,7 @@ impl Checker<'_, '_> {
         Ok(learner(id, store))
     }
 
-    /// Why no store takes another replica.
+    /// Explains why no store can take another replica.
     fn no_target(&self) -> String {
         let stores = self.region.stores();
         let others = self.view.known.stores.by_id.iter();
@@ -526,10 +525,7 @@ impl Checker<'_, '_> {
             .filter(|(id, store)| !stores.contains(id) && store.condition != Condition::Tombstone);
         let reasons: Vec<_> = others
             .map(|(id, store)| match store.condition {
-                Condition::Up => format!(
-                    "store {} has no room, is busy, or its data is damaged",
-                    id.0
-                ),
+                Condition::Up => format!("store {} is full, busy or has corrupt data", id.0),
                 other => format!("store {} is {}", id.0, other.name()),
             })
             .collect();
@@ -540,7 +536,7 @@ impl Checker<'_, '_> {
     }
 }
 
-/// A new peer, which learns at first.
+/// Creates a learner peer.
 pub fn learner(id: u64, store: StoreId) -> Peer {
     let mut peer = Peer {
         id,

@@ -1,9 +1,10 @@
-//! Each row of the table in the module's documentation.
+//! Tests for each action of the replica checker.
 
 use super::super::trial::Trial;
 use super::*;
 
-/// A region with peers on stores 1.., led by the first, among stores of these conditions. The later a store, the fuller.
+/// Builds a region led by store 1, with peers on consecutive stores. Stores with higher ids are
+/// fuller.
 fn trial(roles: &[PeerRole], stores: &[Condition]) -> Trial {
     let mut trial = Trial::new(stores.len() as u64);
     let peers: Vec<_> = (1..).zip(roles.iter().copied()).collect();
@@ -19,7 +20,7 @@ fn trial(roles: &[PeerRole], stores: &[Condition]) -> Trial {
     trial
 }
 
-/// What would be done with the first region.
+/// Checks region 1.
 fn finding(trial: &mut Trial) -> Finding {
     check(&trial.see(), RegionId(1), Some(100))
 }
@@ -94,7 +95,7 @@ fn regions_are_brought_to_what_is_asked_for() {
     assert_eq!(
         mended(&three, &[Offline, Up, Up, Up]),
         ["transfer the leader from store 1 to store 2"],
-        "a store that leaves gives its leaders away first"
+        "an offline store transfers its leaders first"
     );
 }
 
@@ -120,12 +121,12 @@ fn stores_that_are_busy_full_or_gone_get_no_replica() {
     two.region(&[1, 2], Some(1));
     let other = RegionId(two.regions.len() as u64);
     let Finding::Wish(first) = check(&two.see(), other, Some(100)) else {
-        panic!("the other region is mended");
+        panic!("the other region needs a repair");
     };
     assert_eq!(first.makes(), Some(StoreId(3)));
     two.run(first);
     let Finding::Wish(second) = finding(&mut two) else {
-        panic!("the first region is mended as well");
+        panic!("the first region needs a repair as well");
     };
     assert_eq!(second.makes(), Some(StoreId(4)), "store 3 is busy");
     if let Some(stats) = two.stats.get_mut(&4) {
@@ -138,7 +139,7 @@ fn stores_that_are_busy_full_or_gone_get_no_replica() {
 fn a_region_with_an_operator_is_left_alone() {
     let mut two = trial(&[PeerRole::Voter; 2], &[Condition::Up; 4]);
     let Finding::Wish(wish) = finding(&mut two) else {
-        panic!("it is mended");
+        panic!("it needs a repair");
     };
     two.run(wish);
     assert_eq!(finding(&mut two), Finding::Fine);
@@ -152,7 +153,7 @@ fn damaged_data_is_replaced() {
         let mut trial = trial(&three, stores);
         for store in on {
             let stats = trial.stats.get_mut(store);
-            stats.expect("invariant: it lives").damaged_regions_id = vec![1];
+            stats.expect("the store is up").damaged_regions_id = vec![1];
         }
         steps(finding(&mut trial))
     };
@@ -177,7 +178,7 @@ fn damaged_data_is_replaced() {
 fn nothing_is_removed_while_there_is_only_no_id() {
     let mut four = trial(&[PeerRole::Voter; 3], &[Condition::Up; 4]);
     let stats = four.stats.get_mut(&2);
-    stats.expect("invariant: it lives").damaged_regions_id = vec![1];
+    stats.expect("the store is up").damaged_regions_id = vec![1];
     assert_eq!(check(&four.see(), RegionId(1), None), Finding::Waits);
 }
 
@@ -206,7 +207,7 @@ fn replicas_part_where_there_is_a_place() {
     assert_eq!(wish.reason, "stores 1 and 2 share zone a, store 4 does not");
     assert_eq!(wish.steps[0].to_string(), "add learner 100 on store 4");
     let goes = wish.steps[3].to_string();
-    assert_eq!(goes, "remove 12 on store 2", "who leads stays");
+    assert_eq!(goes, "remove 12 on store 2", "the leader stays");
     trial.carry_out(&wish);
     assert_eq!(finding(&mut trial), Finding::Fine);
 }
@@ -226,7 +227,7 @@ fn a_lost_zone_is_made_good_in_the_others() {
     assert_eq!(
         target(&mut trial),
         Some(StoreId(6)),
-        "the rest of its zone lives"
+        "another store in its zone is up"
     );
     trial.be(6, Condition::Down);
     assert_eq!(target(&mut trial), Some(StoreId(2)), "two zones are left");

@@ -1,16 +1,12 @@
-//! Where replicas of some ranges are to be: what people ask for beyond what is safe and even.
+//! Placement rules, resolved against the current stores once per scheduler pass.
 //!
-//! *Place*: made with [`super::Stores`] for a round; [`super::View`] answers for a region. The map is cut at the borders of rules
-//! ([`crate::member`]), and never merged over them.
+//! A rule sets the number and location of the voters, learners and leaders of a key range. Regions
+//! are split at rule boundaries and never merged across them; a region that still spans one has no
+//! rule. There are at most 256 rules.
 //!
-//! *Types to know*: [`Rules`]; [`Ruled`], one rule with the stores that it allows.
-//!
-//! *Invariants*: a lost replica is rather made where no rule wants it than not at all; it moves when it can. A replica on a store
-//! that is being emptied and still runs is not lost, so it stays until a store that its rule allows can take it.
-//!
-//! *Limits*: 256 rules; a region that is not cut yet at a rule's border has none.
-//!
-//! *Next stop*: [`super::replica_checker`].
+//! A lost replica is replaced even if that violates its rule, and moves back when it can. A replica
+//! on a store that is being emptied and still runs is not lost, so it stays until an allowed store
+//! can take it.
 
 use super::StoreView;
 use super::place::value;
@@ -21,21 +17,19 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, PeerRole, Region, Store};
 use yadkv_proto::storagepb::{Place, Rule};
 
-/// A rule, and which stores it means.
+/// A placement rule with its label selectors resolved to stores.
 #[derive(Clone, Debug)]
 pub struct Ruled {
-    /// Its name.
     pub name: String,
     range: KeyRange,
-    /// Voters.
+    /// The number of voters.
     pub replicas: u32,
-    /// Those that may have replicas; none: all.
+    /// The stores allowed for voters; `None` means all.
     stores: Option<BTreeSet<StoreId>>,
-    /// Those that are to lead; none: all.
+    /// The stores preferred for leaders; `None` means all.
     leaders: Option<BTreeSet<StoreId>>,
-    /// Replicas that do not vote.
     pub learners: u32,
-    /// Those that may have such; none: all.
+    /// The stores allowed for learners; `None` means all.
     learner_stores: Option<BTreeSet<StoreId>>,
 }
 
@@ -56,7 +50,7 @@ impl Ruled {
             (!places.is_empty()).then(|| there.map(|(id, _)| *id).collect())
         };
         let learner_stores: Option<BTreeSet<_>> = chosen(&rule.learner_stores);
-        // Who names stores for learners alone wants the voters elsewhere.
+        // If a rule selects stores only for learners, its voters go on the other stores.
         let others = learner_stores.as_ref().map(|learn| {
             let others = stores.keys().filter(|id| !learn.contains(*id));
             others.copied().collect()
@@ -76,20 +70,18 @@ impl Ruled {
         }
     }
 
-    /// Whether a voter may be on a store.
     pub fn allows(&self, store: StoreId) -> bool {
         self.stores
             .as_ref()
             .is_none_or(|stores| stores.contains(&store))
     }
 
-    /// Whether a learner may be on a store.
     pub fn teaches(&self, store: StoreId) -> bool {
         let stores = self.learner_stores.as_ref();
         stores.is_none_or(|stores| stores.contains(&store))
     }
 
-    /// Whether a region is as it wants, but for who leads.
+    /// Returns whether a region's replicas satisfy the rule. The leader is not checked.
     pub fn is_obeyed(&self, region: &Region) -> bool {
         let learns = |peer: &&Peer| peer.role() == PeerRole::Learner;
         let is_there = |peer: &Peer| match learns(&peer) {
@@ -123,19 +115,17 @@ impl Ruled {
         })
     }
 
-    /// Whether a replica there is to lead.
     pub fn prefers(&self, store: StoreId) -> bool {
         let leads = self.leaders.as_ref();
         self.allows(store) && leads.is_none_or(|leaders| leaders.contains(&store))
     }
 }
 
-/// All rules, by their ranges.
+/// All rules, in key order.
 #[derive(Clone, Debug, Default)]
 pub struct Rules(Vec<Ruled>);
 
 impl Rules {
-    /// What these mean for these stores.
     pub fn new<'a>(
         rules: impl Iterator<Item = &'a Rule>,
         stores: &BTreeMap<StoreId, Store>,
@@ -148,7 +138,7 @@ impl Rules {
         Self(all)
     }
 
-    /// The rule for a region; none for one that some rule has only a part of.
+    /// Returns the rule that covers the whole region.
     pub fn of(&self, region: &Region) -> Option<&Ruled> {
         let next = self
             .0
@@ -162,7 +152,7 @@ impl Rules {
         self.0.iter()
     }
 
-    /// Where rules begin and end.
+    /// Returns the start and end keys of all rules.
     pub fn borders(&self) -> impl Iterator<Item = &bytes::Bytes> {
         let borders = self
             .0
@@ -171,14 +161,14 @@ impl Rules {
         borders.filter(|border| !border.is_empty())
     }
 
-    /// The rule that begins or ends at a border.
+    /// Returns the rule that starts or ends at a key.
     pub fn at(&self, border: &[u8]) -> Option<&Ruled> {
         let ends = |rule: &&Ruled| rule.range.start == border || rule.range.end == border;
         self.0.iter().find(ends).filter(|_| !border.is_empty())
     }
 }
 
-/// Why a rule cannot be obeyed by the stores as they are.
+/// Returns the reason why the live stores cannot satisfy a rule, if any.
 pub fn lacks(
     rule: &Rule,
     stores: &BTreeMap<StoreId, Store>,
@@ -192,7 +182,7 @@ pub fn lacks(
     if fit < ruled.replicas as usize {
         let (wanted, fit) = (ruled.replicas, fit);
         return Some(format!(
-            "it asks for {wanted} replicas, and {fit} stores are where they may be"
+            "it requires {wanted} replicas, but only {fit} stores match"
         ));
     }
     let learn = living.iter().filter(|id| ruled.teaches(***id)).count();
@@ -200,11 +190,12 @@ pub fn lacks(
     if learn < ruled.learners as usize || living.len() < all as usize {
         let (learners, living) = (ruled.learners, living.len());
         return Some(format!(
-            "it asks for {learners} learners, and {learn} of {living} stores are where they may be"
+            "it requires {learners} learners besides its voters, and {learn} of {living} \
+             stores match"
         ));
     }
     let leads = living.iter().any(|id| ruled.prefers(**id));
-    (!leads).then(|| "no store is where replicas may be and leaders are to be".into())
+    (!leads).then(|| "no store matches both `--stores` and `--leaders`".into())
 }
 
 #[cfg(test)]
@@ -221,7 +212,7 @@ mod tests {
         }
     }
 
-    /// Six stores in three zones, and three regions; the rule is for the second one.
+    /// Builds six stores in three zones, and three regions with a rule for the second.
     fn cluster(change: impl FnOnce(&mut Rule)) -> Trial {
         let mut trial = Trial::new(6);
         for store in 1..=6 {
@@ -241,7 +232,8 @@ mod tests {
         trial
     }
 
-    /// All that is done with the second region until nothing is left; the others stay.
+    /// Repairs region 2 until nothing is left to do, and returns the reasons. The other regions
+    /// must need no repair.
     fn done(trial: &mut Trial) -> Vec<String> {
         let mut reasons = Vec::new();
         loop {
@@ -281,7 +273,7 @@ mod tests {
         // Stores 1 and 4 are in zone a, 2 and 5 in b.
         let mut trial = cluster(|rule| rule.stores = vec![place("zone", &["a", "b"])]);
         let reasons = done(&mut trial);
-        assert_eq!(reasons, ["rule near: not on store 3"]);
+        assert_eq!(reasons, ["rule near: voter not allowed on store 3"]);
         let here = stores(&trial);
         assert!(here.iter().all(|store| store % 3 != 0), "{here:?}");
     }
@@ -293,11 +285,11 @@ mod tests {
             rule.leaders = vec![place("zone", &["b"])];
         });
         let reasons = done(&mut trial);
-        assert_eq!(reasons[0], "rule near: its leader is to be elsewhere");
+        assert_eq!(reasons[0], "rule near: leader is not on a preferred store");
         assert_eq!((stores(&trial).len(), trial.led[1].0), (5, 2));
     }
 
-    /// What is done with the second region next, in words.
+    /// Describes the next operator for region 2.
     fn next(trial: &mut Trial) -> String {
         match check(&trial.see(), RegionId(2), Some(99)) {
             Finding::Wish(wish) => {
@@ -344,7 +336,7 @@ mod tests {
         let left = "remove 14 on store 4";
         assert_eq!(having(&with(&[4, 6])), (false, left.into()));
         having(&with(&[]));
-        // Voters are elsewhere if nobody names places for them.
+        // Without a voter selector, voters avoid the learner stores.
         trial.rules[0].stores.clear();
         assert!(next(&mut trial).starts_with("add learner 99 on store 4"));
     }
@@ -435,12 +427,15 @@ mod tests {
         let rule = trial.rules[0].clone();
         let reasons = done(&mut trial);
         let last = reasons.last().map(String::as_str).unwrap_or_default();
-        assert!(last.starts_with("rule near: not on store "), "{reasons:?}");
+        assert!(
+            last.starts_with("rule near: voter not allowed on store "),
+            "{reasons:?}"
+        );
         assert!(stores(&trial).contains(&3) && stores(&trial).contains(&6));
         let view = trial.see();
         let known = view.known;
         let lacks = |rule: &Rule, stores| lacks(rule, stores, &known.stores.by_id, known.config);
         let all = crate::schedule::trial::stores(6);
-        assert!(lacks(&rule, &all).is_some_and(|reason| reason.contains("0 stores are")));
+        assert!(lacks(&rule, &all).is_some_and(|reason| reason.contains("0 stores match")));
     }
 }

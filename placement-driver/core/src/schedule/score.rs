@@ -1,57 +1,60 @@
-//! One number says how uneven the cluster is. A move is made only if it lowers that number by more than it costs.
+//! The balancing objective. A move is made only if it reduces the imbalance by more than it costs.
 //!
-//! *Types to know*: [`Spread`], one thing (leaders, data, or load) over the stores; [`Worth`], what a move brings and costs. What
-//! it brings of each thing is added up, and so is what it costs.
+//! A [`Spread`] describes one resource: leaders, data or load. The [`Worth`] of a move sums its
+//! gains and costs over all three. With `x` a store's amount, `T` the total and `w` its fair
+//! fraction:
 //!
 //! ```text
-//! fullness of a store      u = x / (w · T)          x what it has, T what all have, w its fair part of T; 1 when fair
-//! unevenness               U = Σ x² / (w · T²)      1 when even; √(U - 1) is the spread that people see
-//! moving m from a to b     gain = 2m/T · (u_a - u_b) - m²/T² · (1/w_a + 1/w_b)       by so much U falls
+//! fullness of a store    u = x / (w · T)        1 at the fair share
+//! imbalance              U = Σ x² / (w · T²)    1 when balanced; √(U - 1) is reported
+//! moving m from a to b   gain = 2m/T · (u_a - u_b) - m²/T² · (1/w_a + 1/w_b)
 //! ```
 //!
-//! *Invariants*, each a property test:
-//! - balancing ends: moves change no total, each lowers `U` by more than a least price, and `U` is never below 0;
-//! - no move is undone: to undo it costs what making it gained.
+//! Property tests check two consequences:
 //!
-//! *Next stop*: [`super::balance`].
+//! - Balancing terminates: moves preserve the totals, each lowers `U` by at least a minimum cost,
+//!   and `U` is never negative.
+//! - No move is undone, because the reverse move loses what it gained.
 
 use std::collections::BTreeMap;
 use yadkv_proto::id::StoreId;
 
-/// What a move costs, as a part of a fair share: between equal stores, the gap must exceed what is moved and twice this
-/// for a copy of average size, once for a leader. Smaller: growth and noise move data about; larger: stores stay uneven. With
-/// this nobody among five stores is more than 5 % from its share, if regions are small.
+/// The cost of a move, as a fraction of a fair share.
+///
+/// Between equal stores, the gap must exceed the amount moved by this much for a leader, and by
+/// twice this for an average replica. A lower cost lets growth and noise move data; a higher one
+/// leaves stores imbalanced. With small regions, this keeps each of five stores within 5 % of its
+/// share.
 const PRICE: f64 = 0.025;
 
-/// One thing over the stores that are to have a share of it.
+/// The distribution of one resource over the stores that share it.
 #[derive(Clone, Debug, Default)]
 pub struct Spread {
-    /// What each has, and its weight. Weights add up to 1.
+    /// Each store's amount and weight. The weights sum to 1.
     shares: BTreeMap<StoreId, (f64, f64)>,
     total: f64,
 }
 
-/// What a move brings and costs. Both are parts of the unevenness.
+/// The gain and cost of a move, in units of imbalance.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Worth {
-    /// By so much the unevenness falls.
+    /// The reduction in imbalance.
     pub gain: f64,
-    /// So much it has to fall.
+    /// The reduction needed to justify the move.
     pub price: f64,
 }
 
 impl Worth {
-    /// Whether the move is made.
     pub fn pays(self) -> bool {
         self.gain > self.price
     }
 
-    /// Orders moves: the most for its price first.
+    /// Returns the gain per cost, by which moves are ranked.
     pub fn ratio(self) -> f64 {
         self.gain / self.price
     }
 
-    /// Whether the move pays, and more than one with this ratio.
+    /// Returns whether the move is worthwhile and has a higher ratio.
     pub fn beats(self, ratio: f64) -> bool {
         self.pays() && self.ratio() > ratio
     }
@@ -69,7 +72,7 @@ impl std::ops::Add for Worth {
 }
 
 impl Spread {
-    /// Of stores with what they have and their weights, which need not add up to anything.
+    /// Creates a distribution from each store's amount and relative weight.
     pub fn new(stores: impl IntoIterator<Item = (StoreId, f64, f64)>) -> Self {
         let mut shares: BTreeMap<_, _> = stores
             .into_iter()
@@ -83,14 +86,14 @@ impl Spread {
         Self { shares, total }
     }
 
-    /// The same, where all have `least` together if they have less: a little of it is no reason to move anything.
+    /// Raises the total to `least`, so that negligible amounts cause no moves.
     #[must_use]
     pub fn at_least(mut self, least: f64) -> Self {
         self.total = self.total.max(least);
         self
     }
 
-    /// What a move costs.
+    /// Converts an amount moved into units of imbalance.
     pub fn price(&self, cost: f64) -> f64 {
         match self.total > 0.0 {
             true => 2.0 * PRICE * cost / self.total,
@@ -98,12 +101,12 @@ impl Spread {
         }
     }
 
-    /// What a store of average weight is to have.
+    /// Returns the fair share of a store of average weight.
     pub fn share(&self) -> f64 {
         self.total / self.shares.len().max(1) as f64
     }
 
-    /// How full a store is: 1 has its fair share. None if it is to have none.
+    /// Returns a store's amount relative to its fair share, or `None` if it has no share.
     pub fn fullness(&self, store: StoreId) -> Option<f64> {
         let (has, weight) = self.shares.get(&store)?;
         Some(if self.total > 0.0 {
@@ -113,7 +116,7 @@ impl Spread {
         })
     }
 
-    /// All stores with their fullness, the emptiest first.
+    /// Returns all stores with their fullness, emptiest first.
     pub fn emptiest(&self) -> Vec<(f64, StoreId)> {
         let full = |id: &StoreId| Some((self.fullness(*id)?, *id));
         let mut sorted: Vec<_> = self.shares.keys().filter_map(full).collect();
@@ -121,7 +124,7 @@ impl Spread {
         sorted
     }
 
-    /// 1 when every store has its share.
+    /// Returns `U`, which is 1 when every store has its share.
     pub fn unevenness(&self) -> f64 {
         if self.total <= 0.0 {
             return 1.0;
@@ -130,14 +133,14 @@ impl Spread {
         self.shares.values().map(part).sum()
     }
 
-    /// How far stores are from their share, as people see it: 0.04 is 4 %.
+    /// Returns the relative deviation from the fair shares; 0.04 means 4 %.
     pub fn deviation(&self) -> f64 {
         (self.unevenness() - 1.0).max(0.0).sqrt()
     }
 
     // ANCHOR: worth
-    /// What it is worth to move `mass` from one store to another, where `cost` is what counts as moved for the price: the
-    /// mass, and more where moving is work by itself.
+    /// Scores moving an amount between two stores. `cost` is the amount that is charged: the amount
+    /// moved plus any fixed overhead.
     pub fn worth(&self, from: StoreId, to: StoreId, mass: f64, cost: f64) -> Option<Worth> {
         let (from_weight, to_weight) = (self.shares.get(&from)?.1, self.shares.get(&to)?.1);
         if self.total <= 0.0 || from == to {
@@ -152,7 +155,7 @@ impl Spread {
     }
     // ANCHOR_END: worth
 
-    /// What it is worth that stores have more or less than now, all together as much; `cost` counts for the price.
+    /// Scores a set of changes that sum to zero, charging `cost`.
     pub fn shift(&self, changes: &[(StoreId, f64)], cost: f64) -> Worth {
         let mut all: BTreeMap<StoreId, f64> = BTreeMap::new();
         for (store, change) in changes {
@@ -171,8 +174,8 @@ impl Spread {
         }
     }
 
-    /// What is best moved from one store to another, and the most that this could bring beyond its price, where `cost` counts
-    /// for the price of a mass of 1.
+    /// Returns the ideal amount to move between two stores, and its net gain. `cost` is charged per
+    /// unit moved.
     pub fn best(&self, from: StoreId, to: StoreId, cost: f64) -> (f64, f64) {
         let fullness = self.fullness(from).zip(self.fullness(to));
         let weights = self.shares.get(&from).zip(self.shares.get(&to));
@@ -184,8 +187,8 @@ impl Spread {
         (part * self.total, gap * part)
     }
 
-    /// Whether a copy of any size could pay, where one of average size is `mean`: the gain for its price is highest at a size
-    /// between.
+    /// Returns whether a replica of any size could be worth moving, given the `mean` size. The
+    /// ratio of gain to cost peaks at an intermediate size.
     pub fn may_pay(&self, from: StoreId, to: StoreId, mean: f64) -> bool {
         let fullness = self.fullness(from).zip(self.fullness(to));
         let weights = self.shares.get(&from).zip(self.shares.get(&to));
@@ -196,14 +199,14 @@ impl Spread {
         self.total > 0.0 && full - empty > least
     }
 
-    /// By how much emptier `to` would have to be for a move to pay that does not.
+    /// Returns how much emptier `to` would have to be for a move to be worthwhile.
     pub fn lacks(&self, to: StoreId, mass: f64, worth: Worth) -> Option<f64> {
         let (_, weight) = self.shares.get(&to)?;
         let gap = (worth.price - worth.gain) * self.total / (2.0 * mass);
         Some(gap * weight * self.total)
     }
 
-    /// The move is made, or counted as made.
+    /// Records a move.
     pub fn moved(&mut self, from: StoreId, to: StoreId, mass: f64) {
         for (store, change) in [(from, -mass), (to, mass)] {
             if let Some((has, _)) = self.shares.get_mut(&store) {
@@ -218,7 +221,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Replicas with their sizes, on stores with their weights.
+    /// Generates store weights, and replicas as (store, size).
     fn clusters() -> impl Strategy<Value = (Vec<f64>, Vec<(usize, f64)>)> {
         let weights = prop::collection::vec(prop_oneof![Just(1.0), 0.2f64..5.0], 2..9);
         let sizes = prop_oneof![Just(16.0), 16.0f64..300.0];
@@ -240,7 +243,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever pays is done, in any order: it lowers the number by what was said, is never undone at once, and comes
+        /// In any order, worthwhile moves achieve their predicted gain, are not reversed, and come
         /// to an end.
         #[test]
         fn balancing_ends_and_undoes_nothing((weights, mut regions) in clusters(), seed in any::<u64>()) {
@@ -266,7 +269,7 @@ mod tests {
                 if paying.is_empty() {
                     break;
                 }
-                prop_assert!(may, "a copy pays");
+                prop_assert!(may, "a worthwhile move exists");
                 random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 let (region, to) = paying[(random >> 33) as usize % paying.len()];
                 let (from, size) = regions[region];
@@ -284,7 +287,7 @@ mod tests {
             }
         }
 
-        /// Moving something by one way of counting or the other is worth the same, and never more than the most.
+        /// Both scoring methods agree, and neither exceeds the ideal move.
         #[test]
         fn a_shift_is_worth_what_its_moves_are((weights, regions) in clusters(), factor in 0.0f64..6.0) {
             let spread = spread(&weights, &regions).at_least(500.0);
@@ -300,7 +303,6 @@ mod tests {
             }
         }
 
-        /// What a move lacks is what the other store has too much.
         #[test]
         fn a_move_pays_once_the_store_is_so_much_emptier((weights, regions) in clusters()) {
             let spread = spread(&weights, &regions);

@@ -1,20 +1,15 @@
-//! The steps that operators are made of, each judged by what the region's leader reports.
-//!
-//! *Life of a step*: asked of the region's leader in the answer to each heartbeat until the report shows that it is done.
+//! Operator steps. Each is sent in heartbeat responses until a heartbeat shows that it is done.
 //!
 //! ```text
-//! move a replica    AddLearner ─▶ Exchange (joint) ─▶ LeaveJoint ─▶ Remove
-//! add a replica     AddLearner ─▶ Promote
-//! take one away     Remove
-//! merge             the source's replicas move to the target's stores ─▶ Merge
+//! move a replica     AddLearner, Exchange (enter joint consensus), LeaveJoint, Remove
+//! add a replica      AddLearner, Promote
+//! remove a replica   Remove
+//! merge              move the source's replicas to the target's stores, then Merge
 //! ```
 //!
-//! *Invariants*: a learner is not asked to vote while it lags or is not heard, and no leader to hand over to such a peer. A leader is never asked to take itself away: it is asked to
-//! hand over first.
-//!
-//! *Source*: Raft thesis chapter 4; the shape of an answer is the protocol's.
-//!
-//! *Next stop*: [`super::operator`].
+//! A peer that is lagging or down is neither promoted nor made leader. A leader is never asked to
+//! remove itself; it transfers leadership first. See chapter 4 of the Raft thesis. The protocol
+//! fixes the form of the responses.
 
 use super::replica_checker::learner;
 use crate::region_map::{RegionMap, are_neighbours};
@@ -24,73 +19,56 @@ use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole, Region};
 use yadkv_proto::pdpb::ChangePeer;
 
-/// What a region is asked to do.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Step {
-    /// Hand leadership over.
     TransferLeader {
-        /// Store that leads now.
         from: StoreId,
-        /// Peer that should lead.
         to: Peer,
     },
-    /// Have a new learner.
     AddLearner(Peer),
-    /// Let a learner vote.
     Promote(Peer),
-    /// Let a learner vote and a voter learn, together.
+    /// Promotes the learner `add` and demotes the voter `remove` through joint consensus.
     Exchange {
-        /// The learner.
         add: Peer,
-        /// The voter.
         remove: Peer,
     },
-    /// End the joint state.
     LeaveJoint,
-    /// Let a member go.
     Remove(Peer),
-    /// Become part of a neighbour; done when the map says so.
+    /// Merges into this neighbour. The step is done when the source leaves the map.
     Merge(RegionId),
 }
 
-/// What a region's leader is asked.
+/// An instruction for a region's leader.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ask {
-    /// To hand over.
+    /// Transfer leadership to this peer.
     Transfer(Peer),
-    /// To change members; nothing leaves a joint state.
+    /// Propose a conf change. An empty one leaves joint consensus.
     Change(Vec<ChangePeer>),
-    /// To let the region become part of this one.
+    /// Merge into this region.
     Merge(Box<Region>),
 }
 
-/// Where a step is.
+/// The state of a step.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Progress {
-    /// The region is as the step wants it.
     Done,
-    /// The leader is to be asked.
     Ask(Ask),
-    /// Something has to happen first.
     Wait,
-    /// It cannot be done any more.
     Impossible,
 }
 
-/// A region as its leader reports it.
+/// A region as its leader last reported it.
 #[derive(Clone, Copy, Debug)]
 pub struct Reported<'a> {
-    /// The descriptor.
     pub region: &'a Region,
-    /// The leader.
     pub leader: Peer,
-    /// Peers that lag, that the leader does not hear, or whose data is damaged: nobody hands over to them, or lets them vote.
+    /// The peers that are lagging, down or corrupt.
     pub unfit: &'a [PeerId],
-    /// Those of them whose data is damaged: they will never be fit.
+    /// The corrupt peers, which will never recover.
     pub damaged: &'a [PeerId],
-    /// Stores that are to be without replicas, or are gone for good: none is made there.
+    /// The draining, offline and tombstone stores, which get no new replicas.
     pub leaving: &'a [StoreId],
-    /// Everything else.
     pub map: &'a RegionMap,
 }
 
@@ -103,12 +81,12 @@ impl Reported<'_> {
         self.unfit.contains(&PeerId(id))
     }
 
-    /// Whether a replica will never vote.
+    /// Returns whether a peer can never be promoted.
     fn is_hopeless(&self, peer: &Peer) -> bool {
         self.damaged.contains(&PeerId(peer.id)) || self.leaving.contains(&StoreId(peer.store_id))
     }
 
-    /// A voter that can take over.
+    /// Returns a healthy voter that can take over leadership.
     fn heir(&self) -> Option<Peer> {
         let fits = |peer: &&Peer| {
             stays_voter(peer) && peer.id != self.leader.id && !self.is_unfit(peer.id)
@@ -116,7 +94,7 @@ impl Reported<'_> {
         self.region.peers.iter().find(fits).copied()
     }
 
-    /// Asks for `change`, or the leader to hand over if it is the one that goes.
+    /// Requests `change`, or a leader transfer if the change would remove the leader.
     fn without(&self, gone: u64, change: Vec<ChangePeer>) -> Progress {
         if self.leader.id != gone {
             return Progress::Ask(Ask::Change(change));
@@ -126,13 +104,13 @@ impl Reported<'_> {
     }
 }
 
-/// Whether a replica votes, and will when a change under way is over.
+/// Returns whether a peer is a voter in the incoming configuration.
 fn stays_voter(peer: &Peer) -> bool {
     matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter)
 }
 
 impl Step {
-    /// Judges the step by a report.
+    /// Evaluates the step against a heartbeat.
     pub fn judge(&self, reported: &Reported<'_>) -> Progress {
         match self {
             Self::TransferLeader { from, to } => {
@@ -199,12 +177,12 @@ impl Step {
         }
     }
 
-    /// Whether it begins to make a peer that has no id yet.
+    /// Returns whether the step adds a peer that has no id yet.
     pub(crate) fn is_first_of_new(&self) -> bool {
         matches!(self, Self::AddLearner(Peer { id: 0, .. }))
     }
 
-    /// Gives a new peer its id: the one that has `old` now, 0 if it has none.
+    /// Replaces the peer id `old`, which is 0 if unassigned, with `id`.
     pub(crate) fn name(&mut self, old: u64, id: u64) {
         let peers: &mut [&mut Peer] = match self {
             Self::TransferLeader { to, .. } => &mut [to],
@@ -218,7 +196,7 @@ impl Step {
     }
 }
 
-/// The stores with voters of a region, in order; none if anybody else is a member.
+/// Returns a region's stores in order, or `None` unless all peers are plain voters.
 pub fn stores_of(region: &Region) -> Option<Vec<StoreId>> {
     let peers = region.peers.iter();
     let voters = peers.map(|peer| (peer.role() == PeerRole::Voter).then_some(peer.store_id));
@@ -227,8 +205,8 @@ pub fn stores_of(region: &Region) -> Option<Vec<StoreId>> {
     Some(stores)
 }
 
-/// The steps by which the replica `remove` gives its place to the new one `add`. Who leads and goes hands over to `heir`
-/// first; the only replica there is waits until the new one votes.
+/// Returns the steps that replace `remove` with `add`, after an optional leader transfer. A sole
+/// voter stays until the new peer is promoted.
 pub fn replacement(
     region: &Region,
     remove: Peer,
@@ -263,7 +241,7 @@ pub fn replacement(
     heir.into_iter().chain(steps).collect()
 }
 
-/// The steps by which a replica moves to another store. The new peer has no id yet.
+/// Returns the steps that move a replica to another store. The new peer has no id yet.
 pub fn move_peer(region: &Region, remove: Peer, to: StoreId) -> Vec<Step> {
     replacement(region, remove, learner(0, to), None)
 }
@@ -323,7 +301,7 @@ impl fmt::Display for Step {
             ),
             Self::LeaveJoint => write!(f, "leave the joint state"),
             Self::Remove(peer) => write!(f, "remove {} on store {}", peer.id, peer.store_id),
-            Self::Merge(target) => write!(f, "become part of region {}", target.0),
+            Self::Merge(target) => write!(f, "merge into region {}", target.0),
         }
     }
 }
@@ -345,7 +323,7 @@ mod tests {
         judge_hopeless(step, peers, leader, (unfit, &[], &[]))
     }
 
-    /// Which are unfit, which of them damaged, and which stores leave.
+    /// Evaluates a step, given the stores that are unhealthy, corrupt and draining.
     fn judge_hopeless(
         step: Step,
         peers: &[Peer],
@@ -394,7 +372,7 @@ mod tests {
         assert_eq!(
             judge(exchange, &learns, 3, &[1]),
             Progress::Ask(Ask::Transfer(two)),
-            "the leader does not take itself away"
+            "the leader does not remove itself"
         );
         let joint = [one, two, peer(3, DemotingVoter), peer(4, IncomingVoter)];
         assert_eq!(judge(exchange, &joint, 1, &[]), Progress::Done);

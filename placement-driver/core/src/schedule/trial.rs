@@ -1,4 +1,4 @@
-//! A cluster on paper, for the tests of schedulers.
+//! A model cluster for scheduler unit tests.
 
 use super::ledger::{Footprint, Ledger};
 use super::operator::{Operator, Operators};
@@ -18,20 +18,20 @@ use yadkv_proto::storagepb::Rule;
 use yadkv_proto::time::Moment;
 use yadkv_proto::work::Counts;
 
-/// Free bytes of every store.
+/// The free space of every store.
 pub(crate) const DISK_BYTES: u64 = 1 << 40;
 
-/// Stores from 1, regions from 1.
+/// Store and region ids start at 1.
 pub(crate) struct Trial {
     pub(crate) stores: BTreeMap<StoreId, Store>,
     pub(crate) regions: Vec<Region>,
-    /// Leader's store and size of each region; no size: unknown.
+    /// Each region's leader store and its size, if known.
     pub(crate) led: Vec<(u64, Option<u64>)>,
     pub(crate) stats: BTreeMap<u64, StoreStats>,
     pub(crate) rules: Vec<Rule>,
-    /// Gets a second, by region.
+    /// Gets per second, by region.
     pub(crate) busy: BTreeMap<u64, u64>,
-    /// Peers that their leaders do not hear, by store.
+    /// The stores whose peers are reported as down.
     pub(crate) silent: Vec<u64>,
     pub(crate) config: ScheduleConfig,
     pub(crate) operators: Operators,
@@ -42,7 +42,7 @@ pub(crate) struct Trial {
     seen: Stores,
 }
 
-/// So many, each on a host of its own.
+/// Creates `count` stores on separate hosts.
 pub(crate) fn stores(count: u64) -> BTreeMap<StoreId, Store> {
     let store = |id| Store {
         id,
@@ -53,7 +53,7 @@ pub(crate) fn stores(count: u64) -> BTreeMap<StoreId, Store> {
 }
 
 impl Trial {
-    /// So many stores that live, each on a host of its own.
+    /// Creates a cluster of live stores on separate hosts.
     pub(crate) fn new(stores: u64) -> Self {
         let stats = |id| StoreStats {
             store_id: id,
@@ -79,7 +79,7 @@ impl Trial {
         }
     }
 
-    /// A region with voters on these stores, the first of which leads.
+    /// Adds a region with voters on `stores`, led by the first.
     pub(crate) fn region(&mut self, stores: &[u64], bytes: Option<u64>) {
         let roles: Vec<_> = stores
             .iter()
@@ -88,7 +88,7 @@ impl Trial {
         self.region_of(&roles, bytes);
     }
 
-    /// A region with peers of these roles; their ids are those of their stores and 10.
+    /// Adds a region with the given roles. A peer's id is its store id plus 10.
     pub(crate) fn region_of(&mut self, peers: &[(u64, PeerRole)], bytes: Option<u64>) {
         let peer = |(store_id, role): &(u64, PeerRole)| Peer {
             id: store_id + 10,
@@ -141,7 +141,7 @@ impl Trial {
         }
     }
 
-    /// Takes all of it in, as the leader would.
+    /// Builds the view that the PD leader would have.
     pub(crate) fn see(&mut self) -> View<'_> {
         let now = Moment(0).after(Duration::from_secs(100));
         let count = self.regions.len();
@@ -155,7 +155,7 @@ impl Trial {
         }
         self.map = RegionMap::load(self.regions.clone()).expect("the regions tile");
         self.reports = Reports::new(Moment(0));
-        // As often as it takes to be believed.
+        // Slow-store detection needs three heartbeats.
         for stats in self.stats.values().cycle().take(3 * self.stats.len()) {
             self.reports.store(stats.clone(), now);
         }
@@ -216,12 +216,12 @@ impl Trial {
         })
     }
 
-    /// A wish becomes an operator that runs.
+    /// Starts an operator.
     pub(crate) fn run(&mut self, wish: Operator) {
         assert!(self.operators.add(wish, Moment(0)), "the region is free");
     }
 
-    /// A wish is done at once.
+    /// Applies the final result of an operator immediately.
     pub(crate) fn carry_out(&mut self, wish: &Operator) {
         let at = wish.region.0 as usize - 1;
         let region = &mut self.regions[at];
@@ -232,6 +232,6 @@ impl Trial {
             ..Peer::default()
         };
         region.peers = footprint.stores.iter().map(peer).collect();
-        self.led[at].0 = footprint.leader.expect("somebody leads").0;
+        self.led[at].0 = footprint.leader.expect("the region has a leader").0;
     }
 }

@@ -1,10 +1,7 @@
-//! Why a region is where it is: the decisions of [`super::balance`] and [`super::replica_checker`], told.
+//! Explains a region's placement for the `region/id/ID/why` endpoint.
 //!
-//! *Invariants*: asks the functions that decide, so an explanation is what is done.
-//!
-//! *Limits*: costs a look at every store; [`MOVES_MAX`] moves are told.
-//!
-//! *Next stop*: the placement driver's page `region/id/ID/why`.
+//! It calls the same functions as the balancers and the replica checker, so the explanation matches
+//! their decisions. It examines every store and reports the best [`MOVES_MAX`] moves.
 
 use super::balance::{Bar, copy, copy_bar, transfer, transfer_bar};
 use super::replica_checker::{Finding, check};
@@ -15,54 +12,50 @@ use std::time::Duration;
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::time::Moment;
 
-/// Moves that are told: the best ones.
 const MOVES_MAX: usize = 16;
 
-/// What could be done with a region, and why it is not.
+/// A region's possible moves, and the reasons why they are not made.
 #[derive(Clone, Debug)]
 pub struct Why {
-    /// What it is asked to do now.
+    /// The reason for the running operator.
     pub running: Option<String>,
-    /// What brought it here last, and how long ago, if this leader of the placement drivers knows.
+    /// The reason and age of the last successful operator in this PD leader's term.
     pub placed: Option<(String, Duration)>,
-    /// The rule that it obeys.
+    /// The name of the placement rule.
     pub rule: Option<String>,
-    /// What keeps it from being as it should be.
+    /// The reason why a necessary repair is not running.
     pub stuck: Option<String>,
-    /// Its size; none if unknown: then its replicas stay.
+    /// The size. Replicas of unknown size are not moved.
     pub bytes: Option<u64>,
-    /// What its leader has to do in a second, in gets.
+    /// The leader's load, in get-equivalents per second.
     pub load: u64,
-    /// For how long it was to be cut because that is too much, if nobody has found where.
+    /// The time since a load-based split was requested, if no split key was found.
     pub whole: Option<Duration>,
-    /// Transfers and copies, the best first.
+    /// Leader transfers and replica moves, best first.
     pub moves: Vec<Move>,
 }
 
-/// One thing that could be done.
 #[derive(Clone, Debug)]
 pub struct Move {
-    /// Whether only the leadership goes.
+    /// True for a leader transfer, false for a replica move.
     pub transfer: bool,
-    /// From this store.
     pub from: StoreId,
-    /// To this one.
     pub to: StoreId,
-    /// What it is worth; none if that cannot be told.
+    /// The score, if it can be computed.
     pub worth: Option<Worth>,
-    /// Why it is not allowed now.
+    /// The reason why the move is not allowed now.
     pub bar: Option<Bar>,
-    /// How much less `to` would have to have for it to pay: leaders, or bytes.
+    /// The leaders or bytes that `to` would have to lose for the move to be worthwhile.
     pub lacks: Option<f64>,
 }
 
-/// Looks at one region; none if its leader has not reported.
+/// Explains one region. Returns `None` if its leader has not reported.
 pub fn why(view: &View<'_>, id: RegionId, now: Moment) -> Option<Why> {
     let region = view.region(id)?;
     let known = view.known;
     let stuck = match check(view, id, Some(0)) {
         Finding::Stuck(reason) => Some(reason),
-        Finding::Waits => Some("it waits until others are done".into()),
+        Finding::Waits => Some("waiting for other operators to finish".into()),
         Finding::Fine | Finding::Wish(_) => None,
     };
     let stores = region.stores();
@@ -144,7 +137,7 @@ fn told(
     }
 }
 
-/// What is allowed first, then what brings most for its price.
+/// Orders allowed moves first, then by gain per cost.
 fn better(one: &Move, other: &Move) -> Ordering {
     let ratio = |one: &Move| one.worth.map_or(f64::MIN, Worth::ratio);
     let barred = one.bar.is_some().cmp(&other.bar.is_some());
