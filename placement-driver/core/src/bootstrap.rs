@@ -93,7 +93,7 @@ pub fn first_regions(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::region_map::RegionMap;
+    use crate::cluster::region_map::RegionMap;
 
     #[test]
     fn first_regions_tile_and_use_each_id_once() {

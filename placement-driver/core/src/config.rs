@@ -3,7 +3,7 @@
 //! The server fills it from its command line and configuration file. [`Config::validate`] checks
 //! ranges and relations; each error names the setting, its value and the allowed range.
 
-use crate::border;
+use crate::key_text;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -222,7 +222,7 @@ pub struct BootstrapConfig {
     /// initial regions. Default 3; use 1 for a single node. If it is too small, data lacks
     /// redundancy; if too large, the cluster never starts.
     pub stores: u32,
-    /// Additional initial split keys; none by default. [`border::parse`] reads their text form.
+    /// Additional initial split keys; none by default. [`key_text::parse`] reads their text form.
     pub borders: Vec<Bytes>,
 }
 
@@ -294,7 +294,7 @@ impl Config {
             if key.is_empty() || key.len() > BORDER_BYTES_MAX || goes_on {
                 return Err(ConfigError::value(
                     "bootstrap.borders",
-                    border::show(key),
+                    key_text::show(key),
                     "1 to 8192 bytes with nothing after a complete memcomparable key",
                 ));
             }

@@ -41,28 +41,19 @@
 //!    [`crate::bootstrap`]).
 //! 5. Every region leader sends `RegionHeartbeat`.
 
-pub mod answer;
 pub mod bootstrap;
-pub mod border;
 pub mod clock;
 pub mod cluster;
 pub mod config;
-pub mod gc;
-pub mod ids;
-pub mod load;
+pub mod key_text;
 pub mod member;
-pub mod pending;
 pub mod planted;
-pub mod record;
-pub mod region_map;
-pub mod reports;
-pub mod roster;
+pub mod replica;
 pub mod schedule;
-pub mod slow;
+pub mod service;
 pub mod tso;
-pub mod waits;
 
-pub use answer::overview::Overview;
+pub use cluster::record::FAMILIES;
 pub use config::{
     BootstrapConfig, CHUNK_BYTES_MAX, Changeable, Config, ConfigError, GcConfig, LogConfig,
     MemberAddress, ScheduleConfig,
@@ -71,4 +62,4 @@ pub use member::{
     Fatal, Input, Leadership, Member, OpenError, Order, OrderReply, OverviewReply, Refusal,
     RegionsReply, Reply, Round, Standing, StoreOrder, Transfers, WhyReply,
 };
-pub use record::FAMILIES;
+pub use service::query::overview::Overview;

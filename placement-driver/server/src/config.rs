@@ -22,7 +22,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use yadkv_placement_core::{
     BootstrapConfig, Changeable, Config as CoreConfig, ConfigError, GcConfig, LogConfig,
-    MemberAddress, ScheduleConfig, border,
+    MemberAddress, ScheduleConfig, key_text,
 };
 use yadkv_proto::id::PeerId;
 use yadkv_settings::address::{self, Unusable};
@@ -326,7 +326,7 @@ impl Config {
         config.gc = changeable.gc;
         config.bootstrap.stores = self.bootstrap.stores;
         for text in &self.bootstrap.borders {
-            let border = border::parse(text).map_err(|reason| {
+            let border = key_text::parse(text).map_err(|reason| {
                 ConfigError::value(
                     "bootstrap.borders",
                     text,

@@ -4,8 +4,8 @@ use super::call::{Refusal, Reply};
 use super::configure::shared;
 use super::write::{Caller, MapChange, Purpose};
 use super::{Fatal, Leadership, Member};
-use crate::answer::{self, header};
 use crate::cluster::{Cluster, Outcome, Reject};
+use crate::service::query::{self, header};
 use crate::tso::Oracle;
 use yadkv_consensus::MEMBERS_ENTRY;
 use yadkv_engine::{Durability, WriteBatch};
@@ -125,7 +125,7 @@ impl Member {
     fn answer_put_store(&self, reply: Reply, bootstrap: bool, outcome: Outcome) {
         let cluster_id = self.cluster_id_on_wire();
         let header = match outcome {
-            Ok(()) if bootstrap && self.cluster.is_bootstrapped() => answer::error(
+            Ok(()) if bootstrap && self.cluster.is_bootstrapped() => query::error(
                 cluster_id,
                 ErrorType::AlreadyBootstrapped,
                 "the cluster is bootstrapped; the store is registered",
@@ -137,7 +137,7 @@ impl Member {
                     Reject::AddressTaken { .. } => ErrorType::DuplicatedEntry,
                     _ => ErrorType::InvalidValue,
                 };
-                answer::error(cluster_id, kind, reject.to_string())
+                query::error(cluster_id, kind, reject.to_string())
             }
         };
         reply(Ok(match bootstrap {

@@ -1,9 +1,9 @@
 //! The inputs of a member, and the callbacks that receive their results.
 
 use super::order::{Order, OrderReply};
-use crate::answer::overview::{Overview, RegionOverview};
 use crate::config::{Changeable, ConfigError};
-use crate::schedule::why::Why;
+use crate::schedule::explain::Why;
+use crate::service::query::overview::{Overview, RegionOverview};
 use bytes::Bytes;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::{ClusterId, Index, PeerId, RegionId};

@@ -7,8 +7,8 @@
 use super::call::{Refusal, Reply};
 use super::leadership::Office;
 use super::{Leadership, Member};
-use crate::answer::header;
 use crate::cluster::Cluster;
+use crate::service::query::header;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;

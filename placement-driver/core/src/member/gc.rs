@@ -17,10 +17,10 @@
 use super::Member;
 use super::call::{Refusal, Reply};
 use super::write::Purpose;
-use crate::answer::gc::info;
-use crate::answer::{error, header};
 use crate::cluster::{Cluster, Outcome, Reject};
-use crate::schedule::merge::Amount;
+use crate::schedule::checker::merge::Amount;
+use crate::service::query::gc::info;
+use crate::service::query::{error, header};
 use std::time::Duration;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::StoreId;

@@ -27,10 +27,10 @@
 use super::receiving::Arrival;
 use super::truncate::Truncation;
 use super::{Fatal, GROUP, Member, OpenError, Round, Work};
+use crate::cluster::record::{self, FORMAT, LoadError};
 use crate::config::Config;
 use crate::planted::{self, Planted};
-use crate::record::{self, FORMAT, LoadError};
-use crate::roster::Roster;
+use crate::replica::membership::Roster;
 use yadkv_consensus::{LogStore, Node, Start};
 use yadkv_engine::{Durability, Engine, WriteBatch};
 use yadkv_proto::id::{Index, Term};

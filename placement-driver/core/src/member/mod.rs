@@ -36,9 +36,9 @@ pub use sending::Transfers;
 
 use crate::clock::ClusterClock;
 use crate::cluster::Cluster;
+use crate::cluster::record::LoadError;
 use crate::config::{Config, ConfigError, HOLD_MAX, MemberAddress};
-use crate::record::LoadError;
-use crate::roster::Roster;
+use crate::replica::membership::Roster;
 use call::Call;
 use lives::Lives;
 use read::Reading;

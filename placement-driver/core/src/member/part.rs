@@ -6,8 +6,8 @@
 
 use super::leadership::Office;
 use super::schedule::Round;
-use crate::region_map::{RegionMap, epoch_of};
-use crate::schedule::busy;
+use crate::cluster::region_map::{RegionMap, epoch_of};
+use crate::schedule::balance::hot_split;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_proto::id::RegionId;
@@ -48,7 +48,7 @@ impl Office {
         }
         let view = self.view(round);
         let parted = &self.scheduling.parted;
-        let found = busy::region(&view, |id| parted.may_part(map, id));
+        let found = hot_split::region(&view, |id| parted.may_part(map, id));
         let Some(region) = found.and_then(|id| map.by_id(id)) else {
             return;
         };

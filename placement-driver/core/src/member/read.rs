@@ -10,10 +10,10 @@
 use super::call::{Answer, Call, Refusal};
 use super::leadership::Office;
 use super::{Leadership, Member, PARKED_MAX, gc};
-use crate::answer::overview::{self, Evenness, GcOverview, Overview, RuleOverview};
-use crate::answer::{self, Known};
 use crate::schedule::View;
-use crate::schedule::why::why;
+use crate::schedule::explain::why;
+use crate::service::query::overview::{self, Evenness, GcOverview, Overview, RuleOverview};
+use crate::service::query::{self, Known};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use yadkv_consensus::{ReadReady, ReadToken};
@@ -201,7 +201,7 @@ impl Member {
         };
         match call {
             Call::Pd(request, _) => {
-                answer::read(&known, request).map(|response| Answer::Pd(Box::new(response)))
+                query::read(&known, request).map(|response| Answer::Pd(Box::new(response)))
             }
             Call::Order(..) => None,
             Call::Why(id, _) => {
@@ -237,7 +237,7 @@ impl Member {
                     age: gc::age(self.cluster.safe_point(), now),
                     life: self.config.gc.life,
                     resolved: (resolved, Bytes::copy_from_slice(slowest)),
-                    barriers: answer::gc::barriers(&known),
+                    barriers: query::gc::barriers(&known),
                     garbage: office.gc.garbage(),
                 };
                 Some(Answer::Overview(Box::new(Overview {

@@ -17,8 +17,8 @@
 use super::Member;
 use super::sending::TRANSFER_FORMAT;
 use crate::cluster::Cluster;
+use crate::cluster::record::{self, Records};
 use crate::planted::{self, Planted};
-use crate::record::{self, Records};
 use std::time::Duration;
 use yadkv_consensus::{Opener, Role};
 use yadkv_engine::WriteBatch;

@@ -10,10 +10,10 @@
 
 use super::call::Reply;
 use super::{Leadership, Member};
-use crate::answer::{error, header};
+use crate::schedule::operator::step::Step;
 use crate::schedule::operator::{Operator, Status};
-use crate::schedule::step::Step;
 use crate::schedule::{StoreView, View};
+use crate::service::query::{error, header};
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::{RegionId, StoreId};
@@ -171,7 +171,7 @@ fn spread(view: &View<'_>, regions: &[u64]) -> (Vec<Operator>, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schedule::trial::Trial;
+    use crate::schedule::test_cluster::Trial;
     use yadkv_proto::metapb::Region;
 
     fn targets(view: &View<'_>) -> Vec<u64> {

@@ -15,16 +15,16 @@ use super::order::name;
 use super::part::Parted;
 use super::{Leadership, Member};
 use crate::cluster::Cluster;
+use crate::cluster::reports::Condition;
 use crate::config::ScheduleConfig;
 use crate::planted::{self, Planted};
-use crate::reports::Condition;
+use crate::schedule::balance::hot_leader;
 use crate::schedule::balance::{self, Search};
-use crate::schedule::hinder::hinders;
-use crate::schedule::ledger::{Footprint, Ledger, around};
-use crate::schedule::merge::{self, Amount, Apart};
+use crate::schedule::checker::merge::{self, Amount, Apart};
+use crate::schedule::checker::preempt::hinders;
+use crate::schedule::checker::replica::{Finding, check, lost_replicas};
 use crate::schedule::operator::Operator;
-use crate::schedule::relieve;
-use crate::schedule::replica_checker::{Finding, check, lost_replicas};
+use crate::schedule::projected_load::{Footprint, Ledger, around};
 use crate::schedule::{Known, StoreView, Stores, Sums, View};
 use std::cell::OnceCell;
 use std::cmp::Reverse;
@@ -555,7 +555,7 @@ impl Office {
             });
             let wish = wish.or_else(|| {
                 let load = round.config.balance_load;
-                load.then(|| relieve::load(&view, new_id)).flatten()
+                load.then(|| hot_leader::load(&view, new_id)).flatten()
             });
             if !wish.is_some_and(|wish| self.begin(wish, round)) {
                 break;

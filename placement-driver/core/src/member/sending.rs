@@ -17,7 +17,7 @@
 //! See section 7 of the Raft paper. See also "Safety hazards" in the manual.
 
 use super::Member;
-use crate::record::{self, FORMAT};
+use crate::cluster::record::{self, FORMAT};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use yadkv_consensus::{Cutter, Role, chunk};

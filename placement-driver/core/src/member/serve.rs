@@ -4,10 +4,10 @@ use super::call::{Call, Refusal, Reply};
 use super::gc::BarrierReply;
 use super::write::Purpose;
 use super::{Leadership, Member, Standing};
-use crate::answer::{header, members, named_cluster, unsupported};
+use crate::cluster::id_allocator;
 use crate::cluster::{Outcome, Reject};
-use crate::ids;
-use crate::schedule::place::check_labels;
+use crate::schedule::topology::check_labels;
+use crate::service::query::{header, members, named_cluster, unsupported};
 use prost::Message;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::{ClusterId, StoreId};
@@ -184,10 +184,10 @@ impl Member {
     /// Handles `AllocID`. The response has the first of `count` consecutive ids.
     fn alloc_id(&mut self, request: pdpb::AllocIdRequest, reply: Reply, deadline: Moment) {
         let count = u64::from(request.count.max(1));
-        if count > ids::COUNT_MAX {
+        if count > id_allocator::COUNT_MAX {
             return reply(Err(Refusal::Invalid(format!(
                 "{count} ids requested, but the limit is {}",
-                ids::COUNT_MAX
+                id_allocator::COUNT_MAX
             ))));
         }
         let header = header(self.cluster_id_on_wire());

@@ -10,9 +10,9 @@
 use super::call::{Call, Reply};
 use super::write::Caller;
 use super::{Leadership, Member};
-use crate::answer::{error, header};
-use crate::pending::Offer;
-use crate::region_map::{epoch_of, is_complete};
+use crate::cluster::pending_regions::Offer;
+use crate::cluster::region_map::{epoch_of, is_complete};
+use crate::service::query::{error, header};
 use std::collections::BTreeSet;
 use yadkv_proto::api::{CUTS_MAX, PdRequest, PdResponse};
 use yadkv_proto::epoch;

@@ -11,7 +11,7 @@
 use super::call::{Answer, Call, Refusal};
 use super::read::Wish;
 use super::{Leadership, Member, PARKED_MAX};
-use crate::answer::header;
+use crate::service::query::header;
 use crate::tso::{Block, LOGICAL_MAX, Taken};
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::pdpb::{GetMinTsResponse, Timestamp, TsoResponse};

@@ -10,7 +10,7 @@ use super::order::{OrderReply, StoreOrder};
 use super::write::Purpose;
 use super::{Leadership, Member};
 use crate::cluster::is_drained;
-use crate::reports::Condition;
+use crate::cluster::reports::Condition;
 use crate::schedule::rules::Rules;
 use std::collections::BTreeSet;
 use yadkv_proto::id::StoreId;

@@ -11,9 +11,9 @@
 
 use super::leadership::Office;
 use super::{Leadership, Member, PARKED_MAX};
-use crate::answer::Known;
+use crate::cluster::pending_regions::PENDING_MAX;
 use crate::config::HOLD_MAX;
-use crate::pending::PENDING_MAX;
+use crate::service::query::Known;
 use std::time::Duration;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;

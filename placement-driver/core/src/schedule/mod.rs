@@ -15,35 +15,30 @@
 //! cause imbalance, but balancing never reduces the isolation of replicas.
 
 pub mod balance;
-pub mod budget;
-pub mod busy;
-pub mod hinder;
-pub mod ledger;
-pub mod merge;
+pub mod checker;
+pub mod explain;
 pub mod operator;
-pub mod place;
-pub mod relieve;
-pub mod replica_checker;
+pub mod projected_load;
 pub mod rules;
 pub mod score;
-pub mod step;
+pub mod store_limit;
 #[cfg(test)]
-pub(crate) mod trial;
-pub mod why;
+pub(crate) mod test_cluster;
+pub mod topology;
 
+use crate::cluster::region_map::RegionMap;
+use crate::cluster::reports::{Condition, Reports, StoreReport};
 use crate::config::ScheduleConfig;
-use crate::region_map::RegionMap;
-use crate::reports::{Condition, Reports, StoreReport};
-use budget::Traffic;
-use ledger::Ledger;
 use operator::Operators;
-use place::Places;
+use projected_load::Ledger;
 use rules::{Ruled, Rules};
 use score::{Spread, Worth};
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
+use store_limit::Traffic;
+use topology::Places;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole, Region, Store};
 use yadkv_proto::pdpb::StoreStats;

@@ -9,7 +9,7 @@
 //! can take it.
 
 use super::StoreView;
-use super::place::value;
+use super::topology::value;
 use crate::config::ScheduleConfig;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::id::StoreId;
@@ -200,9 +200,9 @@ pub fn lacks(
 
 #[cfg(test)]
 mod tests {
-    use super::super::replica_checker::{Finding, check};
-    use super::super::trial::Trial;
     use super::*;
+    use crate::schedule::checker::replica::{Finding, check};
+    use crate::schedule::test_cluster::Trial;
     use yadkv_proto::id::RegionId;
 
     fn place(level: &str, values: &[&str]) -> Place {
@@ -382,18 +382,18 @@ mod tests {
             ..Rule::default()
         });
         assert_eq!(check(&trial.see(), RegionId(1), Some(99)), Finding::Fine);
-        trial.be(3, crate::reports::Condition::Down);
+        trial.be(3, crate::cluster::reports::Condition::Down);
         let Finding::Wish(wish) = check(&trial.see(), RegionId(1), Some(99)) else {
             panic!("a voter is lost");
         };
         assert!(
-            matches!(wish.steps[0], crate::schedule::step::Step::Exchange { add, .. } if add.id == 14)
+            matches!(wish.steps[0], crate::schedule::operator::step::Step::Exchange { add, .. } if add.id == 14)
         );
     }
 
     #[test]
     fn a_replica_leaves_the_allowed_stores_only_when_its_store_is_lost() {
-        use crate::reports::Condition;
+        use crate::cluster::reports::Condition;
         let mut trial = Trial::new(4);
         for (store, zone) in (1..).zip(["a", "a", "a", "b"]) {
             trial.label(store, "zone", zone);
@@ -435,7 +435,7 @@ mod tests {
         let view = trial.see();
         let known = view.known;
         let lacks = |rule: &Rule, stores| lacks(rule, stores, &known.stores.by_id, known.config);
-        let all = crate::schedule::trial::stores(6);
+        let all = crate::schedule::test_cluster::stores(6);
         assert!(lacks(&rule, &all).is_some_and(|reason| reason.contains("0 stores match")));
     }
 }

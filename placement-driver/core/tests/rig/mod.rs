@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex};
 use yadkv_consensus::{LogStore, Start};
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, LogEngine};
-use yadkv_placement_core::answer::overview::append;
-use yadkv_placement_core::border;
+use yadkv_placement_core::key_text;
+use yadkv_placement_core::service::query::overview::append;
 use yadkv_placement_core::{
     Config, FAMILIES, Input, Member, MemberAddress, OpenError, Order, Overview, Refusal,
 };
@@ -482,8 +482,8 @@ pub fn show_region(region: Option<&Region>, leader: Option<&Peer>) -> String {
         .collect();
     let leader = leader.map_or("none".to_owned(), |leader| leader.store_id.to_string());
     let (start, end) = (
-        border::show(&region.start_key),
-        border::show(&region.end_key),
+        key_text::show(&region.start_key),
+        key_text::show(&region.end_key),
     );
     format!(
         "r{} [{start} .. {end}) {}.{} peers {} leader {leader}",

@@ -4,7 +4,7 @@ use super::Script;
 use crate::rig::FIRST_TIMESTAMP;
 use goldenscript::{ArgumentConsumer, Command};
 use std::error::Error;
-use yadkv_placement_core::border;
+use yadkv_placement_core::key_text;
 use yadkv_proto::api::PdRequest;
 use yadkv_proto::codec;
 use yadkv_proto::id::RegionId;
@@ -25,8 +25,8 @@ impl Script {
         let key = |args: &mut ArgumentConsumer<'_>| -> Result<bytes::Bytes, Box<dyn Error>> {
             let encoded = args
                 .take_key("enc")
-                .map(|key| codec::encode(&border::parse(key).unwrap()));
-            Ok(encoded.unwrap_or(border::parse(args.next_pos().unwrap_or(""))?))
+                .map(|key| codec::encode(&key_text::parse(key).unwrap()));
+            Ok(encoded.unwrap_or(key_text::parse(args.next_pos().unwrap_or(""))?))
         };
         let number = |args: &mut ArgumentConsumer<'_>| -> Result<u64, Box<dyn Error>> {
             Ok(args.next_pos().unwrap_or("1").parse()?)
@@ -234,7 +234,7 @@ impl Script {
             ..Region::default()
         });
         if let Some((start, end)) = range.map(|range| range.split_once("..").unwrap()) {
-            (region.start_key, region.end_key) = (border::parse(start)?, border::parse(end)?);
+            (region.start_key, region.end_key) = (key_text::parse(start)?, key_text::parse(end)?);
         }
         if let Some((conf_ver, version)) = epoch.map(|epoch| epoch.split_once('.').unwrap()) {
             region.region_epoch = Some(RegionEpoch {

@@ -8,7 +8,7 @@ mod shows;
 use crate::rig::{Answer, Rig, Slot};
 use goldenscript::{ArgumentConsumer, Command, Context};
 use std::error::Error;
-use yadkv_placement_core::border;
+use yadkv_placement_core::key_text;
 
 type Output = Result<String, Box<dyn Error>>;
 
@@ -31,7 +31,7 @@ impl goldenscript::Runner for Script {
                 rig.config.bootstrap.stores = stores.parse()?;
             }
             if let Some(borders) = args.take_key("bootstrap.borders") {
-                let borders = borders.split(',').map(border::parse);
+                let borders = borders.split(',').map(key_text::parse);
                 rig.config.bootstrap.borders = borders.collect::<Result<_, _>>()?;
             }
             if let Some(entries) = args.take_key("log.keep_entries") {

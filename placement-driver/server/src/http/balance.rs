@@ -9,7 +9,7 @@
 //! much less the receiver would have to have: leaders, or bytes. `load` is what the leader has to do in a second, in gets;
 //! `whole_seconds`, for how long nobody has found where to cut a region that has too much of that.
 //!
-//! *Next stop*: `yadkv_placement_core::schedule::why`.
+//! *Next stop*: `yadkv_placement_core::schedule::explain`.
 
 use super::one::id;
 use super::{Http, refused};
@@ -19,8 +19,8 @@ use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde_json::{Value, json};
-use yadkv_placement_core::answer::overview::{Leaving, StoreOverview};
-use yadkv_placement_core::schedule::why::{Move, Why};
+use yadkv_placement_core::schedule::explain::{Move, Why};
+use yadkv_placement_core::service::query::overview::{Leaving, StoreOverview};
 use yadkv_placement_core::{Overview, Refusal};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Peer;

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use serde_json::{Value, json};
 use yadkv_placement_core::Overview;
-use yadkv_placement_core::answer::overview::GcOverview;
+use yadkv_placement_core::service::query::overview::GcOverview;
 
 pub(super) async fn show(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;

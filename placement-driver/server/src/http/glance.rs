@@ -19,9 +19,9 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use serde_json::{Value, json};
 use yadkv_placement_core::Overview;
-use yadkv_placement_core::answer::overview::RegionOverview;
-use yadkv_placement_core::reports::Condition;
+use yadkv_placement_core::cluster::reports::Condition;
 use yadkv_placement_core::schedule::operator::Status;
+use yadkv_placement_core::service::query::overview::RegionOverview;
 
 const OPERATORS_MAX: usize = 50;
 

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use yadkv_placement_core::Overview;
-use yadkv_placement_core::answer::overview::RegionOverview;
+use yadkv_placement_core::service::query::overview::RegionOverview;
 
 const CELLS_MAX: usize = 1024;
 

@@ -30,7 +30,7 @@
 //!
 //! *Limits*: the same hold time as for gRPC calls; a forwarded request is not forwarded again.
 //!
-//! *Next stop*: `yadkv_placement_core::answer::overview`.
+//! *Next stop*: `yadkv_placement_core::service::query::overview`.
 
 mod asked;
 mod balance;
@@ -66,8 +66,8 @@ use std::borrow::Cow;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio_util::sync::CancellationToken;
 use yadkv_metrics::Meters;
-use yadkv_placement_core::answer::overview::{RegionOverview, StoreOverview};
 use yadkv_placement_core::config::HOLD_MAX;
+use yadkv_placement_core::service::query::overview::{RegionOverview, StoreOverview};
 use yadkv_placement_core::{MemberAddress, Overview, Refusal};
 use yadkv_proto::id::PeerId;
 use yadkv_proto::metapb::{Peer, PeerRole};

@@ -2,7 +2,7 @@
 //!
 //! *Limits and failure*: 404 for an id that nobody has, 400 for what is no id.
 //!
-//! *Next stop*: `yadkv_placement_core::answer::overview`.
+//! *Next stop*: `yadkv_placement_core::service::query::overview`.
 
 use super::facts::for_caller;
 use super::{Http, facts, show_region, show_store};

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use yadkv_placement_core::answer::overview::RuleOverview;
+use yadkv_placement_core::service::query::overview::RuleOverview;
 use yadkv_proto::storagepb::{Place, Rule};
 use yadkv_proto::yadkvpb::{
     RemoveRuleRequest, RemoveRuleResponse, SetRuleRequest, SetRuleResponse,

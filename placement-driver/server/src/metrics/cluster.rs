@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_metrics::{Error, IntCounterVec, IntGauge, IntGaugeVec, Meters, about, level};
 use yadkv_placement_core::Overview;
-use yadkv_placement_core::answer::overview::{RegionOverview, StoreOverview};
-use yadkv_placement_core::reports::Condition;
+use yadkv_placement_core::cluster::reports::Condition;
 use yadkv_placement_core::schedule::operator::{Ended, Status};
+use yadkv_placement_core::service::query::overview::{RegionOverview, StoreOverview};
 use yadkv_proto::metapb::PeerRole;
 
 /// Age of a region's last report from which its leader does not count: leaders report every minute.

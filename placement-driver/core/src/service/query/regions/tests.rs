@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::cluster::Cluster;
-use crate::reports::Reports;
+use crate::cluster::reports::Reports;
 use bytes::Bytes;
 use yadkv_engine::WriteBatch;
 use yadkv_proto::codec::encode;

@@ -9,9 +9,9 @@
 //!   [`CRAMPED_TIMES`] as much to relieve a nearly full disk. One move of any size is always
 //!   allowed.
 
-use super::ledger::Ledger;
 use super::operator::Operators;
-use super::step::Step;
+use super::operator::step::Step;
+use super::projected_load::Ledger;
 use crate::config::ScheduleConfig;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::id::{RegionId, StoreId};

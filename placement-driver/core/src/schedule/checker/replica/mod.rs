@@ -23,12 +23,12 @@
 //! A new replica goes to a store that is Up, has space and holds no replica of the region. The
 //! checker prefers stores that the rule allows, then the best isolation, then the emptiest store.
 
-use super::operator::Operator;
-use super::place::Crowding;
-use super::step::{Step, replacement};
-use super::{RegionView, View};
+use crate::cluster::reports::Condition;
 use crate::planted::{self, Planted};
-use crate::reports::Condition;
+use crate::schedule::operator::Operator;
+use crate::schedule::operator::step::{Step, learner, replacement};
+use crate::schedule::topology::Crowding;
+use crate::schedule::{RegionView, View};
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole};
 
@@ -291,7 +291,7 @@ impl Checker<'_, '_> {
     /// Transfers leadership off a draining store. This comes first because it copies no data.
     fn hand_over(&self) -> Result<Option<Wish>, Finding> {
         let from = self.region.leader;
-        let leaves = |store: &&super::StoreView| store.condition.leaves();
+        let leaves = |store: &&crate::schedule::StoreView| store.condition.leaves();
         if self.view.store(from).filter(leaves).is_none() {
             return Ok(None);
         }
@@ -536,17 +536,5 @@ impl Checker<'_, '_> {
     }
 }
 
-/// Creates a learner peer.
-pub fn learner(id: u64, store: StoreId) -> Peer {
-    let mut peer = Peer {
-        id,
-        store_id: store.0,
-        ..Peer::default()
-    };
-    peer.set_role(PeerRole::Learner);
-    peer
-}
-
 #[cfg(test)]
-#[path = "replica_checker_tests.rs"]
 mod tests;

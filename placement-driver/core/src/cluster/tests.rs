@@ -1,8 +1,8 @@
 //! Tests of the replicated state machine over an in-memory engine.
 #![allow(clippy::unwrap_used)]
 
+use super::record::FAMILIES;
 use super::*;
-use crate::record::FAMILIES;
 use yadkv_engine::Durability;
 use yadkv_engine::LogEngine;
 use yadkv_engine::memory::Memory;

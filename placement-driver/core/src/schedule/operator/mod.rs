@@ -10,15 +10,17 @@
 //! | Timeout | a step exceeded `schedule.operator_timeout` plus one second per MiB copied |
 //!
 //! A region has at most one operator, and a merge target has none. Proposers enforce the store
-//! limits in [`super::budget`]. The last [`ENDED_MAX`] finished operators, and each region's last
+//! limits in [`super::store_limit`]. The last [`ENDED_MAX`] finished operators, and each region's last
 //! successful one, are kept for diagnostics.
 
-use super::step::{Ask, Progress, Reported, Step};
+pub mod step;
+
+use crate::cluster::id_allocator::IdSource;
+use crate::cluster::region_map::epoch_of;
 use crate::config::ScheduleConfig;
-use crate::ids::IdSource;
-use crate::region_map::epoch_of;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+use step::{Ask, Progress, Reported, Step};
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 use yadkv_proto::time::Moment;
@@ -375,7 +377,7 @@ impl Operators {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::region_map::RegionMap;
+    use crate::cluster::region_map::RegionMap;
     use yadkv_proto::id::PeerId;
     use yadkv_proto::metapb::PeerRole;
 

@@ -10,7 +10,7 @@
 //!
 //! See also "Safety hazards" in the manual.
 
-use crate::region_map::{RegionMap, epoch_of, is_complete, succeeds};
+use super::region_map::{RegionMap, epoch_of, is_complete, succeeds};
 use std::collections::BTreeMap;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
@@ -242,5 +242,4 @@ fn ends<'a>(regions: impl Iterator<Item = &'a Region>) -> Option<(bytes::Bytes, 
 }
 
 #[cfg(test)]
-#[path = "pending_tests.rs"]
 mod tests;

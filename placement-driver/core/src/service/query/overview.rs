@@ -8,11 +8,11 @@
 //! atomic: a region that changes during the scan appears in its old or its new state.
 
 use super::Known;
+use crate::cluster::reports::Condition;
 use crate::config::MemberAddress;
-use crate::reports::Condition;
 use crate::schedule::View;
-use crate::schedule::ledger::Ledger;
 use crate::schedule::operator::{Ended, Operator};
+use crate::schedule::projected_load::Ledger;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! A model cluster for scheduler unit tests.
 
-use super::ledger::{Footprint, Ledger};
 use super::operator::{Operator, Operators};
+use super::projected_load::{Footprint, Ledger};
 use super::{Known, Stores, View};
+use crate::cluster::region_map::RegionMap;
+use crate::cluster::reports::{Condition, Reports};
 use crate::config::ScheduleConfig;
-use crate::region_map::RegionMap;
-use crate::reports::{Condition, Reports};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Tests for each action of the replica checker.
 
-use super::super::trial::Trial;
 use super::*;
+use crate::schedule::test_cluster::Trial;
 
 /// Builds a region led by store 1, with peers on consecutive stores. Stores with higher ids are
 /// fuller.

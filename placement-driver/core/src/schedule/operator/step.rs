@@ -11,8 +11,7 @@
 //! remove itself; it transfers leadership first. See chapter 4 of the Raft thesis. The protocol
 //! fixes the form of the responses.
 
-use super::replica_checker::learner;
-use crate::region_map::{RegionMap, are_neighbours};
+use crate::cluster::region_map::{RegionMap, are_neighbours};
 use std::fmt;
 use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
@@ -244,6 +243,17 @@ pub fn replacement(
 /// Returns the steps that move a replica to another store. The new peer has no id yet.
 pub fn move_peer(region: &Region, remove: Peer, to: StoreId) -> Vec<Step> {
     replacement(region, remove, learner(0, to), None)
+}
+
+/// Creates a learner peer.
+pub fn learner(id: u64, store: StoreId) -> Peer {
+    let mut peer = Peer {
+        id,
+        store_id: store.0,
+        ..Peer::default()
+    };
+    peer.set_role(PeerRole::Learner);
+    peer
 }
 
 fn exchange(reported: &Reported<'_>, add: Peer, remove: Peer) -> Progress {

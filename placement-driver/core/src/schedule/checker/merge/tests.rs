@@ -1,7 +1,7 @@
 //! Tests of the merge checker.
 
 use super::*;
-use crate::schedule::trial::Trial;
+use crate::schedule::test_cluster::Trial;
 use bytes::Bytes;
 
 const MIB: u64 = 1 << 20;

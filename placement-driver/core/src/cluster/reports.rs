@@ -4,10 +4,10 @@
 //! interval. There is at most one entry per store and region of the replicated state. A region's
 //! term never decreases, and it has one leader per term.
 
+use super::region_load::Load;
+use super::slow_store::Disks;
 use crate::cluster::is_drained;
 use crate::config::ScheduleConfig;
-use crate::load::Load;
-use crate::slow::Disks;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_proto::api::{LOG_HANG, LOG_SYNC};

@@ -16,7 +16,7 @@ pub mod stores;
 pub(crate) mod unsupported;
 
 use crate::cluster::Cluster;
-use crate::reports::Reports;
+use crate::cluster::reports::Reports;
 use yadkv_proto::api::PdRequest;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::{ClusterId, PeerId, RegionId};

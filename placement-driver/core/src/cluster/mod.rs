@@ -15,9 +15,9 @@
 //!
 //! See also "Safety hazards" in the manual.
 
-use crate::border;
-use crate::record::{self, FORMAT, LoadError, Records};
-use crate::region_map::{Misfit, RegionMap};
+use crate::cluster::record::{FORMAT, LoadError, Records};
+use crate::cluster::region_map::{Misfit, RegionMap};
+use crate::key_text;
 use bytes::Bytes;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -534,7 +534,7 @@ impl Cluster {
                     .filter(|key| !key.is_empty())
                     .find(|key| !codec::is_encoded(key));
                 if let Some(key) = raw {
-                    return Err(Reject::RawBorder(border::show(key)));
+                    return Err(Reject::RawBorder(key_text::show(key)));
                 }
             }
             _ => return Err(Reject::Done),
@@ -754,6 +754,12 @@ pub fn is_drained(store: &Store) -> bool {
     store.state() == StoreState::Offline && store.node_state() == DRAINED
 }
 
+pub mod id_allocator;
+pub mod pending_regions;
+pub mod record;
+pub mod region_load;
+pub mod region_map;
+pub mod reports;
+pub mod slow_store;
 #[cfg(test)]
-#[path = "cluster_tests.rs"]
 mod tests;

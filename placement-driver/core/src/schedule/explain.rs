@@ -4,7 +4,7 @@
 //! their decisions. It examines every store and reports the best [`MOVES_MAX`] moves.
 
 use super::balance::{Bar, copy, copy_bar, transfer, transfer_bar};
-use super::replica_checker::{Finding, check};
+use super::checker::replica::{Finding, check};
 use super::score::Worth;
 use super::{RegionView, View};
 use std::cmp::Ordering;

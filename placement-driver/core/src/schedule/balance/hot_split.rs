@@ -5,7 +5,7 @@
 //! overload another store. There is no threshold to tune, and no region is split when a move would
 //! do. The region's leader chooses the split keys, and balancing then spreads the new regions.
 
-use super::{StoreView, View};
+use crate::schedule::{StoreView, View};
 use yadkv_proto::id::{RegionId, StoreId};
 
 /// The load, relative to its share, above which a store is overloaded.
@@ -33,8 +33,8 @@ pub fn region(view: &View<'_>, may: impl Fn(RegionId) -> bool) -> Option<RegionI
 
 #[cfg(test)]
 mod tests {
-    use super::super::trial::Trial;
     use super::*;
+    use crate::schedule::test_cluster::Trial;
 
     fn found(loads: &[(u64, u64)]) -> Option<u64> {
         let mut trial = Trial::new(3);

@@ -9,8 +9,8 @@
 //! A region takes about 170 bytes, and an update costs O(log n).
 
 use super::operator::Operator;
-use super::step::Step;
-use crate::reports::Lead;
+use super::operator::step::Step;
+use crate::cluster::reports::Lead;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use yadkv_proto::id::{RegionId, StoreId};

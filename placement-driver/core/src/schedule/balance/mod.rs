@@ -1,21 +1,21 @@
 //! Balances leaders and data across stores, using only moves whose gain exceeds their cost.
-//! [`super::relieve`] balances load.
+//! [`hot_leader`] balances load.
 //!
 //! The search starts at the fullest store, with nearly full disks first. For each of its healthy
 //! regions it finds the emptiest eligible target, and the move with the best ratio of gain to cost
 //! becomes an operator. The scheduler adds that operator to the projected load and repeats until no
-//! move is worthwhile. [`super::why`] calls the same functions, so explanations match decisions.
+//! move is worthwhile. [`super::explain`] calls the same functions, so explanations match decisions.
 //!
 //! A move never reduces the isolation of replicas, and a region of unknown size is never moved. A
 //! pass examines at most [`LOOKS_MAX`] regions, and the next resumes where it stopped.
 
-use super::ledger::around;
 use super::operator::Operator;
-use super::replica_checker::learner;
+use super::operator::step::learner;
+use super::operator::step::{Step, replacement};
+use super::projected_load::around;
 use super::score::{Spread, Worth};
-use super::step::{Step, replacement};
 use super::{LOAD_COST, RegionView, StoreView, View};
-use crate::reports::Condition;
+use crate::cluster::reports::Condition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use yadkv_proto::id::{RegionId, StoreId};
@@ -420,6 +420,7 @@ pub(super) fn reason(what: &str, spread: &Spread, from: StoreId, to: StoreId) ->
     )
 }
 
+pub mod hot_leader;
+pub mod hot_split;
 #[cfg(test)]
-#[path = "balance_tests.rs"]
 mod tests;

@@ -9,10 +9,10 @@
 //!
 //! Manual operators are never pre-empted.
 
-use super::operator::Operator;
-use super::replica_checker::lost;
-use super::step::Step;
-use super::{RegionView, View};
+use super::replica::lost;
+use crate::schedule::operator::Operator;
+use crate::schedule::operator::step::Step;
+use crate::schedule::{RegionView, View};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::{Peer, PeerRole};
 
@@ -54,11 +54,11 @@ fn moves_instead(view: &View<'_>, id: RegionId, steps: &[Step]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::replica_checker::learner;
-    use super::super::step::{move_peer, replacement};
-    use super::super::trial::Trial;
     use super::*;
-    use crate::reports::Condition;
+    use crate::cluster::reports::Condition;
+    use crate::schedule::operator::step::learner;
+    use crate::schedule::operator::step::{move_peer, replacement};
+    use crate::schedule::test_cluster::Trial;
     use yadkv_proto::id::StoreId;
 
     fn hinders(trial: &mut Trial) -> bool {

@@ -5,13 +5,13 @@
 //! Leadership moves to another replica or, if all replicas are on busy stores, moves with the
 //! leader's replica to a new store.
 
-use super::balance::{copy_bar, copy_of_data, is_well, may_take, reason, transfer, transfer_bar};
-use super::ledger::Account;
-use super::operator::Operator;
-use super::replica_checker::learner;
-use super::score::Worth;
-use super::step::{Step, replacement};
-use super::{LOAD_COST, RegionView, StoreView, View};
+use super::{copy_bar, copy_of_data, is_well, may_take, reason, transfer, transfer_bar};
+use crate::schedule::operator::Operator;
+use crate::schedule::operator::step::learner;
+use crate::schedule::operator::step::{Step, replacement};
+use crate::schedule::projected_load::Account;
+use crate::schedule::score::Worth;
+use crate::schedule::{LOAD_COST, RegionView, StoreView, View};
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole};
 

@@ -159,5 +159,4 @@ fn header(known: &Known<'_>) -> Option<ResponseHeader> {
 }
 
 #[cfg(test)]
-#[path = "regions_tests.rs"]
 mod tests;

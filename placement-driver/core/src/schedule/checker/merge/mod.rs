@@ -10,10 +10,10 @@
 //! Manual split keys are protected for `schedule.keep_borders`. Manual merges use the same
 //! [`steps`].
 
-use super::operator::Operator;
-use super::replica_checker::{Finding, check};
-use super::step::{Step, move_peer, stores_of};
-use super::{RegionView, View};
+use super::replica::{Finding, check};
+use crate::schedule::operator::Operator;
+use crate::schedule::operator::step::{Step, move_peer, stores_of};
+use crate::schedule::{RegionView, View};
 use std::cmp::Reverse;
 use yadkv_proto::codec;
 use yadkv_proto::id::{RegionId, StoreId};
@@ -177,5 +177,4 @@ pub fn steps(view: &View<'_>, source: &RegionView, into: &RegionView) -> Result<
 }
 
 #[cfg(test)]
-#[path = "merge_tests.rs"]
 mod tests;

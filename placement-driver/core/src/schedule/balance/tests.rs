@@ -1,8 +1,8 @@
 //! Tests of single balancing moves and of convergence.
 
-use super::super::relieve;
-use super::super::trial::{DISK_BYTES, Trial};
+use super::hot_leader;
 use super::*;
+use crate::schedule::test_cluster::{DISK_BYTES, Trial};
 use proptest::prelude::*;
 use yadkv_proto::api::LOG_SYNC;
 use yadkv_proto::pdpb::RecordPair;
@@ -17,7 +17,7 @@ fn next(trial: &mut Trial) -> Option<Operator> {
     search.begin();
     leaders(&view, &mut search)
         .or_else(|| data(&view, &mut search, Some(id)))
-        .or_else(|| relieve::load(&view, Some(id)))
+        .or_else(|| hot_leader::load(&view, Some(id)))
 }
 
 /// Executes moves until none is worthwhile, and returns their number.
@@ -257,7 +257,7 @@ fn replicas_leave_stores_that_have_much_to_do() {
     // With data balancing disabled, load moves no replicas either.
     trial.config.balance_data = false;
     let view = trial.see();
-    assert_eq!(relieve::load(&view, Some(99)), None);
+    assert_eq!(hot_leader::load(&view, Some(99)), None);
     trial.config.balance_data = true;
     settle(&mut trial);
     let loads = loads_of(&mut trial);

@@ -1,0 +1,3 @@
+//! PD's own Raft replica.
+
+pub mod membership;

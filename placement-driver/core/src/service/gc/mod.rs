@@ -1,0 +1,3 @@
+//! MVCC garbage collection.
+
+pub mod resolved;
