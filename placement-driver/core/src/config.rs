@@ -14,6 +14,10 @@ use yadkv_proto::id::PeerId;
 /// rejected.
 pub const HOLD_MAX: Duration = Duration::from_millis(1500);
 
+/// The capacity of each of three queues: parked calls, TSO requests and ReadIndex reads. A full
+/// queue rejects requests immediately.
+pub const PARKED_MAX: usize = 16_384;
+
 /// The largest target size of a snapshot chunk. A chunk may exceed it by one record of less than 64
 /// KiB, and so stays below 1 MiB.
 pub const CHUNK_BYTES_MAX: u64 = 960 << 10;

@@ -45,6 +45,7 @@ pub mod bootstrap;
 pub mod clock;
 pub mod cluster;
 pub mod config;
+mod error;
 pub mod key_text;
 pub mod member;
 pub mod planted;
@@ -58,8 +59,13 @@ pub use config::{
     BootstrapConfig, CHUNK_BYTES_MAX, Changeable, Config, ConfigError, GcConfig, LogConfig,
     MemberAddress, ScheduleConfig,
 };
-pub use member::{
-    Fatal, Input, Leadership, Member, OpenError, Order, OrderReply, OverviewReply, Refusal,
-    RegionsReply, Reply, Round, Standing, StoreOrder, Transfers, WhyReply,
+pub use error::{Fatal, OpenError, Refusal};
+pub use member::{Input, Leadership, Member};
+pub use replica::group::GROUP;
+pub use replica::incarnation::Standing;
+pub use replica::ready::Round;
+pub use replica::snapshot::Transfers;
+pub use service::call::{
+    Order, OrderReply, OverviewReply, RegionsReply, Reply, StoreOrder, WhyReply,
 };
 pub use service::query::overview::Overview;

@@ -6,7 +6,7 @@ mod rig;
 use rig::{Dies, Rig};
 use std::sync::{Arc, Mutex};
 use yadkv_consensus::LogStore;
-use yadkv_placement_core::{Input, Transfers, member::GROUP};
+use yadkv_placement_core::{GROUP, Input, Transfers};
 use yadkv_proto::pdpb;
 use yadkv_proto::yadkvpb::state_message::What;
 use yadkv_proto::yadkvpb::{Envelope, SnapshotChunk};

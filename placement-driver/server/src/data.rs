@@ -33,7 +33,7 @@ use yadkv_consensus::{FIRST_INDEX, LogStore, Start};
 use yadkv_engine::Engine;
 use yadkv_engine::journal::{self, Journal, QUIET};
 use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
-use yadkv_placement_core::member::GROUP;
+use yadkv_placement_core::GROUP;
 use yadkv_placement_core::{Config, FAMILIES, MemberAddress};
 use yadkv_tls::host_and_port;
 
@@ -67,14 +67,16 @@ pub enum OpenError {
     Log(#[from] yadkv_consensus::OpenError),
     /// The log is gone, and with it the votes that this member gave.
     #[error(
-        "{0} is gone: without it this member must not vote. Put it back as it was; if it is lost, empty the whole data \
-         directory and start the member again: it says how it is taken in anew"
+        "{0} is gone: without it this member must not vote. Put it back as it was; if it is \
+         lost, empty the whole data directory and start the member again: it says how it is \
+         taken in anew"
     )]
     LogGone(String),
     /// The state is gone, which the log alone does not make again.
     #[error(
-        "{0} is gone, and the log no longer tells what was in it: put it back as it was; if it is lost, empty the whole data \
-         directory and start the member again: it says how it is taken in anew"
+        "{0} is gone, and the log no longer tells what was in it: put it back as it was; if it \
+         is lost, empty the whole data directory and start the member again: it says how it is \
+         taken in anew"
     )]
     StateGone(String),
 }

@@ -1,157 +1,73 @@
-//! One member of the placement driver.
+//! A PD member: a Raft replica, plus the services that run while it is the leader.
+//!
+//! [`Member`] follows the Raft role and routes events. It has no logic of any service.
+//!
+//! ```text
+//! Follower ──elected──▶ Elected ──entry of its term applied──▶ Leader
+//!     ▲                    │                                     │
+//!     └────────────────────┴──────── term or role changed ◀──────┘
+//! ```
+//!
+//! For a **write**, [`Member::handle`] dispatches the request to a service, which queues a command.
+//! [`Member::round`] proposes it, and a later round applies it and returns the result to the service.
+//!
+//! For a **read** or a timestamp, `handle` computes the response and holds it. `round` sends it if
+//! the lease covers its later clock reading. Otherwise a read falls back to ReadIndex, and a
+//! timestamp request waits for a lease.
+//!
+//! # Invariants
+//!
+//! - A leader serves nothing from its state until it has applied an entry of its own term.
+//! - Every call gets exactly one response. A parked call waits for at most [`HOLD_MAX`].
+//! - No input arrives between `round` and `persisted`, which the Raft node asserts.
+//!
+//! A failed write, a corrupt log or an entry from a newer release is [`Fatal`].
+//! `tests/scenarios/failover` shows a leader change.
 
-mod apply;
-mod call;
-mod configure;
-mod cut;
-mod gc;
-mod heartbeat;
-mod install;
-mod keyspaces;
-mod leadership;
-mod lives;
-mod members;
-mod order;
-mod part;
+mod dispatch;
+mod input;
+mod leader;
 mod read;
-mod receiving;
-mod regular;
-mod rules;
-mod scatter;
-mod schedule;
-mod sending;
-mod serve;
-mod split;
-mod stamp;
-mod store_life;
-mod truncate;
-mod unled;
 mod write;
 
-pub use call::{ConfigureReply, Input, OverviewReply, Refusal, RegionsReply, Reply, WhyReply};
-pub use leadership::Leadership;
-pub use lives::Standing;
-pub use order::{Order, OrderReply, StoreOrder};
-pub use sending::Transfers;
+pub use input::{ConfigureReply, Input};
+pub use leader::{Leadership, Office};
 
 use crate::clock::ClusterClock;
 use crate::cluster::Cluster;
-use crate::cluster::record::LoadError;
-use crate::config::{Config, ConfigError, HOLD_MAX, MemberAddress};
+use crate::config::{Changeable, Config, ConfigError, HOLD_MAX, MemberAddress};
+use crate::error::{Fatal, OpenError, Refusal};
+use crate::planted::{self, Planted};
+use crate::replica::Replica;
+use crate::replica::incarnation::Standing;
 use crate::replica::membership::Roster;
-use call::Call;
-use lives::Lives;
-use read::Reading;
-use receiving::{Arrival, Receiving, TransferId};
-use sending::Sendings;
-use std::collections::VecDeque;
+use crate::replica::ready::Round;
+use crate::replica::snapshot::Transfers;
+use crate::replica::write::Callback;
+use crate::service::call::Call;
+use crate::service::parked::ParkedCalls;
+use crate::tso::AHEAD_MAX_MS;
+use leader::Leader;
 use std::sync::Arc;
-use truncate::Truncation;
-use yadkv_consensus::{FIRST_INDEX, FIRST_TERM, LogStore, Node, Ready, Role, Start};
-use yadkv_engine::{Durability, Engine, WriteBatch};
-use yadkv_proto::id::{ClusterId, Index, PeerId, RegionId, Term};
-use yadkv_proto::metapb::Peer;
+use yadkv_consensus::{LogStore, Role, Start};
+use yadkv_engine::Engine;
+use yadkv_proto::id::{ClusterId, Index, PeerId, StoreId, Term};
+use yadkv_proto::pdpb::RegionHeartbeatResponse;
 use yadkv_proto::time::{Moment, Now};
-use yadkv_proto::yadkvpb::state_message::What;
-use yadkv_proto::yadkvpb::{Envelope, Greeting, RaftMessage, StateMessage};
+use yadkv_proto::yadkvpb::Envelope;
 
-/// The id of PD's own Raft group.
-pub const GROUP: RegionId = RegionId(0);
-/// The capacity of each of three queues: parked calls, TSO requests and ReadIndex reads. A full
-/// queue rejects requests immediately.
-pub const PARKED_MAX: usize = 16_384;
-
-/// A failure to start a member, which needs an operator's attention.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    #[error(transparent)]
-    State(#[from] LoadError),
-    #[error(transparent)]
-    Log(#[from] yadkv_consensus::OpenError),
-    #[error(transparent)]
-    Engine(#[from] yadkv_engine::Error),
-    #[error(
-        "the cluster was formed by members {formed:?}, the configuration lists {listed:?}: \
-         correct the list"
-    )]
-    OtherMembers { formed: Vec<u64>, listed: Vec<u64> },
-    #[error(
-        "member {0} was removed from the cluster: to add it again, start it with an empty \
-         directory and --join"
-    )]
-    Removed(u64),
-}
-
-/// An error after which the member must stop, or it would diverge or acknowledge data that is not
-/// durable.
-#[derive(Debug, thiserror::Error)]
-pub enum Fatal {
-    #[error("the placement driver's engine failed: {0}")]
-    Engine(#[from] yadkv_engine::Error),
-    #[error("the placement driver's Raft log is corrupt: {0}")]
-    Log(String),
-    /// This release cannot apply a committed entry.
-    #[error("cannot apply entry {index}: {reason}")]
-    Entry { index: Index, reason: String },
-}
-
-/// The writes and messages of one Raft Ready iteration.
-#[derive(Debug)]
-pub struct Round {
-    /// The writes for the Raft engine, possibly none.
-    pub batch: WriteBatch,
-    /// True if the batch must be synced before [`crate::Member::persisted`].
-    pub must_sync: bool,
-    /// The messages to send before writing the batch.
-    pub send_now: Vec<Envelope>,
-    work: Work,
-}
-
-impl Round {
-    /// Returns whether a snapshot has replaced the state, so that the batch resets the log.
-    pub fn installs(&self) -> bool {
-        matches!(self.work, Work::Install(_))
-    }
-}
-
-/// The work that remains after a round has been persisted.
-#[derive(Debug)]
-enum Work {
-    Raft(Box<Ready>),
-    /// The round only truncates the log or sends messages.
-    Nothing,
-    Install(Box<Arrival>),
-}
-
+/// One member of the placement driver.
 pub struct Member {
-    config: Config,
-    kv: Arc<dyn Engine>,
-    log: LogStore,
-    node: Node,
-    cluster: Cluster,
+    replica: Replica,
     leadership: Leadership,
-    clock: ClusterClock,
-    parked: VecDeque<(Call, Moment)>,
-    retry: bool,
-    retry_in_round: bool,
-    ticked_commit: Index,
-    reading: Reading,
-    truncation: Truncation,
-    lives: Lives,
-    roster: Roster,
-    steps: Vec<members::Step>,
-    sendings: Sendings,
-    receiving: Option<Receiving>,
-    arrival: Option<Box<Arrival>>,
-    taken: Option<TransferId>,
-    transfers: Transfers,
-    outbox: Vec<Envelope>,
-    dropped: u64,
+    parked: ParkedCalls,
 }
 
 impl Member {
+    /// Opens a member on its state engine `kv`, opened with [`crate::FAMILIES`], and its log.
+    ///
+    /// `start` says whether the data directory is new; an existing log always means a restart. The
+    /// incarnation is the directory's random nonzero id, or 0 if it has none.
     pub fn open(
         config: Config,
         life: u64,
@@ -160,397 +76,350 @@ impl Member {
         start: Start,
         now: Now,
     ) -> Result<Self, OpenError> {
-        config.validate()?;
-        let mut batch = WriteBatch::new();
-        let created = log.bootstrap(GROUP, config.member, &mut batch)?;
-        if created {
-            log.engine().write(batch, Durability::Synced)?;
-        }
-        let start = if created { start } else { Start::Restart };
-        install::resume(&config, &*kv, &log)?;
-        let cluster = Cluster::load(&*kv, FIRST_INDEX, FIRST_TERM)?;
-        let listed = config.listed();
-        let changed = !cluster.members().is_empty();
-        if cluster.id().is_some() && !changed && cluster.member_ids() != listed {
-            let formed = cluster.member_ids().to_vec();
-            return Err(OpenError::OtherMembers { formed, listed });
-        }
-        let roster = Roster::of(cluster.members(), &config);
-        if roster.get(config.member).is_none() {
-            return Err(OpenError::Removed(config.member.0));
-        }
-        let applied = cluster.applied().0;
-        let node = install::open_node(&config, &log, &roster, (applied, start), now.moment)?;
-        let truncation = Truncation::count(&config.log, &log, applied)?;
-        let mut lives = Lives::open(life, &cluster, &log, node.last_index())?;
-        if roster.learners().contains(&config.member) {
-            lives.joined();
-        }
-        let mut member = Self {
-            config,
-            kv,
-            log,
-            node,
-            cluster,
+        Ok(Self {
+            replica: Replica::open(config, life, kv, log, start, now)?,
             leadership: Leadership::Follower,
-            clock: ClusterClock::new(now),
-            parked: VecDeque::new(),
-            retry: false,
-            retry_in_round: false,
-            ticked_commit: Index(0),
-            reading: Reading::default(),
-            truncation,
-            lives,
-            roster,
-            steps: Vec::new(),
-            sendings: Sendings::default(),
-            receiving: None,
-            arrival: None,
-            taken: None,
-            transfers: Transfers::default(),
-            outbox: Vec::new(),
-            dropped: 0,
-        };
-        if changed {
-            member.take_roster();
-        }
-        if member.may_campaign() && member.has_always_been_alone()? {
-            member.node.lead_alone(now.moment);
-        }
-        Ok(member)
+            parked: ParkedCalls::default(),
+        })
     }
 
+    /// Handles one input. The caller reads `now` before the call.
     pub fn handle(&mut self, input: Input, now: Now) {
         let now = self.read_clock(now);
         match input {
             Input::Tick => self.tick(now),
-            Input::GoOn => self.schedule(now),
-            Input::Raft(envelope) => self.step(envelope, now),
+            Input::GoOn => self.if_leader(now, |leader| leader.schedule()),
+            Input::Raft(envelope) => self.replica.step(envelope, now),
             Input::Request(request, reply) => self.serve(Call::Pd(request, reply), now),
             Input::Overview(reply) => self.serve(Call::Overview(reply), now),
             Input::Regions(from, reply) => self.serve(Call::Regions(from, reply), now),
             Input::Why(region, reply) => self.serve(Call::Why(region, reply), now),
             Input::Order(order, reply) => self.serve(Call::Order(order, reply), now),
-            Input::Unreachable(member) => self.node.report_unreachable(member),
-            Input::Durable(index) => self.truncation.durable(index),
-            Input::Leave => self.hand_over(now),
-            Input::Removed => self.removed(),
+            Input::Unreachable(member) => self.replica.report_unreachable(member),
+            Input::Durable(index) => self.replica.on_flushed(index),
+            Input::Leave => self.if_leader(now, |leader| leader.replica.resign(now)),
+            Input::Removed => self.replica.on_removed(),
             Input::Ping(pong) => pong(),
-            Input::Configure(wanted, reply) => reply(self.configure(*wanted, now)),
+            Input::Configure(config, reply) => reply(self.configure(*config, now)),
         }
-        self.settle(now);
+        self.after_event(now);
+    }
+
+    /// Releases held responses, proposes queued commands, and returns what to write and send.
+    ///
+    /// The caller must read `now` after the last input. An older reading could fall within a lease
+    /// that had expired by the time a response was computed.
+    pub fn round(&mut self, now: Now) -> Result<Option<Round>, Fatal> {
+        let now = self.read_clock(now);
+        self.if_leader(now, |leader| leader.release());
+        if self.parked.take_round_wakeup() {
+            self.parked.wake();
+            self.after_event(now);
+        }
+        if let Some(round) = self.replica.install_snapshot()? {
+            return Ok(Some(round));
+        }
+        self.if_leader(now, write::propose);
+        let Some(mut round) = self.replica.ready(now)? else {
+            return Ok(None);
+        };
+        let applied = self.replica.apply(&mut round)?;
+        if !applied.is_empty() {
+            self.parked.wake();
+            self.if_leader(now, |leader| write::on_applied(leader, applied));
+            self.follow_role(now);
+        }
+        if let Some((ready, lost)) = round.take_reads() {
+            self.if_leader(now, |leader| read::on_read_index(leader, ready, &lost));
+        }
+        self.replica.collect_messages(&mut round, now);
+        Ok(Some(round))
+    }
+
+    /// Completes a round whose batch is written, and synced if required. Returns messages to send.
+    pub fn persisted(&mut self, round: Round, now: Now) -> Result<Vec<Envelope>, Fatal> {
+        let now = self.read_clock(now);
+        if round.installs() {
+            self.parked.wake();
+        }
+        let mut messages = self.replica.persisted(round, now)?;
+        self.after_event(now);
+        messages.extend(self.replica.take_outbox());
+        Ok(messages)
+    }
+
+    /// Returns whether [`Member::round`] has work to do.
+    pub fn pending(&self) -> bool {
+        self.replica.has_ready()
+            || self.parked.needs_round()
+            || self.leader_state().is_some_and(Office::needs_round)
+    }
+
+    /// Returns the index up to which the state engine should be made durable, if that is due. The
+    /// driver calls `Engine::sync` on any thread and then delivers [`Input::Durable`].
+    pub fn flush(&mut self, now: Now) -> Option<Index> {
+        self.replica.flush(now)
+    }
+
+    /// Takes the new instructions for region leaders, with their stores. The driver sends them on
+    /// open heartbeat streams; an operator's step also reaches the next heartbeat response.
+    pub fn pushes(&mut self) -> Vec<(StoreId, RegionHeartbeatResponse)> {
+        match &mut self.leadership {
+            Leadership::Leader(state) => state.services.scheduler.controller().take_pushes(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns whether the scheduler wants [`Input::GoOn`] as soon as no request is
+    /// waiting. Without that input it continues at the next tick.
+    pub fn goes_on(&self) -> bool {
+        self.leader_state()
+            .is_some_and(|state| state.services.scheduler.has_work())
     }
 
     /// Replaces the wall clock in `now` with the cluster clock. Every entry point that uses the time of day calls this first.
     fn read_clock(&mut self, now: Now) -> Now {
         let is_leader = matches!(self.leadership, Leadership::Leader(_));
-        self.clock.read(now, is_leader)
-    }
-
-    /// Records the clocks that another member has sent with a message.
-    fn observe_clocks(&mut self, from: PeerId, greeting: Greeting) {
-        self.clock.observe_wall(from, greeting.wall_ms);
-        if self.node.leader() == Some(from) {
-            self.clock.follow_leader(greeting.cluster_ms);
-        }
-    }
-
-    /// Transfers leadership to a voter that is up, if there is one.
-    fn hand_over(&mut self, now: Now) {
-        let others = self.roster.voters().into_iter();
-        let others = others.filter(|other| *other != self.config.member && self.is_up(*other, now));
-        let silent = |other| (other, self.silence(other, now));
-        let heir = self.node.heir(others.map(silent));
-        if let Some(heir) = heir.filter(|_| self.is_leader()) {
-            // A transfer that is already in progress continues.
-            let _ = self.node.transfer_leader(heir, now.moment);
-        }
-    }
-
-    pub fn round(&mut self, now: Now) -> Result<Option<Round>, Fatal> {
-        let now = self.read_clock(now);
-        self.release(now);
-        if std::mem::take(&mut self.retry_in_round) {
-            self.retry = true;
-            self.settle(now);
-        }
-        if let Some(arrival) = self.arrival.take() {
-            return self.install(arrival).map(Some);
-        }
-        self.propose(now);
-        if let Some(damage) = self.node.damage() {
-            return Err(Fatal::Log(damage));
-        }
-        let mut batch = WriteBatch::new();
-        self.truncate(&mut batch);
-        let Some(mut ready) = self.node.ready(&mut batch, now.moment) else {
-            let nothing = batch.is_empty() && self.outbox.is_empty();
-            return Ok((!nothing).then(|| Round {
-                batch,
-                must_sync: false,
-                send_now: std::mem::take(&mut self.outbox),
-                work: Work::Nothing,
-            }));
-        };
-        let committed = std::mem::take(&mut ready.committed);
-        self.apply(committed, now)?;
-        let reads = std::mem::take(&mut ready.reads);
-        let lost = std::mem::take(&mut ready.lost_reads);
-        self.answer_reads(reads, &lost, now);
-        self.send_state(std::mem::take(&mut ready.snapshots), now);
-        let mut send_now = self.envelopes(std::mem::take(&mut ready.send_now));
-        send_now.append(&mut self.outbox);
-        Ok(Some(Round {
-            batch,
-            must_sync: ready.must_sync,
-            send_now,
-            work: Work::Raft(Box::new(ready)),
-        }))
-    }
-
-    pub fn persisted(&mut self, round: Round, now: Now) -> Result<Vec<Envelope>, Fatal> {
-        let now = self.read_clock(now);
-        let mut send = Vec::new();
-        match round.work {
-            Work::Raft(ready) => {
-                let messages = self.node.persisted(*ready, now.moment);
-                for (change, members) in std::mem::take(&mut self.steps) {
-                    self.node.change_members(&change, &members, now.moment);
-                    self.node.announce_commit();
-                }
-                self.node.applied(self.cluster.applied().0);
-                send = self.envelopes(messages);
-            }
-            Work::Nothing => {}
-            Work::Install(arrival) => self.installed(*arrival, now)?,
-        }
-        self.settle(now);
-        send.append(&mut self.outbox);
-        Ok(send)
-    }
-
-    pub fn pending(&self) -> bool {
-        let queued =
-            matches!(&self.leadership, Leadership::Leader(office) if office.writing.has_queued());
-        let states = self.arrival.is_some() || !self.outbox.is_empty();
-        self.node.has_ready()
-            || queued
-            || self.reading.has_held()
-            || self.retry_in_round
-            || states
-            || self.prefix().is_some()
+        self.replica.clock_mut().read(now, is_leader)
     }
 
     fn tick(&mut self, now: Now) {
-        if self.arrival.is_none() && self.may_campaign() {
-            self.node.tick(now.moment);
-            let commit = self.node.commit();
-            if std::mem::replace(&mut self.ticked_commit, commit) < commit {
-                self.node.announce_commit();
+        self.replica.tick(now);
+        self.follow_role(now);
+        let timeout = match self.leadership {
+            Leadership::Follower => self.not_leader(),
+            _ => Refusal::Unavailable("the leader could not serve in time"),
+        };
+        self.parked.expire(now, &timeout);
+        self.parked.wake();
+        self.if_leader(now, |leader| leader.tick());
+    }
+
+    fn configure(&mut self, config: Changeable, now: Now) -> Result<(), ConfigError> {
+        self.replica.configure(config)?;
+        if let Leadership::Leader(state) = &mut self.leadership {
+            state.services.scheduler.run_soon(now.moment);
+        }
+        Ok(())
+    }
+
+    fn serve(&mut self, call: Call, now: Now) {
+        self.serve_until(call, now.moment.after(HOLD_MAX), now);
+    }
+
+    /// Serves a call locally, redirects it to the leader, parks it, or dispatches it.
+    fn serve_until(&mut self, call: Call, deadline: Moment, now: Now) {
+        let call = match call {
+            Call::Pd(request, reply) => match dispatch::serve_locally(&self.replica, &request) {
+                Some(answer) => return reply(answer),
+                None => Call::Pd(request, reply),
+            },
+            call => call,
+        };
+        if matches!(self.standing(), Standing::Lost | Standing::Replaced) {
+            let reason = "this member is inactive (see its log): try another member";
+            return call.refuse(Refusal::Unavailable(reason));
+        }
+        match &self.leadership {
+            Leadership::Follower => match self.replica.leader_url() {
+                Some(url) => call.refuse(Refusal::NotLeader { leader: Some(url) }),
+                None => self.parked.park(call, deadline),
+            },
+            Leadership::Elected { .. } => self.parked.park(call, deadline),
+            Leadership::Leader(_) if self.cluster().id().is_none() => {
+                self.parked.park(call, deadline)
+            }
+            Leadership::Leader(_) => {
+                self.if_leader(now, |leader| dispatch::dispatch(leader, call, deadline))
             }
         }
-        self.tick_sending(now.moment);
-        self.expire_receiving(now.moment);
+    }
+
+    /// Follows role changes, retries parked calls and allocates timestamps.
+    fn after_event(&mut self, now: Now) {
         self.follow_role(now);
-        self.expire(now);
-        self.retry = true;
-        if let Leadership::Leader(_) = &self.leadership {
-            self.keep_office(now);
-        }
-    }
-
-    fn step(&mut self, envelope: Envelope, now: Now) {
-        let greeting = envelope.greeting;
-        let Some((from, said)) = self.admit(envelope) else {
-            self.dropped += 1;
-            return;
-        };
-        if !self.greeted(from, greeting, &said, now) {
-            return;
-        }
-        match said {
-            Admitted::Raft(_) if self.arrival.is_some() => {}
-            Admitted::Raft(message) => {
-                let commands = message.entries.iter().any(|entry| !entry.data.is_empty());
-                if let Err(error) = self.node.step(message, now.moment) {
-                    tracing::trace!(reason = error.reason(), "raft message dropped");
-                } else if commands {
-                    self.begun();
-                }
-            }
-            Admitted::State(message) => self.state_message(from, *message, now),
-            Admitted::Nothing => {}
-        }
-        self.observe_clocks(from, greeting.unwrap_or_default());
-    }
-
-    fn state_message(&mut self, from: PeerId, message: StateMessage, now: Now) {
-        let id = TransferId {
-            from,
-            term: message.term,
-            number: message.transfer,
-        };
-        match message.what {
-            Some(What::Chunk(chunk)) => self.state_chunk(id, chunk, now),
-            _ => self.state_answered(from, message, now),
-        }
-    }
-
-    fn settle(&mut self, now: Now) {
-        self.follow_role(now);
-        self.keep_sending();
-        if std::mem::take(&mut self.retry) {
+        self.replica.report_snapshot_failures();
+        if self.parked.take_wakeup() {
             for _ in 0..self.parked.len() {
-                let Some((call, deadline)) = self.parked.pop_front() else {
+                let Some((call, deadline)) = self.parked.pop() else {
                     break;
                 };
                 self.serve_until(call, deadline, now);
             }
-            self.retry = false;
         }
-        self.give_stamps(now);
+        self.if_leader(now, |leader| {
+            let (services, ctx) = &mut leader.services();
+            services.tso.allocate(ctx);
+        });
     }
 
-    /// Returns the sender and payload of a well-formed message from another member to this one.
-    fn admit(&self, envelope: Envelope) -> Option<(PeerId, Admitted)> {
-        let (from, to) = (envelope.from?.id, envelope.to?.id);
-        let known = self.config.members.iter().any(|member| member.id.0 == from);
-        let fits = to == self.config.member.0 && from != to;
-        if envelope.region_id != GROUP.0 || !known || !fits {
-            return None;
+    /// Updates the leadership from the Raft role. A new term always passes through `Follower`.
+    fn follow_role(&mut self, now: Now) {
+        let (leads, term) = (
+            self.replica.node().role() == Role::Leader,
+            self.replica.node().term(),
+        );
+        let held = match &self.leadership {
+            Leadership::Follower => None,
+            Leadership::Elected { term, .. } => Some(*term),
+            Leadership::Leader(state) => Some(state.term),
+        };
+        if held.is_some() && (!leads || held != Some(term)) {
+            self.step_down();
         }
-        let said = match (envelope.message, envelope.state) {
-            (Some(message), None) if message.from == from && message.to == to => {
-                Admitted::Raft(message)
+        match &self.leadership {
+            Leadership::Follower if leads => {
+                let tso_bound_ms = self.cluster().tso_bound_ms();
+                self.leadership = Leadership::Elected { term, tso_bound_ms };
+                self.parked.wake();
             }
-            (None, Some(state)) => Admitted::State(state),
-            (None, None) if envelope.greeting.is_some() => Admitted::Nothing,
-            _ => return None,
-        };
-        Some((PeerId(from), said))
-    }
-
-    fn envelopes(&self, messages: Vec<RaftMessage>) -> Vec<Envelope> {
-        let wrap = |message: RaftMessage| {
-            let mut envelope = address(message.from, message.to);
-            envelope.greeting = self.greeting(PeerId(message.to));
-            envelope.message = Some(message);
-            envelope
-        };
-        messages.into_iter().map(wrap).collect()
-    }
-
-    /// Queues a snapshot message for the next round.
-    fn post(&mut self, to: PeerId, message: StateMessage) {
-        let mut envelope = address(self.config.member.0, to.0);
-        envelope.greeting = self.greeting(to);
-        envelope.state = Some(Box::new(message));
-        self.outbox.push(envelope);
-    }
-
-    fn park(&mut self, call: Call, deadline: Moment) {
-        if self.parked.len() >= PARKED_MAX {
-            call.refuse(Refusal::Unavailable("too many calls wait for a leader"));
-            return;
+            Leadership::Follower
+                if !self.parked.is_empty() && self.replica.node().leader().is_some() =>
+            {
+                self.parked.wake()
+            }
+            _ => {}
         }
-        self.parked.push_back((call, deadline));
+        // A sole member may apply its first entry before the role change is observed.
+        if matches!(self.leadership, Leadership::Elected { .. })
+            && self.cluster().applied().1 == term
+        {
+            self.start_serving(now);
+        }
     }
 
-    fn expire(&mut self, now: Now) {
-        let (overdue, waiting) = std::mem::take(&mut self.parked)
-            .into_iter()
-            .partition::<VecDeque<_>, _>(|(_, deadline)| now.moment >= *deadline);
-        self.parked = waiting;
-        let leader = self.leader_url();
-        for (call, _) in overdue {
-            call.refuse(match &self.leadership {
-                Leadership::Follower => Refusal::NotLeader {
-                    leader: leader.clone(),
-                },
-                _ => Refusal::Unavailable("the leader could not serve in time"),
+    fn start_serving(&mut self, now: Now) {
+        let Leadership::Elected { term, tso_bound_ms } = self.leadership else {
+            unreachable!("only an elected member starts to serve");
+        };
+        assert_eq!(
+            self.cluster().applied().1,
+            term,
+            "an own-term entry was applied"
+        );
+        let early = planted::is(Planted::TsoBoundReadTooEarly);
+        let bound = if early {
+            tso_bound_ms
+        } else {
+            self.cluster().tso_bound_ms()
+        };
+        self.replica
+            .clock_mut()
+            .lead(bound.saturating_sub(AHEAD_MAX_MS));
+        let state = Office::new(&self.replica, term, bound, now);
+        self.leadership = Leadership::Leader(Box::new(state));
+        self.if_leader(now, |leader| leader.start());
+        self.parked.wake();
+    }
+
+    fn step_down(&mut self) {
+        let previous = std::mem::replace(&mut self.leadership, Leadership::Follower);
+        if let Leadership::Leader(state) = previous {
+            state.step_down(&self.not_leader());
+        }
+        self.parked.wake();
+    }
+
+    fn not_leader(&self) -> Refusal {
+        Refusal::NotLeader {
+            leader: self.replica.leader_url(),
+        }
+    }
+
+    /// Runs `action` if this member is a serving leader.
+    fn if_leader(&mut self, now: Now, action: impl FnOnce(&mut Leader<'_>)) {
+        if let Leadership::Leader(state) = &mut self.leadership {
+            action(&mut Leader {
+                state,
+                replica: &mut self.replica,
+                parked: &mut self.parked,
+                now,
             });
         }
-        self.expire_reading(now);
     }
 
-    fn deadline(now: Now) -> Moment {
-        now.moment.after(HOLD_MAX)
+    fn leader_state(&self) -> Option<&Office> {
+        match &self.leadership {
+            Leadership::Leader(state) => Some(state),
+            _ => None,
+        }
     }
+}
 
+/// Status for drivers, metrics and tests.
+impl Member {
     /// Returns whether this member is the leader and ready to serve.
     pub fn is_leader(&self) -> bool {
-        matches!(self.leadership, Leadership::Leader(_)) && self.node.role() == Role::Leader
+        matches!(self.leadership, Leadership::Leader(_))
+            && self.replica.node().role() == Role::Leader
     }
 
     /// Returns the leader, as far as this member knows.
     pub fn leader(&self) -> Option<&MemberAddress> {
-        let leader = self.node.leader()?;
-        self.config
-            .members
-            .iter()
-            .find(|member| member.id == leader)
-    }
-
-    fn leader_url(&self) -> Option<String> {
-        self.leader()
-            .filter(|leader| leader.id != self.config.member)
-            .map(|leader| leader.client_url.clone())
+        self.replica.leader()
     }
 
     pub fn term(&self) -> Term {
-        self.node.term()
-    }
-
-    pub fn cluster_id(&self) -> Option<ClusterId> {
-        self.cluster.id()
-    }
-
-    pub fn cluster(&self) -> &Cluster {
-        &self.cluster
+        self.replica.node().term()
     }
 
     pub fn leadership(&self) -> &Leadership {
         &self.leadership
     }
 
-    /// Returns this member's copy of the cluster clock.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.cluster().id()
+    }
+
+    pub fn cluster(&self) -> &Cluster {
+        self.replica.cluster()
+    }
+
     pub fn clock(&self) -> &ClusterClock {
-        &self.clock
+        self.replica.clock()
     }
 
     pub fn config(&self) -> &Config {
-        &self.config
+        self.replica.config()
     }
 
+    pub fn roster(&self) -> &Roster {
+        self.replica.roster()
+    }
+
+    pub fn standing(&self) -> Standing {
+        self.replica.standing()
+    }
+
+    /// Returns whether a member id has been removed, so that its messages are ignored.
+    pub fn has_removed(&self, member: PeerId) -> bool {
+        member.0 < self.cluster().member_id_bound() && self.roster().get(member).is_none()
+    }
+
+    /// Returns the number of calls that are parked or wait for timestamps or ReadIndex.
     pub fn waiting(&self) -> usize {
-        self.parked.len() + self.reading.len()
+        let queued = |state: &Office| state.services.tso.waiting() + state.reads.waiting();
+        self.parked.len() + self.leader_state().map_or(0, queued)
     }
 
+    /// Returns the number of envelopes dropped as malformed or misaddressed.
     pub fn dropped(&self) -> u64 {
-        self.dropped
+        self.replica.dropped()
     }
-}
 
-/// The contents of an envelope.
-enum Admitted {
-    Raft(RaftMessage),
-    State(Box<StateMessage>),
-    /// The envelope has only an incarnation header.
-    Nothing,
-}
+    pub fn transfers(&self) -> Transfers {
+        self.replica.transfers()
+    }
 
-fn address(from: u64, to: u64) -> Envelope {
-    let peer = |id| {
-        Some(Peer {
-            id,
-            store_id: id,
-            ..Peer::default()
-        })
-    };
-    Envelope {
-        region_id: GROUP.0,
-        from: peer(from),
-        to: peer(to),
-        ..Envelope::default()
+    /// Returns the number of applied entries in the log.
+    pub fn log_entries(&self) -> u64 {
+        self.replica.log_entries()
+    }
+
+    /// Describes how the projected store load differs from a recomputation, for the simulation.
+    pub fn miscounted(&self) -> Option<String> {
+        let state = self.leader_state()?;
+        let scheduler = &state.services.scheduler;
+        scheduler.projection_mismatch(self.replica.cluster(), state.reports())
     }
 }

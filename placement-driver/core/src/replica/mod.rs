@@ -1,3 +1,397 @@
-//! PD's own Raft replica.
+//! PD's own Raft replica, which replicates the [`Cluster`] state and knows nothing of the services.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`group`] | the Raft node, its log, and apply |
+//! | [`ready`] | one iteration of the Ready loop |
+//! | [`mod@write`], [`read`] | the leader's queues of proposals and of linearizable reads |
+//! | [`log_compaction`], [`snapshot`] | truncating the log, and catching up members behind it |
+//! | [`membership`], [`incarnation`] | the members, and protection against lost data directories |
 
+pub(crate) mod group;
+pub(crate) mod incarnation;
+mod log_compaction;
 pub mod membership;
+mod message;
+pub(crate) mod read;
+pub(crate) mod ready;
+pub(crate) mod snapshot;
+pub(crate) mod write;
+
+use crate::clock::ClusterClock;
+use crate::cluster::Cluster;
+use crate::cluster::record::{self, FORMAT};
+use crate::config::{Changeable, Config, ConfigError, MemberAddress};
+use crate::error::OpenError;
+use group::{GROUP, Group};
+use incarnation::{Lives, Standing};
+use log_compaction::Truncation;
+use membership::Roster;
+use message::{Admitted, new_envelope, open_envelope};
+use snapshot::receive::{SnapshotReceiver, TransferId};
+use snapshot::send::SnapshotSender;
+use snapshot::{Transfers, install};
+use std::sync::Arc;
+use yadkv_consensus::{LogStore, Node, Proposal, ProposeError, ReadError, ReadToken, Role, Start};
+use yadkv_engine::{Durability, Engine, WriteBatch};
+use yadkv_proto::id::{Index, PeerId};
+use yadkv_proto::placementpb::{AdmitMember, Command, MembersEntry};
+use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::yadkvpb::state_message::What;
+use yadkv_proto::yadkvpb::{Envelope, Greeting, StateMessage};
+
+pub(crate) struct Replica {
+    group: Group,
+    clock: ClusterClock,
+    lives: Lives,
+    compaction: Truncation,
+    sender: SnapshotSender,
+    receiver: SnapshotReceiver,
+    /// The commit index at the last tick.
+    ticked_commit: Index,
+    /// Snapshot and header-only messages for the next round, at most one per member and input.
+    outbox: Vec<Envelope>,
+    /// The number of malformed or misaddressed envelopes.
+    dropped: u64,
+}
+
+impl Replica {
+    pub(crate) fn open(
+        config: Config,
+        life: u64,
+        kv: Arc<dyn Engine>,
+        log: LogStore,
+        start: Start,
+        now: Now,
+    ) -> Result<Self, OpenError> {
+        config.validate()?;
+        let mut batch = WriteBatch::new();
+        let created = log.bootstrap(GROUP, config.member, &mut batch)?;
+        if created {
+            log.engine().write(batch, Durability::Synced)?;
+        }
+        let start = if created { start } else { Start::Restart };
+        install::resume(&config, &*kv, &log)?;
+        let mut group = Group::open(config, kv, log, start, now)?;
+        let compaction =
+            Truncation::count(&group.config.log, &group.log, group.cluster.applied().0)?;
+        let mut lives = Lives::open(life, &group.cluster, &group.log, group.node.last_index())?;
+        if group.roster.learners().contains(&group.config.member) {
+            lives.joined();
+        }
+        if lives.may_campaign(&group) && group.has_always_been_alone()? {
+            group.node.lead_alone(now.moment);
+        }
+        Ok(Self {
+            group,
+            clock: ClusterClock::new(now),
+            lives,
+            compaction,
+            sender: SnapshotSender::default(),
+            receiver: SnapshotReceiver::default(),
+            ticked_commit: Index(0),
+            outbox: Vec::new(),
+            dropped: 0,
+        })
+    }
+
+    pub(crate) fn tick(&mut self, now: Now) {
+        if !self.receiver.has_complete() && self.lives.may_campaign(&self.group) {
+            let node = &mut self.group.node;
+            node.tick(now.moment);
+            // A few writes per second suppress heartbeats, which would leave the followers' commit
+            // index one entry behind.
+            let commit = node.commit();
+            if std::mem::replace(&mut self.ticked_commit, commit) < commit {
+                node.announce_commit();
+            }
+        }
+        self.sender.tick(&mut self.group, now.moment);
+        self.post_chunks();
+        self.receiver.tick(now.moment);
+    }
+
+    /// Handles a message from another member.
+    pub(crate) fn step(&mut self, envelope: Envelope, now: Now) {
+        let greeting = envelope.greeting;
+        let Some((from, payload)) = open_envelope(&self.group.config, envelope) else {
+            self.dropped += 1;
+            return;
+        };
+        let accepted = self
+            .lives
+            .greeted(&self.group, from, greeting, &payload, now);
+        match payload {
+            // Responding to a header with another header would loop forever.
+            Admitted::Nothing => return,
+            _ if !accepted => {
+                // Inform the sender of this incarnation, and of the one expected for its own id.
+                let response = self.envelope(from);
+                if response.greeting.is_some() {
+                    self.outbox.push(response);
+                }
+                return;
+            }
+            // The log that the message refers to is about to be replaced.
+            Admitted::Raft(_) if self.receiver.has_complete() => {}
+            Admitted::Raft(message) => {
+                let has_commands = message.entries.iter().any(|entry| !entry.data.is_empty());
+                if let Err(error) = self.group.node.step(message, now.moment) {
+                    tracing::trace!(reason = error.reason(), "raft message dropped");
+                } else if has_commands {
+                    self.lives.begun(&self.group);
+                }
+            }
+            Admitted::State(message) => self.on_snapshot_message(from, *message, now),
+        }
+        self.observe_clocks(from, greeting.unwrap_or_default());
+    }
+
+    /// Records the clocks that another member has sent with a message.
+    fn observe_clocks(&mut self, from: PeerId, greeting: Greeting) {
+        self.clock.observe_wall(from, greeting.wall_ms);
+        if self.group.node.leader() == Some(from) {
+            self.clock.follow_leader(greeting.cluster_ms);
+        }
+    }
+
+    fn on_snapshot_message(&mut self, from: PeerId, message: StateMessage, now: Now) {
+        let Some(What::Chunk(chunk)) = message.what else {
+            self.sender.on_response(&mut self.group, from, message, now);
+            return self.post_chunks();
+        };
+        let id = TransferId {
+            from,
+            term: message.term,
+            number: message.transfer,
+        };
+        let response = self
+            .receiver
+            .on_chunk(&self.group, &self.lives, id, chunk, now);
+        if let Some(response) = response {
+            self.respond_to_snapshot(id, response);
+        }
+    }
+
+    fn respond_to_snapshot(&mut self, id: TransferId, answer: What) {
+        let message = StateMessage {
+            term: id.term,
+            transfer: id.number,
+            what: Some(answer),
+        };
+        self.post(id.from, message);
+    }
+
+    /// Sends a snapshot to every admitted member that is waiting with an empty directory.
+    pub(crate) fn send_initial_snapshots(&mut self, now: Now) {
+        let mut waiting = self.lives.awaiting_snapshot(&self.group, now);
+        waiting.retain(|id| !self.sender.is_sending(*id));
+        self.send_snapshots(waiting, now);
+    }
+
+    fn send_snapshots(&mut self, members: Vec<PeerId>, now: Now) {
+        self.sender.start(&self.group, members, now);
+        self.post_chunks();
+    }
+
+    /// Reports snapshots that failed during a round, once Raft accepts input again.
+    pub(crate) fn report_snapshot_failures(&mut self) {
+        self.sender.report_failures(&mut self.group);
+    }
+
+    fn post_chunks(&mut self) {
+        for (to, message) in self.sender.take_outgoing() {
+            self.post(to, message);
+        }
+    }
+
+    fn post(&mut self, to: PeerId, message: StateMessage) {
+        let mut envelope = self.envelope(to);
+        envelope.state = Some(Box::new(message));
+        self.outbox.push(envelope);
+    }
+
+    /// Creates an empty envelope with the incarnation header.
+    fn envelope(&self, to: PeerId) -> Envelope {
+        let mut envelope = new_envelope(self.group.config.member.0, to.0);
+        envelope.greeting = self.lives.greeting(&self.group, &self.clock, to);
+        envelope
+    }
+
+    fn propose(&mut self, commands: Vec<Command>, now: Now) -> Result<Proposal, ProposeError> {
+        let data = Cluster::encode(commands);
+        let proposal = self.group.node.propose(data, now.moment)?;
+        self.lives.begun(&self.group);
+        Ok(proposal)
+    }
+
+    /// Proposes the membership `next`, with the incarnation of a joining member or 0. Returns
+    /// `None` if that is not a single conf change, or if Raft does not accept one now.
+    pub(crate) fn propose_membership(
+        &mut self,
+        next: &Roster,
+        life: u64,
+        now: Now,
+    ) -> Option<Proposal> {
+        let change = self.group.roster.step_to(next)?;
+        let entry = record::encode(&MembersEntry {
+            format: FORMAT,
+            members: next.records().to_vec(),
+            life,
+        });
+        self.group
+            .node
+            .propose_change(&change, entry, now.moment)
+            .ok()
+    }
+
+    fn read_index(&mut self, now: Now) -> Result<ReadToken, ReadError> {
+        self.group.node.read_index(now.moment)
+    }
+
+    /// Starts a leader transfer if Raft allows one now. Callers retry until leadership has moved.
+    pub(crate) fn transfer_leader(&mut self, to: PeerId, now: Now) {
+        let _ = self.group.node.transfer_leader(to, now.moment);
+    }
+
+    /// Transfers leadership to a voter that is up, if there is one.
+    pub(crate) fn resign(&mut self, now: Now) {
+        let others = self.group.roster.voters().into_iter();
+        let others =
+            others.filter(|other| *other != self.group.config.member && self.is_up(*other, now));
+        let silent = |other| (other, self.lives.silence(other, now));
+        let heir = self.group.node.heir(others.map(silent));
+        if let Some(heir) = heir.filter(|_| self.group.node.role() == Role::Leader) {
+            // A transfer that is already in progress continues.
+            self.transfer_leader(heir, now);
+        }
+    }
+
+    pub(crate) fn report_unreachable(&mut self, member: PeerId) {
+        self.group.node.report_unreachable(member);
+    }
+
+    pub(crate) fn on_removed(&mut self) {
+        self.lives.removed();
+    }
+
+    /// Validates new settings and makes all of them effective, or none.
+    pub(crate) fn configure(&mut self, wanted: Changeable) -> Result<(), ConfigError> {
+        let config = Config {
+            schedule: wanted.schedule,
+            log: wanted.log,
+            gc: wanted.gc,
+            ..self.group.config.clone()
+        };
+        config.validate_changeable()?;
+        self.group.config = config;
+        Ok(())
+    }
+
+    pub(crate) fn clock_mut(&mut self) -> &mut ClusterClock {
+        &mut self.clock
+    }
+}
+
+/// Read-only access for the services.
+impl Replica {
+    pub(crate) fn config(&self) -> &Config {
+        &self.group.config
+    }
+
+    pub(crate) fn cluster(&self) -> &Cluster {
+        &self.group.cluster
+    }
+
+    pub(crate) fn roster(&self) -> &Roster {
+        &self.group.roster
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        &self.group.node
+    }
+
+    pub(crate) fn clock(&self) -> &ClusterClock {
+        &self.clock
+    }
+
+    pub(crate) fn lease_covers(&self, moment: Moment) -> bool {
+        self.group.node.lease().is_some_and(|until| moment < until)
+    }
+
+    /// Returns the leader, as far as this member knows.
+    pub(crate) fn leader(&self) -> Option<&MemberAddress> {
+        let leader = self.group.node.leader()?;
+        self.group
+            .config
+            .members
+            .iter()
+            .find(|member| member.id == leader)
+    }
+
+    pub(crate) fn leader_url(&self) -> Option<String> {
+        self.leader()
+            .filter(|leader| leader.id != self.group.config.member)
+            .map(|leader| leader.client_url.clone())
+    }
+
+    pub(crate) fn standing(&self) -> Standing {
+        self.lives.standing(&self.group)
+    }
+
+    /// Returns whether another member is caught up and responsive.
+    pub(crate) fn is_up(&self, member: PeerId, now: Now) -> bool {
+        self.lives.is_up(&self.group, member, now)
+    }
+
+    /// Returns whether another member has returned with an empty directory that is not admitted.
+    pub(crate) fn is_lost(&self, member: PeerId, now: Now) -> bool {
+        self.lives.is_lost(&self.group, member, now)
+    }
+
+    pub(crate) fn all_heard(&self) -> bool {
+        self.lives.all_heard(&self.group)
+    }
+
+    /// Returns whether no member is known to run a release without this release's commands.
+    pub(crate) fn nobody_lags(&self) -> bool {
+        self.lives.nobody_lags()
+    }
+
+    /// Returns whether every member has announced support for this release's commands.
+    pub(crate) fn all_members_upgraded(&self) -> bool {
+        self.all_heard() && self.nobody_lags()
+    }
+
+    /// Returns whether every member has an admitted incarnation, and thus a release that supports
+    /// them.
+    pub(crate) fn all_members_told(&self) -> bool {
+        let mut members = self.group.config.members.iter();
+        members.all(|member| self.group.cluster.life(member.id).is_some())
+    }
+
+    /// Returns the commands that admit the first incarnations of members.
+    pub(crate) fn strangers(&self) -> Vec<AdmitMember> {
+        self.lives.strangers(&self.group)
+    }
+
+    /// Returns the command that replaces a member's lost incarnation, or why that is not possible.
+    pub(crate) fn readmission(&self, member: PeerId, now: Now) -> Result<AdmitMember, String> {
+        self.lives.readmission(&self.group, member, now)
+    }
+
+    pub(crate) fn transfers(&self) -> Transfers {
+        Transfers {
+            installed: self.receiver.installed_count(),
+            ..self.sender.stats()
+        }
+    }
+
+    pub(crate) fn log_entries(&self) -> u64 {
+        self.compaction.log_entries()
+    }
+
+    pub(crate) fn dropped(&self) -> u64 {
+        self.dropped
+    }
+}

@@ -13,6 +13,7 @@
 
 use crate::cluster::region_map::{RegionMap, are_neighbours};
 use std::fmt;
+use std::ops::Range;
 use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole, Region};
@@ -243,6 +244,17 @@ pub fn replacement(
 /// Returns the steps that move a replica to another store. The new peer has no id yet.
 pub fn move_peer(region: &Region, remove: Peer, to: StoreId) -> Vec<Step> {
     replacement(region, remove, learner(0, to), None)
+}
+
+/// Assigns ids to new peers. The steps of each peer must be consecutive.
+pub(crate) fn assign_peer_ids(steps: &mut [Step], mut ids: Range<u64>) {
+    let mut id = 0;
+    for step in steps {
+        if step.is_first_of_new() {
+            id = ids.next().unwrap_or_default();
+        }
+        step.name(0, id);
+    }
 }
 
 /// Creates a learner peer.

@@ -1,3 +1,183 @@
-//! MVCC garbage collection.
+//! Advances the safe point of MVCC garbage collection (GC), and manages GC barriers.
+//!
+//! PD gives the stores a *GC target*, the current time less `gc.life`. They resolve locks up to it
+//! and report their progress. The minimum over all keys becomes the safe point through a log entry,
+//! unless a barrier is lower, and the stores then delete older versions. All keyspaces share one
+//! safe point.
+//!
+//! A client sets a *barrier* to protect the versions that it is about to read. The barrier lasts
+//! until it is deleted or its TTL expires without renewal.
+//!
+//! # Invariants
+//!
+//! - The safe point never decreases, and a barrier below it is rejected. Both are checked at apply,
+//!   in log order.
+//! - No request can raise the safe point above the GC target or store a future timestamp.
 
-pub mod resolved;
+pub(crate) mod barriers;
+mod resolved;
+
+use super::call::Reply;
+use super::completion::Purpose;
+use super::context::Context;
+use super::query::overview::GcOverview;
+use super::query::{self, header};
+use super::tso::TsoService;
+use bytes::Bytes;
+use resolved::Gc;
+use std::time::Duration;
+use yadkv_proto::api::PdResponse;
+use yadkv_proto::id::StoreId;
+use yadkv_proto::pdpb::UpdateGcSafePointResponse;
+use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::placementpb::{RaiseGcSafePoint, RaiseSafePoint};
+use yadkv_proto::time::Now;
+use yadkv_proto::yadkvpb::{ReportResolvedRequest, ReportResolvedResponse, ResolvedRange};
+
+const LOGICAL_BITS: u32 = 18;
+
+/// The number of times that the safe point advances per `gc.life`.
+const STEPS: u32 = 10;
+
+#[derive(Default)]
+pub(crate) struct GcService {
+    ranges: Gc,
+    /// The last safe point that this leader proposed.
+    proposed: u64,
+}
+
+impl GcService {
+    /// Handles `ReportResolved`: records a store's progress and returns the next GC target.
+    pub(crate) fn report_resolved(
+        &mut self,
+        ctx: &mut Context<'_>,
+        tso: &mut TsoService,
+        mut request: ReportResolvedRequest,
+        reply: Reply,
+    ) {
+        let life = ctx.config.gc.life;
+        let store = StoreId(request.header.map_or(0, |header| header.sender_id));
+        let (safe_point, knows) = (ctx.cluster.safe_point(), all_members_support_gc(ctx));
+        // Use the oracle rather than the clock. Stores commit nothing below the target, so it must
+        // not be ahead of the timestamps.
+        let present_ms = tso.present_ms(ctx.now);
+        let target = target(present_ms, life);
+        drop_future_ranges(&mut request.ranges, store, present_ms);
+        // The cap applies to what is recorded, or an excessive report would keep raising the safe point as the target advances.
+        for range in &mut request.ranges {
+            range.ts = range.ts.min(target);
+        }
+        self.ranges.report(store, request.ranges, request.garbage);
+        let step = (life / STEPS).as_millis() as u64;
+        // Earlier reports lie above the target if `gc.life` has been raised since.
+        let reached = self.ranges.resolved().1.min(target);
+        let last = safe_point.max(self.proposed);
+        if knows && reached >> LOGICAL_BITS >= (last >> LOGICAL_BITS) + step.max(1) {
+            self.proposed = reached;
+            let raise = Operation::RaiseSafePoint(RaiseSafePoint {
+                safe_point: reached,
+            });
+            ctx.propose(raise, Purpose::Nothing);
+        }
+        if ctx.now.wall_ms.saturating_sub(present_ms) > step / 2 {
+            // Without TSO requests, as in a raw-only cluster, the oracle's time would stall at the
+            // bound.
+            tso.raise_bound(ctx);
+        }
+        let again = (life / STEPS / 2).clamp(Duration::from_millis(100), Duration::from_secs(10));
+        reply(Ok(PdResponse::ReportResolved(ReportResolvedResponse {
+            target,
+            safe_point,
+            again_ms: again.as_millis() as u64,
+            life_ms: life.as_millis() as u64,
+        })));
+    }
+
+    pub(crate) fn overview(&self, ctx: &Context<'_>) -> GcOverview {
+        let (slowest, resolved) = self.ranges.resolved();
+        GcOverview {
+            safe_point: ctx.cluster.safe_point(),
+            age: age(ctx.cluster.safe_point(), ctx.now),
+            life: ctx.config.gc.life,
+            resolved: (resolved, Bytes::copy_from_slice(slowest)),
+            barriers: query::gc::barriers(&ctx.query()),
+            garbage: self.ranges.garbage(),
+        }
+    }
+}
+
+/// `UpdateGCSafePoint`: records the client's request, capped at the current timestamp. GC does not depend on it.
+pub(crate) fn update_safe_point(
+    ctx: &mut Context<'_>,
+    tso: &mut TsoService,
+    requested: u64,
+    reply: Reply,
+) {
+    let present = last_timestamp(tso.present_ms(ctx.now));
+    let raise = Operation::RaiseGcSafePoint(RaiseGcSafePoint {
+        safe_point: requested.min(present),
+    });
+    ctx.propose(raise, Purpose::GcSafePoint(requested.min(present), reply));
+}
+
+/// Responds to `UpdateGCSafePoint` once the request has been applied.
+///
+/// A request within `gc.life` of the present allows more than GC removes, so PD confirms it; the Rust client's `gc` reports
+/// anything else as a failure. An older request expects history that GC does not keep, so PD returns the real safe point.
+pub(crate) fn on_safe_point_updated(
+    ctx: &Context<'_>,
+    tso: &mut TsoService,
+    requested: u64,
+    reply: Reply,
+) {
+    let life = ctx.config.gc.life;
+    let present_ms = tso.present_ms(ctx.now);
+    let confirmed = target(present_ms, life)..=last_timestamp(present_ms);
+    // An older release may have recorded a future timestamp, which must not be returned for ever.
+    let requests = [ctx.cluster.named_safe_point(), requested];
+    let highest = requests.into_iter().find(|ts| confirmed.contains(ts));
+    let response = UpdateGcSafePointResponse {
+        header: header(ctx.cluster_id()),
+        new_safe_point: highest.unwrap_or(0).max(ctx.cluster.safe_point()),
+    };
+    reply(Ok(PdResponse::UpdateGcSafePoint(response)));
+}
+
+/// Returns whether every member supports the GC commands: all have announced it, or one has
+/// been applied already.
+fn all_members_support_gc(ctx: &Context<'_>) -> bool {
+    let begun = ctx.cluster.safe_point() > 0 || !ctx.cluster.barriers().is_empty();
+    begun || ctx.replica.all_members_upgraded()
+}
+
+/// Returns the age of a safe point, or zero if there is none.
+fn age(safe_point: u64, now: Now) -> Duration {
+    let age_ms = now.wall_ms.saturating_sub(safe_point >> LOGICAL_BITS);
+    Duration::from_millis(match safe_point {
+        0 => 0,
+        _ => age_ms,
+    })
+}
+
+/// Returns the last timestamp of a millisecond.
+fn last_timestamp(physical_ms: u64) -> u64 {
+    physical_ms << LOGICAL_BITS | ((1 << LOGICAL_BITS) - 1)
+}
+
+/// Returns the GC target: the highest safe point that `gc.life` allows.
+fn target(present_ms: u64, life: Duration) -> u64 {
+    present_ms.saturating_sub(life.as_millis() as u64) << LOGICAL_BITS
+}
+
+/// Removes the ranges that are reported as resolved up to a future timestamp, which no store can know.
+fn drop_future_ranges(ranges: &mut Vec<ResolvedRange>, store: StoreId, present_ms: u64) {
+    let reported = ranges.len();
+    ranges.retain(|range| range.ts <= last_timestamp(present_ms));
+    if ranges.len() < reported {
+        tracing::warn!(
+            store = store.0,
+            ranges = reported - ranges.len(),
+            "ignored a report that locks are resolved up to a future timestamp"
+        );
+    }
+}

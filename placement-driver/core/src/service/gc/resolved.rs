@@ -13,12 +13,11 @@ use yadkv_proto::yadkvpb::ResolvedRange;
 
 /// The reports received in this leader's term.
 #[derive(Debug)]
-pub struct Gc {
+pub(super) struct Gc {
     /// The resolved timestamp from each key up to the next.
     resolved: BTreeMap<Bytes, u64>,
     /// The number of garbage rows that each store reported.
     garbage: BTreeMap<StoreId, u64>,
-    pub(crate) proposed: u64,
 }
 
 impl Default for Gc {
@@ -26,14 +25,13 @@ impl Default for Gc {
         Self {
             resolved: BTreeMap::from([(Bytes::new(), 0)]),
             garbage: BTreeMap::new(),
-            proposed: 0,
         }
     }
 }
 
 impl Gc {
     /// Records a store's report on the regions that it leads.
-    pub fn report(&mut self, store: StoreId, ranges: Vec<ResolvedRange>, garbage: u64) {
+    pub(super) fn report(&mut self, store: StoreId, ranges: Vec<ResolvedRange>, garbage: u64) {
         self.garbage.insert(store, garbage);
         for range in ranges {
             if range.end.is_empty() || range.start < range.end {
@@ -72,13 +70,13 @@ impl Gc {
     }
 
     /// Returns the first key with the lowest resolved timestamp, and that timestamp.
-    pub fn resolved(&self) -> (&[u8], u64) {
+    pub(super) fn resolved(&self) -> (&[u8], u64) {
         let lowest = self.resolved.iter().min_by_key(|(_, ts)| **ts);
         lowest.map_or((&[], 0), |(key, ts)| (key, *ts))
     }
 
     /// Returns the number of rows that GC can delete now or later.
-    pub fn garbage(&self) -> u64 {
+    pub(super) fn garbage(&self) -> u64 {
         let rows = self.garbage.values();
         rows.fold(0, |sum, rows| sum.saturating_add(*rows))
     }

@@ -1,0 +1,166 @@
+//! Validates requests and routes them to their services.
+//!
+//! See the headers in `proto/README.md` for the checks that clients expect.
+
+use super::leader::Leader;
+use super::read;
+use crate::error::Refusal;
+use crate::replica::Replica;
+use crate::service::admin::membership;
+use crate::service::admin::{decommission, region};
+use crate::service::call::{Call, Order, OrderReply, Reply};
+use crate::service::gc::barriers;
+use crate::service::query::{members, named_cluster, unsupported};
+use crate::service::split::{report, scatter};
+use crate::service::{gc, ids, keyspaces, rules, settings, stores, v1_owner};
+use yadkv_proto::api::{PdRequest, PdResponse};
+use yadkv_proto::id::{ClusterId, StoreId};
+use yadkv_proto::time::Moment;
+use yadkv_proto::yadkvpb::ReportWaitsResponse;
+
+/// Serves the requests that need no leader.
+pub(super) fn serve_locally(
+    replica: &Replica,
+    request: &PdRequest,
+) -> Option<Result<PdResponse, Refusal>> {
+    if !matches!(
+        request,
+        PdRequest::GetMembers(_) | PdRequest::GetClusterInfo(_)
+    ) {
+        return None;
+    }
+    let Some(ClusterId(id)) = replica.cluster().id() else {
+        return Some(Err(Refusal::Unavailable(
+            "the cluster has no id yet: no leader has been elected",
+        )));
+    };
+    let leader = replica.node().leader();
+    Some(Ok(match request {
+        PdRequest::GetMembers(_) => {
+            PdResponse::GetMembers(members::get_members(id, &replica.config().members, leader))
+        }
+        _ => PdResponse::GetClusterInfo(members::get_cluster_info(id)),
+    }))
+}
+
+/// Dispatches a call that must be answered by `deadline`.
+pub(super) fn dispatch(leader: &mut Leader<'_>, call: Call, deadline: Moment) {
+    match call {
+        Call::Pd(request, reply) => match check_request(leader.replica, &request) {
+            Ok(()) => dispatch_request(leader, request, reply, deadline),
+            Err(refusal) => reply(Err(refusal)),
+        },
+        Call::Order(order, reply) => dispatch_admin(leader, order, reply, deadline),
+        call => read::hold(leader, call),
+    }
+}
+
+/// Checks that a request is meant for this cluster and asks for nothing that PD does not support.
+fn check_request(replica: &Replica, request: &PdRequest) -> Result<(), Refusal> {
+    let expected = replica.cluster().id().unwrap_or_default();
+    let named = named_cluster(request).map(ClusterId);
+    if let Some(found) = named.filter(|found| *found != expected) {
+        return Err(Refusal::ClusterMismatch { expected, found });
+    }
+    unsupported::check(request).map_err(|reason| Refusal::Invalid(reason.into()))
+}
+
+fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, deadline: Moment) {
+    use PdRequest as Pd;
+    let (services, ctx) = &mut leader.services();
+    let (tso, regions) = (&mut services.tso, &mut services.regions);
+    let (splits, scheduler) = (&mut services.splits, &mut services.scheduler);
+    match request {
+        Pd::Tso(_) | Pd::GetMinTs(_) => tso.enqueue(ctx, Call::Pd(request, reply), deadline),
+        Pd::AllocId(request) => ids::alloc_id(ctx, request, reply, deadline),
+        Pd::PutStore(request) => stores::register(ctx, request.store, reply, false),
+        Pd::Bootstrap(request) => stores::register(ctx, request.store, reply, true),
+        Pd::StoreHeartbeat(request) => stores::heartbeat(ctx, request, reply),
+        Pd::RegionHeartbeat(request) => regions.heartbeat(ctx, scheduler, request, reply, deadline),
+        Pd::AskBatchSplit(request) => report::ask_split(ctx, regions, request, reply, deadline),
+        Pd::ReportBatchSplit(request) => {
+            report::report_split(ctx, regions, request, reply, deadline)
+        }
+        Pd::ScatterRegion(request) => scatter::scatter(ctx, scheduler, request, reply),
+        Pd::GetOperator(request) => {
+            scatter::get_operator(ctx, scheduler.operators(), &request, reply)
+        }
+        Pd::SplitRegions(request) => splits.start(ctx, scheduler, request.split_keys, false, reply),
+        Pd::SplitAndScatterRegions(request) => {
+            splits.start(ctx, scheduler, request.split_keys, true, reply)
+        }
+        Pd::MakeKeyspace(request) => keyspaces::create(ctx, request, reply),
+        Pd::UpdateKeyspaceState(request) => keyspaces::set_state(ctx, &request, reply),
+        Pd::ShareSettings(request) => settings::share(ctx, request.settings, reply),
+        Pd::SetRule(request) => rules::set(ctx, request, reply),
+        Pd::RemoveRule(request) => rules::remove(ctx, request.name, reply),
+        Pd::JoinMember(request) => {
+            let (members, ctx) = &mut leader.members();
+            members.join(ctx, request, reply);
+        }
+        Pd::ClaimV1(request) => v1_owner::claim(ctx, request.owner(), reply),
+        Pd::ReportWaits(request) => {
+            let store = StoreId(request.header.map_or(0, |header| header.sender_id));
+            let cycles = services
+                .deadlocks
+                .report(store, request.waits, ctx.now.moment);
+            reply(Ok(PdResponse::ReportWaits(ReportWaitsResponse { cycles })));
+        }
+        Pd::ReportResolved(request) => {
+            scheduler.record_split_size(&request);
+            services.gc.report_resolved(ctx, tso, request, reply);
+        }
+        Pd::UpdateGcSafePoint(request) => {
+            gc::update_safe_point(ctx, tso, request.safe_point, reply)
+        }
+        Pd::UpdateServiceGcSafePoint(request) => {
+            barriers::update_service_safe_point(ctx, request, reply)
+        }
+        Pd::SetGcBarrier(request) => barriers::set_gc_barrier(ctx, request, reply),
+        Pd::DeleteGcBarrier(request) => {
+            barriers::delete_gc_barrier(ctx, &request.barrier_id, reply)
+        }
+        Pd::GetRegion(get)
+            if regions
+                .leaders()
+                .should_wait(ctx, &get.region_key, deadline) =>
+        {
+            ctx.parked.park(Call::Pd(get.into(), reply), deadline)
+        }
+        request => read::hold(leader, Call::Pd(request, reply)),
+    }
+}
+
+fn dispatch_admin(leader: &mut Leader<'_>, order: Order, reply: OrderReply, deadline: Moment) {
+    match order {
+        Order::AddPeer(id, _)
+        | Order::RemovePeer(id, _)
+        | Order::MovePeer(id, ..)
+        | Order::TransferLeader(id, _)
+        | Order::Merge(id, _)
+        | Order::Cancel(id) => {
+            let (services, ctx) = &mut leader.services();
+            region::execute(ctx, &mut services.scheduler, id, order, reply, deadline);
+        }
+        Order::Store(store, order) => {
+            let (_, ctx) = &mut leader.services();
+            decommission::execute(ctx, store, order, reply);
+        }
+        Order::ReplaceMember(old, new) => {
+            let (_, ctx) = &mut leader.members();
+            membership::replace(ctx, (old, new), reply, deadline);
+        }
+        Order::AddMember(id) => {
+            let (_, ctx) = &mut leader.members();
+            membership::promote(ctx, id, reply);
+        }
+        Order::RemoveMember(id) => {
+            let (_, ctx) = &mut leader.members();
+            membership::remove(ctx, id, reply, deadline);
+        }
+        Order::LeadMember(id) => {
+            let (_, ctx) = &mut leader.members();
+            membership::transfer_leader(ctx, id, reply, deadline);
+        }
+    }
+}

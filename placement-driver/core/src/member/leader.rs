@@ -1,0 +1,213 @@
+//! The state of one leader term: its creation, its periodic work and its end.
+//!
+//! The state starts empty, from bounds that are read after an entry of the term has been applied.
+//! When the term ends, every request that it holds fails.
+
+use crate::cluster::id_allocator::IdSource;
+use crate::cluster::pending_regions::Pending;
+use crate::cluster::reports::Reports;
+use crate::error::Refusal;
+use crate::replica::Replica;
+use crate::replica::read::ReadQueue;
+use crate::replica::write::Writing;
+use crate::schedule::operator::Operators;
+use crate::service::admin::decommission::Decommissioner;
+use crate::service::admin::membership::{self, MembershipContext, MembershipService};
+use crate::service::bootstrap::Bootstrapper;
+use crate::service::bootstrap::form_cluster;
+use crate::service::call::Call;
+use crate::service::completion::Purpose;
+use crate::service::context::Context;
+use crate::service::deadlock::Waits;
+use crate::service::gc::{GcService, barriers};
+use crate::service::keyspaces::KeyspaceSplitter;
+use crate::service::parked::ParkedCalls;
+use crate::service::regions::RegionService;
+use crate::service::scheduler::Scheduler;
+use crate::service::split::request::SplitRequests;
+use crate::service::tso::TsoService;
+use std::fmt;
+use yadkv_proto::id::Term;
+use yadkv_proto::time::Now;
+
+/// A member's progress towards serving requests.
+#[derive(Debug)]
+pub enum Leadership {
+    /// A follower or candidate.
+    Follower,
+    /// Elected, but entries committed by earlier leaders may not be applied yet.
+    Elected {
+        term: Term,
+        /// The bound at the election. Only an injected bug uses it.
+        tso_bound_ms: u64,
+    },
+    /// An entry of this term has been applied, so the leader serves requests.
+    Leader(Box<Office>),
+}
+
+/// The services that have state.
+pub(super) struct Services {
+    pub(super) tso: TsoService,
+    pub(super) gc: GcService,
+    pub(super) deadlocks: Waits,
+    pub(super) regions: RegionService,
+    pub(super) scheduler: Scheduler,
+    pub(super) splits: SplitRequests,
+    pub(super) keyspaces: KeyspaceSplitter,
+    pub(super) bootstrapper: Bootstrapper,
+    pub(super) decommissioner: Decommissioner,
+    pub(super) members: MembershipService,
+}
+
+/// The volatile state of a serving leader.
+pub struct Office {
+    pub(super) term: Term,
+    pub(super) proposals: Writing<Purpose>,
+    pub(super) reads: ReadQueue<Call>,
+    pub(super) ids: IdSource,
+    reports: Reports,
+    pub(super) services: Services,
+}
+
+impl fmt::Debug for Office {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("LeaderState")
+            .field("term", &self.term)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Office {
+    pub(super) fn new(replica: &Replica, term: Term, tso_bound_ms: u64, now: Now) -> Self {
+        let first_pass = now.moment.after(replica.config().schedule.interval);
+        Self {
+            term,
+            proposals: Writing::new(),
+            reads: ReadQueue::new(),
+            ids: IdSource::new(replica.cluster().id_bound()),
+            reports: Reports::new(now.moment),
+            services: Services {
+                tso: TsoService::new(tso_bound_ms, now),
+                gc: GcService::default(),
+                deadlocks: Waits::default(),
+                regions: RegionService::new(now.moment),
+                scheduler: Scheduler::new(replica.cluster(), first_pass),
+                splits: SplitRequests::default(),
+                keyspaces: KeyspaceSplitter::default(),
+                bootstrapper: Bootstrapper::default(),
+                decommissioner: Decommissioner::default(),
+                members: MembershipService::new(now.moment),
+            },
+        }
+    }
+
+    /// Ends the term and fails all requests in progress.
+    pub(super) fn step_down(mut self, refusal: &Refusal) {
+        tracing::info!(term = self.term.0, "stepped down as PD leader");
+        self.proposals.refuse_all();
+        self.services.splits.refuse_all(refusal);
+        self.reads.reject_held(refusal);
+        self.services.tso.refuse_all(refusal);
+        self.reads.refuse_all(refusal);
+    }
+
+    /// Returns whether proposals or responses are waiting for a round.
+    pub(super) fn needs_round(&self) -> bool {
+        self.proposals.has_queued() || self.reads.has_held() || self.services.tso.has_held()
+    }
+
+    pub fn reports(&self) -> &Reports {
+        &self.reports
+    }
+
+    pub fn operators(&self) -> &Operators {
+        self.services.scheduler.operators()
+    }
+
+    /// Returns the region descriptors that do not tile yet.
+    pub fn pending(&self) -> &Pending {
+        self.services.regions.pending()
+    }
+}
+
+/// A serving leader, borrowed from its member for one event.
+pub(super) struct Leader<'a> {
+    pub(super) state: &'a mut Office,
+    pub(super) replica: &'a mut Replica,
+    pub(super) parked: &'a mut ParkedCalls,
+    pub(super) now: Now,
+}
+
+impl Leader<'_> {
+    /// Returns the services and the context in which to call them.
+    pub(super) fn services(&mut self) -> (&mut Services, Context<'_>) {
+        let ctx = Context {
+            replica: self.replica,
+            cluster: self.replica.cluster(),
+            config: self.replica.config(),
+            reports: &mut self.state.reports,
+            ids: &mut self.state.ids,
+            proposals: &mut self.state.proposals,
+            parked: self.parked,
+            now: self.now,
+        };
+        (&mut self.state.services, ctx)
+    }
+
+    pub(super) fn members(&mut self) -> (&mut MembershipService, MembershipContext<'_>) {
+        let ctx = MembershipContext {
+            replica: self.replica,
+            proposals: &mut self.state.proposals,
+            parked: self.parked,
+            now: self.now,
+        };
+        (&mut self.state.services.members, ctx)
+    }
+
+    /// Queues the first proposals of the term.
+    pub(super) fn start(&mut self) {
+        let term = self.state.term;
+        let (_, ctx) = &mut self.services();
+        form_cluster(ctx, term);
+        tracing::info!(term = term.0, "became PD leader");
+        let (members, ctx) = &mut self.members();
+        members.admit_members(ctx);
+        let (services, ctx) = &mut self.services();
+        services.tso.raise_bound(ctx);
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.state.reads.expire(self.now);
+        let (services, ctx) = &mut self.services();
+        services.tso.expire(ctx.now);
+        services.tso.tick(ctx);
+
+        let (members, ctx) = &mut self.members();
+        members.admit_members(ctx);
+        membership::leave_joint(ctx);
+
+        let (services, ctx) = &mut self.services();
+        let (splits, scheduler) = (&mut services.splits, &mut services.scheduler);
+        services.bootstrapper.try_bootstrap(ctx);
+        services.regions.leaders().persist_hints(ctx);
+        barriers::expire(ctx);
+        splits.advance(ctx, scheduler);
+        services.keyspaces.tick(ctx, splits, scheduler);
+        self.schedule();
+    }
+
+    pub(super) fn schedule(&mut self) {
+        let (services, ctx) = &mut self.services();
+        let (decommissioner, regions) = (&mut services.decommissioner, &services.regions);
+        services.scheduler.step(ctx, |ctx, ledger| {
+            decommissioner.remove_empty_store(ctx, regions, ledger);
+        });
+    }
+
+    /// Sends the held reads and timestamps if the lease covers the current time.
+    pub(super) fn release(&mut self) {
+        self.state.reads.release(self.replica, self.now);
+        self.state.services.tso.release(self.replica, self.now);
+    }
+}

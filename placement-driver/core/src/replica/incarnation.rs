@@ -1,0 +1,379 @@
+//! Incarnations, which keep a member that has lost its disk out of every quorum.
+//!
+//! Such a member returns with its old id but without its votes and acknowledged entries. If it
+//! counted, the quorum that committed an entry and the quorum that elects the next leader might
+//! intersect only in it. Every data directory therefore has an *incarnation*, a random number
+//! (`life` in the protobufs). The replicated state records one per member, and every message has an
+//! incarnation header ([`Greeting`]) with the sender's own and the one it expects of the receiver.
+//!
+//! | data directory | cluster | status |
+//! |---|---|---|
+//! | empty | not initialised | active: the first election needs no admission |
+//! | empty | knows no other incarnation | waiting: the leader admits it and sends a snapshot |
+//! | empty | knows another incarnation | lost: admitted only by an admin command |
+//! | not empty | has admitted a later incarnation | replaced |
+//!
+//! # Correctness
+//!
+//! A member with an empty directory ignores Raft messages from an initialised cluster, so it
+//! neither votes nor acknowledges. Its `AdmitMember` entry is therefore committed by a quorum that
+//! excludes it and holds all earlier commits. It then atomically installs a snapshot that includes
+//! that entry, and only then stands in for its former incarnation. Any two quorums thus share a
+//! member that remembers (Raft paper, section 5.4).
+//!
+//! A cluster is *initialised* once the log has an entry with commands. A leader proposes one only
+//! after committing the empty entry of its term, so a quorum has a log by then and needs no empty
+//! member.
+//!
+//! Of two incarnations, the one admitted later wins. A member that has not applied the admission
+//! yet learns the order from the log indexes in the headers.
+//!
+//! # Limits
+//!
+//! A member that never reached the cluster and one that lost its directory form a new cluster if no
+//! other member is reachable. A release that sends no header is accepted while no incarnation is
+//! known for it. In a cluster formed by such a release, admission starts once all members have
+//! announced an incarnation.
+//!
+//! `tests/scenarios/lost_directory` covers these cases. See also "Safety hazards" in the manual.
+
+use super::group::{GROUP, Group};
+use super::message::Admitted;
+use crate::clock::ClusterClock;
+use crate::cluster::Cluster;
+use crate::error::OpenError;
+use crate::planted::{self, Planted};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use yadkv_consensus::{FIRST_INDEX, LogStore, Role};
+use yadkv_proto::id::{Index, PeerId};
+use yadkv_proto::placementpb::AdmitMember;
+use yadkv_proto::release;
+use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::yadkvpb::Greeting;
+
+/// The time after its last message for which a member counts as up. A longer one relies on dead
+/// members; a shorter one fails admin commands after one lost message.
+pub(crate) const HEARD_MAX: Duration = Duration::from_secs(3);
+
+/// A member's membership status.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Standing {
+    /// The member takes part in Raft.
+    #[default]
+    Member,
+    /// Its directory is empty in an initialised cluster. It waits for admission and a snapshot.
+    Waits,
+    /// Its directory is empty, but another incarnation is known. It stays out of Raft until an
+    /// admin command admits this one.
+    Lost,
+    /// A later incarnation has replaced its directory, so it stays out of Raft.
+    Replaced,
+    /// The member was removed from the cluster.
+    Removed,
+}
+
+/// The last incarnation header from another member.
+#[derive(Clone, Copy, Debug)]
+struct Heard {
+    /// 0 if its release has no incarnations.
+    life: u64,
+    waits: bool,
+    commands: u32,
+    at: Moment,
+}
+
+/// This member's volatile knowledge of incarnations.
+#[derive(Debug, Default)]
+pub(super) struct Lives {
+    /// The incarnation of the local directory, or 0 if an earlier release created it without one.
+    own: u64,
+    /// The latest incarnation that others have admitted for this member, with its log index.
+    told: (u64, u64),
+    /// True if the cluster is known to be initialised.
+    begun: bool,
+    /// True if another member has reported this one as removed.
+    removed: bool,
+    heard: BTreeMap<PeerId, Heard>,
+}
+
+impl Lives {
+    pub(super) fn open(
+        own: u64,
+        cluster: &Cluster,
+        log: &LogStore,
+        last: Index,
+    ) -> Result<Self, OpenError> {
+        let first = log.truncated_index(GROUP)?.unwrap_or(FIRST_INDEX).next();
+        let mut begun = cluster.id().is_some() || first > FIRST_INDEX.next();
+        let mut entries = log.all_entries(GROUP, first, last);
+        while !begun && let Some(entry) = entries.next() {
+            begun = !entry?.data.is_empty();
+        }
+        Ok(Self {
+            own,
+            begun,
+            ..Self::default()
+        })
+    }
+
+    /// Records that this directory has joined an initialised cluster.
+    pub(super) fn joined(&mut self) {
+        self.begun = true;
+    }
+
+    pub(super) fn standing(&self, group: &Group) -> Standing {
+        let Self {
+            own, told, begun, ..
+        } = *self;
+        if self.removed || group.roster.get(group.config.member).is_none() {
+            return Standing::Removed;
+        }
+        if own == 0 || planted::is(Planted::LostMemberCounts) {
+            return Standing::Member;
+        }
+        let other = told.0 != 0 && told.0 != own;
+        match group.holds_nothing() {
+            true if other => Standing::Lost,
+            true if begun => Standing::Waits,
+            false if other && told.1 > self.since(group) => Standing::Replaced,
+            _ => Standing::Member,
+        }
+    }
+
+    /// Returns the index at which the local state admitted this incarnation, or 0.
+    fn since(&self, group: &Group) -> u64 {
+        let known = group.cluster.life(group.config.member);
+        known
+            .filter(|known| known.life == self.own)
+            .map_or(0, |known| known.since)
+    }
+
+    /// Returns whether to tick Raft. Ticks make a follower campaign, and a deposed leader step
+    /// down.
+    pub(super) fn may_campaign(&self, group: &Group) -> bool {
+        self.standing(group) == Standing::Member || group.node.role() == Role::Leader
+    }
+
+    /// Records that an entry with commands was received or proposed. An append that an empty log
+    /// rejects does not count, because the leader may run a release that never admits members.
+    pub(super) fn begun(&mut self, group: &Group) {
+        self.begun |= !group.holds_nothing();
+    }
+
+    /// Builds the incarnation header for a message to `to`.
+    pub(super) fn greeting(
+        &self,
+        group: &Group,
+        clock: &ClusterClock,
+        to: PeerId,
+    ) -> Option<Greeting> {
+        let known = group.cluster.life(to).copied().unwrap_or_default();
+        (self.own != 0).then(|| Greeting {
+            life: self.own,
+            since: self.since(group),
+            known: known.life,
+            known_since: known.since,
+            begun: self.begun,
+            waits: self.begun && group.holds_nothing(),
+            commands: release::COMMANDS,
+            wall_ms: clock.wall_ms(),
+            cluster_ms: clock.cluster_ms(),
+        })
+    }
+
+    /// Records a message's header, and returns whether its payload may be processed.
+    pub(super) fn greeted(
+        &mut self,
+        group: &Group,
+        from: PeerId,
+        greeting: Option<Greeting>,
+        said: &Admitted,
+        now: Now,
+    ) -> bool {
+        let known = group.cluster.life(from);
+        let itself = match (known, &greeting) {
+            (None, _) => true,
+            (Some(known), Some(one)) => one.life == known.life || one.since > known.since,
+            (Some(_), None) => false,
+        };
+        let who = Heard {
+            life: greeting.map_or(0, |one| one.life),
+            waits: greeting.is_some_and(|one| one.waits),
+            commands: greeting.map_or(0, |one| one.commands),
+            at: now.moment,
+        };
+        self.heard.insert(from, who);
+        if let Some(one) = greeting.filter(|_| itself) {
+            self.listen(group, &one);
+        }
+        match self.standing(group) {
+            Standing::Member => itself || planted::is(Planted::LostMemberCounts),
+            // Accept only the snapshot from the leader that admitted this incarnation.
+            Standing::Waits => {
+                itself && self.told.0 == self.own && matches!(said, Admitted::State(_))
+            }
+            Standing::Lost | Standing::Replaced | Standing::Removed => false,
+        }
+    }
+
+    /// Adopts any newer information from a header.
+    fn listen(&mut self, group: &Group, greeting: &Greeting) {
+        let before = self.standing(group);
+        self.begun |= greeting.begun;
+        if greeting.known != 0 && greeting.known_since >= self.told.1 {
+            self.told = (greeting.known, greeting.known_since);
+        }
+        let standing = self.standing(group);
+        if standing != before {
+            tracing::info!(?standing, "membership status changed");
+        }
+    }
+
+    /// Drops the contacts of former members.
+    pub(super) fn forget_strangers(&mut self, group: &Group) {
+        let roster = &group.roster;
+        self.heard.retain(|id, _| roster.get(*id).is_some());
+    }
+
+    pub(super) fn removed(&mut self) {
+        self.removed = true;
+    }
+
+    /// Returns the time since the last message from a member.
+    pub(super) fn silence(&self, member: PeerId, now: Now) -> Duration {
+        let heard = self.heard.get(&member);
+        heard.map_or(Duration::MAX, |one| now.moment.since(one.at))
+    }
+
+    /// Returns whether no member is known to lack support for this release's commands.
+    pub(super) fn nobody_lags(&self) -> bool {
+        let mut heard = self.heard.values();
+        heard.all(|one| one.commands >= release::COMMANDS)
+    }
+
+    /// Returns whether a member is caught up and responsive. Both matter, because a dead member
+    /// stays caught up while nothing is written.
+    pub(super) fn is_up(&self, group: &Group, member: PeerId, now: Now) -> bool {
+        group.node.follows(member) && self.silence(member, now) < HEARD_MAX
+    }
+
+    /// Returns whether a member reports an empty directory with an incarnation that is not
+    /// admitted.
+    pub(super) fn is_lost(&self, group: &Group, member: PeerId, now: Now) -> bool {
+        let heard = self.heard.get(&member);
+        let known = group.cluster.life(member).map_or(0, |known| known.life);
+        heard.is_some_and(|one| {
+            one.waits && one.life != known && now.moment.since(one.at) < HEARD_MAX
+        })
+    }
+
+    /// Rejects a snapshot that predates this member's admission.
+    pub(super) fn check_life(&self, group: &Group, state: &Cluster) -> Result<(), String> {
+        let known = state.life(group.config.member).map(|known| known.life);
+        match self.standing(group) == Standing::Waits && known != Some(self.own) {
+            true => Err("the snapshot predates this member's admission: send a newer one".into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns whether every other member has sent a message.
+    pub(super) fn all_heard(&self, group: &Group) -> bool {
+        let mut others = group.config.members.iter().map(|member| member.id);
+        others.all(|id| id == group.config.member || self.heard.contains_key(&id))
+    }
+
+    /// Returns the admitted members that are waiting for their first snapshot.
+    pub(super) fn awaiting_snapshot(&self, group: &Group, now: Now) -> Vec<PeerId> {
+        let heard = self.heard.iter();
+        let waiting = heard.filter(|(id, one)| {
+            let known = group.cluster.life(**id).map(|known| known.life);
+            one.waits && known == Some(one.life) && now.moment.since(one.at) < HEARD_MAX
+        });
+        waiting.map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the admissions for members that have announced their first incarnation. A cluster
+    /// from an earlier release waits until all have, because the command would stop an old member.
+    pub(super) fn strangers(&self, group: &Group) -> Vec<AdmitMember> {
+        let heard = |id: &PeerId| self.heard.get(id).map(|one| one.life);
+        let others = group.config.members.iter().map(|member| member.id);
+        let others: Vec<PeerId> = others.filter(|id| *id != group.config.member).collect();
+        let all_know = match (group.cluster.lives(), group.cluster.id()) {
+            ([_, ..], _) => true,
+            ([], None) => others.iter().all(|id| heard(id) != Some(0)),
+            ([], Some(_)) => others.iter().all(|id| heard(id).unwrap_or(0) != 0),
+        };
+        if self.own == 0 || !all_know {
+            return Vec::new();
+        }
+        let own = (group.config.member, self.own);
+        let told = others.iter().filter_map(|id| Some((*id, heard(id)?)));
+        std::iter::once(own)
+            .chain(told)
+            .filter(|(id, life)| *life != 0 && group.cluster.life(*id).is_none())
+            .map(|(id, life)| AdmitMember {
+                member_id: id.0,
+                life,
+                replaces: 0,
+            })
+            .collect()
+    }
+
+    pub(super) fn readmission(
+        &self,
+        group: &Group,
+        member: PeerId,
+        now: Now,
+    ) -> Result<AdmitMember, String> {
+        let id = member.0;
+        let listed: Vec<u64> = group.roster.voters().iter().map(|id| id.0).collect();
+        if !listed.contains(&id) {
+            return Err(format!(
+                "there is no member {id}: the members are {listed:?}"
+            ));
+        }
+        if member == group.config.member {
+            return Err(format!(
+                "member {id} is the leader and has not lost its data"
+            ));
+        }
+        let recent = |one: &&Heard| now.moment.since(one.at) < HEARD_MAX;
+        let Some(heard) = self.heard.get(&member).filter(recent) else {
+            return Err(format!(
+                "member {id} is unreachable: start it with an empty directory (and --join if \
+                 the membership has ever changed), or start another member with --join; then \
+                 retry"
+            ));
+        };
+        let known = group.cluster.life(member).map_or(0, |known| known.life);
+        if !heard.waits {
+            return Err(format!(
+                "member {id} has data in its directory: only an empty directory can replace a \
+                 lost one"
+            ));
+        }
+        if known == heard.life || known == 0 {
+            return Err(format!(
+                "member {id} is admitted automatically and will serve once it has a snapshot"
+            ));
+        }
+        let others = listed.iter().map(|id| PeerId(*id));
+        let others = others.filter(|other| *other != member && *other != group.config.member);
+        let whole = 1 + others
+            .filter(|other| self.is_up(group, *other, now))
+            .count();
+        let majority = listed.len() / 2 + 1;
+        if whole < majority {
+            return Err(format!(
+                "besides member {id}, {majority} members must be up and caught up, but only \
+                 {whole} are: start the others first"
+            ));
+        }
+        Ok(AdmitMember {
+            member_id: id,
+            life: heard.life,
+            replaces: known,
+        })
+    }
+}

@@ -1,0 +1,50 @@
+//! Addresses and validates the envelopes that PD members exchange.
+
+use super::group::GROUP;
+use crate::config::Config;
+use yadkv_proto::id::PeerId;
+use yadkv_proto::metapb::Peer;
+use yadkv_proto::yadkvpb::{Envelope, RaftMessage, StateMessage};
+
+/// The contents of an envelope.
+pub(super) enum Admitted {
+    Raft(RaftMessage),
+    State(Box<StateMessage>),
+    /// The envelope has only an incarnation header.
+    Nothing,
+}
+
+/// Returns the sender and payload of a well-formed message from another member to this one.
+pub(super) fn open_envelope(config: &Config, envelope: Envelope) -> Option<(PeerId, Admitted)> {
+    let (from, to) = (envelope.from?.id, envelope.to?.id);
+    let known = config.members.iter().any(|member| member.id.0 == from);
+    let fits = to == config.member.0 && from != to;
+    if envelope.region_id != GROUP.0 || !known || !fits {
+        return None;
+    }
+    let said = match (envelope.message, envelope.state) {
+        (Some(message), None) if message.from == from && message.to == to => {
+            Admitted::Raft(message)
+        }
+        (None, Some(state)) => Admitted::State(state),
+        (None, None) if envelope.greeting.is_some() => Admitted::Nothing,
+        _ => return None,
+    };
+    Some((PeerId(from), said))
+}
+
+pub(super) fn new_envelope(from: u64, to: u64) -> Envelope {
+    let peer = |id| {
+        Some(Peer {
+            id,
+            store_id: id,
+            ..Peer::default()
+        })
+    };
+    Envelope {
+        region_id: GROUP.0,
+        from: peer(from),
+        to: peer(to),
+        ..Envelope::default()
+    }
+}

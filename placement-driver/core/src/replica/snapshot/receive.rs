@@ -1,0 +1,286 @@
+//! Receives a snapshot, validating and buffering its records until the last chunk.
+//!
+//! Each chunk is acknowledged with the number of the next, and a duplicate is acknowledged again.
+//! Neither engine is touched until the records form a valid state at the index in the snapshot's
+//! header; the next round then installs it.
+//!
+//! A snapshot is accepted only if its index is beyond the commit index and the log has no matching
+//! entry. Otherwise it is unnecessary, and installing it could discard later entries that this
+//! member has acknowledged. If the log conflicts at that committed index, none of its entries from
+//! there on was committed (Raft paper, section 7).
+//!
+//! One snapshot of at most [`STATE_BYTES_MAX`] is received at a time. It takes twice its size in
+//! memory, as records and as a batch, and about four times during installation. A transfer that is
+//! corrupt, out of order, too new or from another cluster is rejected with a reason. See also
+//! "Safety hazards" in the manual.
+
+use super::TRANSFER_FORMAT;
+use crate::cluster::Cluster;
+use crate::cluster::record::{self, Records};
+use crate::planted::{self, Planted};
+use crate::replica::group::Group;
+use crate::replica::incarnation::Lives;
+use std::time::Duration;
+use yadkv_consensus::{Opener, Role};
+use yadkv_engine::WriteBatch;
+use yadkv_proto::id::{Index, PeerId, Term};
+use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::yadkvpb::state_message::What;
+use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotHead, SnapshotPairs};
+
+/// The size limit of a snapshot, about half a million regions. A lagging member cannot catch up
+/// with a larger state.
+const STATE_BYTES_MAX: usize = 128 << 20;
+
+/// The time without a chunk after which a transfer is abandoned.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// Identifies a transfer by its leader, term and sequence number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) struct TransferId {
+    pub(in crate::replica) from: PeerId,
+    pub(in crate::replica) term: u64,
+    pub(in crate::replica) number: u64,
+}
+
+/// A partly received snapshot.
+struct Receiving {
+    id: TransferId,
+    cluster_id: u64,
+    position: (Index, Term),
+    opener: Opener,
+    records: Records,
+    /// Replaces the whole state.
+    batch: WriteBatch,
+    heard: Moment,
+}
+
+/// A complete snapshot that awaits installation.
+#[derive(Debug)]
+pub(in crate::replica) struct Arrival {
+    pub(in crate::replica) id: TransferId,
+    pub(in crate::replica) cluster: Cluster,
+    pub(in crate::replica) batch: WriteBatch,
+}
+
+impl Receiving {
+    fn begin(id: TransferId, head: &SnapshotHead, position: (Index, Term), now: Moment) -> Self {
+        let mut batch = WriteBatch::new();
+        if !planted::is(Planted::OldStateKept) {
+            for family in record::ALL {
+                batch.delete_range(family, "", "");
+            }
+        }
+        Self {
+            id,
+            cluster_id: head.cluster_id,
+            position,
+            opener: Opener::default(),
+            records: Records::default(),
+            batch,
+            heard: now,
+        }
+    }
+
+    /// Adds a chunk. Returns true after the last one.
+    fn take(&mut self, chunk: SnapshotChunk) -> Result<bool, String> {
+        let pairs = self.opener.open(chunk).map_err(|error| error.to_string())?;
+        let Some(SnapshotPairs { family, pairs }) = pairs else {
+            return Ok(true);
+        };
+        let known = |known: &yadkv_engine::Family| u32::from(known.0) == family;
+        let family = record::ALL.into_iter().find(known);
+        let family = family.ok_or("records of an unknown column family: upgrade this member")?;
+        for pair in pairs {
+            let replicated = self.records.add(family, &pair.key, &pair.value);
+            if !replicated.map_err(|error| error.to_string())? {
+                return Err("a record of an unknown kind: upgrade this member".into());
+            }
+            self.batch.put(family, pair.key, pair.value);
+        }
+        match self.batch.bytes() > STATE_BYTES_MAX {
+            true => Err(format!("more than {STATE_BYTES_MAX} bytes")),
+            false => Ok(false),
+        }
+    }
+
+    fn finish(self) -> Result<Arrival, String> {
+        let cluster = Cluster::of(self.records).map_err(|error| error.to_string())?;
+        let said = (self.cluster_id, self.position);
+        if (cluster.id().unwrap_or_default().0, cluster.applied()) != said {
+            return Err("the records do not match the snapshot header".into());
+        }
+        Ok(Arrival {
+            id: self.id,
+            cluster,
+            batch: self.batch,
+        })
+    }
+}
+
+#[derive(Default)]
+pub(in crate::replica) struct SnapshotReceiver {
+    receiving: Option<Receiving>,
+    complete: Option<Box<Arrival>>,
+    /// The last installed snapshot, in case the leader repeats its final chunk.
+    last_installed: Option<TransferId>,
+    installed: u64,
+}
+
+impl SnapshotReceiver {
+    /// Handles a chunk and returns the response, if one is due.
+    pub(in crate::replica) fn on_chunk(
+        &mut self,
+        group: &Group,
+        lives: &Lives,
+        id: TransferId,
+        chunk: SnapshotChunk,
+        now: Now,
+    ) -> Option<What> {
+        // Ignore deposed leaders. A complete snapshot is acknowledged after its installation.
+        let past = id.term < group.node.term().0 || group.node.role() == Role::Leader;
+        let receiving = self.receiving.as_ref().map(|receiving| receiving.id);
+        let older =
+            receiving.is_some_and(|known| (known.term, known.number) > (id.term, id.number));
+        if past || older || self.complete.is_some() {
+            return None;
+        }
+        match self.receiving.take() {
+            Some(receiving) if receiving.id == id => {
+                self.continue_receiving(group, lives, receiving, chunk, now)
+            }
+            _ if self.last_installed == Some(id) => Some(What::Taken(true)),
+            other if chunk.number != 0 => {
+                self.receiving = other;
+                Some(What::Refused("unknown snapshot transfer".into()))
+            }
+            _ => Some(self.begin_receiving(group, id, &chunk, now)),
+        }
+    }
+
+    fn continue_receiving(
+        &mut self,
+        group: &Group,
+        lives: &Lives,
+        mut receiving: Receiving,
+        chunk: SnapshotChunk,
+        now: Now,
+    ) -> Option<What> {
+        receiving.heard = now.moment;
+        let again = chunk.number < receiving.opener.wanted();
+        let over = match again {
+            true => Ok(false),
+            false => receiving.take(chunk),
+        };
+        match over {
+            Ok(false) => {
+                let wanted = receiving.opener.wanted();
+                self.receiving = Some(receiving);
+                Some(What::Wanted(wanted))
+            }
+            Ok(true) if !needs_snapshot(group, receiving.position) => Some(What::Taken(true)),
+            Ok(true) => match receiving
+                .finish()
+                .and_then(|arrival| check_membership(group, lives, arrival))
+            {
+                Ok(arrival) => {
+                    self.complete = Some(Box::new(arrival));
+                    None
+                }
+                Err(reason) => Some(What::Refused(reason)),
+            },
+            Err(reason) => Some(What::Refused(reason)),
+        }
+    }
+
+    fn begin_receiving(
+        &mut self,
+        group: &Group,
+        id: TransferId,
+        chunk: &SnapshotChunk,
+        now: Now,
+    ) -> What {
+        match check_head(group, chunk.head.as_ref()) {
+            Ok((_, position)) if !needs_snapshot(group, position) => What::Taken(true),
+            Ok((head, position)) => {
+                let receiving = Receiving::begin(id, head, position, now.moment);
+                let wanted = receiving.opener.wanted();
+                self.receiving = Some(receiving);
+                What::Wanted(wanted)
+            }
+            Err(reason) => What::Refused(reason),
+        }
+    }
+
+    /// Abandons a stalled transfer.
+    pub(in crate::replica) fn tick(&mut self, now: Moment) {
+        let silent = |receiving: &mut Receiving| now.since(receiving.heard) >= SILENCE_MAX;
+        self.receiving.take_if(silent);
+    }
+
+    /// Returns whether a snapshot awaits installation, during which Raft is suspended.
+    pub(in crate::replica) fn has_complete(&self) -> bool {
+        self.complete.is_some()
+    }
+
+    pub(in crate::replica) fn take_complete(&mut self) -> Option<Box<Arrival>> {
+        self.complete.take()
+    }
+
+    pub(in crate::replica) fn on_installed(&mut self, id: TransferId) {
+        self.last_installed = Some(id);
+        self.installed += 1;
+    }
+
+    pub(in crate::replica) fn installed_count(&self) -> u64 {
+        self.installed
+    }
+}
+
+fn check_head<'a>(
+    group: &Group,
+    head: Option<&'a SnapshotHead>,
+) -> Result<(&'a SnapshotHead, (Index, Term)), String> {
+    let head = head.ok_or("the snapshot header is missing")?;
+    if head.format != TRANSFER_FORMAT {
+        let (found, known) = (head.format, TRANSFER_FORMAT);
+        return Err(format!(
+            "format {found}, but this member supports {known}: upgrade it"
+        ));
+    }
+    let own = group.cluster.id().unwrap_or_default().0;
+    if own != 0 && own != head.cluster_id {
+        return Err(format!(
+            "snapshot of cluster {}, but this is cluster {own}",
+            head.cluster_id
+        ));
+    }
+    let applied = head.applied.unwrap_or_default();
+    if applied.index == 0 || applied.term == 0 || applied.term > head.term {
+        return Err("the snapshot header is inconsistent".into());
+    }
+    Ok((head, (Index(applied.index), Term(applied.term))))
+}
+
+/// Returns whether the local log cannot reach this index and term.
+fn needs_snapshot(group: &Group, (index, term): (Index, Term)) -> bool {
+    index > group.node.commit() && group.node.term_at(index) != Some(term)
+}
+
+/// Rejects a snapshot with which this member could not start.
+fn check_membership(group: &Group, lives: &Lives, arrival: Arrival) -> Result<Arrival, String> {
+    let (formed, listed) = (arrival.cluster.member_ids(), group.config.listed());
+    let changed = !arrival.cluster.members().is_empty();
+    if changed && !formed.contains(&group.config.member.0) {
+        return Err(format!(
+            "its members are {formed:?}, which do not include this member"
+        ));
+    }
+    if arrival.cluster.id().is_some() && !changed && formed != listed {
+        return Err(format!(
+            "formed by members {formed:?}, but the configuration lists {listed:?}"
+        ));
+    }
+    lives.check_life(group, &arrival.cluster)?;
+    Ok(arrival)
+}

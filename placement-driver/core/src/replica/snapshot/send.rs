@@ -1,0 +1,263 @@
+//! Sends a snapshot of the whole state to a member that needs truncated log entries.
+//!
+//! The leader holds one engine snapshot, so the records match the applied index. The protocol is
+//! stop-and-wait, over the Raft transport:
+//!
+//! ```text
+//! chunk 0: header       ──▶  Wanted(1)
+//! chunk n: records      ──▶  Wanted(n + 1)
+//! last chunk            ──▶  Taken, after installation
+//! ```
+//!
+//! Each member has at most one transfer. A chunk is resent after [`RESEND`], and the transfer fails
+//! after [`SILENCE_MAX`] without a response. Every snapshot that Raft requests is reported back
+//! exactly once, so that Raft resumes appends or retries, unless the term or role has changed and
+//! Raft has forgotten it.
+//!
+//! See section 7 of the Raft paper. See also "Safety hazards" in the manual.
+
+use super::{TRANSFER_FORMAT, Transfers};
+use crate::cluster::record::{self, FORMAT};
+use crate::replica::group::Group;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use yadkv_consensus::{Cutter, Role, chunk};
+use yadkv_engine::Snapshot;
+use yadkv_proto::id::{PeerId, Term};
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::placementpb::ClusterRecord;
+use yadkv_proto::storagepb::AppliedRecord;
+use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::yadkvpb::state_message::What;
+use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotHead, StateMessage};
+
+const RESEND: Duration = Duration::from_millis(500);
+
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// The timeout after the last chunk, while installation blocks the receiver's driver.
+const INSTALL_MAX: Duration = Duration::from_secs(120);
+
+/// The backoff after two rejections in a row. A single one may only mean that the receiver has
+/// restarted.
+const REFUSED_WAIT: Duration = Duration::from_secs(10);
+
+/// The outgoing snapshots of one term.
+#[derive(Default)]
+struct Sendings {
+    term: Term,
+    /// The number of transfers started in the term.
+    begun: u64,
+    running: BTreeMap<PeerId, Sending>,
+    /// The members whose failure is not reported yet, because Raft accepts no input during a round.
+    lost: Vec<PeerId>,
+    /// The members that rejected their last snapshot.
+    refused: BTreeSet<PeerId>,
+}
+
+struct Sending {
+    view: Box<dyn Snapshot + Send>,
+    cutter: Cutter,
+    transfer: u64,
+    /// The chunk in flight.
+    chunk: SnapshotChunk,
+    /// The time at which it was last sent.
+    sent: Moment,
+    /// The time of the last response.
+    heard: Moment,
+    refused: bool,
+}
+
+impl Sending {
+    fn silence_max(&self) -> Duration {
+        match (self.refused, self.chunk.last) {
+            (true, _) => REFUSED_WAIT,
+            (_, true) => INSTALL_MAX,
+            _ => SILENCE_MAX,
+        }
+    }
+
+    fn resend_after(&self) -> Duration {
+        match self.chunk.last {
+            true => RESEND * 4,
+            false => RESEND,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(in crate::replica) struct SnapshotSender {
+    current: Sendings,
+    stats: Transfers,
+    /// The chunks that the replica has not collected yet.
+    outgoing: Vec<(PeerId, StateMessage)>,
+}
+
+impl SnapshotSender {
+    pub(in crate::replica) fn start(&mut self, group: &Group, members: Vec<PeerId>, now: Now) {
+        for to in members {
+            match self.prepare(group, now) {
+                Ok(sending) => {
+                    let position = sending.chunk.head.as_ref().and_then(|head| head.applied);
+                    let index = position.unwrap_or_default().index;
+                    tracing::info!(member = to.0, index, "sending a snapshot");
+                    self.current.running.insert(to, sending);
+                    self.send_chunk(to, now.moment);
+                }
+                Err(reason) => {
+                    tracing::warn!(member = to.0, reason, "cannot send a snapshot");
+                    self.current.running.remove(&to);
+                    self.current.lost.push(to);
+                }
+            }
+        }
+    }
+
+    fn prepare(&mut self, group: &Group, now: Now) -> Result<Sending, String> {
+        let term = group.node.term();
+        if self.current.term != term {
+            self.current = Sendings {
+                term,
+                ..Sendings::default()
+            };
+        }
+        let view = group.kv.clone().hold();
+        let found = view.get(record::META, record::CLUSTER_KEY);
+        let found = found.map_err(|error| error.to_string())?;
+        let bytes = found.ok_or("no entry was applied yet")?;
+        let cluster: ClusterRecord = record::decode(record::META, record::CLUSTER_KEY, &bytes)
+            .map_err(|error| error.to_string())?;
+        self.current.begun += 1;
+        let head = SnapshotHead {
+            format: TRANSFER_FORMAT,
+            cluster_id: cluster.cluster_id,
+            term: term.0,
+            applied: Some(AppliedRecord {
+                format: FORMAT,
+                index: cluster.applied_index,
+                term: cluster.applied_term,
+                ..AppliedRecord::default()
+            }),
+            ..SnapshotHead::default()
+        };
+        let bytes_max = usize::try_from(group.config.log.chunk_bytes).unwrap_or(usize::MAX);
+        Ok(Sending {
+            view,
+            cutter: Cutter::new(&record::ALL, KeyRange::default(), bytes_max),
+            transfer: self.current.begun,
+            chunk: chunk::first(head),
+            sent: now.moment,
+            heard: now.moment,
+            refused: false,
+        })
+    }
+
+    /// Returns whether a transfer to a member is running or not yet reported.
+    pub(in crate::replica) fn is_sending(&self, to: PeerId) -> bool {
+        self.current.running.contains_key(&to) || self.current.lost.contains(&to)
+    }
+
+    fn send_chunk(&mut self, to: PeerId, now: Moment) {
+        let term = self.current.term.0;
+        if let Some(sending) = self.current.running.get_mut(&to) {
+            sending.sent = now;
+            let message = StateMessage {
+                term,
+                transfer: sending.transfer,
+                what: Some(What::Chunk(sending.chunk.clone())),
+            };
+            self.outgoing.push((to, message));
+        }
+    }
+
+    /// Handles a receiver's response.
+    pub(in crate::replica) fn on_response(
+        &mut self,
+        group: &mut Group,
+        from: PeerId,
+        message: StateMessage,
+        now: Now,
+    ) {
+        let current = message.term == self.current.term.0;
+        let running = self.current.running.get_mut(&from);
+        let this = |one: &&mut Sending| one.transfer == message.transfer && !one.refused;
+        let Some(sending) = running.filter(|one| current && this(one)) else {
+            return;
+        };
+        sending.heard = now.moment;
+        match message.what {
+            Some(What::Taken(true)) => {
+                self.current.refused.remove(&from);
+                self.finish(group, from, true);
+            }
+            Some(What::Refused(reason)) => {
+                tracing::warn!(member = from.0, reason, "snapshot was rejected");
+                match self.current.refused.insert(from) {
+                    true => self.finish(group, from, false),
+                    false => sending.refused = true,
+                }
+            }
+            Some(What::Wanted(number)) if number == sending.chunk.number + 1 => {
+                match sending.cutter.next(&*sending.view) {
+                    Ok(Some(chunk)) => {
+                        sending.chunk = chunk;
+                        self.send_chunk(from, now.moment);
+                    }
+                    // The last chunk is in flight, and `Taken` follows.
+                    Ok(None) => {}
+                    Err(error) => {
+                        tracing::warn!(member = from.0, %error, "cannot read the snapshot");
+                        self.finish(group, from, false);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn finish(&mut self, group: &mut Group, to: PeerId, taken: bool) {
+        self.current.running.remove(&to);
+        match taken {
+            true => self.stats.sent += 1,
+            false => self.stats.failed += 1,
+        }
+        group.node.report_snapshot(to, taken);
+    }
+
+    /// Drops the transfers of a past term, and reports failed ones to Raft.
+    pub(in crate::replica) fn report_failures(&mut self, group: &mut Group) {
+        let leads = group.node.role() == Role::Leader && group.node.term() == self.current.term;
+        if !leads {
+            self.current.running.clear();
+            self.current.lost.clear();
+        }
+        for to in std::mem::take(&mut self.current.lost) {
+            self.finish(group, to, false);
+        }
+    }
+
+    /// Resends unacknowledged chunks and times out transfers.
+    pub(in crate::replica) fn tick(&mut self, group: &mut Group, now: Moment) {
+        let members: Vec<_> = self.current.running.keys().copied().collect();
+        for to in members {
+            let Some(sending) = self.current.running.get(&to) else {
+                continue;
+            };
+            if now.since(sending.heard) >= sending.silence_max() {
+                let refused = sending.refused;
+                tracing::info!(member = to.0, refused, "snapshot transfer abandoned");
+                self.finish(group, to, false);
+            } else if now.since(sending.sent) >= sending.resend_after() && !sending.refused {
+                self.send_chunk(to, now);
+            }
+        }
+    }
+
+    pub(in crate::replica) fn take_outgoing(&mut self) -> Vec<(PeerId, StateMessage)> {
+        std::mem::take(&mut self.outgoing)
+    }
+
+    pub(in crate::replica) fn stats(&self) -> Transfers {
+        self.stats
+    }
+}

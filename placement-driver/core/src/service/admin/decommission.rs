@@ -1,0 +1,153 @@
+//! Drains and decommissions stores.
+//!
+//! An admin command sets a store Offline. It gets no new replicas, and the replica checker replaces
+//! those it has. Once no region in the map has a peer on it, it permanently becomes a Tombstone;
+//! until then the command can be reverted. A drained store is emptied in the same way, but stays
+//! until it is recommissioned.
+
+use crate::cluster::is_drained;
+use crate::cluster::reports::Condition;
+use crate::error::Refusal;
+use crate::schedule::projected_load::Ledger;
+use crate::schedule::rules::Rules;
+use crate::service::call::{OrderReply, StoreOrder};
+use crate::service::completion::Purpose;
+use crate::service::context::Context;
+use crate::service::regions::RegionService;
+use std::collections::BTreeSet;
+use yadkv_proto::id::StoreId;
+use yadkv_proto::metapb::StoreState;
+use yadkv_proto::placementpb::SetStoreState;
+use yadkv_proto::placementpb::command::Operation;
+
+/// Turns empty decommissioned stores into tombstones, one at a time.
+#[derive(Default)]
+pub(crate) struct Decommissioner {
+    in_flight: bool,
+}
+
+impl Decommissioner {
+    /// Proposes a tombstone for one decommissioned store that no region uses.
+    pub(crate) fn remove_empty_store(
+        &mut self,
+        ctx: &mut Context<'_>,
+        regions: &RegionService,
+        ledger: &Ledger,
+    ) {
+        let stores = ctx.cluster.stores().iter();
+        let mut leaving: BTreeSet<StoreId> = stores
+            .filter(|(_, store)| store.state() == StoreState::Offline && !is_drained(store))
+            .map(|(id, _)| *id)
+            .collect();
+        // The map is authoritative but may have a million regions, so filter by the projection
+        // first.
+        leaving.retain(|id| ledger.account(*id).regions.is_empty());
+        if leaving.is_empty() || self.in_flight || regions.has_changes_in_flight() {
+            return;
+        }
+        for peer in ctx
+            .cluster
+            .regions()
+            .iter()
+            .flat_map(|region| &region.peers)
+        {
+            leaving.remove(&StoreId(peer.store_id));
+        }
+        if let Some(empty) = leaving.first() {
+            self.in_flight = true;
+            let tombstone = set_state(*empty, StoreState::Tombstone, false);
+            ctx.propose(tombstone, Purpose::Burial);
+        }
+    }
+
+    /// Records that the proposal was applied or dropped.
+    pub(crate) fn on_finished(&mut self) {
+        self.in_flight = false;
+    }
+}
+
+/// Validates a store command and proposes the new state.
+pub(crate) fn execute(ctx: &mut Context<'_>, store: StoreId, order: StoreOrder, reply: OrderReply) {
+    match validate(ctx, store, order) {
+        Ok(true) => {}
+        Ok(false) => return reply(Ok(())),
+        Err(reason) => return reply(Err(Refusal::Invalid(reason))),
+    }
+    tracing::info!(store = store.0, ?order, "store state change requested");
+    let state = match order {
+        StoreOrder::Keep => StoreState::Up,
+        StoreOrder::Drain | StoreOrder::Remove => StoreState::Offline,
+    };
+    let stays = order == StoreOrder::Drain;
+    ctx.propose(set_state(store, state, stays), Purpose::StoreState(reply));
+}
+
+/// Returns whether the command changes the store's state, or why it is not allowed.
+fn validate(ctx: &Context<'_>, id: StoreId, order: StoreOrder) -> Result<bool, String> {
+    let config = &ctx.config.schedule;
+    let condition = |id: &StoreId| {
+        let store = ctx.cluster.stores().get(id)?;
+        Some(ctx.reports.condition(store, config, ctx.now.moment))
+    };
+    let Some(present) = condition(&id) else {
+        return Err(format!("store {} does not exist: list the stores", id.0));
+    };
+    if present == Condition::Tombstone {
+        let advice = "it can rejoin only as a new store, with an empty directory";
+        return Err(format!("store {} was removed: {advice}", id.0));
+    }
+    let wanted = match order {
+        StoreOrder::Keep => return Ok(present.leaves()),
+        StoreOrder::Drain => Condition::Draining,
+        StoreOrder::Remove => Condition::Offline,
+    };
+    if order == StoreOrder::Drain && !ctx.replica.all_members_told() {
+        return Err(
+            "not every PD member is known to support draining: run this release on all of \
+                 them, or remove the store"
+                .into(),
+        );
+    }
+    if present == Condition::Up {
+        check_remaining_stores(ctx, id, condition)?;
+    }
+    Ok(present != wanted)
+}
+
+/// Checks that the other live stores satisfy the replica count and every placement rule. An unresponsive store can always be
+/// removed, because its replicas are lost anyway.
+fn check_remaining_stores(
+    ctx: &Context<'_>,
+    id: StoreId,
+    condition: impl Fn(&StoreId) -> Option<Condition>,
+) -> Result<(), String> {
+    let others = ctx.cluster.stores().keys().filter(|other| **other != id);
+    let up = others.filter(|other| condition(other) == Some(Condition::Up));
+    let up: Vec<StoreId> = up.copied().collect();
+    let (left, wanted) = (up.len(), ctx.config.schedule.replicas as usize);
+    if left < wanted {
+        return Err(format!(
+            "{left} stores would be left and every region has {wanted} replicas: add a \
+                 store first"
+        ));
+    }
+    let (rules, stores) = (ctx.cluster.rules().values(), ctx.cluster.stores());
+    for rule in Rules::new(rules, stores, &ctx.config.schedule).iter() {
+        if let Some(reason) = rule.needs(id, &up) {
+            return Err(format!(
+                "placement rule {} needs store {}: {reason}. Add a matching store, or \
+                     change the rule first",
+                rule.name, id.0
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn set_state(store: StoreId, state: StoreState, stays: bool) -> Operation {
+    Operation::SetStoreState(SetStoreState {
+        store_id: store.0,
+        state: state as i32,
+        stays,
+    })
+}

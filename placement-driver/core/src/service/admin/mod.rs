@@ -1,0 +1,5 @@
+//! Admin commands for regions, stores and PD's own members.
+
+pub(crate) mod decommission;
+pub(crate) mod membership;
+pub(crate) mod region;

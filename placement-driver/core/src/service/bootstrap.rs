@@ -1,0 +1,93 @@
+//! Forms a new cluster: chooses its id and proposes its initial regions.
+
+use super::completion::Purpose;
+use super::context::Context;
+use crate::bootstrap;
+use yadkv_proto::id::{StoreId, Term};
+use yadkv_proto::metapb::StoreState;
+use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::placementpb::{ClaimV1, FormCluster};
+use yadkv_proto::storagepb::V1Owner;
+
+#[derive(Default)]
+pub(crate) struct Bootstrapper {
+    in_flight: bool,
+}
+
+impl Bootstrapper {
+    /// Proposes the initial regions once enough stores have registered.
+    pub(crate) fn try_bootstrap(&mut self, ctx: &mut Context<'_>) {
+        let wanted = ctx.config.bootstrap.stores as usize;
+        let up = |(id, store): (&StoreId, &yadkv_proto::metapb::Store)| {
+            (store.state() == StoreState::Up).then_some(*id)
+        };
+        let stores: Vec<_> = ctx
+            .cluster
+            .stores()
+            .iter()
+            .filter_map(up)
+            .take(wanted)
+            .collect();
+        if ctx.cluster.is_bootstrapped() || ctx.cluster.id().is_none() || stores.len() < wanted {
+            return;
+        }
+        let borders = bootstrap::borders(&ctx.config.bootstrap.borders);
+        let needed = bootstrap::ids_needed(borders.len(), stores.len());
+        let opens = ctx.replica.nobody_lags();
+        // Configured split keys count as manual splits.
+        let named = !ctx.config.bootstrap.borders.is_empty();
+        let keeps = ctx.config.schedule.keep_borders.as_millis() as u64;
+        let keeps = (named && keeps > 0).then_some(keeps);
+        if self.in_flight {
+            return;
+        }
+        match ctx.ids.take(needed) {
+            Some(ids) => {
+                let mut first =
+                    bootstrap::first_regions(&borders, &stores, ids.start, ctx.now.wall_ms);
+                first.kept_until_ms =
+                    keeps.map_or(0, |keeps| ctx.now.wall_ms.saturating_add(keeps));
+                tracing::info!(
+                    regions = first.regions.len(),
+                    stores = stores.len(),
+                    "bootstrapping the initial regions"
+                );
+                self.in_flight = true;
+                if opens {
+                    let nobody = V1Owner::Nobody as i32;
+                    let open = Operation::ClaimV1(ClaimV1 { owner: nobody });
+                    ctx.propose(open, Purpose::Nothing);
+                }
+                ctx.propose(Operation::Bootstrap(first), Purpose::Bootstrap);
+            }
+            None => ctx.raise_ids(needed),
+        }
+    }
+
+    /// Records that the proposal was applied or dropped.
+    pub(crate) fn on_finished(&mut self) {
+        self.in_flight = false;
+    }
+}
+
+/// Proposes the cluster id and the initial members, unless an earlier leader has set them.
+pub(crate) fn form_cluster(ctx: &mut Context<'_>, term: Term) {
+    if ctx.cluster.id().is_none() {
+        let form = FormCluster {
+            cluster_id: generate_cluster_id(ctx.config.seed, ctx.now.wall_ms, term),
+            member_ids: ctx.config.listed(),
+        };
+        ctx.propose(Operation::FormCluster(form), Purpose::Form);
+    }
+}
+
+/// Generates a cluster id from the current second and 32 random bits. It is nonzero, and positive
+/// for clients that read it as signed.
+fn generate_cluster_id(seed: u64, wall_ms: u64, term: Term) -> u64 {
+    let mut mixed = seed ^ wall_ms.rotate_left(32) ^ term.0;
+    for constant in [0xbf58_476d_1ce4_e5b9u64, 0x94d0_49bb_1331_11eb] {
+        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(constant);
+    }
+    let second = (wall_ms / 1000) & 0x7fff_ffff;
+    (second << 32) | (mixed >> 32) | 1
+}

@@ -1,0 +1,113 @@
+//! Requests and admin commands, with the callbacks that receive their responses.
+
+use super::query::overview::{Overview, RegionOverview};
+use crate::error::Refusal;
+use crate::replica::read::Read;
+use crate::replica::write::Callback;
+use crate::schedule::explain::Why;
+use bytes::Bytes;
+use yadkv_proto::api::{PdRequest, PdResponse};
+use yadkv_proto::id::{PeerId, RegionId, StoreId};
+
+/// The callback for a response. Like every reply, it is called exactly once.
+pub type Reply = Box<dyn FnOnce(Result<PdResponse, Refusal>) + Send>;
+
+pub type OverviewReply = Box<dyn FnOnce(Result<Overview, Refusal>) + Send>;
+
+pub type RegionsReply = Box<dyn FnOnce(Result<Vec<RegionOverview>, Refusal>) + Send>;
+
+/// The callback for an explanation, which is `None` if the region is unknown or has not reported.
+pub type WhyReply = Box<dyn FnOnce(Result<Option<Why>, Refusal>) + Send>;
+
+/// The callback that learns whether an admin command was accepted.
+pub type OrderReply = Box<dyn FnOnce(Result<(), Refusal>) + Send>;
+
+/// An admin command for a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreOrder {
+    /// Moves its replicas away and removes it permanently.
+    Remove,
+    /// Moves its replicas away and keeps it empty.
+    Drain,
+    /// Cancels a removal or drain.
+    Keep,
+}
+
+/// An admin command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// Adds a voter on a store.
+    AddPeer(RegionId, StoreId),
+    RemovePeer(RegionId, StoreId),
+    /// Moves a replica from the first store to the second.
+    MovePeer(RegionId, StoreId, StoreId),
+    TransferLeader(RegionId, StoreId),
+    /// Merges the first region into the second, its neighbour.
+    Merge(RegionId, RegionId),
+    /// Cancels the region's operator.
+    Cancel(RegionId),
+    Store(StoreId, StoreOrder),
+    /// Replaces a PD member with a learner. If none is named and the member has an empty directory,
+    /// admits that directory.
+    ReplaceMember(PeerId, Option<PeerId>),
+    /// Promotes a PD learner to voter.
+    AddMember(PeerId),
+    RemoveMember(PeerId),
+    /// Transfers PD leadership to a member.
+    LeadMember(PeerId),
+}
+
+impl Order {
+    /// Returns the store on which the command creates a replica.
+    pub(crate) fn makes(self) -> Option<StoreId> {
+        match self {
+            Self::AddPeer(_, store) | Self::MovePeer(_, _, store) => Some(store),
+            _ => None,
+        }
+    }
+}
+
+/// A request with its reply callback.
+// Nearly every call is of the large variant.
+#[allow(clippy::large_enum_variant)]
+pub(crate) enum Call {
+    Pd(PdRequest, Reply),
+    Overview(OverviewReply),
+    Regions(Bytes, RegionsReply),
+    Why(RegionId, WhyReply),
+    Order(Order, OrderReply),
+}
+
+/// The response to a read, held until leadership is confirmed.
+pub(crate) enum Answer {
+    Pd(Box<PdResponse>),
+    Overview(Box<Overview>),
+    Regions(Vec<RegionOverview>),
+    Why(Box<Option<Why>>),
+}
+
+impl Callback for Call {
+    fn refuse(self, refusal: Refusal) {
+        match self {
+            Self::Pd(_, reply) => reply(Err(refusal)),
+            Self::Overview(reply) => reply(Err(refusal)),
+            Self::Regions(_, reply) => reply(Err(refusal)),
+            Self::Why(_, reply) => reply(Err(refusal)),
+            Self::Order(_, reply) => reply(Err(refusal)),
+        }
+    }
+}
+
+impl Read for Call {
+    type Output = Answer;
+
+    fn respond(self, answer: Answer) {
+        match (self, answer) {
+            (Self::Pd(_, reply), Answer::Pd(response)) => reply(Ok(*response)),
+            (Self::Overview(reply), Answer::Overview(overview)) => reply(Ok(*overview)),
+            (Self::Regions(_, reply), Answer::Regions(regions)) => reply(Ok(regions)),
+            (Self::Why(_, reply), Answer::Why(why)) => reply(Ok(*why)),
+            _ => unreachable!("a response has the same kind as its call"),
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! GC barriers, which hold the safe point back until they are deleted or expire.
+
+use super::LOGICAL_BITS;
+use super::all_members_support_gc;
+use crate::cluster::{Outcome, Reject};
+use crate::error::Refusal;
+use crate::replica::write::Callback;
+use crate::service::call::Reply;
+use crate::service::completion::{BarrierReply, Purpose};
+use crate::service::context::Context;
+use crate::service::query::gc::info;
+use crate::service::query::{error, header};
+use yadkv_proto::api::PdResponse;
+use yadkv_proto::pdpb::{
+    DeleteGcBarrierResponse, ErrorType, SetGcBarrierRequest, SetGcBarrierResponse,
+    UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse,
+};
+use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::placementpb::{DeleteBarrier, GcBarrier, SetBarrier};
+use yadkv_proto::time::Now;
+
+const NAME_BYTES_MAX: usize = 256;
+
+/// How far a barrier may lie in the future, for clients that derive its timestamp from their own clocks.
+const BARRIER_AHEAD_MAX_MS: u64 = 60_000;
+
+/// The service id of TiDB's GC worker. It is not a reader, and a barrier for it would block GC
+/// forever.
+const COLLECTOR: &[u8] = b"gc_worker";
+
+/// Handles `UpdateServiceGCSafePoint`, the older API for barriers.
+pub(crate) fn update_service_safe_point(
+    ctx: &mut Context<'_>,
+    request: UpdateServiceGcSafePointRequest,
+    reply: Reply,
+) {
+    let name = String::from_utf8_lossy(&request.service_id).into_owned();
+    if request.service_id == COLLECTOR {
+        return respond(ctx, BarrierReply::Service(request, reply), Ok(()));
+    }
+    let barrier = GcBarrier {
+        name,
+        ts: request.safe_point,
+        expires_ms: expires_ms(request.ttl, ctx.now),
+    };
+    match request.ttl > 0 {
+        true => set_barrier(ctx, barrier, |_| BarrierReply::Service(request, reply)),
+        false => delete_barrier(ctx, &barrier.name, |_| {
+            BarrierReply::Service(request, reply)
+        }),
+    }
+}
+
+/// Handles `SetGCBarrier`.
+pub(crate) fn set_gc_barrier(ctx: &mut Context<'_>, request: SetGcBarrierRequest, reply: Reply) {
+    if request.ttl_seconds <= 0 || request.barrier_id.is_empty() || request.barrier_ts == 0 {
+        let reason = "a GC barrier needs a name, a timestamp and a time to live";
+        return reply(Err(Refusal::Invalid(reason.into())));
+    }
+    let barrier = GcBarrier {
+        name: request.barrier_id,
+        ts: request.barrier_ts,
+        expires_ms: expires_ms(request.ttl_seconds, ctx.now),
+    };
+    set_barrier(ctx, barrier, |barrier| BarrierReply::Set(barrier, reply));
+}
+
+fn set_barrier(
+    ctx: &mut Context<'_>,
+    barrier: GcBarrier,
+    reply: impl FnOnce(GcBarrier) -> BarrierReply,
+) {
+    let reply = reply(barrier.clone());
+    if barrier.name.len() > NAME_BYTES_MAX {
+        let reason = format!("the name of a GC barrier has at most {NAME_BYTES_MAX} bytes");
+        return reply.refuse(Refusal::Invalid(reason));
+    }
+    // Capping it instead would stop GC at a timestamp that the client did not ask for.
+    let latest_ms = ctx.now.wall_ms.max(ctx.cluster.tso_bound_ms());
+    if barrier.ts >> LOGICAL_BITS > latest_ms.saturating_add(BARRIER_AHEAD_MAX_MS) {
+        let reason = format!(
+            "GC barrier timestamp {} is in the future: use a timestamp that PD has issued",
+            barrier.ts
+        );
+        return reply.refuse(Refusal::Invalid(reason));
+    }
+    if !all_members_support_gc(ctx) {
+        let reason = "GC barriers are unavailable until every PD member runs this release";
+        return reply.refuse(Refusal::Unavailable(reason));
+    }
+    let set = Operation::SetBarrier(SetBarrier {
+        barrier: Some(barrier),
+    });
+    ctx.propose(set, Purpose::Barrier(reply));
+}
+
+/// Handles `DeleteGCBarrier`.
+pub(crate) fn delete_gc_barrier(ctx: &mut Context<'_>, name: &str, reply: Reply) {
+    delete_barrier(ctx, name, |barrier| BarrierReply::Deleted(barrier, reply));
+}
+
+fn delete_barrier(
+    ctx: &mut Context<'_>,
+    name: &str,
+    reply: impl FnOnce(Option<GcBarrier>) -> BarrierReply,
+) {
+    let known = ctx.cluster.barriers().iter();
+    let known = known.into_iter().find(|barrier| barrier.name == name);
+    let Some(barrier) = known.cloned() else {
+        return respond(ctx, reply(None), Ok(()));
+    };
+    let delete = Operation::DeleteBarrier(DeleteBarrier {
+        barrier: Some(barrier.clone()),
+    });
+    ctx.propose(delete, Purpose::Barrier(reply(Some(barrier))));
+}
+
+/// Deletes the barriers whose TTL has expired.
+pub(crate) fn expire(ctx: &mut Context<'_>) {
+    let barriers = ctx.cluster.barriers().iter();
+    let over = barriers.filter(|barrier| barrier.expires_ms <= ctx.now.wall_ms);
+    let over: Vec<GcBarrier> = over.cloned().collect();
+    for barrier in over {
+        let delete = Operation::DeleteBarrier(DeleteBarrier {
+            barrier: Some(barrier),
+        });
+        ctx.propose(delete, Purpose::Nothing);
+    }
+}
+
+/// Responds to a barrier request with its apply result.
+pub(crate) fn respond(ctx: &Context<'_>, reply: BarrierReply, outcome: Outcome) {
+    let id = ctx.cluster_id();
+    let header = match &outcome {
+        Ok(()) => header(id),
+        Err(reject) => error(id, ErrorType::InvalidValue, reject.to_string()),
+    };
+    match reply {
+        BarrierReply::Service(request, reply) => {
+            // Clients detect that versions are gone by comparing the response with their
+            // request.
+            let header = match outcome {
+                Err(Reject::Collected { .. }) => self::header(id),
+                _ => header,
+            };
+            let barriers = ctx.cluster.barriers().iter().map(|barrier| barrier.ts);
+            // TiDB's GC worker has no barrier, and collects up to the value that it gets back.
+            let own = (request.service_id == COLLECTOR).then_some(request.safe_point);
+            let lowest = barriers.chain(own).min().unwrap_or(0);
+            let answer = UpdateServiceGcSafePointResponse {
+                header,
+                service_id: request.service_id,
+                ttl: request.ttl,
+                min_safe_point: lowest.max(ctx.cluster.safe_point()),
+            };
+            reply(Ok(PdResponse::UpdateServiceGcSafePoint(answer)));
+        }
+        BarrierReply::Set(barrier, reply) => {
+            let set = outcome.is_ok().then(|| info(&barrier, ctx.now.wall_ms));
+            let answer = SetGcBarrierResponse {
+                header,
+                new_barrier_info: set,
+            };
+            reply(Ok(PdResponse::SetGcBarrier(answer)));
+        }
+        BarrierReply::Deleted(barrier, reply) => {
+            let answer = DeleteGcBarrierResponse {
+                header,
+                deleted_barrier_info: barrier.map(|barrier| info(&barrier, ctx.now.wall_ms)),
+            };
+            reply(Ok(PdResponse::DeleteGcBarrier(answer)));
+        }
+    }
+}
+
+fn expires_ms(ttl_s: i64, now: Now) -> u64 {
+    let ttl_ms = u64::try_from(ttl_s).unwrap_or(0).saturating_mul(1000);
+    now.wall_ms.saturating_add(ttl_ms)
+}

@@ -1,0 +1,39 @@
+//! The `AllocID` request, served from the leader's id allocator.
+
+use super::call::{Call, Reply};
+use super::context::Context;
+use super::query::header;
+use crate::cluster::id_allocator;
+use crate::error::Refusal;
+use yadkv_proto::api::{PdRequest, PdResponse};
+use yadkv_proto::pdpb;
+use yadkv_proto::time::Moment;
+
+/// Handles `AllocID`. The response has the first of `count` consecutive ids.
+pub(crate) fn alloc_id(
+    ctx: &mut Context<'_>,
+    request: pdpb::AllocIdRequest,
+    reply: Reply,
+    deadline: Moment,
+) {
+    let count = u64::from(request.count.max(1));
+    if count > id_allocator::COUNT_MAX {
+        return reply(Err(Refusal::Invalid(format!(
+            "{count} ids requested, but the limit is {}",
+            id_allocator::COUNT_MAX
+        ))));
+    }
+    let header = header(ctx.cluster_id());
+    let Some(ids) = ctx.ids.take(count) else {
+        ctx.raise_ids(count);
+        return ctx
+            .parked
+            .park(Call::Pd(PdRequest::AllocId(request), reply), deadline);
+    };
+    let response = pdpb::AllocIdResponse {
+        header,
+        id: ids.start,
+        count: count as u32,
+    };
+    reply(Ok(PdResponse::AllocId(response)));
+}

@@ -1,0 +1,185 @@
+//! Creates keyspaces, which give each tenant its own key range, and changes their state.
+//!
+//! A new keyspace gets the next free id, up to 65,535. It becomes visible to clients once this or a
+//! later leader has split the regions at its boundaries. It can be disabled and re-enabled, or
+//! archived and then made a tombstone; new clients cannot load it then, but its keys remain. Names
+//! and states follow the rules of TiKV's PD.
+
+use super::call::Reply;
+use super::completion::{KeyspaceReply, Purpose};
+use super::context::Context;
+use super::query::keyspaces::meta;
+use super::query::{error, header};
+use super::scheduler::Scheduler;
+use super::split::request::SplitRequests;
+use crate::cluster::{Outcome, Reject, borders_of};
+use crate::error::Refusal;
+use yadkv_proto::api::PdResponse;
+use yadkv_proto::keyspacepb::update_keyspace_state_request::Keyspace;
+use yadkv_proto::keyspacepb::{UpdateKeyspaceStateRequest, UpdateKeyspaceStateResponse};
+use yadkv_proto::pdpb::{ErrorType, SplitRegionsResponse};
+use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::placementpb::{KeyspaceRecord, MakeKeyspace, SetKeyspaceState};
+use yadkv_proto::yadkvpb::{MakeKeyspaceRequest, MakeKeyspaceResponse};
+
+const NAME_BYTES_MAX: usize = 64;
+
+/// Ensures that every keyspace has its own regions.
+#[derive(Default)]
+pub(crate) struct KeyspaceSplitter {
+    /// The number of keyspaces when all were last found split. Their boundaries never merge.
+    verified: usize,
+}
+
+impl KeyspaceSplitter {
+    /// Resumes the splits left unfinished by an earlier leader or an expired request.
+    pub(crate) fn tick(
+        &mut self,
+        ctx: &mut Context<'_>,
+        splits: &mut SplitRequests,
+        scheduler: &mut Scheduler,
+    ) {
+        let count = ctx.cluster.keyspaces().count();
+        if self.verified == count || !splits.is_empty() {
+            return;
+        }
+        let mut all = ctx.cluster.keyspaces();
+        match all.find(|keyspace| !ctx.cluster.is_cut_out(keyspace)) {
+            None => self.verified = count,
+            Some(keyspace) => {
+                let borders = borders_of(keyspace).to_vec();
+                drop(all);
+                splits.start(ctx, scheduler, borders, false, Box::new(|_| ()));
+            }
+        }
+    }
+}
+
+/// Handles `MakeKeyspace`.
+pub(crate) fn create(ctx: &mut Context<'_>, request: MakeKeyspaceRequest, reply: Reply) {
+    let name = request.name;
+    let letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(letter) {
+        let reason = format!(
+            "a keyspace name must have 1 to {NAME_BYTES_MAX} letters, digits, \"-\" and \"_\""
+        );
+        return reply(Err(Refusal::Invalid(reason)));
+    }
+    if !ctx.cluster.is_bootstrapped() {
+        let reason = "there are no regions yet: retry once the stores have joined";
+        return reply(Err(Refusal::Unavailable(reason)));
+    }
+    if let Err(refusal) = check_supported(ctx) {
+        return reply(Err(refusal));
+    }
+    let make = Operation::MakeKeyspace(MakeKeyspace {
+        name: name.clone(),
+        now_ms: ctx.now.wall_ms,
+    });
+    ctx.propose(make, Purpose::Keyspace(KeyspaceReply::Made(name, reply)));
+}
+
+/// Handles `UpdateKeyspaceState`.
+pub(crate) fn set_state(ctx: &mut Context<'_>, request: &UpdateKeyspaceStateRequest, reply: Reply) {
+    if let Err(refusal) = check_supported(ctx) {
+        return reply(Err(refusal));
+    }
+    let id = match request.keyspace {
+        Some(Keyspace::Id(id)) => id,
+        Some(Keyspace::KeyspaceIdentity(identity)) => identity.keyspace_id,
+        None => {
+            let reason = "specify the keyspace by its id";
+            return reply(Err(Refusal::Invalid(reason.into())));
+        }
+    };
+    let set = Operation::SetKeyspaceState(SetKeyspaceState {
+        id,
+        state: request.state,
+        now_ms: ctx.now.wall_ms,
+    });
+    ctx.propose(set, Purpose::Keyspace(KeyspaceReply::Changed(id, reply)));
+}
+
+/// Responds to a keyspace request with its apply result.
+pub(crate) fn on_applied(
+    ctx: &mut Context<'_>,
+    splits: &mut SplitRequests,
+    scheduler: &mut Scheduler,
+    reply: KeyspaceReply,
+    outcome: Outcome,
+) {
+    let id = ctx.cluster_id();
+    let header = match &outcome {
+        Ok(()) => header(id),
+        Err(reject) => {
+            let kind = match reject {
+                Reject::KeyspaceExists(_) => ErrorType::DuplicatedEntry,
+                Reject::NoKeyspace(_) => ErrorType::EntryNotFound,
+                _ => ErrorType::InvalidValue,
+            };
+            error(id, kind, reject.to_string())
+        }
+    };
+    match reply {
+        KeyspaceReply::Changed(id, reply) => {
+            let mut all = ctx.cluster.keyspaces();
+            let keyspace = all.find(|keyspace| keyspace.id == id).map(meta);
+            let answer = UpdateKeyspaceStateResponse { header, keyspace };
+            reply(Ok(PdResponse::UpdateKeyspaceState(answer)));
+        }
+        KeyspaceReply::Made(name, reply) => {
+            let made = ctx.cluster.keyspace(&name).cloned();
+            let answer = MakeKeyspaceResponse {
+                header,
+                keyspace: made.as_ref().map(meta),
+            };
+            match made {
+                Some(keyspace) if outcome.is_ok() => {
+                    split_and_respond(ctx, splits, scheduler, &keyspace, reply, answer)
+                }
+                _ => reply(Ok(PdResponse::MakeKeyspace(answer))),
+            }
+        }
+    }
+}
+
+/// Splits regions at the keyspace's boundaries, and then responds.
+fn split_and_respond(
+    ctx: &mut Context<'_>,
+    splits: &mut SplitRequests,
+    scheduler: &mut Scheduler,
+    keyspace: &KeyspaceRecord,
+    reply: Reply,
+    answer: MakeKeyspaceResponse,
+) {
+    let on_split = Box::new(move |result: Result<PdResponse, Refusal>| {
+        reply(match result {
+            Ok(PdResponse::SplitRegions(SplitRegionsResponse {
+                finished_percentage: 100,
+                ..
+            })) => Ok(PdResponse::MakeKeyspace(answer)),
+            Ok(_) => Err(Refusal::Unavailable(
+                "the keyspace was created, but its regions are not split yet: clients can \
+                     use it once they are",
+            )),
+            Err(refusal) => Err(refusal),
+        });
+    });
+    splits.start(
+        ctx,
+        scheduler,
+        borders_of(keyspace).to_vec(),
+        false,
+        on_split,
+    );
+}
+
+/// Checks that every member supports the keyspace commands.
+fn check_supported(ctx: &Context<'_>) -> Result<(), Refusal> {
+    match ctx.replica.all_members_upgraded() {
+        true => Ok(()),
+        false => Err(Refusal::Unavailable(
+            "keyspaces cannot be changed until every PD member runs this release",
+        )),
+    }
+}

@@ -1,0 +1,114 @@
+//! Sets and removes placement rules.
+//!
+//! A rule is replicated once its range and labels are valid and the stores can satisfy it. The
+//! scheduler then splits regions at its boundaries and enforces it; see [`crate::schedule::rules`].
+
+use super::call::Reply;
+use super::completion::Purpose;
+use super::context::Context;
+use crate::error::Refusal;
+use crate::schedule::Stores;
+use crate::schedule::rules;
+use prost::Message;
+use yadkv_proto::api::PdResponse;
+use yadkv_proto::codec;
+use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::placementpb::{RemoveRule, SetRule};
+use yadkv_proto::storagepb::{Rule, V1Owner};
+use yadkv_proto::yadkvpb::{RemoveRuleResponse, SetRuleRequest, SetRuleResponse};
+
+const NAME_BYTES_MAX: usize = 64;
+
+const RULE_BYTES_MAX: usize = 32 << 10;
+
+const REPLICAS_MAX: u32 = 9;
+
+/// Handles `SetRule`.
+pub(crate) fn set(ctx: &mut Context<'_>, request: SetRuleRequest, reply: Reply) {
+    let rule = request.rule.unwrap_or_default();
+    let checked = check_rule(ctx, &rule);
+    let lacks = unsatisfiable_reason(ctx, &rule).filter(|_| !request.anyway);
+    let checked = checked.and(lacks.map_or(Ok(()), |lacks| {
+        let reason = format!("rule {} cannot be satisfied: {lacks}", rule.name);
+        Err(reason + ". Add matching stores, or force it with --anyway")
+    }));
+    if let Err(reason) = checked {
+        return reply(Err(Refusal::Invalid(reason)));
+    }
+    if !all_members_support(ctx, &rule) {
+        let reason = "placement rules are unavailable until every PD member runs this release";
+        return reply(Err(Refusal::Unavailable(reason)));
+    }
+    let answer = Box::new(PdResponse::SetRule(SetRuleResponse {}));
+    let set = Operation::SetRule(SetRule { rule: Some(rule) });
+    ctx.propose(set, Purpose::Rule(reply, answer));
+}
+
+/// Handles `RemoveRule`.
+pub(crate) fn remove(ctx: &mut Context<'_>, name: String, reply: Reply) {
+    if !ctx.cluster.rules().contains_key(&name) {
+        return reply(Err(Refusal::Invalid(format!("there is no rule {name:?}"))));
+    }
+    let answer = Box::new(PdResponse::RemoveRule(RemoveRuleResponse {}));
+    let remove = Operation::RemoveRule(RemoveRule { name });
+    ctx.propose(remove, Purpose::Rule(reply, answer));
+}
+
+/// Returns whether every member supports the rule. An existing rule with the same features
+/// proves it.
+fn all_members_support(ctx: &Context<'_>, rule: &Rule) -> bool {
+    let mut rules = ctx.cluster.rules().values();
+    let known = rules.any(|one| one.learners > 0 || rule.learners == 0);
+    known || ctx.replica.all_members_upgraded()
+}
+
+fn check_rule(ctx: &Context<'_>, rule: &Rule) -> Result<(), String> {
+    let letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    if !(1..=NAME_BYTES_MAX).contains(&rule.name.len()) || !rule.name.bytes().all(letter) {
+        return Err(format!(
+            "a rule name must have 1 to {NAME_BYTES_MAX} letters, digits, \"-\" and \"_\""
+        ));
+    }
+    if rule.encoded_len() > RULE_BYTES_MAX {
+        return Err(format!("a rule has at most {RULE_BYTES_MAX} bytes"));
+    }
+    let borders = [&rule.start_key, &rule.end_key];
+    let borders = borders.into_iter().filter(|border| !border.is_empty());
+    let transactional = ctx.cluster.v1_owner() == V1Owner::Transactions;
+    for border in borders {
+        let is_legal = codec::is_legal_border(border);
+        if !is_legal || (transactional && !codec::is_encoded(border)) {
+            return Err("the rule's start or end key is not a valid region boundary".into());
+        }
+    }
+    if !rule.end_key.is_empty() && rule.start_key >= rule.end_key {
+        return Err("the rule's end key must be greater than its start key".into());
+    }
+    let most = rule.replicas.max(rule.learners);
+    if most > REPLICAS_MAX {
+        return Err(format!("at most {REPLICAS_MAX} replicas, not {most}"));
+    }
+    let levels = &ctx.config.schedule.levels;
+    let places = rule.stores.iter().chain(&rule.leaders);
+    let places = places.chain(&rule.learner_stores);
+    for place in places {
+        if !levels.contains(&place.level) {
+            let known = levels.join(", ");
+            return Err(format!(
+                "unknown location label {:?}: use one of {known}",
+                place.level
+            ));
+        }
+        if place.values.is_empty() {
+            return Err(format!("label {} needs at least one value", place.level));
+        }
+    }
+    Ok(())
+}
+
+fn unsatisfiable_reason(ctx: &Context<'_>, rule: &Rule) -> Option<String> {
+    let (stores, config) = (ctx.cluster.stores(), &ctx.config.schedule);
+    let none = std::iter::empty();
+    let seen = Stores::of(stores, none, ctx.reports, config, ctx.now.moment);
+    rules::lacks(rule, stores, &seen.by_id, config)
+}

@@ -1,0 +1,101 @@
+//! Selects the regions for the merge checker, and tracks the constraints on merging them.
+
+use super::LOOKS_MAX;
+use crate::schedule::checker::merge::{self, Amount, Apart};
+use crate::schedule::operator::Operator;
+use crate::schedule::projected_load::around;
+use crate::schedule::{Stores, View};
+use crate::service::context::Context;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use yadkv_proto::id::{RegionId, StoreId};
+use yadkv_proto::time::Moment;
+
+#[derive(Default)]
+pub(super) struct MergeQueue {
+    candidates: BTreeSet<RegionId>,
+    /// The last candidate that a pass selected.
+    cursor: RegionId,
+    /// The size at which each store splits regions.
+    split_sizes: BTreeMap<StoreId, Amount>,
+    recent_splits: BTreeMap<RegionId, Moment>,
+    last_pruned: Moment,
+    /// Splits before this time are unknown to this leader.
+    tracked_since: Moment,
+}
+
+impl MergeQueue {
+    pub(super) fn new(tracked_since: Moment) -> Self {
+        Self {
+            tracked_since,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn enqueue<'a>(&mut self, regions: impl IntoIterator<Item = &'a RegionId>) {
+        self.candidates.extend(regions);
+    }
+
+    pub(super) fn set_split_size(&mut self, store: StoreId, size: Amount) {
+        self.split_sizes.insert(store, size);
+    }
+
+    /// Records the time of a map change that is a split.
+    pub(super) fn on_map_changed(&mut self, ctx: &Context<'_>, regions: &[RegionId]) {
+        let all_exist = regions
+            .iter()
+            .all(|id| ctx.cluster.regions().by_id(*id).is_some());
+        if regions.len() > 1 && all_exist {
+            self.recent_splits
+                .extend(regions.iter().map(|id| (*id, ctx.now.moment)));
+        }
+    }
+
+    /// Takes the merge candidates for one pass. The patrol queues again those that cannot merge
+    /// now.
+    pub(super) fn select(&mut self) -> VecDeque<RegionId> {
+        let regions = around(&self.candidates, self.cursor).take(LOOKS_MAX);
+        let regions: BTreeSet<_> = regions.collect();
+        self.cursor = regions.last().copied().unwrap_or_default();
+        for id in &regions {
+            self.candidates.remove(id);
+        }
+        regions.into_iter().collect()
+    }
+
+    /// Returns the smallest split size among the live stores, or `None` until all have reported
+    /// one.
+    fn split_size(&self, stores: &Stores) -> Option<Amount> {
+        let living = stores.by_id.iter().filter(|(_, store)| !store.is_lost());
+        let limits = living.map(|(id, _)| self.split_sizes.get(id).copied());
+        limits.reduce(|one, other| Some(one?.min(other?))).flatten()
+    }
+
+    /// Forgets old splits. Returns the split size if merges are allowed now.
+    pub(super) fn prepare(&mut self, ctx: &Context<'_>, stores: &Stores) -> Option<Amount> {
+        let (pause, now) = (ctx.config.schedule.merge_pause, ctx.now.moment);
+        if now.since(self.last_pruned) >= pause / 8 {
+            self.last_pruned = now;
+            self.recent_splits.retain(|_, at| now.since(*at) < pause);
+        }
+        let allowed = ctx.config.schedule.merge_regions && now.since(self.tracked_since) >= pause;
+        self.split_size(stores).filter(|_| allowed)
+    }
+
+    pub(super) fn next_merge(
+        &self,
+        ctx: &Context<'_>,
+        view: &View<'_>,
+        regions: &mut impl Iterator<Item = RegionId>,
+        limits: Amount,
+    ) -> Option<Operator> {
+        let apart = Apart {
+            limits,
+            stays: &|id| {
+                let at = self.recent_splits.get(&id);
+                at.is_some_and(|at| ctx.now.moment.since(*at) < ctx.config.schedule.merge_pause)
+            },
+            begins: &|id| ctx.cluster.kept_until_ms(id) > ctx.now.wall_ms,
+        };
+        regions.find_map(|id| merge::wish(view, id, apart))
+    }
+}

@@ -1,0 +1,193 @@
+//! The scheduler loop, which repairs regions and then balances the cluster.
+//!
+//! A *pass* runs every `schedule.interval`, and whenever an operator has finished:
+//!
+//! 1. Update the projected load, and queue the regions to check ([`patrol`]).
+//! 2. Start repairs, most endangered regions first.
+//! 3. Merge small adjacent regions.
+//! 4. Move leaders and replicas, one operator at a time, while a move is worthwhile.
+//! 5. Request the split of a region that is too hot for one store.
+//!
+//! A pass is divided into short steps, between which the member serves requests.
+
+mod controller;
+mod hot_splits;
+mod merge_queue;
+mod pass;
+mod patrol;
+mod projection;
+
+use super::context::Context;
+use crate::cluster::Cluster;
+use crate::cluster::reports::Reports;
+use crate::schedule::balance::Search;
+use crate::schedule::checker::merge::Amount;
+use crate::schedule::explain::{Why, why};
+use crate::schedule::operator::Operators;
+use crate::schedule::projected_load::Ledger;
+use crate::schedule::{Stores, View};
+use controller::OperatorController;
+use hot_splits::Parted;
+use merge_queue::MergeQueue;
+use pass::Stage;
+use patrol::Patrol;
+use projection::Projection;
+use std::collections::BTreeMap;
+use yadkv_proto::id::{RegionId, StoreId};
+use yadkv_proto::metapb::{Peer, Region};
+use yadkv_proto::pdpb::RegionHeartbeatResponse;
+use yadkv_proto::time::Moment;
+use yadkv_proto::yadkvpb::ReportResolvedRequest;
+
+/// The limit on replica checks per pass, and separately on merge checks.
+const LOOKS_MAX: usize = 4096;
+
+/// The number of regions queued per step.
+const NOTES_MAX: usize = 128;
+
+pub(crate) struct Scheduler {
+    controller: OperatorController,
+    projection: Projection,
+    patrol: Patrol,
+    merges: MergeQueue,
+    hot_splits: Parted,
+    search: Search,
+    /// The next stage of the running pass, and the stores as of its start.
+    pass: Option<(Stage, Stores)>,
+    /// True if the next step should run as soon as no request is waiting.
+    has_work: bool,
+    next_pass: Moment,
+}
+
+impl Scheduler {
+    pub(crate) fn new(cluster: &Cluster, first_pass: Moment) -> Self {
+        Self {
+            controller: OperatorController::default(),
+            projection: Projection::new(cluster),
+            patrol: Patrol::default(),
+            merges: MergeQueue::new(first_pass),
+            hot_splits: Parted::default(),
+            search: Search::default(),
+            pass: None,
+            has_work: false,
+            next_pass: first_pass,
+        }
+    }
+
+    /// Starts a pass at the next tick, regardless of the interval.
+    pub(crate) fn run_soon(&mut self, now: Moment) {
+        self.next_pass = now;
+    }
+
+    /// Handles a recorded region heartbeat. Returns the next instruction for the region's leader.
+    pub(crate) fn on_heartbeat(
+        &mut self,
+        ctx: &mut Context<'_>,
+        region: &Region,
+        leader: Peer,
+    ) -> Option<RegionHeartbeatResponse> {
+        self.projection.touch(RegionId(region.id));
+        self.controller.observe(ctx, region, leader)
+    }
+
+    /// Handles a map change that added, updated or removed `regions`.
+    pub(crate) fn on_map_changed(&mut self, ctx: &Context<'_>, regions: &[RegionId]) {
+        self.merges.on_map_changed(ctx, regions);
+        for id in regions {
+            self.projection.touch(*id);
+            if ctx.cluster.regions().by_id(*id).is_none() {
+                self.controller.on_region_removed(*id);
+            }
+        }
+    }
+
+    /// Queues every region for checking, after bootstrap or a placement rule change.
+    pub(crate) fn recheck_all(&mut self, cluster: &Cluster) {
+        for id in cluster.regions().ids() {
+            self.projection.touch(id);
+        }
+    }
+
+    /// Records the split size that a store sends along with its GC progress.
+    pub(crate) fn record_split_size(&mut self, request: &ReportResolvedRequest) {
+        if request.split_bytes > 0 {
+            let store = StoreId(request.header.as_ref().map_or(0, |header| header.sender_id));
+            let (bytes, keys) = (request.split_bytes, request.split_keys);
+            self.merges.set_split_size(store, Amount { bytes, keys });
+        }
+    }
+
+    /// Brings the projection up to date, and queues the changed regions for checking.
+    pub(crate) fn refresh(&mut self, ctx: &Context<'_>) {
+        self.refresh_some(ctx, usize::MAX);
+    }
+
+    fn refresh_some(&mut self, ctx: &Context<'_>, limit: usize) {
+        let changed = self.projection.refresh(ctx, &mut self.controller, limit);
+        self.merges.enqueue(&changed);
+        self.patrol.enqueue(changed);
+    }
+
+    /// Calls `inspect` with a fresh view, independent of the running pass.
+    pub(crate) fn with_view<T>(
+        &self,
+        ctx: &Context<'_>,
+        inspect: impl FnOnce(&View<'_>) -> T,
+    ) -> T {
+        let stores = current_stores(ctx);
+        let inputs = self.projection.inputs(ctx, self.operators(), &stores);
+        inspect(&View::new(inputs))
+    }
+
+    pub(crate) fn explain(&self, ctx: &Context<'_>, id: RegionId) -> Option<Why> {
+        let (map, now) = (ctx.cluster.regions(), ctx.now.moment);
+        let mut explanation = self.with_view(ctx, |view| why(view, id, now))?;
+        explanation.whole = self.hot_splits.unsplittable_for(map, id, now);
+        Some(explanation)
+    }
+
+    pub(crate) fn controller(&mut self) -> &mut OperatorController {
+        &mut self.controller
+    }
+
+    pub(crate) fn operators(&self) -> &Operators {
+        self.controller.operators()
+    }
+
+    pub(crate) fn ledger(&self) -> &Ledger {
+        self.projection.ledger()
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        self.has_work
+    }
+
+    /// Returns the regions that cannot be repaired, with the reason.
+    pub(crate) fn stuck(&self) -> &BTreeMap<RegionId, String> {
+        self.patrol.stuck()
+    }
+
+    /// Returns when a store began to be emptied, and its data size at that time.
+    pub(crate) fn drain_start(&self, store: StoreId) -> Option<(Moment, f64)> {
+        self.patrol.drain_start(store)
+    }
+
+    pub(crate) fn projection_mismatch(
+        &self,
+        cluster: &Cluster,
+        reports: &Reports,
+    ) -> Option<String> {
+        self.projection.mismatch(cluster, reports, self.operators())
+    }
+}
+
+fn current_stores(ctx: &Context<'_>) -> Stores {
+    let (stores, rules) = (ctx.cluster.stores(), ctx.cluster.rules().values());
+    Stores::of(
+        stores,
+        rules,
+        ctx.reports,
+        &ctx.config.schedule,
+        ctx.now.moment,
+    )
+}

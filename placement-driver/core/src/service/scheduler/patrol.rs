@@ -1,0 +1,178 @@
+//! Selects the regions for the replica checker.
+//!
+//! A region is queued when it changes or when one of its stores does. In addition, the *patrol*
+//! queues all regions in rotation, which takes a minute, or several in a large cluster.
+
+use super::{LOOKS_MAX, NOTES_MAX};
+use crate::cluster::reports::Condition;
+use crate::schedule::checker::replica::{Finding, check, lost_replicas};
+use crate::schedule::operator::Operator;
+use crate::schedule::projected_load::{Ledger, around};
+use crate::schedule::{StoreView, Stores, View};
+use crate::service::context::Context;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use yadkv_proto::id::{RegionId, StoreId};
+use yadkv_proto::time::Moment;
+
+#[derive(Default)]
+pub(super) struct Patrol {
+    /// The regions that may need a repair.
+    to_check: BTreeSet<RegionId>,
+    /// The last of them that a pass selected.
+    check_cursor: RegionId,
+    /// The last region that the rotation queued.
+    rotation_cursor: RegionId,
+    /// The regions that cannot be repaired, with the reason.
+    stuck: BTreeMap<RegionId, String>,
+    /// The stores being emptied, with the time and data size at which that began.
+    leaving: BTreeMap<StoreId, (Moment, f64)>,
+    /// Each store's status in the last pass, and whether it had free space.
+    seen: BTreeMap<StoreId, (Condition, bool)>,
+    /// The stores whose status changed, with the last of their regions queued so far.
+    changed: BTreeMap<StoreId, RegionId>,
+    /// Each store's corrupt regions in the last pass.
+    damaged: BTreeMap<StoreId, Vec<RegionId>>,
+}
+
+impl Patrol {
+    pub(super) fn enqueue(&mut self, regions: BTreeSet<RegionId>) {
+        self.to_check.extend(regions);
+    }
+
+    /// Detects store changes and queues the affected regions.
+    pub(super) fn watch_stores(&mut self, ctx: &Context<'_>, ledger: &Ledger, stores: &Stores) {
+        for (id, store) in &stores.by_id {
+            let damaged = ctx.reports.damaged_on(*id);
+            if self.damaged.get(id) != Some(&damaged) {
+                self.to_check.extend(&damaged);
+                self.damaged.insert(*id, damaged);
+            }
+            let seen = (store.condition, store.room > 0);
+            let before = self.seen.insert(*id, seen);
+            // A new leader checks all regions anyway.
+            if before.is_some_and(|(condition, _)| condition != store.condition) {
+                self.changed.insert(*id, RegionId(0));
+            }
+            if before != Some(seen) {
+                // This store may be the target that stuck regions need.
+                self.to_check.extend(self.stuck.keys());
+            }
+            let leaves = store.condition.leaves();
+            match self.leaving.contains_key(id) {
+                false if leaves => {
+                    let data = ledger.data(*id);
+                    self.leaving.insert(*id, (ctx.now.moment, data));
+                }
+                true if !leaves => drop(self.leaving.remove(id)),
+                _ => {}
+            }
+        }
+    }
+
+    /// Queues the regions of changed stores, [`NOTES_MAX`] at a time, because a new leader may see
+    /// all stores change.
+    pub(super) fn enqueue_changed(&mut self, ledger: &Ledger) {
+        let mut left = NOTES_MAX;
+        while let Some((store, last)) = self.changed.pop_first() {
+            let regions = &ledger.account(store).regions;
+            let next = regions.range(RegionId(last.0 + 1)..).take(left);
+            let next: Vec<_> = next.copied().collect();
+            left -= next.len();
+            self.to_check.extend(&next);
+            if left == 0 {
+                self.changed.extend(next.last().map(|last| (store, *last)));
+                break;
+            }
+        }
+    }
+
+    pub(super) fn has_changed_stores(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    /// Queues the next `count` regions of the rotation, and returns them.
+    pub(super) fn rotate(&mut self, ledger: &Ledger, count: usize) -> Vec<RegionId> {
+        let next: Vec<_> = ledger.after(self.rotation_cursor).take(count).collect();
+        self.rotation_cursor = next.last().copied().unwrap_or_default();
+        self.to_check.extend(&next);
+        next
+    }
+
+    /// Selects the regions to check in one pass, most endangered first.
+    pub(super) fn select(&mut self, view: &View<'_>) -> VecDeque<RegionId> {
+        let some_are_lost = view.known.stores.by_id.values().any(StoreView::is_lost);
+        let lost = |id| match some_are_lost {
+            true => lost_replicas(view, id),
+            false => 0,
+        };
+        let queue = around(&self.to_check, self.check_cursor).take(LOOKS_MAX);
+        let mut queue: Vec<_> = queue.map(|id| (Reverse(lost(id)), id)).collect();
+        self.check_cursor = queue.last().map_or(RegionId(0), |(_, id)| *id);
+        queue.sort_unstable();
+        queue.into_iter().map(|(_, id)| id).collect()
+    }
+
+    /// Checks one region, which stays queued only if its repair has to wait.
+    pub(super) fn check(
+        &mut self,
+        view: &View<'_>,
+        id: RegionId,
+        new_id: Option<u64>,
+    ) -> Option<Operator> {
+        let result = check(view, id, new_id);
+        if result != Finding::Waits {
+            self.to_check.remove(&id);
+            self.stuck.remove(&id);
+        }
+        match result {
+            Finding::Fine | Finding::Waits => None,
+            Finding::Stuck(reason) => {
+                self.stuck.insert(id, reason);
+                None
+            }
+            Finding::Wish(operator) => Some(operator),
+        }
+    }
+
+    pub(super) fn stuck(&self) -> &BTreeMap<RegionId, String> {
+        &self.stuck
+    }
+
+    pub(super) fn drain_start(&self, store: StoreId) -> Option<(Moment, f64)> {
+        self.leaving.get(&store).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::schedule::projected_load::Footprint;
+
+    #[test]
+    fn all_regions_of_stores_that_changed_have_their_turn() {
+        const REGIONS: usize = 3 * NOTES_MAX;
+        let (mut patrol, mut ledger) = (Patrol::default(), Ledger::default());
+        let ids = (1..=REGIONS as u64).map(RegionId);
+        ledger.touch_all(ids.clone());
+        ledger.refresh(REGIONS, |id| {
+            let peer = yadkv_proto::metapb::Peer {
+                store_id: 1 + id.0 % 2,
+                ..Default::default()
+            };
+            let region = yadkv_proto::metapb::Region {
+                peers: vec![peer],
+                ..Default::default()
+            };
+            Some(Footprint::of(&region, None, None, None))
+        });
+        patrol.changed = [1, 2].map(|store| (StoreId(store), RegionId(0))).into();
+        for step in 1..=3 {
+            patrol.enqueue_changed(&ledger);
+            assert_eq!(patrol.to_check.len(), step * NOTES_MAX);
+        }
+        patrol.enqueue_changed(&ledger);
+        assert!(patrol.to_check.iter().copied().eq(ids));
+        assert!(patrol.changed.is_empty());
+    }
+}

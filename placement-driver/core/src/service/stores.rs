@@ -1,0 +1,123 @@
+//! Store registration and store heartbeats.
+
+use super::call::Reply;
+use super::completion::Purpose;
+use super::context::Context;
+use super::query::stores::unknown_store;
+use super::query::{error, header};
+use crate::cluster::{Outcome, Reject};
+use crate::error::Refusal;
+use crate::schedule::topology::check_labels;
+use prost::Message;
+use yadkv_proto::api::PdResponse;
+use yadkv_proto::id::StoreId;
+use yadkv_proto::metapb::{NodeState, Store, StoreState};
+use yadkv_proto::pdpb::{self, ErrorType, StoreHeartbeatRequest, StoreHeartbeatResponse};
+use yadkv_proto::placementpb::PutStore;
+use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::release;
+
+/// The size limit of a store's registration.
+const STORE_BYTES_MAX: usize = 16 << 10;
+
+/// Handles `PutStore`, and `Bootstrap`, which only registers the store because PD creates the
+/// initial regions itself.
+pub(crate) fn register(ctx: &mut Context<'_>, store: Option<Store>, reply: Reply, bootstrap: bool) {
+    let store = store.unwrap_or_default();
+    let labels = check_labels(&store, &ctx.config.schedule.levels);
+    if let Err(reason) = check_registration(&store).and(labels) {
+        return reply(Err(Refusal::Invalid(reason)));
+    }
+    // A log or snapshot may contain entries that this store cannot apply.
+    let wanted = ctx.cluster.entries().unwrap_or(0);
+    if release::entries(&store) < wanted {
+        return reply(Err(Refusal::Invalid(format!(
+            "store {} runs release {}, which cannot apply this cluster's log entries: run \
+                 the same release as the other stores",
+            store.id,
+            release::own(&store)
+        ))));
+    }
+    let put = Operation::PutStore(PutStore { store: Some(store) });
+    ctx.propose(put, Purpose::PutStore(reply, bootstrap));
+}
+
+pub(crate) fn on_registered(ctx: &Context<'_>, reply: Reply, bootstrap: bool, outcome: Outcome) {
+    let cluster_id = ctx.cluster_id();
+    let header = match outcome {
+        Ok(()) if bootstrap & ctx.cluster.is_bootstrapped() => error(
+            cluster_id,
+            ErrorType::AlreadyBootstrapped,
+            "the cluster is bootstrapped; the store is registered",
+        ),
+        Ok(()) => header(cluster_id),
+        Err(reject) => {
+            let kind = match &reject {
+                Reject::Tombstone(_) => ErrorType::StoreTombstone,
+                Reject::AddressTaken { .. } => ErrorType::DuplicatedEntry,
+                _ => ErrorType::InvalidValue,
+            };
+            error(cluster_id, kind, reject.to_string())
+        }
+    };
+    reply(Ok(match bootstrap {
+        true => PdResponse::Bootstrap(pdpb::BootstrapResponse { header }),
+        false => PdResponse::PutStore(pdpb::PutStoreResponse { header }),
+    }));
+}
+
+fn check_registration(store: &Store) -> Result<(), String> {
+    if store.id == 0 {
+        return Err("invalid store ID 0: request one with AllocID".to_owned());
+    }
+    if store.encoded_len() > STORE_BYTES_MAX {
+        return Err(format!(
+            "a store's registration has at most {STORE_BYTES_MAX} bytes"
+        ));
+    }
+    let address = &store.address;
+    let port = address
+        .rsplit_once(':')
+        .map(|(_, port)| port.parse::<u16>());
+    if address.contains("://") || !matches!(port, Some(Ok(1..))) {
+        return Err(format!("store address {address:?} is not host:port"));
+    }
+    Ok(())
+}
+
+/// Handles `StoreHeartbeat`.
+pub(crate) fn heartbeat(ctx: &mut Context<'_>, request: StoreHeartbeatRequest, reply: Reply) {
+    let stats = request.stats.unwrap_or_default();
+    let id = StoreId(stats.store_id);
+    let cluster_id = ctx.cluster_id();
+    let mut response = StoreHeartbeatResponse {
+        header: header(cluster_id),
+        cluster_version: release::cluster(env!("CARGO_PKG_VERSION"), entry_version(ctx)),
+        state: NodeState::Serving as i32,
+        ..StoreHeartbeatResponse::default()
+    };
+    if let Err((kind, message)) = check_registered(ctx, id) {
+        response.header = error(cluster_id, kind, message);
+    } else {
+        ctx.reports.store(stats, ctx.now.moment);
+    }
+    reply(Ok(PdResponse::StoreHeartbeat(response)));
+}
+
+/// Returns the log entry version that every store can apply. It is 0 while an older PD member
+/// could become leader and admit older stores.
+fn entry_version(ctx: &Context<'_>) -> u32 {
+    let told = ctx.replica.all_members_told();
+    told.then(|| ctx.cluster.entries()).flatten().unwrap_or(0)
+}
+
+pub(crate) fn check_registered(ctx: &Context<'_>, id: StoreId) -> Result<(), (ErrorType, String)> {
+    match ctx.cluster.stores().get(&id) {
+        None => Err((ErrorType::Unknown, unknown_store(id))),
+        Some(store) if store.state() == StoreState::Tombstone => Err((
+            ErrorType::StoreTombstone,
+            format!("store {} is a tombstone", id.0),
+        )),
+        Some(_) => Ok(()),
+    }
+}

@@ -1,0 +1,38 @@
+//! Assigns the API V1 key space permanently to either raw or transactional clients.
+
+use super::call::Reply;
+use super::completion::Purpose;
+use super::context::Context;
+use crate::cluster::{Outcome, Reject};
+use crate::error::Refusal;
+use yadkv_proto::api::PdResponse;
+use yadkv_proto::placementpb::ClaimV1;
+use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::storagepb::V1Owner;
+use yadkv_proto::yadkvpb::ClaimV1Response;
+
+/// Handles `ClaimV1`. Only a claim that changes the owner needs a log entry.
+pub(crate) fn claim(ctx: &mut Context<'_>, owner: V1Owner, reply: Reply) {
+    if !ctx.cluster.is_bootstrapped() {
+        return reply(Err(Refusal::Unavailable("there are no regions yet")));
+    }
+    if let Err(reject) = ctx.cluster.check_claim(owner) {
+        return respond(ctx, reply, Err(reject));
+    }
+    let claim = ClaimV1 {
+        owner: owner as i32,
+    };
+    ctx.propose(Operation::ClaimV1(claim), Purpose::V1(reply));
+}
+
+/// Responds with the current owner.
+pub(crate) fn respond(ctx: &Context<'_>, reply: Reply, outcome: Outcome) {
+    let refused = match outcome {
+        Ok(()) | Err(Reject::Done) => String::new(),
+        Err(reject) => reject.to_string(),
+    };
+    reply(Ok(PdResponse::ClaimV1(ClaimV1Response {
+        owner: ctx.cluster.v1_owner() as i32,
+        refused,
+    })));
+}
