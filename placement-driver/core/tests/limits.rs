@@ -1,4 +1,4 @@
-//! Callers beyond a limit are told so.
+//! Requests beyond a limit are rejected with an error.
 #![allow(clippy::unwrap_used)]
 
 mod rig;
@@ -24,7 +24,7 @@ fn split(rig: &mut Rig, leader: u64) -> Result<PdResponse, Refusal> {
     rig.ask(leader, request)
 }
 
-/// One member with a region that nobody leads.
+/// Starts one member whose regions have no leader.
 fn served() -> (Rig, u64) {
     let mut rig = Rig::new(1, 1);
     rig.config.bootstrap.stores = 1;
@@ -33,7 +33,7 @@ fn served() -> (Rig, u64) {
     let (header, count) = (rig.header(), 1);
     let ids = rig.ask(leader, AllocIdRequest { header, count });
     let Ok(PdResponse::AllocId(ids)) = ids else {
-        panic!("a member in office has ids");
+        panic!("the leader allocates ids");
     };
     assert!(matches!(
         split(&mut rig, leader),
@@ -62,7 +62,7 @@ fn a_safe_point_too_many_is_refused() {
             safe_point: 7,
         };
         let PdResponse::UpdateServiceGcSafePoint(answer) = rig.ask(leader, request).unwrap() else {
-            panic!("the answer has the kind of the request");
+            panic!("unexpected response type");
         };
         errors.push(answer.header.unwrap().error);
     }
@@ -87,8 +87,8 @@ fn a_call_for_borders_too_many_is_refused() {
     );
     for slot in &waiting {
         let Ok(PdResponse::SplitRegions(answer)) = rig.wait(slot) else {
-            panic!("a call in time is answered");
+            panic!("a request within the limit gets a response");
         };
-        assert_eq!(answer.finished_percentage, 0, "nobody has cut");
+        assert_eq!(answer.finished_percentage, 0, "no store has split");
     }
 }

@@ -1,4 +1,4 @@
-//! Scenarios of a whole placement driver: every file in `tests/scenarios` is a story with its golden output.
+//! Runs the golden scripts in `tests/scenarios` against a whole PD cluster.
 #![allow(clippy::unwrap_used)]
 
 mod rig;

@@ -1,4 +1,4 @@
-//! The schedulers' work on many regions goes in steps: whoever asks is answered between two.
+//! With many regions, the scheduler works in steps and requests are served in between.
 #![allow(clippy::unwrap_used)]
 
 mod rig;
@@ -21,12 +21,12 @@ fn ids(rig: &mut Rig, leader: u64, count: u64) -> u64 {
         count: count as u32,
     };
     let Ok(PdResponse::AllocId(ids)) = rig.ask(leader, request) else {
-        panic!("a member in office has ids");
+        panic!("the leader allocates ids");
     };
     ids.id
 }
 
-/// One store, whose only region is cut into thousands.
+/// Starts a cluster with one store and thousands of regions.
 fn large() -> (Rig, u64) {
     let mut rig = Rig::new(1, 1);
     rig.config.bootstrap.stores = 1;
@@ -93,10 +93,13 @@ fn who_asks_is_answered_before_a_new_leader_has_counted_all_regions() {
     rig.start(1).unwrap();
     let leader = rig.await_leader();
     let goes_on = |rig: &Rig| rig.member(leader).is_some_and(Member::goes_on);
-    let office = rig.now_ms;
+    let elected_ms = rig.now_ms;
     while !goes_on(&rig) {
         rig.step();
-        assert!(rig.now_ms < office + 1000, "it counts them in one go");
+        assert!(
+            rig.now_ms < elected_ms + 1000,
+            "the scheduler never yielded"
+        );
     }
     let request = GetRegionByIdRequest {
         header: rig.header(),
@@ -108,12 +111,12 @@ fn who_asks_is_answered_before_a_new_leader_has_counted_all_regions() {
         matches!(answer, Ok(PdResponse::GetRegionById(_))),
         "{answer:?}"
     );
-    assert!(goes_on(&rig), "it has not counted them meanwhile");
+    assert!(goes_on(&rig), "the scheduler is still working");
     let mut steps = 0;
     while goes_on(&rig) {
         rig.input(leader, Input::GoOn);
         steps += 1;
-        assert!(steps < 100, "it comes to an end");
+        assert!(steps < 100, "the scheduler did not finish");
     }
     assert!(steps > 1);
     assert_eq!(rig.member(leader).and_then(Member::miscounted), None);

@@ -1,4 +1,4 @@
-//! Timestamps across random failures: deaths, cuts, pauses and clocks that disagree never make one fall.
+//! Timestamps keep increasing despite crashes, partitions, pauses and clock skew.
 #![allow(clippy::unwrap_used)]
 
 mod rig;
@@ -10,7 +10,7 @@ use yadkv_proto::api::PdResponse;
 use yadkv_proto::pdpb::TsoRequest;
 use yadkv_proto::yadkvpb::ReportResolvedRequest;
 
-/// Asks the leader; the block's first and last timestamp, if it answered.
+/// Requests a block from the leader, and returns its first and last timestamp.
 fn stamps(rig: &mut Rig, count: u32) -> Option<[(i64, i64); 2]> {
     let leader = rig.await_leader();
     let header = rig.header();
@@ -34,7 +34,7 @@ fn stamps(rig: &mut Rig, count: u32) -> Option<[(i64, i64); 2]> {
     ])
 }
 
-/// One thing that happens to the cluster, and to whom.
+/// Injects one fault.
 fn disturb(rig: &mut Rig, kind: u8, who: u64, size: u64) {
     let id = who % 3 + 1;
     let alive = rig
@@ -71,7 +71,7 @@ proptest! {
     ) {
         let mut rig = Rig::new(3, seed);
         rig.start_all();
-        // Who has nothing yet cannot stand in for a leader that has.
+        // A member with an empty log cannot replace a leader, so wait until all have state.
         while rig.ids().into_iter().any(|id| rig.member(id).unwrap().cluster_id().is_none()) {
             rig.step();
         }
@@ -86,8 +86,8 @@ proptest! {
     }
 }
 
-/// The first leader serves right after its first raise, which no follower has applied, and dies. The next
-/// one's clock is far behind, so only the replicated bound keeps it above.
+/// The first leader serves and crashes before any follower has applied its bound. The next leader's
+/// clock is far behind, so only the replicated bound keeps timestamps increasing.
 fn first_raise_then_fail_over() -> bool {
     let mut rig = Rig::new(3, 1);
     rig.start_all();
@@ -106,7 +106,7 @@ fn the_next_leader_starts_at_the_bound() {
     assert!(first_raise_then_fail_over());
 }
 
-/// Stores commit nothing before the time up to which they are asked for old transactions.
+/// Stores commit nothing below the GC target, so it must not be ahead of future timestamps.
 #[test]
 fn a_clock_that_jumps_ages_no_transaction() {
     let mut rig = Rig::new(1, 1);
@@ -120,9 +120,9 @@ fn a_clock_that_jumps_ages_no_transaction() {
         ..Default::default()
     };
     let Ok(PdResponse::ReportResolved(told)) = rig.ask(leader, report) else {
-        panic!("the answer has the kind of the request");
+        panic!("unexpected response type");
     };
-    // Nobody has been given a time after the jump, and the next leader's clock may be right.
+    // No timestamp was issued after the jump, and the next leader's clock may be correct.
     rig.kill(leader, true);
     rig.hosts.get_mut(&leader).unwrap().skew_ms = 0;
     rig.start(leader).unwrap();
@@ -130,7 +130,7 @@ fn a_clock_that_jumps_ages_no_transaction() {
     assert!(told.target >> 18 <= physical as u64);
 }
 
-/// Where all keys are raw nobody asks for timestamps.
+/// A raw-only cluster never requests timestamps.
 #[test]
 fn old_states_go_although_nobody_asks_for_timestamps() {
     let (mut rig, life_ms) = (Rig::new(1, 1), 60_000);
@@ -145,13 +145,13 @@ fn old_states_go_although_nobody_asks_for_timestamps() {
             ..Default::default()
         };
         let Ok(PdResponse::ReportResolved(answer)) = rig.ask(leader, report) else {
-            panic!("the answer has the kind of the request");
+            panic!("unexpected response type");
         };
         told.push(answer.target >> 18);
         rig.run(life_ms / 20);
     }
     let moved = told.last().unwrap() - told.first().unwrap();
-    assert!(moved >= life_ms, "moved by {moved} ms in 1.5 lives");
+    assert!(moved >= life_ms, "moved by {moved} ms in 1.5 GC life times");
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -161,5 +161,5 @@ fn a_bound_read_too_early_is_found() {
     set(Some(Planted::TsoBoundReadTooEarly));
     let rose = first_raise_then_fail_over();
     set(None);
-    assert!(!rose, "the planted bug was not found");
+    assert!(!rose, "the injected bug was not detected");
 }

@@ -1,4 +1,4 @@
-//! Transfers of the state that are disturbed, and installations that end in the middle.
+//! Snapshot transfers under message faults, and crashes during installation.
 #![allow(clippy::unwrap_used)]
 
 mod rig;
@@ -11,7 +11,8 @@ use yadkv_proto::pdpb;
 use yadkv_proto::yadkvpb::state_message::What;
 use yadkv_proto::yadkvpb::{Envelope, SnapshotChunk};
 
-/// Three members with a state of several chunks; the last of them is away until it lacks what left the logs.
+/// Starts three members with a state of several chunks. Member 3 is down and behind the compacted
+/// log.
 fn lagging() -> Rig {
     let mut rig = Rig::new(3, 1);
     rig.config.log.keep_entries = 16;
@@ -41,7 +42,7 @@ fn put_store(rig: &mut Rig, number: u64) {
         .ask(leader, pdpb::AllocIdRequest { header, count })
         .unwrap();
     let yadkv_proto::api::PdResponse::AllocId(ids) = ids else {
-        panic!("the answer has the kind of the request");
+        panic!("unexpected response type");
     };
     let store = Some(yadkv_proto::metapb::Store {
         id: ids.id,
@@ -57,7 +58,7 @@ fn transfers(rig: &Rig, id: u64) -> Transfers {
     rig.member(id).unwrap().transfers()
 }
 
-/// All members come to hold the same.
+/// Asserts that all members converge, in memory and on disk.
 fn assert_same(rig: &mut Rig) {
     rig.run(12_000);
     let state = |id| format!("{:?}", rig.member(id).unwrap().cluster());
@@ -81,7 +82,6 @@ fn assert_same(rig: &mut Rig) {
     }
 }
 
-/// The chunk in an envelope.
 fn chunk(envelope: &mut Envelope) -> Option<&mut SnapshotChunk> {
     match &mut envelope.state.as_mut()?.what {
         Some(What::Chunk(chunk)) => Some(chunk),
@@ -133,13 +133,13 @@ fn what_is_damaged_or_foreign_is_refused_and_sent_again() {
                 head.format += 1;
             }
         },
-        // A position that is not that of the records.
+        // The index does not match the records.
         |chunk| {
             if let Some(applied) = chunk.head.as_mut().and_then(|head| head.applied.as_mut()) {
                 applied.index += 1;
             }
         },
-        // The rest is missing.
+        // The snapshot is truncated.
         |chunk| chunk.last |= chunk.number == 3,
     ];
     for (number, damage) in damages.into_iter().enumerate() {
@@ -151,13 +151,13 @@ fn what_is_damaged_or_foreign_is_refused_and_sent_again() {
         }));
         rig.run(25_000);
         let leader = rig.leader().unwrap();
-        // At once, and then every ten seconds.
+        // The leader retries immediately, and then every ten seconds.
         let failed = transfers(&rig, leader).failed;
-        assert!((2..=4).contains(&failed), "damage {number}: {failed}");
-        assert_eq!(transfers(&rig, 3).installed, 0, "damage {number}");
+        assert!((2..=4).contains(&failed), "corruption {number}: {failed}");
+        assert_eq!(transfers(&rig, 3).installed, 0, "corruption {number}");
         rig.tamper = None;
         rig.run(12_000);
-        assert_eq!(transfers(&rig, 3).installed, 1, "damage {number}");
+        assert_eq!(transfers(&rig, 3).installed, 1, "corruption {number}");
         assert_same(&mut rig);
     }
 }
@@ -208,11 +208,11 @@ fn what_was_acknowledged_after_an_installation_stays() {
     put_store(&mut rig, 30);
     rig.run(400);
     let applied = rig.member(3).unwrap().cluster().applied().0;
-    // The state engine forgets that the installation was over, and all that came after it.
+    // The state engine loses the deletion of the marker and all later writes.
     rig.kill(3, true);
     let log = LogStore::open(Arc::new(rig.hosts[&3].raft.clone()), 1 << 20).unwrap();
     let begins = log.truncated_index(GROUP).unwrap().unwrap();
-    assert!(begins < applied, "it went on");
+    assert!(begins < applied, "entries follow the snapshot");
     rig.start(3).unwrap();
     assert_eq!(log.truncated_index(GROUP).unwrap(), Some(begins));
     log.entries(GROUP, begins.next(), applied).unwrap();
@@ -235,7 +235,7 @@ fn an_old_transfer_that_comes_again_is_not_installed() {
     assert_eq!(transfers(&rig, 3).installed, 1);
     put_store(&mut rig, 30);
     rig.run(400);
-    // It does not remember the transfer.
+    // A restart makes the member forget the transfer.
     rig.kill(3, false);
     rig.start(3).unwrap();
     let applied = rig.member(3).unwrap().cluster().applied();

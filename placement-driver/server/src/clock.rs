@@ -1,14 +1,11 @@
-//! The operating system's clocks, read here and nowhere below.
-//!
-//! *Place*: the driver thread calls [`now`]; the core gets the result.
-//!
-//! *Next stop*: `yadkv_proto::time`.
+//! Reads the operating system's clocks on behalf of the core.
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use std::time::{SystemTime, UNIX_EPOCH};
 use yadkv_proto::time::{Moment, Now};
 
-/// Both clocks. BOOTTIME also counts while the machine is suspended: a lease must not outlive a suspend.
+/// Reads both clocks. `CLOCK_BOOTTIME` includes time spent suspended, so a lease cannot outlive a
+/// suspend.
 pub fn now() -> Now {
     // The standard library calls the C library, where tests can replace the wall clock (`tests/clock`); rustix bypasses it.
     let wall = SystemTime::now().duration_since(UNIX_EPOCH);

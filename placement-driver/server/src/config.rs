@@ -1,17 +1,11 @@
-//! Settings of a placement driver member, by the names that files and `--set` use.
+//! The settings of a PD server, as named in the configuration file and `--set`.
 //!
-//! *Place*: `cli` reads file and flags into it; [`crate::node`] takes it.
+//! Unknown names are rejected, and [`Config::validate`] runs before anything is opened.
 //!
-//! *Types to know*: [`Config`]; [`Config::core`] makes the core's configuration of it.
-//!
-//! *Who is who*: `pd.members` lists every member, the same on all of them, as `host:port` or `ID=host:port`.
-//! Without ids they are numbered from 1 in the order of their sorted addresses, so the order of the list
-//! does not matter. A member finds itself by its own address. Once members have changed, the cluster keeps the list
-//! ([`Config::core_at`]), and this one counts no more.
-//!
-//! *Invariants*: unknown names are refused; [`Config::validate`] holds before anything is opened.
-//!
-//! *Next stop*: [`crate::online`], then `yadkv_placement_core::config`.
+//! `pd.members` is the same on every member. Entries without ids are numbered from 1 in address
+//! order, so the order of the list is irrelevant, and a member finds itself by its address. After
+//! the first membership change the list is ignored in favour of the stored one
+//! ([`Config::core_at`]).
 
 use crate::data::Place;
 use bytesize::ByteSize;
@@ -30,126 +24,128 @@ use yadkv_settings::cross_site::Guard;
 use yadkv_tls::Settings as TlsSection;
 use yadkv_tls::host_and_port;
 
-/// All settings of a member.
+/// All settings of a PD member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The process: addresses, directory, members.
+    /// Addresses, data directory and members.
     pub pd: PdSection,
-    /// Stores' life and balance.
+    /// Store liveness, repair and balancing.
     pub schedule: ScheduleSection,
-    /// The first regions.
+    /// The initial regions.
     pub bootstrap: BootstrapSection,
-    /// How much of the Raft log stays.
+    /// Raft log retention.
     pub log: LogSection,
-    /// How long old states stay.
+    /// MVCC garbage collection.
     pub gc: GcSection,
-    /// Certificates; without them all is plain text.
+    /// TLS certificates. Without them, all traffic is plaintext.
     pub tls: TlsSection,
 }
 
-/// `pd.*`
+/// The `pd.*` settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PdSection {
-    /// Address that is listened on, and told to others unless `advertise_addr` is set.
+    /// The listen address, which is also advertised unless `advertise_addr` is set.
     pub addr: String,
-    /// Address that clients, stores and members use; default `addr` with the port that was bound.
+    /// The address for clients, stores and other members; default `addr` with the bound port.
     pub advertise_addr: String,
-    /// Where data lives.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// All members, `host:port` or `ID=host:port`; empty: this one alone.
+    /// The initial members, as `host:port` or `ID=host:port`. Empty means only this member.
     pub members: Vec<String>,
-    /// Instead of `members`, for a new member of a cluster that exists: some of those that it has. Counts at the first start.
+    /// Addresses of existing members, used instead of `members` to join a cluster. Only the first
+    /// start reads it.
     pub join: Vec<String>,
-    /// Memory for block cache and memtables in all; default 128 MiB, at least 32 MiB. Too small: reads go to
-    /// disk at start; too large: the operating system's cache starves.
+    /// The total memory for block cache and memtables; default 128 MiB, minimum 32 MiB. If it is
+    /// too small, startup reads go to disk; if too large, it starves the page cache.
     #[serde(with = "yadkv_settings::size")]
     pub memory: ByteSize,
-    /// Whether others than this machine may use the pages that change settings or take profiles; default false. Clients
-    /// reach the same port.
+    /// Allows other machines to use the endpoints that change settings or take profiles; default
+    /// false. Clients can reach the same port.
     pub open_pages: bool,
     /// Host names under which a browser may send requests to this server without TLS, in addition to IP addresses, `localhost` and
     /// the advertised names; default none. Other clients may use any name.
     pub allowed_hosts: Vec<String>,
-    /// Whether pages leave keys out: they are users' text; default false.
+    /// Hides user keys in HTTP responses; default false.
     pub redact: bool,
 }
 
-/// `schedule.*`: see `yadkv_placement_core::ScheduleConfig` for meaning and harm.
+/// The `schedule.*` settings. `yadkv_placement_core::ScheduleConfig` describes the trade-offs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ScheduleSection {
-    /// Silence after which a store is Disconnected; default 20 s.
+    /// The time without heartbeats after which a store is Disconnected; default 20 s.
     #[serde(with = "humantime_serde")]
     pub store_disconnect_time: Duration,
-    /// Silence after which a store is Down; default 30 min. When only this is lowered, below 20 s, lower the
-    /// disconnect time too.
+    /// The time without heartbeats after which a store is Down and its replicas are replaced;
+    /// default 30 min. It must be at least `store_disconnect_time`.
     #[serde(with = "humantime_serde")]
     pub store_dead_time: Duration,
-    /// Whether leaders are spread evenly; default true.
+    /// Enables leader balancing; default true.
     pub balance_leaders: bool,
-    /// Whether data is spread evenly; default true.
+    /// Enables data balancing; default true.
     pub balance_data: bool,
-    /// What the labels of stores (`store.labels`) tell, widest first; default zone, rack, host. No two replicas of a region
-    /// come in one place where that is possible.
+    /// The location labels allowed in `store.labels`, widest first; default zone, rack, host. A
+    /// region's replicas go to different failure domains where possible.
     pub levels: Vec<String>,
-    /// How often schedulers look; default 1 s.
+    /// The interval between scheduler passes; default 1 s.
     #[serde(with = "humantime_serde")]
     pub interval: Duration,
-    /// Time for each step of an operator, and a second more for each MiB that it copies; default 3 min.
+    /// The timeout of each operator step, plus one second per MiB copied; default 3 min.
     #[serde(with = "humantime_serde")]
     pub operator_timeout: Duration,
-    /// Leader transfers that touch one store at a time; default 8.
+    /// The limit on concurrent leader transfers per store; default 8.
     pub operators_per_store_max: u32,
-    /// Voters that every region shall have; default 3.
+    /// The number of voters per region; default 3.
     pub replicas: u32,
-    /// Whether regions with lost, missing or superfluous replicas are mended; default true.
+    /// Enables the repair of regions with lost, missing or surplus replicas; default true.
     pub check_replicas: bool,
-    /// Replicas made on one store at a time to make good for lost ones; default 8. To even data out a store sends and
-    /// receives so many times 64 MiB at a time, and always one region.
+    /// The limit on replicas being created on one store for repair; default 8. For balancing, a
+    /// store may have this many times 64 MiB in flight, and always one region.
     pub snapshots_per_store_max: u32,
-    /// Whether leaders leave stores that have much to do, and regions are cut that have too much; default true.
+    /// Enables hot-leader scheduling and load-based splits; default true.
     pub balance_load: bool,
-    /// Whether small neighbours become one region; default true.
+    /// Enables the merging of small adjacent regions; default true.
     pub merge_regions: bool,
-    /// How long regions stay that were cut; default 5 min.
+    /// The time after a split during which a region is not merged; default 5 min.
     #[serde(with = "humantime_serde")]
     pub merge_pause: Duration,
-    /// How long borders stay that a person has asked for; default 1 day.
+    /// The time for which manual split keys are protected from merges; default 1 day.
     #[serde(with = "humantime_serde")]
     pub keep_borders: Duration,
 }
 
-/// `bootstrap.*`
+/// The `bootstrap.*` settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BootstrapSection {
-    /// Stores to wait for, and replicas of each first region; default 3.
+    /// The number of stores to wait for, and the replica count of the initial regions; default 3.
     pub stores: u32,
-    /// More borders: `hex:` and digits, or text with `\xNN` for other bytes.
+    /// Additional initial split keys, as `hex:` followed by digits or as text with `\xNN` escapes.
     pub borders: Vec<String>,
 }
 
-/// `log.*`: see `yadkv_placement_core::LogConfig` for meaning and harm.
+/// The `log.*` settings. `yadkv_placement_core::LogConfig` describes the trade-offs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogSection {
-    /// Entries that stay: a member that lacks more is sent the whole state; default 100,000.
+    /// The number of Raft log entries to retain; default 100,000. A member that lags further
+    /// receives a snapshot.
     pub keep_entries: u64,
-    /// Bytes of entries that stay, likewise; default 64 MiB.
+    /// The bytes of Raft log entries to retain; default 64 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub keep_bytes: ByteSize,
-    /// Bytes of one chunk of the state; default 512 KiB.
+    /// The size of a snapshot chunk; default 512 KiB.
     #[serde(with = "yadkv_settings::size")]
     pub chunk_bytes: ByteSize,
 }
 
-/// `gc.*`
+/// The `gc.*` settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GcSection {
-    /// How long what transactions have replaced stays, and how far back readers may look; default 10 min.
+    /// The GC life time, for which old MVCC versions stay readable; default 10 min.
     #[serde(with = "humantime_serde")]
     pub life: Duration,
 }
@@ -224,7 +220,7 @@ impl Default for BootstrapSection {
 const MEMORY_MIN: ByteSize = ByteSize::mib(32);
 
 impl Config {
-    /// Checks what can be checked before an address is bound.
+    /// Checks everything that does not depend on the bound address.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.pd.memory < MEMORY_MIN {
             return Err(ConfigError::value(
@@ -239,10 +235,10 @@ impl Config {
             return Err(ConfigError::value("pd.join", both, allowed));
         }
         for address in &self.pd.join {
-            told(address::reachable("pd.join", host_and_port(address)))?;
+            checked_address(address::reachable("pd.join", host_and_port(address)))?;
         }
         if let Some(field) = self.tls.missing() {
-            let allowed = "a file, as the others of tls.*, or none of them";
+            let allowed = "a file path; tls.ca, tls.cert and tls.key must be set together";
             return Err(ConfigError::value(field, "\"\"", allowed));
         }
         if !self.tls.interval_is_fine() {
@@ -259,14 +255,14 @@ impl Config {
             &self.pd.advertise_addr
         };
         let bound = SocketAddr::from(([127, 0, 0, 1], port_of(addr).unwrap_or(0).max(1)));
-        // Whether it has to be one of the members is for its directory to say.
+        // The data directory decides whether this address must be in the member list.
         let own = self.own_address(bound)?;
         self.members(&own)?;
         self.core_of(PeerId(1), vec![self.member(1, &own)], 0, 0)?;
         Ok(())
     }
 
-    /// The core's configuration of the member that is bound to `bound`.
+    /// Builds the core configuration from `pd.members`, for the member bound to `bound`.
     pub fn core(
         &self,
         bound: SocketAddr,
@@ -291,7 +287,7 @@ impl Config {
         self.core_of(member, members, boot_id, seed)
     }
 
-    /// Likewise for a member whose place the cluster keeps.
+    /// Builds the core configuration from a stored membership.
     pub fn core_at(
         &self,
         place: &Place,
@@ -302,7 +298,7 @@ impl Config {
         let own = self.own_address(bound)?;
         let known = place.members.iter().find(|(id, _)| *id == place.member);
         if let Some((_, known)) = known.filter(|(_, known)| *known != own) {
-            let allowed = format!("{known}, by which the others know this member");
+            let allowed = format!("{known}, this member's registered address");
             return Err(ConfigError::value("pd.addr", own, &allowed));
         }
         let member = |(id, address): &(u64, String)| MemberAddress {
@@ -347,7 +343,7 @@ impl Config {
         Guard::new(self.tls.is_on(), hosts, "pd.allowed_hosts")
     }
 
-    /// What the core takes while it runs.
+    /// Returns the core settings that can change at runtime.
     pub fn changeable(&self) -> Changeable {
         let schedule = &self.schedule;
         Changeable {
@@ -395,15 +391,16 @@ impl Config {
         }
     }
 
-    /// The address that others use for this member.
+    /// Returns this member's advertised address.
     pub fn own_address(&self, bound: SocketAddr) -> Result<String, ConfigError> {
         let (advertised, addr) = (&self.pd.advertise_addr, &self.pd.addr);
         if advertised.is_empty() && bound.ip().is_unspecified() {
-            told(address::told("pd", "", &bound.to_string()))?;
+            checked_address(address::told("pd", "", &bound.to_string()))?;
         }
-        let own = told(address::told("pd", advertised, addr))?;
+        let own = checked_address(address::told("pd", advertised, addr))?;
         match own.rsplit_once(':') {
-            // The name is kept, the port may have been chosen by the operating system.
+            // Keep the host name, but use the bound port, which the operating system may have
+            // chosen.
             Some((host, _)) if advertised.is_empty() => Ok(format!("{host}:{}", bound.port())),
             _ => Ok(own),
         }
@@ -426,7 +423,10 @@ impl Config {
                 None => (None, text.as_str()),
             };
             let address = host_and_port(address);
-            named.push((id, told(address::reachable("pd.members", address))?));
+            named.push((
+                id,
+                checked_address(address::reachable("pd.members", address))?,
+            ));
         }
         let with_id = named.iter().filter(|(id, _)| id.is_some()).count();
         if with_id != 0 && with_id != named.len() {
@@ -458,8 +458,8 @@ fn port_of(address: &str) -> Option<u16> {
         .and_then(|(_, port)| port.parse().ok())
 }
 
-/// An address that others are told.
-fn told(address: Result<String, Unusable>) -> Result<String, ConfigError> {
+/// Converts an unusable address into a configuration error.
+fn checked_address(address: Result<String, Unusable>) -> Result<String, ConfigError> {
     address.map_err(|error| ConfigError::value(&error.field, error.value, &error.allowed))
 }
 
@@ -504,7 +504,7 @@ mod tests {
         let bound = SocketAddr::from(([0, 0, 0, 0], 2379));
         let core = config.core(bound, 1, 1).unwrap();
         assert_eq!(core.members[0].client_url, "http://db1:2379");
-        // A name may stand for all interfaces.
+        // A host name may resolve to the unspecified address.
         config.pd.advertise_addr.clear();
         config.pd.addr = "everywhere:2379".into();
         assert!(config.core(bound, 1, 1).is_err());

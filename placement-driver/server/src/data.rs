@@ -1,26 +1,20 @@
-//! The data directory: whose it is, who holds it, and the two engines in it.
+//! The data directory, with its lock, identity file and two engines.
 //!
 //! | path | content |
 //! |---|---|
-//! | `LOCK` | held exclusively while a process uses the directory |
-//! | `MEMBER` | TOML: format, this member's id, the members of its first start, the cluster id once known, the directory's life; whether it joined a cluster, and whether members have changed since |
-//! | `kv/` | the replicated state; no log of its own, what was not flushed is replayed from the Raft log |
-//! | `raft/` | log and hard state; synced; begins no later than what `kv/` has flushed |
+//! | `LOCK` | locked exclusively while a process uses the directory |
+//! | `MEMBER` | TOML: format, member id, initial members, cluster id, incarnation, join and change flags |
+//! | `kv/` | the replicated state; it has no WAL, so the Raft log replays unflushed writes |
+//! | `raft/` | the synced log and hard state; it starts no later than what `kv/` has flushed |
 //!
-//! *Place*: [`crate::node`] opens it first.
+//! The engines are created first, then `MEMBER` is synced, and only then does the member send
+//! messages. A directory without `MEMBER` has therefore never voted or acknowledged anything. One
+//! with `MEMBER` is rejected if `raft/` is missing, or if `kv/` is missing and the log has been
+//! compacted. Corruption is reported with its file and offset.
 //!
-//! *Life of a directory*: engines are created → `MEMBER` is written and synced → only then does the member
-//! speak to others. So a directory without `MEMBER` has never promised anything, and one with `MEMBER` but
-//! without `raft/` has lost its promises, or without `kv/` what a shortened log no longer tells: both are refused.
-//!
-//! The *life* is a random number, drawn when the directory is made (by an earlier release's directory: when this release
-//! first opens it). By it the other members tell a member that lost its directory: `yadkv_placement_core::member`.
-//!
-//! *Invariants*: a directory belongs to one member of one cluster for ever.
-//!
-//! *Limits and failure*: damage found while opening ends the process, with file and offset.
-//!
-//! *Next stop*: `yadkv_engine::rocks`, `yadkv_engine::journal`.
+//! A directory belongs to one member of one cluster forever. Its *incarnation* is a random number,
+//! chosen at creation or when this release first opens it, by which the other members detect a lost
+//! directory.
 
 use fs4::fs_std::FileExt;
 use serde::{Deserialize, Serialize};
@@ -37,84 +31,71 @@ use yadkv_placement_core::GROUP;
 use yadkv_placement_core::{Config, FAMILIES, MemberAddress};
 use yadkv_tls::host_and_port;
 
-/// Why a data directory cannot be used; tell the operator.
+/// A failure to open the data directory, which needs an operator's attention.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The operating system refused something.
     #[error("{path}: {source}")]
     Io {
-        /// The path.
         path: String,
-        /// What it said.
         source: std::io::Error,
     },
-    /// Another process has it.
     #[error("{0} is in use by another process: stop it, or choose another --data-dir")]
     InUse(String),
-    /// It belongs to another member, or its marker cannot be read.
+    /// The directory belongs to another member or cluster, or `MEMBER` is unreadable.
     #[error("{path}: {reason}: choose another --data-dir, or correct the list of members")]
-    Identity {
-        /// The path.
-        path: String,
-        /// What does not match.
-        reason: String,
-    },
-    /// An engine is damaged or locked.
+    Identity { path: String, reason: String },
+    /// An engine is corrupt or locked.
     #[error(transparent)]
     Engine(#[from] yadkv_engine::Error),
-    /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] yadkv_consensus::OpenError),
-    /// The log is gone, and with it the votes that this member gave.
+    /// The Raft log is missing, and with it this member's votes.
     #[error(
-        "{0} is gone: without it this member must not vote. Put it back as it was; if it is \
-         lost, empty the whole data directory and start the member again: it says how it is \
-         taken in anew"
+        "{0} is missing, so this member must not vote: restore it unchanged. If it is lost, \
+         empty the whole data directory, restart the member and follow the advice in its log"
     )]
     LogGone(String),
-    /// The state is gone, which the log alone does not make again.
+    /// The state is missing, and the compacted log cannot rebuild it.
     #[error(
-        "{0} is gone, and the log no longer tells what was in it: put it back as it was; if it \
-         is lost, empty the whole data directory and start the member again: it says how it is \
-         taken in anew"
+        "{0} is missing and cannot be rebuilt from the compacted log: restore it unchanged. If \
+         it is lost, empty the whole data directory, restart the member and follow the advice \
+         in its log"
     )]
     StateGone(String),
 }
 
-/// Content of `MEMBER`.
+/// The contents of `MEMBER`. The field names are part of the on-disk format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Marker {
-    /// 1.
     format: u32,
     member_id: u64,
-    /// `ID=URL` of every member.
+    /// Every member as `ID=URL`.
     members: Vec<String>,
     /// 0 until known.
     cluster_id: u64,
-    /// In hexadecimal, since TOML's numbers have a sign; 0 in a directory of an earlier release.
+    /// The incarnation, in hexadecimal because TOML integers are signed; 0 from earlier releases.
     #[serde(default, with = "hex")]
     life: u64,
-    /// It was taken in by members that were there before.
+    /// True if the member joined an existing cluster.
     #[serde(default)]
     joined: bool,
-    /// The cluster has had other members since: it keeps the list, and whatever is configured does not count.
+    /// True if the membership has changed, so that `pd.members` is ignored.
     #[serde(default)]
     changed: bool,
 }
 
-/// A member's place in a cluster that keeps the list itself.
+/// A member's identity when it does not come from `pd.members`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// Its id.
     pub member: u64,
-    /// Ids and addresses of all members when it was first started.
+    /// The ids and addresses of all members at its first start.
     pub members: Vec<(u64, String)>,
-    /// It joined, and begins without a vote.
+    /// True if it joined as a learner.
     pub learns: bool,
 }
 
 impl Place {
-    /// Where the member of a data directory belongs; none if that is for the configuration to say.
+    /// Reads it from a data directory. Returns `None` if the configuration still applies.
     pub fn of(root: &Path) -> Result<Option<Self>, OpenError> {
         let marker = read_marker(&root.join("MEMBER"))?;
         let kept = marker.filter(|marker| marker.joined || marker.changed);
@@ -126,52 +107,47 @@ impl Place {
     }
 }
 
-/// Of `ID=URL`.
+/// Parses `ID=URL`.
 fn place(written: &str) -> Option<(u64, String)> {
     let (id, url) = written.split_once('=')?;
     Some((id.parse().ok()?, host_and_port(url).to_owned()))
 }
 
-/// Whether a member has ever run on a data directory.
+/// Returns whether no member has run in the directory yet.
 pub fn is_new(root: &Path) -> Result<bool, OpenError> {
     Ok(read_marker(&root.join("MEMBER"))?.is_none())
 }
 
 const MARKER_FORMAT: u32 = 1;
-/// One file of the log.
+/// The size of a log segment.
 const SEGMENT_BYTES: u64 = 4 << 20;
-/// Of its files that are kept for later: it writes little.
+/// The size of the segments kept for reuse, which is small because PD writes little.
 const KEPT_BYTES: u64 = 4 * SEGMENT_BYTES;
 
-/// An opened data directory.
 pub struct Data {
-    /// The replicated state.
+    /// The state engine.
     pub kv: Arc<dyn Engine>,
-    /// The log.
     pub log: LogStore,
-    /// Whether a member ever spoke from here.
     pub start: Start,
-    /// The number that tells this directory from every other one that the member has had. Never 0.
+    /// The directory's incarnation, never 0.
     pub life: u64,
-    /// Where the cluster's identity is written once it is known.
     pub identity: Identity,
-    /// The lock on the directory.
     pub lock: File,
 }
 
-/// Keeps `MEMBER` true.
+/// The writer of `MEMBER`.
 pub struct Identity {
     path: PathBuf,
     marker: Marker,
 }
 
 impl Data {
-    /// Opens or creates the directory of the member that `config` describes. `chance` is its life if it has none yet.
+    /// Opens or creates a member's directory. `random` becomes its incarnation if it has none.
     pub fn open(
         root: &Path,
         memory_bytes: usize,
         config: &Config,
-        chance: NonZeroU64,
+        random: NonZeroU64,
     ) -> Result<Self, OpenError> {
         fs::create_dir_all(root).map_err(io(root))?;
         let lock = lock(root)?;
@@ -209,7 +185,7 @@ impl Data {
         let mut marker = known.unwrap_or(wanted);
         let fresh = marker.life == 0;
         if fresh {
-            marker.life = chance.get();
+            marker.life = random.get();
         }
         let identity = Identity { path, marker };
         if fresh {
@@ -227,7 +203,7 @@ impl Data {
 }
 
 impl Identity {
-    /// The cluster's identity is known: writes it down, or says that it is another than the directory's.
+    /// Records the cluster id. Fails if the directory belongs to another cluster.
     pub fn note(&mut self, cluster_id: u64) -> Result<(), OpenError> {
         match self.marker.cluster_id {
             known if known == cluster_id => Ok(()),
@@ -238,13 +214,13 @@ impl Identity {
             known => Err(OpenError::Identity {
                 path: self.path.display().to_string(),
                 reason: format!(
-                    "it belongs to cluster {known}, the state beside it to {cluster_id}"
+                    "it belongs to cluster {known}, but the stored state belongs to {cluster_id}"
                 ),
             }),
         }
     }
 
-    /// The cluster keeps the list of its members from now on.
+    /// Records that the membership has changed.
     pub fn note_change(&mut self) -> Result<(), OpenError> {
         if self.marker.changed {
             return Ok(());
@@ -253,7 +229,7 @@ impl Identity {
         self.write()
     }
 
-    /// Writes a new file, syncs it, and puts it in the place of the old one.
+    /// Replaces the file atomically and durably.
     fn write(&self) -> Result<(), OpenError> {
         let text =
             toml::to_string(&self.marker).expect("a flat table of numbers and strings is TOML");
@@ -269,7 +245,7 @@ impl Identity {
     }
 }
 
-/// How a life is written.
+/// Serializes the incarnation as hexadecimal text.
 mod hex {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
@@ -299,7 +275,7 @@ fn lock(root: &Path) -> Result<File, OpenError> {
 
 fn wanted(config: &Config) -> Marker {
     let members = config.members.iter();
-    // Whether members speak TLS is no part of who they are: a cluster may begin to.
+    // The scheme is not part of the identity, so that a cluster can enable TLS later.
     let url = |member: &MemberAddress| format!("http://{}", host_and_port(&member.client_url));
     Marker {
         format: MARKER_FORMAT,
@@ -329,7 +305,7 @@ fn read_marker(path: &Path) -> Result<Option<Marker>, OpenError> {
     match marker.format {
         MARKER_FORMAT => Ok(Some(marker)),
         other => Err(identity(format!(
-            "format {other}, this release knows {MARKER_FORMAT}"
+            "format {other}, but this release supports {MARKER_FORMAT}"
         ))),
     }
 }
@@ -370,7 +346,7 @@ mod tests {
     use super::*;
     use yadkv_proto::id::PeerId;
 
-    /// A directory of an earlier release has no life: it gets one when it is first opened, and keeps it.
+    /// A directory from an earlier release gets an incarnation when first opened, and keeps it.
     #[test]
     fn a_directory_has_one_life() {
         let directory = tempfile::TempDir::new().unwrap();
@@ -382,9 +358,9 @@ mod tests {
             learns: false,
         };
         let config = Config::new(PeerId(1), vec![member], 1, 1);
-        let life = |chance: u64| {
-            let chance = NonZeroU64::new(chance).unwrap();
-            Data::open(directory.path(), 32 << 20, &config, chance)
+        let life = |random: u64| {
+            let random = NonZeroU64::new(random).unwrap();
+            Data::open(directory.path(), 32 << 20, &config, random)
                 .unwrap()
                 .life
         };

@@ -1,21 +1,13 @@
-//! The one thread that owns the member.
+//! The driver thread, which owns the core's [`Member`].
 //!
-//! *Place*: services, HTTP and transport put inputs into its inbox through a [`crate::handle`]; it drives
-//! `yadkv_placement_core::Member`, writes the log, and gives messages to the transport.
+//! Each iteration waits for an input or a tick, unless the scheduler has work. It first handles
+//! requests and Raft messages, and then background work: batched region heartbeats, and a tick or
+//! scheduler step. After each of the two it runs the Ready loop, with at most one fsync per round,
+//! and publishes the member's state.
 //!
-//! *Life of a loop*: wait for an input or the next tick, unless the schedulers go on → drain the inbox up to [`INPUTS_MAX`] → a turn →
-//! what nobody waits for: reports of regions, which gather for [`GATHER`], and the tick or a step of the schedulers → a turn.
-//!
-//! *Life of a turn*: while the member has something to do: a round, its early messages, one write with at most one fsync, its late
-//! messages → have the state flushed if that is wanted → publish what changed.
-//!
-//! *Invariants*: the clock is read anew for every round, after the inputs were handled: leases are judged by
-//! it. Missed ticks are given as one.
-//!
-//! *Limits and failure*: any fatal error stops the whole node; while the disk hangs nothing is sent, so the others elect
-//! another leader.
-//!
-//! *Next stop*: `yadkv_placement_core::member`.
+//! The clock is read again for every round, after the inputs, because lease checks depend on it.
+//! Missed ticks are coalesced. A fatal error stops the server. While the disk is stalled nothing is
+//! sent, so the other members elect a new leader.
 
 use crate::clock;
 use crate::flush::Flusher;
@@ -35,15 +27,15 @@ use yadkv_placement_core::{Fatal, Input, Member, MemberAddress, Standing, Transf
 use yadkv_proto::storagepb::Setting;
 use yadkv_proto::time::Now;
 
-/// Inputs handled in one turn before the disk is written.
+/// The limit on inputs handled before the next log write.
 const INPUTS_MAX: usize = 1024;
-/// Likewise of reports: whoever asks something meanwhile waits for them.
+/// The limit on region heartbeats per iteration, which delay requests.
 const REPORTS_MAX: usize = 32;
-/// How long reports gather after others were taken: a large fleet sends thousands a second, and each turn has its price.
+/// The batching delay for region heartbeats. A large cluster sends thousands per second, and each
+/// iteration has a fixed cost.
 const GATHER: Duration = Duration::from_millis(2);
 const TICK: Duration = Duration::from_millis(100);
 
-/// The thread's possessions.
 pub struct Driver {
     member: Member,
     log: LogStore,
@@ -53,19 +45,18 @@ pub struct Driver {
     flusher: Flusher,
     streams: Streams,
     metrics: Metrics,
-    /// Those that the metrics have.
+    /// The counters as last exported to the metrics.
     transfers: Transfers,
-    /// Those that others see.
+    /// The settings as last published.
     settings: Arc<[Setting]>,
-    /// Likewise.
+    /// The members as last published.
     members: Arc<[MemberAddress]>,
-    /// When reports are taken again.
+    /// The earliest time for the next batch of heartbeats.
     gathered: Instant,
     stop: CancellationToken,
 }
 
 impl Driver {
-    /// A driver of `member`, whose log is `log`.
     pub fn new(
         member: Member,
         log: LogStore,
@@ -94,7 +85,7 @@ impl Driver {
         driver
     }
 
-    /// Runs until the node stops or something fatal happens.
+    /// Runs until the server stops or a fatal error occurs.
     pub fn run(mut self) -> Result<(), Fatal> {
         let mut next_tick = Instant::now() + TICK;
         while !self.stop.is_cancelled() {
@@ -121,19 +112,20 @@ impl Driver {
             .map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// Until there is something to take, or it is `until`.
+    /// Blocks until there is input, or until the deadline.
     fn wait(&self, until: Instant) {
         let mut select = Select::new();
         select.recv(&self.inbox.inputs);
         let gathers = self.gathered.min(until);
         if select.ready_deadline(gathers).is_err() && gathers < until {
             select.recv(&self.inbox.reports);
-            // Nothing came: the tick is due.
+            // A timeout means that the tick is due.
             let _ = select.ready_deadline(until);
         }
     }
 
-    /// With a turn of their own: answers leave with one, and are not to wait for reports and schedulers.
+    /// Handles inputs and runs the Ready loop at once, so that responses do not wait for background
+    /// work.
     fn take_inputs(&mut self, first: Input) -> Result<(), Fatal> {
         let rest = self.inbox.inputs.try_iter().take(INPUTS_MAX);
         for (input, now) in timed(std::iter::once(first).chain(rest)) {
@@ -151,7 +143,7 @@ impl Driver {
             self.member.handle(report, now);
             taken += 1;
         }
-        // More wait already.
+        // After a full batch more heartbeats are waiting, so there is no delay.
         if (1..REPORTS_MAX).contains(&taken) {
             self.gathered = Instant::now() + GATHER;
         }
@@ -222,7 +214,7 @@ impl Driver {
                     leader = state.leader.as_ref().map_or("none", |leader| &leader.name),
                     leads = state.leads,
                     term = state.term,
-                    "leadership"
+                    "leadership changed"
                 );
             }
             if changed {
@@ -232,13 +224,13 @@ impl Driver {
         });
     }
 
-    /// Says in the log what is to be done about a member that takes no part.
+    /// Logs a change of membership status, with advice.
     fn tell(&self, standing: Standing) {
         let config = self.member.config();
         match advice(standing, config.member, &config.members) {
             Some(advice) if standing == Standing::Waits => tracing::info!("{advice}"),
             Some(advice) => tracing::error!("{advice}"),
-            None => tracing::info!(member = config.member.0, "this member votes and counts"),
+            None => tracing::info!(member = config.member.0, "this member is active"),
         }
     }
 
@@ -259,8 +251,8 @@ impl Driver {
     }
 }
 
-/// Reads the clock for each input, after it came. A follower promises not to vote from that moment on: counted from before the leader
-/// sent its message, the promise would end before the lease that rests on it.
+/// Reads the clock after receiving each input. A follower withholds its vote for a period from that
+/// reading; an earlier reading could end the period before the leader's lease that depends on it.
 fn timed<T>(inputs: impl Iterator<Item = T>) -> impl Iterator<Item = (T, Now)> {
     inputs.map(|input| (input, clock::now()))
 }

@@ -1,16 +1,10 @@
-//! The thread that makes the state durable, so that the log may be shortened.
+//! The thread that flushes the state engine, so that the Raft log can be compacted.
 //!
-//! *Place*: the driver has it begin when `Member::flush` asks; it answers through the driver's inbox.
+//! The engine has no WAL, so durability means a memtable flush with several fsyncs. On the driver
+//! thread that would stall timestamps and lose the lease. Writes continue during a flush, and its
+//! completion means that everything applied before the request is durable.
 //!
-//! *Why a thread*: the state engine has no log of its own, so being durable is a flush of its tables, a few fsyncs and
-//! more where the disk is slow. The driver's thread would give no timestamp meanwhile, and lose its lease.
-//!
-//! *Invariants*: what was applied when the flush was asked for is durable when the answer comes; writes go on meanwhile.
-//!
-//! *Limits and failure*: one wish waits ([`WISHES`]); the member asks again for a lost one. A failed flush ends all writes
-//! of the engine: the thread stops the node, which ends with that error.
-//!
-//! *Next stop*: `yadkv_placement_core::member::truncate`.
+//! A failed flush makes the engine reject all writes, so it stops the server with that error.
 
 use crate::handle::Handle;
 use crossbeam::channel::{Receiver, Sender};
@@ -21,10 +15,10 @@ use tokio_util::sync::CancellationToken;
 use yadkv_engine::{Engine, Error};
 use yadkv_proto::id::Index;
 
-/// Flushes that wait. The member asks for one at a time.
+/// The member requests one flush at a time.
 const WISHES: usize = 1;
 
-/// The way to the thread. Dropped, it waits for its end.
+/// A handle to the flush thread. Dropping it joins the thread.
 pub struct Flusher {
     failure: Arc<Mutex<Option<Error>>>,
     wishes: Option<Sender<Index>>,
@@ -32,7 +26,6 @@ pub struct Flusher {
 }
 
 impl Flusher {
-    /// Starts the thread.
     pub fn start(
         kv: Arc<dyn Engine>,
         handle: Handle,
@@ -57,15 +50,15 @@ impl Flusher {
         })
     }
 
-    /// Why the thread has stopped the node, if it has.
+    /// Takes the error with which the thread stopped the server, if any.
     pub fn failure(&self) -> Option<Error> {
         self.failure.lock().take()
     }
 
-    /// Everything up to `index`, which is applied, is to be made durable.
+    /// Requests that everything up to the applied `index` be made durable.
     pub fn flush(&self, index: Index) {
         if let Some(wishes) = &self.wishes {
-            // A lost one is asked for again.
+            // The member repeats a lost request.
             let _ = wishes.try_send(index);
         }
     }
@@ -83,7 +76,7 @@ impl Drop for Flusher {
     fn drop(&mut self) {
         drop(self.wishes.take());
         if let Some(thread) = self.thread.take() {
-            // It has said what there is to say.
+            // The thread has already reported any failure.
             let _ = thread.join();
         }
     }

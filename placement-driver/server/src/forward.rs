@@ -1,18 +1,8 @@
-//! Followers pass calls on to the leader.
+//! Forwards gRPC requests from a follower to the leader.
 //!
-//! *Place*: [`crate::service`] when the member refuses with the leader's url; [`crate::http`] likewise.
-//!
-//! *Life of a forwarded call*: refused here → asked at the leader, marked as forwarded → its answer is the
-//! answer. If the leader cannot be reached or leads no more, again after [`RETRY`], for at most
-//! [`HOLD_MAX`] in all.
-//!
-//! *Invariants*: a call that is marked as forwarded is never forwarded again, so two members that take each
-//! other for the leader do not play ball.
-//!
-//! *Limits and failure*: the calls that change something may reach two leaders; each is harmless twice
-//! (ids are wasted, the rest is the same the second time).
-//!
-//! *Next stop*: [`crate::service`].
+//! If the leader is unreachable or deposed, the caller retries every [`RETRY`] for up to
+//! [`HOLD_MAX`]. A forwarded request is marked and never forwarded again, so it cannot loop between
+//! members. A write may reach two leaders; every write is idempotent or at worst wastes ids.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -28,23 +18,20 @@ use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::yadkvpb::placement_client::PlacementClient;
 use yadkv_tls::Tls;
 
-/// Metadata and HTTP header of a forwarded call.
+/// The gRPC metadata key and HTTP header that mark a forwarded request.
 pub const MARK: &str = "yadkv-forwarded";
-/// Time between two tries.
 pub const RETRY: Duration = Duration::from_millis(50);
-/// Largest answer that is passed on.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
-/// Connections to the other members, made when first needed.
+/// Lazily opened connections to the other members.
 pub struct Forwarder {
     tls: Tls,
-    /// By url; at most one a member.
+    /// One channel per member URL.
     channels: Mutex<BTreeMap<String, Channel>>,
 }
 
-/// Whether an error may pass when the leader is asked again, or another one.
 pub fn may_pass(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -53,28 +40,26 @@ pub fn may_pass(status: &Status) -> bool {
 }
 
 impl Forwarder {
-    /// One without connections yet.
     pub fn new(tls: Tls) -> Self {
         let channels = Mutex::default();
         Self { tls, channels }
     }
 
-    /// How members are dialled.
     pub fn tls(&self) -> &Tls {
         &self.tls
     }
 
-    /// Asks the member at `url`.
+    /// Sends a request to the member at `url`.
     pub async fn ask(&self, url: &str, request: PdRequest) -> Result<PdResponse, Status> {
         let channel = self.channel(url)?;
         let asked = tokio::time::timeout(HOLD_MAX, call(channel, request));
         match asked.await {
             Ok(answer) => answer,
             Err(_) => {
-                // A half-dead connection would swallow the next call too.
+                // A half-open connection would swallow the next request too.
                 self.channels.lock().remove(url);
                 Err(Status::deadline_exceeded(format!(
-                    "the leader at {url} did not answer in time"
+                    "the leader at {url} did not respond in time"
                 )))
             }
         }
@@ -178,7 +163,7 @@ async fn call(channel: Channel, request: PdRequest) -> Result<PdResponse, Status
                     Ok(PdResponse::ReportResolved(answer.into_inner()))
                 }
                 PdRequest::Tso(_) | PdRequest::RegionHeartbeat(_) | PdRequest::QueryRegion(_) => {
-                    Err(Status::unavailable("not leader: streams are not passed on"))
+                    Err(Status::unavailable("not leader: streams are not forwarded"))
                 }
             }
         };

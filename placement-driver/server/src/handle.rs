@@ -1,13 +1,7 @@
-//! The way to the member, which a thread of its own drives.
+//! The handle through which other threads reach the driver.
 //!
-//! *Place*: services, HTTP, transport and the flushing thread hold one; [`crate::driver`] has the other end.
-//!
-//! *Types to know*: [`Handle`], [`State`] (what others may know without asking).
-//!
-//! *Limits and failure*: [`INBOX`] inputs wait, and beside them as many reports of regions, which others do not wait for; a call
-//! beyond is refused, a Raft message dropped, a report waits for a place.
-//!
-//! *Next stop*: [`crate::driver`].
+//! Region heartbeats have their own queue, so they do not delay other inputs. When a queue is full,
+//! a request is rejected, a Raft message is dropped, and a heartbeat waits.
 
 use crate::metrics::{INBOX_FULL, Metrics};
 use bytes::Bytes;
@@ -25,55 +19,50 @@ use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::storagepb::Setting;
 use yadkv_proto::yadkvpb::Envelope;
 
-/// Inputs that wait for the driver. Too small: refusals in bursts; too large: old calls are served late.
+/// The capacity of each queue. A smaller one rejects bursts; a larger one serves requests late.
 const INBOX: usize = 16_384;
-/// Pace at which a leader that stops is reminded.
+/// The interval at which a stopping leader retries its leader transfer.
 const REMIND: Duration = Duration::from_millis(100);
 
-/// What others may know about the member without asking it.
+/// The member's status, as published by the driver.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    /// Its own id.
     pub member: PeerId,
-    /// Whom it takes for the leader.
     pub leader: Option<MemberAddress>,
-    /// Whether it is in office itself.
+    /// True if this member is the serving leader.
     pub leads: bool,
-    /// Raft term.
     pub term: u64,
-    /// The cluster's id; 0 until known.
+    /// 0 until known.
     pub cluster_id: u64,
-    /// Whether it votes and counts.
     pub standing: Standing,
-    /// What somebody has set for all members.
+    /// The cluster-wide settings.
     pub settings: Arc<[Setting]>,
-    /// Who they are.
     pub members: Arc<[MemberAddress]>,
-    /// No member has ever had this id or a higher one; 0 as long as they are those that formed the cluster.
+    /// The exclusive upper bound of all member ids ever used, or 0 before the first membership
+    /// change.
     pub member_id_bound: u64,
 }
 
 impl State {
-    /// Whether another member, which says that it is one, was removed.
     pub fn has_removed(&self, member: u64) -> bool {
         member < self.member_id_bound && self.members.iter().all(|known| known.id.0 != member)
     }
 }
 
-/// The way to the member. Cheap to clone.
+/// A handle to the driver. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     inbox: Sender<Input>,
     reports: Sender<Input>,
-    /// Places for reports.
+    /// One permit per region heartbeat in flight.
     places: Arc<Semaphore>,
     state: watch::Receiver<State>,
     metrics: Metrics,
 }
 
 impl Handle {
-    /// Puts a request into the inbox at once; the future brings the answer. Requests of one caller are
-    /// taken in the order of these calls.
+    /// Queues a request immediately, so that one caller's requests keep their order, and returns a
+    /// future for the response.
     pub fn request(
         &self,
         request: PdRequest,
@@ -85,18 +74,18 @@ impl Handle {
             sent?;
             answer
                 .await
-                .unwrap_or(Err(Refusal::Unavailable("the placement driver stops")))
+                .unwrap_or(Err(Refusal::Unavailable("PD is shutting down")))
         }
     }
 
-    /// Puts a report of a region into the inbox as soon as there is a place. Most answers say nothing: nobody is woken for
-    /// them, the member's thread hands them to `reply`.
+    /// Queues a region heartbeat, waiting for capacity. `reply` runs on the driver thread, because
+    /// most responses are empty and not worth a wakeup.
     pub async fn report(
         &self,
         report: RegionHeartbeatRequest,
         reply: impl FnOnce(Result<PdResponse, Refusal>) + Send + 'static,
     ) -> Result<(), Refusal> {
-        let stops = |_| Refusal::Unavailable("the placement driver stops");
+        let stops = |_| Refusal::Unavailable("PD is shutting down");
         let place = self.places.clone().acquire_owned().await.map_err(stops)?;
         let reply = Box::new(move |answer| {
             drop(place);
@@ -105,7 +94,7 @@ impl Handle {
         put(&self.reports, Input::Request(report.into(), reply))
     }
 
-    /// Everything people look at.
+    /// Fetches the cluster overview with all regions.
     pub async fn overview(&self) -> Result<Overview, Refusal> {
         let overview = self.ask(Input::Overview).await?;
         let mut regions = Vec::with_capacity(overview.region_count);
@@ -117,7 +106,6 @@ impl Handle {
         Ok(overview.with(regions))
     }
 
-    /// Puts an input into the inbox that brings an answer.
     async fn ask<T: Send + 'static>(
         &self,
         input: impl FnOnce(Box<dyn FnOnce(Result<T, Refusal>) + Send>) -> Input,
@@ -126,36 +114,35 @@ impl Handle {
         self.send(input(Box::new(move |result| drop(sender.send(result)))))?;
         answer
             .await
-            .unwrap_or(Err(Refusal::Unavailable("the placement driver stops")))
+            .unwrap_or(Err(Refusal::Unavailable("PD is shutting down")))
     }
 
-    /// Why a region is where it is; none if nobody has heard of it.
+    /// Explains a region's placement. Returns `None` if it is unknown or has not reported.
     pub async fn why(&self, region: RegionId) -> Result<Option<Why>, Refusal> {
         self.ask(|reply| Input::Why(region, reply)).await
     }
 
-    /// Gives an order for a region.
     pub async fn order(&self, order: Order) -> Result<(), Refusal> {
         let (sender, answer) = oneshot::channel();
         let reply = Box::new(move |result| drop(sender.send(result)));
         self.send(Input::Order(order, reply))?;
         answer
             .await
-            .unwrap_or(Err(Refusal::Unavailable("the placement driver stops")))
+            .unwrap_or(Err(Refusal::Unavailable("PD is shutting down")))
     }
 
-    /// Has the member go on with other settings; they are in force then.
+    /// Changes the member's settings, and returns once they are effective.
     pub async fn configure(&self, wanted: Changeable) -> Result<(), Refusal> {
         let (sender, answer) = oneshot::channel();
         let reply = Box::new(move |result| drop(sender.send(result)));
         self.send(Input::Configure(Box::new(wanted), reply))?;
         match answer.await {
             Ok(taken) => taken.map_err(|error| Refusal::Invalid(error.to_string())),
-            Err(_) => Err(Refusal::Unavailable("the placement driver stops")),
+            Err(_) => Err(Refusal::Unavailable("PD is shutting down")),
         }
     }
 
-    /// A Raft message came.
+    /// Delivers a message from another member.
     pub fn raft(&self, envelope: Envelope) {
         if self.send(Input::Raft(envelope)).is_err() {
             self.metrics
@@ -165,53 +152,51 @@ impl Handle {
         }
     }
 
-    /// A message to another member was lost.
     pub fn unreachable(&self, member: PeerId) {
-        // Lost with a full inbox; the next failure says it again.
+        // If the inbox is full, the next failure reports it again.
         let _ = self.send(Input::Unreachable(member));
     }
 
-    /// Whether the member's thread goes on; `false` if it has too much to do or has ended. Waits for its turn.
+    /// Waits for the driver to respond. Returns false if its inbox is full or it has stopped.
     pub async fn answers(&self) -> bool {
         let (sender, answer) = oneshot::channel();
         let pong = Box::new(move || {
-            // Nobody may wait any more.
+            // The caller may have timed out.
             let _ = sender.send(());
         });
         self.send(Input::Ping(pong)).is_ok() && answer.await.is_ok()
     }
 
-    /// This member is about to stop. Ends when it leads no more, however long that takes.
+    /// Transfers leadership before shutdown, and waits without a timeout until it has moved.
     pub async fn hand_over(&self) {
         let mut state = self.state();
         while state.borrow_and_update().leads {
-            // Lost with a full inbox; the next one is not far.
+            // If the inbox is full, the next iteration retries.
             let _ = self.send(Input::Leave);
-            // An error means that the driver has ended.
+            // An error means that the driver has stopped.
             if let Ok(Err(_)) = tokio::time::timeout(REMIND, state.changed()).await {
                 return;
             }
         }
     }
 
-    /// The state engine is durable up to a position.
+    /// Reports that the state engine is durable up to `index`.
     pub fn durable(&self, index: Index) {
-        // Lost with a full inbox; the member asks again.
+        // If the inbox is full, the member requests another flush.
         let _ = self.send(Input::Durable(index));
     }
 
-    /// Another member says that this one was removed.
+    /// Reports that another member considers this one removed.
     pub fn removed(&self) {
-        // Lost with a full inbox; it is said again.
+        // If the inbox is full, the next connection attempt reports it again.
         let _ = self.send(Input::Removed);
     }
 
-    /// Who the members are.
     pub fn members(&self) -> Arc<[MemberAddress]> {
         self.state.borrow().members.clone()
     }
 
-    /// What the member is now, and a way to wait for changes.
+    /// Subscribes to the member's status.
     pub fn state(&self) -> watch::Receiver<State> {
         self.state.clone()
     }
@@ -224,21 +209,21 @@ impl Handle {
 fn put(inbox: &Sender<Input>, input: Input) -> Result<(), Refusal> {
     inbox.try_send(input).map_err(|error| match error {
         TrySendError::Full(_) => {
-            Refusal::Unavailable("the placement driver has too many calls waiting")
+            Refusal::Unavailable("the placement driver has too many pending requests")
         }
-        TrySendError::Disconnected(_) => Refusal::Unavailable("the placement driver stops"),
+        TrySendError::Disconnected(_) => Refusal::Unavailable("PD is shutting down"),
     })
 }
 
-/// What waits for the driver.
+/// The driver's queues.
 pub struct Inbox {
-    /// Taken first.
+    /// The inputs with priority.
     pub inputs: Receiver<Input>,
-    /// Reports of regions: a thousand stores may send theirs at once.
+    /// Region heartbeats, which a thousand stores may send at once.
     pub reports: Receiver<Input>,
 }
 
-/// The inbox, made before the transport that fills it.
+/// Creates the queues, which must exist before the transport.
 pub fn inbox(metrics: &Metrics) -> (Handle, Inbox, watch::Sender<State>) {
     let (inbox, inputs) = crossbeam::channel::bounded(INBOX);
     let (sender, reports) = crossbeam::channel::bounded(INBOX);

@@ -1,16 +1,10 @@
-//! Which member this is: as configured, or as the cluster keeps it; and how a new one comes to belong to it.
+//! Determines this member's identity, joining an existing cluster if necessary.
 //!
-//! *Place*: [`crate::node`] asks before it opens the data directory.
+//! With `pd.join` and a new directory, the server chooses an incarnation and sends `JoinMember` to
+//! each listed member in turn. The id and member list in the response are the first data that it
+//! stores. It retries while no member or leader is available, and exits on a permanent error.
 //!
-//! *Life of a new member* (`pd.join`): its directory gets its life → the others are asked to take it in, one after the
-//! other, until one answers → it is told its id and who they are → the first thing written to the directory.
-//!
-//! *Invariants*: a directory that belongs to a member stays this member's, whatever is configured later.
-//!
-//! *Limits and failure*: nobody may be there yet, or no leader: it is asked again. What can never be ends the process with the
-//! reason.
-//!
-//! *Next stop*: [`crate::data`].
+//! A directory keeps its member's identity, whatever is configured later.
 
 use crate::config::Config;
 use crate::data::{self, OpenError, Place};
@@ -25,27 +19,23 @@ use yadkv_proto::yadkvpb::placement_client::PlacementClient;
 use yadkv_proto::yadkvpb::{JoinMemberRequest, JoinMemberResponse};
 use yadkv_tls::{Pace, Tls, host_and_port};
 
-/// Why a member does not know whom it belongs to.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// A setting is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The data directory cannot be used.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The cluster does not take this member in.
     #[error("{0}")]
     Refused(String),
 }
 
-/// Between two rounds of questions.
 const AGAIN: Duration = Duration::from_millis(500);
-/// How long one member may take: it may have to ask its leader, who needs the others.
+/// The timeout per member, which may have to forward to a leader that needs a quorum.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The core's configuration, and the life of a directory that is new; none if the node was told to stop before.
+/// Returns the core configuration and the incarnation for a new directory, or `None` if the server
+/// was stopped first.
 pub async fn configuration(
     config: &Config,
     bound: SocketAddr,
@@ -67,10 +57,7 @@ pub async fn configuration(
         () = stop.cancelled() => return Ok(None),
     };
     let joined = joined.map_err(JoinError::Refused)?;
-    tracing::info!(
-        member = joined.member_id,
-        "this member belongs to the cluster"
-    );
+    tracing::info!(member = joined.member_id, "joined the cluster");
     let place = Place {
         member: joined.member_id,
         members: joined
@@ -83,7 +70,7 @@ pub async fn configuration(
     Ok(Some((at(&place)?, life)))
 }
 
-/// Asks until somebody answers; why that can never be.
+/// Retries until a member accepts the request or rejects it permanently.
 async fn join(
     members: &[String],
     own: &str,
@@ -102,7 +89,8 @@ async fn join(
                     }
                     Code::Unimplemented => {
                         return Err(format!(
-                            "the member at {member} runs a release whose members never change: upgrade the cluster first"
+                            "the member at {member} runs a release without membership changes: \
+                             upgrade the cluster first"
                         ));
                     }
                     _ => last = Some((member, status)),
@@ -111,7 +99,7 @@ async fn join(
         }
         if let Some((member, status)) = last.filter(|_| warnings.warn().is_some()) {
             let reason = status.message();
-            tracing::warn!(member, reason, "waiting to be taken in by the cluster");
+            tracing::warn!(member, reason, "waiting to join the cluster");
         }
         tokio::time::sleep(AGAIN).await;
     }

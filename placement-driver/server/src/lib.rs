@@ -1,9 +1,6 @@
-//! The placement driver's server: threads, sockets, disks and clocks around the deterministic core.
+//! The placement driver (PD) server: threads, sockets, disks and clocks around the sans-IO core.
 //!
-//! *Place*: `yadkv pd` and the tests call [`node::run`]; clients, stores and other members talk to its one
-//! port.
-//!
-//! *Types to know*: [`Config`], [`node::run`], [`handle::Handle`].
+//! [`node::run`] starts a member. Clients, stores and other members all use its one port.
 //!
 //! ```text
 //!              one port: gRPC (HTTP/2) and HTTP/1.1
@@ -13,13 +10,10 @@
 //!        driver: one thread, owns the core's Member ──▶ raft/ (synced), kv/
 //! ```
 //!
-//! *Life of a call*: [`service`] decodes → [`driver`] hands it to the member and brings the answer back → a
-//! follower's refusal with the leader's url → [`forward`] asks the leader.
-//!
-//! *Limits and failure*: the driver's inbox is bounded: calls that find it full are refused, Raft messages
-//! dropped. A failed disk or damaged log ends [`node::run`] with an error.
-//!
-//! *Next stop*: [`node`].
+//! [`service`] decodes a request and the [`driver`] passes it to the core. If the core names
+//! another leader, [`forward`] sends it there. When the driver's inbox is full, requests are
+//! rejected and Raft messages dropped. A disk failure or a corrupt log stops the server with an
+//! error.
 
 pub mod clock;
 pub mod config;

@@ -1,16 +1,8 @@
-//! A placement driver member from start to stop.
+//! Starts and stops a PD server.
 //!
-//! *Place*: `yadkv pd` and the tests call [`run`] with a bound listener.
-//!
-//! *Life of a node*: check settings → find out which member it is ([`crate::join`]) → open the data directory → open the member → start the driver thread and
-//! the links to the other members → serve gRPC and HTTP on one port → shutdown or a fatal error → streams end,
-//! calls drain, the thread is joined.
-//!
-//! *Invariants*: no thread or task outlives [`run`]; a fatal error of the driver ends it with that error.
-//!
-//! *Limits*: [`REQUEST_BYTES_MAX`] a message; malformed ones end in gRPC errors inside tonic.
-//!
-//! *Next stop*: [`crate::driver`].
+//! [`run`] validates the settings, determines the member's identity, opens the data directory,
+//! starts the driver thread and the transport, and serves gRPC and HTTP. On shutdown or a fatal
+//! error it ends the streams, drains requests and joins the driver. No thread or task outlives it.
 
 use crate::clock;
 use crate::config::Config;
@@ -51,38 +43,31 @@ use yadkv_settings::local::LocalOnly;
 use yadkv_tls::admit::admit;
 use yadkv_tls::{LoadError, Speaks, Tls};
 
-/// Largest request: a frame of Raft messages, or very many keys. Larger ones are refused before they are read.
+/// The size limit of a request, such as a Raft frame or a large batch of keys. tonic rejects larger
+/// and malformed messages.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// How long a member that was asked to stop tries to let another one lead.
+/// The time allowed for a leader transfer during graceful shutdown.
 const HAND_OVER_MAX: Duration = Duration::from_secs(4);
-/// How long a stopping node waits for calls under way.
+/// The time allowed for requests in flight during shutdown.
 const DRAIN_MAX: Duration = Duration::from_secs(3);
 
-/// Why a node stopped; tell the operator.
+/// The reason why the server stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// A setting is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The certificates cannot be used.
     #[error(transparent)]
     Tls(#[from] LoadError),
-    /// The data directory cannot be used.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The cluster does not take this member in.
     #[error("cannot join the cluster: {0}")]
     Join(String),
-    /// The state cannot be recovered.
     #[error(transparent)]
     Member(#[from] yadkv_placement_core::OpenError),
-    /// The server failed.
     #[error("cannot serve: {0}")]
     Serve(String),
-    /// The member met a fatal error.
     #[error(transparent)]
     Fatal(#[from] Fatal),
-    /// The driver thread ended without saying why.
     #[error("the driver thread panicked")]
     Panicked,
 }
@@ -97,8 +82,8 @@ impl From<JoinError> for NodeError {
     }
 }
 
-/// Runs a member on `listener` until something fatal happens, or it is told to stop: `leave` has it let another member lead
-/// first, `stop` cuts that short. `more` are pages that are shown beside its own.
+/// Runs a member on `listener` until it fails or is stopped. `leave` shuts down after a leader
+/// transfer, and `stop` does so immediately. `more` adds HTTP endpoints.
 pub async fn run(
     config: Config,
     listener: TcpListener,
@@ -113,7 +98,7 @@ pub async fn run(
     let stop = stop.child_token();
     let told = tokio::select! {
         told = join::configuration(&config, bound, &tls, &stop) => told?,
-        // Nobody waits for a member that is none yet.
+        // A member that has not joined yet has nothing to transfer.
         () = leave.cancelled() => None,
     };
     let Some((core, life)) = told else {
@@ -183,7 +168,6 @@ pub async fn run(
     ended.and(served)
 }
 
-/// Everything that a member measures.
 fn meters() -> Result<(Meters, Metrics, Cluster), yadkv_metrics::Error> {
     let meters = Meters::new(metrics::PREFIX);
     let metrics = Metrics::new(&meters)?;
@@ -193,7 +177,7 @@ fn meters() -> Result<(Meters, Metrics, Cluster), yadkv_metrics::Error> {
     Ok((meters, metrics, cluster))
 }
 
-/// Waits for what a node has started.
+/// Stops all tasks and joins the driver thread.
 async fn end(
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -225,7 +209,7 @@ fn open(config: &Config, core: CoreConfig, life: NonZeroU64) -> Result<(Data, Me
     Ok((data, member))
 }
 
-/// Starts the driver thread; when it ends, for whatever reason, the node stops.
+/// Starts the driver thread, whose exit stops the server.
 fn start(
     driver: Driver,
     stop: CancellationToken,
@@ -234,7 +218,7 @@ fn start(
         let _stops = stop.drop_guard();
         let ended = driver.run();
         if let Err(fatal) = &ended {
-            tracing::error!(%fatal, "the placement driver stops");
+            tracing::error!(%fatal, "PD is shutting down");
         }
         ended
     };
@@ -244,7 +228,7 @@ fn start(
         .map_err(|error| NodeError::Serve(error.to_string()))
 }
 
-/// Lets another member lead when this one is asked to go, then stops it.
+/// Waits for graceful shutdown, transfers leadership, and stops the server.
 async fn take_leave(leave: CancellationToken, handle: Handle, stop: CancellationToken) {
     tokio::select! {
         () = leave.cancelled() => {}
@@ -253,14 +237,15 @@ async fn take_leave(leave: CancellationToken, handle: Handle, stop: Cancellation
     let handed_over = tokio::time::timeout(HAND_OVER_MAX, handle.hand_over());
     tokio::select! {
         over = handed_over => if over.is_err() {
-            tracing::warn!("no other member could take the lead");
+            tracing::warn!("could not transfer leadership before shutdown");
         },
         () = stop.cancelled() => {}
     }
     stop.cancel();
 }
 
-/// Writes the cluster's identity down when the first leader has chosen it, and that its members have changed when they have.
+/// Records the cluster id in the data directory once it is known, and later the first membership
+/// change.
 async fn note_cluster(identity: Identity, handle: Handle, stop: CancellationToken) {
     let mut state = handle.state();
     let noting = async {
@@ -280,7 +265,7 @@ async fn note_cluster(identity: Identity, handle: Handle, stop: CancellationToke
         () = stop.cancelled() => return,
     };
     if let Err(error) = noted {
-        tracing::error!(%error, "cannot write the cluster's identity down");
+        tracing::error!(%error, "cannot record the cluster identity in the data directory");
         stop.cancel();
     }
 }
@@ -290,7 +275,7 @@ async fn write(
     change: impl FnOnce(&mut Identity) -> Result<(), OpenError> + Send + 'static,
 ) -> Result<Identity, OpenError> {
     let written = tokio::task::spawn_blocking(move || change(&mut identity).map(|()| identity));
-    // A panic is one of this process.
+    // Propagate a panic of the blocking task.
     written
         .await
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
@@ -367,7 +352,7 @@ async fn serve(
         served = &mut serving => return served.map_err(failed),
         () = stop.cancelled() => {}
     }
-    // Connections that are never closed by their clients must not keep the node alive.
+    // Clients that never close their connections must not block shutdown.
     let drained = tokio::time::timeout(DRAIN_MAX, serving).await;
     drained.map_or(Ok(()), |served| served.map_err(failed))
 }

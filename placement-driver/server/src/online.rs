@@ -1,15 +1,12 @@
-//! Which settings may change while the member runs.
+//! Online configuration changes.
 //!
-//! *Place*: [`crate::node`] makes [`Settings`]; [`crate::http`] shows and changes them.
+//! A change is validated as at startup and delivered to the core as an input. Cluster-wide settings
+//! ([`is_shared`]) are first replicated through the leader, and every member applies them
+//! ([`follow`]), including one that was down. While any member may run a release without that
+//! feature, they stay local.
 //!
-//! *Life of a change*: validated as at the start → an input of the member, like anything else that happens to it → in force,
-//! and shown. Settings by which the cluster is led ([`is_shared`]) go to the leader first, whose entry brings them to all
-//! members ([`follow`]): the next leader goes by them as well, and so does who was away.
-//!
-//! *Limits and failure*: a member whose inbox is full takes no settings: 503, and nothing has changed. So it is with shared ones
-//! while there is no leader. As long as a member may run a release that does not know them, each keeps its own.
-//!
-//! *Next stop*: `yadkv_placement_core`'s `member::configure`.
+//! A change fails with status 503 if the inbox is full, or if it is cluster-wide and there is no
+//! leader.
 
 use crate::config::Config;
 use crate::handle::Handle;
@@ -28,20 +25,20 @@ use yadkv_settings::live::{Changeable, LASTS, Live, Refusal, named};
 use yadkv_settings::local::LocalOnly;
 use yadkv_settings::written::Written;
 
-/// The settings in force.
+/// The effective settings.
 pub type Settings = Arc<Live<Config>>;
 
-/// When a member is asked again that had too much to do.
+/// The retry interval while the member is busy.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// All that may: whatever only this member's own decisions go by. The others are for the next start:
+/// The settings that can change online. The others need a restart:
 ///
-/// - `pd.addr`, `pd.advertise_addr`, `pd.data_dir`: others know the member by them, and the old ones are in use;
-/// - `pd.members`: the same on every member, and what the cluster was formed by;
+/// - `pd.addr`, `pd.advertise_addr`, `pd.data_dir`: they identify the member and are in use;
+/// - `pd.members`: it must match the list that formed the cluster;
 /// - `pd.memory`: the engine is opened with it;
-/// - `pd.open_pages`, `pd.redact`: who may change settings, and see keys, is not for him to say;
+/// - `pd.open_pages`, `pd.redact`: a caller must not grant itself access to settings or keys;
 /// - `pd.allowed_hosts`: a request must not widen the check that admitted it;
-/// - `bootstrap.*`: the first regions are written once.
+/// - `bootstrap.*`: the initial regions are created once.
 pub static CHANGEABLE: &[Changeable<Config>] = changeable![
     gc.life,
     log.chunk_bytes,
@@ -64,22 +61,21 @@ pub static CHANGEABLE: &[Changeable<Config>] = changeable![
     schedule.store_disconnect_time,
 ];
 
-/// How long a setting lasts that all members share.
+/// Descriptions of how long a change lasts.
 const SHARED: &str = "on all placement drivers, until it is set again";
 const MIXED: &str =
-    "schedule.* and gc.* until they are set again, the others until the server starts anew";
+    "schedule.* and gc.* until they are set again, the others until the server restarts";
 
-/// Whether the cluster is led by it: then all members have the same. How much of its log a member keeps is its own affair.
+/// Returns whether a setting is cluster-wide. Log retention is per member.
 pub fn is_shared(name: &str) -> bool {
     name.starts_with("schedule.") || name.starts_with("gc.")
 }
 
-/// What the page of a member that starts goes by.
+/// Creates the state and access rule of the `/config` endpoint.
 pub fn page(config: &Config, door: &Door) -> (Settings, LocalOnly) {
     (settings(config, door.clone()), local_only(config))
 }
 
-/// The settings of a member that starts.
 fn settings(config: &Config, door: Door) -> Settings {
     let validate = |config: &Config| config.validate().map_err(|error| error.to_string());
     let tell = move |config: Config,
@@ -104,7 +100,7 @@ async fn configure(member: &Handle, config: Config) -> Result<(), Refusal> {
     })
 }
 
-/// Brings those of the named settings to all members that they share; says how long the named ones last.
+/// Replicates the cluster-wide settings among `names`, and describes how long the change lasts.
 async fn share(config: &Config, names: &[String], door: &Door) -> Result<&'static str, Refusal> {
     let rows = named(config).map_err(|error| Refusal::Busy(error.to_string()))?;
     let wanted = rows
@@ -140,7 +136,7 @@ async fn share(config: &Config, names: &[String], door: &Door) -> Result<&'stati
     })
 }
 
-/// Goes on with what is set for all members, now and whenever that changes, until the node stops.
+/// Applies the cluster-wide settings whenever they change, until the server stops.
 pub async fn follow(settings: Settings, member: Handle, stop: CancellationToken) {
     let mut state = member.state();
     let mut known: Arc<[Setting]> = Arc::default();
@@ -156,7 +152,7 @@ pub async fn follow(settings: Settings, member: Handle, stop: CancellationToken)
         match followed.await {
             Ok(()) => known = shared,
             Err(refusal) => {
-                tracing::warn!(%refusal, "shared settings are not in force yet");
+                tracing::warn!(%refusal, "cluster-wide settings are not effective yet");
                 tokio::time::sleep(AGAIN).await;
             }
         }
@@ -166,12 +162,12 @@ pub async fn follow(settings: Settings, member: Handle, stop: CancellationToken)
 fn written(setting: &Setting) -> Option<Written> {
     let read = serde_json::from_str(&setting.value);
     let name = setting.name.clone();
-    read.inspect_err(|error| tracing::warn!(%error, name, "a shared setting cannot be read"))
+    read.inspect_err(|error| tracing::warn!(%error, name, "cannot parse a cluster-wide setting"))
         .ok()
         .map(|value| Written { name, value })
 }
 
-/// Who may change them.
+/// Returns the access rule for privileged endpoints.
 pub fn local_only(config: &Config) -> LocalOnly {
     LocalOnly {
         open: config.pd.open_pages,
@@ -186,7 +182,7 @@ mod tests {
     use yadkv_settings::live;
     use yadkv_settings::written::Written;
 
-    /// The core takes each of them: else it would be shown as in force and change nothing.
+    /// A setting that does not reach the core would appear effective but do nothing.
     #[test]
     fn nobody_forgets_a_setting() {
         let rows = live::named(&Config::default()).unwrap();

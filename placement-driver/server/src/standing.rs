@@ -1,14 +1,11 @@
-//! What an operator is told of a member that takes no part.
-//!
-//! *Place*: [`crate::driver`] logs it when it begins; [`crate::http`] answers with it.
-//!
-//! *Next stop*: `yadkv_placement_core::Standing`.
+//! Advice for the operator of a member that does not take part in Raft, shown in its log and health
+//! endpoints.
 
 use yadkv_placement_core::{MemberAddress, Standing};
 use yadkv_proto::id::PeerId;
 use yadkv_tls::host_and_port;
 
-/// Why a member takes no part, and exactly what to do; none if it is a member like the others.
+/// Returns why the member is inactive and what to do, or `None` if it is active.
 pub fn advice(standing: Standing, own: PeerId, members: &[MemberAddress]) -> Option<String> {
     let others = members.iter().filter(|member| member.id != own);
     let urls: Vec<&str> = others.map(|member| member.client_url.as_str()).collect();
@@ -16,25 +13,26 @@ pub fn advice(standing: Standing, own: PeerId, members: &[MemberAddress]) -> Opt
     Some(match standing {
         Standing::Member => return None,
         Standing::Waits => format!(
-            "member {own} has an empty data directory and waits until the leader has taken it in: nothing is to be done while \
-             {} have a leader",
+            "member {own} has an empty data directory and is waiting for the leader to admit \
+             it: no action is needed as long as {} have a leader",
             urls.join(" and ")
         ),
         Standing::Lost => format!(
-            "member {own} lost its data directory, or was started with another one: the cluster knows it by the data that it \
-             had. It neither votes nor counts, for it does not know any more what it has promised. If that directory still \
-             exists, stop this member and start it with that one as it was, not with an older copy. If it is lost for good, \
-             leave this member running and have the leader take it in anew: \
-             yadkv ctl --pd {} member replace {own}",
+            "member {own} lost its data directory, or was started with the wrong one. It \
+             cannot vote, because its earlier votes and log entries are gone. If the directory \
+             still exists, restart the member with it (never with an older copy). If it is \
+             permanently lost, leave the member running and readmit it: yadkv ctl --pd {} \
+             member replace {own}",
             host_and_port(url)
         ),
         Standing::Replaced => format!(
-            "another data directory of member {own} took the place of this one: it neither votes nor counts. Stop this member \
-             and start it with that directory; if that one is lost, start it with an empty one, and it says what to do"
+            "this data directory of member {own} has been replaced by a newer one, so it \
+             cannot vote. Restart the member with the newer directory; if that is lost, start \
+             it with an empty one and follow the advice in its log"
         ),
         Standing::Removed => format!(
-            "member {own} was removed from the cluster: it neither votes nor counts. Stop it; to have it again, start it with an \
-             empty directory and --join {}",
+            "member {own} was removed from the cluster: stop it. To add it again, start it \
+             with an empty directory and --join {}",
             host_and_port(url)
         ),
     })

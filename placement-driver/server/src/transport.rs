@@ -1,18 +1,12 @@
-//! Raft messages between members, and chunks of the state for one that lags: one bounded stream for each ordered pair.
+//! The Raft transport between PD members, which also carries snapshot chunks.
 //!
-//! *Place*: the driver hands envelopes to [`Outgoing`]; [`Incoming`] gives received ones to the driver.
+//! Each ordered pair of members has one stream, on which frames arrive in order or not at all.
+//! Messages are dropped while a queue is full or a member is unreachable, and Raft resends what
+//! matters. Reconnects back off from 50 to 500 ms. The backoff resets only after a connection has
+//! lasted, because the receiver may reject one after accepting it.
 //!
-//! *Life of a message*: driver → queue of its destination → packed with its neighbours into a frame → stream →
-//! the other member's [`Incoming`] → its driver.
-//!
-//! *Invariants*: frames of one pair arrive in order or not at all. A frame of another cluster or a later
-//! format ends the stream with an error that says so; while one of the two has no cluster yet, any may come.
-//!
-//! *Limits and failure*: [`QUEUE`] bundles may wait for one member; beyond that, and while a member cannot be
-//! reached, messages are dropped: Raft repeats what matters. Back-off 50 to 500 ms; it begins anew once a connection has
-//! lasted, for one may be refused after it is made. A member that was removed is told so when it speaks.
-//!
-//! *Next stop*: [`crate::driver`].
+//! A frame with an unknown format, from a removed member, or from another cluster fails the stream
+//! with the reason. The cluster check is skipped while either side has no cluster id.
 
 use crate::handle::{Handle, State};
 use crate::metrics::{Metrics, QUEUE_FULL};
@@ -31,20 +25,19 @@ use yadkv_proto::yadkvpb::transport_server::Transport;
 use yadkv_proto::yadkvpb::{Envelope, Frame, FrameEnd, SnapshotChunk, SnapshotEnd, SnapshotOffer};
 use yadkv_tls::{Connector, Pace, Tls, words};
 
-/// Wire format of a frame.
+/// The version of the frame format.
 pub const FORMAT: u32 = 1;
-/// Bundles (all messages of one round for one member) that may wait.
+/// The limit on queued bundles per member. A bundle is one round's messages for that member.
 const QUEUE: usize = 1024;
-/// What a member is told that was removed.
+/// The status that informs a member of its removal.
 const REMOVED: Code = Code::NotFound;
-/// Bundles packed into one frame.
+/// The limit on bundles per frame.
 const BUNDLES_MAX: usize = 64;
-/// Frames on their way into the connection.
 const FRAMES_IN_FLIGHT: usize = 4;
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A silent connection is probed after this time, and given up after as much again.
+/// The idle time before a keepalive ping, and the ping's timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// Sends envelopes to the other members.
@@ -60,7 +53,7 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    /// Of this member, to nobody yet. Its tasks run on the current runtime.
+    /// Creates a transport without links. Its tasks will run on the current runtime.
     pub fn new(
         own: PeerId,
         tls: &Tls,
@@ -79,10 +72,10 @@ impl Outgoing {
         }
     }
 
-    /// These are the members from now on: each of the others has a task.
+    /// Updates the membership, keeping one link task per other member.
     pub fn follow(&mut self, members: &[MemberAddress]) {
         let is_member = |id: u64| members.iter().any(|member| member.id.0 == id);
-        // Without its queue a task ends.
+        // A task ends when its queue is dropped.
         self.queues.retain(|id, _| is_member(*id));
         for other in members.iter().filter(|member| member.id != self.own) {
             if self.queues.contains_key(&other.id.0) {
@@ -108,7 +101,7 @@ impl Outgoing {
         }
     }
 
-    /// Sends; drops what finds a full queue.
+    /// Queues envelopes, dropping those whose queue is full.
     pub fn send(&self, envelopes: Vec<Envelope>) {
         let mut bundles: BTreeMap<u64, Vec<Envelope>> = BTreeMap::new();
         for envelope in envelopes {
@@ -129,7 +122,7 @@ impl Outgoing {
     }
 }
 
-/// The sending end of one pair.
+/// The outgoing connection to one member.
 struct Link {
     to: MemberAddress,
     tls: Tls,
@@ -139,7 +132,8 @@ struct Link {
 }
 
 impl Link {
-    /// Connects, streams until it breaks, tells the driver, drops what waits, backs off, again.
+    /// Streams and reconnects. After each failure it notifies the driver and drops the queued
+    /// messages.
     async fn run(mut self) {
         let mut backoff = BACKOFF_MIN;
         let mut warnings = Pace::default();
@@ -158,7 +152,7 @@ impl Link {
             } else {
                 (backoff * 2).min(BACKOFF_MAX)
             };
-            // A certificate that is not trusted is seen nowhere else.
+            // An untrusted certificate would not be reported anywhere else.
             match self.tls.is_on().then(|| warnings.warn()).flatten() {
                 Some(_) => tracing::warn!(member = self.to.id.0, reason, "member is unreachable"),
                 None => tracing::debug!(member = self.to.id.0, reason, "member is unreachable"),
@@ -184,7 +178,7 @@ impl Link {
         Ok(TransportClient::new(connecting.await?))
     }
 
-    /// Streams until the connection breaks; says why.
+    /// Streams until the connection fails, and returns the reason.
     async fn stream(
         &mut self,
         mut client: TransportClient<tonic::transport::Channel>,
@@ -208,7 +202,7 @@ impl Link {
                 bundle = self.queue.recv() => bundle,
             };
             let Some(bundle) = bundle else {
-                return "this member stops".to_owned();
+                return "this member is shutting down".to_owned();
             };
             let frame = self.pack(bundle);
             tokio::select! {
@@ -237,17 +231,15 @@ impl Link {
     }
 }
 
-/// The receiving end.
+/// The gRPC service that receives frames.
 pub struct Incoming {
-    /// Where messages go.
     pub handle: Handle,
-    /// Ends the streams when the node stops.
+    /// Ends the streams at shutdown.
     pub stop: CancellationToken,
 }
 
 fn no_regions() -> Status {
-    let reason =
-        "a placement driver has no regions: send it to a store (its own state comes in frames)";
+    let reason = "PD does not accept region snapshots: send them to a store";
     Status::unimplemented(reason)
 }
 

@@ -1,4 +1,4 @@
-//! Three members as clients and stores see them: over real sockets, on real disks.
+//! Tests of a PD cluster through gRPC, with real sockets and disks.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -18,7 +18,7 @@ use yadkv_proto::keyspacepb::keyspace_meta::Keyspace;
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::*;
 
-/// A Tso stream that is written and read in turns.
+/// A `Tso` stream with one request in flight.
 struct Stamps {
     requests: mpsc::Sender<TsoRequest>,
     answers: tonic::Streaming<TsoResponse>,
@@ -40,14 +40,14 @@ impl Stamps {
         }
     }
 
-    /// First and last timestamp of a block.
+    /// Returns the first and last timestamp of a block.
     async fn take(&mut self, count: u32) -> Result<[(i64, i64); 2], tonic::Status> {
         let request = TsoRequest {
             header: header(self.cluster_id),
             count,
             ..TsoRequest::default()
         };
-        // A closed stream shows in the answer.
+        // A closed stream is detected when reading the response.
         let _ = self.requests.send(request).await;
         let answer = self
             .answers
@@ -95,7 +95,7 @@ async fn timestamps_rise_across_a_killed_leader() {
     let [first, end] = stamps.take(100).await.unwrap();
     assert!(first > last);
 
-    // The killed one comes back and follows; a stream to it ends with an error.
+    // The old leader restarts as a follower, so a stream to it fails.
     cluster.servers[leader].restart().await;
     let followed = until("the old leader follows", || async {
         let mut pd = cluster.servers[leader].pd().await;
@@ -132,7 +132,7 @@ async fn a_wrong_cluster_and_a_wrong_count_end_the_stream() {
     stamps.take(1).await.unwrap();
 }
 
-/// Three stores register through a follower, the first regions appear, and everything shows them.
+/// Three stores register through a follower, and every API shows the initial regions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_stores_bootstrap_the_cluster() {
     let cluster = Cluster::start(3, |config| config.bootstrap.borders = vec!["m".into()]).await;
@@ -349,7 +349,7 @@ async fn check_http(address: std::net::SocketAddr) {
     assert_eq!(http(address, "/nothing").await.0, 404);
 }
 
-/// A store that leads everything is told at once to hand leaders over.
+/// A store that leads all regions receives a leader transfer without another heartbeat.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operators_are_pushed_into_the_heartbeat_stream() {
     let quick = |config: &mut yadkv_placement_driver::Config| {
@@ -404,7 +404,7 @@ async fn operators_are_pushed_into_the_heartbeat_stream() {
     assert_eq!(operator.target_peer.unwrap().store_id, stores[0]);
 }
 
-/// A member that was away while its next entries left the logs gets the state, and what it has then is on its disk.
+/// A member that falls behind the compacted log installs a snapshot durably.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lags_behind_the_log_is_sent_the_state() {
     let short = |config: &mut yadkv_placement_driver::Config| {
@@ -431,8 +431,8 @@ async fn a_member_that_lags_behind_the_log_is_sent_the_state() {
         page.lines().any(|found| found == line).then_some(())
     };
     let installed = "yadkv_pd_state_transfers_total{outcome=\"installed\"} 1";
-    until("an installed state", || counted(installed)).await;
-    // It is there after a restart: what comes then is applied, and nothing is sent again.
+    until("an installed snapshot", || counted(installed)).await;
+    // After a restart it applies new entries without another snapshot.
     cluster.servers[away].stop().await.unwrap();
     cluster.servers[away].restart().await;
     let request = AllocIdRequest {
@@ -445,5 +445,5 @@ async fn a_member_that_lags_behind_the_log_is_sent_the_state() {
     assert_eq!(refused, None);
     until("all stores", || counted("yadkv_pd_map_stores 4")).await;
     let installed = "yadkv_pd_state_transfers_total{outcome=\"installed\"} 0";
-    assert_eq!(counted(installed).await, Some(()), "no other state");
+    assert_eq!(counted(installed).await, Some(()), "no second snapshot");
 }

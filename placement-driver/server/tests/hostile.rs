@@ -1,4 +1,4 @@
-//! What must not bring a member down or into the wrong hands: garbage, huge messages, wrong directories.
+//! A member survives malformed and huge messages, and rejects wrong data directories.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -11,7 +11,7 @@ use yadkv_placement_driver::NodeError;
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 use yadkv_proto::pdpb::*;
 
-/// Sends bytes as they are.
+/// A codec that passes bytes through unchanged.
 #[derive(Clone, Copy, Default)]
 struct Raw;
 
@@ -140,7 +140,7 @@ async fn garbage_is_refused_and_harms_nobody() {
             .into_inner()
             .region
             .is_some(),
-        "messages above 4 MiB are taken"
+        "messages above 4 MiB are accepted"
     );
 }
 
@@ -151,7 +151,7 @@ async fn a_directory_belongs_to_one_member_of_one_cluster() {
     let mut pd = cluster.servers[0].pd().await;
     cluster.join(&mut pd, id, 1).await;
 
-    // In use by another process: here, by another server of this one.
+    // The directory is locked, here by another server in this process.
     let own = cluster.servers[0].config.clone();
     let second = bind("127.0.0.1:0".parse().unwrap()).await;
     let address = second.local_addr().unwrap().to_string();
@@ -163,7 +163,7 @@ async fn a_directory_belongs_to_one_member_of_one_cluster() {
         .unwrap_err();
     assert!(refused.to_string().contains("in use"), "{refused}");
 
-    // Of another member.
+    // The directory belongs to another member.
     cluster.servers[0].stop().await.unwrap();
     let second = bind(address.parse().unwrap()).await;
     let refused = Server::start(other, second)
@@ -175,7 +175,7 @@ async fn a_directory_belongs_to_one_member_of_one_cluster() {
         "{refused}"
     );
 
-    // The same member finds everything again.
+    // The original member recovers its state.
     cluster.servers[0].restart().await;
     let (again, _) = cluster.leader().await;
     assert_eq!(id, again);

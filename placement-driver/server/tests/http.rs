@@ -1,4 +1,4 @@
-//! What people and scripts see and order over HTTP, bad input included, at the leader and at members that follow.
+//! Tests of the HTTP API at the leader and at followers, including invalid input.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -13,12 +13,12 @@ use yadkv_proto::pdpb::*;
 
 const OPERATORS: &str = "/pd/api/v1/operators";
 
-/// Three members and three stores, whose first one leads every region; nothing is scheduled.
+/// Three members and three stores. The first store leads every region, and scheduling is off.
 struct Scene {
     cluster: Cluster,
     regions: Vec<Region>,
     stores: Vec<u64>,
-    /// Keeps the stream of heartbeats open.
+    /// Keeps the heartbeat stream open.
     reports: mpsc::Sender<RegionHeartbeatRequest>,
     id: u64,
 }
@@ -92,7 +92,7 @@ impl Scene {
     }
 }
 
-/// Every member answers all of these with the code, and says what is wrong and what to do.
+/// Asserts that every member rejects each case with the expected status and message.
 async fn refused(scene: &Scene, cases: &[(&str, &str, &[u8], u16, &str)]) {
     for (method, path, body, code, sign) in cases {
         for address in scene.members() {
@@ -104,7 +104,7 @@ async fn refused(scene: &Scene, cases: &[(&str, &str, &[u8], u16, &str)]) {
         }
     }
     let operators = scene.json(OPERATORS).await;
-    assert_eq!(operators["count"], 0, "nothing was begun: {operators}");
+    assert_eq!(operators["count"], 0, "no operator may start: {operators}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -122,7 +122,7 @@ async fn orders_that_cannot_be_read_are_refused() {
         ),
         (
             json!({"name": 5, "region_id": region}).to_string(),
-            "cannot be read",
+            "invalid operator",
         ),
         (
             json!({"name": "add-peer", "region_id": "2", "store_id": 1}).to_string(),
@@ -146,7 +146,7 @@ async fn orders_that_cannot_be_read_are_refused() {
         ),
         (
             "{\"name\": \"add-peer\", \"region_id\": 1e30, \"store_id\": 1}".into(),
-            "cannot be read",
+            "invalid operator",
         ),
         (
             json!({"name": "add-peer", "region_id": region, "store_id": 1, "now": true})
@@ -163,9 +163,9 @@ async fn orders_that_cannot_be_read_are_refused() {
     for (body, sign) in &wrong {
         cases.push(("POST", OPERATORS, body.as_bytes(), 400, sign));
     }
-    cases.push(("POST", OPERATORS, no_text, 400, "cannot be read"));
+    cases.push(("POST", OPERATORS, no_text, 400, "invalid operator"));
     refused(&scene, &cases).await;
-    // The web server's own words.
+    // These errors come from the HTTP framework.
     let (code, said) = http_with(scene.members()[0], "POST", OPERATORS, &huge).await;
     assert_eq!(code, 413, "{said}");
     let (code, said) = http(scene.members()[0], "/pd/api/v1/region/id/%ff").await;
@@ -214,16 +214,16 @@ async fn orders_that_make_no_sense_are_refused() {
         (of("remove-peer", 0, "store_id", 0), "list the regions"),
         (
             of("transfer-leader", region, "to_store_id", stores[0]),
-            "leads already",
+            "already the leader",
         ),
         (
             of("transfer-leader", region, "to_store_id", u64::MAX),
             "no peer",
         ),
-        (merge(region, region), "no neighbours"),
-        (merge(region, apart), "no neighbours"),
+        (merge(region, region), "not adjacent"),
+        (merge(region, apart), "not adjacent"),
         (merge(region, 99_999), "list the regions"),
-        (merge(left.id, right.id), "belongs to the keyspaces"),
+        (merge(left.id, right.id), "keyspace boundary"),
     ];
     let mut cases: Vec<(&str, &str, &[u8], u16, &str)> = Vec::new();
     for (body, sign) in &bodies {
@@ -245,26 +245,20 @@ async fn pages_for_what_does_not_exist_are_refused() {
     );
     let gone = "/pd/api/v1/store/777";
     let cases: Vec<(&str, &str, &[u8], u16, &str)> = vec![
-        (
-            "DELETE",
-            &cancel[..],
-            &b""[..],
-            400,
-            "not asked to do anything",
-        ),
+        ("DELETE", &cancel[..], &b""[..], 400, "has no operator"),
         (
             "DELETE",
             "/pd/api/v1/operators/two",
             b"",
             400,
-            "no region: give its number",
+            "not a region id: use a number",
         ),
         (
             "DELETE",
             "/pd/api/v1/operators/-1",
             b"",
             400,
-            "no region: give its number",
+            "not a region id: use a number",
         ),
         ("DELETE", gone, b"", 400, "list the stores"),
         (
@@ -272,23 +266,11 @@ async fn pages_for_what_does_not_exist_are_refused() {
             "/pd/api/v1/store/x",
             b"",
             400,
-            "no store: give its number",
+            "not a store id: use a number",
         ),
         ("DELETE", &leave, b"", 400, "add a store first"),
-        (
-            "POST",
-            &state,
-            b"",
-            400,
-            "ask for ?state=Up or ?state=Offline",
-        ),
-        (
-            "POST",
-            &down,
-            b"",
-            400,
-            "ask for ?state=Up or ?state=Offline",
-        ),
+        ("POST", &state, b"", 400, "use ?state=Up, ?state=Offline"),
+        ("POST", &down, b"", 400, "use ?state=Up, ?state=Offline"),
         ("POST", &offline, b"", 400, "add a store first"),
         (
             "POST",
@@ -303,7 +285,7 @@ async fn pages_for_what_does_not_exist_are_refused() {
             "/pd/api/v1/store/18446744073709551616",
             b"",
             400,
-            "no store",
+            "not a store id",
         ),
         (
             "GET",
@@ -312,14 +294,20 @@ async fn pages_for_what_does_not_exist_are_refused() {
             404,
             "list the regions",
         ),
-        ("PUT", OPERATORS, b"", 405, "does not take PUT"),
-        ("POST", "/pd/api/v1/regions", b"", 405, "does not take POST"),
-        ("GET", "/pd/api/v1/region", b"", 404, "no such page"),
+        ("PUT", OPERATORS, b"", 405, "does not allow PUT"),
+        (
+            "POST",
+            "/pd/api/v1/regions",
+            b"",
+            405,
+            "does not allow POST",
+        ),
+        ("GET", "/pd/api/v1/region", b"", 404, "no such endpoint"),
     ];
     refused(&scene, &cases).await;
 }
 
-/// Every member shows what leaders say of peers and what stores say of themselves.
+/// Every member shows the data from region and store heartbeats.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_and_lagging_peers_and_the_load_of_stores_are_shown() {
     let scene = Scene::begin().await;
@@ -405,14 +393,14 @@ async fn silent_and_lagging_peers_and_the_load_of_stores_are_shown() {
         assert_eq!(
             unheard["status"]["capacity"],
             Value::Null,
-            "nothing is invented"
+            "unreported values are null"
         );
         let wanted = get("/pd/api/v1/config/replicate".into()).await;
         assert_eq!(wanted["max-replicas"], 3);
     }
 }
 
-/// Whoever uses the API of TiKV's placement driver finds these pages at every member, in the form that its library reads.
+/// Every member serves these endpoints in the format of TiKV's client library.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_tikv_find_what_they_ask_first() {
     let scene = Scene::begin().await;
@@ -460,7 +448,7 @@ async fn clients_of_tikv_find_what_they_ask_first() {
         assert_eq!(first["status"]["capacity"], "3TiB");
         assert_eq!(first["status"]["available"], "1.5TiB");
         assert_eq!(first["status"]["start_ts"], "2023-11-14T22:13:20Z");
-        // Scripts go on reading bytes.
+        // Other callers still get sizes in bytes.
         let shown = http(address, "/pd/api/v1/stores").await.1;
         let shown: Value = serde_json::from_str(&shown).unwrap();
         assert_eq!(shown["stores"][0]["status"]["capacity"], 3u64 << 40);
@@ -480,7 +468,7 @@ async fn the_console_has_its_files_and_what_they_ask_for() {
             let (code, body) = http(address, path).await;
             assert!(code == 200 && body.contains(says), "{path}: {code}");
         }
-        // What is shown may be two seconds old.
+        // The cached overview may be two seconds old.
         until("all stores are seen", || async {
             let (code, body) = http(address, "/pd/api/v1/glance").await;
             assert_eq!(code, 200, "{body}");
@@ -499,7 +487,7 @@ async fn the_console_has_its_files_and_what_they_ask_for() {
         let replicas = format!("/pd/api/v1/region/id/{region}/replicas");
         let (_, body) = http(address, &replicas).await;
         let replicas: Value = serde_json::from_str(&body).unwrap();
-        // These stores have no pages.
+        // These stores have no status server.
         assert!(replicas["replicas"][2]["error"].is_string(), "{body}");
         for (path, expected) in [
             ("/pd/api/v1/map?from=6", 400),

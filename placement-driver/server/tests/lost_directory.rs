@@ -1,5 +1,5 @@
-//! A member that comes back with an empty directory, over real sockets and on real disks: it neither votes nor counts until
-//! somebody has it taken in anew.
+//! A member that restarts with an empty directory stays out of Raft until it is readmitted. Uses
+//! real sockets and disks.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -10,10 +10,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use yadkv_proto::pdpb::*;
 
-/// Several elections long.
+/// Several election timeouts.
 const NOBODY_LEADS: Duration = Duration::from_secs(4);
 
-/// A timestamp of the member, if it leads.
+/// Returns a timestamp if the server is the leader.
 async fn stamp(server: &Server, cluster_id: u64) -> Option<(i64, i64)> {
     let (requests, receiver) = mpsc::channel(1);
     let request = TsoRequest {
@@ -34,7 +34,7 @@ async fn stamp(server: &Server, cluster_id: u64) -> Option<(i64, i64)> {
     Some((stamp.physical, stamp.logical))
 }
 
-/// Of whoever leads, and who that is.
+/// Returns a timestamp and the index of the server that issued it.
 async fn next_stamp(cluster: &Cluster, cluster_id: u64) -> ((i64, i64), usize) {
     until("a timestamp", || async {
         for (member, server) in cluster.servers.iter().enumerate() {
@@ -49,7 +49,7 @@ async fn next_stamp(cluster: &Cluster, cluster_id: u64) -> ((i64, i64), usize) {
     .await
 }
 
-/// Restarts a stopped member with an empty directory; what it then says of itself.
+/// Restarts a member with an empty directory, and returns its advice.
 async fn lose(cluster: &mut Cluster, member: usize) -> String {
     let server = &mut cluster.servers[member];
     server.stop().await.unwrap();
@@ -68,7 +68,7 @@ async fn a_lost_directory_does_not_vote_until_it_is_replaced() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     let (id, leader) = cluster.leader().await;
     let [lost, third] = [(leader + 1) % 3, (leader + 2) % 3];
-    // Whoever is to be missed has to be there first.
+    // A member must have been admitted before its loss can be detected.
     for server in &cluster.servers {
         let address = server.address;
         let ready = || async move { (http(address, "/ready").await.0 == 200).then_some(()) };
@@ -85,7 +85,7 @@ async fn a_lost_directory_does_not_vote_until_it_is_replaced() {
         "{health:?}"
     );
 
-    // The member that leads goes: of three members there are two, and one that counts.
+    // Stop the leader. Two members remain, but only one may vote.
     let (second, leads) = next_stamp(&cluster, id).await;
     assert!(first < second);
     let stays = if leads == leader { third } else { leader };
@@ -97,24 +97,24 @@ async fn a_lost_directory_does_not_vote_until_it_is_replaced() {
             let mut pd = cluster.servers[member].pd().await;
             let answer = pd.get_members(GetMembersRequest::default()).await;
             let seen = answer.ok().and_then(|answer| answer.into_inner().leader);
-            // It may be taken for the leader until it was silent for long enough.
+            // The stopped leader may still be reported until the election timeout.
             let another = seen.filter(|seen| seen.client_urls != [gone.clone()]);
-            assert_eq!(another, None, "nobody may lead");
+            assert_eq!(another, None, "no leader may be elected");
             assert_eq!(stamp(&cluster.servers[member], id).await, None);
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
-    // It is back, and so are timestamps.
+    // Timestamps resume when it returns.
     cluster.servers[leads].restart().await;
     let (later, _) = next_stamp(&cluster, id).await;
     assert!(second < later, "{second:?} then {later:?}");
 
-    // Ordered at any member, the empty directory is filled, and counts.
+    // Any member accepts the command, which readmits the empty directory.
     let asked = cluster.servers[stays].address;
-    until("the order", || async {
+    until("the admin command", || async {
         let (code, body) = http_with(asked, "POST", &order, b"").await;
-        // Until the member has been heard by the new leader.
+        // The command fails until the member has contacted the new leader.
         assert!([200, 400, 503].contains(&code), "{code} {body}");
         (code == 200).then_some(())
     })

@@ -1,4 +1,4 @@
-//! Members that come and go over real sockets and on real disks, while somebody takes timestamps.
+//! Membership changes while a client requests timestamps. Uses real sockets and disks.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -15,7 +15,7 @@ use yadkv_proto::pdpb::*;
 
 const ANY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
-/// A new machine that wants to belong to the members that some servers are.
+/// Starts a new server that joins through the given servers.
 async fn newcomer(cluster: &Cluster, join: &[usize]) -> Server {
     let listener = bind(ANY).await;
     let address = listener.local_addr().unwrap().to_string();
@@ -25,7 +25,7 @@ async fn newcomer(cluster: &Cluster, join: &[usize]) -> Server {
     Server::start(config, listener)
 }
 
-/// Ids of the members that vote, and of those that learn, as one of them has it.
+/// Returns the voter and learner ids as one member sees them.
 async fn members(address: SocketAddr) -> (Vec<u64>, Vec<u64>) {
     let (code, body) = http(address, "/pd/api/v1/members").await;
     assert_eq!(code, 200, "{body}");
@@ -39,7 +39,7 @@ async fn members(address: SocketAddr) -> (Vec<u64>, Vec<u64>) {
     (ids(vote), ids(learn))
 }
 
-/// Gives an order until it is taken: a new member has to have everything first.
+/// Retries an admin command until it is accepted, since a learner must catch up first.
 async fn order(address: SocketAddr, method: &str, path: &str) {
     until(path, || async {
         let (code, body) = http_with(address, method, path, b"").await;
@@ -56,7 +56,7 @@ async fn votes(address: SocketAddr, expected: &[u64]) {
     .await;
 }
 
-/// Takes timestamps of whoever gives them, for ever, and counts them: each is later than the one before.
+/// Requests timestamps from any leader forever, counting them and checking that they increase.
 async fn stamps(servers: Vec<String>, cluster_id: u64, taken: Arc<AtomicU64>) {
     let mut last = (0, 0);
     loop {
@@ -100,7 +100,7 @@ async fn a_new_machine_takes_the_place_of_a_lost_one() {
     let taken = Arc::new(AtomicU64::new(0));
     let taking = tokio::spawn(stamps(urls.collect(), id, taken.clone()));
 
-    // It learns, and does not count.
+    // The new member starts as a learner.
     until("a learner", || async {
         (members(asked).await == (vec![1, 2, 3], vec![4])).then_some(())
     })
@@ -109,7 +109,7 @@ async fn a_new_machine_takes_the_place_of_a_lost_one() {
     let ready = || async move { (http(address, "/ready").await.0 == 200).then_some(()) };
     until("a learner that is ready", ready).await;
 
-    // One is gone for good: any member takes the order, and nobody needs to know who leads.
+    // Replace a dead member, sending the command to a follower.
     let gone = cluster.servers[lost].url();
     cluster.servers[lost].stop().await.unwrap();
     let other = cluster.servers[(leader + 2) % 3].address;
@@ -126,7 +126,7 @@ async fn a_new_machine_takes_the_place_of_a_lost_one() {
     left.retain(|id| *id != gone);
     votes(address, &left).await;
 
-    // It leads, and restarts as what it is, whatever its settings say of others.
+    // The new member can lead, and keeps its identity across a restart with other settings.
     order(other, "POST", "/pd/api/v1/leader/transfer/pd-4").await;
     until("a new leader", || async {
         let (_, body) = http(other, "/pd/api/v1/leader").await;
@@ -139,7 +139,7 @@ async fn a_new_machine_takes_the_place_of_a_lost_one() {
     until("a member again", ready).await;
     votes(address, &left).await;
 
-    // Those that formed the cluster know as well that it keeps the list.
+    // The original members now ignore `pd.members` too.
     let first = (leader + 2) % 3;
     cluster.servers[first].stop().await.unwrap();
     cluster.servers[first].config.pd.members = vec!["10.0.0.1:2379".into()];
@@ -148,7 +148,7 @@ async fn a_new_machine_takes_the_place_of_a_lost_one() {
     let ready = || async move { (http(again, "/ready").await.0 == 200).then_some(()) };
     until("the first one again", ready).await;
 
-    // The lost one comes back: it is told that it is none of them.
+    // The replaced member returns and learns of its removal.
     cluster.servers[lost].restart().await;
     let back = cluster.servers[lost].address;
     until("a refusal", || async {
@@ -183,7 +183,7 @@ async fn one_becomes_three_and_the_first_one_goes() {
         order(asked, "POST", &format!("/pd/api/v1/members/id/{id}/add")).await;
     }
     votes(new[0].address, &[1, 2, 3]).await;
-    // The leader itself: it hands over, and whoever leads then removes it.
+    // The leader transfers leadership, and its successor removes it.
     order(new[1].address, "DELETE", "/pd/api/v1/members/id/1").await;
     votes(new[0].address, &[2, 3]).await;
     let (code, body) = http_with(new[0].address, "DELETE", "/pd/api/v1/members/id/7", b"").await;
@@ -199,7 +199,7 @@ async fn one_becomes_three_and_the_first_one_goes() {
 async fn who_cannot_join_is_told_why() {
     let cluster = Cluster::start(1, |_| {}).await;
     cluster.leader().await;
-    // Another directory under the address of one that votes.
+    // A new directory tries to join with a voter's address.
     let listener = bind(ANY).await;
     let mut config = config("127.0.0.1:0", &[], cluster.directory.path());
     config.pd.join = vec![cluster.servers[0].url()];
@@ -207,5 +207,5 @@ async fn who_cannot_join_is_told_why() {
     let refused = Server::start(config, listener).stop_by_itself().await;
     let refused = refused.unwrap_err();
     assert!(matches!(refused, NodeError::Join(_)), "{refused}");
-    assert!(refused.to_string().contains("votes"), "{refused}");
+    assert!(refused.to_string().contains("voting member"), "{refused}");
 }

@@ -1,8 +1,8 @@
-//! A small deterministic cluster of placement drivers: members over memory engines, a virtual clock, a network
-//! that delays, cuts and forgets.
+//! A small deterministic PD cluster with in-memory engines, a virtual clock, and a network that
+//! delays, partitions and drops messages.
 //!
-//! *Life of a millisecond*: messages that are due are delivered → members whose tick is due tick → every member
-//! runs the loop that servers run, until it has nothing to do.
+//! Each simulated millisecond delivers the due messages and ticks, and then runs every member's
+//! driver loop until it is idle.
 #![allow(dead_code, unreachable_pub)]
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use yadkv_proto::pdpb::{AllocIdRequest, PutStoreRequest, RequestHeader, TsoReque
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, JoinMemberRequest, MemberPlace};
 
-/// Wall clock at the start, milliseconds since the epoch.
+/// The initial wall clock, in milliseconds since the Unix epoch.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
 /// The timestamp of the start. Scenarios give safe points relative to it.
 pub const FIRST_TIMESTAMP: u64 = EPOCH_MS << 18;
@@ -34,23 +34,23 @@ pub struct Host {
     pub member: Option<Member>,
     pub kv: Memory,
     pub raft: Memory,
-    /// How far this machine's wall clock is off, ms.
+    /// The offset of this machine's wall clock.
     pub skew_ms: i64,
-    /// When it loses power in its next installation of a snapshot.
+    /// The point at which it loses power during its next snapshot installation.
     pub dies: Option<Dies>,
-    /// A pause between handling inputs and the clock reading of `round`, ms, for the next turn only.
+    /// A single pause between handling inputs and the next round's clock reading.
     pub pause_ms: u64,
-    /// All its pauses so far, ms: time that passed for this machine alone. It never passes back, or leases would last
-    /// longer than they are.
+    /// The sum of all pauses, which passed only on this machine. Taking it back would extend
+    /// leases.
     paused_ms: u64,
-    /// Of its disks; 0 for a release that has none.
+    /// The directory's incarnation, or 0 for a release without incarnations.
     pub life: u64,
-    /// State, log and life of the directory before, if one was lost.
+    /// The state, log and incarnation of the last lost directory.
     older: Option<(Memory, Memory, u64)>,
-    /// How many directories it lost.
+    /// The number of directories lost.
     lost: u64,
     boots: u64,
-    /// Who the members were when it joined.
+    /// The members at the time it joined.
     told: Option<Vec<MemberAddress>>,
 }
 
@@ -73,23 +73,23 @@ impl Host {
     }
 }
 
-/// A moment of an installation.
+/// A crash point in a snapshot installation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dies {
-    /// The state is exchanged, the log is as before.
+    /// The state is replaced, but the log is not reset.
     BeforeLog,
-    /// The log was reset, the state engine does not know it yet.
+    /// The log is reset, but the marker is not deleted.
     AfterLog,
 }
 
-/// Says how often a message arrives, and may change it.
+/// A filter that may modify a message, and returns the number of copies to deliver.
 pub type Tamper = Box<dyn FnMut(&mut Envelope) -> usize>;
 
 pub struct Rig {
     pub hosts: BTreeMap<u64, Host>,
     pub now_ms: u64,
     pub config: Config,
-    /// Members that nothing reaches or leaves.
+    /// The members that are partitioned from all others.
     pub cut: BTreeSet<u64>,
     pub tamper: Option<Tamper>,
     network: VecDeque<(u64, Envelope)>,
@@ -122,7 +122,7 @@ impl Rig {
         rig
     }
 
-    /// A new machine asks `target` to be taken in, and starts as it is told.
+    /// Sends `JoinMember` to `target`, and creates a host for the new member.
     pub fn join(&mut self, target: u64, address: &str, life: u64) -> Result<u64, Refusal> {
         let request = JoinMemberRequest {
             address: address.to_owned(),
@@ -131,7 +131,7 @@ impl Rig {
             ..JoinMemberRequest::default()
         };
         let PdResponse::JoinMember(joined) = self.ask(target, request)? else {
-            panic!("the answer to a call has its kind");
+            panic!("unexpected response type");
         };
         let id = joined.member_id;
         let place = |member: &MemberPlace| MemberAddress {
@@ -149,7 +149,7 @@ impl Rig {
 
     pub fn now(&self, id: u64) -> Now {
         let wall_ms = (EPOCH_MS + self.now_ms).saturating_add_signed(self.hosts[&id].skew_ms);
-        // Machines count their own moments.
+        // Each machine's monotonic clock has its own origin.
         Now {
             moment: Moment((self.now_ms + self.hosts[&id].paused_ms + id * 1_000_000) * 1_000_000),
             wall_ms,
@@ -194,7 +194,7 @@ impl Rig {
         Ok(())
     }
 
-    /// Ends a process; with `power_loss`, what was not synced is lost.
+    /// Kills a member. With `power_loss`, unsynced writes are lost.
     pub fn kill(&mut self, id: u64, power_loss: bool) {
         let host = self.hosts.get_mut(&id).expect("the member exists");
         host.member = None;
@@ -207,7 +207,7 @@ impl Rig {
         }
     }
 
-    /// A member that is down comes back with empty disks.
+    /// Replaces a stopped member's directory with an empty one.
     pub fn lose(&mut self, id: u64) {
         let host = self.hosts.get_mut(&id).expect("the member exists");
         assert!(host.member.is_none(), "it is down");
@@ -219,11 +219,11 @@ impl Rig {
         (host.life, host.boots) = (100 * (host.lost + 1) + id, 0);
     }
 
-    /// A member that is down comes back with the disks that it had lost.
+    /// Restores the directory that a stopped member had lost.
     pub fn find(&mut self, id: u64) {
         let host = self.hosts.get_mut(&id).expect("the member exists");
         assert!(host.member.is_none(), "it is down");
-        let older = host.older.take().expect("it had others");
+        let older = host.older.take().expect("the member has lost a directory");
         (host.kv, host.raft, host.life) = older;
         host.boots = 1;
     }
@@ -232,7 +232,7 @@ impl Rig {
         self.hosts[&id].member.as_ref()
     }
 
-    /// The member in office with the highest term that is not cut off.
+    /// Returns the reachable serving leader with the highest term.
     pub fn leader(&self) -> Option<u64> {
         let leads =
             |id: &u64| !self.cut.contains(id) && self.member(*id).is_some_and(Member::is_leader);
@@ -247,7 +247,7 @@ impl Rig {
         }
     }
 
-    /// One millisecond passes.
+    /// Advances time by one millisecond.
     pub fn step(&mut self) {
         self.now_ms += 1;
         while self
@@ -289,7 +289,7 @@ impl Rig {
         }
     }
 
-    /// The loop that every driver of a member runs.
+    /// Runs the driver loop of one member.
     pub fn turn(&mut self, id: u64) {
         let host = self.hosts.get_mut(&id).expect("the member exists");
         let pause = std::mem::take(&mut host.pause_ms);
@@ -337,7 +337,7 @@ impl Rig {
         }
     }
 
-    /// Runs until a member is in office and the cluster has its identity.
+    /// Runs until there is a serving leader and a cluster id.
     pub fn await_leader(&mut self) -> u64 {
         for _ in 0..10_000 {
             match self.leader() {
@@ -406,7 +406,7 @@ impl Rig {
         })
     }
 
-    /// Gives a request to a member; the slot is filled when it is answered.
+    /// Sends a request and returns the slot for its response.
     pub fn send(&mut self, id: u64, request: impl Into<PdRequest>) -> Slot<Answer> {
         let slot = Slot::default();
         let fill = slot.clone();
@@ -418,7 +418,7 @@ impl Rig {
         slot
     }
 
-    /// Gives a request to a member and runs until it is answered.
+    /// Sends a request and runs until the response arrives.
     pub fn ask(&mut self, id: u64, request: impl Into<PdRequest>) -> Answer {
         let slot = self.send(id, request);
         self.wait(&slot)
@@ -469,7 +469,7 @@ impl Rig {
     }
 }
 
-/// A region and its leader in one line.
+/// Formats a region and its leader on one line.
 pub fn show_region(region: Option<&Region>, leader: Option<&Peer>) -> String {
     let Some(region) = region else {
         return "none".to_owned();

@@ -1,4 +1,4 @@
-//! What happens to machines, stores and time, and what people order.
+//! Script commands for faults, time, settings and administration.
 
 use super::{Output, Script};
 use goldenscript::ArgumentConsumer;
@@ -12,7 +12,7 @@ use yadkv_proto::metapb::Store;
 use yadkv_proto::pdpb;
 
 impl Script {
-    /// Other settings for one member, as if somebody had set them online.
+    /// Changes one member's settings online.
     pub(super) fn configure(&mut self, target: u64, args: &mut ArgumentConsumer<'_>) -> Output {
         let rig = self.rig();
         let config = rig.member(target).ok_or("it is down")?.config().clone();
@@ -48,7 +48,7 @@ impl Script {
         })
     }
 
-    /// What happens to machines and time.
+    /// Runs a command that affects a machine or the clock.
     pub(super) fn host(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Output {
         if name == "leader" {
             let rig = self.rig();
@@ -68,8 +68,8 @@ impl Script {
             "run" => rig.run(id),
             "kill" => rig.kill(id, args.take_key("power").is_some()),
             "leave" => rig.input(id, Input::Leave),
-            "lose" => rig.lose(id),
-            "find" => rig.find(id),
+            "lose-directory" => rig.lose(id),
+            "restore-directory" => rig.find(id),
             "unreachable" => rig.input(leader, Input::Unreachable(PeerId(id))),
             "upgrade" => {
                 rig.kill(id, false);
@@ -84,7 +84,7 @@ impl Script {
                     .collect();
                 dead.into_iter().try_for_each(|id| rig.start(id))?;
             }
-            "cut" => {
+            "partition" => {
                 rig.cut.insert(id);
             }
             "heal" => rig.cut.clear(),
@@ -108,7 +108,7 @@ impl Script {
                 },
             )?
             else {
-                panic!("the answer has the kind of the request");
+                panic!("unexpected response type");
             };
             let store = Some(Store {
                 id: ids.id,
@@ -124,9 +124,9 @@ impl Script {
         Ok(output)
     }
 
-    /// `order add-peer|remove-peer|transfer-leader REGION STORE`, `order move-peer REGION FROM TO`,
-    /// `order cancel REGION`, `order remove-store|keep-store STORE`, `order replace-member MEMBER [BY]`,
-    /// `order add-member|remove-member|lead-member MEMBER`.
+    /// `admin add-peer|remove-peer|transfer-leader REGION STORE`, `admin move-peer REGION FROM TO`,
+    /// `admin cancel REGION`, `admin remove-store|keep-store STORE`, `admin replace-member MEMBER [BY]`,
+    /// `admin add-member|remove-member|lead-member MEMBER`.
     pub(super) fn order(&mut self, target: u64, args: &mut ArgumentConsumer<'_>) -> Output {
         let name = args.next_pos().unwrap_or("").to_owned();
         let mut number =
@@ -151,13 +151,13 @@ impl Script {
                     "move-peer" => Order::MovePeer(region, store, StoreId(number()?)),
                     "merge" => Order::Merge(region, RegionId(store.0)),
                     "cancel" => Order::Cancel(region),
-                    other => return Err(format!("no order {other}").into()),
+                    other => return Err(format!("unknown admin command {other}").into()),
                 }
             }
         };
         Ok(match self.rig().order(target, order) {
             Ok(()) => "ok".to_owned(),
-            Err(refusal) => format!("refused: {refusal}"),
+            Err(refusal) => format!("rejected: {refusal}"),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Calls of clients and stores.
+//! Script commands that send client and store requests.
 
 use super::Script;
 use crate::rig::FIRST_TIMESTAMP;
@@ -91,7 +91,7 @@ impl Script {
                 });
                 pdpb::PutStoreRequest { header, store }.into()
             }
-            "beat" => {
+            "store-heartbeat" => {
                 let stats = pdpb::StoreStats {
                     store_id: number(args)?,
                     capacity: 100,
@@ -99,7 +99,7 @@ impl Script {
                         Some(available) => available.parse()?,
                         None => 90,
                     },
-                    damaged_regions_id: match args.take_key("damaged") {
+                    damaged_regions_id: match args.take_key("corrupt") {
                         Some(regions) => regions
                             .split(',')
                             .map(str::parse)
@@ -141,8 +141,8 @@ impl Script {
         })
     }
 
-    /// `region ID leader=STORE term=T [range=a..b] [epoch=CONF.VERSION] [peers=ID@STORE,…] [lags=STORE,…]
-    /// [down=STORE,…]`: what is not given is as the map says. A letter behind a peer is its role: Learner, Incoming, Demoting.
+    /// Parses `region ID leader=STORE term=T`, with optional `range=a..b`, `epoch=CONF.VERSION`,
+    /// `peers=ID@STORE,…`, `lags=STORE,…` and `down=STORE,…`. Omitted values come from the map.
     pub(super) fn region_heartbeat(
         &mut self,
         header: Option<pdpb::RequestHeader>,
@@ -176,7 +176,7 @@ impl Script {
         .into())
     }
 
-    /// `ID_a..b … epoch=CONF.VERSION`: descriptors, else as the map says.
+    /// Parses `ID_a..b … epoch=CONF.VERSION`. Other fields come from the map.
     pub(super) fn parts(
         &mut self,
         args: &mut ArgumentConsumer<'_>,
@@ -246,7 +246,7 @@ impl Script {
     }
 }
 
-/// `ID@STORE`, and a letter for its role.
+/// Parses `ID@STORE`, with an optional role: `L`earner, `I`ncoming or `D`emoting.
 fn peer(text: &str) -> Result<Peer, Box<dyn Error>> {
     let (id, store) = text.split_once('@').ok_or("ID@STORE is expected")?;
     let digits = store.trim_end_matches(char::is_alphabetic);

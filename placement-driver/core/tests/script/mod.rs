@@ -1,5 +1,4 @@
-//! The language of the scenarios: what happens to machines ([`acts`]), what they are asked ([`asks`]), what is seen of them
-//! ([`shows`]).
+//! The golden-script runner, with commands for faults and administration, requests, and output.
 
 mod acts;
 mod asks;
@@ -58,8 +57,10 @@ impl goldenscript::Runner for Script {
             return Ok(String::new());
         }
         let output = match command.name.as_str() {
-            "leader" | "run" | "kill" | "leave" | "start" | "cut" | "heal" | "clock" | "pause"
-            | "lose" | "find" | "upgrade" | "unreachable" => self.host(&command.name, &mut args)?,
+            "leader" | "run" | "kill" | "leave" | "start" | "partition" | "heal" | "clock"
+            | "pause" | "lose-directory" | "restore-directory" | "upgrade" | "unreachable" => {
+                self.host(&command.name, &mut args)?
+            }
             _ => self.call(command, context, &mut args)?,
         };
         args.reject_next()?;
@@ -80,11 +81,11 @@ impl Script {
     ) -> Output {
         match command.name.as_str() {
             "status" => return Ok(self.status()),
-            "same" => return self.same(),
+            "compare-states" => return self.same(),
             "logs" => return Ok(self.logs()),
-            "lives" => return Ok(self.lives()),
-            "answers" => return Ok(self.answers()),
-            "roster" => return Ok(self.roster()),
+            "incarnations" => return Ok(self.lives()),
+            "responses" => return Ok(self.answers()),
+            "membership" => return Ok(self.roster()),
             _ => {}
         }
         let target = match &context.prefix {
@@ -95,19 +96,19 @@ impl Script {
             "overview" => return self.overview(target),
             "operators" => return self.operators(target),
             "configure" => return self.configure(target, args),
-            "order" => return self.order(target, args),
+            "admin" => return self.order(target, args),
             "join" => {
                 let address = args.next_pos().ok_or("an address")?.to_owned();
-                let life = args.take_key("life").unwrap_or("900").parse()?;
+                let life = args.take_key("incarnation").unwrap_or("900").parse()?;
                 let absent = args.take_key("absent").is_some();
                 let rig = self.rig();
                 return Ok(match rig.join(target, &address, life) {
-                    Ok(id) if absent => format!("pd{id} may come"),
+                    Ok(id) if absent => format!("pd{id} admitted, not started"),
                     Ok(id) => {
                         rig.start(id)?;
                         format!("pd{id} joins")
                     }
-                    Err(refusal) => format!("refused: {refusal}"),
+                    Err(refusal) => format!("rejected: {refusal}"),
                 });
             }
             "stores-join" => {

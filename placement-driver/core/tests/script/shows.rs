@@ -1,4 +1,4 @@
-//! What is seen of a placement driver: its answers, and what its members hold.
+//! Formats responses and member state for the golden output.
 
 use super::{Output, Script};
 use crate::rig::{Answer, EPOCH_MS, FIRST_TIMESTAMP, show_region};
@@ -23,17 +23,17 @@ impl Script {
             } else {
                 "follows"
             };
-            let leader = member.leader().map_or("nobody", |leader| &leader.name);
+            let leader = member.leader().map_or("no leader", |leader| &leader.name);
             write!(output, "pd{id} {role} in {}, sees {leader}", member.term()).unwrap();
             match member.standing() {
                 Standing::Member => writeln!(output).unwrap(),
-                standing => writeln!(output, ", takes no part: {standing:?}").unwrap(),
+                standing => writeln!(output, ", inactive: {standing:?}").unwrap(),
             }
         }
         output
     }
 
-    /// The answers to calls that were sent `[later]`; those without one are shown again next time.
+    /// Prints the responses to requests tagged `[later]`. Pending ones stay for the next call.
     pub(super) fn answers(&mut self) -> String {
         let mut output = String::new();
         for (name, slot) in std::mem::take(&mut self.later) {
@@ -41,7 +41,7 @@ impl Script {
             match answer {
                 Some(answer) => writeln!(output, "{name}: {}", self.show(answer)).unwrap(),
                 None => {
-                    writeln!(output, "{name}: no answer yet").unwrap();
+                    writeln!(output, "{name}: no response yet").unwrap();
                     self.later.push((name, slot));
                 }
             }
@@ -49,7 +49,7 @@ impl Script {
         output
     }
 
-    /// How many entries the logs hold, of those that were applied, and what became of transfers of the state.
+    /// Prints each member's log length and snapshot counters.
     pub(super) fn logs(&mut self) -> String {
         let rig = self.rig();
         let mut output = String::new();
@@ -63,18 +63,18 @@ impl Script {
             write!(output, "pd{id} applied {applied}, {entries} in the log").unwrap();
             let counts = [
                 (transfers.sent, "sent"),
-                (transfers.failed, "not sent"),
+                (transfers.failed, "failed"),
                 (transfers.installed, "installed"),
             ];
             for (count, what) in counts.into_iter().filter(|(count, _)| *count > 0) {
-                write!(output, ", states {what}: {count}").unwrap();
+                write!(output, ", snapshots {what}: {count}").unwrap();
             }
             writeln!(output).unwrap();
         }
         output
     }
 
-    /// The members' lives, as each of them has them.
+    /// Prints the incarnations in each member's state.
     pub(super) fn lives(&mut self) -> String {
         let rig = self.rig();
         let mut output = String::new();
@@ -91,10 +91,10 @@ impl Script {
         output
     }
 
-    /// All running members hold the same state.
+    /// Counts the distinct states among the running members.
     pub(super) fn same(&mut self) -> Output {
         let rig = self.rig();
-        // Longer than the timestamp bound is kept ahead without callers, so that the log comes to rest.
+        // Wait until the leader stops raising the timestamp bound, so that the log is idle.
         rig.run(12_000);
         let living = rig.ids().into_iter().filter_map(|id| rig.member(id));
         let mut states: Vec<_> = living
@@ -105,7 +105,7 @@ impl Script {
         Ok(format!("{count} members, {} state", states.len()))
     }
 
-    /// Who the members are, as each of them has it.
+    /// Prints each member's view of the membership.
     pub(super) fn roster(&mut self) -> String {
         let rig = self.rig();
         let mut output = String::new();
@@ -160,7 +160,7 @@ impl Script {
         let response = match answer {
             Ok(response) => response,
             Err(refusal) => {
-                return format!("refused: {refusal}")
+                return format!("rejected: {refusal}")
                     .replace(&self.rig().cluster_id().to_string(), "CLUSTER");
             }
         };
@@ -253,7 +253,7 @@ impl Script {
         }
     }
 
-    /// Whether the block lies above every earlier one, and how far from the wall clock.
+    /// Prints whether the block is above all earlier ones, and its offset from the true time.
     pub(super) fn show_stamp(&mut self, response: &pdpb::TsoResponse) -> String {
         let stamp = response.timestamp.unwrap();
         let first = (
@@ -261,9 +261,9 @@ impl Script {
             stamp.logical - i64::from(response.count) + 1,
         );
         let order = if first > self.last_stamp {
-            "rises"
+            "increasing"
         } else {
-            "FALLS"
+            "DECREASING"
         };
         self.last_stamp = (stamp.physical, stamp.logical);
         let wall = (EPOCH_MS + self.rig().now_ms) as i64;
@@ -275,7 +275,7 @@ impl Script {
     }
 }
 
-/// What a region's leader is asked.
+/// Formats the instruction in a heartbeat response.
 fn show_asked(response: pdpb::RegionHeartbeatResponse) -> String {
     let id = response.region_id;
     if let Some(merge) = response.merge {

@@ -1,8 +1,7 @@
-//! Pages that ask the leader what a client could ask it, too.
+//! Sends HTTP requests to the leader, either as a gRPC request or by proxying them.
 //!
-//! *Limits and failure*: 400 with the reason for what is refused, 503 while there is no leader.
-//!
-//! *Next stop*: [`super::keyspaces`], [`super::rules`].
+//! An invalid request gets status 400 with the reason, and a missing leader 503. The retry deadline
+//! is that of gRPC requests, and a forwarded request is never forwarded again.
 
 use super::Http;
 use axum::http::StatusCode;
@@ -12,11 +11,10 @@ use tonic::{Code, Request, Status};
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::pdpb::RequestHeader;
 
-/// An answer, or the page that says why there is none.
+/// A value, or the error response to send instead.
 pub(super) type Page<T> = Result<T, Box<Response>>;
 
 impl Http {
-    /// What a request begins with.
     pub(super) fn header(&self) -> Option<RequestHeader> {
         Some(RequestHeader {
             cluster_id: self.door.handle.state().borrow().cluster_id,
@@ -24,7 +22,7 @@ impl Http {
         })
     }
 
-    /// Asks the leader.
+    /// Executes a gRPC request at the leader.
     pub(super) async fn ask<I, O>(&self, request: I) -> Page<O>
     where
         PdRequest: From<I>,
@@ -42,15 +40,15 @@ impl Http {
     }
 }
 
-/// Reads a body.
+/// Parses a JSON body.
 pub(super) fn read<T: DeserializeOwned>(body: &[u8], example: &str) -> Page<T> {
     serde_json::from_slice(body).map_err(|error| {
-        let reason = format!("the body cannot be read: {error}; write it like {example}");
+        let reason = format!("invalid request body: {error}; expected JSON like {example}");
         page(StatusCode::BAD_REQUEST, &reason)
     })
 }
 
-/// A page that says why.
+/// Builds a plain-text error response.
 pub(super) fn page(code: StatusCode, reason: &str) -> Box<Response> {
     Box::new((code, format!("{reason}\n")).into_response())
 }

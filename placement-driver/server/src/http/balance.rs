@@ -1,15 +1,17 @@
-//! How even the cluster is, what moves, and why a region is where it is.
+//! Endpoints that describe the cluster's balance and explain a region's placement.
 //!
-//! | request | answer |
+//! | request | response |
 //! |---|---|
-//! | `GET /pd/api/v1/balance` | `{leaders_deviation, data_deviation, load_deviation, stuck_count, stuck: [{region_id, reason}]}`: how far stores are from their fair shares, 0.04 is 4 %; regions that cannot be mended, [`STUCK_MAX`] of them |
+//! | `GET /pd/api/v1/balance` | `{leaders_deviation, data_deviation, load_deviation, stuck_count, stuck: [{region_id, reason}]}` |
 //! | `GET /pd/api/v1/region/id/ID/why` | `{region_id, running, placed, rule, stuck, approximate_bytes, load, whole_seconds, moves: [{kind, from_store_id, to_store_id, gain, price, pays, barred, lacks}]}` |
 //!
-//! `gain` and `price` are parts of the unevenness; a move is made if the gain is larger and nothing bars it. `lacks` is how
-//! much less the receiver would have to have: leaders, or bytes. `load` is what the leader has to do in a second, in gets;
-//! `whole_seconds`, for how long nobody has found where to cut a region that has too much of that.
-//!
-//! *Next stop*: `yadkv_placement_core::schedule::explain`.
+//! - A deviation of 0.04 means that stores are 4 % from their fair shares.
+//! - `stuck` lists regions that cannot be repaired.
+//! - `gain` and `price` are a move's benefit and cost in units of imbalance. It is made if the gain
+//!   is larger and `barred` has no rejection reason.
+//! - `lacks` is the number of leaders or bytes that the target would have to lose first.
+//! - `load` is the leader's load in get-equivalents per second.
+//! - `whole_seconds` is the time for which no split key has been found for a hot region.
 
 use super::one::id;
 use super::{Http, refused};
@@ -25,7 +27,7 @@ use yadkv_placement_core::{Overview, Refusal};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Peer;
 
-/// Regions that are named; the others have the same reasons, mostly.
+/// The limit on listed regions. The rest usually have the same reasons.
 const STUCK_MAX: usize = 100;
 
 pub(super) async fn balance(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
@@ -41,14 +43,13 @@ pub(super) async fn balance(State(http): State<Http>, headers: HeaderMap, uri: U
     .await
 }
 
-/// Regions that cannot be mended, of those wanted.
 fn stuck(overview: &Overview, wanted: impl Fn(RegionId) -> bool) -> Vec<Value> {
     let stuck = overview.stuck.iter().filter(|(id, _)| wanted(**id));
     let show = |(id, reason): (&RegionId, &String)| json!({ "region_id": id.0, "reason": reason });
     stuck.take(STUCK_MAX).map(show).collect()
 }
 
-/// A store that is being emptied: what is left, how fast it goes, and what cannot go.
+/// Describes the progress of a store that is being emptied, and the regions that cannot move.
 pub(super) fn leaving(overview: &Overview, store: &StoreOverview) -> Value {
     let Some(leaving) = &store.leaving else {
         return Value::Null;

@@ -1,19 +1,14 @@
-//! The console: what the cluster is, does and lacks, in a browser. `http://PD/` serves it.
+//! The web console. Its files in `page/` are served unmodified, and request only this server.
 //!
-//! *Place*: the files in `page/` are served as they lie there; the page asks for the routes below and those of [`super`], and for
-//! nothing else.
-//!
-//! | path | answer |
+//! | request | response |
 //! |---|---|
-//! | `GET /` | the page |
-//! | `GET /handbook/NAME` | what to do about a trouble, as text |
-//! | `GET /pd/api/v1/glance` | [`glance`]: everything but regions |
-//! | `GET /pd/api/v1/map?from=&to=&cells=&history=` | [`map`]: the key space, and what was done there in the last hours |
-//! | `GET /pd/api/v1/region/id/ID/replicas` | [`replicas`]: what the stores say of one region |
+//! | `GET /` | the console |
+//! | `GET /handbook/NAME` | a runbook, as text |
+//! | `GET /pd/api/v1/glance` | a summary of everything except regions |
+//! | `GET /pd/api/v1/map?from=&to=&cells=&history=` | the key space and its load history |
+//! | `GET /pd/api/v1/region/id/ID/replicas` | each store's view of a region |
 //!
-//! *Limits*: the member is asked once in [`FRESH`], however many browsers look.
-//!
-//! *Next stop*: `page/console.js`.
+//! All browsers share one overview, which is cached for [`FRESH`].
 
 use super::{Http, glance, history, map, refused, replicas};
 use axum::Router;
@@ -30,22 +25,20 @@ use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use yadkv_placement_core::{Overview, Refusal};
 
-/// How old what is shown may be.
 const FRESH: Duration = Duration::from_secs(2);
-/// Different answers that are kept as long.
+/// The limit on cached responses.
 const ANSWERS_MAX: usize = 32;
-/// The page asks nobody else, and runs nothing that is written into it.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; connect-src 'self'; \
-                      img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+/// The Content Security Policy, which forbids other origins and inline scripts.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; connect-src \
+     'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// What all browsers are shown.
 #[derive(Clone, Default)]
 pub(crate) struct Recent(Arc<Mutex<Option<Shown>>>);
 
 struct Shown {
     since: Instant,
     overview: Arc<Overview>,
-    /// Answers from it, by what was asked: mostly all browsers ask the same.
+    /// Rendered responses by URI, since most browsers send the same requests.
     answers: BTreeMap<String, Bytes>,
 }
 
@@ -55,7 +48,7 @@ macro_rules! files {
     };
 }
 
-/// Path, kind and text.
+/// The path, content type and contents of each static file.
 const FILES: [(&str, &str, &str); 8] = files![
     "/": "text/html; charset=utf-8" "index.html",
     "/console.css": "text/css; charset=utf-8" "console.css",
@@ -73,7 +66,7 @@ macro_rules! handbook {
     };
 }
 
-/// Pages of the handbook, by name.
+/// The runbooks by name.
 const HANDBOOK: [(&str, &str); 10] = handbook![
     "damage",
     "disk-fills-up",
@@ -125,12 +118,12 @@ async fn handbook(Path(page): Path<String>) -> Response {
             let kind = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
             (kind, *text).into_response()
         }
-        None => (StatusCode::NOT_FOUND, "the handbook has no such page\n").into_response(),
+        None => (StatusCode::NOT_FOUND, "no such runbook\n").into_response(),
     }
 }
 
 impl Http {
-    /// What this member knows if it leads, not older than [`FRESH`].
+    /// Returns an overview no older than [`FRESH`]. Only the leader can refresh it.
     pub(super) async fn recent(&self) -> Result<Arc<Overview>, Refusal> {
         let mut last = self.recent.0.lock().await;
         if let Some(shown) = &*last
@@ -171,7 +164,7 @@ impl Http {
         answer
     }
 
-    /// Answers from that, here or at the leader.
+    /// Renders a response from the cached overview, here or at the leader.
     pub(super) async fn show_recent(
         &self,
         headers: &HeaderMap,

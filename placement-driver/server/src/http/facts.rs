@@ -1,11 +1,7 @@
-//! What clients of TiKV's placement driver ask before anything else: health, version, cluster, settings.
+//! Endpoints that clients of TiKV's PD request at startup: health, version, cluster and settings.
 //!
-//! Names and forms are those of that API: sizes and times are texts such as `1.2TiB` and `30m0s` there. Only what is true
-//! here is shown.
-//!
-//! *Limits*: a member that does not answer within [`HEALTH_MAX`] is not healthy.
-//!
-//! *Next stop*: [`super::one`].
+//! Names and formats follow that API, including sizes and durations such as `1.2TiB` and `30m0s`.
+//! Fields that do not apply to yadkv are omitted.
 
 use super::{Http, forward, show_member};
 use axum::Json;
@@ -20,14 +16,14 @@ use yadkv_placement_core::{MemberAddress, Overview};
 use yadkv_proto::release;
 use yadkv_proto::storagepb::V1Owner;
 
-/// Names the caller. TiKV's client library sends it, and takes sizes as texts only.
+/// The header that identifies TiKV's client library, which accepts sizes only as strings.
 pub(super) const CALLER: HeaderName = HeaderName::from_static("x-caller-id");
-/// How long another member may take to say how it is.
+/// A member that does not respond within this time is unhealthy.
 const HEALTH_MAX: Duration = Duration::from_secs(1);
-/// Sizes of a store that are texts for such a caller.
+/// The store fields that such a client expects as strings.
 const SIZES: [&str; 3] = ["capacity", "available", "used_size"];
 
-/// Every member, and whether it is healthy.
+/// Lists all members with their health.
 pub(super) async fn health(State(http): State<Http>) -> Json<Value> {
     let members = http.door.handle.members();
     let members = members.iter().map(|member| async {
@@ -86,7 +82,7 @@ pub(super) async fn leader(State(http): State<Http>) -> Response {
     }
 }
 
-/// The leader's settings, which are in force for all, as far as that API has names for them.
+/// Returns those of the leader's settings that have a name in TiKV's API.
 pub(super) async fn config(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
     let settings = http.settings.watch();
     http.show(&headers, &uri, |overview| {
@@ -106,7 +102,6 @@ pub(super) async fn config(State(http): State<Http>, headers: HeaderMap, uri: Ur
     .await
 }
 
-/// How regions are replicated: how often, and what keeps replicas apart.
 pub(super) fn replication(overview: &Overview) -> Value {
     json!({
         "max-replicas": overview.replicas,
@@ -115,7 +110,7 @@ pub(super) fn replication(overview: &Overview) -> Value {
     })
 }
 
-/// A store as the caller reads it: our version and bytes, or TiKV's and texts for its client library.
+/// Adapts a store's version and sizes if the caller is TiKV's client library.
 pub(super) fn for_caller(mut store: Value, headers: &HeaderMap) -> Value {
     if headers.contains_key(CALLER) {
         store["store"]["version"] = release::TIKV.into();
@@ -129,7 +124,7 @@ pub(super) fn for_caller(mut store: Value, headers: &HeaderMap) -> Value {
     store
 }
 
-/// `1.2TiB`: four digits at most.
+/// Formats a size with at most four digits, such as `1.2TiB`.
 fn size(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let (mut left, mut unit) = (bytes as f64, 0);
@@ -150,7 +145,7 @@ fn size(bytes: u64) -> String {
     format!("{digits}{}", units[unit])
 }
 
-/// `30m0s`: without parts of a second.
+/// Formats a duration in whole seconds, such as `30m0s`.
 pub(super) fn time(time: Duration) -> String {
     let seconds = time.as_secs();
     match (seconds / 3600, seconds / 60 % 60, seconds % 60) {

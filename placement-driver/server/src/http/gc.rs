@@ -1,6 +1,4 @@
-//! What is kept of old states, and why.
-//!
-//! *Next stop*: `yadkv_placement_core`'s `member::gc`.
+//! The status of MVCC garbage collection.
 
 use super::{Http, Keys};
 use axum::extract::State;
@@ -37,9 +35,10 @@ pub(super) fn page(overview: &Overview, keys: Keys) -> Value {
     })
 }
 
-/// What keeps the safe point further back than old states live: a barrier by its name, or `transactions` that have not ended.
+/// Returns what holds the safe point back beyond `gc.life`: a barrier, unresolved transactions, or
+/// nothing.
 pub(super) fn held_by(gc: &GcOverview) -> Value {
-    // It rises in steps, and stores tell how far they are as often.
+    // Allow some lag, because the safe point advances in steps and stores report periodically.
     if gc.age <= gc.life * 3 / 2 {
         return Value::Null;
     }

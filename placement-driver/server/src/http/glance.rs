@@ -1,17 +1,16 @@
-//! The cluster at a glance: `GET /pd/api/v1/glance`.
+//! The cluster summary: `GET /pd/api/v1/glance`.
 //!
 //! ```text
 //! {cluster_id, leader, members: [{name, member_id, client_urls, peer_urls}],
-//!  troubles: [{what, page}]                        page: of the handbook
-//!  stores: as of /pd/api/v1/stores,
-//!  total: {regions, bytes, keys, reads, writes},   a second, in gets
+//!  troubles: [{what, page}],                       problems, each with its runbook
+//!  stores,                                         as in /pd/api/v1/stores
+//!  total: {regions, bytes, keys, reads, writes},   load in get-equivalents per second
 //!  even: {leaders, data, load},                    0.04: stores are 4 % from their shares
-//!  operators: those that run, [`OPERATORS_MAX`] of them, operator_count,
-//!  gc: as of /pd/api/v1/gc,
-//!  waits: [{transaction, waits_for, key, milliseconds}], deadlocks: [{seconds_ago, transactions, keys}]}
+//!  operators, operator_count,                      running; at most OPERATORS_MAX are listed
+//!  gc,                                             as in /pd/api/v1/gc
+//!  waits: [{transaction, waits_for, key, milliseconds}],
+//!  deadlocks: [{seconds_ago, transactions, keys}]}
 //! ```
-//!
-//! *Next stop*: [`super::map`].
 
 use super::{Http, Keys, gc, orders, show_member, show_store};
 use axum::extract::State;
@@ -52,7 +51,7 @@ fn glance(overview: &Overview, keys: Keys) -> Value {
         let waits = cycle.waits.iter();
         json!({
             "seconds_ago": ago.as_secs_f64(),
-            // Numbers of JavaScript do not hold them.
+            // Timestamps do not fit into JavaScript numbers.
             "transactions": waits.clone().map(|wait| wait.txn.to_string()).collect::<Vec<_>>(),
             "keys": waits.map(|wait| keys.show(&wait.key)).collect::<Vec<_>>(),
         })
@@ -83,7 +82,7 @@ fn glance(overview: &Overview, keys: Keys) -> Value {
     })
 }
 
-/// What is wrong, the worst first, each with the page that says what to do.
+/// Lists the cluster's problems, worst first, each with its runbook.
 fn troubles(overview: &Overview) -> Vec<Value> {
     let mut troubles = Vec::new();
     let mut tell = |what: String, page: &str| troubles.push(json!({ "what": what, "page": page }));
@@ -102,22 +101,22 @@ fn troubles(overview: &Overview) -> Vec<Value> {
         if silent(shown.condition) {
             let seconds = shown.silence.as_secs();
             tell(
-                format!("store {id} has been silent for {seconds} s"),
+                format!("store {id} has sent no heartbeat for {seconds} s"),
                 "store-down",
             );
         }
         if stats.is_some_and(|stats| !stats.damaged_regions_id.is_empty()) {
-            tell(format!("data on store {id} is damaged"), "damage");
+            tell(format!("data on store {id} is corrupt"), "damage");
         }
         if shown.is_hung {
-            tell(format!("the disk of store {id} hangs"), "disk-hangs");
+            tell(format!("the disk of store {id} is stalled"), "disk-hangs");
         } else if stats.is_some_and(|stats| stats.available < stats.capacity / 20) {
             tell(
                 format!("the disk of store {id} is nearly full"),
                 "disk-fills-up",
             );
         } else if stats.is_some_and(|stats| stats.is_busy) {
-            tell(format!("store {id} refuses writes"), "writes-refused");
+            tell(format!("store {id} is rejecting writes"), "writes-refused");
         }
         if shown.is_slow {
             tell(
@@ -129,7 +128,7 @@ fn troubles(overview: &Overview) -> Vec<Value> {
     if let Some((id, reason)) = overview.stuck.iter().next() {
         let (count, id) = (overview.stuck.len(), id.0);
         tell(
-            format!("{count} regions cannot be mended; region {id}: {reason}"),
+            format!("{count} regions cannot be repaired; region {id}: {reason}"),
             "regions-stuck",
         );
     }
@@ -137,7 +136,7 @@ fn troubles(overview: &Overview) -> Vec<Value> {
     if !held.is_null() {
         let age = overview.gc.age.as_secs() / 60;
         tell(
-            format!("old states are kept for {age} minutes"),
+            format!("the GC safe point is {age} minutes old"),
             "old-states-kept",
         );
     }

@@ -1,12 +1,11 @@
-//! What was done where in the last hours.
+//! The load history behind the console's heat map.
 //!
-//! *Life of a look*: once a minute every member asks the leader what the key space has to do (`GET /pd/api/v1/map/latest`:
-//! `{time, marks: [[start_key, reads, writes]]}`) and keeps it. So whoever leads next can show what was before.
+//! Once a minute, every member samples the leader's `GET /pd/api/v1/map/latest`, which returns
+//! `{time, marks: [[start_key, reads, writes]]}`. The history therefore survives a failover. It
+//! holds [`LOOKS_MAX`] samples of [`MARKS_MAX`] buckets with truncated keys, about 10 MiB.
 //!
-//! *Limits*: [`LOOKS_MAX`] looks of [`MARKS_MAX`] places, some 10 MiB; of a key [`KEY_BYTES_MAX`] bytes. Where keys are not to be
-//! shown, nobody is told any: a member then knows what it has seen as leader.
-//!
-//! *Next stop*: [`super::map`].
+//! With `pd.redact` the endpoint returns no keys, so a member has only the samples that it took as
+//! leader.
 
 use super::map::{Cell, bytes, cells};
 use super::{Http, refused};
@@ -27,36 +26,34 @@ use tokio_util::sync::CancellationToken;
 use yadkv_placement_core::Overview;
 use yadkv_proto::key::KeyRange;
 
-/// Six hours.
+/// Six hours of samples.
 const LOOKS_MAX: usize = 360;
 const PACE: Duration = Duration::from_secs(60);
 const MARKS_MAX: usize = 512;
 const KEY_BYTES_MAX: usize = 64;
 const PAGE: &str = "/pd/api/v1/map/latest";
 
-/// What some neighbours had to do in a second, in gets: where they began, reads, writes.
+/// The start key, reads and writes of adjacent regions, in get-equivalents per second.
 type Mark = (Bytes, u64, u64);
 
-/// One look.
 #[derive(Clone, Debug)]
 struct Look {
-    /// Seconds since 1970.
+    /// Seconds since the Unix epoch.
     time: u64,
     marks: Vec<Mark>,
 }
 
-/// The same as members tell each other.
+/// The JSON form of a sample.
 #[derive(Deserialize, Serialize)]
 struct Told {
     time: u64,
     marks: Vec<(String, u64, u64)>,
 }
 
-/// Looks, the oldest first.
+/// The samples, oldest first.
 #[derive(Clone, Default)]
 pub(crate) struct History(Arc<Mutex<VecDeque<Look>>>);
 
-/// The end of a mark's or cell's range, which is the start of the next one.
 fn range(start: &Bytes, end: Option<&Bytes>) -> KeyRange {
     KeyRange::new(start.clone(), end.cloned().unwrap_or_default())
 }
@@ -75,7 +72,7 @@ impl Look {
         }
     }
 
-    /// What these cells had to do. Of a mark that covers several each has an equal part.
+    /// Returns the reads and writes of each range. A bucket that covers several is divided equally.
     fn spread(&self, ranges: &[KeyRange]) -> (Vec<u64>, Vec<u64>) {
         let (mut reads, mut writes) = (vec![0; ranges.len()], vec![0; ranges.len()]);
         for (at, (start, read, written)) in self.marks.iter().enumerate() {
@@ -103,7 +100,7 @@ impl History {
         looks.push_back(look);
     }
 
-    /// What these cells had to do at each look.
+    /// Returns the load of the cells in each sample.
     pub(super) fn show(&self, cells: &[Cell<'_>]) -> Value {
         let ranges: Vec<_> = cells
             .iter()
@@ -126,7 +123,7 @@ impl History {
     }
 }
 
-/// What the leader sees now, for other members.
+/// Serves the current sample to other members.
 pub(super) async fn latest(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;
     http.show_recent(&headers, &uri, |overview| {
@@ -143,9 +140,9 @@ pub(super) async fn latest(State(http): State<Http>, headers: HeaderMap, uri: Ur
     .await
 }
 
-/// Looks once a minute, until the node stops.
+/// Takes a sample every minute until the server stops.
 pub(crate) async fn watch(http: Http, stop: CancellationToken) {
-    // Those who report do so first.
+    // Give the regions time to report before the first sample.
     let mut pause = PACE / 4;
     loop {
         tokio::select! {

@@ -1,15 +1,13 @@
-//! Keyspaces of API V2, as TiKV's placement driver serves them.
+//! The API V2 keyspace endpoints, compatible with TiKV's PD.
 //!
-//! | request | body or answer |
+//! | request | body or response |
 //! |---|---|
-//! | `GET /pd/api/v2/keyspaces` | `{keyspaces: [{id, name, state, created_at, state_changed_at}]}`, times in seconds since 1970 |
-//! | `POST /pd/api/v2/keyspaces` | `{"name": "…"}`; answered with the keyspace when clients may use it |
-//! | `GET /pd/api/v2/keyspaces/NAME` | one of them |
-//! | `PUT /pd/api/v2/keyspaces/NAME/state` | `{"state": "DISABLED"}`, or `ENABLED`, `ARCHIVED`, `TOMBSTONE`; answered with the keyspace |
+//! | `GET /pd/api/v2/keyspaces` | `{keyspaces: [{id, name, state, created_at, state_changed_at}]}`, in Unix seconds |
+//! | `POST /pd/api/v2/keyspaces` | `{"name": "…"}`; returns the keyspace once clients can use it |
+//! | `GET /pd/api/v2/keyspaces/NAME` | one keyspace |
+//! | `PUT /pd/api/v2/keyspaces/NAME/state` | `{"state": "DISABLED"}`, or `ENABLED`, `ARCHIVED`, `TOMBSTONE`; returns the keyspace |
 //!
-//! *Limits and failure*: 400 with the reason for what cannot be, 404 for a keyspace that there is not.
-//!
-//! *Next stop*: `yadkv_placement_core`'s `member::keyspaces`.
+//! An invalid request gets status 400, and an unknown keyspace 404.
 
 use super::Http;
 use super::asked::{Page, page, read};
@@ -78,8 +76,9 @@ pub(super) async fn set_state(
     let set = async {
         let Future { state } = read(&body, r#"{"state": "DISABLED"}"#)?;
         let Some(state) = KeyspaceState::from_str_name(&state.to_ascii_uppercase()) else {
-            let reason =
-                format!("a keyspace cannot be {state:?}: ENABLED, DISABLED, ARCHIVED or TOMBSTONE");
+            let reason = format!(
+                "unknown keyspace state {state:?}: use ENABLED, DISABLED, ARCHIVED or TOMBSTONE"
+            );
             return Err(page(StatusCode::BAD_REQUEST, &reason));
         };
         let keyspace = http.keyspace(name).await?;
@@ -108,7 +107,7 @@ impl Http {
     }
 }
 
-/// A keyspace, or why it is not so.
+/// Converts a gRPC response into the keyspace or an HTTP error.
 fn shown(header: Option<ResponseHeader>, keyspace: Option<KeyspaceMeta>) -> Page<Response> {
     let error = header.and_then(|header| header.error);
     match (error, keyspace) {

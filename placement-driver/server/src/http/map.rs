@@ -1,19 +1,15 @@
-//! The key space as a picture: `GET /pd/api/v1/map?from=HEX&to=HEX&cells=256&history=true`.
+//! The key-space heat map: `GET /pd/api/v1/map?from=HEX&to=HEX&cells=256&history=true`.
 //!
 //! ```text
 //! {region_count,
-//!  cells: [{start_key, end_key, region_count, region_id, store_id, bytes, keys, reads, writes, newest_id}]
-//!                                      region_id and store_id (its leader's) of a cell that is one region
-//!  history: {times, reads, writes,     seconds since 1970; for each time what the cells had to do
-//!            all_reads, all_writes}}    and what all keys had, whatever is looked at
+//!  cells: [{start_key, end_key, region_count, region_id, store_id,
+//!           bytes, keys, reads, writes, newest_id}],
+//!  history: {times, reads, writes, all_reads, all_writes}}
 //! ```
 //!
-//! A cell is a region, or some neighbours, equally many in each: so a picture costs the same whatever the cluster's size. Ids of
-//! regions rise with time: `newest_id` tells where regions were cut lately.
-//!
-//! *Limits*: [`CELLS_MAX`] cells.
-//!
-//! *Next stop*: [`super::history`].
+//! `region_id` and the leader's `store_id` are set if a cell is one region. Ids increase over time,
+//! so `newest_id` shows recent splits. The history has the load of each cell at each of `times`
+//! (Unix seconds), and in `all_*` that of the whole key space.
 
 use super::asked::page;
 use super::history::History;
@@ -29,7 +25,6 @@ use yadkv_placement_core::service::query::overview::RegionOverview;
 
 const CELLS_MAX: usize = 1024;
 
-/// What is to be seen.
 #[derive(Deserialize)]
 pub(super) struct Wanted {
     #[serde(default)]
@@ -46,18 +41,17 @@ fn some_cells() -> usize {
     256
 }
 
-/// Neighbours that are one place of the picture.
+/// A run of adjacent regions.
 pub(super) struct Cell<'a> {
     regions: &'a [RegionOverview],
 }
 
 impl Cell<'_> {
-    /// Where it begins.
     pub(super) fn start(&self) -> &Bytes {
         &self.regions[0].region.start_key
     }
 
-    /// Where it ends; empty: with the last key.
+    /// Returns the end key, which is empty for infinity.
     pub(super) fn end(&self) -> &Bytes {
         &self.regions[self.regions.len() - 1].region.end_key
     }
@@ -95,7 +89,7 @@ impl Cell<'_> {
     }
 }
 
-/// The regions of a range, in so many cells or fewer.
+/// Divides the regions of a range into at most `count` cells.
 pub(super) fn cells<'a>(
     regions: &'a [RegionOverview],
     (from, to): (&[u8], &[u8]),
@@ -126,7 +120,7 @@ pub(super) async fn show(
     let (Some(from), Some(to)) = (bytes(&wanted.from), bytes(&wanted.to)) else {
         return *page(
             StatusCode::BAD_REQUEST,
-            "from and to are borders in hexadecimal",
+            "from and to must be hexadecimal keys",
         );
     };
     let (keys, history) = (http.keys, &http.history);
@@ -152,7 +146,7 @@ fn picture(
     })
 }
 
-/// Reads hexadecimal digits.
+/// Parses hexadecimal digits.
 pub(super) fn bytes(digits: &str) -> Option<Vec<u8>> {
     let pairs = (0..digits.len()).step_by(2);
     pairs
@@ -166,7 +160,7 @@ pub(super) mod tests {
     use std::sync::Arc;
     use yadkv_proto::metapb::Region;
 
-    /// Regions that begin at the empty key and at these.
+    /// Builds regions that are split at the given keys.
     pub(in crate::http) fn regions(borders: &[&'static str]) -> Vec<RegionOverview> {
         let starts = std::iter::once("").chain(borders.iter().copied());
         let ends = borders.iter().copied().chain([""]);
@@ -204,7 +198,8 @@ pub(super) mod tests {
             [(1, 40), (1, 80), (1, 120), (1, 160), (1, 200)]
         );
         assert_eq!(shown("", "", 2), [(2, 120), (3, 480)]);
-        // The region that has the first key, and none that begins behind the last one.
+        // The result includes the region with the start key, and excludes those from the end key
+        // on.
         assert_eq!(shown("c", "f", 9), [(1, 80), (1, 120)]);
         assert_eq!(shown("x", "y", 9), [(1, 200)]);
         assert_eq!(shown("d", "d", 9).len(), 0);

@@ -1,36 +1,32 @@
-//! HTTP/1.1 on the same port: what people, scripts and Prometheus look at.
+//! The HTTP/1.1 API, on the same port as gRPC. Followers forward requests that need the leader.
 //!
-//! | path | answer |
+//! Paths in the first table are below `/pd/api/v1`. Keys are hexadecimal.
+//!
+//! | path | response |
 //! |---|---|
-//! | `GET /pd/api/v1/regions` | `{count, regions: [{id, start_key, end_key, epoch, peers, leader, down_peers, pending_peers, …}]}`, borders in hexadecimal; `approximate_size` in MiB |
-//! | `GET /pd/api/v1/region/id/ID` | one of them |
-//! | `GET /pd/api/v1/stores` | `{count, stores: [{store: {id, address, state_name, …}, status: {region_count, leader_count, capacity, available, …}}]}`, sizes in bytes, or as texts such as `1.2TiB` for who sends `X-Caller-ID`, as TiKV's client library does; null is what no heartbeat has told |
-//! | `GET /pd/api/v1/store/ID` | one of them |
-//! | `GET /pd/api/v1/config/replicate` | `{max-replicas, …}`: voters that every region shall have |
-//! | `GET /pd/api/v1/config` | `{replication, schedule, cluster-version}`: that, and the leader's other settings by TiKV's names |
-//! | `GET /pd/api/v1/members` | `{header: {cluster_id}, members: [{name, member_id, client_urls, peer_urls, is_learner}], leader}` |
-//! | `GET /pd/api/v1/leader` | the one of them that leads |
-//! | `GET /pd/api/v1/health` | all of them with `health`: whether `/health` of each says yes |
-//! | `GET /pd/api/v1/balance`, `GET /pd/api/v1/region/id/ID/why` | how even the cluster is, why a region is where it is: [`balance`] |
-//! | `GET /pd/api/v1/version`, `GET /pd/api/v1/cluster` | `{version}`, `{id, max_peer_count}` |
-//! | `GET /pd/api/v1/gc` | `{safe_point, age_s, life_s, resolved, slowest_key, held_by, barriers: [{name, ts, ttl_s}], garbage_rows}`: what is kept of old states, and why; the key in hexadecimal |
-//! | `GET /pd/api/v1/v1-owner` | `{owner}`: who may use the V1 key space |
-//! | `/pd/api/v1/operators`, `/pd/api/v1/store/ID`, `/pd/api/v1/members/id/ID`, `/pd/api/v1/leader/transfer/NAME` | orders for regions, stores and members: [`orders`] |
-//! | `/pd/api/v2/keyspaces` | keyspaces of API V2: [`keyspaces`] |
-//! | `/pd/api/v1/rules` | where replicas of some ranges are to be: [`rules`] |
-//! | `GET /`, `GET /pd/api/v1/glance`, `GET /pd/api/v1/map` | the console, and what it shows: [`console`] |
-//! | `GET /config`, `PUT /config` | this member's settings in force, and others for them: `yadkv_settings::page` |
-//! | `GET /health` | 200 while this member sees a leader, else 503, with the reason if it takes no part |
-//! | `GET /ready` | the same, and 503 from when it was asked to stop |
-//! | `GET /live` | 200, unless the member's thread does not answer: start it anew |
-//! | `GET /metrics` | Prometheus text |
+//! | `/regions`, `/region/id/ID` | `{count, regions: [{id, start_key, end_key, epoch, peers, leader, down_peers, pending_peers, …}]}`, or one region; `approximate_size` is in MiB |
+//! | `/stores`, `/store/ID` | `{count, stores: [{store: {id, address, state_name, …}, status: {region_count, leader_count, capacity, available, …}}]}`, or one store; sizes are bytes, or strings such as `1.2TiB` with `X-Caller-ID`; unreported values are null |
+//! | `/config/replicate` | `{max-replicas, …}` |
+//! | `/config` | `{replication, schedule, cluster-version}`: the leader's settings under TiKV's names |
+//! | `/members`, `/leader` | `{header: {cluster_id}, members: [{name, member_id, client_urls, peer_urls, is_learner}], leader}`, or only the leader |
+//! | `/health` | all members, each with the result of its own `/health` |
+//! | `/version`, `/cluster` | `{version}`, `{id, max_peer_count}` |
+//! | `/gc` | `{safe_point, age_s, life_s, resolved, slowest_key, held_by, barriers: [{name, ts, ttl_s}], garbage_rows}` |
+//! | `/v1-owner` | `{owner}` of the V1 key space |
+//! | `/balance`, `/region/id/ID/why` | see [`balance`] |
+//! | `/operators`, `/store/ID`, `/members/id/ID`, `/leader/transfer/NAME` | see [`orders`] |
+//! | `/rules` | see [`rules`] |
+//! | `/glance`, `/map` | see [`console`] |
 //!
-//! *Place*: merged with the gRPC services by [`crate::node`]; regions and stores come from the leader, through
-//! [`Door`]'s member or forwarded as HTTP.
-//!
-//! *Limits*: the same hold time as for gRPC calls; a forwarded request is not forwarded again.
-//!
-//! *Next stop*: `yadkv_placement_core::service::query::overview`.
+//! | path | response |
+//! |---|---|
+//! | `/` | the [`console`] |
+//! | `/pd/api/v2/keyspaces` | see [`keyspaces`] |
+//! | `/config` | this member's effective settings; `PUT` changes them |
+//! | `/health` | 200 while this member knows a leader, otherwise 503, with a reason if it is inactive |
+//! | `/ready` | the same, and 503 during shutdown |
+//! | `/live` | 200 unless the driver thread is unresponsive and needs a restart |
+//! | `/metrics` | Prometheus metrics |
 
 mod asked;
 mod balance;
@@ -77,49 +73,42 @@ use yadkv_settings::local::LocalOnly;
 use yadkv_settings::page;
 use yadkv_tls::{Tls, host_and_port};
 
-/// Largest answer passed on from the leader.
 const ANSWER_BYTES_MAX: usize = 1 << 30;
-/// Longest wait for the leader's answer, which may list very many regions.
+/// The timeout for the leader's response, which may list very many regions.
 const FORWARD_MAX: Duration = Duration::from_secs(10);
-/// How long the member's thread may take to answer: longer than any of its writes on a slow disk.
+/// The liveness timeout, which exceeds any write on a slow disk.
 const LIVE_MAX: Duration = Duration::from_secs(5);
-/// Time between two questions to a full inbox.
+/// The retry interval while the inbox is full.
 const LIVE_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// What the routes need.
+/// The state shared by all endpoints.
 #[derive(Clone)]
 pub struct Http {
-    /// The way to the member.
     pub door: Door,
-    /// This member.
+    /// The id of this member.
     pub own: PeerId,
-    /// Everything measured.
     pub meters: Meters,
-    /// What is measured when this member leads.
+    /// The metrics that only the leader exports.
     pub cluster: Cluster,
-    /// Fires when this member is asked to stop.
+    /// Cancelled when graceful shutdown begins.
     pub leave: CancellationToken,
-    /// The settings in force.
     pub settings: Settings,
-    /// Who may change them.
+    /// Restricts changes to the settings.
     pub local_only: LocalOnly,
-    /// How keys are shown.
     pub keys: Keys,
-    /// What browsers are shown.
     pub(crate) recent: console::Recent,
-    /// What was done where in the last hours.
     pub(crate) history: history::History,
 }
 
-/// How keys are shown: they are users' text, which not everybody who looks after a cluster may see.
+/// Formats keys, which are user data that not every operator may see.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Keys {
-    /// Whether they are left out (`pd.redact`).
+    /// The value of `pd.redact`.
     pub redact: bool,
 }
 
 impl Keys {
-    /// A key in hexadecimal, or a question mark. Nothing for an infinite border.
+    /// Returns a key in hexadecimal, or `?` if redacted. An infinite boundary is empty.
     fn show(self, key: &[u8]) -> String {
         match self.redact && !key.is_empty() {
             true => "?".into(),
@@ -132,7 +121,7 @@ impl Keys {
     }
 }
 
-/// All pages but those of others. They have to be told who asks: [`yadkv_tls::admit`].
+/// Returns PD's own endpoints. They need the caller's identity from [`yadkv_tls::admit`].
 pub fn routes(http: Http) -> Router {
     let settings = page::routes(http.settings.clone(), http.local_only);
     Router::new()
@@ -204,7 +193,7 @@ pub fn routes(http: Http) -> Router {
         .with_state(http)
 }
 
-/// Whatever no service and no route knows: UNIMPLEMENTED for gRPC, 404 for people.
+/// Handles unknown paths with `UNIMPLEMENTED` for gRPC and 404 otherwise.
 pub async fn unknown(request: Request) -> Response {
     let grpc = request
         .headers()
@@ -214,13 +203,12 @@ pub async fn unknown(request: Request) -> Response {
         return tonic::Status::unimplemented("this server does not serve the method")
             .into_http::<axum::body::Body>();
     }
-    (StatusCode::NOT_FOUND, "no such page\n").into_response()
+    (StatusCode::NOT_FOUND, "no such endpoint\n").into_response()
 }
 
-/// A page that exists, asked for in a way that it does not know.
 async fn not_so(method: Method, uri: Uri) -> (StatusCode, String) {
     let reason = format!(
-        "{} does not take {method}: the header \"allow\" says what it takes\n",
+        "{} does not allow {method}: see the Allow header\n",
         uri.path()
     );
     (StatusCode::METHOD_NOT_ALLOWED, reason)
@@ -275,7 +263,10 @@ async fn health(State(http): State<Http>) -> (StatusCode, Json<Value>) {
 
 async fn ready(State(http): State<Http>) -> (StatusCode, Cow<'static, str>) {
     if http.leave.is_cancelled() {
-        return (StatusCode::SERVICE_UNAVAILABLE, "the member stops\n".into());
+        return (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the member is shutting down\n".into(),
+        );
     }
     if let Some(reason) = http.takes_no_part() {
         return (StatusCode::SERVICE_UNAVAILABLE, (reason + "\n").into());
@@ -291,7 +282,7 @@ async fn ready(State(http): State<Http>) -> (StatusCode, Cow<'static, str>) {
 
 async fn live(State(http): State<Http>) -> (StatusCode, &'static str) {
     let answer = tokio::time::timeout(LIVE_MAX, async {
-        // A full inbox is asked again.
+        // Retry while the inbox is full.
         while !http.door.handle.answers().await {
             tokio::time::sleep(LIVE_AGAIN_AFTER).await;
         }
@@ -303,7 +294,7 @@ async fn live(State(http): State<Http>) -> (StatusCode, &'static str) {
 }
 
 async fn metrics(State(http): State<Http>) -> Result<String, (StatusCode, String)> {
-    // A member that does not lead refuses.
+    // Only the leader has an overview.
     let overview = http.door.handle.overview().await.ok();
     http.cluster.show(overview.as_ref());
     let text = http.meters.text();
@@ -311,13 +302,13 @@ async fn metrics(State(http): State<Http>) -> Result<String, (StatusCode, String
 }
 
 impl Http {
-    /// Why this member neither votes nor counts, and what to do.
+    /// Returns the reason and advice if this member does not take part in Raft.
     fn takes_no_part(&self) -> Option<String> {
         let standing = self.door.handle.state().borrow().standing;
         advice(standing, self.own, &self.door.handle.members())
     }
 
-    /// Answers from the leader's overview, here or at the leader.
+    /// Renders a response from the overview, here or at the leader.
     async fn show(
         &self,
         headers: &HeaderMap,
@@ -334,7 +325,7 @@ impl Http {
         .unwrap_or_else(|refusal| refused(&refusal))
     }
 
-    /// Likewise one thing of it, or says that there is no such thing.
+    /// Renders one item of the overview, or responds with 404.
     async fn show_one(
         &self,
         headers: &HeaderMap,
@@ -354,7 +345,7 @@ impl Http {
         .unwrap_or_else(|refusal| refused(&refusal))
     }
 
-    /// Serves here if this member leads, else passes the request on to the one that does.
+    /// Serves the request if this member leads, and otherwise forwards it to the leader.
     async fn at_the_leader<F>(
         &self,
         headers: &HeaderMap,
@@ -382,7 +373,7 @@ impl Http {
                 _ if Instant::now() < deadline => tokio::time::sleep(RETRY).await,
                 Ok(Ok(answer)) => return Ok(answer),
                 _ => {
-                    let reason = format!("the leader at {url} does not answer\n");
+                    let reason = format!("the leader at {url} is not responding\n");
                     return Ok((StatusCode::SERVICE_UNAVAILABLE, reason).into_response());
                 }
             }
@@ -390,7 +381,7 @@ impl Http {
     }
 }
 
-/// What people see of a refusal.
+/// Converts a request error to an HTTP response.
 fn refused(refusal: &Refusal) -> Response {
     let code = match refusal {
         Refusal::Invalid(_) => StatusCode::BAD_REQUEST,
@@ -401,7 +392,7 @@ fn refused(refusal: &Refusal) -> Response {
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Asks the leader the same over a connection of its own.
+/// Proxies a request to `url` over a new connection.
 async fn forward(
     tls: &Tls,
     url: &str,
@@ -448,7 +439,7 @@ async fn forward(
         answer = &mut exchange => answer,
         end = &mut connection => {
             end?;
-            // The connection may end together with the answer.
+            // The connection may close together with the response.
             exchange.await
         }
     }
@@ -495,9 +486,9 @@ fn show_region(shown: &RegionOverview, keys: Keys) -> Value {
     })
 }
 
-/// A time since the epoch, for people: `2026-01-31T12:00:00Z`.
+/// Formats a Unix time such as `2026-01-31T12:00:00Z`.
 fn moment(since_epoch: Duration) -> String {
-    // No clock shows a time that this cannot hold, but a store may say anything.
+    // No real time overflows, but a store may report any value.
     let time = UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH);
     format_rfc3339_seconds(time).to_string()
 }

@@ -1,8 +1,4 @@
-//! One region, one store, one setting.
-//!
-//! *Limits and failure*: 404 for an id that nobody has, 400 for what is no id.
-//!
-//! *Next stop*: `yadkv_placement_core::service::query::overview`.
+//! Single regions and stores. An unknown id gets status 404, and a malformed one 400.
 
 use super::facts::for_caller;
 use super::{Http, facts, show_region, show_store};
@@ -10,10 +6,10 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 
-/// An id in a path, or the answer to what is none.
+/// Parses an id in a path, or returns a 400 response.
 pub(super) fn id(what: &str, written: &str) -> Result<u64, Box<Response>> {
     written.parse().map_err(|_| {
-        let reason = format!("{written:?} is no {what}: give its number\n");
+        let reason = format!("{written:?} is not a {what} id: use a number\n");
         Box::new((StatusCode::BAD_REQUEST, reason).into_response())
     })
 }
@@ -30,9 +26,11 @@ pub(super) async fn region(
     };
     http.show_one(&headers, &uri, |overview| {
         let found = overview.regions.iter().find(|shown| shown.region.id == id);
-        found.map(|region| show_region(region, http.keys)).ok_or(format!(
-            "region {id} was not found: list the regions; it may have become part of another one"
-        ))
+        found
+            .map(|region| show_region(region, http.keys))
+            .ok_or(format!(
+                "region {id} was not found: list the regions; it may have been merged"
+            ))
     })
     .await
 }

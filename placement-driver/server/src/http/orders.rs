@@ -1,21 +1,18 @@
-//! Orders for regions, stores and members, and what became of them.
+//! Admin endpoints for regions, stores and PD members, below `/pd/api/v1`.
 //!
-//! | request | body or answer |
+//! | request | effect |
 //! |---|---|
-//! | `POST /pd/api/v1/operators` | `{"name": "add-peer" \| "remove-peer", "region_id", "store_id"}`, `{"name": "transfer-leader", "region_id", "to_store_id"}`, `{"name": "transfer-peer", "region_id", "from_store_id", "to_store_id"}`, `{"name": "merge-region", "source_region_id", "target_region_id"}` |
-//! | `GET /pd/api/v1/operators` | `{operators: [{region_id, status, reason, steps, step}]}`, running ones first |
-//! | `DELETE /pd/api/v1/operators/REGION` | gives up what the region is asked to do |
-//! | `DELETE /pd/api/v1/store/STORE` | the store gives its replicas away and leaves |
-//! | `POST /pd/api/v1/store/STORE/state?state=Draining` | the store gives its replicas away and stays, empty |
-//! | `POST /pd/api/v1/store/STORE/state?state=Up` | a store that leaves, or was drained, is used again; `Offline` is the same as DELETE |
-//! | `POST /pd/api/v1/members/id/MEMBER/add` | a member that has joined, and learnt, votes |
-//! | `DELETE /pd/api/v1/members/id/MEMBER` | a member goes |
-//! | `POST /pd/api/v1/members/id/MEMBER/replace?by=OTHER` | one that has learnt takes a member's place; `by` is not needed if there is only one. If the member itself runs with an empty directory, that takes the place of the one that it lost |
-//! | `POST /pd/api/v1/leader/transfer/NAME` | a member, by name or id, leads |
+//! | `POST /operators` | starts a manual operator; the body is a [`Written`], tagged with its kebab-case `name` |
+//! | `GET /operators` | returns `{operators: [{region_id, status, reason, steps, step}]}`, running ones first |
+//! | `DELETE /operators/REGION` | cancels the region's operator |
+//! | `DELETE /store/STORE` | decommissions the store |
+//! | `POST /store/STORE/state?state=` | `Draining` empties the store, `Offline` decommissions it, and `Up` reverts either |
+//! | `POST /members/id/MEMBER/add` | promotes a caught-up learner |
+//! | `DELETE /members/id/MEMBER` | removes a member |
+//! | `POST /members/id/MEMBER/replace?by=OTHER` | replaces a member with a learner (`by` is optional if there is one), or with its own empty directory |
+//! | `POST /leader/transfer/NAME` | transfers PD leadership to a member, by name or id |
 //!
-//! *Limits and failure*: 400 with the reason for what makes no sense; nothing is begun then.
-//!
-//! *Next stop*: `yadkv_placement_core::Order`.
+//! An invalid command gets status 400 with the reason, and has no effect.
 
 use super::one::id;
 use super::{Http, refused};
@@ -30,7 +27,7 @@ use yadkv_placement_core::schedule::operator::{Operator, Status};
 use yadkv_placement_core::{Order, StoreOrder};
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 
-/// An order as it is written in JSON.
+/// The JSON body of `POST /pd/api/v1/operators`.
 #[derive(Deserialize)]
 #[serde(tag = "name", rename_all = "kebab-case", deny_unknown_fields)]
 enum Written {
@@ -109,18 +106,17 @@ pub(super) async fn add(
                 .await
         }
         Err(error) => {
-            let reason = format!("the order cannot be read: {error}; {EXAMPLE}\n");
+            let reason = format!("invalid operator: {error}; {EXAMPLE}\n");
             (StatusCode::BAD_REQUEST, reason).into_response()
         }
     }
 }
 
-/// What an order looks like, for whoever wrote it otherwise.
 const EXAMPLE: &str =
-    r#"write it like {"name": "add-peer", "region_id": 2, "store_id": 5}, ids as numbers"#;
+    r#"expected JSON like {"name": "add-peer", "region_id": 2, "store_id": 5}, ids as numbers"#;
 
 fn read(body: &[u8]) -> Result<Written, serde_json::Error> {
-    // An enum would also be read from a list.
+    // Require an object, because serde would also accept an array for an enum.
     let object: Map<String, Value> = serde_json::from_slice(body)?;
     serde_json::from_value(Value::Object(object))
 }
@@ -155,7 +151,6 @@ pub(super) async fn remove_store(
         .await
 }
 
-/// Who takes a member's place.
 #[derive(Deserialize)]
 pub(super) struct Successor {
     by: Option<u64>,
@@ -209,7 +204,6 @@ pub(super) async fn transfer_leader(
         .await
 }
 
-/// What a store is to be.
 #[derive(Deserialize)]
 pub(super) struct Wanted {
     #[serde(default)]
@@ -233,7 +227,7 @@ pub(super) async fn set_store_state(
         "Offline" => StoreOrder::Remove,
         other => {
             let reason = format!(
-                "a store cannot be made {other:?}: ask for ?state=Up or ?state=Offline, or for ?state=Draining\n"
+                "invalid store state {other:?}: use ?state=Up, ?state=Offline or ?state=Draining\n"
             );
             return (StatusCode::BAD_REQUEST, reason).into_response();
         }
@@ -244,7 +238,7 @@ pub(super) async fn set_store_state(
 }
 
 impl Http {
-    /// Orders something for a member, by its name or id.
+    /// Executes a command for the member with this name or id.
     async fn order_member(
         &self,
         member: &str,
@@ -262,7 +256,7 @@ impl Http {
             .await
     }
 
-    /// Gives an order to the member, or to the leader as it came.
+    /// Executes a command here, or forwards the original request to the leader.
     async fn order(
         &self,
         order: Order,
@@ -271,7 +265,7 @@ impl Http {
     ) -> Response {
         self.at_the_leader(headers, request, || async {
             self.door.handle.order(order).await?;
-            Ok(Json(json!("The order is taken.")).into_response())
+            Ok(Json(json!("The command was accepted.")).into_response())
         })
         .await
         .unwrap_or_else(|refusal| refused(&refusal))

@@ -1,14 +1,7 @@
-//! What the stores themselves say of a region: `GET /pd/api/v1/region/id/ID/replicas`.
+//! Each store's view of a region: `GET /pd/api/v1/region/id/ID/replicas`.
 //!
-//! ```text
-//! {replicas: [{store_id, replica, error}]}       replica: as the store's page /regions/ID has it
-//! ```
-//!
-//! Browsers reach the placement driver, not every store.
-//!
-//! *Limits and failure*: a store that does not answer within [`ANSWER_MAX`] has an error.
-//!
-//! *Next stop*: `yadkv_storage_node`'s status pages.
+//! PD fetches `/regions/ID` from the stores, which a browser may be unable to reach, and returns
+//! `{replicas: [{store_id, replica, error}]}`. A store that exceeds [`ANSWER_MAX`] gets an `error`.
 
 use super::one::id;
 use super::{Http, forward, refused};
@@ -58,15 +51,17 @@ pub(super) async fn show(
 }
 
 async fn replica(http: &Http, address: &str, id: u64) -> Result<Value, String> {
-    let uri: Uri = format!("/regions/{id}").parse().map_err(|_| "no path")?;
+    let uri: Uri = format!("/regions/{id}")
+        .parse()
+        .map_err(|_| "invalid path")?;
     let (nobody, request) = (HeaderMap::new(), (Method::GET, uri, Bytes::new()));
     let tls = http.door.forwarder.tls();
     let asked = forward(tls, address, &nobody, &request);
     let answer = tokio::time::timeout(ANSWER_MAX, asked).await;
-    let answer = answer.map_err(|_| "it does not answer")?;
+    let answer = answer.map_err(|_| "the store is not responding")?;
     let answer = answer.map_err(|error| error.to_string())?;
     if answer.status() != StatusCode::OK {
-        return Err("it has no replica".into());
+        return Err("the store has no replica".into());
     }
     let body = answer.into_body().collect().await;
     let body = body.map_err(|error| error.to_string())?.to_bytes();

@@ -1,14 +1,14 @@
-//! Where replicas of some ranges are to be.
+//! The placement rule endpoints.
 //!
-//! | request | body or answer |
+//! | request | body or response |
 //! |---|---|
-//! | `GET /pd/api/v1/rules` | `{rules: [{name, start_key, end_key, replicas, stores, leaders, learners, learner_stores, region_count, astray_count}]}`: borders in hexadecimal; 0 replicas are as many as everywhere; astray are regions with a replica, or their leader, where it wants none, or with too few learners |
-//! | `PUT /pd/api/v1/rules/NAME` | `{"start_key": "…", "end_key": "…", "replicas": 5, "stores": {"zone": ["a", "b"]}, "leaders": {"zone": ["a"]}, "learners": 1, "learner_stores": {"zone": ["c"]}, "anyway": false}`, each of which may be left out |
+//! | `GET /pd/api/v1/rules` | `{rules: [{name, start_key, end_key, replicas, stores, leaders, learners, learner_stores, region_count, astray_count}]}` |
+//! | `PUT /pd/api/v1/rules/NAME` | `{"start_key": "…", "end_key": "…", "replicas": 5, "stores": {"zone": ["a", "b"]}, "leaders": {"zone": ["a"]}, "learners": 1, "learner_stores": {"zone": ["c"]}, "anyway": false}`; all fields are optional |
 //! | `DELETE /pd/api/v1/rules/NAME` | |
 //!
-//! *Limits and failure*: 400 with the reason for a rule that cannot be obeyed, unless it is set `anyway`.
-//!
-//! *Next stop*: `yadkv_placement_core::schedule::rules`.
+//! Keys are hexadecimal, and 0 replicas means the cluster default. `astray_count` counts the
+//! regions with a misplaced replica or leader, or too few learners. A rule that the stores cannot
+//! satisfy gets status 400, unless `anyway` forces it.
 
 use super::asked::{Page, page, read};
 use super::{Http, Keys};
@@ -94,15 +94,14 @@ fn places(places: BTreeMap<String, Vec<String>>) -> Vec<Place> {
     places.into_iter().map(place).collect()
 }
 
-/// A border in hexadecimal.
+/// Parses a hexadecimal key.
 fn border(digits: &str) -> Page<Bytes> {
     let pairs = (0..digits.len())
         .step_by(2)
         .map(|at| digits.get(at..at + 2));
     let bytes = pairs.map(|pair| u8::from_str_radix(pair?, 16).ok());
     let bytes: Option<Vec<u8>> = bytes.collect();
-    let reason =
-        format!("{digits:?} is no border in hexadecimal, as /pd/api/v1/regions shows them");
+    let reason = format!("{digits:?} is not a hexadecimal key like those in /pd/api/v1/regions");
     bytes
         .map(Bytes::from)
         .ok_or_else(|| page(StatusCode::BAD_REQUEST, &reason))

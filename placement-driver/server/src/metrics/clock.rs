@@ -15,7 +15,8 @@ impl Clock {
         Ok(Self {
             offset: meters.gauge(about(
                 "clock_offset_seconds",
-                "How far this member's wall clock is ahead of the cluster clock, which timestamps follow; negative if it is behind.",
+                "Offset of this member's wall clock from the cluster clock, which timestamps \
+                 follow; negative if it is behind.",
                 "Is a wall clock wrong, or are timestamps ahead of the real time?",
             ))?,
             jumps: meters.counter(about(

@@ -1,11 +1,5 @@
-//! Stores, regions and operators: what the leader knows of the cluster.
-//!
-//! *Place*: the page `/metrics` asks the member for an overview and shows it here; a member that does not lead shows
-//! nothing of it.
-//!
-//! *Limits*: a scrape of the leader costs a walk over all regions.
-//!
-//! *Next stop*: [`crate::http`].
+//! Metrics of stores, regions and operators, which only the leader exports. Each scrape visits all
+//! regions.
 
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -18,10 +12,10 @@ use yadkv_placement_core::schedule::operator::{Ended, Status};
 use yadkv_placement_core::service::query::overview::{RegionOverview, StoreOverview};
 use yadkv_proto::metapb::PeerRole;
 
-/// Age of a region's last report from which its leader does not count: leaders report every minute.
+/// The heartbeat age at which a region counts as leaderless. Leaders report every minute.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(180);
 
-/// Gauges of the cluster. Cheap to clone.
+/// The cluster-wide metrics. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     stores: IntGaugeVec,
@@ -34,11 +28,10 @@ pub struct Cluster {
     garbage: IntGauge,
     running: IntGaugeVec,
     ended: IntCounterVec,
-    /// What `ended` has.
+    /// The operator counts that have already been exported.
     counted: Arc<Mutex<Ended>>,
 }
 
-/// All of [`Condition`].
 const CONDITIONS: [Condition; 6] = [
     Condition::Up,
     Condition::Disconnected,
@@ -49,63 +42,62 @@ const CONDITIONS: [Condition; 6] = [
 ];
 
 impl Cluster {
-    /// Makes the gauges.
     pub fn new(meters: &Meters) -> Result<Self, Error> {
         let gauges =
             |name, what, question, label| meters.gauges(about(name, what, question), label);
         Ok(Self {
-            stores: gauges("stores", "Stores, by state.", "Is a store gone?", "state")?,
+            stores: gauges("stores", "Stores, by state.", "Is a store down?", "state")?,
             regions: gauges(
                 "regions",
-                "Regions, by how they are; one may be several: without a leader that is heard of, or that could be \
-                 elected; with a peer that is down, with one that lags, with fewer voters than it should have.",
+                "Regions, by state: without a live leader or quorum, with a down peer, with a \
+                 lagging peer, or under-replicated. A region can be in several.",
                 "Is data unavailable, or one failure away from it?",
                 "state",
             )?,
             replicas: gauges(
                 "store_replicas",
-                "Replicas of each store, by its id.",
+                "Replicas, by store id.",
                 "Are replicas spread evenly?",
                 "store",
             )?,
             leaders: gauges(
                 "store_leaders",
-                "Replicas of each store that lead, by its id.",
+                "Region leaders, by store id.",
                 "Are leaders, and with them requests, spread evenly?",
                 "store",
             )?,
             uneven: gauges(
                 "uneven_percent",
-                "How far stores are from their fair shares of leaders, of data and of load.",
-                "Does one store do the work of others?",
+                "Deviation of the stores from their fair shares of leaders, data and load.",
+                "Is the cluster imbalanced?",
                 "what",
             )?,
             stuck: meters.gauge(about(
                 "stuck_regions",
-                "Regions that lack a replica, or have one on a store that is lost or leaves, and that no store can take.",
-                "Does somebody have to add a store?",
+                "Regions that need a new replica which no store can take.",
+                "Does the cluster need another store?",
             ))?,
             safe_point_age: meters.gauge(about(
                 "safe_point_age_seconds",
-                "How far back the safe point is: what transactions replaced since then is kept.",
-                "Does something keep old states from going?",
+                "Age of the GC safe point. MVCC versions superseded since then are retained.",
+                "Is garbage collection blocked?",
             ))?,
             garbage: meters.gauge(about(
                 "garbage_rows",
-                "Old states and other leftovers of transactions, in all regions: about.",
-                "Do they pile up?",
+                "Approximate number of old MVCC versions and other garbage rows in all regions.",
+                "Is garbage accumulating?",
             ))?,
             running: gauges(
                 "operators",
-                "Operators that run now: leader transfers, moves of replicas, merges.",
-                "Is the cluster being rebalanced or mended?",
+                "Running operators: leader transfers, replica moves and merges.",
+                "Is the cluster being rebalanced or repaired?",
                 "status",
             )?,
             ended: meters.counters(
                 about(
                     "operators_ended_total",
-                    "Operators that ended, by how.",
-                    "Do stores do what they are told?",
+                    "Finished operators, by status.",
+                    "Do operators succeed?",
                 ),
                 "status",
             )?,
@@ -113,7 +105,7 @@ impl Cluster {
         })
     }
 
-    /// Shows what the leader knows; `None`: this member does not lead.
+    /// Updates the metrics, or clears them if this member is not the leader.
     pub fn show(&self, overview: Option<&Overview>) {
         let Some(overview) = overview else {
             for gauges in [
@@ -201,22 +193,22 @@ impl Cluster {
             ("timeout", overview.ended.timeout, before.timeout),
         ];
         for (status, now, before) in counts {
-            // A new term of office begins at zero.
+            // The counts restart at zero in every leader term.
             let new = now.checked_sub(before).unwrap_or(now);
             self.ended.with_label_values(&[status]).inc_by(new);
         }
     }
 }
 
-/// Stores that are heard of.
+/// Returns the ids of the stores that are Up or being emptied.
 fn heard(stores: &[StoreOverview]) -> BTreeSet<u64> {
     let heard = |one: &&StoreOverview| one.condition == Condition::Up || one.condition.leaves();
     let heard = stores.iter().filter(heard);
     heard.map(|one| one.store.id).collect()
 }
 
-/// Whether somebody leads a region as far as is known, as `yadkv ctl` judges it: a leader that died with the majority
-/// is never replaced by another one's report.
+/// Returns whether a region has a working leader, by the same test as `yadkv ctl`. A leader that
+/// died with its quorum is never superseded by a newer heartbeat.
 fn is_led(region: &RegionOverview, heard: &BTreeSet<u64>) -> bool {
     let reported = region.reported;
     let reported = reported.is_some_and(|(_, age)| age <= REPORT_AGE_MAX);
@@ -274,7 +266,7 @@ mod tests {
         assert!(led(1, 60, &[1, 2, 3]) && led(1, 60, &[1, 2]));
         assert!(!led(3, 60, &[1, 2]), "its store is gone");
         assert!(!led(1, 60, &[1, 4]), "the majority is gone");
-        assert!(!led(1, 200, &[1, 2, 3]), "it says nothing");
+        assert!(!led(1, 200, &[1, 2, 3]), "its heartbeat is stale");
         let unknown = RegionOverview {
             reported: None,
             ..region(1, 0)

@@ -1,14 +1,7 @@
-//! What a placement driver member counts and times.
+//! The metrics of every PD member. [`cluster`] adds those that only the leader has.
 //!
-//! *Place*: services time calls, the driver times the log; `/metrics` shows them.
-//!
-//! *What is where*: this file what every member counts · [`cluster`] what only the leader knows: stores, regions, operators.
-//!
-//! *Invariants*: names begin with `yadkv_pd_` and end in their unit; times are in seconds.
-//!
-//! *Limits*: labels are names of calls, reasons and states: all are closed sets.
-//!
-//! *Next stop*: [`crate::http`].
+//! Names start with `yadkv_pd_` and end in their unit, and times are in seconds. Label values here
+//! come from closed sets.
 
 mod clock;
 pub mod cluster;
@@ -21,30 +14,22 @@ use yadkv_metrics::{
 use yadkv_placement_core::Member;
 use yadkv_proto::api::PdRequest;
 
-/// Why a Raft message is dropped: the member's thread has too much before it.
+/// The drop reason for an incoming Raft message when the driver's inbox is full.
 pub const INBOX_FULL: &str = "inbox_full";
-/// Why a Raft message is dropped: too many wait for the member that it goes to.
+/// The drop reason for an outgoing Raft message when the destination's queue is full.
 pub const QUEUE_FULL: &str = "queue_full";
 
-/// What the names of all metrics of a member begin with.
 pub const PREFIX: &str = "yadkv_pd";
 
-/// What a member counts. Cheap to clone.
+/// A member's metrics. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Metrics {
-    /// From taking a call in to its answer, by call.
     pub request_seconds: HistogramVec,
-    /// Calls that were not served here, by call.
     pub refused: IntCounterVec,
-    /// Calls passed on to the leader, by call.
     pub forwarded: IntCounterVec,
-    /// A log write with its fsync.
     pub log_write_seconds: Histogram,
-    /// Raft messages dropped, by reason.
     pub dropped_messages: IntCounterVec,
-    /// Whole states sent to members that lag, or not, and installed here, by outcome.
     pub state_transfers: IntCounterVec,
-    /// Leaders or terms that this member has learned of.
     pub leader_changes: IntCounter,
     stamps: Histogram,
     leads: IntGauge,
@@ -57,14 +42,13 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Makes the metrics of one member.
     pub fn new(meters: &Meters) -> Result<Self, Error> {
         let gauge = |name, what, question| meters.gauge(about(name, what, question));
         let state_transfers = meters.counters(
             about(
                 "state_transfers_total",
-                "Whole states for members that lag, by outcome.",
-                "Does a member fall behind again and again, or can it not be helped?",
+                "Raft snapshots for lagging PD members, by outcome.",
+                "Does a member fall behind repeatedly, or fail to catch up?",
             ),
             "outcome",
         )?;
@@ -86,24 +70,24 @@ impl Metrics {
             dropped_messages: dropped(meters)?,
             leader_changes: meters.counter(about(
                 "leader_changes_total",
-                "Times that this member learned of another leader or term.",
-                "Is the leader lost again and again?",
+                "Changes of leader or term seen by this member.",
+                "Is PD leadership unstable?",
             ))?,
             stamps: meters.amounts(about(
                 "tso_batch",
-                "Timestamps that were asked for at once.",
+                "Timestamps per TSO request.",
                 "Do clients ask for timestamps in batches?",
             ))?,
             leads: gauge(
                 "leads",
-                "1 while this member is in office.",
+                "1 while this member is the serving leader.",
                 "Is there exactly one leader?",
             )?,
-            term: gauge("term", "Raft term.", "Does it rise all the time?")?,
+            term: gauge("term", "Raft term.", "Are elections frequent?")?,
             waiting: gauge(
                 "waiting_calls",
-                "Calls that wait for a lease, a timestamp or a leader.",
-                "Is there no leader, or too much to do?",
+                "Requests waiting for a lease, a timestamp or a leader.",
+                "Is there no leader, or is it overloaded?",
             )?,
             log_entries: gauge(
                 "log_entries",
@@ -113,24 +97,24 @@ impl Metrics {
             map_stores: gauge(
                 "map_stores",
                 "Stores that this member knows of.",
-                "Does this member know what the others know?",
+                "Is this member up to date?",
             )?,
             map_regions: gauge(
                 "map_regions",
                 "Regions in this member's map.",
-                "Does this member know what the others know?",
+                "Is this member up to date?",
             )?,
         })
     }
 
-    /// Counts what is in a request.
+    /// Records the batch size of a TSO request.
     pub fn asked(&self, request: &PdRequest) {
         if let PdRequest::Tso(tso) = request {
             self.stamps.observe(tso.count.into());
         }
     }
 
-    /// Shows how the member is.
+    /// Updates the gauges from the member's state.
     pub fn show(&self, member: &Member) {
         self.leads.set(member.is_leader().into());
         self.term.set(level(member.term().0));
@@ -159,18 +143,18 @@ fn dropped(meters: &Meters) -> Result<IntCounterVec, Error> {
 fn calls(meters: &Meters) -> Result<(HistogramVec, IntCounterVec, IntCounterVec), Error> {
     let seconds = about(
         "request_seconds",
-        "Time from a call's arrival to its answer, by call; messages of streams count as calls.",
-        "Is the placement driver slow, and at what? Who asks it for what?",
+        "Request latency, by method. Each message on a stream counts as a request.",
+        "Which PD requests are slow or frequent?",
     );
     let refused = about(
         "refused_total",
-        "Calls that were not served, by call.",
+        "Failed requests, by method.",
         "Do callers go to the wrong member, or is there no leader?",
     );
     let forwarded = about(
         "forwarded_total",
-        "Calls that were passed on to the leader, by call.",
-        "Do callers know who leads?",
+        "Requests forwarded to the leader, by method.",
+        "Do callers know the leader?",
     );
     let refused = meters.counters(refused, "call")?;
     let forwarded = meters.counters(forwarded, "call")?;
@@ -181,7 +165,7 @@ fn calls(meters: &Meters) -> Result<(HistogramVec, IntCounterVec, IntCounterVec)
     Ok((meters.times_by(seconds, "call")?, refused, forwarded))
 }
 
-/// Every metric of a member.
+/// Describes all PD metrics, for the generated docs and dashboards.
 pub fn describe() -> Result<Vec<Description>, Error> {
     let meters = Meters::new(PREFIX);
     Metrics::new(&meters)?;

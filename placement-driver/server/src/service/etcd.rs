@@ -1,13 +1,8 @@
-//! Two calls of etcd's API that Go clients make on this port.
+//! The two etcd RPCs that Go clients send to PD.
 //!
-//! *Place*: tonic calls it; members are answered on every member, the safe point comes from the leader.
-//!
-//! *Why*: old Go clients poll the safe point by `KV/Range`, refuse transactions that are older, and stop reading after 99 s without an
-//! answer; newer ones do not start without `Cluster/MemberList`.
-//!
-//! *Source*: `proto/README.md`, Start-up probes.
-//!
-//! *Next stop*: [`crate::http`].
+//! Old clients poll the GC safe point with `KV/Range`, reject older transactions, and stop reading
+//! after 99 s without a response. Newer ones do not start without `Cluster/MemberList`, which any
+//! member serves. See the start-up probes in `proto/README.md`.
 
 use super::Door;
 use tonic::{Request, Response, Status};
@@ -23,13 +18,11 @@ use yadkv_proto::pdpb::{GetGcSafePointRequest, GetGcSafePointResponse, RequestHe
 /// The etcd shims of a member. Cheap to clone.
 #[derive(Clone)]
 pub struct Etcd {
-    /// For cluster id, term and safe point.
     pub door: Door,
-    /// This member's id.
     pub member_id: u64,
 }
 
-/// Where TiDB keeps it.
+/// The key under which TiDB stores the safe point.
 const SAFE_POINT: &str = "/tidb/store/gcworker/saved_safe_point";
 
 impl Etcd {

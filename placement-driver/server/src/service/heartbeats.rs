@@ -1,16 +1,8 @@
-//! Region heartbeats: reports of a store's region leaders up, operators down.
+//! The `RegionHeartbeat` stream, which carries a store's heartbeats to PD and operator steps back.
 //!
-//! *Place*: [`super::pd`] opens a conversation for each store's stream; the driver pushes new operators into
-//! [`Streams`].
-//!
-//! *Life of an operator*: made by a scheduler → pushed at once into the stream of the store that leads the
-//! region, if one is open → repeated in the answer to each heartbeat of the region until it ends. Answers that
-//! ask for nothing are not sent; refusals are.
-//!
-//! *Limits and failure*: [`QUEUE`] messages wait for a store; what comes beyond that is left to the next heartbeat.
-//! A member that lost its office ends the stream with an error.
-//!
-//! *Next stop*: `yadkv_placement_core::schedule`.
+//! A new operator is pushed immediately if the leader's store has a stream, and is repeated in
+//! heartbeat responses until it finishes. Empty responses are not sent; errors are. The stream
+//! fails when the PD leader or term changes.
 
 use super::streams::another_office;
 use super::{Service, status};
@@ -27,19 +19,19 @@ use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::StoreId;
 use yadkv_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse, ResponseHeader};
 
-/// Messages that wait for one store.
+/// The limit on queued responses per store. A dropped step is repeated after the next heartbeat.
 const QUEUE: usize = 1024;
 
 type Sender = mpsc::Sender<Result<RegionHeartbeatResponse, Status>>;
 
-/// Open streams by store; the latest of a store counts. Cheap to clone.
+/// The latest open stream of each store. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Streams {
     open: Arc<Mutex<BTreeMap<StoreId, Sender>>>,
 }
 
 impl Streams {
-    /// Sends an operator to a store, if it has a stream with room.
+    /// Sends an operator step, unless the store has no stream or its queue is full.
     pub fn push(&self, store: StoreId, operator: RegionHeartbeatResponse) {
         let mut open = self.open.lock();
         let Some(sender) = open.get(&store) else {
@@ -65,7 +57,7 @@ impl Streams {
     }
 }
 
-/// Answers a store's stream until it ends.
+/// Serves a store's stream until it ends.
 pub fn converse(
     service: &Service,
     reports: Streaming<RegionHeartbeatRequest>,
@@ -77,7 +69,7 @@ pub fn converse(
         let stop = task.stop.clone();
         let end = tokio::select! {
             end = answer_all(&task, reports, &sender, &mut store) => end,
-            () = stop.cancelled() => Err(Status::unavailable("the placement driver stops")),
+            () = stop.cancelled() => Err(Status::unavailable("PD is shutting down")),
         };
         task.streams.remove(store, &sender);
         if let Err(status) = end {
@@ -120,7 +112,7 @@ async fn answer_all(
             if answer.is_err() {
                 refused.cancel();
             }
-            // With a full queue it is left to the next heartbeat; a stream that is gone hears nothing.
+            // If the queue is full or closed, the next heartbeat gets the response again.
             let _ = sender.try_send(answer);
         };
         let reported = door.handle.report(report, reply).await;
@@ -128,13 +120,13 @@ async fn answer_all(
     }
 }
 
-/// What a store is told after a report; most ask for nothing.
+/// Drops a response that has neither an instruction nor an error.
 fn worth_saying(
     answer: Result<PdResponse, Refusal>,
 ) -> Option<Result<RegionHeartbeatResponse, Status>> {
     let response = match answer {
         Ok(PdResponse::RegionHeartbeat(response)) => response,
-        Ok(_) => return Some(Err(Status::internal("the answer is to another call"))),
+        Ok(_) => return Some(Err(Status::internal("unexpected response type"))),
         Err(refusal) => return Some(Err(status(&refusal))),
     };
     let refuses = |header: &ResponseHeader| header.error.is_some();

@@ -1,8 +1,5 @@
-//! WatchKeyspaces: all of them at first, then those that have changed.
-//!
-//! *Limits and failure*: looked for every [`AGAIN`]. The stream ends with the first refusal; clients open another one.
-//!
-//! *Next stop*: `yadkv_placement_core`'s `member::keyspaces`.
+//! `WatchKeyspaces`, which sends all keyspaces and then polls for changes. The first error ends the
+//! stream, and clients reconnect.
 
 use super::Service;
 use std::collections::BTreeMap;
@@ -19,7 +16,6 @@ use yadkv_proto::keyspacepb::{
 
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Answers a stream until it ends.
 pub(super) fn watch(
     service: &Service,
     request: WatchKeyspacesRequest,
@@ -55,7 +51,7 @@ pub(super) fn watch(
             tokio::select! {
                 () = sleep(AGAIN) => {}
                 () = answers.closed() => return,
-                () = stop.cancelled() => break Status::unavailable("the placement driver stops"),
+                () = stop.cancelled() => break Status::unavailable("PD is shutting down"),
             }
         };
         let _ = answers.send(Err(end)).await;

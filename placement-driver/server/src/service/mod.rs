@@ -1,17 +1,7 @@
-//! The gRPC services: decode, route, await, encode.
+//! The gRPC services, which pass requests to the core through a [`Door`].
 //!
-//! *Place*: tonic calls them; they call the member through [`Door`].
-//!
-//! *What is where*: [`pd`] unary calls and streams of `pdpb.PD` and `keyspacepb.Keyspace` · [`streams`] the
-//! ordered conversation behind Tso and QueryRegion · [`heartbeats`] the region heartbeat stream and pushed
-//! operators · [`etcd`] two calls that Go clients make.
-//!
-//! *Types to know*: [`Door`], [`Service`].
-//!
-//! *Invariants*: a refusal becomes the gRPC status of `proto/README.md`, Headers; calls that the
-//! protocol knows and this server does not serve answer UNIMPLEMENTED.
-//!
-//! *Next stop*: [`crate::driver`].
+//! Errors map to the status codes in `proto/README.md`, and unsupported methods return
+//! `UNIMPLEMENTED`.
 
 pub mod etcd;
 pub mod heartbeats;
@@ -32,31 +22,26 @@ use yadkv_placement_core::Refusal;
 use yadkv_placement_core::config::HOLD_MAX;
 use yadkv_proto::api::{PdRequest, PdResponse};
 
-/// The way of a unary call to the member, here or elsewhere. Cheap to clone.
+/// Dispatches requests to the local member or the leader. Cheap to clone.
 #[derive(Clone)]
 pub struct Door {
-    /// The member of this process.
     pub handle: Handle,
-    /// The other members.
     pub forwarder: Arc<Forwarder>,
-    /// Counts calls.
     pub metrics: Metrics,
 }
 
-/// The services of a member, and what their conversations need. Cheap to clone.
+/// The state of the gRPC services. Cheap to clone.
 #[derive(Clone)]
 pub struct Service {
-    /// Where calls go.
     pub door: Door,
-    /// Region heartbeat streams that are open.
     pub streams: heartbeats::Streams,
-    /// Tasks of open streams.
+    /// The tasks of open streams.
     pub tasks: TaskTracker,
-    /// Ends the streams when the node stops.
+    /// Ends the streams at shutdown.
     pub stop: CancellationToken,
 }
 
-/// A refusal as gRPC says it.
+/// Converts a request error to a gRPC status.
 pub fn status(refusal: &Refusal) -> Status {
     let message = refusal.to_string();
     match refusal {
@@ -67,7 +52,7 @@ pub fn status(refusal: &Refusal) -> Status {
 }
 
 impl Door {
-    /// Asks the member here, and times it: a message of a stream.
+    /// Sends a streamed request to the local member, and records its latency.
     pub fn request(
         &self,
         request: PdRequest,
@@ -83,7 +68,7 @@ impl Door {
         }
     }
 
-    /// Answers a unary call, here or through the leader.
+    /// Serves a unary request here or through the leader.
     pub async fn unary<I, O>(&self, request: Request<I>) -> Result<Response<O>, Status>
     where
         PdRequest: From<I>,
@@ -101,13 +86,13 @@ impl Door {
         timer.observe_duration();
         let response = answer.inspect_err(|status| {
             self.metrics.refused.with_label_values(&[name]).inc();
-            tracing::debug!(call = name, code = ?status.code(), reason = status.message(), "refused");
+            tracing::debug!(call = name, code = ?status.code(), reason = status.message(), "request failed");
         })?;
-        let other = |_| Status::internal("the answer is to another call");
+        let other = |_| Status::internal("unexpected response type");
         O::try_from(response).map(Response::new).map_err(other)
     }
 
-    /// Asks here; if another member leads, asks that one, until someone answers or the hold time is over.
+    /// Tries the local member and then the leader that it names, retrying until the deadline.
     async fn answer(&self, request: PdRequest, may_forward: bool) -> Result<PdResponse, Status> {
         let deadline = Instant::now() + HOLD_MAX;
         loop {

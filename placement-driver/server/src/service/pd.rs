@@ -1,10 +1,5 @@
-//! `pdpb.PD`, `keyspacepb.Keyspace` and `yadkvpb.Placement`.
-//!
-//! *Place*: tonic calls it; [`super::Door`] answers unary calls, [`streams`] and [`heartbeats`] the conversations.
-//!
-//! *Source*: `proto/README.md`, Headers and Timestamps.
-//!
-//! *Next stop*: [`super::streams`].
+//! The `pdpb.PD`, `keyspacepb.Keyspace` and `yadkvpb.Placement` services. `proto/README.md`
+//! describes what clients expect of their headers and timestamps.
 
 use super::{Service, heartbeats, keyspaces, streams};
 use tonic::codegen::BoxStream;

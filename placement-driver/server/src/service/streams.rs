@@ -1,16 +1,8 @@
-//! Conversations with one answer to each request, in order: Tso and QueryRegion.
+//! The `Tso` and `QueryRegion` streams, which have one response per request, in order.
 //!
-//! *Place*: [`super::pd`] opens one for each stream of a client.
-//!
-//! *Life of a stream*: requests go to the member as they come, up to [`IN_FLIGHT_MAX`] at once → answers leave
-//! in the order of the requests → the first refusal, or another member's taking the lead, ends the stream with
-//! an error: clients without a timeout on their side must not wait here for ever.
-//!
-//! *Limits*: a client that does not read its answers stops being read.
-//!
-//! *Source*: `proto/README.md`, Timestamps.
-//!
-//! *Next stop*: [`super::heartbeats`].
+//! Requests are pipelined. The first error, or a new leader elsewhere, fails the stream, because
+//! clients without a timeout would otherwise wait forever. A client that stops reading responses is
+//! no longer read from. See the timestamps in `proto/README.md`.
 
 use super::{Service, status};
 use crate::handle::State;
@@ -23,33 +15,32 @@ use tonic::{Response, Status, Streaming};
 use yadkv_placement_core::MemberAddress;
 use yadkv_proto::api::{PdRequest, PdResponse};
 
-/// Requests of one stream that are with the member at once.
+/// The limit on pipelined requests per stream.
 const IN_FLIGHT_MAX: usize = 256;
-/// Answers that wait for the client to read them.
+/// The limit on responses that the client has not read.
 const ANSWERS: usize = 256;
 
-/// Whether another member is known to lead. One that was elected and is not in office yet names itself to clients: what
-/// they ask then waits for the office.
+/// Returns an error if another member is the leader. An elected member that is not serving yet
+/// already advertises itself, so its requests wait instead.
 pub(super) fn led_elsewhere(state: &State) -> Option<Status> {
     let other = |leader: &MemberAddress| leader.id != state.member;
     let elsewhere = state.leader.as_ref().is_some_and(other) && state.cluster_id != 0;
     elsewhere.then(|| Status::unavailable("not leader: ask GetMembers for the leader"))
 }
 
-/// Waits until another member leads.
+/// Waits until another member is the leader.
 pub(super) async fn lost(state: &mut watch::Receiver<State>) -> Status {
     loop {
         if let Some(status) = led_elsewhere(&state.borrow_and_update()) {
             return status;
         }
         if state.changed().await.is_err() {
-            return Status::unavailable("the placement driver stops");
+            return Status::unavailable("PD is shutting down");
         }
     }
 }
 
-/// Waits until another member leads, or this one in another term than this: it knows nothing then of what was reported
-/// before.
+/// Waits until the leader or term changes, which discards all earlier heartbeats.
 pub(super) async fn another_office(state: &mut watch::Receiver<State>, term: u64) -> Status {
     loop {
         let now = state.borrow_and_update().clone();
@@ -57,15 +48,15 @@ pub(super) async fn another_office(state: &mut watch::Receiver<State>, term: u64
             return status;
         }
         if now.term != term {
-            return Status::unavailable("another term has begun: report everything again");
+            return Status::unavailable("the PD term has changed: resend all region heartbeats");
         }
         if state.changed().await.is_err() {
-            return Status::unavailable("the placement driver stops");
+            return Status::unavailable("PD is shutting down");
         }
     }
 }
 
-/// Answers a stream until it ends.
+/// Serves a stream until it ends.
 pub fn converse<I, O>(service: &Service, requests: Streaming<I>) -> Response<BoxStream<O>>
 where
     I: Send + 'static,
@@ -78,7 +69,7 @@ where
         let stop = service_task.stop.clone();
         let end = tokio::select! {
             end = answer_all(&service_task, requests, &answers) => end,
-            () = stop.cancelled() => Err(Status::unavailable("the placement driver stops")),
+            () = stop.cancelled() => Err(Status::unavailable("PD is shutting down")),
         };
         if let Err(status) = end {
             let _ = answers.send(Err(status)).await;
@@ -107,7 +98,7 @@ where
                 let answer: Result<PdResponse, _> = answer;
                 let response = answer.map_err(|refusal| status(&refusal))?;
                 let response = O::try_from(response)
-                    .map_err(|_| Status::internal("the answer is to another call"))?;
+                    .map_err(|_| Status::internal("unexpected response type"))?;
                 if answers.send(Ok(response)).await.is_err() {
                     return Ok(());
                 }

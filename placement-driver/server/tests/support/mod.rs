@@ -1,4 +1,4 @@
-//! Members of a placement driver in this process, on ports chosen by the operating system.
+//! In-process PD servers on ephemeral ports.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 use std::net::SocketAddr;
@@ -15,7 +15,6 @@ use yadkv_proto::metapb::Store;
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::*;
 
-/// How long tests wait for what must come.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 pub struct Server {
@@ -26,7 +25,6 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a member on a bound listener.
     pub fn start(config: Config, listener: TcpListener) -> Self {
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
@@ -44,13 +42,13 @@ impl Server {
         }
     }
 
-    /// Stops the member; what its `run` returned.
+    /// Stops the server and returns the result of `run`.
     pub async fn stop(&mut self) -> Result<(), NodeError> {
         self.stop.cancel();
         self.task.take().unwrap().await.unwrap()
     }
 
-    /// Waits until the member stops on its own.
+    /// Waits for the server to stop on its own.
     pub async fn stop_by_itself(mut self) -> Result<(), NodeError> {
         let task = self.task.take().unwrap();
         tokio::time::timeout(PATIENCE, task)
@@ -59,7 +57,7 @@ impl Server {
             .unwrap()
     }
 
-    /// Starts it again on the same port and directory.
+    /// Restarts the server with the same port and directory.
     pub async fn restart(&mut self) {
         let listener = bind(self.address).await;
         *self = Self::start(self.config.clone(), listener);
@@ -100,17 +98,14 @@ pub async fn connect(url: &str) -> PdClient<Channel> {
     }
 }
 
-/// Asks until the answer is there: what is asked for takes a moment to come true.
+/// Polls until the callback returns a value.
 pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
     let start = Instant::now();
     loop {
         if let Some(found) = ask().await {
             return found;
         }
-        assert!(
-            start.elapsed() < PATIENCE,
-            "{what} did not come true in time"
-        );
+        assert!(start.elapsed() < PATIENCE, "timed out waiting for: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -140,7 +135,7 @@ impl Cluster {
         Self { servers, directory }
     }
 
-    /// The members' common view: cluster id and the index of the leader's server.
+    /// Waits for a leader, and returns the cluster id and the index of its server.
     pub async fn leader(&self) -> (u64, usize) {
         until("a leader", || async {
             let server = self.servers.iter().find(|server| !server.is_stopped())?;
@@ -162,7 +157,7 @@ impl Cluster {
         .await
     }
 
-    /// Registers stores as storage nodes do; their ids.
+    /// Registers stores and returns their ids.
     pub async fn join(
         &self,
         pd: &mut PdClient<Channel>,
@@ -218,12 +213,11 @@ pub async fn put_store(
     pd.put_store(request).await.map(tonic::Response::into_inner)
 }
 
-/// One GET of plain HTTP/1.1; status code and body.
+/// Sends a plain HTTP/1.1 GET, and returns the status and body.
 pub async fn http(address: SocketAddr, path: &str) -> (u16, String) {
     http_with(address, "GET", path, b"").await
 }
 
-/// One request of plain HTTP/1.1; status code and body.
 pub async fn http_with(
     address: SocketAddr,
     method: &str,
@@ -233,7 +227,7 @@ pub async fn http_with(
     http_as(address, (method, path), "", body).await
 }
 
-/// Likewise with more lines in its head.
+/// Sends a request with the additional header lines in `more`.
 pub async fn http_as(
     address: SocketAddr,
     (method, path): (&str, &str),
@@ -247,7 +241,7 @@ pub async fn http_as(
         "{method} {path} HTTP/1.1\r\nHost: pd\r\nContent-Length: {length}\r\nConnection: close\r\n{more}\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
-    // Whoever refuses a body may close before it has come.
+    // A server that rejects the body may close the connection early.
     let _ = stream.write_all(body).await;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.unwrap();

@@ -1,94 +1,94 @@
-// What the page shows, and how often it asks. `GET /pd/api/v1/glance` has everything but the key space.
+// Polls PD and renders the console. `GET /pd/api/v1/glance` has everything but the key space.
 
 import uPlot from "./uplot.js";
 import { KeySpace } from "./keyspace.js";
-import { border, count, duration, element, percent, renew, size, table } from "./words.js";
+import { formatKey, count, duration, element, percent, patchChildren, size, table } from "./words.js";
 
-const PACE_MS = 3000;
-// History changes once a minute.
-const TURNS = 10;
+const POLL_INTERVAL_MS = 3000;
+// The history changes once a minute, so only every tenth poll fetches it.
+const HISTORY_EVERY = 10;
 
 const at = (id) => document.getElementById(id);
 
-async function ask(path) {
-  const answer = await fetch(path, { headers: { accept: "application/json" } });
-  if (!answer.ok) throw new Error((await answer.text()).trim() || answer.statusText);
-  return answer.json();
+async function fetchJson(path) {
+  const response = await fetch(path, { headers: { accept: "application/json" } });
+  if (!response.ok) throw new Error((await response.text()).trim() || response.statusText);
+  return response.json();
 }
 
 function showState(cluster) {
-  at("who").textContent = `cluster ${cluster.cluster_id}, led by ${cluster.leader} of ${cluster.members.length} placement drivers`;
+  at("who").textContent = `cluster ${cluster.cluster_id}, ${cluster.members.length} PD members, leader ${cluster.leader}`;
   const troubles = cluster.troubles.length;
   at("state").className = troubles === 0 ? "good" : "bad";
-  at("state").textContent = troubles === 0 ? "all is well" : troubles === 1 ? "something is wrong" : `${troubles} things are wrong`;
+  at("state").textContent = troubles === 0 ? "healthy" : troubles === 1 ? "1 problem" : `${troubles} problems`;
   at("troubles").hidden = troubles === 0;
   const lines = cluster.troubles.map(({ what, page }) =>
-    element("li", {}, `${what}: `, element("a", { href: `handbook/${page}`, target: "_blank" }, "what to do")));
-  renew(at("troubles").querySelector("ul"), ...lines);
+    element("li", {}, `${what}: `, element("a", { href: `handbook/${page}`, target: "_blank" }, "runbook")));
+  patchChildren(at("troubles").querySelector("ul"), ...lines);
 }
 
 function showTotal({ regions, bytes, keys, reads, writes }) {
   const facts = [
-    ["regions", count(regions)], ["of data", size(bytes)], ["keys", count(keys)],
-    ["reads a second", count(reads)], ["writes a second", count(writes)],
+    ["regions", count(regions)], ["data", size(bytes)], ["keys", count(keys)],
+    ["reads per second", count(reads)], ["writes per second", count(writes)],
   ];
-  renew(at("total"), ...facts.map(([name, value]) =>
+  patchChildren(at("total"), ...facts.map(([name, value]) =>
     element("div", {}, element("dt", {}, name), element("dd", {}, value))));
 }
 
 function showStores({ stores, even }) {
-  at("even").textContent = `even within ${percent(even.leaders)} of leaders, ${percent(even.data)} of data, ${percent(even.load)} of load`;
+  at("even").textContent = `Imbalance: leaders ${percent(even.leaders)}, data ${percent(even.data)}, load ${percent(even.load)}`;
   const rows = stores.map(({ store, status }) => {
     const used = status.capacity == null ? null : 1 - status.available / status.capacity;
     const fill = element("meter", { min: 0, max: 1, high: 0.9, value: used ?? 0, title: percent(used), "aria-label": "used" }, percent(used));
-    const disk = status.is_slow ? "slow" : status.is_busy ? "refuses writes" : "fine";
+    const disk = status.is_slow ? "slow" : status.is_busy ? "rejecting writes" : "healthy";
     const leaving = status.leaving ? `, ${duration(status.leaving.seconds_left)} left` : "";
     const state = element("span", store.state_name === "Up" ? {} : { class: "bad" }, store.state_name + leaving);
     return [
       String(store.id), store.address, state, fill, size(status.available), count(status.region_count), count(status.leader_count),
-      count(status.load), element("span", disk === "fine" ? {} : { class: "bad" }, disk),
+      count(status.load), element("span", disk === "healthy" ? {} : { class: "bad" }, disk),
     ];
   });
   const names = ["STORE", "ADDRESS", "STATE", "DISK", "FREE", "REPLICAS", "LEADERS", "GETS/S", "HEALTH"];
-  renew(at("stores"), table(names, rows));
+  patchChildren(at("stores"), table(names, rows));
 }
 
-function showMoves({ operators, operator_count }) {
+function showOperators({ operators, operator_count }) {
   const lines = operators.map(({ region_id, reason, step, steps }) => {
     const done = steps.indexOf(step);
     return element("li", {}, element("a", { href: `#region=${region_id}` }, `region ${region_id}`),
-      `: ${step ?? "is done"} (${Math.max(done, 0) + 1} of ${steps.length}) – ${reason}`);
+      `: ${step ?? "done"} (${Math.max(done, 0) + 1} of ${steps.length}) – ${reason}`);
   });
   const more = operator_count - operators.length;
   if (more > 0) lines.push(element("li", {}, `and ${more} more`));
-  if (lines.length === 0) lines.push(element("li", { class: "quiet" }, "Nothing: all is where it should be."));
-  renew(at("moves"), ...lines);
+  if (lines.length === 0) lines.push(element("li", { class: "quiet" }, "No operators are running."));
+  patchChildren(at("moves"), ...lines);
 }
 
 function showTransactions({ gc, waits, deadlocks }) {
-  const held = gc.held_by === null ? "nothing holds it back"
-    : gc.held_by.barrier ? `barrier ${gc.held_by.barrier} holds it back` : "transactions that have not ended hold it back";
-  const parts = [element("p", {}, `Old states are kept for ${duration(gc.age_s)}, wanted are ${duration(gc.life_s)}: ${held}. ` +
-    `${count(gc.garbage_rows)} rows can go.`)];
+  const held = gc.held_by === null ? "not blocked"
+    : gc.held_by.barrier ? `blocked by barrier ${gc.held_by.barrier}` : "blocked by unresolved transactions";
+  const parts = [element("p", {}, `The GC safe point is ${duration(gc.age_s)} old (GC life time ${duration(gc.life_s)}) and ${held}. ` +
+    `${count(gc.garbage_rows)} garbage rows.`)];
   if (waits.length > 0) {
     const rows = waits.map((wait) =>
-      [wait.transaction, wait.waits_for, border(wait.key), `${wait.milliseconds} ms`]);
-    parts.push(element("h3", {}, "Longest waits"), table(["TRANSACTION", "WAITS FOR", "KEY", "SINCE"], rows));
+      [wait.transaction, wait.waits_for, formatKey(wait.key), `${wait.milliseconds} ms`]);
+    parts.push(element("h3", {}, "Longest lock waits"), table(["TRANSACTION", "WAITS FOR", "KEY", "WAITED"], rows));
   }
   if (deadlocks.length > 0) {
     const rows = deadlocks.map((one) =>
-      [`${duration(one.seconds_ago)} ago`, one.transactions.join(" → "), one.keys.map(border).join(", ")]);
+      [`${duration(one.seconds_ago)} ago`, one.transactions.join(" → "), one.keys.map(formatKey).join(", ")]);
     parts.push(element("h3", {}, "Deadlocks of the last hour"), table(["WHEN", "TRANSACTIONS", "KEYS"], rows));
   } else {
     parts.push(element("p", { class: "quiet" }, "No deadlock in the last hour."));
   }
-  renew(at("transactions"), ...parts);
+  patchChildren(at("transactions"), ...parts);
 }
 
 const clock = (seconds) => (seconds === null ? "--" : new Date(seconds * 1000).toTimeString().slice(0, 5));
 
-// Lines over the last hours.
-class Work {
+// The line chart of the load history.
+class LoadChart {
   constructor() {
     this.box = at("work");
     this.plot = null;
@@ -102,8 +102,8 @@ class Work {
   show(history) {
     const data = [history.times, history.all_reads, history.all_writes];
     const span = (values) => `${count(Math.min(...values))} to ${count(Math.max(...values))}`;
-    this.box.setAttribute("aria-label", history.times.length === 0 ? "Nothing yet"
-      : `Since ${clock(history.times[0])}: ${span(history.all_reads)} reads and ${span(history.all_writes)} writes a second`);
+    this.box.setAttribute("aria-label", history.times.length === 0 ? "No data yet"
+      : `Since ${clock(history.times[0])}: ${span(history.all_reads)} reads and ${span(history.all_writes)} writes per second`);
     if (this.plot !== null) {
       this.plot.setData(data);
       return;
@@ -120,7 +120,7 @@ class Work {
         { label: "writes", stroke: paint("--accent"), width: 2 },
       ],
       scales: {
-        // An hour at least.
+        // Show at least one hour.
         x: { range: (_, first, last) => [Math.min(first, last - 3600), last] },
         y: { range: (_, least, most) => [0, Math.max(most, 10)] },
       },
@@ -128,29 +128,29 @@ class Work {
   }
 }
 
-const keySpace = new KeySpace(ask);
-const work = new Work();
+const keySpace = new KeySpace(fetchJson);
+const work = new LoadChart();
 
-async function turn(number) {
+async function poll(number) {
   try {
-    const withHistory = number % TURNS === 0 || keySpace.history === null;
-    const [cluster, picture] = await Promise.all([ask("pd/api/v1/glance"), keySpace.refresh(withHistory)]);
+    const withHistory = number % HISTORY_EVERY === 0 || keySpace.history === null;
+    const [cluster, picture] = await Promise.all([fetchJson("pd/api/v1/glance"), keySpace.refresh(withHistory)]);
     showState(cluster);
     showTotal(cluster.total);
     showStores(cluster);
-    showMoves(cluster);
+    showOperators(cluster);
     showTransactions(cluster);
     if (picture.history) work.show(picture.history);
-    if (number % TURNS === 0) await keySpace.look();
+    if (number % HISTORY_EVERY === 0) await keySpace.showRegion();
     document.body.dataset.turns = number + 1;
   } catch (error) {
     at("state").className = "bad";
-    at("state").textContent = `no answer: ${error.message}`;
+    at("state").textContent = `request failed: ${error.message}`;
   }
-  // Whoever does not look costs nothing.
-  const next = () => setTimeout(() => turn(number + 1), PACE_MS);
+  // A hidden tab does not poll.
+  const next = () => setTimeout(() => poll(number + 1), POLL_INTERVAL_MS);
   if (document.hidden) document.addEventListener("visibilitychange", next, { once: true });
   else next();
 }
 
-turn(0);
+poll(0);

@@ -1,9 +1,9 @@
-// The key space as a picture: regions from left to right, and below them the last hours, the latest at the bottom.
+// The key-space heat map: regions from left to right, above their load history with the newest row last.
 
-import { border, count, element, duration, range, renew, size, table } from "./words.js";
+import { formatKey, count, element, duration, range, patchChildren, size, table } from "./words.js";
 
 const CELLS = 256;
-// From little to much: as brightness rises, so that it can be read without colours.
+// Brightness increases with the value, so the map is readable without colour vision.
 const COLOURS = [[22, 28, 38], [38, 52, 92], [88, 62, 128], [168, 70, 110], [232, 120, 70], [252, 220, 130]];
 
 function colour(part) {
@@ -12,24 +12,24 @@ function colour(part) {
   return COLOURS[low].map((from, index) => Math.round(from + (COLOURS[low + 1][index] - from) * (at - low)));
 }
 
-/** Paints values in rows, one pixel each; the browser makes them larger. */
+/** Paints values in rows, one pixel each; the browser scales them up. */
 function paint(canvas, rows, most) {
   canvas.width = Math.max(rows[0]?.length ?? 1, 1);
   canvas.height = Math.max(rows.length, 1);
   const context = canvas.getContext("2d");
   const image = context.createImageData(canvas.width, canvas.height);
   rows.forEach((row, y) => row.forEach((value, x) => {
-    // Most places have little to do: the logarithm tells them apart.
+    // Most cells have little load, which a logarithmic scale still distinguishes.
     const part = most > 0 ? Math.log1p(value) / Math.log1p(most) : 0;
     image.data.set([...colour(part), 255], 4 * (y * canvas.width + x));
   }));
   context.putImageData(image, 0, 0);
 }
 
-/** Looks at a range, a region of it, and what it is coloured by; the address of the page says what, so that it can be sent. */
+/** The heat map. Its range, selected region and metric are in the URL, so a view can be shared. */
 export class KeySpace {
-  constructor(ask) {
-    this.ask = ask;
+  constructor(fetchJson) {
+    this.fetchJson = fetchJson;
     this.map = document.getElementById("map");
     this.heat = document.getElementById("heat");
     this.place = document.getElementById("place");
@@ -44,14 +44,14 @@ export class KeySpace {
     this.listen();
   }
 
-  /** What the page's address says. */
+  /** Reads the view from the URL fragment. */
   read() {
-    const said = new URLSearchParams(location.hash.slice(1));
-    this.from = said.get("from") ?? "";
-    this.to = said.get("to") ?? "";
-    this.shown = said.get("region");
+    const params = new URLSearchParams(location.hash.slice(1));
+    this.from = params.get("from") ?? "";
+    this.to = params.get("to") ?? "";
+    this.shown = params.get("region");
     const by = this.choice.elements.by;
-    by.value = said.get("by") ?? "reads";
+    by.value = params.get("by") ?? "reads";
     if (by.value === "") by.value = "reads";
     this.out.disabled = this.from === "" && this.to === "";
   }
@@ -67,28 +67,28 @@ export class KeySpace {
       this.read();
       this.history = null;
       this.refresh(true);
-      this.look();
+      this.showRegion();
     });
     this.choice.addEventListener("change", () => this.go({}));
     this.out.addEventListener("click", () => this.go({ from: "", to: "" }));
-    let begun = null;
+    let dragStart = null;
     const cell = (event) => {
       const box = this.map.getBoundingClientRect();
       const at = Math.floor((event.clientX - box.left) / box.width * this.cells.length);
       return Math.min(Math.max(at, 0), this.cells.length - 1);
     };
-    this.map.addEventListener("pointerdown", (event) => { begun = cell(event); });
-    this.map.addEventListener("pointermove", (event) => this.tell(cell(event)));
+    this.map.addEventListener("pointerdown", (event) => { dragStart = cell(event); });
+    this.map.addEventListener("pointermove", (event) => this.describeCell(cell(event)));
     this.map.addEventListener("pointerup", (event) => {
-      const [first, last] = [begun ?? cell(event), cell(event)].sort((one, other) => one - other);
-      begun = null;
+      const [first, last] = [dragStart ?? cell(event), cell(event)].sort((one, other) => one - other);
+      dragStart = null;
       this.enter(first, last);
     });
     this.map.addEventListener("keydown", (event) => {
       const steps = { ArrowLeft: -1, ArrowRight: 1 };
-      if (event.key in steps) this.tell(this.at + steps[event.key]);
-      else if (event.key === "Home") this.tell(0);
-      else if (event.key === "End") this.tell(this.cells.length - 1);
+      if (event.key in steps) this.describeCell(this.at + steps[event.key]);
+      else if (event.key === "Home") this.describeCell(0);
+      else if (event.key === "End") this.describeCell(this.cells.length - 1);
       else if (event.key === "Enter") this.enter(this.at, this.at);
       else if (event.key === "Escape") this.go({ from: "", to: "", region: "" });
       else return;
@@ -96,8 +96,8 @@ export class KeySpace {
     });
   }
 
-  /** Says what lies at a place. */
-  tell(at) {
+  /** Describes the cell under the cursor. */
+  describeCell(at) {
     if (this.cells.length === 0) return;
     this.at = Math.min(Math.max(at, 0), this.cells.length - 1);
     const cell = this.cells[this.at];
@@ -105,22 +105,22 @@ export class KeySpace {
       ? `${cell.region_count} regions`
       : `region ${cell.region_id}, led by store ${cell.store_id ?? "–"}`;
     this.place.textContent = `${range(cell.start_key, cell.end_key)}: ${what}, ${size(cell.bytes)}, ` +
-      `${count(cell.reads)} reads and ${count(cell.writes)} writes a second`;
+      `${count(cell.reads)} reads and ${count(cell.writes)} writes per second`;
   }
 
-  /** Looks closer: at a region, or at a range. */
+  /** Selects a region, or zooms into a range. */
   enter(first, last) {
     const [one, other] = [this.cells[first], this.cells[last]];
     if (one === undefined) return;
-    this.tell(last);
+    this.describeCell(last);
     if (first === last && one.region_id != null) this.go({ region: String(one.region_id) });
     else if (one.start_key !== "?" && other.end_key !== "?") this.go({ from: one.start_key, to: other.end_key });
   }
 
-  /** Asks what the picture is made of; for the hours before now and then only. */
+  /** Fetches the cells, and optionally their history. */
   async refresh(withHistory) {
     const wanted = new URLSearchParams({ from: this.from, to: this.to, cells: CELLS, history: withHistory });
-    const found = await this.ask(`pd/api/v1/map?${wanted}`);
+    const found = await this.fetchJson(`pd/api/v1/map?${wanted}`);
     this.cells = found.cells;
     if (found.history !== null) this.history = found.history;
     this.draw();
@@ -131,7 +131,7 @@ export class KeySpace {
     const by = this.choice.elements.by.value;
     const values = this.cells.map((cell) => cell[by] ?? 0);
     if (by === "newest_id") {
-      // The order counts, not the number.
+      // Colour by rank rather than by id.
       const ids = [...new Set(values)].sort((one, other) => one - other);
       const ranks = new Map(ids.map((id, rank) => [id, Math.expm1(5 * rank / ids.length)]));
       paint(this.map, [values.map((id) => ranks.get(id))], Math.expm1(5));
@@ -146,12 +146,12 @@ export class KeySpace {
     const first = times.length > 0 ? duration(Date.now() / 1000 - times[0]) : "0 s";
     const what = by === "writes" ? "Writes" : "Reads";
     const busiest = this.busiest(fits);
-    this.heat.setAttribute("aria-label", `${what} of the same keys since ${first} ago, the latest at the bottom` +
-      (busiest === null ? "" : `; most of them ${busiest}`));
+    this.heat.setAttribute("aria-label", `${what} per key range over the last ${first}, newest at the bottom` +
+      (busiest === null ? "" : `; hottest range: ${busiest}`));
     this.heat.title = this.heat.getAttribute("aria-label");
   }
 
-  /** Where the keys were, in words, that had most to do in all these rows. */
+  /** Describes the range with the highest total load. */
   busiest(rows) {
     const sums = this.cells.map((_, at) => rows.reduce((sum, row) => sum + row[at], 0));
     const most = Math.max(...sums, 0);
@@ -160,8 +160,8 @@ export class KeySpace {
     return range(start_key, end_key);
   }
 
-  /** Shows the chosen region: its replicas, and why it is where it is. */
-  async look() {
+  /** Shows the selected region's replicas and explains its placement. */
+  async showRegion() {
     const id = this.shown;
     this.region.hidden = !id;
     if (!id) {
@@ -170,14 +170,14 @@ export class KeySpace {
     }
     const page = `pd/api/v1/region/id/${encodeURIComponent(id)}`;
     try {
-      const [region, why, said] = await Promise.all(
-        [page, `${page}/why`, `${page}/replicas`].map((path) => this.ask(path)));
+      const [region, why, reports] = await Promise.all(
+        [page, `${page}/why`, `${page}/replicas`].map((path) => this.fetchJson(path)));
       if (id !== this.shown) return;
       if (id !== this.described) this.place.textContent = `Region ${id} is described below.`;
       this.described = id;
-      renew(this.region, ...describe(region, why, said.replicas));
+      patchChildren(this.region, ...describe(region, why, reports.replicas));
     } catch (error) {
-      renew(this.region, element("p", { class: "bad" }, `Region ${id}: ${error.message}`));
+      patchChildren(this.region, element("p", { class: "bad" }, `Region ${id}: ${error.message}`));
     }
   }
 }
@@ -185,38 +185,38 @@ export class KeySpace {
 function describe(region, why, replicas) {
   const leader = region.leader?.store_id;
   const rows = region.peers.map((peer) => {
-    const said = replicas.find((one) => one.store_id === peer.store_id) ?? {};
-    const replica = said.replica ?? {};
+    const report = replicas.find((one) => one.store_id === peer.store_id) ?? {};
+    const replica = report.replica ?? {};
     const down = region.down_peers.some((one) => one.peer?.id === peer.id);
     const lags = region.pending_peers.some((one) => one.id === peer.id);
-    const state = down ? "down" : lags ? "lags" : peer.store_id === leader ? "leads" : "follows";
+    const state = down ? "down" : lags ? "lagging" : peer.store_id === leader ? "leader" : "follower";
     const log = replica.last_index == null ? "–" : count(replica.last_index - (replica.first_index ?? 0) + 1);
     return [
-      `store ${peer.store_id}`, peer.role_name, state, said.error ?? String(replica.applied_index ?? replica.applied ?? "–"),
+      `store ${peer.store_id}`, peer.role_name, state, report.error ?? String(replica.applied_index ?? replica.applied ?? "–"),
       log,
     ];
   });
   const reasons = why.moves.map((move) => {
     const what = move.kind === "transfer-leader" ? "leader" : "replica";
-    const worth = move.gain == null ? "" : `, gain ${(move.gain / move.price).toFixed(1)} of its price`;
-    const barred = move.barred == null ? "" : `; not now: ${move.barred}`;
+    const worth = move.gain == null ? "" : `, gain/cost ${(move.gain / move.price).toFixed(1)}`;
+    const barred = move.barred == null ? "" : `; blocked: ${move.barred}`;
     return element("li", {}, `${what} ${move.from_store_id} → ${move.to_store_id}${worth}${barred}`);
   });
   const facts = [
-    why.placed && `there since ${duration(why.placed.seconds_ago)}: ${why.placed.reason}`,
+    why.placed && `last moved ${duration(why.placed.seconds_ago)} ago: ${why.placed.reason}`,
     why.rule && `rule ${why.rule}`,
-    why.running && `now: ${why.running}`,
-    why.stuck && `cannot be mended: ${why.stuck}`,
-    why.whole_seconds != null && "too busy for one store, but nearly all requests are for one key",
+    why.running && `running: ${why.running}`,
+    why.stuck && `cannot be repaired: ${why.stuck}`,
+    why.whole_seconds != null && "hot region that cannot be split: nearly all requests are for one key",
   ].filter(Boolean);
   return [
     element("h3", {}, `Region ${region.id}`),
-    element("p", {}, `${border(region.start_key) || "the first key"} … ${border(region.end_key) || "the last key"}`),
+    element("p", {}, `${formatKey(region.start_key) || "the first key"} … ${formatKey(region.end_key) || "the last key"}`),
     element("p", {}, `${size(region.approximate_bytes)} in ${count(region.approximate_keys)} keys, ` +
-      `${count(region.load)} gets a second, told ${duration(region.reported_seconds_ago)} ago`),
+      `${count(region.load)} gets per second, reported ${duration(region.reported_seconds_ago)} ago`),
     table(["REPLICA", "ROLE", "STATE", "APPLIED", "LOG ENTRIES"], rows),
-    element("h3", {}, "Why it is there"),
+    element("h3", {}, "Placement"),
     ...facts.map((fact) => element("p", {}, fact)),
-    reasons.length > 0 ? element("ul", {}, ...reasons) : element("p", { class: "quiet" }, "There is no other place for it."),
+    reasons.length > 0 ? element("ul", {}, ...reasons) : element("p", { class: "quiet" }, "No moves are possible."),
   ];
 }

@@ -1,4 +1,4 @@
-// Numbers and keys as people read them.
+// Formatting of numbers and keys, and DOM helpers.
 
 const UNITS = ["", "k", "M", "G", "T"];
 const SIZES = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -36,12 +36,12 @@ export function duration(seconds) {
   return `${Math.floor(seconds / 3600)} h ${Math.round((seconds % 3600) / 60)} min`;
 }
 
-/** Bytes that were written in hexadecimal. */
+/** Parses hexadecimal digits. */
 function bytes(hex) {
   return hex.match(/../g)?.map((pair) => parseInt(pair, 16)) ?? [];
 }
 
-// The memcomparable form: groups of eight bytes, each followed by 255 less the number of zeros that fill it up.
+// Decodes a memcomparable key: groups of eight bytes, each followed by 255 minus its padding length.
 function decoded(raw) {
   const key = [];
   for (let at = 0; at + 9 <= raw.length; at += 9) {
@@ -57,7 +57,7 @@ function text(key) {
   const decoder = new TextDecoder("utf-8", { fatal: true });
   try {
     const read = decoder.decode(new Uint8Array(key));
-    // What would not be seen is written out.
+    // Escape invisible characters.
     return read.replace(/[\p{C}\\]/gu, (one) =>
       one === "\\" ? "\\\\" : `\\u{${one.codePointAt(0).toString(16)}}`);
   } catch {
@@ -67,9 +67,9 @@ function text(key) {
   }
 }
 
-/** A border in words: `raw DEFAULT: user42`; an infinite one is nothing. */
-export function border(hex) {
-  if (hex === "?") return "a key that is not shown";
+/** Formats a key such as `raw DEFAULT: user42`. An infinite boundary is empty. */
+export function formatKey(hex) {
+  if (hex === "?") return "(redacted)";
   const raw = bytes(hex);
   const key = decoded(raw);
   if (key === null) return text(raw);
@@ -80,17 +80,17 @@ export function border(hex) {
   }
   const id = middle * 256 + low;
   const keyspace = id === 0 ? "DEFAULT" : `keyspace ${id}`;
-  return rest.length === 0 ? `${kind} ${keyspace} begins` : `${kind} ${keyspace}: ${text(rest)}`;
+  return rest.length === 0 ? `start of ${kind} ${keyspace}` : `${kind} ${keyspace}: ${text(rest)}`;
 }
 
-/** What lies between two borders, in words. */
+/** Formats a key range. */
 export function range(start, end) {
-  const from = start === "" ? "the first key" : border(start);
-  const to = end === "" ? "the last key" : border(end);
+  const from = start === "" ? "the first key" : formatKey(start);
+  const to = end === "" ? "the last key" : formatKey(end);
   return `${from} … ${to}`;
 }
 
-/** An element with text and children. Users' text never becomes anything else. */
+/** Creates an element. Strings become text nodes, so user data is never parsed as HTML. */
 export function element(name, attributes = {}, ...children) {
   const made = document.createElement(name);
   for (const [attribute, value] of Object.entries(attributes)) {
@@ -101,10 +101,10 @@ export function element(name, attributes = {}, ...children) {
 }
 
 /**
- * Gives a place other children, but leaves alone what stays the same: so nobody loses the focus, a selection or the line that
- * is being read.
+ * Updates an element's children in place. Unchanged nodes are kept, which preserves the focus, the
+ * selection and a screen reader's position.
  */
-export function renew(place, ...wanted) {
+export function patchChildren(place, ...wanted) {
   const there = [...place.childNodes];
   wanted.forEach((next, index) => {
     const old = there[index];
@@ -115,13 +115,13 @@ export function renew(place, ...wanted) {
     else {
       old.getAttributeNames().filter((name) => !next.hasAttribute(name)).forEach((name) => old.removeAttribute(name));
       for (const { name, value } of next.attributes) old.setAttribute(name, value);
-      renew(old, ...next.childNodes);
+      patchChildren(old, ...next.childNodes);
     }
   });
   there.slice(wanted.length).forEach((old) => old.remove());
 }
 
-/** A table; cells are texts or elements. */
+/** Creates a table whose cells are strings or elements. */
 export function table(names, rows) {
   const cell = (kind) => (content) => element(kind, kind === "th" ? { scope: "col" } : {}, content);
   const line = (kind) => (cells) => element("tr", {}, ...cells.map(cell(kind)));
