@@ -1,9 +1,9 @@
 //! PD refuses to remove or drain a live store that a placement rule needs.
 #![allow(clippy::unwrap_used)]
 
-mod rig;
+mod harness;
 
-use rig::Rig;
+use harness::Rig;
 use yadkv_placement_core::{Order, StoreOrder};
 use yadkv_proto::id::StoreId;
 use yadkv_proto::storagepb::{Place, Rule};

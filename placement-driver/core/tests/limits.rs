@@ -1,9 +1,9 @@
 //! Requests beyond a limit are rejected with an error.
 #![allow(clippy::unwrap_used)]
 
-mod rig;
+mod harness;
 
-use rig::Rig;
+use harness::Rig;
 use yadkv_placement_core::Refusal;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::metapb::Store;

@@ -1,9 +1,9 @@
 //! Request fields that PD's own stores and SDK do not use are honoured or refused, as `proto/fields/pd.txt` says.
 #![allow(clippy::unwrap_used)]
 
-mod rig;
+mod harness;
 
-use rig::Rig;
+use harness::Rig;
 use yadkv_placement_core::Refusal;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::apipb::KeyspaceIdentity;

@@ -1,9 +1,9 @@
 //! No request can move the GC safe point or a barrier into the future, and `UpdateGCSafePoint` promises no history that GC removes.
 #![allow(clippy::unwrap_used)]
 
-mod rig;
+mod harness;
 
-use rig::Rig;
+use harness::Rig;
 use yadkv_placement_core::Refusal;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::pdpb::{

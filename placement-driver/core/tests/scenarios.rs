@@ -1,7 +1,7 @@
 //! Runs the golden scripts in `tests/scenarios` against a whole PD cluster.
 #![allow(clippy::unwrap_used)]
 
-mod rig;
+mod harness;
 mod script;
 
 use script::Script;

@@ -1,10 +1,10 @@
 //! Timestamps keep increasing despite crashes, partitions, pauses and clock skew.
 #![allow(clippy::unwrap_used)]
 
-mod rig;
+mod harness;
 
+use harness::Rig;
 use proptest::prelude::*;
-use rig::Rig;
 use std::time::Duration;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::pdpb::TsoRequest;

@@ -1,9 +1,9 @@
 //! Timestamps and GC barriers while wall clocks are wrong, across failovers and restarts.
 #![allow(clippy::unwrap_used)]
 
-mod rig;
+mod harness;
 
-use rig::{EPOCH_MS, Rig};
+use harness::{EPOCH_MS, Rig};
 use yadkv_proto::pdpb::SetGcBarrierRequest;
 
 const HOUR_MS: i64 = 3_600_000;

@@ -7,7 +7,7 @@
 //! the first membership change the list is ignored in favour of the stored one
 //! ([`Config::core_at`]).
 
-use crate::data::Place;
+use crate::data_dir::Place;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -12,9 +12,9 @@
 use crate::clock;
 use crate::flush::Flusher;
 use crate::handle::{Inbox, State};
+use crate::member_status::advice;
 use crate::metrics::Metrics;
 use crate::service::heartbeats::Streams;
-use crate::standing::advice;
 use crate::transport::Outgoing;
 use crossbeam::channel::{Select, TryRecvError};
 use std::sync::Arc;

@@ -7,7 +7,7 @@
 //! A directory keeps its member's identity, whatever is configured later.
 
 use crate::config::Config;
-use crate::data::{self, OpenError, Place};
+use crate::data_dir::{self, OpenError, Place};
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub async fn configuration(
     if let Some(place) = Place::of(root)? {
         return Ok(Some((at(&place)?, life)));
     }
-    if config.pd.join.is_empty() || !data::is_new(root)? {
+    if config.pd.join.is_empty() || !data_dir::is_new(root)? {
         return Ok(Some((config.core(bound, boot_id, seed)?, life)));
     }
     let own = config.own_address(bound)?;

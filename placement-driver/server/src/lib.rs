@@ -17,18 +17,18 @@
 
 pub mod clock;
 pub mod config;
-pub mod data;
+pub mod data_dir;
 pub mod driver;
 pub mod flush;
 pub mod forward;
 pub mod handle;
 pub mod http;
 pub mod join;
+pub mod member_status;
 pub mod metrics;
 pub mod node;
 pub mod online;
 pub mod service;
-pub mod standing;
 pub mod transport;
 
 pub use config::Config;

@@ -6,7 +6,7 @@
 
 use crate::clock;
 use crate::config::Config;
-use crate::data::{Data, Identity, OpenError};
+use crate::data_dir::{Data, Identity, OpenError};
 use crate::driver::Driver;
 use crate::flush::Flusher;
 use crate::forward::Forwarder;

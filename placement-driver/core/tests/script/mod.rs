@@ -1,10 +1,10 @@
 //! The golden-script runner, with commands for faults and administration, requests, and output.
 
-mod acts;
-mod asks;
-mod shows;
+mod actions;
+mod output;
+mod requests;
 
-use crate::rig::{Answer, Rig, Slot};
+use crate::harness::{Answer, Rig, Slot};
 use goldenscript::{ArgumentConsumer, Command, Context};
 use std::error::Error;
 use yadkv_placement_core::key_text;

@@ -13,8 +13,7 @@
 //! - `load` is the leader's load in get-equivalents per second.
 //! - `whole_seconds` is the time for which no split key has been found for a hot region.
 
-use super::one::id;
-use super::{Http, refused};
+use super::{Http, id, refused};
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};

@@ -10,7 +10,7 @@
 //!
 //! All browsers share one overview, which is cached for [`FRESH`].
 
-use super::{Http, glance, history, map, refused, replicas};
+use super::{Http, heat_map, history, refused, replicas, summary};
 use axum::Router;
 use axum::body;
 use axum::extract::Path;
@@ -88,8 +88,8 @@ pub(crate) fn is_static(path: &str) -> bool {
 pub(super) fn routes() -> Router<Http> {
     let mut router = Router::new()
         .route("/handbook/{page}", get(handbook))
-        .route("/pd/api/v1/glance", get(glance::show))
-        .route("/pd/api/v1/map", get(map::show))
+        .route("/pd/api/v1/glance", get(summary::show))
+        .route("/pd/api/v1/map", get(heat_map::show))
         .route("/pd/api/v1/map/latest", get(history::latest))
         .route(
             "/pd/api/v1/region/id/{region}/replicas",

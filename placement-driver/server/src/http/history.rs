@@ -7,7 +7,7 @@
 //! With `pd.redact` the endpoint returns no keys, so a member has only the samples that it took as
 //! leader.
 
-use super::map::{Cell, bytes, cells};
+use super::cells::{Cell, bytes, cells};
 use super::{Http, refused};
 use crate::clock;
 use axum::Json;
@@ -181,7 +181,7 @@ async fn look(http: &Http) -> Option<Look> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::map::tests::regions;
+    use super::super::cells::tests::regions;
     use super::*;
 
     #[test]

@@ -10,7 +10,7 @@
 //! An invalid request gets status 400, and an unknown keyspace 404.
 
 use super::Http;
-use super::asked::{Page, page, read};
+use super::forward::{Page, page, read};
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;

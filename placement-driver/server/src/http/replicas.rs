@@ -3,8 +3,8 @@
 //! PD fetches `/regions/ID` from the stores, which a browser may be unable to reach, and returns
 //! `{replicas: [{store_id, replica, error}]}`. A store that exceeds [`ANSWER_MAX`] gets an `error`.
 
-use super::one::id;
-use super::{Http, forward, refused};
+use super::forward::forward;
+use super::{Http, id, refused};
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};

@@ -10,7 +10,7 @@
 //! regions with a misplaced replica or leader, or too few learners. A rule that the stores cannot
 //! satisfy gets status 400, unless `anyway` forces it.
 
-use super::asked::{Page, page, read};
+use super::forward::{Page, page, read};
 use super::{Http, Keys};
 use axum::Json;
 use axum::extract::{Path, State};

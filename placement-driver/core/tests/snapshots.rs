@@ -1,9 +1,9 @@
 //! Snapshot transfers under message faults, and crashes during installation.
 #![allow(clippy::unwrap_used)]
 
-mod rig;
+mod harness;
 
-use rig::{Dies, Rig};
+use harness::{Dies, Rig};
 use std::sync::{Arc, Mutex};
 use yadkv_consensus::LogStore;
 use yadkv_placement_core::{GROUP, Input, Transfers};

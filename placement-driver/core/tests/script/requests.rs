@@ -1,7 +1,7 @@
 //! Script commands that send client and store requests.
 
 use super::Script;
-use crate::rig::FIRST_TIMESTAMP;
+use crate::harness::FIRST_TIMESTAMP;
 use goldenscript::{ArgumentConsumer, Command};
 use std::error::Error;
 use yadkv_placement_core::key_text;

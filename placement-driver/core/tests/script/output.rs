@@ -1,7 +1,7 @@
 //! Formats responses and member state for the golden output.
 
 use super::{Output, Script};
-use crate::rig::{Answer, EPOCH_MS, FIRST_TIMESTAMP, show_region};
+use crate::harness::{Answer, EPOCH_MS, FIRST_TIMESTAMP, show_region};
 use std::fmt::Write as _;
 use yadkv_placement_core::Standing;
 use yadkv_placement_core::schedule::operator::{Operator, Status};

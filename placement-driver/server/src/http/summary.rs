@@ -12,7 +12,8 @@
 //!  deadlocks: [{seconds_ago, transactions, keys}]}
 //! ```
 
-use super::{Http, Keys, gc, orders, show_member, show_store};
+use super::stores::show_store;
+use super::{Http, Keys, admin, gc, show_member};
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
@@ -75,7 +76,7 @@ fn glance(overview: &Overview, keys: Keys) -> Value {
             "load": overview.evenness.load,
         },
         "operator_count": running.clone().count(),
-        "operators": running.take(OPERATORS_MAX).map(orders::show).collect::<Vec<_>>(),
+        "operators": running.take(OPERATORS_MAX).map(admin::show).collect::<Vec<_>>(),
         "gc": gc::page(overview, keys),
         "waits": waits.collect::<Vec<_>>(),
         "deadlocks": deadlocks.collect::<Vec<_>>(),

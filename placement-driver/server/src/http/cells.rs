@@ -1,49 +1,16 @@
-//! The key-space heat map: `GET /pd/api/v1/map?from=HEX&to=HEX&cells=256&history=true`.
-//!
-//! ```text
-//! {region_count,
-//!  cells: [{start_key, end_key, region_count, region_id, store_id,
-//!           bytes, keys, reads, writes, newest_id}],
-//!  history: {times, reads, writes, all_reads, all_writes}}
-//! ```
-//!
-//! `region_id` and the leader's `store_id` are set if a cell is one region. Ids increase over time,
-//! so `newest_id` shows recent splits. The history has the load of each cell at each of `times`
-//! (Unix seconds), and in `all_*` that of the whole key space.
+//! Groups adjacent regions into equally large cells, so that the cost of a heat map does not depend
+//! on the size of the cluster.
 
-use super::asked::page;
-use super::history::History;
-use super::{Http, Keys};
-use axum::extract::{Query, State};
-use axum::http::{HeaderMap, StatusCode, Uri};
-use axum::response::Response;
+use super::Keys;
 use bytes::Bytes;
-use serde::Deserialize;
 use serde_json::{Value, json};
-use yadkv_placement_core::Overview;
 use yadkv_placement_core::service::query::overview::RegionOverview;
 
 const CELLS_MAX: usize = 1024;
 
-#[derive(Deserialize)]
-pub(super) struct Wanted {
-    #[serde(default)]
-    from: String,
-    #[serde(default)]
-    to: String,
-    #[serde(default = "some_cells")]
-    cells: usize,
-    #[serde(default)]
-    history: bool,
-}
-
-fn some_cells() -> usize {
-    256
-}
-
 /// A run of adjacent regions.
 pub(super) struct Cell<'a> {
-    regions: &'a [RegionOverview],
+    pub(super) regions: &'a [RegionOverview],
 }
 
 impl Cell<'_> {
@@ -68,7 +35,7 @@ impl Cell<'_> {
         self.sum(|region| region.load).saturating_sub(self.reads())
     }
 
-    fn show(&self, keys: Keys) -> Value {
+    pub(super) fn show(&self, keys: Keys) -> Value {
         let only = match self.regions {
             [region] => Some(region),
             _ => None,
@@ -109,41 +76,6 @@ pub(super) fn cells<'a>(
         regions: &inside[at(number)..at(number + 1)],
     };
     (0..count).map(cell).collect()
-}
-
-pub(super) async fn show(
-    State(http): State<Http>,
-    Query(wanted): Query<Wanted>,
-    headers: HeaderMap,
-    uri: Uri,
-) -> Response {
-    let (Some(from), Some(to)) = (bytes(&wanted.from), bytes(&wanted.to)) else {
-        return *page(
-            StatusCode::BAD_REQUEST,
-            "from and to must be hexadecimal keys",
-        );
-    };
-    let (keys, history) = (http.keys, &http.history);
-    http.show_recent(&headers, &uri, |overview| {
-        picture(overview, (&from, &to), &wanted, keys, history)
-    })
-    .await
-}
-
-fn picture(
-    overview: &Overview,
-    range: (&[u8], &[u8]),
-    wanted: &Wanted,
-    keys: Keys,
-    history: &History,
-) -> Value {
-    let cells = cells(&overview.regions, range, wanted.cells);
-    let regions: usize = cells.iter().map(|cell| cell.regions.len()).sum();
-    json!({
-        "region_count": regions,
-        "cells": cells.iter().map(|cell| cell.show(keys)).collect::<Vec<_>>(),
-        "history": wanted.history.then(|| history.show(&cells)),
-    })
 }
 
 /// Parses hexadecimal digits.

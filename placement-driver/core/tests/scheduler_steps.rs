@@ -1,9 +1,9 @@
 //! With many regions, the scheduler works in steps and requests are served in between.
 #![allow(clippy::unwrap_used)]
 
-mod rig;
+mod harness;
 
-use rig::Rig;
+use harness::Rig;
 use yadkv_placement_core::{Input, Member};
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch, Store};

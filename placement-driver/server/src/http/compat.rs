@@ -3,10 +3,11 @@
 //! Names and formats follow that API, including sizes and durations such as `1.2TiB` and `30m0s`.
 //! Fields that do not apply to yadkv are omitted.
 
-use super::{Http, forward, show_member};
+use super::forward::{CALLER, forward};
+use super::{Http, show_member};
 use axum::Json;
 use axum::extract::State;
-use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
+use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -16,8 +17,6 @@ use yadkv_placement_core::{MemberAddress, Overview};
 use yadkv_proto::release;
 use yadkv_proto::storagepb::V1Owner;
 
-/// The header that identifies TiKV's client library, which accepts sizes only as strings.
-pub(super) const CALLER: HeaderName = HeaderName::from_static("x-caller-id");
 /// A member that does not respond within this time is unhealthy.
 const HEALTH_MAX: Duration = Duration::from_secs(1);
 /// The store fields that such a client expects as strings.
@@ -102,7 +101,15 @@ pub(super) async fn config(State(http): State<Http>, headers: HeaderMap, uri: Ur
     .await
 }
 
-pub(super) fn replication(overview: &Overview) -> Value {
+pub(super) async fn replication_config(
+    State(http): State<Http>,
+    headers: HeaderMap,
+    uri: Uri,
+) -> Response {
+    http.show(&headers, &uri, replication).await
+}
+
+fn replication(overview: &Overview) -> Value {
     json!({
         "max-replicas": overview.replicas,
         "location-labels": overview.levels.join(","),

@@ -14,8 +14,7 @@
 //!
 //! An invalid command gets status 400 with the reason, and has no effect.
 
-use super::one::id;
-use super::{Http, refused};
+use super::{Http, id, refused};
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};

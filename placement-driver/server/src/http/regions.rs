@@ -1,0 +1,72 @@
+//! The region endpoints. An unknown id gets status 404.
+
+use super::{Http, Keys, id};
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, Uri};
+use axum::response::Response;
+use serde_json::{Value, json};
+use yadkv_placement_core::service::query::overview::RegionOverview;
+use yadkv_proto::metapb::{Peer, PeerRole};
+use yadkv_proto::pdpb::PeerStats;
+
+pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+    let keys = http.keys;
+    http.show(&headers, &uri, |overview| {
+        let regions = overview.regions.iter();
+        let regions: Vec<_> = regions.map(|region| show_region(region, keys)).collect();
+        json!({ "count": regions.len(), "regions": regions })
+    })
+    .await
+}
+
+pub(super) async fn get(
+    State(http): State<Http>,
+    Path(region): Path<String>,
+    headers: HeaderMap,
+    uri: Uri,
+) -> Response {
+    let id = match id("region", &region) {
+        Ok(id) => id,
+        Err(refusal) => return *refusal,
+    };
+    http.show_one(&headers, &uri, |overview| {
+        let found = overview.regions.iter().find(|shown| shown.region.id == id);
+        found
+            .map(|region| show_region(region, http.keys))
+            .ok_or(format!(
+                "region {id} was not found: list the regions; it may have been merged"
+            ))
+    })
+    .await
+}
+
+fn show_region(shown: &RegionOverview, keys: Keys) -> Value {
+    let region = &shown.region;
+    let epoch = region.region_epoch.unwrap_or_default();
+    json!({
+        "id": region.id,
+        "start_key": keys.show(&region.start_key),
+        "end_key": keys.show(&region.end_key),
+        "epoch": { "conf_ver": epoch.conf_ver, "version": epoch.version },
+        "peers": region.peers.iter().map(show_peer).collect::<Vec<_>>(),
+        "leader": shown.leader.as_ref().map(show_peer),
+        "term": shown.reported.map(|(term, _)| term.0),
+        "reported_seconds_ago": shown.reported.map(|(_, ago)| ago.as_secs_f64()),
+        "approximate_size": shown.size_bytes.map(|bytes| bytes.div_ceil(1 << 20)),
+        "approximate_bytes": shown.size_bytes,
+        "approximate_keys": shown.keys,
+        "load": shown.load,
+        "read_load": shown.reads,
+        "down_peers": shown.down.iter().map(show_down).collect::<Vec<_>>(),
+        "pending_peers": shown.pending.iter().map(show_peer).collect::<Vec<_>>(),
+    })
+}
+
+fn show_peer(peer: &Peer) -> Value {
+    json!({ "id": peer.id, "store_id": peer.store_id, "role_name": peer.role().as_str_name(),
+            "is_learner": peer.role() == PeerRole::Learner })
+}
+
+fn show_down(down: &PeerStats) -> Value {
+    json!({ "peer": down.peer.as_ref().map(show_peer), "down_seconds": down.down_seconds })
+}

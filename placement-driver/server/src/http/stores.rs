@@ -1,0 +1,106 @@
+//! The store endpoints. An unknown id gets status 404.
+
+use super::{Http, balance, compat, id};
+use crate::clock;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, Uri};
+use axum::response::Response;
+use humantime_serde::re::humantime::format_rfc3339_seconds;
+use serde_json::{Value, json};
+use std::time::{Duration, UNIX_EPOCH};
+use yadkv_placement_core::Overview;
+use yadkv_placement_core::service::query::overview::StoreOverview;
+use yadkv_proto::pdpb::StoreStats;
+use yadkv_proto::release;
+
+pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+    http.show(&headers, &uri, |overview| {
+        let shown = overview
+            .stores
+            .iter()
+            .map(|store| show_store(overview, store));
+        let stores: Vec<_> = shown
+            .map(|store| compat::for_caller(store, &headers))
+            .collect();
+        json!({ "count": stores.len(), "stores": stores })
+    })
+    .await
+}
+
+pub(super) async fn get(
+    State(http): State<Http>,
+    Path(store): Path<String>,
+    headers: HeaderMap,
+    uri: Uri,
+) -> Response {
+    let id = match id("store", &store) {
+        Ok(id) => id,
+        Err(refusal) => return *refusal,
+    };
+    http.show_one(&headers, &uri, |overview| {
+        let found = overview.stores.iter().find(|shown| shown.store.id == id);
+        let none = || format!("store {id} was not found: list the stores");
+        let found = found
+            .map(|store| show_store(overview, store))
+            .ok_or_else(none)?;
+        Ok(compat::for_caller(found, &headers))
+    })
+    .await
+}
+
+pub(super) fn show_store(overview: &Overview, shown: &StoreOverview) -> Value {
+    let now = Duration::from_millis(clock::now().wall_ms);
+    let stats = shown.stats.as_ref();
+    let told = |field: fn(&StoreStats) -> u64| stats.map(field);
+    let interval = stats.and_then(|stats| stats.interval);
+    let store = &shown.store;
+    json!({
+        "store": {
+            "id": store.id,
+            "address": store.address,
+            "status_address": store.status_address,
+            "version": release::own(store),
+            "state": store.state,
+            "state_name": shown.condition.name(),
+            "labels": store.labels.iter().map(|label| json!({ "key": label.key, "value": label.value })).collect::<Vec<_>>(),
+        },
+        "status": {
+            "capacity": told(|stats| stats.capacity),
+            "available": told(|stats| stats.available),
+            "used_size": told(|stats| stats.used_size),
+            "region_count": shown.regions,
+            "peer_count": told(|stats| stats.region_count.into()),
+            "leader_count": shown.leaders,
+            "leader_share": shown.leader_share,
+            "data_share": shown.data_share,
+            "load": shown.load,
+            "load_share": shown.load_share,
+            "leaving": balance::leaving(overview, shown),
+            "sending_snap_count": told(|stats| stats.sending_snap_count.into()),
+            "receiving_snap_count": told(|stats| stats.receiving_snap_count.into()),
+            "applying_snap_count": told(|stats| stats.applying_snap_count.into()),
+            "is_busy": stats.map(|stats| stats.is_busy),
+            "is_slow": shown.is_slow,
+            "is_hung": shown.is_hung,
+            "is_apply_busy": stats.map(|stats| stats.is_apply_busy),
+            "bytes_written": told(|stats| stats.bytes_written),
+            "keys_written": told(|stats| stats.keys_written),
+            "interval_seconds": interval.map(|time| time.end_timestamp.saturating_sub(time.start_timestamp)),
+            "start_time": told(|stats| stats.start_time.into()),
+            "start_ts": stats.map(|stats| moment(Duration::from_secs(stats.start_time.into()))),
+            "last_heartbeat_ts": stats.map(|_| moment(now.saturating_sub(shown.silence))),
+            "uptime": stats.map(|stats| {
+                compat::time(now.saturating_sub(Duration::from_secs(stats.start_time.into())))
+            }),
+            "heartbeat_known": shown.stats.is_some(),
+            "silence_seconds": shown.silence.as_secs_f64(),
+        },
+    })
+}
+
+/// Formats a Unix time such as `2026-01-31T12:00:00Z`.
+fn moment(since_epoch: Duration) -> String {
+    // No real time overflows, but a store may report any value.
+    let time = UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH);
+    format_rfc3339_seconds(time).to_string()
+}
