@@ -1,6 +1,6 @@
 //! The initial regions of a cluster.
 //!
-//! Once `bootstrap.stores` stores have registered, the leader proposes [`first_regions`] as one log
+//! Once `bootstrap.stores` stores have registered, the leader proposes [`initial_regions`] as one log
 //! entry. The key space is split at:
 //!
 //! - the raw (`r`) and transactional (`x`) boundaries of keyspace `DEFAULT`: `enc(r000000)`,
@@ -29,29 +29,29 @@ use yadkv_proto::placementpb::Bootstrap;
 const SENTINEL_BYTES: usize = 32;
 
 /// Returns the boundaries that every cluster starts with.
-pub fn fixed_borders() -> Vec<Bytes> {
-    let mut borders = codec::keyspace_borders(0).to_vec();
-    borders.push(encode(&[0xFF; SENTINEL_BYTES]));
-    borders
+pub fn fixed_boundaries() -> Vec<Bytes> {
+    let mut boundaries = codec::keyspace_borders(0).to_vec();
+    boundaries.push(encode(&[0xFF; SENTINEL_BYTES]));
+    boundaries
 }
 
 /// Returns all initial boundaries, sorted and deduplicated.
 pub fn borders(configured: &[Bytes]) -> Vec<Bytes> {
-    let all: BTreeSet<Bytes> = fixed_borders()
+    let all: BTreeSet<Bytes> = fixed_boundaries()
         .into_iter()
         .chain(configured.iter().map(codec::shown_border))
         .collect();
     all.into_iter().collect()
 }
 
-/// Returns the number of ids that [`first_regions`] consumes.
-pub fn ids_needed(borders: usize, stores: usize) -> u64 {
-    (borders as u64 + 1) * (stores as u64 + 1)
+/// Returns the number of ids that [`initial_regions`] consumes.
+pub fn ids_needed(boundaries: usize, stores: usize) -> u64 {
+    (boundaries as u64 + 1) * (stores as u64 + 1)
 }
 
 /// Builds the initial regions, with a peer on each of `stores` and ids starting at `first_id`.
-pub fn first_regions(
-    borders: &[Bytes],
+pub fn initial_regions(
+    boundaries: &[Bytes],
     stores: &[StoreId],
     first_id: u64,
     now_ms: u64,
@@ -63,11 +63,11 @@ pub fn first_regions(
         now_ms,
         ..Bootstrap::default()
     };
-    for at in 0..=borders.len() {
+    for at in 0..=boundaries.len() {
         let start = if at == 0 {
             Bytes::new()
         } else {
-            borders[at - 1].clone()
+            boundaries[at - 1].clone()
         };
         let id = next();
         let peers: Vec<_> = stores
@@ -81,7 +81,7 @@ pub fn first_regions(
         bootstrap.regions.push(Region {
             id,
             start_key: start,
-            end_key: borders.get(at).cloned().unwrap_or_default(),
+            end_key: boundaries.get(at).cloned().unwrap_or_default(),
             region_epoch: Some(epoch::FIRST),
             peers,
             ..Region::default()
@@ -100,7 +100,7 @@ mod tests {
         let borders = borders(&[Bytes::from_static(b"m"), encode(&[b'x', 0, 0, 0])]);
         assert_eq!(borders.len(), 6);
         let stores = [StoreId(1), StoreId(2), StoreId(3)];
-        let first = first_regions(&borders, &stores, 10, 0);
+        let first = initial_regions(&borders, &stores, 10, 0);
         assert!(RegionMap::load(first.regions.clone()).is_ok());
         let ids: BTreeSet<u64> = first
             .regions

@@ -26,12 +26,12 @@ use yadkv_proto::time::{Moment, Now};
 
 /// The largest forward step of the wall clock that the leader follows at once. It is well below the shortest usual lock TTL of 3 s.
 pub const STEP_MAX: Duration = Duration::from_secs(1);
-/// How long the wall clock must stay further ahead before the leader follows it. A shorter delay leaves an operator no time to correct
+/// The time for which the wall clock must stay further ahead before the leader follows it. A shorter delay leaves an operator no time to correct
 /// the clock; a longer one keeps timestamps behind the real time after a virtual machine was paused.
 pub const JUMP_DELAY: Duration = Duration::from_secs(15 * 60);
 /// The cluster clock gains or loses one part in this many while it differs from the wall clock.
 const SLEW_DIVISOR: u128 = 10;
-/// How long the wall clock of another member counts after its last message.
+/// The time for which the wall clock of another member counts after its last message.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// A time since the Unix epoch, and the monotonic moment at which it was valid.

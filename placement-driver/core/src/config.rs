@@ -133,7 +133,7 @@ const LOG_KEEP_MAX: u64 = 1 << 34;
 /// its log retention. Apply never reads them, so differences cannot make members diverge. The
 /// initial members and regions cannot change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Changeable {
+pub struct OnlineConfig {
     pub schedule: ScheduleConfig,
     pub log: LogConfig,
     pub gc: GcConfig,
@@ -241,11 +241,11 @@ impl Default for BootstrapConfig {
 
 const BOOTSTRAP_STORES_MAX: u32 = 9;
 /// All initial regions must fit into one log entry.
-const BOOTSTRAP_BORDERS_MAX: usize = 4096;
+const BOOTSTRAP_BOUNDARIES_MAX: usize = 4096;
 /// The size limit of one configured split key.
-const BORDER_BYTES_MAX: usize = 8 << 10;
+const BOUNDARY_BYTES_MAX: usize = 8 << 10;
 /// The size limit of all configured split keys together.
-const BORDERS_BYTES_MAX: usize = 1 << 20;
+const BOUNDARIES_BYTES_MAX: usize = 1 << 20;
 
 impl Config {
     /// Creates a configuration with default settings.
@@ -263,7 +263,7 @@ impl Config {
     }
 
     /// Returns the ids of all members in ascending order.
-    pub fn listed(&self) -> Vec<u64> {
+    pub fn member_ids(&self) -> Vec<u64> {
         let ids: BTreeSet<_> = self.members.iter().map(|member| member.id.0).collect();
         ids.into_iter().collect()
     }
@@ -271,12 +271,12 @@ impl Config {
     /// Checks ranges and the relations between settings.
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.validate_members()?;
-        self.validate_changeable()?;
+        self.validate_online()?;
         let stores = self.bootstrap.stores;
         if !(1..=BOOTSTRAP_STORES_MAX).contains(&stores) {
             return Err(ConfigError::value("bootstrap.stores", stores, "1 to 9"));
         }
-        if self.bootstrap.borders.len() > BOOTSTRAP_BORDERS_MAX {
+        if self.bootstrap.borders.len() > BOOTSTRAP_BOUNDARIES_MAX {
             let count = format!("{} keys", self.bootstrap.borders.len());
             return Err(ConfigError::value(
                 "bootstrap.borders",
@@ -285,7 +285,7 @@ impl Config {
             ));
         }
         let bytes: usize = self.bootstrap.borders.iter().map(Bytes::len).sum();
-        if bytes > BORDERS_BYTES_MAX {
+        if bytes > BOUNDARIES_BYTES_MAX {
             let shown = format!("{bytes} bytes of keys");
             return Err(ConfigError::value(
                 "bootstrap.borders",
@@ -294,11 +294,11 @@ impl Config {
             ));
         }
         for key in &self.bootstrap.borders {
-            let goes_on = codec::encoding_in_front(key).is_some_and(|length| length < key.len());
-            if key.is_empty() || key.len() > BORDER_BYTES_MAX || goes_on {
+            let continues = codec::encoding_in_front(key).is_some_and(|length| length < key.len());
+            if key.is_empty() || key.len() > BOUNDARY_BYTES_MAX || continues {
                 return Err(ConfigError::value(
                     "bootstrap.borders",
-                    key_text::show(key),
+                    key_text::escape(key),
                     "1 to 8192 bytes with nothing after a complete memcomparable key",
                 ));
             }
@@ -307,7 +307,7 @@ impl Config {
     }
 
     /// Checks the settings that can change at runtime.
-    pub(crate) fn validate_changeable(&self) -> Result<(), ConfigError> {
+    pub(crate) fn validate_online(&self) -> Result<(), ConfigError> {
         self.validate_schedule()?;
         self.validate_log()
     }
@@ -379,8 +379,8 @@ impl Config {
             if (min..=max).contains(&value) {
                 return Ok(());
             }
-            let allowed = format!("{} to {}", show(min), show(max));
-            Err(ConfigError::value(field, show(value), &allowed))
+            let allowed = format!("{} to {}", format_duration(min), format_duration(max));
+            Err(ConfigError::value(field, format_duration(value), &allowed))
         };
         within(
             "schedule.store_disconnect_time",
@@ -420,7 +420,7 @@ impl Config {
         )?;
         within("gc.life", self.gc.life, second, 30 * day)?;
         let levels: BTreeSet<_> = schedule.levels.iter().collect();
-        let named = schedule.levels.iter().all(|level| is_name(level));
+        let named = schedule.levels.iter().all(|level| is_label_name(level));
         if levels.len() != schedule.levels.len()
             || !named
             || !(1..=LEVELS_MAX).contains(&levels.len())
@@ -457,13 +457,13 @@ impl Config {
 }
 
 /// Returns whether `text` is a valid label name.
-fn is_name(text: &str) -> bool {
+fn is_label_name(text: &str) -> bool {
     let is_part = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
     !text.is_empty() && text.len() <= 63 && text.chars().all(is_part)
 }
 
 /// Formats a duration in its largest whole unit.
-fn show(duration: Duration) -> String {
+fn format_duration(duration: Duration) -> String {
     match duration.as_millis() {
         ms if ms % 3_600_000 == 0 && ms > 0 => format!("{}h", ms / 3_600_000),
         ms if ms % 60_000 == 0 && ms > 0 => format!("{}m", ms / 60_000),
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_name_field_value_and_range() {
+    fn errors_name_field_value_and_range() {
         let mut config = config();
         config.schedule.store_dead_time = Duration::from_secs(19);
         assert_eq!(

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use std::fmt::Write;
 
 /// Formats a key as text, with `\xNN` for backslashes and unprintable bytes.
-pub fn show(bytes: &[u8]) -> String {
+pub fn escape(bytes: &[u8]) -> String {
     bytes
         .iter()
         .fold(String::with_capacity(bytes.len()), |mut text, byte| {
@@ -63,13 +63,13 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(4096) })]
 
         #[test]
-        fn text_reads_back(key in prop::collection::vec(any::<u8>(), 0..20)) {
-            prop_assert_eq!(parse(&show(&key)).unwrap(), Bytes::from(key));
+        fn text_round_trips(key in prop::collection::vec(any::<u8>(), 0..20)) {
+            prop_assert_eq!(parse(&escape(&key)).unwrap(), Bytes::from(key));
         }
     }
 
     #[test]
-    fn what_is_no_text_of_a_key_is_refused() {
+    fn malformed_text_is_rejected() {
         assert_eq!(parse("hex:6b35").unwrap(), &b"k5"[..]);
         assert!(parse("hex:6b3").is_err() && parse("hex:zz").is_err() && parse("a\\q").is_err());
     }

@@ -56,16 +56,16 @@ pub mod tso;
 
 pub use cluster::record::FAMILIES;
 pub use config::{
-    BootstrapConfig, CHUNK_BYTES_MAX, Changeable, Config, ConfigError, GcConfig, LogConfig,
-    MemberAddress, ScheduleConfig,
+    BootstrapConfig, CHUNK_BYTES_MAX, Config, ConfigError, GcConfig, LogConfig, MemberAddress,
+    OnlineConfig, ScheduleConfig,
 };
 pub use error::{Fatal, OpenError, Refusal};
 pub use member::{Input, Leadership, Member};
 pub use replica::group::GROUP;
 pub use replica::incarnation::Standing;
 pub use replica::ready::Round;
-pub use replica::snapshot::Transfers;
+pub use replica::snapshot::SnapshotStats;
 pub use service::call::{
-    Order, OrderReply, OverviewReply, RegionsReply, Reply, StoreOrder, WhyReply,
+    AdminReply, ExplainReply, Order, OverviewReply, RegionsReply, Reply, StoreOrder,
 };
 pub use service::query::overview::Overview;

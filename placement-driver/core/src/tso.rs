@@ -14,7 +14,7 @@
 //! - Every physical time is below an applied, replicated bound. At the bound, requests wait until a
 //!   higher one is applied.
 //! - A leader starts at the bound that it reads after applying an entry of its own term.
-//! - A block is sent only if the lease covers a clock reading taken after [`Oracle::take`].
+//! - A block is sent only if the lease covers a clock reading taken after [`Oracle::allocate`].
 //! - A block lies within one millisecond, and its logical parts are below 2^18.
 //!
 //! Even if the clock stalls or steps back, the oracle issues at most 2^18 timestamps per
@@ -42,7 +42,7 @@ pub struct Block {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Taken {
+pub enum Allocation {
     /// Timestamps that may be sent once the lease covers a later clock reading.
     Block(Block),
     /// The bound or the rate limit was reached. Retry after the next increase or tick.
@@ -79,7 +79,7 @@ impl Oracle {
 
     // ANCHOR: take
     /// Allocates `count` timestamps, between 1 and 2^18.
-    pub fn take(&mut self, count: u64, now: Now) -> Taken {
+    pub fn allocate(&mut self, count: u64, now: Now) -> Allocation {
         assert!(
             (1..=LOGICAL_MAX).contains(&count),
             "the caller checked the count"
@@ -95,10 +95,10 @@ impl Oracle {
         let elapsed = now.moment.since(anchor.0) + Duration::from_millis(1);
         let paced = anchor.1 + u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX / 2);
         if physical >= self.bound_ms || physical > paced {
-            return Taken::Wait;
+            return Allocation::Wait;
         }
         (self.physical, self.logical, self.anchor) = (physical, logical + count, anchor);
-        Taken::Block(Block {
+        Allocation::Block(Block {
             physical,
             logical: logical + count - 1,
         })
@@ -107,33 +107,33 @@ impl Oracle {
 
     /// Returns the current physical time, below which no leader will issue a timestamp. A clock
     /// that has jumped ahead is followed only up to the bound, where the next leader would start.
-    pub fn present_ms(&mut self, now: Now) -> u64 {
+    pub fn current_ms(&mut self, now: Now) -> u64 {
         let reached = now.wall_ms.min(self.bound_ms.saturating_sub(1));
-        if self.take(1, now) == Taken::Wait && reached > self.physical {
+        if self.allocate(1, now) == Allocation::Wait && reached > self.physical {
             // The bound has not been raised recently, but the time below it has still passed.
             (self.physical, self.logical, self.anchor) = (reached, 0, (now.moment, reached));
         }
         self.physical.min(self.bound_ms)
     }
 
-    /// Returns a new bound if one is due. The caller must propose it or call [`Oracle::dropped`].
-    pub fn raise(&mut self, now: Now) -> Option<u64> {
-        let present = now.wall_ms.max(self.physical);
-        if self.proposed_ms > present + AHEAD_MIN_MS {
+    /// Returns a new bound if one is due. The caller must propose it or call [`Oracle::on_bound_dropped`].
+    pub fn next_bound(&mut self, now: Now) -> Option<u64> {
+        let current = now.wall_ms.max(self.physical);
+        if self.proposed_ms > current + AHEAD_MIN_MS {
             return None;
         }
-        self.proposed_ms = present + AHEAD_MAX_MS;
+        self.proposed_ms = current + AHEAD_MAX_MS;
         Some(self.proposed_ms)
     }
 
     /// Records that a higher bound was applied.
-    pub fn raised(&mut self, bound_ms: u64) {
+    pub fn on_bound_applied(&mut self, bound_ms: u64) {
         self.bound_ms = self.bound_ms.max(bound_ms);
         self.proposed_ms = self.proposed_ms.max(bound_ms);
     }
 
     /// Records that the proposal did not enter the log.
-    pub fn dropped(&mut self) {
+    pub fn on_bound_dropped(&mut self) {
         self.proposed_ms = self.bound_ms;
     }
 
@@ -158,46 +158,46 @@ mod tests {
     #[test]
     fn the_bound_is_waited_for_and_never_reached() {
         let mut oracle = Oracle::new(0, at(0));
-        assert_eq!(oracle.take(1, at(0)), Taken::Wait);
-        let bound = oracle.raise(at(0));
+        assert_eq!(oracle.allocate(1, at(0)), Allocation::Wait);
+        let bound = oracle.next_bound(at(0));
         assert_eq!(bound, Some(1_000_500));
-        assert_eq!(oracle.raise(at(0)), None);
-        assert_eq!(oracle.take(1, at(0)), Taken::Wait);
-        oracle.raised(1_000_500);
+        assert_eq!(oracle.next_bound(at(0)), None);
+        assert_eq!(oracle.allocate(1, at(0)), Allocation::Wait);
+        oracle.on_bound_applied(1_000_500);
         let block = Block {
             physical: 1_000_000,
             logical: 9,
         };
-        assert_eq!(oracle.take(10, at(0)), Taken::Block(block));
-        assert_eq!(oracle.take(1, at(500)), Taken::Wait);
-        assert_eq!(oracle.raise(at(199)), None);
-        assert_eq!(oracle.raise(at(200)), Some(1_000_700));
+        assert_eq!(oracle.allocate(10, at(0)), Allocation::Block(block));
+        assert_eq!(oracle.allocate(1, at(500)), Allocation::Wait);
+        assert_eq!(oracle.next_bound(at(199)), None);
+        assert_eq!(oracle.next_bound(at(200)), Some(1_000_700));
     }
 
     #[test]
-    fn a_block_never_straddles_milliseconds_and_a_standing_clock_is_paced() {
+    fn blocks_fit_one_millisecond_and_are_rate_limited() {
         let mut oracle = Oracle::new(0, at(0));
-        oracle.raised(2_000_000);
+        oracle.on_bound_applied(2_000_000);
         let stuck = |ms: u64| Now {
             wall_ms: 1_000_000,
             ..at(ms)
         };
         let whole = |physical| {
-            Taken::Block(Block {
+            Allocation::Block(Block {
                 physical,
                 logical: LOGICAL_MAX - 1,
             })
         };
         assert_eq!(
-            oracle.take(1, stuck(0)),
-            Taken::Block(Block {
+            oracle.allocate(1, stuck(0)),
+            Allocation::Block(Block {
                 physical: 1_000_000,
                 logical: 0
             })
         );
-        assert_eq!(oracle.take(LOGICAL_MAX, stuck(0)), whole(1_000_001));
-        assert_eq!(oracle.take(LOGICAL_MAX, stuck(0)), Taken::Wait);
-        assert_eq!(oracle.take(LOGICAL_MAX, stuck(1)), whole(1_000_002));
+        assert_eq!(oracle.allocate(LOGICAL_MAX, stuck(0)), whole(1_000_001));
+        assert_eq!(oracle.allocate(LOGICAL_MAX, stuck(0)), Allocation::Wait);
+        assert_eq!(oracle.allocate(LOGICAL_MAX, stuck(1)), whole(1_000_002));
     }
 
     proptest! {
@@ -206,30 +206,30 @@ mod tests {
         /// Despite clock steps and failovers, every block is above all earlier ones, below the
         /// bound, and not before a reported current time.
         #[test]
-        fn timestamps_rise_for_ever(steps in prop::collection::vec((0u8..7, 1u64..=LOGICAL_MAX, 0u64..2000), 1..200)) {
+        fn timestamps_strictly_increase(steps in prop::collection::vec((0u8..7, 1u64..=LOGICAL_MAX, 0u64..2000), 1..200)) {
             let (mut moment, mut wall, mut bound, mut proposed) = (0u64, 5_000_000u64, 0u64, None);
             let mut oracle = Oracle::new(bound, Now { moment: Moment(0), wall_ms: wall });
-            let (mut last, mut present) = (None, 0);
+            let (mut last, mut current) = (None, 0);
             for (kind, count, size) in steps {
                 let now = Now { moment: Moment(moment * 1_000_000), wall_ms: wall };
                 match kind {
                     0 => { moment += size; wall += size; }
                     1 => wall = wall.saturating_sub(size),
                     2 => wall += size,
-                    3 => proposed = oracle.raise(now).or(proposed),
+                    3 => proposed = oracle.next_bound(now).or(proposed),
                     4 => if let Some(raised) = proposed.take() {
                         bound = raised.max(bound);
-                        oracle.raised(raised);
+                        oracle.on_bound_applied(raised);
                     },
-                    5 => present = oracle.present_ms(now),
+                    5 => current = oracle.current_ms(now),
                     _ if size % 10 == 0 => oracle = Oracle::new(bound, now),
                     _ => {}
                 }
                 let now = Now { moment: Moment(moment * 1_000_000), wall_ms: wall };
-                if let Taken::Block(block) = oracle.take(count, now) {
+                if let Allocation::Block(block) = oracle.allocate(count, now) {
                     let first = (block.physical, block.logical + 1 - count);
                     prop_assert!(last < Some(first));
-                    prop_assert!(present <= block.physical);
+                    prop_assert!(current <= block.physical);
                     prop_assert!(block.logical < LOGICAL_MAX && block.physical < bound);
                     last = Some((block.physical, block.logical));
                 }

@@ -3,7 +3,7 @@
 
 mod harness;
 
-use harness::Rig;
+use harness::Harness;
 use yadkv_placement_core::{Order, StoreOrder};
 use yadkv_proto::id::StoreId;
 use yadkv_proto::storagepb::{Place, Rule};
@@ -17,25 +17,25 @@ fn zones(names: &[&str]) -> Vec<Place> {
 }
 
 /// Starts a cluster with one rule and five stores, in zones a, a, a, b and c.
-fn started(rule: Rule) -> (Rig, Vec<u64>) {
-    let mut rig = Rig::new(1, 1);
-    rig.start_all();
-    let stores = rig.register_stores(&["a", "a", "a", "b", "c"]);
+fn started(rule: Rule) -> (Harness, Vec<u64>) {
+    let mut harness = Harness::new(1, 1);
+    harness.start_all();
+    let stores = harness.register_stores(&["a", "a", "a", "b", "c"]);
     let request = SetRuleRequest {
-        header: rig.header(),
+        header: harness.header(),
         rule: Some(Rule {
             name: "pinned".into(),
             ..rule
         }),
         anyway: false,
     };
-    rig.ask(1, request).unwrap();
-    (rig, stores)
+    harness.call(1, request).unwrap();
+    (harness, stores)
 }
 
-fn order(rig: &mut Rig, store: u64, order: StoreOrder) -> Result<(), String> {
-    let response = rig.order(1, Order::Store(StoreId(store), order));
-    response.map_err(|refusal| refusal.to_string())
+fn order(harness: &mut Harness, store: u64, order: StoreOrder) -> Result<(), String> {
+    let response = harness.admin(1, Order::Store(StoreId(store), order));
+    response.map_err(|error| error.to_string())
 }
 
 #[test]
@@ -54,29 +54,29 @@ fn a_store_that_a_rule_needs_stays() {
         (with(vec![], vec![], 1, zones(&["b"])), 3, "learners"),
         (with(both(), vec![], 1, both()), 0, "voters and learners"),
     ] {
-        let (mut rig, stores) = started(rule);
+        let (mut harness, stores) = started(rule);
         let expected = format!(
             "rule pinned needs store {}: its {role} require",
             stores[needed]
         );
         for kind in [StoreOrder::Remove, StoreOrder::Drain] {
-            let refusal = order(&mut rig, stores[needed], kind).unwrap_err();
-            assert!(refusal.contains(&expected), "{refusal}");
+            let error = order(&mut harness, stores[needed], kind).unwrap_err();
+            assert!(error.contains(&expected), "{error}");
         }
-        assert_eq!(order(&mut rig, stores[4], StoreOrder::Remove), Ok(()));
+        assert_eq!(order(&mut harness, stores[4], StoreOrder::Remove), Ok(()));
     }
 }
 
 #[test]
 fn a_store_can_go_once_it_has_a_replacement_or_is_unresponsive() {
-    let (mut rig, stores) = started(Rule {
+    let (mut harness, stores) = started(Rule {
         stores: zones(&["a"]),
         ..Rule::default()
     });
-    rig.register_stores(&["a"]);
-    assert_eq!(order(&mut rig, stores[0], StoreOrder::Remove), Ok(()));
-    assert!(order(&mut rig, stores[1], StoreOrder::Remove).is_err());
+    harness.register_stores(&["a"]);
+    assert_eq!(order(&mut harness, stores[0], StoreOrder::Remove), Ok(()));
+    assert!(order(&mut harness, stores[1], StoreOrder::Remove).is_err());
     // These stores send no heartbeats.
-    rig.run(21_000);
-    assert_eq!(order(&mut rig, stores[1], StoreOrder::Remove), Ok(()));
+    harness.run(21_000);
+    assert_eq!(order(&mut harness, stores[1], StoreOrder::Remove), Ok(()));
 }

@@ -3,7 +3,7 @@
 
 mod harness;
 
-use harness::Rig;
+use harness::Harness;
 use yadkv_placement_core::Refusal;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::metapb::Store;
@@ -11,32 +11,32 @@ use yadkv_proto::pdpb::{
     AllocIdRequest, PutStoreRequest, SplitRegionsRequest, UpdateServiceGcSafePointRequest,
 };
 
-fn at_k(rig: &Rig) -> SplitRegionsRequest {
+fn at_k(harness: &Harness) -> SplitRegionsRequest {
     SplitRegionsRequest {
-        header: rig.header(),
+        header: harness.header(),
         split_keys: vec!["k".into()],
         ..Default::default()
     }
 }
 
-fn split(rig: &mut Rig, leader: u64) -> Result<PdResponse, Refusal> {
-    let request = at_k(rig);
-    rig.ask(leader, request)
+fn split(harness: &mut Harness, leader: u64) -> Result<PdResponse, Refusal> {
+    let request = at_k(harness);
+    harness.call(leader, request)
 }
 
 /// Starts one member whose regions have no leader.
-fn served() -> (Rig, u64) {
-    let mut rig = Rig::new(1, 1);
-    rig.config.bootstrap.stores = 1;
-    rig.start_all();
-    let leader = rig.await_leader();
-    let (header, count) = (rig.header(), 1);
-    let ids = rig.ask(leader, AllocIdRequest { header, count });
+fn served() -> (Harness, u64) {
+    let mut harness = Harness::new(1, 1);
+    harness.config.bootstrap.stores = 1;
+    harness.start_all();
+    let leader = harness.await_leader();
+    let (header, count) = (harness.header(), 1);
+    let ids = harness.call(leader, AllocIdRequest { header, count });
     let Ok(PdResponse::AllocId(ids)) = ids else {
         panic!("the leader allocates ids");
     };
     assert!(matches!(
-        split(&mut rig, leader),
+        split(&mut harness, leader),
         Err(Refusal::Unavailable(_))
     ));
     let store = Some(Store {
@@ -44,27 +44,30 @@ fn served() -> (Rig, u64) {
         address: "store1:20160".into(),
         ..Default::default()
     });
-    let header = rig.header();
-    rig.ask(leader, PutStoreRequest { header, store }).unwrap();
-    rig.run(1000);
-    (rig, leader)
+    let header = harness.header();
+    harness
+        .call(leader, PutStoreRequest { header, store })
+        .unwrap();
+    harness.run(1000);
+    (harness, leader)
 }
 
 #[test]
-fn a_safe_point_too_many_is_refused() {
-    let (mut rig, leader) = served();
+fn service_safe_points_are_limited() {
+    let (mut harness, leader) = served();
     let mut errors = Vec::new();
     for number in 0..257 {
         let request = UpdateServiceGcSafePointRequest {
-            header: rig.header(),
+            header: harness.header(),
             service_id: format!("reader {number}").into(),
             ttl: 1000,
             safe_point: 7,
         };
-        let PdResponse::UpdateServiceGcSafePoint(answer) = rig.ask(leader, request).unwrap() else {
+        let PdResponse::UpdateServiceGcSafePoint(response) = harness.call(leader, request).unwrap()
+        else {
             panic!("unexpected response type");
         };
-        errors.push(answer.header.unwrap().error);
+        errors.push(response.header.unwrap().error);
     }
     let last = errors.pop().unwrap().unwrap();
     assert!(last.message.contains("256 GC barriers"), "{}", last.message);
@@ -72,23 +75,23 @@ fn a_safe_point_too_many_is_refused() {
 }
 
 #[test]
-fn a_call_for_borders_too_many_is_refused() {
-    let (mut rig, leader) = served();
+fn concurrent_split_requests_are_limited() {
+    let (mut harness, leader) = served();
     let waiting: Vec<_> = (0..64)
         .map(|_| {
-            let request = at_k(&rig);
-            rig.send(leader, request)
+            let request = at_k(&harness);
+            harness.send(leader, request)
         })
         .collect();
-    let refused = split(&mut rig, leader);
+    let refused = split(&mut harness, leader);
     assert!(
         matches!(refused, Err(Refusal::Unavailable(_))),
         "{refused:?}"
     );
     for slot in &waiting {
-        let Ok(PdResponse::SplitRegions(answer)) = rig.wait(slot) else {
+        let Ok(PdResponse::SplitRegions(response)) = harness.wait(slot) else {
             panic!("a request within the limit gets a response");
         };
-        assert_eq!(answer.finished_percentage, 0, "no store has split");
+        assert_eq!(response.finished_percentage, 0, "no store has split");
     }
 }

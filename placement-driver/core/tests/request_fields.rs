@@ -3,7 +3,7 @@
 
 mod harness;
 
-use harness::Rig;
+use harness::Harness;
 use yadkv_placement_core::Refusal;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::apipb::KeyspaceIdentity;
@@ -25,12 +25,12 @@ macro_rules! request {
     }};
 }
 
-fn started() -> Rig {
-    let mut rig = Rig::new(1, 1);
-    rig.config.bootstrap.stores = 1;
-    rig.start_all();
-    rig.register_stores(&["a"]);
-    rig
+fn started() -> Harness {
+    let mut harness = Harness::new(1, 1);
+    harness.config.bootstrap.stores = 1;
+    harness.start_all();
+    harness.register_stores(&["a"]);
+    harness
 }
 
 fn identity(namespace_id: u32, keyspace_id: u32) -> KeyspaceIdentity {
@@ -41,15 +41,15 @@ fn identity(namespace_id: u32, keyspace_id: u32) -> KeyspaceIdentity {
 }
 
 #[track_caller]
-fn assert_refused(rig: &mut Rig, request: PdRequest, reason: &str) {
-    let response = rig.ask(1, request.clone());
+fn assert_refused(harness: &mut Harness, request: PdRequest, reason: &str) {
+    let response = harness.call(1, request.clone());
     let is_refused = matches!(&response, Err(Refusal::Invalid(why)) if why.contains(reason));
     assert!(is_refused, "{request:?} got {response:?}");
 }
 
 #[test]
 fn another_namespace_is_refused() {
-    let mut rig = started();
+    let mut harness = started();
     let other = identity(7, 0);
     let scope = Some(KeyspaceScope {
         keyspace: Some(keyspace_scope::Keyspace::KeyspaceIdentity(other)),
@@ -62,41 +62,41 @@ fn another_namespace_is_refused() {
     let by_id = load_keyspace_by_id_request::Keyspace::KeyspaceIdentity(other);
     let to_update = update_keyspace_state_request::Keyspace::KeyspaceIdentity(other);
     for request in [
-        request!(rig, LoadKeyspaceRequest, namespace: namespace(Namespace::NamespaceId(7))),
-        request!(rig, GetAllKeyspacesRequest, namespace: namespace(Namespace::NamespaceName("other".into()))),
-        request!(rig, GetAllKeyspacesRequest, start_keyspace: Some(StartKeyspace::StartKeyspaceIdentity(other))),
-        request!(rig, LoadKeyspaceByIdRequest, keyspace: Some(by_id)),
-        request!(rig, UpdateKeyspaceStateRequest, keyspace: Some(to_update)),
-        request!(rig, pdpb::GetGcStateRequest, keyspace_scope: scope),
-        request!(rig, pdpb::AdvanceGcSafePointRequest, keyspace_scope: scope),
-        request!(rig, pdpb::AdvanceTxnSafePointRequest, keyspace_scope: scope),
-        request!(rig, pdpb::SetGcBarrierRequest, keyspace_scope: scope),
-        request!(rig, pdpb::DeleteGcBarrierRequest, keyspace_scope: scope),
+        request!(harness, LoadKeyspaceRequest, namespace: namespace(Namespace::NamespaceId(7))),
+        request!(harness, GetAllKeyspacesRequest, namespace: namespace(Namespace::NamespaceName("other".into()))),
+        request!(harness, GetAllKeyspacesRequest, start_keyspace: Some(StartKeyspace::StartKeyspaceIdentity(other))),
+        request!(harness, LoadKeyspaceByIdRequest, keyspace: Some(by_id)),
+        request!(harness, UpdateKeyspaceStateRequest, keyspace: Some(to_update)),
+        request!(harness, pdpb::GetGcStateRequest, keyspace_scope: scope),
+        request!(harness, pdpb::AdvanceGcSafePointRequest, keyspace_scope: scope),
+        request!(harness, pdpb::AdvanceTxnSafePointRequest, keyspace_scope: scope),
+        request!(harness, pdpb::SetGcBarrierRequest, keyspace_scope: scope),
+        request!(harness, pdpb::DeleteGcBarrierRequest, keyspace_scope: scope),
     ] {
-        assert_refused(&mut rig, request, "only namespace 0");
+        assert_refused(&mut harness, request, "only namespace 0");
     }
 }
 
 #[test]
 fn a_keyspace_identity_in_namespace_0_is_honoured() {
-    let mut rig = started();
+    let mut harness = started();
     let wanted = load_keyspace_by_id_request::Keyspace::KeyspaceIdentity(identity(0, 0));
-    let request = request!(rig, LoadKeyspaceByIdRequest, keyspace: Some(wanted));
-    let Ok(PdResponse::LoadKeyspaceById(response)) = rig.ask(1, request) else {
+    let request = request!(harness, LoadKeyspaceByIdRequest, keyspace: Some(wanted));
+    let Ok(PdResponse::LoadKeyspaceById(response)) = harness.call(1, request) else {
         panic!("the leader responds");
     };
     assert_eq!(response.0.keyspace.unwrap().name, "DEFAULT");
     for (start, count) in [(0, 1), (1, 0)] {
         let start = StartKeyspace::StartKeyspaceIdentity(identity(0, start));
-        let request = request!(rig, GetAllKeyspacesRequest, start_keyspace: Some(start));
-        let Ok(PdResponse::GetAllKeyspaces(response)) = rig.ask(1, request) else {
+        let request = request!(harness, GetAllKeyspacesRequest, start_keyspace: Some(start));
+        let Ok(PdResponse::GetAllKeyspaces(response)) = harness.call(1, request) else {
             panic!("the leader responds");
         };
         assert_eq!(response.keyspaces.len(), count);
     }
     let wanted = update_keyspace_state_request::Keyspace::KeyspaceIdentity(identity(0, 0));
-    let request = request!(rig, UpdateKeyspaceStateRequest, keyspace: Some(wanted));
-    let Ok(PdResponse::UpdateKeyspaceState(response)) = rig.ask(1, request) else {
+    let request = request!(harness, UpdateKeyspaceStateRequest, keyspace: Some(wanted));
+    let Ok(PdResponse::UpdateKeyspaceState(response)) = harness.call(1, request) else {
         panic!("the leader responds");
     };
     assert_eq!(response.keyspace.unwrap().name, "DEFAULT");
@@ -104,54 +104,54 @@ fn a_keyspace_identity_in_namespace_0_is_honoured() {
 
 #[test]
 fn values_that_would_be_misread_are_refused() {
-    let mut rig = started();
+    let mut harness = started();
     let default = Some(update_keyspace_state_request::Keyspace::Id(0));
     for (request, reason) in [
         (
-            request!(rig, UpdateKeyspaceStateRequest, keyspace: default, state: 99),
+            request!(harness, UpdateKeyspaceStateRequest, keyspace: default, state: 99),
             "unknown keyspace state",
         ),
         (
-            request!(rig, pdpb::AskBatchSplitRequest, reason: 99),
+            request!(harness, pdpb::AskBatchSplitRequest, reason: 99),
             "unknown split reason",
         ),
         (
-            request!(rig, pdpb::UpdateServiceGcSafePointRequest, service_id: vec![0xFF].into()),
+            request!(harness, pdpb::UpdateServiceGcSafePointRequest, service_id: vec![0xFF].into()),
             "UTF-8",
         ),
         (
-            request!(rig, pdpb::BootstrapRequest, region: Some(Region::default())),
+            request!(harness, pdpb::BootstrapRequest, region: Some(Region::default())),
             "first regions",
         ),
         (
-            request!(rig, pdpb::StoreHeartbeatRequest, store_report: Some(Default::default())),
+            request!(harness, pdpb::StoreHeartbeatRequest, store_report: Some(Default::default())),
             "unsafe recovery",
         ),
     ] {
-        assert_refused(&mut rig, request, reason);
+        assert_refused(&mut harness, request, reason);
     }
 }
 
 #[test]
 fn a_store_cannot_set_its_own_state() {
-    let mut rig = started();
+    let mut harness = started();
     let changes: [fn(&mut Store); 3] = [
         |store| store.set_state(StoreState::Tombstone),
         |store| store.set_node_state(NodeState::Removing),
         |store| store.physically_destroyed = true,
     ];
     for change in changes {
-        let stores = rig.member(1).unwrap().cluster().stores();
+        let stores = harness.member(1).unwrap().cluster().stores();
         let mut store = stores.values().next().unwrap().clone();
         change(&mut store);
-        let request = request!(rig, pdpb::PutStoreRequest, store: Some(store));
-        assert_refused(&mut rig, request, "cannot change its state");
+        let request = request!(harness, pdpb::PutStoreRequest, store: Some(store));
+        assert_refused(&mut harness, request, "cannot change its state");
     }
 }
 
 #[test]
 fn regions_with_unsupported_features_are_refused() {
-    let mut rig = started();
+    let mut harness = started();
     let changes: [fn(&mut Region); 4] = [
         |region| region.is_in_flashback = true,
         |region| region.flashback_start_ts = 1,
@@ -159,25 +159,26 @@ fn regions_with_unsupported_features_are_refused() {
         |region| region.peers[0].role = 99,
     ];
     for change in changes {
-        let regions = rig.member(1).unwrap().cluster().regions();
+        let regions = harness.member(1).unwrap().cluster().regions();
         let mut region = Region::clone(regions.by_key(b"").unwrap());
         change(&mut region);
         for request in [
-            request!(rig, pdpb::RegionHeartbeatRequest, region: Some(region.clone())),
-            request!(rig, pdpb::AskBatchSplitRequest, region: Some(region.clone())),
-            request!(rig, pdpb::ReportBatchSplitRequest, regions: vec![region.clone()]),
+            request!(harness, pdpb::RegionHeartbeatRequest, region: Some(region.clone())),
+            request!(harness, pdpb::AskBatchSplitRequest, region: Some(region.clone())),
+            request!(harness, pdpb::ReportBatchSplitRequest, regions: vec![region.clone()]),
         ] {
-            assert_refused(&mut rig, request, "support");
+            assert_refused(&mut harness, request, "support");
         }
     }
 }
 
 #[test]
 fn global_gc_barriers_are_included_on_request() {
-    let mut rig = started();
+    let mut harness = started();
     for include in [false, true] {
-        let request = request!(rig, pdpb::GetGcStateRequest, include_global_gc_barriers: include);
-        let Ok(PdResponse::GetGcState(response)) = rig.ask(1, request) else {
+        let request =
+            request!(harness, pdpb::GetGcStateRequest, include_global_gc_barriers: include);
+        let Ok(PdResponse::GetGcState(response)) = harness.call(1, request) else {
             panic!("the leader responds");
         };
         assert_eq!(response.global_gc_barriers, include.then(Default::default));

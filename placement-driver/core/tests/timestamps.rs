@@ -3,7 +3,7 @@
 
 mod harness;
 
-use harness::Rig;
+use harness::Harness;
 use proptest::prelude::*;
 use std::time::Duration;
 use yadkv_proto::api::PdResponse;
@@ -11,10 +11,10 @@ use yadkv_proto::pdpb::TsoRequest;
 use yadkv_proto::yadkvpb::ReportResolvedRequest;
 
 /// Requests a block from the leader, and returns its first and last timestamp.
-fn stamps(rig: &mut Rig, count: u32) -> Option<[(i64, i64); 2]> {
-    let leader = rig.await_leader();
-    let header = rig.header();
-    let answer = rig.ask(
+fn timestamps(harness: &mut Harness, count: u32) -> Option<[(i64, i64); 2]> {
+    let leader = harness.await_leader();
+    let header = harness.header();
+    let result = harness.call(
         leader,
         TsoRequest {
             header,
@@ -22,7 +22,7 @@ fn stamps(rig: &mut Rig, count: u32) -> Option<[(i64, i64); 2]> {
             ..Default::default()
         },
     );
-    let Ok(PdResponse::Tso(response)) = answer else {
+    let Ok(PdResponse::Tso(response)) = result else {
         return None;
     };
     let last = response.timestamp.unwrap();
@@ -35,29 +35,31 @@ fn stamps(rig: &mut Rig, count: u32) -> Option<[(i64, i64); 2]> {
 }
 
 /// Injects one fault.
-fn disturb(rig: &mut Rig, kind: u8, who: u64, size: u64) {
-    let id = who % 3 + 1;
-    let alive = rig
+fn inject_fault(harness: &mut Harness, kind: u8, target: u64, size: u64) {
+    let id = target % 3 + 1;
+    let alive = harness
         .ids()
         .into_iter()
-        .filter(|id| rig.member(*id).is_some())
+        .filter(|id| harness.member(*id).is_some())
         .count();
     match kind {
-        0 if alive == 3 && rig.cut.is_empty() => rig.kill(id, size.is_multiple_of(2)),
-        1 if alive == 3 && rig.cut.is_empty() => {
-            rig.cut.insert(rig.leader().unwrap_or(id));
+        0 if alive == 3 && harness.partitioned.is_empty() => {
+            harness.kill(id, size.is_multiple_of(2))
+        }
+        1 if alive == 3 && harness.partitioned.is_empty() => {
+            harness.partitioned.insert(harness.leader().unwrap_or(id));
         }
         2 => {
-            rig.cut.clear();
-            for id in rig.ids() {
-                if rig.member(id).is_none() {
-                    rig.start(id).unwrap();
+            harness.partitioned.clear();
+            for id in harness.ids() {
+                if harness.member(id).is_none() {
+                    harness.start(id).unwrap();
                 }
             }
         }
-        3 => rig.hosts.get_mut(&id).unwrap().skew_ms = size as i64 * 7 - 7000,
-        4 => rig.hosts.get_mut(&id).unwrap().pause_ms = size,
-        _ => rig.run(size),
+        3 => harness.hosts.get_mut(&id).unwrap().skew_ms = size as i64 * 7 - 7000,
+        4 => harness.hosts.get_mut(&id).unwrap().pause_ms = size,
+        _ => harness.run(size),
     }
 }
 
@@ -65,20 +67,20 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(128) })]
 
     #[test]
-    fn they_rise(
+    fn timestamps_increase_under_faults(
         seed in 0u64..1000,
         steps in prop::collection::vec((0u8..7, 0u64..3, 0u64..2000, 1u32..5000), 1..24),
     ) {
-        let mut rig = Rig::new(3, seed);
-        rig.start_all();
+        let mut harness = Harness::new(3, seed);
+        harness.start_all();
         // A member with an empty log cannot replace a leader, so wait until all have state.
-        while rig.ids().into_iter().any(|id| rig.member(id).unwrap().cluster_id().is_none()) {
-            rig.step();
+        while harness.ids().into_iter().any(|id| harness.member(id).unwrap().cluster_id().is_none()) {
+            harness.step();
         }
         let mut last = None;
-        for (kind, who, size, count) in steps {
-            disturb(&mut rig, kind, who, size);
-            if let Some([first, end]) = stamps(&mut rig, count) {
+        for (kind, target, size, count) in steps {
+            inject_fault(&mut harness, kind, target, size);
+            if let Some([first, end]) = timestamps(&mut harness, count) {
                 prop_assert!(last < Some(first), "{last:?} then {first:?}");
                 last = Some(end);
             }
@@ -89,15 +91,15 @@ proptest! {
 /// The first leader serves and crashes before any follower has applied its bound. The next leader's
 /// clock is far behind, so only the replicated bound keeps timestamps increasing.
 fn first_raise_then_fail_over() -> bool {
-    let mut rig = Rig::new(3, 1);
-    rig.start_all();
-    let leader = rig.await_leader();
-    for id in rig.ids().into_iter().filter(|id| *id != leader) {
-        rig.hosts.get_mut(&id).unwrap().skew_ms = -60_000;
+    let mut harness = Harness::new(3, 1);
+    harness.start_all();
+    let leader = harness.await_leader();
+    for id in harness.ids().into_iter().filter(|id| *id != leader) {
+        harness.hosts.get_mut(&id).unwrap().skew_ms = -60_000;
     }
-    let before = stamps(&mut rig, 1).expect("the leader serves");
-    rig.kill(leader, false);
-    let after = stamps(&mut rig, 1).expect("the next leader serves");
+    let before = timestamps(&mut harness, 1).expect("the leader serves");
+    harness.kill(leader, false);
+    let after = timestamps(&mut harness, 1).expect("the next leader serves");
     before[1] < after[0]
 }
 
@@ -108,49 +110,49 @@ fn the_next_leader_starts_at_the_bound() {
 
 /// Stores commit nothing below the GC target, so it must not be ahead of future timestamps.
 #[test]
-fn a_clock_that_jumps_ages_no_transaction() {
-    let mut rig = Rig::new(1, 1);
-    rig.start_all();
-    let leader = rig.await_leader();
-    let life_ms = rig.config.gc.life.as_millis() as i64;
-    rig.hosts.get_mut(&leader).unwrap().skew_ms = 10 * life_ms;
-    let header = rig.header();
+fn a_clock_jump_does_not_advance_the_gc_target() {
+    let mut harness = Harness::new(1, 1);
+    harness.start_all();
+    let leader = harness.await_leader();
+    let life_ms = harness.config.gc.life.as_millis() as i64;
+    harness.hosts.get_mut(&leader).unwrap().skew_ms = 10 * life_ms;
+    let header = harness.header();
     let report = ReportResolvedRequest {
         header,
         ..Default::default()
     };
-    let Ok(PdResponse::ReportResolved(told)) = rig.ask(leader, report) else {
+    let Ok(PdResponse::ReportResolved(reported)) = harness.call(leader, report) else {
         panic!("unexpected response type");
     };
     // No timestamp was issued after the jump, and the next leader's clock may be correct.
-    rig.kill(leader, true);
-    rig.hosts.get_mut(&leader).unwrap().skew_ms = 0;
-    rig.start(leader).unwrap();
-    let [(physical, _), _] = stamps(&mut rig, 1).expect("it serves again");
-    assert!(told.target >> 18 <= physical as u64);
+    harness.kill(leader, true);
+    harness.hosts.get_mut(&leader).unwrap().skew_ms = 0;
+    harness.start(leader).unwrap();
+    let [(physical, _), _] = timestamps(&mut harness, 1).expect("it serves again");
+    assert!(reported.target >> 18 <= physical as u64);
 }
 
 /// A raw-only cluster never requests timestamps.
 #[test]
-fn old_states_go_although_nobody_asks_for_timestamps() {
-    let (mut rig, life_ms) = (Rig::new(1, 1), 60_000);
-    rig.config.gc.life = Duration::from_millis(life_ms);
-    rig.start_all();
-    let leader = rig.await_leader();
-    let mut told = Vec::new();
+fn the_gc_target_advances_without_tso_requests() {
+    let (mut harness, life_ms) = (Harness::new(1, 1), 60_000);
+    harness.config.gc.life = Duration::from_millis(life_ms);
+    harness.start_all();
+    let leader = harness.await_leader();
+    let mut reported = Vec::new();
     for _ in 0..30 {
-        let header = rig.header();
+        let header = harness.header();
         let report = ReportResolvedRequest {
             header,
             ..Default::default()
         };
-        let Ok(PdResponse::ReportResolved(answer)) = rig.ask(leader, report) else {
+        let Ok(PdResponse::ReportResolved(response)) = harness.call(leader, report) else {
             panic!("unexpected response type");
         };
-        told.push(answer.target >> 18);
-        rig.run(life_ms / 20);
+        reported.push(response.target >> 18);
+        harness.run(life_ms / 20);
     }
-    let moved = told.last().unwrap() - told.first().unwrap();
+    let moved = reported.last().unwrap() - reported.first().unwrap();
     assert!(moved >= life_ms, "moved by {moved} ms in 1.5 GC life times");
 }
 

@@ -3,38 +3,38 @@
 
 mod harness;
 
-use harness::{EPOCH_MS, Rig};
+use harness::{EPOCH_MS, Harness};
 use yadkv_proto::pdpb::SetGcBarrierRequest;
 
 const HOUR_MS: i64 = 3_600_000;
 const WEEK_MS: i64 = 7 * 24 * HOUR_MS;
 
-fn started(members: u64) -> Rig {
-    let mut rig = Rig::new(members, 1);
-    rig.start_all();
-    rig.timestamp();
-    rig.run(1000);
-    rig
+fn started(members: u64) -> Harness {
+    let mut harness = Harness::new(members, 1);
+    harness.start_all();
+    harness.timestamp();
+    harness.run(1000);
+    harness
 }
 
-fn set_all_clocks(rig: &mut Rig, skew_ms: i64) {
-    for host in rig.hosts.values_mut() {
+fn set_all_clocks(harness: &mut Harness, skew_ms: i64) {
+    for host in harness.hosts.values_mut() {
         host.skew_ms = skew_ms;
     }
 }
 
 /// Stops every member, and starts them with these clocks.
-fn restart_all(rig: &mut Rig, skews_ms: &[i64]) {
+fn restart_all(harness: &mut Harness, skews_ms: &[i64]) {
     for (id, skew_ms) in (1..).zip(skews_ms) {
-        rig.kill(id, true);
-        rig.hosts.get_mut(&id).unwrap().skew_ms = *skew_ms;
+        harness.kill(id, true);
+        harness.hosts.get_mut(&id).unwrap().skew_ms = *skew_ms;
     }
-    rig.start_all();
+    harness.start_all();
 }
 
 /// Returns how far a new timestamp is ahead of the real time.
-fn error_ms(rig: &mut Rig) -> i64 {
-    (rig.timestamp() >> 18) as i64 - (EPOCH_MS + rig.now_ms) as i64
+fn error_ms(harness: &mut Harness) -> i64 {
+    (harness.timestamp() >> 18) as i64 - (EPOCH_MS + harness.now_ms) as i64
 }
 
 #[track_caller]
@@ -46,104 +46,104 @@ fn assert_near(found_ms: i64, expected_ms: i64) {
 #[test]
 fn a_brief_jump_of_all_clocks_is_not_followed() {
     for members in [1, 3] {
-        let mut rig = started(members);
-        set_all_clocks(&mut rig, HOUR_MS);
-        rig.run(2000);
-        assert_near(error_ms(&mut rig), 0);
-        set_all_clocks(&mut rig, 0);
-        rig.run(10_000);
-        assert!(error_ms(&mut rig).abs() < 20);
+        let mut harness = started(members);
+        set_all_clocks(&mut harness, HOUR_MS);
+        harness.run(2000);
+        assert_near(error_ms(&mut harness), 0);
+        set_all_clocks(&mut harness, 0);
+        harness.run(10_000);
+        assert!(error_ms(&mut harness).abs() < 20);
     }
 }
 
 #[test]
 fn a_failover_during_a_jump_does_not_follow_it() {
-    let mut rig = started(3);
-    set_all_clocks(&mut rig, HOUR_MS);
-    rig.kill(rig.leader().unwrap(), false);
-    assert_near(error_ms(&mut rig), 0);
+    let mut harness = started(3);
+    set_all_clocks(&mut harness, HOUR_MS);
+    harness.kill(harness.leader().unwrap(), false);
+    assert_near(error_ms(&mut harness), 0);
 }
 
 #[test]
 fn a_member_that_starts_with_a_wrong_clock_can_lead() {
-    let mut rig = started(3);
-    let old = rig.await_leader();
+    let mut harness = started(3);
+    let old = harness.await_leader();
     let new = old % 3 + 1;
-    rig.kill(new, false);
-    rig.hosts.get_mut(&new).unwrap().skew_ms = HOUR_MS;
-    rig.start(new).unwrap();
-    rig.run(2000);
+    harness.kill(new, false);
+    harness.hosts.get_mut(&new).unwrap().skew_ms = HOUR_MS;
+    harness.start(new).unwrap();
+    harness.run(2000);
     let transfer = yadkv_placement_core::Order::LeadMember(yadkv_proto::id::PeerId(new));
     // The old leader reports the completed transfer by redirecting the caller.
-    let _ = rig.order(old, transfer);
-    rig.run(20_000);
-    assert_eq!(rig.leader(), Some(new));
-    assert!(error_ms(&mut rig).abs() < 20);
+    let _ = harness.admin(old, transfer);
+    harness.run(20_000);
+    assert_eq!(harness.leader(), Some(new));
+    assert!(error_ms(&mut harness).abs() < 20);
 }
 
 #[test]
 fn a_cluster_that_was_stopped_for_a_week_follows_the_majority_at_once() {
     for wrong in 0..3 {
-        let mut rig = started(3);
+        let mut harness = started(3);
         let mut skews_ms = [WEEK_MS; 3];
         skews_ms[wrong] += HOUR_MS;
-        restart_all(&mut rig, &skews_ms);
-        assert_near(error_ms(&mut rig), WEEK_MS);
+        restart_all(&mut harness, &skews_ms);
+        assert_near(error_ms(&mut harness), WEEK_MS);
     }
 }
 
 /// A paused virtual machine looks like this if its monotonic clock stands still during the pause.
 #[test]
 fn a_lasting_jump_is_followed_after_15_minutes() {
-    let mut rig = started(1);
-    set_all_clocks(&mut rig, WEEK_MS);
-    rig.run(14 * 60_000);
-    assert_near(error_ms(&mut rig), 14 * 6000);
-    rig.run(61_000);
-    assert_near(error_ms(&mut rig), WEEK_MS);
+    let mut harness = started(1);
+    set_all_clocks(&mut harness, WEEK_MS);
+    harness.run(14 * 60_000);
+    assert_near(error_ms(&mut harness), 14 * 6000);
+    harness.run(61_000);
+    assert_near(error_ms(&mut harness), WEEK_MS);
 }
 
 #[test]
 fn timestamps_that_are_ahead_keep_advancing_across_a_failover_and_a_restart() {
-    let mut rig = started(3);
-    restart_all(&mut rig, &[HOUR_MS; 3]);
-    assert_near(error_ms(&mut rig), HOUR_MS);
-    set_all_clocks(&mut rig, 0);
-    let disturbances: [fn(&mut Rig); 3] = [
+    let mut harness = started(3);
+    restart_all(&mut harness, &[HOUR_MS; 3]);
+    assert_near(error_ms(&mut harness), HOUR_MS);
+    set_all_clocks(&mut harness, 0);
+    let disturbances: [fn(&mut Harness); 3] = [
         |_| (),
-        |rig| rig.kill(rig.leader().unwrap(), false),
-        |rig| restart_all(rig, &[0; 3]),
+        |harness| harness.kill(harness.leader().unwrap(), false),
+        |harness| restart_all(harness, &[0; 3]),
     ];
-    let mut last = rig.timestamp();
+    let mut last = harness.timestamp();
     for disturb in disturbances {
-        disturb(&mut rig);
-        let first = rig.timestamp();
+        disturb(&mut harness);
+        let first = harness.timestamp();
         assert!(first > last);
-        rig.run(20_000);
-        last = rig.timestamp();
+        harness.run(20_000);
+        last = harness.timestamp();
         assert_near((last >> 18) as i64 - (first >> 18) as i64, 18_000);
     }
 }
 
 #[test]
 fn a_jump_expires_no_gc_barrier() {
-    let mut rig = started(1);
+    let mut harness = started(1);
     let request = SetGcBarrierRequest {
-        header: rig.header(),
+        header: harness.header(),
         barrier_id: "backup".into(),
-        barrier_ts: rig.timestamp(),
+        barrier_ts: harness.timestamp(),
         ttl_seconds: 10,
         ..Default::default()
     };
-    rig.ask(1, request).unwrap();
-    let barriers = |rig: &Rig| rig.member(1).unwrap().cluster().barriers().len();
-    set_all_clocks(&mut rig, HOUR_MS);
-    rig.run(2000);
-    assert_eq!(barriers(&rig), 1);
-    set_all_clocks(&mut rig, -HOUR_MS);
-    rig.run(10_000);
+    harness.call(1, request).unwrap();
+    let barriers = |harness: &Harness| harness.member(1).unwrap().cluster().barriers().len();
+    set_all_clocks(&mut harness, HOUR_MS);
+    harness.run(2000);
+    assert_eq!(barriers(&harness), 1);
+    set_all_clocks(&mut harness, -HOUR_MS);
+    harness.run(10_000);
     assert_eq!(
-        barriers(&rig),
+        barriers(&harness),
         0,
         "its TTL ends although the clock is behind"
     );

@@ -7,7 +7,7 @@
 //! the first membership change the list is ignored in favour of the stored one
 //! ([`Config::core_at`]).
 
-use crate::data_dir::Place;
+use crate::data_dir::StoredMembership;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -15,8 +15,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 use yadkv_placement_core::{
-    BootstrapConfig, Changeable, Config as CoreConfig, ConfigError, GcConfig, LogConfig,
-    MemberAddress, ScheduleConfig, key_text,
+    BootstrapConfig, Config as CoreConfig, ConfigError, GcConfig, LogConfig, MemberAddress,
+    OnlineConfig, ScheduleConfig, key_text,
 };
 use yadkv_proto::id::PeerId;
 use yadkv_settings::address::{self, Unusable};
@@ -290,7 +290,7 @@ impl Config {
     /// Builds the core configuration from a stored membership.
     pub fn core_at(
         &self,
-        place: &Place,
+        place: &StoredMembership,
         bound: SocketAddr,
         boot_id: u64,
         seed: u64,
@@ -302,7 +302,7 @@ impl Config {
             return Err(ConfigError::value("pd.addr", own, &allowed));
         }
         let member = |(id, address): &(u64, String)| MemberAddress {
-            learns: place.learns && *id == place.member,
+            learns: place.is_learner && *id == place.member,
             ..self.member(*id, address)
         };
         let members = place.members.iter().map(member).collect();
@@ -317,19 +317,19 @@ impl Config {
         seed: u64,
     ) -> Result<CoreConfig, ConfigError> {
         let mut config = CoreConfig::new(member, members, boot_id, seed);
-        let changeable = self.changeable();
+        let changeable = self.online();
         (config.schedule, config.log) = (changeable.schedule, changeable.log);
         config.gc = changeable.gc;
         config.bootstrap.stores = self.bootstrap.stores;
         for text in &self.bootstrap.borders {
-            let border = key_text::parse(text).map_err(|reason| {
+            let boundary = key_text::parse(text).map_err(|reason| {
                 ConfigError::value(
                     "bootstrap.borders",
                     text,
                     &format!("hex: and digits, or text with \\xNN ({reason})"),
                 )
             })?;
-            config.bootstrap.borders.push(border);
+            config.bootstrap.borders.push(boundary);
         }
         config.validate()?;
         Ok(config)
@@ -344,9 +344,9 @@ impl Config {
     }
 
     /// Returns the core settings that can change at runtime.
-    pub fn changeable(&self) -> Changeable {
+    pub fn online(&self) -> OnlineConfig {
         let schedule = &self.schedule;
-        Changeable {
+        OnlineConfig {
             schedule: ScheduleConfig {
                 store_disconnect_time: schedule.store_disconnect_time,
                 store_dead_time: schedule.store_dead_time,
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_told_all_interfaces() {
+    fn the_unspecified_address_is_never_advertised() {
         let mut config = Config::default();
         config.pd.addr = "0.0.0.0:2379".into();
         let refused = config.validate().unwrap_err().to_string();
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_lists_are_refused_by_name() {
+    fn invalid_member_lists_are_rejected() {
         for members in [
             &["a:1"][..],
             &["7=b:2", "a:1"],
@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_are_all_there_and_show_in_the_urls() {
+    fn tls_needs_all_files_and_changes_the_scheme() {
         let mut config = Config::default();
         config.pd.members = vec!["https://127.0.0.1:2379".into()];
         let url = |config: &Config| {

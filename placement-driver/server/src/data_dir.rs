@@ -54,14 +54,14 @@ pub enum OpenError {
         "{0} is missing, so this member must not vote: restore it unchanged. If it is lost, \
          empty the whole data directory, restart the member and follow the advice in its log"
     )]
-    LogGone(String),
+    LogMissing(String),
     /// The state is missing, and the compacted log cannot rebuild it.
     #[error(
         "{0} is missing and cannot be rebuilt from the compacted log: restore it unchanged. If \
          it is lost, empty the whole data directory, restart the member and follow the advice \
          in its log"
     )]
-    StateGone(String),
+    StateMissing(String),
 }
 
 /// The contents of `MEMBER`. The field names are part of the on-disk format.
@@ -86,29 +86,33 @@ struct Marker {
 
 /// A member's identity when it does not come from `pd.members`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct StoredMembership {
     pub member: u64,
     /// The ids and addresses of all members at its first start.
     pub members: Vec<(u64, String)>,
     /// True if it joined as a learner.
-    pub learns: bool,
+    pub is_learner: bool,
 }
 
-impl Place {
+impl StoredMembership {
     /// Reads it from a data directory. Returns `None` if the configuration still applies.
     pub fn of(root: &Path) -> Result<Option<Self>, OpenError> {
         let marker = read_marker(&root.join("MEMBER"))?;
         let kept = marker.filter(|marker| marker.joined || marker.changed);
         Ok(kept.map(|marker| Self {
             member: marker.member_id,
-            members: marker.members.iter().filter_map(|one| place(one)).collect(),
-            learns: marker.joined,
+            members: marker
+                .members
+                .iter()
+                .filter_map(|one| parse_member(one))
+                .collect(),
+            is_learner: marker.joined,
         }))
     }
 }
 
 /// Parses `ID=URL`.
-fn place(written: &str) -> Option<(u64, String)> {
+fn parse_member(written: &str) -> Option<(u64, String)> {
     let (id, url) = written.split_once('=')?;
     Some((id.parse().ok()?, host_and_port(url).to_owned()))
 }
@@ -124,13 +128,13 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 /// The size of the segments kept for reuse, which is small because PD writes little.
 const KEPT_BYTES: u64 = 4 * SEGMENT_BYTES;
 
-pub struct Data {
+pub struct DataDir {
     /// The state engine.
     pub kv: Arc<dyn Engine>,
     pub log: LogStore,
     pub start: Start,
     /// The directory's incarnation, never 0.
-    pub life: u64,
+    pub incarnation: u64,
     pub identity: Identity,
     pub lock: File,
 }
@@ -141,7 +145,7 @@ pub struct Identity {
     marker: Marker,
 }
 
-impl Data {
+impl DataDir {
     /// Opens or creates a member's directory. `random` becomes its incarnation if it has none.
     pub fn open(
         root: &Path,
@@ -155,11 +159,11 @@ impl Data {
         let known = read_marker(&path)?;
         let raft_path = root.join("raft");
         if known.is_some() && !journal::exists(&raft_path) {
-            return Err(OpenError::LogGone(raft_path.display().to_string()));
+            return Err(OpenError::LogMissing(raft_path.display().to_string()));
         }
         let kv_path = root.join("kv");
         let kv_existed = kv_path.join("CURRENT").exists();
-        let wanted = wanted(config);
+        let wanted = expected_marker(config);
         if let Some(known) = &known {
             check_identity(&path, known, &wanted)?;
         }
@@ -175,7 +179,7 @@ impl Data {
         let log = LogStore::open(raft, memory_bytes / 8)?;
         let shortened = log.truncated_index(GROUP)? > Some(FIRST_INDEX);
         if shortened && !kv_existed {
-            return Err(OpenError::StateGone(kv_path.display().to_string()));
+            return Err(OpenError::StateMissing(kv_path.display().to_string()));
         }
         let start = if known.is_some() {
             Start::Restart
@@ -195,7 +199,7 @@ impl Data {
             kv,
             log,
             start,
-            life: identity.marker.life,
+            incarnation: identity.marker.life,
             identity,
             lock,
         })
@@ -204,7 +208,7 @@ impl Data {
 
 impl Identity {
     /// Records the cluster id. Fails if the directory belongs to another cluster.
-    pub fn note(&mut self, cluster_id: u64) -> Result<(), OpenError> {
+    pub fn record_cluster_id(&mut self, cluster_id: u64) -> Result<(), OpenError> {
         match self.marker.cluster_id {
             known if known == cluster_id => Ok(()),
             0 => {
@@ -221,7 +225,7 @@ impl Identity {
     }
 
     /// Records that the membership has changed.
-    pub fn note_change(&mut self) -> Result<(), OpenError> {
+    pub fn record_membership_change(&mut self) -> Result<(), OpenError> {
         if self.marker.changed {
             return Ok(());
         }
@@ -249,8 +253,8 @@ impl Identity {
 mod hex {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
-    pub(super) fn serialize<S: Serializer>(life: &u64, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&format!("{life:016x}"))
+    pub(super) fn serialize<S: Serializer>(incarnation: &u64, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&format!("{incarnation:016x}"))
     }
 
     pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<u64, D::Error> {
@@ -273,7 +277,7 @@ fn lock(root: &Path) -> Result<File, OpenError> {
     }
 }
 
-fn wanted(config: &Config) -> Marker {
+fn expected_marker(config: &Config) -> Marker {
     let members = config.members.iter();
     // The scheme is not part of the identity, so that a cluster can enable TLS later.
     let url = |member: &MemberAddress| format!("http://{}", host_and_port(&member.client_url));
@@ -348,7 +352,7 @@ mod tests {
 
     /// A directory from an earlier release gets an incarnation when first opened, and keeps it.
     #[test]
-    fn a_directory_has_one_life() {
+    fn a_directory_keeps_its_incarnation() {
         let directory = tempfile::TempDir::new().unwrap();
         let member = MemberAddress {
             id: PeerId(1),
@@ -358,22 +362,22 @@ mod tests {
             learns: false,
         };
         let config = Config::new(PeerId(1), vec![member], 1, 1);
-        let life = |random: u64| {
+        let incarnation = |random: u64| {
             let random = NonZeroU64::new(random).unwrap();
-            Data::open(directory.path(), 32 << 20, &config, random)
+            DataDir::open(directory.path(), 32 << 20, &config, random)
                 .unwrap()
-                .life
+                .incarnation
         };
-        assert_eq!([life(u64::MAX), life(2)], [u64::MAX; 2]);
+        assert_eq!([incarnation(u64::MAX), incarnation(2)], [u64::MAX; 2]);
         let path = directory.path().join("MEMBER");
         let text = fs::read_to_string(&path).unwrap();
         let lines = text.lines().filter(|line| !line.starts_with("life"));
         fs::write(&path, lines.collect::<Vec<_>>().join("\n")).unwrap();
-        assert_eq!([life(3), life(4)], [3; 2]);
+        assert_eq!([incarnation(3), incarnation(4)], [3; 2]);
     }
 
     #[test]
-    fn a_member_that_begins_to_speak_tls_is_the_same_one() {
+    fn enabling_tls_keeps_the_identity() {
         let marker = |scheme: &str| {
             let url = format!("{scheme}://10.0.0.1:2379");
             let member = MemberAddress {
@@ -383,7 +387,7 @@ mod tests {
                 peer_url: url,
                 learns: false,
             };
-            wanted(&Config::new(PeerId(1), vec![member], 1, 1))
+            expected_marker(&Config::new(PeerId(1), vec![member], 1, 1))
         };
         let (plain, encrypted) = (marker("http"), marker("https"));
         assert_eq!(plain.members, ["1=http://10.0.0.1:2379"]);

@@ -23,17 +23,17 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use yadkv_consensus::LogStore;
 use yadkv_engine::Durability;
-use yadkv_placement_core::{Fatal, Input, Member, MemberAddress, Standing, Transfers};
+use yadkv_placement_core::{Fatal, Input, Member, MemberAddress, SnapshotStats, Standing};
 use yadkv_proto::storagepb::Setting;
 use yadkv_proto::time::Now;
 
 /// The limit on inputs handled before the next log write.
 const INPUTS_MAX: usize = 1024;
 /// The limit on region heartbeats per iteration, which delay requests.
-const REPORTS_MAX: usize = 32;
+const HEARTBEATS_MAX: usize = 32;
 /// The batching delay for region heartbeats. A large cluster sends thousands per second, and each
 /// iteration has a fixed cost.
-const GATHER: Duration = Duration::from_millis(2);
+const BATCH_DELAY: Duration = Duration::from_millis(2);
 const TICK: Duration = Duration::from_millis(100);
 
 pub struct Driver {
@@ -46,13 +46,13 @@ pub struct Driver {
     streams: Streams,
     metrics: Metrics,
     /// The counters as last exported to the metrics.
-    transfers: Transfers,
+    snapshot_stats: SnapshotStats,
     /// The settings as last published.
     settings: Arc<[Setting]>,
     /// The members as last published.
     members: Arc<[MemberAddress]>,
     /// The earliest time for the next batch of heartbeats.
-    gathered: Instant,
+    next_batch: Instant,
     stop: CancellationToken,
 }
 
@@ -75,10 +75,10 @@ impl Driver {
             flusher,
             streams,
             metrics,
-            transfers: Transfers::default(),
+            snapshot_stats: SnapshotStats::default(),
             settings: Arc::default(),
             members: Arc::default(),
-            gathered: Instant::now(),
+            next_batch: Instant::now(),
             stop,
         };
         driver.publish();
@@ -89,23 +89,23 @@ impl Driver {
     pub fn run(mut self) -> Result<(), Fatal> {
         let mut next_tick = Instant::now() + TICK;
         while !self.stop.is_cancelled() {
-            let goes_on = self.member.goes_on();
-            let until = if goes_on { Instant::now() } else { next_tick };
+            let continues = self.member.goes_on();
+            let until = if continues { Instant::now() } else { next_tick };
             self.wait(until);
             match self.inbox.inputs.try_recv() {
-                Ok(first) => self.take_inputs(first)?,
+                Ok(first) => self.handle_inputs(first)?,
                 Err(TryRecvError::Empty) => {}
                 Err(TryRecvError::Disconnected) => return Ok(()),
             }
             let now = clock::now();
-            self.take_reports(now);
+            self.handle_heartbeats(now);
             if Instant::now() >= next_tick {
                 self.member.handle(Input::Tick, now);
                 next_tick = Instant::now() + TICK;
-            } else if goes_on {
+            } else if continues {
                 self.member.handle(Input::GoOn, now);
             }
-            self.turn()?;
+            self.run_rounds()?;
         }
         self.flusher
             .failure()
@@ -116,9 +116,9 @@ impl Driver {
     fn wait(&self, until: Instant) {
         let mut select = Select::new();
         select.recv(&self.inbox.inputs);
-        let gathers = self.gathered.min(until);
+        let gathers = self.next_batch.min(until);
         if select.ready_deadline(gathers).is_err() && gathers < until {
-            select.recv(&self.inbox.reports);
+            select.recv(&self.inbox.heartbeats);
             // A timeout means that the tick is due.
             let _ = select.ready_deadline(until);
         }
@@ -126,30 +126,30 @@ impl Driver {
 
     /// Handles inputs and runs the Ready loop at once, so that responses do not wait for background
     /// work.
-    fn take_inputs(&mut self, first: Input) -> Result<(), Fatal> {
+    fn handle_inputs(&mut self, first: Input) -> Result<(), Fatal> {
         let rest = self.inbox.inputs.try_iter().take(INPUTS_MAX);
         for (input, now) in timed(std::iter::once(first).chain(rest)) {
             self.member.handle(input, now);
         }
-        self.turn()
+        self.run_rounds()
     }
 
-    fn take_reports(&mut self, now: Now) {
-        if Instant::now() < self.gathered {
+    fn handle_heartbeats(&mut self, now: Now) {
+        if Instant::now() < self.next_batch {
             return;
         }
         let mut taken = 0;
-        for report in self.inbox.reports.try_iter().take(REPORTS_MAX) {
+        for report in self.inbox.heartbeats.try_iter().take(HEARTBEATS_MAX) {
             self.member.handle(report, now);
             taken += 1;
         }
         // After a full batch more heartbeats are waiting, so there is no delay.
-        if (1..REPORTS_MAX).contains(&taken) {
-            self.gathered = Instant::now() + GATHER;
+        if (1..HEARTBEATS_MAX).contains(&taken) {
+            self.next_batch = Instant::now() + BATCH_DELAY;
         }
     }
 
-    fn turn(&mut self) -> Result<(), Fatal> {
+    fn run_rounds(&mut self) -> Result<(), Fatal> {
         while self.member.pending() {
             let Some(mut round) = self.member.round(clock::now())? else {
                 continue;
@@ -187,32 +187,32 @@ impl Driver {
         let members = &self.member.config().members;
         if *self.members != **members {
             self.members = members.as_slice().into();
-            self.outgoing.follow(&self.members);
+            self.outgoing.set_members(&self.members);
         }
         let state = State {
             member: self.member.config().member,
             leader: self.member.leader().cloned(),
-            leads: self.member.is_leader(),
+            is_leader: self.member.is_leader(),
             term: self.member.term().0,
             cluster_id: self.member.cluster_id().unwrap_or_default().0,
-            standing: self.member.standing(),
+            status: self.member.standing(),
             settings: self.settings.clone(),
             members: self.members.clone(),
             member_id_bound: self.member.cluster().member_id_bound(),
         };
-        self.metrics.show(&self.member);
-        self.count_transfers();
+        self.metrics.update(&self.member);
+        self.export_snapshot_stats();
         self.state.send_if_modified(|published| {
             let changed = *published != state;
-            if changed && published.standing != state.standing {
-                self.tell(state.standing);
+            if changed && published.status != state.status {
+                self.log_status(state.status);
             }
-            let led = |state: &State| (state.leader.clone(), state.leads, state.term);
+            let led = |state: &State| (state.leader.clone(), state.is_leader, state.term);
             if led(published) != led(&state) {
                 self.metrics.leader_changes.inc();
                 tracing::info!(
                     leader = state.leader.as_ref().map_or("none", |leader| &leader.name),
-                    leads = state.leads,
+                    leads = state.is_leader,
                     term = state.term,
                     "leadership changed"
                 );
@@ -225,27 +225,27 @@ impl Driver {
     }
 
     /// Logs a change of membership status, with advice.
-    fn tell(&self, standing: Standing) {
+    fn log_status(&self, status: Standing) {
         let config = self.member.config();
-        match advice(standing, config.member, &config.members) {
-            Some(advice) if standing == Standing::Waits => tracing::info!("{advice}"),
+        match advice(status, config.member, &config.members) {
+            Some(advice) if status == Standing::Waiting => tracing::info!("{advice}"),
             Some(advice) => tracing::error!("{advice}"),
             None => tracing::info!(member = config.member.0, "this member is active"),
         }
     }
 
-    fn count_transfers(&mut self) {
+    fn export_snapshot_stats(&mut self) {
         let now = self.member.transfers();
-        let before = std::mem::replace(&mut self.transfers, now);
+        let before = std::mem::replace(&mut self.snapshot_stats, now);
         if now == before {
             return;
         }
-        for (outcome, count) in [
+        for (result, count) in [
             ("sent", now.sent - before.sent),
             ("failed", now.failed - before.failed),
             ("installed", now.installed - before.installed),
         ] {
-            let counter = self.metrics.state_transfers.with_label_values(&[outcome]);
+            let counter = self.metrics.state_transfers.with_label_values(&[result]);
             counter.inc_by(count);
         }
     }
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_input_is_handled_at_a_time_before_it_came() {
+    fn the_clock_is_read_after_each_input_arrives() {
         let arrivals = std::iter::repeat_with(clock::now).take(1000);
         let in_time = timed(arrivals).filter(|(came, now)| came.moment <= now.moment);
         assert_eq!(in_time.count(), 1000);

@@ -16,12 +16,12 @@ use yadkv_engine::{Engine, Error};
 use yadkv_proto::id::Index;
 
 /// The member requests one flush at a time.
-const WISHES: usize = 1;
+const QUEUE_CAPACITY: usize = 1;
 
 /// A handle to the flush thread. Dropping it joins the thread.
 pub struct Flusher {
     failure: Arc<Mutex<Option<Error>>>,
-    wishes: Option<Sender<Index>>,
+    requests: Option<Sender<Index>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -31,13 +31,13 @@ impl Flusher {
         handle: Handle,
         stop: CancellationToken,
     ) -> std::io::Result<Self> {
-        let (wishes, wished) = crossbeam::channel::bounded(WISHES);
+        let (requests, receiver) = crossbeam::channel::bounded(QUEUE_CAPACITY);
         let failure = Arc::<Mutex<Option<Error>>>::default();
         let failed = failure.clone();
         let thread = std::thread::Builder::new()
             .name("pd-flush".to_owned())
             .spawn(move || {
-                if let Err(error) = run(&*kv, &wished, &handle) {
+                if let Err(error) = run(&*kv, &receiver, &handle) {
                     tracing::error!(%error, "the placement driver's state cannot be flushed");
                     *failed.lock() = Some(error);
                     stop.cancel();
@@ -45,7 +45,7 @@ impl Flusher {
             })?;
         Ok(Self {
             failure,
-            wishes: Some(wishes),
+            requests: Some(requests),
             thread: Some(thread),
         })
     }
@@ -57,15 +57,15 @@ impl Flusher {
 
     /// Requests that everything up to the applied `index` be made durable.
     pub fn flush(&self, index: Index) {
-        if let Some(wishes) = &self.wishes {
+        if let Some(requests) = &self.requests {
             // The member repeats a lost request.
-            let _ = wishes.try_send(index);
+            let _ = requests.try_send(index);
         }
     }
 }
 
-fn run(kv: &dyn Engine, wished: &Receiver<Index>, handle: &Handle) -> Result<(), Error> {
-    while let Ok(index) = wished.recv() {
+fn run(kv: &dyn Engine, receiver: &Receiver<Index>, handle: &Handle) -> Result<(), Error> {
+    while let Ok(index) = receiver.recv() {
         kv.sync()?;
         handle.durable(index);
     }
@@ -74,7 +74,7 @@ fn run(kv: &dyn Engine, wished: &Receiver<Index>, handle: &Handle) -> Result<(),
 
 impl Drop for Flusher {
     fn drop(&mut self) {
-        drop(self.wishes.take());
+        drop(self.requests.take());
         if let Some(thread) = self.thread.take() {
             // The thread has already reported any failure.
             let _ = thread.join();

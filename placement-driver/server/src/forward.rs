@@ -1,6 +1,6 @@
 //! Forwards gRPC requests from a follower to the leader.
 //!
-//! If the leader is unreachable or deposed, the caller retries every [`RETRY`] for up to
+//! If the leader is unreachable or deposed, the caller retries every [`RETRY_INTERVAL`] for up to
 //! [`HOLD_MAX`]. A forwarded request is marked and never forwarded again, so it cannot loop between
 //! members. A write may reach two leaders; every write is idempotent or at worst wastes ids.
 
@@ -19,9 +19,9 @@ use yadkv_proto::yadkvpb::placement_client::PlacementClient;
 use yadkv_tls::Tls;
 
 /// The gRPC metadata key and HTTP header that mark a forwarded request.
-pub const MARK: &str = "yadkv-forwarded";
-pub const RETRY: Duration = Duration::from_millis(50);
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+pub const FORWARDED: &str = "yadkv-forwarded";
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
@@ -32,7 +32,7 @@ pub struct Forwarder {
     channels: Mutex<BTreeMap<String, Channel>>,
 }
 
-pub fn may_pass(status: &Status) -> bool {
+pub fn is_retryable(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown
@@ -50,11 +50,11 @@ impl Forwarder {
     }
 
     /// Sends a request to the member at `url`.
-    pub async fn ask(&self, url: &str, request: PdRequest) -> Result<PdResponse, Status> {
+    pub async fn forward(&self, url: &str, request: PdRequest) -> Result<PdResponse, Status> {
         let channel = self.channel(url)?;
-        let asked = tokio::time::timeout(HOLD_MAX, call(channel, request));
-        match asked.await {
-            Ok(answer) => answer,
+        let requested = tokio::time::timeout(HOLD_MAX, call(channel, request));
+        match requested.await {
+            Ok(response) => response,
             Err(_) => {
                 // A half-open connection would swallow the next request too.
                 self.channels.lock().remove(url);
@@ -88,14 +88,14 @@ fn marked<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request
         .metadata_mut()
-        .insert(MARK, tonic::metadata::MetadataValue::from_static("1"));
+        .insert(FORWARDED, tonic::metadata::MetadataValue::from_static("1"));
     request
 }
 
 async fn call(channel: Channel, request: PdRequest) -> Result<PdResponse, Status> {
     let mut pd = PdClient::new(channel.clone())
-        .max_decoding_message_size(ANSWER_BYTES_MAX)
-        .max_encoding_message_size(ANSWER_BYTES_MAX);
+        .max_decoding_message_size(RESPONSE_BYTES_MAX)
+        .max_encoding_message_size(RESPONSE_BYTES_MAX);
     macro_rules! calls {
         ($request:ident { $($name:ident => $method:ident),* $(,)? }) => {
             match $request {
@@ -103,64 +103,64 @@ async fn call(channel: Channel, request: PdRequest) -> Result<PdResponse, Status
                     pd.$method(marked(message)).await.map(Response::into_inner).map(PdResponse::$name)
                 })*
                 PdRequest::GetRegionById(message) => {
-                    let answer = pd.get_region_by_id(marked(message)).await?.into_inner();
-                    Ok(PdResponse::GetRegionById(GetRegionById(answer)))
+                    let response = pd.get_region_by_id(marked(message)).await?.into_inner();
+                    Ok(PdResponse::GetRegionById(GetRegionById(response)))
                 }
                 PdRequest::GetPrevRegion(message) => {
-                    let answer = pd.get_prev_region(marked(message.0)).await?.into_inner();
-                    Ok(PdResponse::GetPrevRegion(GetPrevRegionResponse(answer)))
+                    let response = pd.get_prev_region(marked(message.0)).await?.into_inner();
+                    Ok(PdResponse::GetPrevRegion(GetPrevRegionResponse(response)))
                 }
                 PdRequest::LoadKeyspace(message) => {
-                    let answer = KeyspaceClient::new(channel).load_keyspace(marked(message)).await?;
-                    Ok(PdResponse::LoadKeyspace(answer.into_inner()))
+                    let response = KeyspaceClient::new(channel).load_keyspace(marked(message)).await?;
+                    Ok(PdResponse::LoadKeyspace(response.into_inner()))
                 }
                 PdRequest::LoadKeyspaceById(message) => {
-                    let answer = KeyspaceClient::new(channel).load_keyspace_by_id(marked(message)).await?;
-                    Ok(PdResponse::LoadKeyspaceById(LoadKeyspaceById(answer.into_inner())))
+                    let response = KeyspaceClient::new(channel).load_keyspace_by_id(marked(message)).await?;
+                    Ok(PdResponse::LoadKeyspaceById(LoadKeyspaceById(response.into_inner())))
                 }
                 PdRequest::GetAllKeyspaces(message) => {
-                    let answer = KeyspaceClient::new(channel).get_all_keyspaces(marked(message)).await?;
-                    Ok(PdResponse::GetAllKeyspaces(answer.into_inner()))
+                    let response = KeyspaceClient::new(channel).get_all_keyspaces(marked(message)).await?;
+                    Ok(PdResponse::GetAllKeyspaces(response.into_inner()))
                 }
                 PdRequest::LookupKeyspace(message) => {
-                    let answer = KeyspaceClient::new(channel).lookup_keyspace(marked(message)).await?;
-                    Ok(PdResponse::LookupKeyspace(answer.into_inner()))
+                    let response = KeyspaceClient::new(channel).lookup_keyspace(marked(message)).await?;
+                    Ok(PdResponse::LookupKeyspace(response.into_inner()))
                 }
                 PdRequest::UpdateKeyspaceState(message) => {
-                    let answer = KeyspaceClient::new(channel).update_keyspace_state(marked(message)).await?;
-                    Ok(PdResponse::UpdateKeyspaceState(answer.into_inner()))
+                    let response = KeyspaceClient::new(channel).update_keyspace_state(marked(message)).await?;
+                    Ok(PdResponse::UpdateKeyspaceState(response.into_inner()))
                 }
                 PdRequest::MakeKeyspace(message) => {
-                    let answer = PlacementClient::new(channel).make_keyspace(marked(message)).await?;
-                    Ok(PdResponse::MakeKeyspace(answer.into_inner()))
+                    let response = PlacementClient::new(channel).make_keyspace(marked(message)).await?;
+                    Ok(PdResponse::MakeKeyspace(response.into_inner()))
                 }
                 PdRequest::ShareSettings(message) => {
-                    let answer = PlacementClient::new(channel).share_settings(marked(message)).await?;
-                    Ok(PdResponse::ShareSettings(answer.into_inner()))
+                    let response = PlacementClient::new(channel).share_settings(marked(message)).await?;
+                    Ok(PdResponse::ShareSettings(response.into_inner()))
                 }
                 PdRequest::SetRule(message) => {
-                    let answer = PlacementClient::new(channel).set_rule(marked(message)).await?;
-                    Ok(PdResponse::SetRule(answer.into_inner()))
+                    let response = PlacementClient::new(channel).set_rule(marked(message)).await?;
+                    Ok(PdResponse::SetRule(response.into_inner()))
                 }
                 PdRequest::RemoveRule(message) => {
-                    let answer = PlacementClient::new(channel).remove_rule(marked(message)).await?;
-                    Ok(PdResponse::RemoveRule(answer.into_inner()))
+                    let response = PlacementClient::new(channel).remove_rule(marked(message)).await?;
+                    Ok(PdResponse::RemoveRule(response.into_inner()))
                 }
                 PdRequest::JoinMember(message) => {
-                    let answer = PlacementClient::new(channel).join_member(marked(message)).await?;
-                    Ok(PdResponse::JoinMember(answer.into_inner()))
+                    let response = PlacementClient::new(channel).join_member(marked(message)).await?;
+                    Ok(PdResponse::JoinMember(response.into_inner()))
                 }
                 PdRequest::ClaimV1(message) => {
-                    let answer = PlacementClient::new(channel).claim_v1(marked(message)).await?;
-                    Ok(PdResponse::ClaimV1(answer.into_inner()))
+                    let response = PlacementClient::new(channel).claim_v1(marked(message)).await?;
+                    Ok(PdResponse::ClaimV1(response.into_inner()))
                 }
                 PdRequest::ReportWaits(message) => {
-                    let answer = PlacementClient::new(channel).report_waits(marked(message)).await?;
-                    Ok(PdResponse::ReportWaits(answer.into_inner()))
+                    let response = PlacementClient::new(channel).report_waits(marked(message)).await?;
+                    Ok(PdResponse::ReportWaits(response.into_inner()))
                 }
                 PdRequest::ReportResolved(message) => {
-                    let answer = PlacementClient::new(channel).report_resolved(marked(message)).await?;
-                    Ok(PdResponse::ReportResolved(answer.into_inner()))
+                    let response = PlacementClient::new(channel).report_resolved(marked(message)).await?;
+                    Ok(PdResponse::ReportResolved(response.into_inner()))
                 }
                 PdRequest::Tso(_) | PdRequest::RegionHeartbeat(_) | PdRequest::QueryRegion(_) => {
                     Err(Status::unavailable("not leader: streams are not forwarded"))

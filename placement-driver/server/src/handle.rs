@@ -10,9 +10,11 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot, watch};
-use yadkv_placement_core::schedule::explain::Why;
+use yadkv_placement_core::schedule::explain::Explanation;
 use yadkv_placement_core::service::query::overview::append;
-use yadkv_placement_core::{Changeable, Input, MemberAddress, Order, Overview, Refusal, Standing};
+use yadkv_placement_core::{
+    Input, MemberAddress, OnlineConfig, Order, Overview, Refusal, Standing,
+};
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::{Index, PeerId, RegionId};
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
@@ -22,7 +24,7 @@ use yadkv_proto::yadkvpb::Envelope;
 /// The capacity of each queue. A smaller one rejects bursts; a larger one serves requests late.
 const INBOX: usize = 16_384;
 /// The interval at which a stopping leader retries its leader transfer.
-const REMIND: Duration = Duration::from_millis(100);
+const RESIGN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The member's status, as published by the driver.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,11 +32,11 @@ pub struct State {
     pub member: PeerId,
     pub leader: Option<MemberAddress>,
     /// True if this member is the serving leader.
-    pub leads: bool,
+    pub is_leader: bool,
     pub term: u64,
     /// 0 until known.
     pub cluster_id: u64,
-    pub standing: Standing,
+    pub status: Standing,
     /// The cluster-wide settings.
     pub settings: Arc<[Setting]>,
     pub members: Arc<[MemberAddress]>,
@@ -53,9 +55,9 @@ impl State {
 #[derive(Clone)]
 pub struct Handle {
     inbox: Sender<Input>,
-    reports: Sender<Input>,
+    heartbeats: Sender<Input>,
     /// One permit per region heartbeat in flight.
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     state: watch::Receiver<State>,
     metrics: Metrics,
 }
@@ -67,12 +69,12 @@ impl Handle {
         &self,
         request: PdRequest,
     ) -> impl Future<Output = Result<PdResponse, Refusal>> + Send + use<> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let reply = Box::new(move |result| drop(sender.send(result)));
         let sent = self.send(Input::Request(request, reply));
         async move {
             sent?;
-            answer
+            response
                 .await
                 .unwrap_or(Err(Refusal::Unavailable("PD is shutting down")))
         }
@@ -80,63 +82,63 @@ impl Handle {
 
     /// Queues a region heartbeat, waiting for capacity. `reply` runs on the driver thread, because
     /// most responses are empty and not worth a wakeup.
-    pub async fn report(
+    pub async fn region_heartbeat(
         &self,
         report: RegionHeartbeatRequest,
         reply: impl FnOnce(Result<PdResponse, Refusal>) + Send + 'static,
     ) -> Result<(), Refusal> {
         let stops = |_| Refusal::Unavailable("PD is shutting down");
-        let place = self.places.clone().acquire_owned().await.map_err(stops)?;
-        let reply = Box::new(move |answer| {
+        let place = self.permits.clone().acquire_owned().await.map_err(stops)?;
+        let reply = Box::new(move |response| {
             drop(place);
-            reply(answer);
+            reply(response);
         });
-        put(&self.reports, Input::Request(report.into(), reply))
+        put(&self.heartbeats, Input::Request(report.into(), reply))
     }
 
     /// Fetches the cluster overview with all regions.
     pub async fn overview(&self) -> Result<Overview, Refusal> {
-        let overview = self.ask(Input::Overview).await?;
+        let overview = self.call(Input::Overview).await?;
         let mut regions = Vec::with_capacity(overview.region_count);
         let mut from = Some(Bytes::new());
         while let Some(key) = from {
-            let next = self.ask(|reply| Input::Regions(key, reply)).await?;
+            let next = self.call(|reply| Input::Regions(key, reply)).await?;
             from = append(&mut regions, next);
         }
-        Ok(overview.with(regions))
+        Ok(overview.with_regions(regions))
     }
 
-    async fn ask<T: Send + 'static>(
+    async fn call<T: Send + 'static>(
         &self,
         input: impl FnOnce(Box<dyn FnOnce(Result<T, Refusal>) + Send>) -> Input,
     ) -> Result<T, Refusal> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         self.send(input(Box::new(move |result| drop(sender.send(result)))))?;
-        answer
+        response
             .await
             .unwrap_or(Err(Refusal::Unavailable("PD is shutting down")))
     }
 
     /// Explains a region's placement. Returns `None` if it is unknown or has not reported.
-    pub async fn why(&self, region: RegionId) -> Result<Option<Why>, Refusal> {
-        self.ask(|reply| Input::Why(region, reply)).await
+    pub async fn explain(&self, region: RegionId) -> Result<Option<Explanation>, Refusal> {
+        self.call(|reply| Input::Explain(region, reply)).await
     }
 
-    pub async fn order(&self, order: Order) -> Result<(), Refusal> {
-        let (sender, answer) = oneshot::channel();
+    pub async fn admin(&self, command: Order) -> Result<(), Refusal> {
+        let (sender, response) = oneshot::channel();
         let reply = Box::new(move |result| drop(sender.send(result)));
-        self.send(Input::Order(order, reply))?;
-        answer
+        self.send(Input::Order(command, reply))?;
+        response
             .await
             .unwrap_or(Err(Refusal::Unavailable("PD is shutting down")))
     }
 
     /// Changes the member's settings, and returns once they are effective.
-    pub async fn configure(&self, wanted: Changeable) -> Result<(), Refusal> {
-        let (sender, answer) = oneshot::channel();
+    pub async fn configure(&self, wanted: OnlineConfig) -> Result<(), Refusal> {
+        let (sender, response) = oneshot::channel();
         let reply = Box::new(move |result| drop(sender.send(result)));
         self.send(Input::Configure(Box::new(wanted), reply))?;
-        match answer.await {
+        match response.await {
             Ok(taken) => taken.map_err(|error| Refusal::Invalid(error.to_string())),
             Err(_) => Err(Refusal::Unavailable("PD is shutting down")),
         }
@@ -158,23 +160,23 @@ impl Handle {
     }
 
     /// Waits for the driver to respond. Returns false if its inbox is full or it has stopped.
-    pub async fn answers(&self) -> bool {
-        let (sender, answer) = oneshot::channel();
+    pub async fn ping(&self) -> bool {
+        let (sender, response) = oneshot::channel();
         let pong = Box::new(move || {
             // The caller may have timed out.
             let _ = sender.send(());
         });
-        self.send(Input::Ping(pong)).is_ok() && answer.await.is_ok()
+        self.send(Input::Ping(pong)).is_ok() && response.await.is_ok()
     }
 
     /// Transfers leadership before shutdown, and waits without a timeout until it has moved.
-    pub async fn hand_over(&self) {
+    pub async fn resign(&self) {
         let mut state = self.state();
-        while state.borrow_and_update().leads {
+        while state.borrow_and_update().is_leader {
             // If the inbox is full, the next iteration retries.
             let _ = self.send(Input::Leave);
             // An error means that the driver has stopped.
-            if let Ok(Err(_)) = tokio::time::timeout(REMIND, state.changed()).await {
+            if let Ok(Err(_)) = tokio::time::timeout(RESIGN_INTERVAL, state.changed()).await {
                 return;
             }
         }
@@ -220,7 +222,7 @@ pub struct Inbox {
     /// The inputs with priority.
     pub inputs: Receiver<Input>,
     /// Region heartbeats, which a thousand stores may send at once.
-    pub reports: Receiver<Input>,
+    pub heartbeats: Receiver<Input>,
 }
 
 /// Creates the queues, which must exist before the transport.
@@ -231,12 +233,15 @@ pub fn inbox(metrics: &Metrics) -> (Handle, Inbox, watch::Sender<State>) {
     (
         Handle {
             inbox,
-            reports: sender,
-            places: Arc::new(Semaphore::new(INBOX)),
+            heartbeats: sender,
+            permits: Arc::new(Semaphore::new(INBOX)),
             state: watched,
             metrics: metrics.clone(),
         },
-        Inbox { inputs, reports },
+        Inbox {
+            inputs,
+            heartbeats: reports,
+        },
         state,
     )
 }

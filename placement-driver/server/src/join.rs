@@ -7,7 +7,7 @@
 //! A directory keeps its member's identity, whatever is configured later.
 
 use crate::config::Config;
-use crate::data_dir::{self, OpenError, Place};
+use crate::data_dir::{self, OpenError, StoredMembership};
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -26,12 +26,12 @@ pub enum JoinError {
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout per member, which may have to forward to a leader that needs a quorum.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the core configuration and the incarnation for a new directory, or `None` if the server
@@ -42,46 +42,46 @@ pub async fn configuration(
     tls: &Tls,
     stop: &CancellationToken,
 ) -> Result<Option<(CoreConfig, NonZeroU64)>, JoinError> {
-    let (boot_id, seed, life) = (rand::random(), rand::random(), rand::random());
-    let at = |place: &Place| config.core_at(place, bound, boot_id, seed);
+    let (boot_id, seed, incarnation) = (rand::random(), rand::random(), rand::random());
+    let at = |place: &StoredMembership| config.core_at(place, bound, boot_id, seed);
     let root = &config.pd.data_dir;
-    if let Some(place) = Place::of(root)? {
-        return Ok(Some((at(&place)?, life)));
+    if let Some(place) = StoredMembership::of(root)? {
+        return Ok(Some((at(&place)?, incarnation)));
     }
     if config.pd.join.is_empty() || !data_dir::is_new(root)? {
-        return Ok(Some((config.core(bound, boot_id, seed)?, life)));
+        return Ok(Some((config.core(bound, boot_id, seed)?, incarnation)));
     }
     let own = config.own_address(bound)?;
     let joined = tokio::select! {
-        joined = join(&config.pd.join, &own, life, tls) => joined,
+        joined = join(&config.pd.join, &own, incarnation, tls) => joined,
         () = stop.cancelled() => return Ok(None),
     };
-    let joined = joined.map_err(JoinError::Refused)?;
+    let joined = joined.map_err(JoinError::Rejected)?;
     tracing::info!(member = joined.member_id, "joined the cluster");
-    let place = Place {
+    let place = StoredMembership {
         member: joined.member_id,
         members: joined
             .members
             .into_iter()
             .map(|one| (one.id, one.address))
             .collect(),
-        learns: true,
+        is_learner: true,
     };
-    Ok(Some((at(&place)?, life)))
+    Ok(Some((at(&place)?, incarnation)))
 }
 
 /// Retries until a member accepts the request or rejects it permanently.
 async fn join(
     members: &[String],
     own: &str,
-    life: NonZeroU64,
+    incarnation: NonZeroU64,
     tls: &Tls,
 ) -> Result<JoinMemberResponse, String> {
     let mut warnings = Pace::default();
     loop {
         let mut last = None;
         for member in members {
-            match ask(host_and_port(member), own, life, tls).await {
+            match request_join(host_and_port(member), own, incarnation, tls).await {
                 Ok(joined) => return Ok(joined),
                 Err(status) => match status.code() {
                     Code::InvalidArgument | Code::FailedPrecondition => {
@@ -101,14 +101,14 @@ async fn join(
             let reason = status.message();
             tracing::warn!(member, reason, "waiting to join the cluster");
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-async fn ask(
+async fn request_join(
     member: &str,
     own: &str,
-    life: NonZeroU64,
+    incarnation: NonZeroU64,
     tls: &Tls,
 ) -> Result<JoinMemberResponse, Status> {
     let unavailable =
@@ -116,12 +116,12 @@ async fn ask(
     let endpoint = tls.endpoint(member).map_err(unavailable)?;
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
-        .timeout(ANSWER_MAX);
+        .timeout(RESPONSE_TIMEOUT);
     let connected = endpoint.connect_with_connector(tls.connector()).await;
     let request = JoinMemberRequest {
         header: None,
         address: own.to_owned(),
-        life: life.get(),
+        life: incarnation.get(),
         commands: release::COMMANDS,
     };
     let mut others = PlacementClient::new(connected.map_err(unavailable)?);

@@ -6,13 +6,13 @@ use yadkv_proto::id::PeerId;
 use yadkv_tls::host_and_port;
 
 /// Returns why the member is inactive and what to do, or `None` if it is active.
-pub fn advice(standing: Standing, own: PeerId, members: &[MemberAddress]) -> Option<String> {
+pub fn advice(status: Standing, own: PeerId, members: &[MemberAddress]) -> Option<String> {
     let others = members.iter().filter(|member| member.id != own);
     let urls: Vec<&str> = others.map(|member| member.client_url.as_str()).collect();
     let (own, url) = (own.0, urls.first().copied().unwrap_or_default());
-    Some(match standing {
+    Some(match status {
         Standing::Member => return None,
-        Standing::Waits => format!(
+        Standing::Waiting => format!(
             "member {own} has an empty data directory and is waiting for the leader to admit \
              it: no action is needed as long as {} have a leader",
             urls.join(" and ")
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_directory_comes_with_the_order_to_give() {
+    fn advice_for_a_lost_directory_includes_the_command() {
         let member = |id: u64| MemberAddress {
             id: PeerId(id),
             name: format!("pd-{id}"),
@@ -52,9 +52,9 @@ mod tests {
             learns: false,
         };
         let members = [member(1), member(2)];
-        let said = advice(Standing::Lost, PeerId(1), &members).unwrap_or_default();
+        let message = advice(Standing::Lost, PeerId(1), &members).unwrap_or_default();
         let order = "yadkv ctl --pd 10.0.0.2:2379 member replace 1";
-        assert!(said.ends_with(order), "{said}");
+        assert!(message.ends_with(order), "{message}");
         assert_eq!(advice(Standing::Member, PeerId(1), &members), None);
     }
 }

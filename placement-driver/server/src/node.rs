@@ -6,12 +6,12 @@
 
 use crate::clock;
 use crate::config::Config;
-use crate::data_dir::{Data, Identity, OpenError};
+use crate::data_dir::{DataDir, Identity, OpenError};
 use crate::driver::Driver;
 use crate::flush::Flusher;
 use crate::forward::Forwarder;
 use crate::handle::{self, Handle};
-use crate::http::{self, Http, Keys, console, history};
+use crate::http::{self, Http, KeyFormat, console, history};
 use crate::join;
 use crate::join::JoinError;
 use crate::metrics::cluster::Cluster;
@@ -19,7 +19,7 @@ use crate::metrics::{self, Metrics};
 use crate::online::{self, Settings};
 use crate::service::etcd::Etcd;
 use crate::service::heartbeats::Streams;
-use crate::service::{Door, Service};
+use crate::service::{Dispatcher, Service};
 use crate::transport::{Incoming, Outgoing};
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -47,9 +47,9 @@ use yadkv_tls::{LoadError, Speaks, Tls};
 /// and malformed messages.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// The time allowed for a leader transfer during graceful shutdown.
-const HAND_OVER_MAX: Duration = Duration::from_secs(4);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time allowed for requests in flight during shutdown.
-const DRAIN_MAX: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reason why the server stopped.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +77,7 @@ impl From<JoinError> for NodeError {
         match error {
             JoinError::Config(error) => Self::Config(error),
             JoinError::Open(error) => Self::Open(error),
-            JoinError::Refused(reason) => Self::Join(reason),
+            JoinError::Rejected(reason) => Self::Join(reason),
         }
     }
 }
@@ -96,17 +96,17 @@ pub async fn run(
         .local_addr()
         .map_err(|error| NodeError::Serve(error.to_string()))?;
     let stop = stop.child_token();
-    let told = tokio::select! {
-        told = join::configuration(&config, bound, &tls, &stop) => told?,
+    let reported = tokio::select! {
+        reported = join::configuration(&config, bound, &tls, &stop) => reported?,
         // A member that has not joined yet has nothing to transfer.
         () = leave.cancelled() => None,
     };
-    let Some((core, life)) = told else {
+    let Some((core, incarnation)) = reported else {
         return Ok(());
     };
     let opening = {
         let (config, core) = (config.clone(), core.clone());
-        tokio::task::spawn_blocking(move || open(&config, core, life))
+        tokio::task::spawn_blocking(move || open(&config, core, incarnation))
     };
     let (data, member) = opening.await.map_err(|_| NodeError::Panicked)??;
     let (meters, metrics, shown) = meters().map_err(|error| NodeError::Serve(error.to_string()))?;
@@ -114,7 +114,7 @@ pub async fn run(
     let streams = Streams::default();
     let (handle, inputs, state) = handle::inbox(&metrics);
     let outgoing = Outgoing::new(core.member, &tls, (&handle, &metrics), (&tasks, &stop));
-    let Data {
+    let DataDir {
         kv,
         log,
         identity,
@@ -123,7 +123,7 @@ pub async fn run(
     } = data;
     let flusher = Flusher::start(kv, handle.clone(), stop.clone())
         .map_err(|error| NodeError::Serve(error.to_string()))?;
-    tasks.spawn(note_cluster(identity, handle.clone(), stop.clone()));
+    tasks.spawn(record_identity(identity, handle.clone(), stop.clone()));
     let driver = Driver::new(
         member,
         log,
@@ -134,20 +134,24 @@ pub async fn run(
         stop.clone(),
     );
     let driven = start(driver, stop.clone())?;
-    tasks.spawn(take_leave(leave.clone(), handle.clone(), stop.clone()));
-    let door = Door {
+    tasks.spawn(graceful_shutdown(
+        leave.clone(),
+        handle.clone(),
+        stop.clone(),
+    ));
+    let dispatcher = Dispatcher {
         handle,
         forwarder: Arc::new(Forwarder::new(tls.clone())),
         metrics,
     };
-    let settings = online::page(&config, &door);
+    let settings = online::endpoint_state(&config, &dispatcher);
     tasks.spawn(online::follow(
         settings.0.clone(),
-        door.handle.clone(),
+        dispatcher.handle.clone(),
         stop.clone(),
     ));
     let service = Service {
-        door,
+        dispatcher,
         streams,
         tasks: tasks.clone(),
         stop: stop.clone(),
@@ -157,13 +161,13 @@ pub async fn run(
         &core,
         service,
         ((meters, shown), settings, more),
-        Keys {
+        KeyFormat {
             redact: config.pd.redact,
         },
         (leave, stop.clone()),
     )
     .await;
-    let ended = end(stop, tasks, driven).await;
+    let ended = shut_down(stop, tasks, driven).await;
     drop(lock);
     ended.and(served)
 }
@@ -178,33 +182,37 @@ fn meters() -> Result<(Meters, Metrics, Cluster), yadkv_metrics::Error> {
 }
 
 /// Stops all tasks and joins the driver thread.
-async fn end(
+async fn shut_down(
     stop: CancellationToken,
     tasks: TaskTracker,
     driven: JoinHandle<Result<(), Fatal>>,
 ) -> Result<(), NodeError> {
     stop.cancel();
     tasks.close();
-    let _ = tokio::time::timeout(DRAIN_MAX, tasks.wait()).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, tasks.wait()).await;
     match tokio::task::spawn_blocking(move || driven.join()).await {
         Ok(Ok(ended)) => Ok(ended?),
         _ => Err(NodeError::Panicked),
     }
 }
 
-fn open(config: &Config, core: CoreConfig, life: NonZeroU64) -> Result<(Data, Member), NodeError> {
+fn open(
+    config: &Config,
+    core: CoreConfig,
+    incarnation: NonZeroU64,
+) -> Result<(DataDir, Member), NodeError> {
     let memory = usize::try_from(config.pd.memory.as_u64()).unwrap_or(usize::MAX);
-    let mut data = Data::open(&config.pd.data_dir, memory, &core, life)?;
+    let mut data = DataDir::open(&config.pd.data_dir, memory, &core, incarnation)?;
     let member = Member::open(
         core,
-        data.life,
+        data.incarnation,
         data.kv.clone(),
         data.log.clone(),
         data.start,
         clock::now(),
     )?;
     if let Some(cluster) = member.cluster_id() {
-        data.identity.note(cluster.0)?;
+        data.identity.record_cluster_id(cluster.0)?;
     }
     Ok((data, member))
 }
@@ -229,12 +237,12 @@ fn start(
 }
 
 /// Waits for graceful shutdown, transfers leadership, and stops the server.
-async fn take_leave(leave: CancellationToken, handle: Handle, stop: CancellationToken) {
+async fn graceful_shutdown(leave: CancellationToken, handle: Handle, stop: CancellationToken) {
     tokio::select! {
         () = leave.cancelled() => {}
         () = stop.cancelled() => return,
     }
-    let handed_over = tokio::time::timeout(HAND_OVER_MAX, handle.hand_over());
+    let handed_over = tokio::time::timeout(TRANSFER_TIMEOUT, handle.resign());
     tokio::select! {
         over = handed_over => if over.is_err() {
             tracing::warn!("could not transfer leadership before shutdown");
@@ -246,25 +254,28 @@ async fn take_leave(leave: CancellationToken, handle: Handle, stop: Cancellation
 
 /// Records the cluster id in the data directory once it is known, and later the first membership
 /// change.
-async fn note_cluster(identity: Identity, handle: Handle, stop: CancellationToken) {
+async fn record_identity(identity: Identity, handle: Handle, stop: CancellationToken) {
     let mut state = handle.state();
     let noting = async {
         let known = state.wait_for(|state| state.cluster_id != 0).await;
         let Ok(cluster_id) = known.map(|state| state.cluster_id) else {
             return Ok(());
         };
-        let identity = write(identity, move |identity| identity.note(cluster_id)).await?;
+        let identity = write(identity, move |identity| {
+            identity.record_cluster_id(cluster_id)
+        })
+        .await?;
         let changed = state.wait_for(|state| state.member_id_bound != 0).await;
         if changed.map(drop).is_ok() {
-            write(identity, Identity::note_change).await?;
+            write(identity, Identity::record_membership_change).await?;
         }
         Ok::<(), OpenError>(())
     };
-    let noted = tokio::select! {
-        noted = noting => noted,
+    let recorded = tokio::select! {
+        recorded = noting => recorded,
         () = stop.cancelled() => return,
     };
-    if let Err(error) = noted {
+    if let Err(error) = recorded {
         tracing::error!(%error, "cannot record the cluster identity in the data directory");
         stop.cancel();
     }
@@ -298,12 +309,12 @@ async fn serve(
         (Settings, LocalOnly),
         axum::Router,
     ),
-    keys: Keys,
+    keys: KeyFormat,
     (leave, stop): (CancellationToken, CancellationToken),
 ) -> Result<(), NodeError> {
-    let (handle, tasks) = (service.door.handle.clone(), service.tasks.clone());
+    let (handle, tasks) = (service.dispatcher.handle.clone(), service.tasks.clone());
     let etcd = Etcd {
-        door: service.door.clone(),
+        dispatcher: service.dispatcher.clone(),
         member_id: core.member.0,
     };
     let incoming = Incoming {
@@ -312,7 +323,7 @@ async fn serve(
     };
     let (_health, health) = tonic_health::server::health_reporter();
     let http = Http {
-        door: service.door.clone(),
+        dispatcher: service.dispatcher.clone(),
         own: core.member,
         meters,
         cluster,
@@ -320,7 +331,7 @@ async fn serve(
         settings,
         local_only,
         keys,
-        recent: console::Recent::default(),
+        cache: console::OverviewCache::default(),
         history: history::History::default(),
     };
     tasks.spawn(history::watch(http.clone(), stop.clone()));
@@ -353,6 +364,6 @@ async fn serve(
         () = stop.cancelled() => {}
     }
     // Clients that never close their connections must not block shutdown.
-    let drained = tokio::time::timeout(DRAIN_MAX, serving).await;
+    let drained = tokio::time::timeout(DRAIN_TIMEOUT, serving).await;
     drained.map_or(Ok(()), |served| served.map_err(failed))
 }

@@ -10,7 +10,7 @@
 
 use crate::config::Config;
 use crate::handle::Handle;
-use crate::service::Door;
+use crate::service::Dispatcher;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ use yadkv_settings::written::Written;
 pub type Settings = Arc<Live<Config>>;
 
 /// The retry interval while the member is busy.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The settings that can change online. The others need a restart:
 ///
@@ -72,19 +72,19 @@ pub fn is_shared(name: &str) -> bool {
 }
 
 /// Creates the state and access rule of the `/config` endpoint.
-pub fn page(config: &Config, door: &Door) -> (Settings, LocalOnly) {
-    (settings(config, door.clone()), local_only(config))
+pub fn endpoint_state(config: &Config, dispatcher: &Dispatcher) -> (Settings, LocalOnly) {
+    (settings(config, dispatcher.clone()), local_only(config))
 }
 
-fn settings(config: &Config, door: Door) -> Settings {
+fn settings(config: &Config, dispatcher: Dispatcher) -> Settings {
     let validate = |config: &Config| config.validate().map_err(|error| error.to_string());
     let tell = move |config: Config,
                      names: Vec<String>|
           -> BoxFuture<'static, Result<&'static str, Refusal>> {
-        let door = door.clone();
+        let dispatcher = dispatcher.clone();
         Box::pin(async move {
-            let lasts = share(&config, &names, &door).await?;
-            configure(&door.handle, config).await?;
+            let lasts = share(&config, &names, &dispatcher).await?;
+            configure(&dispatcher.handle, config).await?;
             Ok(lasts)
         })
     };
@@ -93,15 +93,19 @@ fn settings(config: &Config, door: Door) -> Settings {
 }
 
 async fn configure(member: &Handle, config: Config) -> Result<(), Refusal> {
-    let taken = member.configure(config.changeable()).await;
-    taken.map_err(|refusal| match refusal {
+    let taken = member.configure(config.online()).await;
+    taken.map_err(|error| match error {
         MemberRefusal::Invalid(reason) => Refusal::Range(reason),
-        refusal => Refusal::Busy(refusal.to_string()),
+        error => Refusal::Busy(error.to_string()),
     })
 }
 
 /// Replicates the cluster-wide settings among `names`, and describes how long the change lasts.
-async fn share(config: &Config, names: &[String], door: &Door) -> Result<&'static str, Refusal> {
+async fn share(
+    config: &Config,
+    names: &[String],
+    dispatcher: &Dispatcher,
+) -> Result<&'static str, Refusal> {
     let rows = named(config).map_err(|error| Refusal::Busy(error.to_string()))?;
     let wanted = rows
         .into_iter()
@@ -118,18 +122,18 @@ async fn share(config: &Config, names: &[String], door: &Door) -> Result<&'stati
     let all = names.iter().all(|name| is_shared(name));
     let request = ShareSettingsRequest {
         header: Some(RequestHeader {
-            cluster_id: door.handle.state().borrow().cluster_id,
+            cluster_id: dispatcher.handle.state().borrow().cluster_id,
             ..RequestHeader::default()
         }),
         settings,
     };
-    let answer: Result<Response<ShareSettingsResponse>, Status> =
-        door.unary(Request::new(request)).await;
-    let answer = answer.map_err(|status| match status.code() {
+    let response: Result<Response<ShareSettingsResponse>, Status> =
+        dispatcher.unary(Request::new(request)).await;
+    let response = response.map_err(|status| match status.code() {
         Code::InvalidArgument => Refusal::Range(status.message().to_owned()),
         _ => Refusal::Busy(status.message().to_owned()),
     })?;
-    Ok(match (answer.into_inner().shared, all) {
+    Ok(match (response.into_inner().shared, all) {
         (false, _) => LASTS,
         (true, true) => SHARED,
         (true, false) => MIXED,
@@ -151,9 +155,9 @@ pub async fn follow(settings: Settings, member: Handle, stop: CancellationToken)
         let followed = settings.follow(&written, is_shared, |config| configure(&member, config));
         match followed.await {
             Ok(()) => known = shared,
-            Err(refusal) => {
-                tracing::warn!(%refusal, "cluster-wide settings are not effective yet");
-                tokio::time::sleep(AGAIN).await;
+            Err(error) => {
+                tracing::warn!(%error, "cluster-wide settings are not effective yet");
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     }
@@ -184,7 +188,7 @@ mod tests {
 
     /// A setting that does not reach the core would appear effective but do nothing.
     #[test]
-    fn nobody_forgets_a_setting() {
+    fn every_online_setting_reaches_the_core() {
         let rows = live::named(&Config::default()).unwrap();
         for setting in CHANGEABLE {
             let (_, value) = rows.iter().find(|(name, _)| name == setting.name).unwrap();
@@ -200,8 +204,8 @@ mod tests {
             written.put(&mut table).unwrap();
             let mut other = Config::default();
             (setting.take)(&mut other, &table.try_into().unwrap());
-            let unchanged = Config::default().changeable();
-            assert_ne!(other.changeable(), unchanged, "{}", setting.name);
+            let unchanged = Config::default().online();
+            assert_ne!(other.online(), unchanged, "{}", setting.name);
         }
     }
 }

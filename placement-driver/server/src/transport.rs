@@ -73,7 +73,7 @@ impl Outgoing {
     }
 
     /// Updates the membership, keeping one link task per other member.
-    pub fn follow(&mut self, members: &[MemberAddress]) {
+    pub fn set_members(&mut self, members: &[MemberAddress]) {
         let is_member = |id: u64| members.iter().any(|member| member.id.0 == id);
         // A task ends when its queue is dropped.
         self.queues.retain(|id, _| is_member(*id));

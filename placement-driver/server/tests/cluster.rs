@@ -19,23 +19,23 @@ use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::*;
 
 /// A `Tso` stream with one request in flight.
-struct Stamps {
+struct TsoStream {
     requests: mpsc::Sender<TsoRequest>,
     answers: tonic::Streaming<TsoResponse>,
     cluster_id: u64,
 }
 
-impl Stamps {
+impl TsoStream {
     async fn open(mut pd: PdClient<Channel>, cluster_id: u64) -> Self {
         let (requests, receiver) = mpsc::channel(16);
-        let answers = pd
+        let responses = pd
             .tso(ReceiverStream::new(receiver))
             .await
             .unwrap()
             .into_inner();
         Self {
             requests,
-            answers,
+            answers: responses,
             cluster_id,
         }
     }
@@ -49,13 +49,13 @@ impl Stamps {
         };
         // A closed stream is detected when reading the response.
         let _ = self.requests.send(request).await;
-        let answer = self
+        let response = self
             .answers
             .message()
             .await?
             .ok_or(tonic::Status::unavailable("stream ended"))?;
-        let last = answer.timestamp.unwrap();
-        assert_eq!(answer.count, count);
+        let last = response.timestamp.unwrap();
+        assert_eq!(response.count, count);
         Ok([
             (last.physical, last.logical + 1 - i64::from(count)),
             (last.physical, last.logical),
@@ -67,10 +67,10 @@ impl Stamps {
 async fn timestamps_rise_across_a_killed_leader() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     let (id, leader) = cluster.leader().await;
-    let mut stamps = Stamps::open(cluster.servers[leader].pd().await, id).await;
+    let mut timestamps = TsoStream::open(cluster.servers[leader].pd().await, id).await;
     let mut last = (0, 0);
     for count in [1, 1000, 262_144, 1, 1, 500] {
-        let [first, end] = stamps.take(count).await.unwrap();
+        let [first, end] = timestamps.take(count).await.unwrap();
         assert!(first > last);
         last = end;
     }
@@ -85,14 +85,14 @@ async fn timestamps_rise_across_a_killed_leader() {
 
     cluster.servers[leader].stop().await.unwrap();
     assert!(
-        stamps.take(1).await.is_err(),
+        timestamps.take(1).await.is_err(),
         "the dead leader's stream ends"
     );
     let (again, next) = cluster.leader().await;
     assert_eq!(id, again);
     assert_ne!(leader, next);
-    let mut stamps = Stamps::open(cluster.servers[next].pd().await, id).await;
-    let [first, end] = stamps.take(100).await.unwrap();
+    let mut timestamps = TsoStream::open(cluster.servers[next].pd().await, id).await;
+    let [first, end] = timestamps.take(100).await.unwrap();
     assert!(first > last);
 
     // The old leader restarts as a follower, so a stream to it fails.
@@ -106,9 +106,9 @@ async fn timestamps_rise_across_a_killed_leader() {
             .leader
     });
     followed.await;
-    let mut lost = Stamps::open(cluster.servers[leader].pd().await, id).await;
+    let mut lost = TsoStream::open(cluster.servers[leader].pd().await, id).await;
     assert_eq!(lost.take(1).await.unwrap_err().code(), Code::Unavailable);
-    assert!(stamps.take(1).await.unwrap()[0] > end);
+    assert!(timestamps.take(1).await.unwrap()[0] > end);
     for server in &mut cluster.servers {
         server.stop().await.unwrap();
     }
@@ -118,18 +118,18 @@ async fn timestamps_rise_across_a_killed_leader() {
 async fn a_wrong_cluster_and_a_wrong_count_end_the_stream() {
     let cluster = Cluster::start(1, |_| {}).await;
     let (id, leader) = cluster.leader().await;
-    let mut stamps = Stamps::open(cluster.servers[leader].pd().await, id + 1).await;
+    let mut timestamps = TsoStream::open(cluster.servers[leader].pd().await, id + 1).await;
     assert_eq!(
-        stamps.take(1).await.unwrap_err().code(),
+        timestamps.take(1).await.unwrap_err().code(),
         Code::FailedPrecondition
     );
-    let mut stamps = Stamps::open(cluster.servers[leader].pd().await, id).await;
+    let mut timestamps = TsoStream::open(cluster.servers[leader].pd().await, id).await;
     assert_eq!(
-        stamps.take(0).await.unwrap_err().code(),
+        timestamps.take(0).await.unwrap_err().code(),
         Code::InvalidArgument
     );
-    let mut stamps = Stamps::open(cluster.servers[leader].pd().await, id).await;
-    stamps.take(1).await.unwrap();
+    let mut timestamps = TsoStream::open(cluster.servers[leader].pd().await, id).await;
+    timestamps.take(1).await.unwrap();
 }
 
 /// Three stores register through a follower, and every API shows the initial regions.
@@ -162,11 +162,11 @@ async fn three_stores_bootstrap_the_cluster() {
 
     let bootstrapped = until("bootstrap", || async {
         let mut pd = follower.pd().await;
-        let answer = pd
+        let response = pd
             .is_bootstrapped(IsBootstrappedRequest { header: header(id) })
             .await
             .ok()?;
-        answer.into_inner().bootstrapped.then_some(())
+        response.into_inner().bootstrapped.then_some(())
     });
     bootstrapped.await;
     check_regions(&mut pd, id, &stores).await;
@@ -187,15 +187,15 @@ async fn check_regions(pd: &mut PdClient<Channel>, id: u64, stores: &[u64]) {
     assert!(regions.header.unwrap().error.is_none());
     assert_eq!(regions.regions.len(), 7);
     assert_eq!(regions.region_metas.len(), regions.leaders.len());
-    let mut border = bytes::Bytes::new();
+    let mut key = bytes::Bytes::new();
     for region in &regions.region_metas {
-        assert_eq!(region.start_key, border);
+        assert_eq!(region.start_key, key);
         assert_eq!(region.region_epoch.unwrap().version, 1);
         let on: Vec<_> = region.peers.iter().map(|peer| peer.store_id).collect();
         assert_eq!(on, stores);
-        border = region.end_key.clone();
+        key = region.end_key.clone();
     }
-    assert!(border.is_empty());
+    assert!(key.is_empty());
     let get = GetRegionRequest {
         header: header(id),
         region_key: b"n"[..].into(),
@@ -267,7 +267,7 @@ async fn check_keyspace(url: &str, id: u64) {
 async fn check_etcd(url: &str) {
     let mut kv = KvClient::connect(url.to_owned()).await.unwrap();
     let key = bytes::Bytes::from_static(b"/tidb/store/gcworker/saved_safe_point");
-    let answer = kv
+    let response = kv
         .range(RangeRequest {
             key,
             ..Default::default()
@@ -275,7 +275,7 @@ async fn check_etcd(url: &str) {
         .await
         .unwrap()
         .into_inner();
-    assert!(answer.kvs.is_empty());
+    assert!(response.kvs.is_empty());
     let mut members = ClusterClient::connect(url.to_owned()).await.unwrap();
     let list = members
         .member_list(MemberListRequest::default())
@@ -391,7 +391,7 @@ async fn operators_are_pushed_into_the_heartbeat_stream() {
         };
         reports.send(report).await.unwrap();
     }
-    let operator = tokio::time::timeout(support::PATIENCE, operators.message())
+    let operator = tokio::time::timeout(support::TIMEOUT, operators.message())
         .await
         .unwrap()
         .unwrap()
@@ -406,7 +406,7 @@ async fn operators_are_pushed_into_the_heartbeat_stream() {
 
 /// A member that falls behind the compacted log installs a snapshot durably.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_lags_behind_the_log_is_sent_the_state() {
+async fn a_lagging_member_receives_a_snapshot() {
     let short = |config: &mut yadkv_placement_driver::Config| {
         config.log.keep_entries = 8;
         config.log.chunk_bytes = bytesize::ByteSize::kib(1);

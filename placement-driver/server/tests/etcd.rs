@@ -80,8 +80,8 @@ async fn range_options_are_honoured_or_refused() {
         |request| request.min_mod_revision = 5,
     ];
     for change in revisions {
-        let refusal = range(&kv, change).await.unwrap_err();
-        assert_eq!(refusal.code(), Code::InvalidArgument);
+        let error = range(&kv, change).await.unwrap_err();
+        assert_eq!(error.code(), Code::InvalidArgument);
     }
 
     // Without a quorum the key must not appear to be missing, which a client reads as safe point 0.

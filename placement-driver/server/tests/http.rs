@@ -14,7 +14,7 @@ use yadkv_proto::pdpb::*;
 const OPERATORS: &str = "/pd/api/v1/operators";
 
 /// Three members and three stores. The first store leads every region, and scheduling is off.
-struct Scene {
+struct Fixture {
     cluster: Cluster,
     regions: Vec<Region>,
     stores: Vec<u64>,
@@ -23,7 +23,7 @@ struct Scene {
     id: u64,
 }
 
-impl Scene {
+impl Fixture {
     async fn begin() -> Self {
         let quiet = |config: &mut yadkv_placement_driver::Config| {
             config.schedule.balance_leaders = false;
@@ -45,26 +45,26 @@ impl Scene {
         });
         let regions = regions.await;
         let (reports, receiver) = mpsc::channel(64);
-        let answers = pd.region_heartbeat(ReceiverStream::new(receiver)).await;
-        let mut answers = answers.unwrap().into_inner();
-        tokio::spawn(async move { while let Ok(Some(_)) = answers.message().await {} });
-        let scene = Self {
+        let responses = pd.region_heartbeat(ReceiverStream::new(receiver)).await;
+        let mut responses = responses.unwrap().into_inner();
+        tokio::spawn(async move { while let Ok(Some(_)) = responses.message().await {} });
+        let fixture = Self {
             cluster,
             regions,
             stores,
             reports,
             id,
         };
-        for region in &scene.regions {
-            scene.report(region, |_| {}).await;
+        for region in &fixture.regions {
+            fixture.report(region, |_| {}).await;
         }
         until("all regions have reported", || async {
-            let all = scene.json("/pd/api/v1/regions").await["regions"].take();
+            let all = fixture.json("/pd/api/v1/regions").await["regions"].take();
             let all = all.as_array()?.clone();
             all.iter().all(|region| region["term"] == 6).then_some(())
         })
         .await;
-        scene
+        fixture
     }
 
     async fn report(&self, region: &Region, more: impl Fn(&mut RegionHeartbeatRequest)) {
@@ -93,24 +93,24 @@ impl Scene {
 }
 
 /// Asserts that every member rejects each case with the expected status and message.
-async fn refused(scene: &Scene, cases: &[(&str, &str, &[u8], u16, &str)]) {
+async fn refused(fixture: &Fixture, cases: &[(&str, &str, &[u8], u16, &str)]) {
     for (method, path, body, code, sign) in cases {
-        for address in scene.members() {
-            let (answered, said) = http_with(address, method, path, body).await;
+        for address in fixture.members() {
+            let (answered, message) = http_with(address, method, path, body).await;
             let sent = String::from_utf8_lossy(&body[..body.len().min(200)]);
-            let case = format!("{method} {path} {sent}: {answered} {said}");
+            let case = format!("{method} {path} {sent}: {answered} {message}");
             assert_eq!(answered, *code, "{case}");
-            assert!(said.contains(sign) && said.ends_with('\n'), "{case}");
+            assert!(message.contains(sign) && message.ends_with('\n'), "{case}");
         }
     }
-    let operators = scene.json(OPERATORS).await;
+    let operators = fixture.json(OPERATORS).await;
     assert_eq!(operators["count"], 0, "no operator may start: {operators}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn orders_that_cannot_be_read_are_refused() {
-    let scene = Scene::begin().await;
-    let region = scene.regions[0].id;
+async fn malformed_operators_are_rejected() {
+    let fixture = Fixture::begin().await;
+    let region = fixture.regions[0].id;
     let huge = vec![b' '; 3 << 20];
     let no_text = b"{\"name\": \"\xff\xfe\"}";
     let wrong = [
@@ -164,19 +164,19 @@ async fn orders_that_cannot_be_read_are_refused() {
         cases.push(("POST", OPERATORS, body.as_bytes(), 400, sign));
     }
     cases.push(("POST", OPERATORS, no_text, 400, "invalid operator"));
-    refused(&scene, &cases).await;
+    refused(&fixture, &cases).await;
     // These errors come from the HTTP framework.
-    let (code, said) = http_with(scene.members()[0], "POST", OPERATORS, &huge).await;
-    assert_eq!(code, 413, "{said}");
-    let (code, said) = http(scene.members()[0], "/pd/api/v1/region/id/%ff").await;
-    assert_eq!(code, 400, "{said}");
+    let (code, message) = http_with(fixture.members()[0], "POST", OPERATORS, &huge).await;
+    assert_eq!(code, 413, "{message}");
+    let (code, message) = http(fixture.members()[0], "/pd/api/v1/region/id/%ff").await;
+    assert_eq!(code, 400, "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn orders_that_make_no_sense_are_refused() {
-    let scene = Scene::begin().await;
-    let (region, apart) = (scene.regions[0].id, scene.regions[3].id);
-    let stores = &scene.stores;
+async fn invalid_operators_are_rejected() {
+    let fixture = Fixture::begin().await;
+    let (region, distant) = (fixture.regions[0].id, fixture.regions[3].id);
+    let stores = &fixture.stores;
     let order = |name: &str, ids: &[(&str, u64)]| {
         let mut order = json!({ "name": name });
         for (field, id) in ids {
@@ -193,7 +193,7 @@ async fn orders_that_make_no_sense_are_refused() {
             &[("source_region_id", source), ("target_region_id", target)],
         )
     };
-    let keyspaces = scene
+    let keyspaces = fixture
         .regions
         .windows(2)
         .find(|pair| pair[0].end_key[..] != *b"m");
@@ -221,7 +221,7 @@ async fn orders_that_make_no_sense_are_refused() {
             "no peer",
         ),
         (merge(region, region), "not adjacent"),
-        (merge(region, apart), "not adjacent"),
+        (merge(region, distant), "not adjacent"),
         (merge(region, 99_999), "list the regions"),
         (merge(left.id, right.id), "keyspace boundary"),
     ];
@@ -229,15 +229,15 @@ async fn orders_that_make_no_sense_are_refused() {
     for (body, sign) in &bodies {
         cases.push(("POST", OPERATORS, body.as_bytes(), 400, sign));
     }
-    refused(&scene, &cases).await;
+    refused(&fixture, &cases).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_for_what_does_not_exist_are_refused() {
-    let scene = Scene::begin().await;
-    let region = scene.regions[0].id;
+async fn unknown_resources_are_rejected() {
+    let fixture = Fixture::begin().await;
+    let region = fixture.regions[0].id;
     let cancel = format!("{OPERATORS}/{region}");
-    let leave = format!("/pd/api/v1/store/{}", scene.stores[0]);
+    let leave = format!("/pd/api/v1/store/{}", fixture.stores[0]);
     let state = format!("{leave}/state");
     let (down, offline) = (
         format!("{state}?state=Down"),
@@ -304,18 +304,18 @@ async fn pages_for_what_does_not_exist_are_refused() {
         ),
         ("GET", "/pd/api/v1/region", b"", 404, "no such endpoint"),
     ];
-    refused(&scene, &cases).await;
+    refused(&fixture, &cases).await;
 }
 
 /// Every member shows the data from region and store heartbeats.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_and_lagging_peers_and_the_load_of_stores_are_shown() {
-    let scene = Scene::begin().await;
-    let region = &scene.regions[0];
+async fn heartbeat_statistics_are_shown() {
+    let fixture = Fixture::begin().await;
+    let region = &fixture.regions[0];
     let [_, second, third] = region.peers[..] else {
         panic!("three peers: {region:?}")
     };
-    let silent = |report: &mut RegionHeartbeatRequest| {
+    let unresponsive = |report: &mut RegionHeartbeatRequest| {
         report.down_peers = vec![PeerStats {
             peer: Some(second),
             down_seconds: 7,
@@ -324,9 +324,9 @@ async fn silent_and_lagging_peers_and_the_load_of_stores_are_shown() {
         report.approximate_size = (3 << 20) + 1;
         report.approximate_keys = 11;
     };
-    scene.report(region, silent).await;
+    fixture.report(region, unresponsive).await;
     let stats = StoreStats {
-        store_id: scene.stores[1],
+        store_id: fixture.stores[1],
         capacity: 1000,
         sending_snap_count: 1,
         receiving_snap_count: 2,
@@ -341,15 +341,15 @@ async fn silent_and_lagging_peers_and_the_load_of_stores_are_shown() {
         start_time: 50,
         ..Default::default()
     };
-    let (_, leader) = scene.cluster.leader().await;
-    let mut pd = scene.cluster.servers[leader].pd().await;
+    let (_, leader) = fixture.cluster.leader().await;
+    let mut pd = fixture.cluster.servers[leader].pd().await;
     let beat = StoreHeartbeatRequest {
-        header: header(scene.id),
+        header: header(fixture.id),
         stats: Some(stats),
         ..Default::default()
     };
     pd.store_heartbeat(beat).await.unwrap();
-    for address in scene.members() {
+    for address in fixture.members() {
         let get = |path: String| async move {
             let (code, body) = http(address, &path).await;
             assert_eq!(code, 200, "{path}: {body}");
@@ -364,7 +364,7 @@ async fn silent_and_lagging_peers_and_the_load_of_stores_are_shown() {
         assert_eq!((down.len(), &down[0]["peer"]["id"]), (1, &json!(second.id)));
         let seconds = down[0]["down_seconds"].as_u64().unwrap();
         assert!(
-            (7..7 + support::PATIENCE.as_secs()).contains(&seconds),
+            (7..7 + support::TIMEOUT.as_secs()).contains(&seconds),
             "{shown}"
         );
         let lag: Vec<_> = shown["pending_peers"].as_array().unwrap().iter().collect();
@@ -375,7 +375,7 @@ async fn silent_and_lagging_peers_and_the_load_of_stores_are_shown() {
         assert_eq!(shown["approximate_size"], 4, "MiB, rounded up");
         assert_eq!(shown["approximate_bytes"], (3 << 20) + 1);
 
-        let busy = get(format!("/pd/api/v1/store/{}", scene.stores[1])).await;
+        let busy = get(format!("/pd/api/v1/store/{}", fixture.stores[1])).await;
         let status = &busy["status"];
         assert_eq!(status["capacity"], 1000);
         let snapshots = ["sending", "receiving", "applying"];
@@ -389,9 +389,9 @@ async fn silent_and_lagging_peers_and_the_load_of_stores_are_shown() {
             (&status["bytes_written"], &status["interval_seconds"]),
             (&json!(4096), &json!(3))
         );
-        let unheard = get(format!("/pd/api/v1/store/{}", scene.stores[2])).await;
+        let unreported = get(format!("/pd/api/v1/store/{}", fixture.stores[2])).await;
         assert_eq!(
-            unheard["status"]["capacity"],
+            unreported["status"]["capacity"],
             Value::Null,
             "unreported values are null"
         );
@@ -402,24 +402,24 @@ async fn silent_and_lagging_peers_and_the_load_of_stores_are_shown() {
 
 /// Every member serves these endpoints in the format of TiKV's client library.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_tikv_find_what_they_ask_first() {
-    let scene = Scene::begin().await;
-    let (_, leader) = scene.cluster.leader().await;
-    let mut pd = scene.cluster.servers[leader].pd().await;
+async fn tikv_compatible_endpoints() {
+    let fixture = Fixture::begin().await;
+    let (_, leader) = fixture.cluster.leader().await;
+    let mut pd = fixture.cluster.servers[leader].pd().await;
     let stats = StoreStats {
-        store_id: scene.stores[0],
+        store_id: fixture.stores[0],
         capacity: 3 << 40,
         available: (3 << 40) / 2,
         start_time: 1_700_000_000,
         ..Default::default()
     };
     let beat = StoreHeartbeatRequest {
-        header: header(scene.id),
+        header: header(fixture.id),
         stats: Some(stats),
         ..Default::default()
     };
     pd.store_heartbeat(beat).await.unwrap();
-    for address in scene.members() {
+    for address in fixture.members() {
         let get = |path: &'static str| async move {
             let client = "X-Caller-ID: pd-http-client\r\n";
             let (code, body) = http_as(address, ("GET", path), client, b"").await;
@@ -436,7 +436,7 @@ async fn clients_of_tikv_find_what_they_ask_first() {
         assert_eq!(get("/pd/api/v1/config/cluster-version").await, "6.1.0");
         assert!(get("/pd/api/v1/leader").await["client_urls"][0].is_string());
         let cluster = get("/pd/api/v1/cluster").await;
-        assert_eq!(cluster, json!({ "id": scene.id, "max_peer_count": 3 }));
+        assert_eq!(cluster, json!({ "id": fixture.id, "max_peer_count": 3 }));
         let config = get("/pd/api/v1/config").await;
         assert_eq!(config["replication"]["max-replicas"], 3);
         assert_eq!(config["schedule"]["max-store-down-time"], "30m0s");
@@ -456,9 +456,9 @@ async fn clients_of_tikv_find_what_they_ask_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_console_has_its_files_and_what_they_ask_for() {
-    let scene = Scene::begin().await;
-    for address in scene.members() {
+async fn console_files_and_endpoints() {
+    let fixture = Fixture::begin().await;
+    for address in fixture.members() {
         for (path, says) in [
             ("/", "<script type=\"module\" src=\"console.js\">"),
             ("/console.js", "pd/api/v1/glance"),
@@ -474,7 +474,7 @@ async fn the_console_has_its_files_and_what_they_ask_for() {
             assert_eq!(code, 200, "{body}");
             let glance: Value = serde_json::from_str(&body).unwrap();
             let stores = glance["stores"].as_array()?.len();
-            (stores == 3 && glance["total"]["regions"] == scene.regions.len()).then_some(())
+            (stores == 3 && glance["total"]["regions"] == fixture.regions.len()).then_some(())
         })
         .await;
         let map = "/pd/api/v1/map?from=6D&cells=1&history=true";
@@ -483,7 +483,7 @@ async fn the_console_has_its_files_and_what_they_ask_for() {
         assert_eq!(map["cells"][0]["start_key"], "6D");
         assert_eq!(map["cells"][0]["region_count"], map["region_count"]);
         assert!(map["history"]["times"].is_array());
-        let region = scene.regions[0].id;
+        let region = fixture.regions[0].id;
         let replicas = format!("/pd/api/v1/region/id/{region}/replicas");
         let (_, body) = http(address, &replicas).await;
         let replicas: Value = serde_json::from_str(&body).unwrap();

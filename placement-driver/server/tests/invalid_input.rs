@@ -50,7 +50,7 @@ impl Decoder for Raw {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_is_refused_and_harms_nobody() {
+async fn malformed_requests_are_rejected() {
     let cluster = Cluster::start(1, |config| config.bootstrap.stores = 1).await;
     let (id, leader) = cluster.leader().await;
     let server = &cluster.servers[leader];
@@ -73,9 +73,9 @@ async fn garbage_is_refused_and_harms_nobody() {
             grpc.ready().await.unwrap();
             let request = Request::new(tokio_stream::iter([Bytes::copy_from_slice(garbage)]));
             let path = tonic::codegen::http::uri::PathAndQuery::from_static(path);
-            let answer = grpc.streaming(request, path, Raw).await;
-            if let Ok(answer) = answer {
-                assert!(answer.into_inner().message().await.is_err());
+            let response = grpc.streaming(request, path, Raw).await;
+            if let Ok(response) = response {
+                assert!(response.into_inner().message().await.is_err());
             }
         }
     }
@@ -110,7 +110,7 @@ async fn garbage_is_refused_and_harms_nobody() {
             ..Default::default()
         };
         let requests = tokio_stream::iter([report]);
-        let answer = pd
+        let response = pd
             .region_heartbeat(requests)
             .await
             .unwrap()
@@ -118,7 +118,7 @@ async fn garbage_is_refused_and_harms_nobody() {
             .message()
             .await
             .unwrap();
-        assert!(answer.unwrap().header.unwrap().error.is_some());
+        assert!(response.unwrap().header.unwrap().error.is_some());
     }
     let many = AllocIdRequest {
         header: header(id),
@@ -158,7 +158,7 @@ async fn a_directory_belongs_to_one_member_of_one_cluster() {
     let mut other = config(&address, &[], cluster.directory.path());
     other.pd.data_dir = own.pd.data_dir.clone();
     let refused = Server::start(other.clone(), second)
-        .stop_by_itself()
+        .wait_for_exit()
         .await
         .unwrap_err();
     assert!(refused.to_string().contains("in use"), "{refused}");
@@ -167,7 +167,7 @@ async fn a_directory_belongs_to_one_member_of_one_cluster() {
     cluster.servers[0].stop().await.unwrap();
     let second = bind(address.parse().unwrap()).await;
     let refused = Server::start(other, second)
-        .stop_by_itself()
+        .wait_for_exit()
         .await
         .unwrap_err();
     assert!(
@@ -195,7 +195,7 @@ async fn a_directory_belongs_to_one_member_of_one_cluster() {
     std::fs::remove_dir_all(own.pd.data_dir.join("raft")).unwrap();
     let listener = bind(cluster.servers[0].address).await;
     let refused = Server::start(own, listener)
-        .stop_by_itself()
+        .wait_for_exit()
         .await
         .unwrap_err();
     assert!(refused.to_string().contains("must not vote"), "{refused}");

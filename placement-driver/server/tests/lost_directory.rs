@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use yadkv_proto::pdpb::*;
 
 /// Several election timeouts.
-const NOBODY_LEADS: Duration = Duration::from_secs(4);
+const LEADERLESS_PERIOD: Duration = Duration::from_secs(4);
 
 /// Returns a timestamp if the server is the leader.
 async fn stamp(server: &Server, cluster_id: u64) -> Option<(i64, i64)> {
@@ -23,19 +23,19 @@ async fn stamp(server: &Server, cluster_id: u64) -> Option<(i64, i64)> {
     };
     requests.send(request).await.ok()?;
     let mut pd = server.pd().await;
-    let answers = pd.tso(ReceiverStream::new(receiver)).await;
-    let stamp = answers
+    let responses = pd.tso(ReceiverStream::new(receiver)).await;
+    let timestamp = responses
         .ok()?
         .into_inner()
         .message()
         .await
         .ok()??
         .timestamp?;
-    Some((stamp.physical, stamp.logical))
+    Some((timestamp.physical, timestamp.logical))
 }
 
 /// Returns a timestamp and the index of the server that issued it.
-async fn next_stamp(cluster: &Cluster, cluster_id: u64) -> ((i64, i64), usize) {
+async fn next_timestamp(cluster: &Cluster, cluster_id: u64) -> ((i64, i64), usize) {
     until("a timestamp", || async {
         for (member, server) in cluster.servers.iter().enumerate() {
             if !server.is_stopped()
@@ -57,8 +57,8 @@ async fn lose(cluster: &mut Cluster, member: usize) -> String {
     server.restart().await;
     let address = server.address;
     until("a refusal", || async move {
-        let (code, said) = http(address, "/ready").await;
-        (code == 503 && said.contains("lost its data directory")).then_some(said)
+        let (code, message) = http(address, "/ready").await;
+        (code == 503 && message.contains("lost its data directory")).then_some(message)
     })
     .await
 }
@@ -74,10 +74,13 @@ async fn a_lost_directory_does_not_vote_until_it_is_replaced() {
         let ready = || async move { (http(address, "/ready").await.0 == 200).then_some(()) };
         until("three members", ready).await;
     }
-    let (first, _) = next_stamp(&cluster, id).await;
-    let said = lose(&mut cluster, lost).await;
-    let member = said.split(' ').nth(1).unwrap();
-    assert!(said.contains(&format!("member replace {member}")), "{said}");
+    let (first, _) = next_timestamp(&cluster, id).await;
+    let message = lose(&mut cluster, lost).await;
+    let member = message.split(' ').nth(1).unwrap();
+    assert!(
+        message.contains(&format!("member replace {member}")),
+        "{message}"
+    );
     let order = format!("/pd/api/v1/members/id/{member}/replace");
     let health = http(cluster.servers[lost].address, "/health").await;
     assert!(
@@ -86,17 +89,19 @@ async fn a_lost_directory_does_not_vote_until_it_is_replaced() {
     );
 
     // Stop the leader. Two members remain, but only one may vote.
-    let (second, leads) = next_stamp(&cluster, id).await;
+    let (second, leads) = next_timestamp(&cluster, id).await;
     assert!(first < second);
     let stays = if leads == leader { third } else { leader };
     cluster.servers[leads].stop().await.unwrap();
     let gone = cluster.servers[leads].url();
     let begin = Instant::now();
-    while begin.elapsed() < NOBODY_LEADS {
+    while begin.elapsed() < LEADERLESS_PERIOD {
         for member in [lost, stays] {
             let mut pd = cluster.servers[member].pd().await;
-            let answer = pd.get_members(GetMembersRequest::default()).await;
-            let seen = answer.ok().and_then(|answer| answer.into_inner().leader);
+            let response = pd.get_members(GetMembersRequest::default()).await;
+            let seen = response
+                .ok()
+                .and_then(|response| response.into_inner().leader);
             // The stopped leader may still be reported until the election timeout.
             let another = seen.filter(|seen| seen.client_urls != [gone.clone()]);
             assert_eq!(another, None, "no leader may be elected");
@@ -107,13 +112,13 @@ async fn a_lost_directory_does_not_vote_until_it_is_replaced() {
 
     // Timestamps resume when it returns.
     cluster.servers[leads].restart().await;
-    let (later, _) = next_stamp(&cluster, id).await;
+    let (later, _) = next_timestamp(&cluster, id).await;
     assert!(second < later, "{second:?} then {later:?}");
 
     // Any member accepts the command, which readmits the empty directory.
-    let asked = cluster.servers[stays].address;
+    let requested = cluster.servers[stays].address;
     until("the admin command", || async {
-        let (code, body) = http_with(asked, "POST", &order, b"").await;
+        let (code, body) = http_with(requested, "POST", &order, b"").await;
         // The command fails until the member has contacted the new leader.
         assert!([200, 400, 503].contains(&code), "{code} {body}");
         (code == 200).then_some(())
@@ -122,9 +127,9 @@ async fn a_lost_directory_does_not_vote_until_it_is_replaced() {
     let address = cluster.servers[lost].address;
     let ready = || async move { (http(address, "/ready").await.0 == 200).then_some(()) };
     until("a member again", ready).await;
-    let (_, leads) = next_stamp(&cluster, id).await;
+    let (_, leads) = next_timestamp(&cluster, id).await;
     let goes = if leads == lost { stays } else { leads };
     cluster.servers[goes].stop().await.unwrap();
-    let (last, _) = next_stamp(&cluster, id).await;
+    let (last, _) = next_timestamp(&cluster, id).await;
     assert!(later < last, "{later:?} then {last:?}");
 }

@@ -16,7 +16,7 @@ use yadkv_proto::pdpb::*;
 const ANY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
 /// Starts a new server that joins through the given servers.
-async fn newcomer(cluster: &Cluster, join: &[usize]) -> Server {
+async fn joining_server(cluster: &Cluster, join: &[usize]) -> Server {
     let listener = bind(ANY).await;
     let address = listener.local_addr().unwrap().to_string();
     let mut config = config(&address, &[], cluster.directory.path());
@@ -29,8 +29,8 @@ async fn newcomer(cluster: &Cluster, join: &[usize]) -> Server {
 async fn members(address: SocketAddr) -> (Vec<u64>, Vec<u64>) {
     let (code, body) = http(address, "/pd/api/v1/members").await;
     assert_eq!(code, 200, "{body}");
-    let answer: serde_json::Value = serde_json::from_str(&body).unwrap();
-    let members = answer["members"].as_array().unwrap().iter();
+    let response: serde_json::Value = serde_json::from_str(&body).unwrap();
+    let members = response["members"].as_array().unwrap().iter();
     let (learn, vote): (Vec<_>, Vec<_>) = members.partition(|one| one["is_learner"] == true);
     let ids = |list: Vec<&serde_json::Value>| {
         let ids = list.iter().map(|one| one["member_id"].as_u64().unwrap());
@@ -70,18 +70,18 @@ async fn stamps(servers: Vec<String>, cluster_id: u64, taken: Arc<AtomicU64>) {
                 count: 1,
                 ..TsoRequest::default()
             };
-            let Ok(answers) = pd.tso(ReceiverStream::new(receiver)).await else {
+            let Ok(responses) = pd.tso(ReceiverStream::new(receiver)).await else {
                 continue;
             };
-            let mut answers = answers.into_inner();
+            let mut responses = responses.into_inner();
             while requests.send(request.clone()).await.is_ok() {
-                let Ok(Some(answer)) = answers.message().await else {
+                let Ok(Some(response)) = responses.message().await else {
                     break;
                 };
-                let stamp = answer.timestamp.unwrap();
-                let stamp = (stamp.physical, stamp.logical);
-                assert!(last < stamp, "{last:?} then {stamp:?}");
-                last = stamp;
+                let timestamp = response.timestamp.unwrap();
+                let timestamp = (timestamp.physical, timestamp.logical);
+                assert!(last < timestamp, "{last:?} then {timestamp:?}");
+                last = timestamp;
                 taken.fetch_add(1, Ordering::Relaxed);
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
@@ -90,19 +90,19 @@ async fn stamps(servers: Vec<String>, cluster_id: u64, taken: Arc<AtomicU64>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_machine_takes_the_place_of_a_lost_one() {
+async fn a_new_member_replaces_a_dead_one() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     let (id, leader) = cluster.leader().await;
-    let asked = cluster.servers[leader].address;
+    let requested = cluster.servers[leader].address;
     let lost = (leader + 1) % 3;
-    let mut new = newcomer(&cluster, &[lost, leader]).await;
+    let mut new = joining_server(&cluster, &[lost, leader]).await;
     let urls = cluster.servers.iter().map(Server::url).chain([new.url()]);
     let taken = Arc::new(AtomicU64::new(0));
     let taking = tokio::spawn(stamps(urls.collect(), id, taken.clone()));
 
     // The new member starts as a learner.
     until("a learner", || async {
-        (members(asked).await == (vec![1, 2, 3], vec![4])).then_some(())
+        (members(requested).await == (vec![1, 2, 3], vec![4])).then_some(())
     })
     .await;
     let address = new.address;
@@ -152,8 +152,8 @@ async fn a_new_machine_takes_the_place_of_a_lost_one() {
     cluster.servers[lost].restart().await;
     let back = cluster.servers[lost].address;
     until("a refusal", || async {
-        let (code, said) = http(back, "/ready").await;
-        (code == 503 && said.contains("was removed")).then_some(())
+        let (code, message) = http(back, "/ready").await;
+        (code == 503 && message.contains("was removed")).then_some(())
     })
     .await;
 
@@ -167,20 +167,25 @@ async fn a_new_machine_takes_the_place_of_a_lost_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_becomes_three_and_the_first_one_goes() {
+async fn scale_out_and_remove_the_leader() {
     let mut cluster = Cluster::start(1, |_| {}).await;
     let (_, leader) = cluster.leader().await;
-    let asked = cluster.servers[leader].address;
+    let requested = cluster.servers[leader].address;
     let new = [
-        newcomer(&cluster, &[0]).await,
-        newcomer(&cluster, &[0]).await,
+        joining_server(&cluster, &[0]).await,
+        joining_server(&cluster, &[0]).await,
     ];
     until("two learners", || async {
-        (members(asked).await.1.len() == 2).then_some(())
+        (members(requested).await.1.len() == 2).then_some(())
     })
     .await;
     for id in [2, 3] {
-        order(asked, "POST", &format!("/pd/api/v1/members/id/{id}/add")).await;
+        order(
+            requested,
+            "POST",
+            &format!("/pd/api/v1/members/id/{id}/add"),
+        )
+        .await;
     }
     votes(new[0].address, &[1, 2, 3]).await;
     // The leader transfers leadership, and its successor removes it.
@@ -196,7 +201,7 @@ async fn one_becomes_three_and_the_first_one_goes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_cannot_join_is_told_why() {
+async fn a_rejected_join_reports_the_reason() {
     let cluster = Cluster::start(1, |_| {}).await;
     cluster.leader().await;
     // A new directory tries to join with a voter's address.
@@ -204,7 +209,7 @@ async fn who_cannot_join_is_told_why() {
     let mut config = config("127.0.0.1:0", &[], cluster.directory.path());
     config.pd.join = vec![cluster.servers[0].url()];
     config.pd.advertise_addr = cluster.servers[0].address.to_string();
-    let refused = Server::start(config, listener).stop_by_itself().await;
+    let refused = Server::start(config, listener).wait_for_exit().await;
     let refused = refused.unwrap_err();
     assert!(matches!(refused, NodeError::Join(_)), "{refused}");
     assert!(refused.to_string().contains("voting member"), "{refused}");

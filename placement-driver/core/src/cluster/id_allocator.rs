@@ -9,13 +9,13 @@ use std::ops::Range;
 
 /// The number of spare ids in each reservation. A smaller batch needs more log entries; a larger
 /// one wastes more ids per failover.
-pub const CHUNK: u64 = 1000;
+pub const BATCH_SIZE: u64 = 1000;
 /// The limit on ids per request.
 pub const COUNT_MAX: u64 = 100_000;
 
 /// The id allocator of one leader term.
 #[derive(Debug)]
-pub struct IdSource {
+pub struct IdAllocator {
     next: u64,
     /// The applied bound, exclusive.
     bound: u64,
@@ -23,7 +23,7 @@ pub struct IdSource {
     proposed: u64,
 }
 
-impl IdSource {
+impl IdAllocator {
     /// Creates an allocator that starts at the replicated `bound`.
     pub fn new(bound: u64) -> Self {
         let next = bound.max(1);
@@ -36,7 +36,7 @@ impl IdSource {
 
     // ANCHOR: ids
     /// Allocates `count` consecutive ids. Returns `None` if the bound must be raised first.
-    pub fn take(&mut self, count: u64) -> Option<Range<u64>> {
+    pub fn allocate(&mut self, count: u64) -> Option<Range<u64>> {
         let end = self.next.checked_add(count)?;
         if end > self.bound {
             return None;
@@ -47,29 +47,29 @@ impl IdSource {
     }
 
     /// Returns the next id without allocating it.
-    pub fn next(&self) -> Option<u64> {
+    pub fn peek(&self) -> Option<u64> {
         (self.next < self.bound).then_some(self.next)
     }
 
     /// Returns the bound to propose for `count` more ids, unless a sufficient one is in flight.
-    pub fn raise(&mut self, count: u64) -> Option<u64> {
+    pub fn next_bound(&mut self, count: u64) -> Option<u64> {
         let need = self.next.saturating_add(count);
         if self.proposed >= need {
             return None;
         }
-        self.proposed = need.saturating_add(CHUNK);
+        self.proposed = need.saturating_add(BATCH_SIZE);
         Some(self.proposed)
     }
 
     // ANCHOR_END: ids
     /// Records that a higher bound was applied.
-    pub fn raised(&mut self, bound: u64) {
+    pub fn on_bound_applied(&mut self, bound: u64) {
         self.bound = self.bound.max(bound);
         self.proposed = self.proposed.max(bound);
     }
 
     /// Records that the proposal did not enter the log.
-    pub fn dropped(&mut self) {
+    pub fn on_bound_dropped(&mut self) {
         self.proposed = self.bound;
     }
 }
@@ -79,17 +79,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_come_once_and_from_one() {
-        let mut first = IdSource::new(0);
-        assert_eq!(first.take(1), None);
-        assert_eq!(first.raise(2), Some(1003));
-        assert_eq!(first.raise(2), None);
-        first.raised(1003);
-        assert_eq!(first.take(2), Some(1..3));
-        assert_eq!(first.take(1001), None);
-        let mut second = IdSource::new(1003);
-        assert_eq!(second.raise(1), Some(2004));
-        second.raised(2004);
-        assert_eq!(second.take(1), Some(1003..1004));
+    fn ids_are_unique_and_start_at_one() {
+        let mut first = IdAllocator::new(0);
+        assert_eq!(first.allocate(1), None);
+        assert_eq!(first.next_bound(2), Some(1003));
+        assert_eq!(first.next_bound(2), None);
+        first.on_bound_applied(1003);
+        assert_eq!(first.allocate(2), Some(1..3));
+        assert_eq!(first.allocate(1001), None);
+        let mut second = IdAllocator::new(1003);
+        assert_eq!(second.next_bound(1), Some(2004));
+        second.on_bound_applied(2004);
+        assert_eq!(second.allocate(1), Some(1003..1004));
     }
 }

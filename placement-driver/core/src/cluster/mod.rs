@@ -3,7 +3,7 @@
 //!
 //! [`Cluster`] is the replicated part. A log entry carries a batch of commands. [`Cluster::apply`]
 //! validates each against the state left by the earlier ones, and updates both memory and a write
-//! batch. [`Cluster::close`] adds the applied index, so that data and index are written atomically.
+//! batch. [`Cluster::set_applied`] adds the applied index, so that data and index are written atomically.
 //! The batch is not synced, because the log replays whatever a crash loses.
 //!
 //! # Invariants
@@ -16,7 +16,7 @@
 //! See also "Safety hazards" in the manual.
 
 use crate::cluster::record::{FORMAT, LoadError, Records};
-use crate::cluster::region_map::{Misfit, RegionMap};
+use crate::cluster::region_map::{RegionMap, RegionMapError};
 use crate::key_text;
 use bytes::Bytes;
 use prost::Message;
@@ -47,7 +47,7 @@ pub const DEFAULT_KEYSPACE: &str = "DEFAULT";
 
 /// The reason why a command was rejected without effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Reject {
+pub enum CommandError {
     /// Another store in state Up has this address.
     #[error(
         "address {address} belongs to store {}: if its data is lost, remove it (`yadkv ctl \
@@ -62,16 +62,16 @@ pub enum Reject {
     #[error("store id {0} was not allocated by this cluster: request one with AllocID")]
     UnknownId(StoreId),
     #[error(transparent)]
-    Misfit(#[from] Misfit),
+    RegionMap(#[from] RegionMapError),
     /// Transactional clients decode every boundary and would fail on this one.
     #[error(
         "transactions cannot use the V1 key space: a region starts at the raw key {0}. Use API \
          V2, or a cluster without raw region boundaries"
     )]
-    RawBorder(String),
+    RawBoundary(String),
     /// GC may already have removed the versions that a barrier should protect.
     #[error("timestamp {ts} is below the GC safe point {safe_point}: use a later timestamp")]
-    Collected { ts: u64, safe_point: u64 },
+    BelowSafePoint { ts: u64, safe_point: u64 },
     /// Barriers are limited because they are rewritten with every entry.
     #[error("there are {0} GC barriers: delete some first")]
     TooManyBarriers(usize),
@@ -99,10 +99,10 @@ pub enum Reject {
     NoKeyspace(u32),
     /// An earlier command has made this one obsolete.
     #[error("another request has already made this change")]
-    Done,
+    AlreadyDone,
 }
 
-pub type Outcome = Result<(), Reject>;
+pub type ApplyResult = Result<(), CommandError>;
 
 /// The replicated state machine.
 #[derive(Debug, Default)]
@@ -110,19 +110,19 @@ pub struct Cluster {
     meta: ClusterRecord,
     stores: BTreeMap<StoreId, Store>,
     /// The lowest log entry version among the stores, cached for heartbeat responses.
-    entries: Option<u32>,
+    entry_version: Option<u32>,
     regions: RegionMap,
     /// The regions that start at a manual split key, and until when that boundary is protected from
     /// merges, in milliseconds since the Unix epoch.
-    kept: BTreeMap<RegionId, u64>,
+    protected_until: BTreeMap<RegionId, u64>,
     leaders: BTreeMap<RegionId, LeaderHint>,
     keyspaces: BTreeMap<String, KeyspaceRecord>,
     rules: BTreeMap<String, Rule>,
 }
 
-fn entries_of(stores: &BTreeMap<StoreId, Store>) -> Option<u32> {
-    let lives = |store: &&Store| store.state() != StoreState::Tombstone;
-    stores.values().filter(lives).map(release::entries).min()
+fn min_entry_version(stores: &BTreeMap<StoreId, Store>) -> Option<u32> {
+    let is_live = |store: &&Store| store.state() != StoreState::Tombstone;
+    stores.values().filter(is_live).map(release::entries).min()
 }
 
 impl Cluster {
@@ -140,10 +140,10 @@ impl Cluster {
             applied_term: first_term.0,
             ..ClusterRecord::default()
         });
-        Self::of(records)
+        Self::from_records(records)
     }
 
-    pub(crate) fn of(records: Records) -> Result<Self, LoadError> {
+    pub(crate) fn from_records(records: Records) -> Result<Self, LoadError> {
         let Records {
             cluster,
             stores,
@@ -152,7 +152,7 @@ impl Cluster {
             keyspaces,
             rules,
         } = records;
-        let missing = || LoadError::damaged(record::META, record::CLUSTER_KEY, "no such record");
+        let missing = || LoadError::corrupt(record::META, record::CLUSTER_KEY, "no such record");
         let kept = regions.iter().filter(|record| record.kept_until_ms > 0);
         let kept = kept.filter_map(|record| {
             Some((RegionId(record.region.as_ref()?.id), record.kept_until_ms))
@@ -160,16 +160,16 @@ impl Cluster {
         let kept = kept.collect();
         let regions = regions.into_iter().filter_map(|record| record.region);
         let regions = RegionMap::load(regions.collect())
-            .map_err(|misfit| LoadError::damaged(record::REGION, b"", misfit))?;
+            .map_err(|error| LoadError::corrupt(record::REGION, b"", error))?;
         let stores = stores.into_iter().filter_map(|record| record.store);
         let stores = stores.map(|store| (StoreId(store.id), store)).collect();
         let leaders = leaders.into_iter().filter_map(|record| record.leader);
         Ok(Self {
             meta: cluster.ok_or_else(missing)?,
-            entries: entries_of(&stores),
+            entry_version: min_entry_version(&stores),
             stores,
             regions,
-            kept,
+            protected_until: kept,
             leaders: leaders
                 .map(|hint| (RegionId(hint.region_id), hint))
                 .collect(),
@@ -238,8 +238,8 @@ impl Cluster {
 
     /// Returns a member's incarnation, if it has been admitted.
     pub fn life(&self, member: PeerId) -> Option<&MemberLife> {
-        let mut lives = self.meta.lives.iter();
-        lives.find(|life| life.member_id == member.0)
+        let mut incarnations = self.meta.lives.iter();
+        incarnations.find(|life| life.member_id == member.0)
     }
 
     /// Returns the exclusive upper bound of all ids that may have been allocated.
@@ -254,7 +254,7 @@ impl Cluster {
     }
 
     /// Returns the safe point that clients have requested. GC ignores it.
-    pub fn named_safe_point(&self) -> u64 {
+    pub fn requested_safe_point(&self) -> u64 {
         self.meta.gc_safe_point
     }
 
@@ -288,8 +288,8 @@ impl Cluster {
 
     /// Returns the log entry version that all stores can apply, including unresponsive ones.
     /// Returns `None` if there are no stores.
-    pub fn entries(&self) -> Option<u32> {
-        self.entries
+    pub fn entry_version(&self) -> Option<u32> {
+        self.entry_version
     }
 
     /// Returns the stores that are draining, offline or tombstones.
@@ -304,8 +304,8 @@ impl Cluster {
 
     /// Returns until when a region's start key is protected from merges, in milliseconds since the
     /// Unix epoch. Returns 0 if it is not a manual split key.
-    pub fn kept_until_ms(&self, region: RegionId) -> u64 {
-        self.kept.get(&region).copied().unwrap_or(0)
+    pub fn protected_until_ms(&self, region: RegionId) -> u64 {
+        self.protected_until.get(&region).copied().unwrap_or(0)
     }
 
     /// Returns the last persisted leader of a region.
@@ -328,13 +328,13 @@ impl Cluster {
 
     /// Returns whether regions are split at all boundaries of a keyspace. Clients continue scans in
     /// the next region and must not see another keyspace's keys.
-    pub fn is_cut_out(&self, keyspace: &KeyspaceRecord) -> bool {
-        let borders = borders_of(keyspace);
-        let is_border = |key: &Bytes| {
+    pub fn has_own_regions(&self, keyspace: &KeyspaceRecord) -> bool {
+        let boundaries = keyspace_boundaries(keyspace);
+        let is_boundary = |key: &Bytes| {
             let region = self.regions.by_key(key);
             region.is_some_and(|region| region.start_key == key)
         };
-        borders.iter().all(is_border)
+        boundaries.iter().all(is_boundary)
     }
 
     /// Decodes the data of a committed normal entry.
@@ -368,7 +368,7 @@ impl Cluster {
     }
 
     /// Applies one command to memory and to `batch`.
-    pub fn apply(&mut self, command: Command, batch: &mut WriteBatch) -> Outcome {
+    pub fn apply(&mut self, command: Command, batch: &mut WriteBatch) -> ApplyResult {
         match command
             .operation
             .expect("decode refuses a command without operation")
@@ -407,7 +407,7 @@ impl Cluster {
             Operation::RemoveRule(remove) => {
                 batch.delete(record::META, record::rule_key(&remove.name));
                 let removed = self.rules.remove(&remove.name);
-                removed.map(drop).ok_or(Reject::NoRule(remove.name))
+                removed.map(drop).ok_or(CommandError::NoRule(remove.name))
             }
             Operation::SetSettings(set) => self.set_settings(set.settings),
             Operation::MakeKeyspace(make) => self.make_keyspace(make, batch),
@@ -415,14 +415,14 @@ impl Cluster {
             Operation::Bootstrap(first) => self.bootstrap(first, batch),
             Operation::ReplaceRegions(replace) => self.replace(replace, batch),
             Operation::NoteLeaders(note) => {
-                self.note(note.leaders, batch);
+                self.save_leader_hints(note.leaders, batch);
                 Ok(())
             }
         }
     }
 
     /// Records in `batch` that all entries up to (`index`, `term`) have been applied.
-    pub fn close(&mut self, index: Index, term: Term, batch: &mut WriteBatch) {
+    pub fn set_applied(&mut self, index: Index, term: Term, batch: &mut WriteBatch) {
         assert!(
             index.0 > self.meta.applied_index,
             "entries apply once and in order"
@@ -435,24 +435,24 @@ impl Cluster {
         );
     }
 
-    fn form(&mut self, form: placementpb::FormCluster) -> Outcome {
+    fn form(&mut self, form: placementpb::FormCluster) -> ApplyResult {
         if self.meta.cluster_id != 0 || form.cluster_id == 0 {
-            return Err(Reject::Done);
+            return Err(CommandError::AlreadyDone);
         }
         self.meta.cluster_id = form.cluster_id;
         self.meta.member_ids = form.member_ids;
         Ok(())
     }
 
-    fn set_rule(&mut self, rule: Rule, batch: &mut WriteBatch) -> Outcome {
+    fn set_rule(&mut self, rule: Rule, batch: &mut WriteBatch) -> ApplyResult {
         let range = |rule: &Rule| KeyRange::new(rule.start_key.clone(), rule.end_key.clone());
         let mut others = self.rules.values().filter(|other| other.name != rule.name);
         let overlaps = |other: &&Rule| !range(other).intersect(&range(&rule)).is_empty();
         if let Some(other) = others.find(overlaps) {
-            return Err(Reject::RulesOverlap(other.name.clone()));
+            return Err(CommandError::RulesOverlap(other.name.clone()));
         }
         if self.rules.len() >= RULES_MAX && !self.rules.contains_key(&rule.name) {
-            return Err(Reject::TooManyRules);
+            return Err(CommandError::TooManyRules);
         }
         let record = RuleRecord {
             format: FORMAT,
@@ -467,11 +467,11 @@ impl Cluster {
         Ok(())
     }
 
-    fn set_settings(&mut self, settings: Vec<Setting>) -> Outcome {
+    fn set_settings(&mut self, settings: Vec<Setting>) -> ApplyResult {
         let known = &mut self.meta.settings;
         let is_new = |one: &&Setting| !known.iter().any(|other| other.name == one.name);
         if known.len() + settings.iter().filter(is_new).count() > SETTINGS_MAX {
-            return Err(Reject::TooManySettings);
+            return Err(CommandError::TooManySettings);
         }
         for setting in settings {
             known.retain(|one| one.name != setting.name);
@@ -480,51 +480,51 @@ impl Cluster {
         Ok(())
     }
 
-    fn admit_member(&mut self, admit: &AdmitMember) -> Outcome {
+    fn admit_member(&mut self, admit: &AdmitMember) -> ApplyResult {
         let known = self.life(PeerId(admit.member_id));
         let replaced = known.map_or(0, |known| known.life) == admit.replaces;
         let member = self.meta.member_ids.contains(&admit.member_id);
         if !replaced || !member || [0, admit.replaces].contains(&admit.life) {
-            return Err(Reject::Done);
+            return Err(CommandError::AlreadyDone);
         }
-        let lives = &mut self.meta.lives;
-        lives.retain(|life| life.member_id != admit.member_id);
-        lives.push(MemberLife {
+        let incarnations = &mut self.meta.lives;
+        incarnations.retain(|life| life.member_id != admit.member_id);
+        incarnations.push(MemberLife {
             member_id: admit.member_id,
             life: admit.life,
             // Entries are applied in order and without gaps.
             since: self.meta.applied_index + 1,
         });
-        lives.sort_by_key(|life| life.member_id);
+        incarnations.sort_by_key(|life| life.member_id);
         Ok(())
     }
 
-    fn set_barrier(&mut self, barrier: GcBarrier) -> Outcome {
+    fn set_barrier(&mut self, barrier: GcBarrier) -> ApplyResult {
         let safe_point = self.meta.safe_point;
         if barrier.ts < safe_point {
             let ts = barrier.ts;
-            return Err(Reject::Collected { ts, safe_point });
+            return Err(CommandError::BelowSafePoint { ts, safe_point });
         }
         let barriers = &mut self.meta.barriers;
         let known = barriers.iter().position(|known| known.name == barrier.name);
         match known {
             Some(number) => barriers[number] = barrier,
             None if barriers.len() >= BARRIERS_MAX => {
-                return Err(Reject::TooManyBarriers(barriers.len()));
+                return Err(CommandError::TooManyBarriers(barriers.len()));
             }
             None => barriers.push(barrier),
         }
         Ok(())
     }
 
-    fn claim_v1(&mut self, owner: V1Owner) -> Outcome {
+    fn claim_v1(&mut self, owner: V1Owner) -> ApplyResult {
         self.check_claim(owner)?;
         self.meta.set_v1_owner(owner);
         Ok(())
     }
 
     /// Checks that `owner` may claim the V1 key space. A claim is permanent.
-    pub fn check_claim(&self, owner: V1Owner) -> Outcome {
+    pub fn check_claim(&self, owner: V1Owner) -> ApplyResult {
         match (self.v1_owner(), owner) {
             (V1Owner::Raw, V1Owner::Nobody) if !self.is_bootstrapped() => {}
             (V1Owner::Nobody, V1Owner::Raw) => {}
@@ -534,29 +534,29 @@ impl Cluster {
                     .filter(|key| !key.is_empty())
                     .find(|key| !codec::is_encoded(key));
                 if let Some(key) = raw {
-                    return Err(Reject::RawBorder(key_text::show(key)));
+                    return Err(CommandError::RawBoundary(key_text::escape(key)));
                 }
             }
-            _ => return Err(Reject::Done),
+            _ => return Err(CommandError::AlreadyDone),
         }
         Ok(())
     }
 
-    fn put_store(&mut self, new: Store, batch: &mut WriteBatch) -> Outcome {
+    fn put_store(&mut self, new: Store, batch: &mut WriteBatch) -> ApplyResult {
         let id = StoreId(new.id);
         if id == StoreId::NONE || id.0 >= self.meta.id_bound {
-            return Err(Reject::UnknownId(id));
+            return Err(CommandError::UnknownId(id));
         }
         let old = self.stores.get(&id);
         if old.is_some_and(|old| old.state() == StoreState::Tombstone) {
-            return Err(Reject::Tombstone(id));
+            return Err(CommandError::Tombstone(id));
         }
         let owner = self.stores.values().find(|other| {
             other.id != new.id && other.address == new.address && other.state() == StoreState::Up
         });
         if let Some(owner) = owner {
             let owner = StoreId(owner.id);
-            return Err(Reject::AddressTaken {
+            return Err(CommandError::AddressTaken {
                 address: new.address,
                 owner,
             });
@@ -564,30 +564,34 @@ impl Cluster {
         let mut store = new;
         store.state = old.map_or(StoreState::Up as i32, |old| old.state);
         store.node_state = old.map_or(NodeState::Serving as i32, |old| old.node_state);
-        self.keep_store(store, batch);
+        self.save_store(store, batch);
         Ok(())
     }
 
-    fn set_store_state(&mut self, set: &SetStoreState, batch: &mut WriteBatch) -> Outcome {
+    fn set_store_state(&mut self, set: &SetStoreState, batch: &mut WriteBatch) -> ApplyResult {
         let id = StoreId(set.store_id);
-        let mut store = self.stores.get(&id).cloned().ok_or(Reject::UnknownId(id))?;
+        let mut store = self
+            .stores
+            .get(&id)
+            .cloned()
+            .ok_or(CommandError::UnknownId(id))?;
         use StoreState::{Offline, Tombstone, Up};
         match (store.state(), set.state()) {
-            (Tombstone, _) => return Err(Reject::Tombstone(id)),
+            (Tombstone, _) => return Err(CommandError::Tombstone(id)),
             (Up, Offline) | (Offline, Up | Tombstone) => {}
             (Offline, Offline) if set.stays != is_drained(&store) => {}
-            _ => return Err(Reject::Done),
+            _ => return Err(CommandError::AlreadyDone),
         }
         store.set_state(set.state());
         store.set_node_state(match set.stays {
             true => DRAINED,
             false => NodeState::Serving,
         });
-        self.keep_store(store, batch);
+        self.save_store(store, batch);
         Ok(())
     }
 
-    fn keep_store(&mut self, store: Store, batch: &mut WriteBatch) {
+    fn save_store(&mut self, store: Store, batch: &mut WriteBatch) {
         let value = StoreRecord {
             format: FORMAT,
             store: Some(store.clone()),
@@ -595,16 +599,16 @@ impl Cluster {
         let key = record::id_key(store.id);
         batch.put(record::STORE, key, record::encode(&value));
         self.stores.insert(StoreId(store.id), store);
-        self.entries = entries_of(&self.stores);
+        self.entry_version = min_entry_version(&self.stores);
     }
 
-    fn bootstrap(&mut self, first: placementpb::Bootstrap, batch: &mut WriteBatch) -> Outcome {
+    fn bootstrap(&mut self, first: placementpb::Bootstrap, batch: &mut WriteBatch) -> ApplyResult {
         if self.is_bootstrapped() {
-            return Err(Reject::Done);
+            return Err(CommandError::AlreadyDone);
         }
-        self.regions.first(first.regions.clone())?;
+        self.regions.bootstrap(first.regions.clone())?;
         for region in first.regions {
-            self.keep_region(region, first.kept_until_ms, batch);
+            self.save_region(region, first.kept_until_ms, batch);
         }
         let keyspace = KeyspaceRecord {
             format: FORMAT,
@@ -613,11 +617,11 @@ impl Cluster {
             created_ms: first.now_ms,
             ..KeyspaceRecord::default()
         };
-        self.keep_keyspace(keyspace, batch);
+        self.save_keyspace(keyspace, batch);
         Ok(())
     }
 
-    fn keep_keyspace(&mut self, keyspace: KeyspaceRecord, batch: &mut WriteBatch) {
+    fn save_keyspace(&mut self, keyspace: KeyspaceRecord, batch: &mut WriteBatch) {
         let key = Bytes::copy_from_slice(&keyspace.id.to_be_bytes());
         batch.put(record::KEYSPACE, key, record::encode(&keyspace));
         self.keyspaces.insert(keyspace.name.clone(), keyspace);
@@ -627,9 +631,9 @@ impl Cluster {
         &mut self,
         make: placementpb::MakeKeyspace,
         batch: &mut WriteBatch,
-    ) -> Outcome {
+    ) -> ApplyResult {
         if self.keyspaces.contains_key(&make.name) {
-            return Err(Reject::KeyspaceExists(make.name));
+            return Err(CommandError::KeyspaceExists(make.name));
         }
         let last = self.keyspaces.values().map(|keyspace| keyspace.id).max();
         let next = last.map_or(0, |last| last + 1);
@@ -642,7 +646,7 @@ impl Cluster {
             inside.all(|key| codec::is_encoded(key))
         };
         let mut free = (next..=u32::from(u16::MAX)).filter_map(|id| u16::try_from(id).ok());
-        let id = free.find(is_free).ok_or(Reject::TooManyKeyspaces)?;
+        let id = free.find(is_free).ok_or(CommandError::TooManyKeyspaces)?;
         let keyspace = KeyspaceRecord {
             format: FORMAT,
             id: id.into(),
@@ -650,7 +654,7 @@ impl Cluster {
             created_ms: make.now_ms,
             ..KeyspaceRecord::default()
         };
-        self.keep_keyspace(keyspace, batch);
+        self.save_keyspace(keyspace, batch);
         Ok(())
     }
 
@@ -658,10 +662,10 @@ impl Cluster {
         &mut self,
         set: &placementpb::SetKeyspaceState,
         batch: &mut WriteBatch,
-    ) -> Outcome {
+    ) -> ApplyResult {
         let mut all = self.keyspaces.values();
         let known = all.find(|keyspace| keyspace.id == set.id);
-        let mut keyspace = known.cloned().ok_or(Reject::NoKeyspace(set.id))?;
+        let mut keyspace = known.cloned().ok_or(CommandError::NoKeyspace(set.id))?;
         use KeyspaceState::{Archived, Disabled, Enabled, Tombstone};
         let (from, to) = (keyspace.state(), set.state());
         match (from, to) {
@@ -671,28 +675,32 @@ impl Cluster {
             (Enabled, Disabled) | (Disabled, Enabled | Archived) | (Archived, Tombstone) => {
                 keyspace.set_state(to);
                 keyspace.changed_ms = set.now_ms;
-                self.keep_keyspace(keyspace, batch);
+                self.save_keyspace(keyspace, batch);
                 return Ok(());
             }
             _ => {}
         }
-        Err(Reject::KeyspaceState {
+        Err(CommandError::KeyspaceState {
             name: keyspace.name,
             from: from.as_str_name(),
             to: to.as_str_name(),
         })
     }
 
-    fn replace(&mut self, replace: placementpb::ReplaceRegions, batch: &mut WriteBatch) -> Outcome {
+    fn replace(
+        &mut self,
+        replace: placementpb::ReplaceRegions,
+        batch: &mut WriteBatch,
+    ) -> ApplyResult {
         let removed: Vec<_> = replace.removed.iter().map(|id| RegionId(*id)).collect();
         let starts = removed.iter().filter_map(|id| {
             let start = self.regions.by_id(*id)?.start_key.clone();
-            Some((start, self.kept_until_ms(*id)))
+            Some((start, self.protected_until_ms(*id)))
         });
         let starts: BTreeMap<Bytes, u64> = starts.collect();
         self.regions.replace(&removed, replace.added.clone())?;
         for id in removed {
-            self.kept.remove(&id);
+            self.protected_until.remove(&id);
             if self.regions.by_id(id).is_none() {
                 batch.delete(record::REGION, record::id_key(id.0));
                 batch.delete(record::LEADER, record::id_key(id.0));
@@ -701,15 +709,15 @@ impl Cluster {
         }
         for region in replace.added {
             let known = starts.get(&region.start_key).copied();
-            self.keep_region(region, known.unwrap_or(replace.kept_until_ms), batch);
+            self.save_region(region, known.unwrap_or(replace.kept_until_ms), batch);
         }
         Ok(())
     }
 
-    fn keep_region(&mut self, region: Region, kept_until_ms: u64, batch: &mut WriteBatch) {
+    fn save_region(&mut self, region: Region, kept_until_ms: u64, batch: &mut WriteBatch) {
         let id = RegionId(region.id);
         if kept_until_ms > 0 {
-            self.kept.insert(id, kept_until_ms);
+            self.protected_until.insert(id, kept_until_ms);
         }
         let value = RegionRecord {
             format: FORMAT,
@@ -720,7 +728,7 @@ impl Cluster {
     }
 
     /// Stores the leader hints that are not stale and whose regions exist.
-    fn note(&mut self, leaders: Vec<LeaderHint>, batch: &mut WriteBatch) {
+    fn save_leader_hints(&mut self, leaders: Vec<LeaderHint>, batch: &mut WriteBatch) {
         for hint in leaders {
             let id = RegionId(hint.region_id);
             let newer = self
@@ -740,7 +748,7 @@ impl Cluster {
 }
 
 /// Returns the start and end keys of a keyspace's raw and transactional ranges.
-pub fn borders_of(keyspace: &KeyspaceRecord) -> [Bytes; 4] {
+pub fn keyspace_boundaries(keyspace: &KeyspaceRecord) -> [Bytes; 4] {
     // No larger id is ever allocated.
     codec::keyspace_borders(u16::try_from(keyspace.id).unwrap_or(u16::MAX))
 }

@@ -41,7 +41,7 @@ pub(crate) const ALL: [Family; 5] = [META, STORE, REGION, LEADER, KEYSPACE];
 pub(crate) const CLUSTER_KEY: &[u8] = b"cluster";
 const RULE_PREFIX: &str = "rule/";
 /// The key of the marker that exists while a snapshot is being installed.
-pub(crate) const ARRIVED_KEY: &[u8] = b"arrived";
+pub(crate) const SNAPSHOT_MARKER_KEY: &[u8] = b"arrived";
 /// The format version of all records and log entries.
 pub const FORMAT: u32 = 1;
 
@@ -51,7 +51,7 @@ pub enum LoadError {
     #[error("cannot read the placement driver's state: {0}")]
     Engine(#[from] yadkv_engine::Error),
     #[error("corrupt record {key} in column family {family}: {reason}")]
-    Damaged {
+    Corrupt {
         family: &'static str,
         key: String,
         reason: String,
@@ -68,8 +68,8 @@ pub enum LoadError {
 }
 
 impl LoadError {
-    pub(crate) fn damaged(family: Family, key: &[u8], reason: impl ToString) -> Self {
-        Self::Damaged {
+    pub(crate) fn corrupt(family: Family, key: &[u8], reason: impl ToString) -> Self {
+        Self::Corrupt {
             family: FAMILIES[usize::from(family.0)],
             key: hex(key),
             reason: reason.to_string(),
@@ -105,10 +105,10 @@ pub(crate) fn decode<R: Versioned>(
     key: &[u8],
     value: &[u8],
 ) -> Result<R, LoadError> {
-    let record = R::decode(value).map_err(|error| LoadError::damaged(family, key, error))?;
+    let record = R::decode(value).map_err(|error| LoadError::corrupt(family, key, error))?;
     match record.format() {
         FORMAT => Ok(record),
-        0 => Err(LoadError::damaged(family, key, "no format")),
+        0 => Err(LoadError::corrupt(family, key, "no format")),
         format => Err(LoadError::TooNew {
             family: FAMILIES[usize::from(family.0)],
             key: hex(key),
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn other_formats_are_refused_by_name() {
+    fn unknown_formats_are_rejected() {
         let newer = encode(&StoreRecord {
             format: 2,
             store: None,

@@ -12,28 +12,28 @@ use yadkv_proto::work::{Counts, Work};
 /// imbalanced.
 const WINDOW: Duration = Duration::from_secs(120);
 /// The minimum time for which a region's peak load is remembered.
-const MEMORY: Duration = Duration::from_secs(150);
+const PEAK_PERIOD: Duration = Duration::from_secs(150);
 
 /// A region's load, in get-equivalents per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Load {
+pub struct RegionLoad {
     mean: Work,
     /// The time that the mean covers.
     window: Duration,
     /// The leader's peak load in the current and the previous period.
-    most: [f64; 2],
+    peaks: [f64; 2],
     since: Moment,
 }
 
-impl Load {
+impl RegionLoad {
     /// Adds a heartbeat. `same` is false if the region's boundaries have changed.
     #[must_use]
-    pub fn after(mut self, heartbeat: &RegionHeartbeatRequest, same: bool, now: Moment) -> Self {
+    pub fn updated(mut self, heartbeat: &RegionHeartbeatRequest, same: bool, now: Moment) -> Self {
         if !same {
             self.window = Duration::ZERO;
         }
-        if now.since(self.since) >= MEMORY {
-            (self.most, self.since) = ([0.0, self.most[0]], now);
+        if now.since(self.since) >= PEAK_PERIOD {
+            (self.peaks, self.since) = ([0.0, self.peaks[0]], now);
         }
         let Some((counts, over)) = Counts::told(heartbeat) else {
             return self;
@@ -48,17 +48,17 @@ impl Load {
         ] {
             *mean += (now / seconds - *mean) * part;
         }
-        self.most[0] = self.most[0].max(self.mean.leads());
+        self.peaks[0] = self.peaks[0].max(self.mean.leads());
         self
     }
 
     /// Returns whether there is a sample for the current boundaries.
-    pub fn is_counted(&self) -> bool {
+    pub fn has_sample(&self) -> bool {
         self.window > Duration::ZERO
     }
 
     /// Returns the load on the leader.
-    pub fn leads(&self) -> u64 {
+    pub fn leader_load(&self) -> u64 {
         self.mean.leads() as u64
     }
 
@@ -68,13 +68,13 @@ impl Load {
     }
 
     /// Returns the load on each follower.
-    pub fn follows(&self) -> u64 {
+    pub fn follower_load(&self) -> u64 {
         self.mean.follows as u64
     }
 
     /// Returns the leader's recent peak load.
-    pub fn most(&self) -> f64 {
-        self.most[0].max(self.most[1])
+    pub fn peak(&self) -> f64 {
+        self.peaks[0].max(self.peaks[1])
     }
 }
 
@@ -82,7 +82,7 @@ impl Load {
 mod tests {
     use super::*;
 
-    fn told(gets: u64, seconds: u64) -> RegionHeartbeatRequest {
+    fn heartbeat_with(gets: u64, seconds: u64) -> RegionHeartbeatRequest {
         let counts = Counts {
             reads: gets * seconds,
             ..Counts::default()
@@ -97,34 +97,40 @@ mod tests {
     }
 
     #[test]
-    fn the_first_count_is_believed_and_later_ones_are_averaged() {
-        let first = Load::default().after(&told(1000, 10), true, at(10));
-        assert_eq!(first.leads(), 1000);
-        let second = first.after(&told(4000, 20), true, at(30));
-        assert_eq!(second.leads(), 3000);
-        let long = second.after(&told(0, 60), true, at(90));
-        assert_eq!(long.leads(), 1000);
+    fn samples_are_averaged() {
+        let first = RegionLoad::default().updated(&heartbeat_with(1000, 10), true, at(10));
+        assert_eq!(first.leader_load(), 1000);
+        let second = first.updated(&heartbeat_with(4000, 20), true, at(30));
+        assert_eq!(second.leader_load(), 3000);
+        let long = second.updated(&heartbeat_with(0, 60), true, at(90));
+        assert_eq!(long.leader_load(), 1000);
         let later = (0..20).fold(long, |load, turn| {
-            load.after(&told(500, 60), true, at(150 + 60 * turn))
+            load.updated(&heartbeat_with(500, 60), true, at(150 + 60 * turn))
         });
-        assert_eq!(later.leads(), 500);
+        assert_eq!(later.leader_load(), 500);
     }
 
     #[test]
-    fn who_has_not_counted_yet_changes_nothing() {
-        let load = Load::default().after(&told(1000, 60), true, at(60));
-        let silent = load.after(&RegionHeartbeatRequest::default(), false, at(61));
-        assert_eq!(silent.leads(), 1000);
+    fn a_heartbeat_without_counters_keeps_the_load() {
+        let load = RegionLoad::default().updated(&heartbeat_with(1000, 60), true, at(60));
+        let unresponsive = load.updated(&RegionHeartbeatRequest::default(), false, at(61));
+        assert_eq!(unresponsive.leader_load(), 1000);
         // The boundaries changed, so the earlier samples are discarded.
-        assert_eq!(silent.after(&told(10, 10), true, at(71)).leads(), 10);
+        assert_eq!(
+            unresponsive
+                .updated(&heartbeat_with(10, 10), true, at(71))
+                .leader_load(),
+            10
+        );
     }
 
     #[test]
-    fn a_busy_time_is_remembered_for_a_while() {
-        let busy = Load::default().after(&told(9000, 60), true, at(160));
-        let quiet = |load: Load, seconds| load.after(&told(0, 60), true, at(seconds));
+    fn peak_load_expires() {
+        let busy = RegionLoad::default().updated(&heartbeat_with(9000, 60), true, at(160));
+        let quiet =
+            |load: RegionLoad, seconds| load.updated(&heartbeat_with(0, 60), true, at(seconds));
         let load = quiet(quiet(busy, 220), 309);
-        assert_eq!(load.most(), 9000.0);
-        assert!(quiet(quiet(quiet(load, 460), 500), 610).most() < 9000.0 / 4.0);
+        assert_eq!(load.peak(), 9000.0);
+        assert!(quiet(quiet(quiet(load, 460), 500), 610).peak() < 9000.0 / 4.0);
     }
 }

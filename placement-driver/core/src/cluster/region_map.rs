@@ -29,12 +29,12 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 
 /// The size limit of a boundary, which is ample for an encoded 8 KiB key.
-const BORDER_BYTES_MAX: usize = 32 << 10;
+const BOUNDARY_BYTES_MAX: usize = 32 << 10;
 const PEERS_MAX: usize = 64;
 
 /// The reason why a replacement was rejected. The map is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Misfit {
+pub enum RegionMapError {
     /// The region has already been replaced.
     #[error("region {0} is not in the map")]
     Unknown(RegionId),
@@ -43,13 +43,13 @@ pub enum Misfit {
     Incomplete(RegionId),
     /// Another region uses this id.
     #[error("region {0} is in the map already")]
-    Taken(RegionId),
+    DuplicateId(RegionId),
     /// The epoch would decrease, or the descriptor would change within one epoch.
     #[error("epoch of region {0} is stale")]
     Stale(RegionId),
     /// The ranges leave a gap, overlap, or cover different keys.
     #[error("the regions do not cover exactly what they replace")]
-    Cover,
+    RangeMismatch,
 }
 
 /// All regions, by start key and by id.
@@ -72,20 +72,20 @@ pub fn are_neighbours(one: &Region, other: &Region) -> bool {
 
 impl RegionMap {
     /// Builds the map from stored regions, which must be empty or tile the key space.
-    pub fn load(regions: Vec<Region>) -> Result<Self, Misfit> {
+    pub fn load(regions: Vec<Region>) -> Result<Self, RegionMapError> {
         let mut map = Self::default();
         if !regions.is_empty() {
-            map.first(regions)?;
+            map.bootstrap(regions)?;
         }
         Ok(map)
     }
 
     /// Inserts the initial regions into an empty map.
-    pub fn first(&mut self, regions: Vec<Region>) -> Result<(), Misfit> {
+    pub fn bootstrap(&mut self, regions: Vec<Region>) -> Result<(), RegionMapError> {
         assert!(self.is_empty(), "the map is bootstrapped only once");
         let added = checked(regions)?;
         if !tiles(&added, &KeyRange::default()) {
-            return Err(Misfit::Cover);
+            return Err(RegionMapError::RangeMismatch);
         }
         // Building the trees in bulk is faster and more compact than inserting one by one.
         self.by_id = (added.iter())
@@ -100,7 +100,11 @@ impl RegionMap {
 
     // ANCHOR: replace
     /// Replaces `removed` with `added`. On error the map is unchanged.
-    pub fn replace(&mut self, removed: &[RegionId], added: Vec<Region>) -> Result<(), Misfit> {
+    pub fn replace(
+        &mut self,
+        removed: &[RegionId],
+        added: Vec<Region>,
+    ) -> Result<(), RegionMapError> {
         let added = checked(added)?;
         self.check(removed, &added)?;
         for id in removed {
@@ -117,29 +121,29 @@ impl RegionMap {
     // ANCHOR_END: replace
 
     /// Validates a replacement. `added` is sorted by start key.
-    fn check(&self, removed: &[RegionId], added: &[Arc<Region>]) -> Result<(), Misfit> {
+    fn check(&self, removed: &[RegionId], added: &[Arc<Region>]) -> Result<(), RegionMapError> {
         let mut old = Vec::with_capacity(removed.len());
         for id in removed {
-            old.push(self.by_id.get(id).ok_or(Misfit::Unknown(*id))?);
+            old.push(self.by_id.get(id).ok_or(RegionMapError::Unknown(*id))?);
         }
         old.sort_by(|left, right| left.start_key.cmp(&right.start_key));
         let (Some(first), Some(last)) = (old.first(), old.last()) else {
-            return Err(Misfit::Cover);
+            return Err(RegionMapError::RangeMismatch);
         };
         let range = KeyRange::new(first.start_key.clone(), last.end_key.clone());
         if !tiles(&old, &range) || !tiles(added, &range) {
-            return Err(Misfit::Cover);
+            return Err(RegionMapError::RangeMismatch);
         }
         for new in added {
             let id = RegionId(new.id);
             if self.by_id.contains_key(&id) && !removed.contains(&id) {
-                return Err(Misfit::Taken(id));
+                return Err(RegionMapError::DuplicateId(id));
             }
             let overlapped = old
                 .iter()
                 .filter(|old| KeyRange::of(old).overlaps(&KeyRange::of(new)));
-            if overlapped.into_iter().any(|old| !succeeds(new, old)) {
-                return Err(Misfit::Stale(id));
+            if overlapped.into_iter().any(|old| !supersedes(new, old)) {
+                return Err(RegionMapError::Stale(id));
             }
         }
         Ok(())
@@ -232,7 +236,7 @@ impl RegionMap {
 /// For the same id, one part of the epoch must increase and neither may decrease, and the range may
 /// change only with the version. For different ids the version must increase, as it does in every
 /// split and merge.
-pub fn succeeds(new: &Region, old: &Region) -> bool {
+pub fn supersedes(new: &Region, old: &Region) -> bool {
     let (new_epoch, old_epoch) = (epoch_of(new), epoch_of(old));
     if new.id != old.id {
         return new_epoch.version > old_epoch.version;
@@ -256,21 +260,21 @@ pub fn is_complete(region: &Region) -> bool {
             .region_epoch
             .is_some_and(|epoch| epoch.version != 0 && epoch.conf_ver != 0)
         && !KeyRange::of(region).is_empty()
-        && region.start_key.len().max(region.end_key.len()) <= BORDER_BYTES_MAX
+        && region.start_key.len().max(region.end_key.len()) <= BOUNDARY_BYTES_MAX
         && (1..=PEERS_MAX).contains(&peers.len())
         && unique(|peer| peer.id)
         && unique(|peer| peer.store_id)
 }
 
-fn checked(mut regions: Vec<Region>) -> Result<Vec<Arc<Region>>, Misfit> {
+fn checked(mut regions: Vec<Region>) -> Result<Vec<Arc<Region>>, RegionMapError> {
     if let Some(bad) = regions.iter().find(|region| !is_complete(region)) {
-        return Err(Misfit::Incomplete(RegionId(bad.id)));
+        return Err(RegionMapError::Incomplete(RegionId(bad.id)));
     }
     regions.sort_by(|left, right| left.start_key.cmp(&right.start_key));
     let mut ids: Vec<_> = regions.iter().map(|region| region.id).collect();
     ids.sort_unstable();
     match ids.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => Err(Misfit::Taken(RegionId(pair[0]))),
+        Some(pair) => Err(RegionMapError::DuplicateId(RegionId(pair[0]))),
         None => Ok(regions.into_iter().map(Arc::new).collect()),
     }
 }

@@ -4,8 +4,8 @@
 //! interval. There is at most one entry per store and region of the replicated state. A region's
 //! term never decreases, and it has one leader per term.
 
-use super::region_load::Load;
-use super::slow_store::Disks;
+use super::region_load::RegionLoad;
+use super::slow_store::SlowStoreDetector;
 use crate::cluster::is_drained;
 use crate::config::ScheduleConfig;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use yadkv_proto::time::Moment;
 
 /// A store's liveness and lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Condition {
+pub enum StoreStatus {
     /// A heartbeat arrived within `schedule.store_disconnect_time`.
     Up,
     /// Heartbeats are overdue, so the store gets no new leaders or replicas.
@@ -33,7 +33,7 @@ pub enum Condition {
     Tombstone,
 }
 
-impl Condition {
+impl StoreStatus {
     /// Returns the name used by the HTTP API and the CLI.
     pub fn name(self) -> &'static str {
         match self {
@@ -47,7 +47,7 @@ impl Condition {
     }
 
     /// Returns whether the store is being emptied while it still serves its replicas.
-    pub fn leaves(self) -> bool {
+    pub fn is_draining(self) -> bool {
         matches!(self, Self::Draining | Self::Offline)
     }
 }
@@ -58,7 +58,7 @@ pub struct StoreReport {
     pub stats: StoreStats,
     pub at: Moment,
     /// The time of its last reconnect or restart, if there was one.
-    pub back: Option<Moment>,
+    pub reconnected_at: Option<Moment>,
     /// The free plus used bytes, rounded so that other users of the disk do not affect balancing.
     pub capacity: f64,
 }
@@ -66,17 +66,17 @@ pub struct StoreReport {
 impl StoreReport {
     fn new(stats: StoreStats, known: Option<&Self>, now: Moment) -> Self {
         let returned = known.is_some_and(|known| {
-            now.since(known.at) >= SILENCE_MIN || known.stats.start_time != stats.start_time
+            now.since(known.at) >= RECONNECT_GAP || known.stats.start_time != stats.start_time
         });
         let bytes = (stats.available.saturating_add(stats.used_size) as f64).max(1.0);
         let rounded = (bytes.log2() * CAPACITY_STEPS).round() / CAPACITY_STEPS;
         let before = known.map(|known| known.capacity);
-        let keeps = |before: &f64| (before / bytes).log2().abs() * CAPACITY_STEPS < 0.75;
+        let is_close = |before: &f64| (before / bytes).log2().abs() * CAPACITY_STEPS < 0.75;
         Self {
-            capacity: before.filter(keeps).unwrap_or(rounded.exp2()),
-            back: returned
+            capacity: before.filter(is_close).unwrap_or(rounded.exp2()),
+            reconnected_at: returned
                 .then_some(now)
-                .or(known.and_then(|known| known.back)),
+                .or(known.and_then(|known| known.reconnected_at)),
             stats,
             at: now,
         }
@@ -84,15 +84,15 @@ impl StoreReport {
 }
 
 /// The gap, a few heartbeats long, after which a heartbeat counts as a reconnect.
-const SILENCE_MIN: Duration = Duration::from_secs(15);
+const RECONNECT_GAP: Duration = Duration::from_secs(15);
 /// Capacities are rounded to this many steps per doubling, which are 26 % apart.
 const CAPACITY_STEPS: f64 = 3.0;
 
 /// A region's last heartbeat.
 #[derive(Clone, Debug)]
-pub struct Lead {
+pub struct RegionReport {
     /// The region's leader.
-    pub peer: Peer,
+    pub leader: Peer,
     pub term: Term,
     pub at: Moment,
     /// The version in the region's epoch.
@@ -104,55 +104,59 @@ pub struct Lead {
     pub known_bytes: Option<u64>,
     /// The approximate number of keys.
     pub keys: u64,
-    pub load: Load,
+    pub load: RegionLoad,
     /// Boxed because it is rare and there may be a million regions.
-    unfit: Option<Box<Unfit>>,
+    unhealthy: Option<Box<UnhealthyPeers>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Unfit {
+struct UnhealthyPeers {
     /// The lagging peers.
     pending: Vec<PeerId>,
     /// The unresponsive peers, with their downtime at the time of the heartbeat.
     down: Vec<(PeerId, Duration)>,
 }
 
-impl Unfit {
+impl UnhealthyPeers {
     fn of(heartbeat: &RegionHeartbeatRequest) -> Option<Box<Self>> {
-        let silent = |down: &PeerStats| {
-            let silence = Duration::from_secs(down.down_seconds);
-            Some((PeerId(down.peer?.id), silence))
+        let unresponsive = |down: &PeerStats| {
+            let downtime = Duration::from_secs(down.down_seconds);
+            Some((PeerId(down.peer?.id), downtime))
         };
         let pending = heartbeat.pending_peers.iter();
-        let unfit = Self {
+        let unhealthy = Self {
             pending: pending.map(|peer| PeerId(peer.id)).collect(),
-            down: heartbeat.down_peers.iter().filter_map(silent).collect(),
+            down: heartbeat
+                .down_peers
+                .iter()
+                .filter_map(unresponsive)
+                .collect(),
         };
-        (unfit != Self::default()).then(|| Box::new(unfit))
+        (unhealthy != Self::default()).then(|| Box::new(unhealthy))
     }
 }
 
-impl Lead {
+impl RegionReport {
     /// Returns the peers that are lagging or down.
-    fn unfit(&self) -> impl Iterator<Item = PeerId> {
-        let unfit = self.unfit.iter();
-        unfit.flat_map(|unfit| {
-            let down = unfit.down.iter().map(|(peer, _)| peer);
-            unfit.pending.iter().chain(down).copied()
+    fn unhealthy(&self) -> impl Iterator<Item = PeerId> {
+        let unhealthy = self.unhealthy.iter();
+        unhealthy.flat_map(|unhealthy| {
+            let down = unhealthy.down.iter().map(|(peer, _)| peer);
+            unhealthy.pending.iter().chain(down).copied()
         })
     }
 
-    pub fn lags(&self, peer: PeerId) -> bool {
-        let unfit = self.unfit.as_ref();
-        unfit.is_some_and(|unfit| unfit.pending.contains(&peer))
+    pub fn is_pending(&self, peer: PeerId) -> bool {
+        let unhealthy = self.unhealthy.as_ref();
+        unhealthy.is_some_and(|unhealthy| unhealthy.pending.contains(&peer))
     }
 
     /// Returns a peer's downtime, or `None` if it is up. The time grows between heartbeats, because
     /// the leader reports a recovery immediately.
-    pub fn silence_of(&self, peer: PeerId, now: Moment) -> Option<Duration> {
-        let mut down = self.unfit.as_ref()?.down.iter();
-        let (_, silence) = down.find(|(down, _)| *down == peer)?;
-        Some(silence.saturating_add(now.since(self.at)))
+    pub fn downtime(&self, peer: PeerId, now: Moment) -> Option<Duration> {
+        let mut down = self.unhealthy.as_ref()?.down.iter();
+        let (_, downtime) = down.find(|(down, _)| *down == peer)?;
+        Some(downtime.saturating_add(now.since(self.at)))
     }
 }
 
@@ -161,9 +165,9 @@ impl Lead {
 pub struct Reports {
     since: Moment,
     stores: BTreeMap<StoreId, StoreReport>,
-    disks: Disks,
+    slow_stores: SlowStoreDetector,
     /// Boxed because up to half of a B-tree's slots are empty.
-    leads: BTreeMap<RegionId, Box<Lead>>,
+    regions: BTreeMap<RegionId, Box<RegionReport>>,
 }
 
 impl Reports {
@@ -172,55 +176,58 @@ impl Reports {
         Self {
             since: now,
             stores: BTreeMap::new(),
-            disks: Disks::default(),
-            leads: BTreeMap::new(),
+            slow_stores: SlowStoreDetector::default(),
+            regions: BTreeMap::new(),
         }
     }
 
-    pub fn store(&mut self, stats: StoreStats, now: Moment) {
+    pub fn record_store(&mut self, stats: StoreStats, now: Moment) {
         let id = StoreId(stats.store_id);
         let syncs = stats.op_latencies.iter().find(|pair| pair.key == LOG_SYNC);
         if let Some(sync) = syncs {
-            self.disks
+            self.slow_stores
                 .report(id, Duration::from_micros(sync.value), now);
         }
         let report = StoreReport::new(stats, self.stores.get(&id), now);
         self.stores.insert(id, report);
     }
 
-    pub fn of_store(&self, store: StoreId) -> Option<&StoreReport> {
+    pub fn store(&self, store: StoreId) -> Option<&StoreReport> {
         self.stores.get(&store)
     }
 
     /// Returns whether a store's disk is much slower than the others.
     pub fn is_slow(&self, store: StoreId) -> bool {
-        self.disks.is_slow(store)
+        self.slow_stores.is_slow(store)
     }
 
     /// Returns whether a store last reported a stalled disk.
     pub fn is_hung(&self, store: StoreId) -> bool {
         let report = self.stores.get(&store);
-        let mut told = report.iter().flat_map(|report| &report.stats.op_latencies);
-        told.any(|pair| pair.key == LOG_HANG)
+        let mut reported = report.iter().flat_map(|report| &report.stats.op_latencies);
+        reported.any(|pair| pair.key == LOG_HANG)
     }
 
-    pub fn is_damaged(&self, store: StoreId, region: RegionId) -> bool {
+    pub fn is_corrupt(&self, store: StoreId, region: RegionId) -> bool {
         let report = self.stores.get(&store);
         report.is_some_and(|report| report.stats.damaged_regions_id.contains(&region.0))
     }
 
     /// Returns the peers that must not lead or be promoted, because they are lagging, down or
     /// corrupt.
-    pub fn unfit(&self, region: &Region) -> Vec<PeerId> {
+    pub fn unhealthy_peers(&self, region: &Region) -> Vec<PeerId> {
         let id = RegionId(region.id);
-        let unheard = self.lead(id).into_iter().flat_map(Lead::unfit);
-        unheard.chain(self.damaged(region)).collect()
+        let unreported = self
+            .region(id)
+            .into_iter()
+            .flat_map(RegionReport::unhealthy);
+        unreported.chain(self.corrupt_peers(region)).collect()
     }
 
-    pub fn damaged_on(&self, store: StoreId) -> Vec<RegionId> {
-        let report = self.of_store(store);
-        let damaged = report.map(|report| &report.stats.damaged_regions_id);
-        damaged
+    pub fn corrupt_regions(&self, store: StoreId) -> Vec<RegionId> {
+        let report = self.store(store);
+        let corrupt = report.map(|report| &report.stats.damaged_regions_id);
+        corrupt
             .into_iter()
             .flatten()
             .copied()
@@ -228,39 +235,39 @@ impl Reports {
             .collect()
     }
 
-    pub fn damaged(&self, region: &Region) -> Vec<PeerId> {
+    pub fn corrupt_peers(&self, region: &Region) -> Vec<PeerId> {
         let id = RegionId(region.id);
-        let is_damaged = |peer: &&Peer| self.is_damaged(StoreId(peer.store_id), id);
-        let damaged = region.peers.iter().filter(is_damaged);
-        damaged.map(|peer| PeerId(peer.id)).collect()
+        let is_corrupt = |peer: &&Peer| self.is_corrupt(StoreId(peer.store_id), id);
+        let corrupt = region.peers.iter().filter(is_corrupt);
+        corrupt.map(|peer| PeerId(peer.id)).collect()
     }
 
     /// Returns the time since a store's last heartbeat, or since this leader's term began.
-    pub fn silence(&self, store: StoreId, now: Moment) -> Duration {
-        let heard = self
+    pub fn heartbeat_age(&self, store: StoreId, now: Moment) -> Duration {
+        let live = self
             .stores
             .get(&store)
             .map_or(self.since, |report| report.at);
-        now.since(heard.max(self.since))
+        now.since(live.max(self.since))
     }
 
-    pub fn condition(&self, store: &Store, config: &ScheduleConfig, now: Moment) -> Condition {
+    pub fn status(&self, store: &Store, config: &ScheduleConfig, now: Moment) -> StoreStatus {
         match store.state() {
-            StoreState::Tombstone => return Condition::Tombstone,
-            StoreState::Offline if is_drained(store) => return Condition::Draining,
-            StoreState::Offline => return Condition::Offline,
+            StoreState::Tombstone => return StoreStatus::Tombstone,
+            StoreState::Offline if is_drained(store) => return StoreStatus::Draining,
+            StoreState::Offline => return StoreStatus::Offline,
             StoreState::Up => {}
         }
-        match self.silence(StoreId(store.id), now) {
-            silence if silence > config.store_dead_time => Condition::Down,
-            silence if silence > config.store_disconnect_time => Condition::Disconnected,
-            _ => Condition::Up,
+        match self.heartbeat_age(StoreId(store.id), now) {
+            downtime if downtime > config.store_dead_time => StoreStatus::Down,
+            downtime if downtime > config.store_disconnect_time => StoreStatus::Disconnected,
+            _ => StoreStatus::Up,
         }
     }
 
     /// Records a region heartbeat unless it is stale or invalid. Returns whether the leader or term
     /// changed.
-    pub fn region(
+    pub fn record_region(
         &mut self,
         heartbeat: &RegionHeartbeatRequest,
         now: Moment,
@@ -276,45 +283,45 @@ impl Reports {
             return Err("the leader is not a peer of the region");
         }
         let id = RegionId(region.id);
-        let known = self.leads.get(&id);
+        let known = self.regions.get(&id);
         match known {
             Some(known) if term < known.term => return Err("the term is stale"),
-            Some(known) if term == known.term && known.peer.id != leader.id => {
+            Some(known) if term == known.term && known.leader.id != leader.id => {
                 return Err("another peer leads in this term");
             }
             _ => {}
         }
-        let changed = known.is_none_or(|known| known.peer.id != leader.id || known.term != term);
+        let changed = known.is_none_or(|known| known.leader.id != leader.id || known.term != term);
         let version = region.region_epoch.unwrap_or_default().version;
         // A new region leader may not know the size that its predecessor reported.
-        let told = (heartbeat.approximate_kv_size > 0).then_some(heartbeat.approximate_kv_size);
+        let reported = (heartbeat.approximate_kv_size > 0).then_some(heartbeat.approximate_kv_size);
         let before = known.filter(|known| known.version == version);
-        let lead = Lead {
-            peer: leader,
+        let report = RegionReport {
+            leader,
             term,
             at: now,
             version,
             size_bytes: heartbeat.approximate_size,
-            known_bytes: told.or(before.and_then(|known| known.known_bytes)),
+            known_bytes: reported.or(before.and_then(|known| known.known_bytes)),
             keys: heartbeat.approximate_keys,
-            load: known.map(|known| known.load).unwrap_or_default().after(
+            load: known.map(|known| known.load).unwrap_or_default().updated(
                 heartbeat,
                 before.is_some(),
                 now,
             ),
-            unfit: Unfit::of(heartbeat),
+            unhealthy: UnhealthyPeers::of(heartbeat),
         };
-        self.leads.insert(id, Box::new(lead));
+        self.regions.insert(id, Box::new(report));
         Ok(changed)
     }
 
-    pub fn lead(&self, region: RegionId) -> Option<&Lead> {
-        self.leads.get(&region).map(Box::as_ref)
+    pub fn region(&self, region: RegionId) -> Option<&RegionReport> {
+        self.regions.get(&region).map(Box::as_ref)
     }
 
     /// Drops the report of a region that has left the map.
-    pub fn forget(&mut self, region: RegionId) {
-        self.leads.remove(&region);
+    pub fn remove_region(&mut self, region: RegionId) {
+        self.regions.remove(&region);
     }
 }
 
@@ -344,17 +351,20 @@ mod tests {
     #[test]
     fn a_term_has_one_leader_and_never_falls() {
         let mut reports = Reports::new(Moment(0));
-        assert_eq!(reports.region(&heartbeat(6, 1), Moment(0)), Ok(true));
-        assert_eq!(reports.region(&heartbeat(6, 1), Moment(0)), Ok(false));
-        assert!(reports.region(&heartbeat(6, 2), Moment(0)).is_err());
-        assert_eq!(reports.region(&heartbeat(7, 2), Moment(0)), Ok(true));
-        assert!(reports.region(&heartbeat(6, 1), Moment(0)).is_err());
-        assert!(reports.region(&heartbeat(8, 3), Moment(0)).is_err());
-        assert_eq!(reports.lead(RegionId(1)).unwrap().peer.id, 2);
+        assert_eq!(reports.record_region(&heartbeat(6, 1), Moment(0)), Ok(true));
+        assert_eq!(
+            reports.record_region(&heartbeat(6, 1), Moment(0)),
+            Ok(false)
+        );
+        assert!(reports.record_region(&heartbeat(6, 2), Moment(0)).is_err());
+        assert_eq!(reports.record_region(&heartbeat(7, 2), Moment(0)), Ok(true));
+        assert!(reports.record_region(&heartbeat(6, 1), Moment(0)).is_err());
+        assert!(reports.record_region(&heartbeat(8, 3), Moment(0)).is_err());
+        assert_eq!(reports.region(RegionId(1)).unwrap().leader.id, 2);
     }
 
     #[test]
-    fn a_silent_peer_ages_until_its_leader_hears_it() {
+    fn downtime_grows_until_the_peer_recovers() {
         let at = |seconds| Moment::default().after(Duration::from_secs(seconds));
         let mut reports = Reports::new(at(0));
         let mut report = heartbeat(6, 1);
@@ -365,41 +375,41 @@ mod tests {
                 down_seconds: 5,
             },
         ];
-        reports.region(&report, at(10)).unwrap();
-        let silence = |reports: &Reports, peer, seconds| {
-            let lead = reports.lead(RegionId(1)).unwrap();
-            lead.silence_of(PeerId(peer), at(seconds))
+        reports.record_region(&report, at(10)).unwrap();
+        let downtime = |reports: &Reports, peer, seconds| {
+            let region_report = reports.region(RegionId(1)).unwrap();
+            region_report.downtime(PeerId(peer), at(seconds))
         };
-        assert_eq!(silence(&reports, 1, 20), None);
-        let known = silence(&reports, 2, 20);
+        assert_eq!(downtime(&reports, 1, 20), None);
+        let known = downtime(&reports, 2, 20);
         assert_eq!(known, Some(Duration::from_secs(15)));
-        reports.region(&heartbeat(6, 1), at(21)).unwrap();
-        assert_eq!(silence(&reports, 2, 22), None);
+        reports.record_region(&heartbeat(6, 1), at(21)).unwrap();
+        assert_eq!(downtime(&reports, 2, 22), None);
     }
 
     #[test]
-    fn a_peer_that_is_silent_or_damaged_is_unfit() {
+    fn down_and_corrupt_peers_are_unhealthy() {
         let mut reports = Reports::new(Moment(0));
         let mut report = heartbeat(6, 1);
         let region = report.region.clone().unwrap();
-        reports.region(&report, Moment(0)).unwrap();
-        assert_eq!(reports.unfit(&region), []);
-        let damaged = StoreStats {
+        reports.record_region(&report, Moment(0)).unwrap();
+        assert_eq!(reports.unhealthy_peers(&region), []);
+        let corrupt = StoreStats {
             store_id: 1,
             damaged_regions_id: vec![1],
             ..StoreStats::default()
         };
-        reports.store(damaged, Moment(0));
+        reports.record_store(corrupt, Moment(0));
         report.down_peers = vec![PeerStats {
             peer: Some(region.peers[1]),
             down_seconds: 5,
         }];
-        reports.region(&report, Moment(0)).unwrap();
-        assert_eq!(reports.unfit(&region), [PeerId(2), PeerId(1)]);
+        reports.record_region(&report, Moment(0)).unwrap();
+        assert_eq!(reports.unhealthy_peers(&region), [PeerId(2), PeerId(1)]);
     }
 
     #[test]
-    fn silence_ages_a_store() {
+    fn store_status_follows_heartbeat_age() {
         let config = ScheduleConfig::default();
         let mut reports = Reports::new(Moment(0));
         let store = Store {
@@ -407,19 +417,19 @@ mod tests {
             ..Store::default()
         };
         let at = |seconds| Moment::default().after(Duration::from_secs(seconds));
-        reports.store(
+        reports.record_store(
             StoreStats {
                 store_id: 1,
                 ..StoreStats::default()
             },
             at(10),
         );
-        for (seconds, condition) in [
-            (30, Condition::Up),
-            (31, Condition::Disconnected),
-            (1811, Condition::Down),
+        for (seconds, status) in [
+            (30, StoreStatus::Up),
+            (31, StoreStatus::Disconnected),
+            (1811, StoreStatus::Down),
         ] {
-            assert_eq!(reports.condition(&store, &config, at(seconds)), condition);
+            assert_eq!(reports.status(&store, &config, at(seconds)), status);
         }
         let other = Store {
             id: 2,
@@ -427,8 +437,8 @@ mod tests {
             ..Store::default()
         };
         assert_eq!(
-            reports.condition(&other, &config, at(0)),
-            Condition::Tombstone
+            reports.status(&other, &config, at(0)),
+            StoreStatus::Tombstone
         );
     }
 }

@@ -2,7 +2,7 @@
 //! regions.
 //!
 //! A store becomes slow when its sync latency exceeds both [`SLOW_MIN`] and a multiple of the
-//! median in [`REPORTS`] consecutive heartbeats. It recovers after being fast for [`REST`]. The
+//! median in [`SLOW_REPORTS`] consecutive heartbeats. It recovers after being fast for [`RECOVERY_TIME`]. The
 //! test is relative, because moving leaders does not help if all disks are slow. At most a third of
 //! the stores count as slow.
 
@@ -14,60 +14,62 @@ use yadkv_proto::time::Moment;
 /// Latency below this is insignificant next to the network's.
 const SLOW_MIN: Duration = Duration::from_millis(20);
 /// A sync is slow above this multiple of the median.
-const SLOW_TIMES: u32 = 5;
+const SLOW_FACTOR: u32 = 5;
 /// A sync is fast below this multiple of the median.
-const QUICK_TIMES: u32 = 2;
+const FAST_FACTOR: u32 = 2;
 /// The number of consecutive slow heartbeats, which take 30 s by default.
-const REPORTS: u32 = 3;
+const SLOW_REPORTS: u32 = 3;
 /// The recovery delay, which keeps leaders from moving with every compaction.
-const REST: Duration = Duration::from_secs(60);
+const RECOVERY_TIME: Duration = Duration::from_secs(60);
 /// A store that reports no latency for this long is down or idle, and is ignored.
-const FORGOTTEN: Duration = Duration::from_secs(600);
+const REPORT_TTL: Duration = Duration::from_secs(600);
 /// At most one store in this many counts as slow.
-const STORES: usize = 3;
+const STORES_PER_SLOW_STORE: usize = 3;
 
 /// The sync latencies reported in this leader's term.
 #[derive(Debug, Default)]
-pub struct Disks(BTreeMap<StoreId, Disk>);
+pub struct SlowStoreDetector(BTreeMap<StoreId, Disk>);
 
 #[derive(Debug, Default)]
 struct Disk {
     sync: Duration,
     at: Moment,
     /// The number of consecutive slow reports.
-    slow: u32,
+    slow_reports: u32,
     /// The time since which the disk has been fast.
-    quick: Option<Moment>,
+    fast_since: Option<Moment>,
     is_slow: bool,
 }
 
-impl Disks {
+impl SlowStoreDetector {
     /// Records a store's sync latency since its last heartbeat. A store without syncs keeps its
     /// status.
     pub fn report(&mut self, store: StoreId, sync: Duration, now: Moment) {
-        self.0.retain(|_, disk| now.since(disk.at) < FORGOTTEN);
+        self.0.retain(|_, disk| now.since(disk.at) < REPORT_TTL);
         let disk = self.0.entry(store).or_default();
         (disk.sync, disk.at) = (sync, now);
         let mut syncs: Vec<_> = self.0.values().map(|disk| disk.sync).collect();
         syncs.sort_unstable();
         let median = syncs[(syncs.len() - 1) / 2];
         let others = self.0.values().filter(|disk| disk.is_slow).count();
-        let has_room = (others + 1) * STORES <= self.0.len();
+        let has_room = (others + 1) * STORES_PER_SLOW_STORE <= self.0.len();
         let Some(disk) = self.0.get_mut(&store) else {
             return;
         };
-        disk.slow = match sync > (median * SLOW_TIMES).max(SLOW_MIN) {
-            true => disk.slow + 1,
+        disk.slow_reports = match sync > (median * SLOW_FACTOR).max(SLOW_MIN) {
+            true => disk.slow_reports + 1,
             false => 0,
         };
-        disk.quick = match sync < (median * QUICK_TIMES).max(SLOW_MIN) {
-            true => disk.quick.or(Some(now)),
+        disk.fast_since = match sync < (median * FAST_FACTOR).max(SLOW_MIN) {
+            true => disk.fast_since.or(Some(now)),
             false => None,
         };
-        let rests = disk.quick.is_some_and(|since| now.since(since) >= REST);
+        let recovered = disk
+            .fast_since
+            .is_some_and(|since| now.since(since) >= RECOVERY_TIME);
         let is_slow = match disk.is_slow {
-            true => !rests,
-            false => disk.slow >= REPORTS && has_room,
+            true => !recovered,
+            false => disk.slow_reports >= SLOW_REPORTS && has_room,
         };
         if is_slow != disk.is_slow {
             tracing::info!(
@@ -91,11 +93,11 @@ mod tests {
     use super::*;
 
     /// A detector, the current time and the number of stores.
-    struct Rig(Disks, Moment, u64);
+    struct Harness(SlowStoreDetector, Moment, u64);
 
-    impl Rig {
+    impl Harness {
         fn new(stores: u64) -> Self {
-            Self(Disks::default(), Moment(0), stores)
+            Self(SlowStoreDetector::default(), Moment(0), stores)
         }
 
         /// Sends heartbeats ten seconds apart, with the given latencies for the last stores.
@@ -117,33 +119,39 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_crawls_is_slow_until_it_has_been_quick_for_a_minute() {
-        let mut rig = Rig::new(3);
-        assert_eq!(rig.beat(2, &[200]), [0; 0]);
-        assert_eq!(rig.beat(1, &[1]), [0; 0], "a stall");
-        assert_eq!(rig.beat(3, &[200]), [3]);
-        assert_eq!(rig.beat(6, &[1]), [3]);
-        assert_eq!(rig.beat(1, &[200]), [3], "the recovery delay restarts");
-        assert_eq!(rig.beat(7, &[1]), [0; 0]);
+    fn a_slow_store_recovers_after_a_minute() {
+        let mut harness = Harness::new(3);
+        assert_eq!(harness.beat(2, &[200]), [0; 0]);
+        assert_eq!(harness.beat(1, &[1]), [0; 0], "a stall");
+        assert_eq!(harness.beat(3, &[200]), [3]);
+        assert_eq!(harness.beat(6, &[1]), [3]);
+        assert_eq!(harness.beat(1, &[200]), [3], "the recovery delay restarts");
+        assert_eq!(harness.beat(7, &[1]), [0; 0]);
     }
 
     #[test]
-    fn slow_is_who_is_slower_than_the_others() {
-        assert_eq!(Rig::new(3).beat(9, &[200, 200, 200]), [0; 0]);
+    fn slowness_is_relative_to_the_median() {
+        assert_eq!(Harness::new(3).beat(9, &[200, 200, 200]), [0; 0]);
         assert_eq!(
-            Rig::new(3).beat(9, &[19]),
+            Harness::new(3).beat(9, &[19]),
             [0; 0],
             "below the minimum latency"
         );
-        assert_eq!(Rig::new(5).beat(9, &[200, 200]), [4], "a third at most");
-        assert_eq!(Rig::new(2).beat(9, &[200]), [0; 0], "one would lead all");
+        assert_eq!(Harness::new(5).beat(9, &[200, 200]), [4], "a third at most");
+        assert_eq!(
+            Harness::new(2).beat(9, &[200]),
+            [0; 0],
+            "one would lead all"
+        );
     }
     #[test]
-    fn who_says_nothing_of_its_disk_is_forgotten() {
-        let mut rig = Rig::new(3);
-        assert_eq!(rig.beat(3, &[200]), [3]);
-        let later = rig.1.after(FORGOTTEN);
-        rig.0.report(StoreId(1), Duration::from_millis(1), later);
-        assert!(!rig.0.is_slow(StoreId(3)));
+    fn old_latency_reports_expire() {
+        let mut harness = Harness::new(3);
+        assert_eq!(harness.beat(3, &[200]), [3]);
+        let later = harness.1.after(REPORT_TTL);
+        harness
+            .0
+            .report(StoreId(1), Duration::from_millis(1), later);
+        assert!(!harness.0.is_slow(StoreId(3)));
     }
 }

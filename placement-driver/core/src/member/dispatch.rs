@@ -8,9 +8,9 @@ use crate::error::Refusal;
 use crate::replica::Replica;
 use crate::service::admin::membership;
 use crate::service::admin::{decommission, region};
-use crate::service::call::{Call, Order, OrderReply, Reply};
+use crate::service::call::{AdminReply, Call, Order, Reply};
 use crate::service::gc::barriers;
-use crate::service::query::{members, named_cluster, unsupported};
+use crate::service::query::{members, request_cluster_id, unsupported};
 use crate::service::split::{report, scatter};
 use crate::service::{gc, ids, keyspaces, rules, settings, stores, v1_owner};
 use yadkv_proto::api::{PdRequest, PdResponse};
@@ -48,9 +48,9 @@ pub(super) fn dispatch(leader: &mut Leader<'_>, call: Call, deadline: Moment) {
     match call {
         Call::Pd(request, reply) => match check_request(leader.replica, &request) {
             Ok(()) => dispatch_request(leader, request, reply, deadline),
-            Err(refusal) => reply(Err(refusal)),
+            Err(error) => reply(Err(error)),
         },
-        Call::Order(order, reply) => dispatch_admin(leader, order, reply, deadline),
+        Call::Admin(command, reply) => dispatch_admin(leader, command, reply, deadline),
         call => read::hold(leader, call),
     }
 }
@@ -58,7 +58,7 @@ pub(super) fn dispatch(leader: &mut Leader<'_>, call: Call, deadline: Moment) {
 /// Checks that a request is meant for this cluster and asks for nothing that PD does not support.
 fn check_request(replica: &Replica, request: &PdRequest) -> Result<(), Refusal> {
     let expected = replica.cluster().id().unwrap_or_default();
-    let named = named_cluster(request).map(ClusterId);
+    let named = request_cluster_id(request).map(ClusterId);
     if let Some(found) = named.filter(|found| *found != expected) {
         return Err(Refusal::ClusterMismatch { expected, found });
     }
@@ -131,8 +131,8 @@ fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, d
     }
 }
 
-fn dispatch_admin(leader: &mut Leader<'_>, order: Order, reply: OrderReply, deadline: Moment) {
-    match order {
+fn dispatch_admin(leader: &mut Leader<'_>, command: Order, reply: AdminReply, deadline: Moment) {
+    match command {
         Order::AddPeer(id, _)
         | Order::RemovePeer(id, _)
         | Order::MovePeer(id, ..)
@@ -140,11 +140,11 @@ fn dispatch_admin(leader: &mut Leader<'_>, order: Order, reply: OrderReply, dead
         | Order::Merge(id, _)
         | Order::Cancel(id) => {
             let (services, ctx) = &mut leader.services();
-            region::execute(ctx, &mut services.scheduler, id, order, reply, deadline);
+            region::execute(ctx, &mut services.scheduler, id, command, reply, deadline);
         }
-        Order::Store(store, order) => {
+        Order::Store(store, command) => {
             let (_, ctx) = &mut leader.services();
-            decommission::execute(ctx, store, order, reply);
+            decommission::execute(ctx, store, command, reply);
         }
         Order::ReplaceMember(old, new) => {
             let (_, ctx) = &mut leader.members();

@@ -1,7 +1,7 @@
 //! The events that a driver delivers to a member.
 
-use crate::config::{Changeable, ConfigError};
-use crate::service::call::{Order, OrderReply, OverviewReply, RegionsReply, Reply, WhyReply};
+use crate::config::{ConfigError, OnlineConfig};
+use crate::service::call::{AdminReply, ExplainReply, Order, OverviewReply, RegionsReply, Reply};
 use bytes::Bytes;
 use yadkv_proto::api::PdRequest;
 use yadkv_proto::id::{Index, PeerId, RegionId};
@@ -26,11 +26,11 @@ pub enum Input {
     /// A request for one page of regions, starting at this key.
     Regions(Bytes, RegionsReply),
     /// A request to explain a region's placement.
-    Why(RegionId, WhyReply),
+    Explain(RegionId, ExplainReply),
     /// An admin command.
-    Order(Order, OrderReply),
+    Order(Order, AdminReply),
     /// New settings for this member. The reply follows once they are effective or rejected.
-    Configure(Box<Changeable>, ConfigureReply),
+    Configure(Box<OnlineConfig>, ConfigureReply),
     /// A message to this member could not be delivered.
     Unreachable(PeerId),
     /// A liveness probe, whose callback runs immediately.

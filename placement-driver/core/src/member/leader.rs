@@ -3,22 +3,22 @@
 //! The state starts empty, from bounds that are read after an entry of the term has been applied.
 //! When the term ends, every request that it holds fails.
 
-use crate::cluster::id_allocator::IdSource;
-use crate::cluster::pending_regions::Pending;
+use crate::cluster::id_allocator::IdAllocator;
+use crate::cluster::pending_regions::PendingRegions;
 use crate::cluster::reports::Reports;
 use crate::error::Refusal;
 use crate::replica::Replica;
 use crate::replica::read::ReadQueue;
-use crate::replica::write::Writing;
+use crate::replica::write::ProposalQueue;
 use crate::schedule::operator::Operators;
 use crate::service::admin::decommission::Decommissioner;
 use crate::service::admin::membership::{self, MembershipContext, MembershipService};
 use crate::service::bootstrap::Bootstrapper;
 use crate::service::bootstrap::form_cluster;
 use crate::service::call::Call;
-use crate::service::completion::Purpose;
+use crate::service::completion::Completion;
 use crate::service::context::Context;
-use crate::service::deadlock::Waits;
+use crate::service::deadlock::DeadlockDetector;
 use crate::service::gc::{GcService, barriers};
 use crate::service::keyspaces::KeyspaceSplitter;
 use crate::service::parked::ParkedCalls;
@@ -42,14 +42,14 @@ pub enum Leadership {
         tso_bound_ms: u64,
     },
     /// An entry of this term has been applied, so the leader serves requests.
-    Leader(Box<Office>),
+    Leader(Box<LeaderState>),
 }
 
 /// The services that have state.
 pub(super) struct Services {
     pub(super) tso: TsoService,
     pub(super) gc: GcService,
-    pub(super) deadlocks: Waits,
+    pub(super) deadlocks: DeadlockDetector,
     pub(super) regions: RegionService,
     pub(super) scheduler: Scheduler,
     pub(super) splits: SplitRequests,
@@ -60,16 +60,16 @@ pub(super) struct Services {
 }
 
 /// The volatile state of a serving leader.
-pub struct Office {
+pub struct LeaderState {
     pub(super) term: Term,
-    pub(super) proposals: Writing<Purpose>,
+    pub(super) proposals: ProposalQueue<Completion>,
     pub(super) reads: ReadQueue<Call>,
-    pub(super) ids: IdSource,
+    pub(super) ids: IdAllocator,
     reports: Reports,
     pub(super) services: Services,
 }
 
-impl fmt::Debug for Office {
+impl fmt::Debug for LeaderState {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
             .debug_struct("LeaderState")
@@ -78,19 +78,19 @@ impl fmt::Debug for Office {
     }
 }
 
-impl Office {
+impl LeaderState {
     pub(super) fn new(replica: &Replica, term: Term, tso_bound_ms: u64, now: Now) -> Self {
         let first_pass = now.moment.after(replica.config().schedule.interval);
         Self {
             term,
-            proposals: Writing::new(),
+            proposals: ProposalQueue::new(),
             reads: ReadQueue::new(),
-            ids: IdSource::new(replica.cluster().id_bound()),
+            ids: IdAllocator::new(replica.cluster().id_bound()),
             reports: Reports::new(now.moment),
             services: Services {
                 tso: TsoService::new(tso_bound_ms, now),
                 gc: GcService::default(),
-                deadlocks: Waits::default(),
+                deadlocks: DeadlockDetector::default(),
                 regions: RegionService::new(now.moment),
                 scheduler: Scheduler::new(replica.cluster(), first_pass),
                 splits: SplitRequests::default(),
@@ -103,13 +103,13 @@ impl Office {
     }
 
     /// Ends the term and fails all requests in progress.
-    pub(super) fn step_down(mut self, refusal: &Refusal) {
+    pub(super) fn step_down(mut self, error: &Refusal) {
         tracing::info!(term = self.term.0, "stepped down as PD leader");
-        self.proposals.refuse_all();
-        self.services.splits.refuse_all(refusal);
-        self.reads.reject_held(refusal);
-        self.services.tso.refuse_all(refusal);
-        self.reads.refuse_all(refusal);
+        self.proposals.reject_all();
+        self.services.splits.reject_all(error);
+        self.reads.reject_held(error);
+        self.services.tso.reject_all(error);
+        self.reads.reject_all(error);
     }
 
     /// Returns whether proposals or responses are waiting for a round.
@@ -126,14 +126,14 @@ impl Office {
     }
 
     /// Returns the region descriptors that do not tile yet.
-    pub fn pending(&self) -> &Pending {
+    pub fn pending(&self) -> &PendingRegions {
         self.services.regions.pending()
     }
 }
 
 /// A serving leader, borrowed from its member for one event.
 pub(super) struct Leader<'a> {
-    pub(super) state: &'a mut Office,
+    pub(super) state: &'a mut LeaderState,
     pub(super) replica: &'a mut Replica,
     pub(super) parked: &'a mut ParkedCalls,
     pub(super) now: Now,
@@ -200,8 +200,8 @@ impl Leader<'_> {
     pub(super) fn schedule(&mut self) {
         let (services, ctx) = &mut self.services();
         let (decommissioner, regions) = (&mut services.decommissioner, &services.regions);
-        services.scheduler.step(ctx, |ctx, ledger| {
-            decommissioner.remove_empty_store(ctx, regions, ledger);
+        services.scheduler.step(ctx, |ctx, projected| {
+            decommissioner.remove_empty_store(ctx, regions, projected);
         });
     }
 

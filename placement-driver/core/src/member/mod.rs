@@ -31,18 +31,18 @@ mod read;
 mod write;
 
 pub use input::{ConfigureReply, Input};
-pub use leader::{Leadership, Office};
+pub use leader::{LeaderState, Leadership};
 
 use crate::clock::ClusterClock;
 use crate::cluster::Cluster;
-use crate::config::{Changeable, Config, ConfigError, HOLD_MAX, MemberAddress};
+use crate::config::{Config, ConfigError, HOLD_MAX, MemberAddress, OnlineConfig};
 use crate::error::{Fatal, OpenError, Refusal};
 use crate::planted::{self, Planted};
 use crate::replica::Replica;
 use crate::replica::incarnation::Standing;
-use crate::replica::membership::Roster;
+use crate::replica::membership::Membership;
 use crate::replica::ready::Round;
-use crate::replica::snapshot::Transfers;
+use crate::replica::snapshot::SnapshotStats;
 use crate::replica::write::Callback;
 use crate::service::call::Call;
 use crate::service::parked::ParkedCalls;
@@ -70,14 +70,14 @@ impl Member {
     /// incarnation is the directory's random nonzero id, or 0 if it has none.
     pub fn open(
         config: Config,
-        life: u64,
+        incarnation: u64,
         kv: Arc<dyn Engine>,
         log: LogStore,
         start: Start,
         now: Now,
     ) -> Result<Self, OpenError> {
         Ok(Self {
-            replica: Replica::open(config, life, kv, log, start, now)?,
+            replica: Replica::open(config, incarnation, kv, log, start, now)?,
             leadership: Leadership::Follower,
             parked: ParkedCalls::default(),
         })
@@ -93,8 +93,8 @@ impl Member {
             Input::Request(request, reply) => self.serve(Call::Pd(request, reply), now),
             Input::Overview(reply) => self.serve(Call::Overview(reply), now),
             Input::Regions(from, reply) => self.serve(Call::Regions(from, reply), now),
-            Input::Why(region, reply) => self.serve(Call::Why(region, reply), now),
-            Input::Order(order, reply) => self.serve(Call::Order(order, reply), now),
+            Input::Explain(region, reply) => self.serve(Call::Explain(region, reply), now),
+            Input::Order(command, reply) => self.serve(Call::Admin(command, reply), now),
             Input::Unreachable(member) => self.replica.report_unreachable(member),
             Input::Durable(index) => self.replica.on_flushed(index),
             Input::Leave => self.if_leader(now, |leader| leader.replica.resign(now)),
@@ -152,7 +152,7 @@ impl Member {
     pub fn pending(&self) -> bool {
         self.replica.has_ready()
             || self.parked.needs_round()
-            || self.leader_state().is_some_and(Office::needs_round)
+            || self.leader_state().is_some_and(LeaderState::needs_round)
     }
 
     /// Returns the index up to which the state engine should be made durable, if that is due. The
@@ -195,7 +195,7 @@ impl Member {
         self.if_leader(now, |leader| leader.tick());
     }
 
-    fn configure(&mut self, config: Changeable, now: Now) -> Result<(), ConfigError> {
+    fn configure(&mut self, config: OnlineConfig, now: Now) -> Result<(), ConfigError> {
         self.replica.configure(config)?;
         if let Leadership::Leader(state) = &mut self.leadership {
             state.services.scheduler.run_soon(now.moment);
@@ -211,18 +211,18 @@ impl Member {
     fn serve_until(&mut self, call: Call, deadline: Moment, now: Now) {
         let call = match call {
             Call::Pd(request, reply) => match dispatch::serve_locally(&self.replica, &request) {
-                Some(answer) => return reply(answer),
+                Some(response) => return reply(response),
                 None => Call::Pd(request, reply),
             },
             call => call,
         };
         if matches!(self.standing(), Standing::Lost | Standing::Replaced) {
             let reason = "this member is inactive (see its log): try another member";
-            return call.refuse(Refusal::Unavailable(reason));
+            return call.reject(Refusal::Unavailable(reason));
         }
         match &self.leadership {
             Leadership::Follower => match self.replica.leader_url() {
-                Some(url) => call.refuse(Refusal::NotLeader { leader: Some(url) }),
+                Some(url) => call.reject(Refusal::NotLeader { leader: Some(url) }),
                 None => self.parked.park(call, deadline),
             },
             Leadership::Elected { .. } => self.parked.park(call, deadline),
@@ -306,7 +306,7 @@ impl Member {
         self.replica
             .clock_mut()
             .lead(bound.saturating_sub(AHEAD_MAX_MS));
-        let state = Office::new(&self.replica, term, bound, now);
+        let state = LeaderState::new(&self.replica, term, bound, now);
         self.leadership = Leadership::Leader(Box::new(state));
         self.if_leader(now, |leader| leader.start());
         self.parked.wake();
@@ -338,7 +338,7 @@ impl Member {
         }
     }
 
-    fn leader_state(&self) -> Option<&Office> {
+    fn leader_state(&self) -> Option<&LeaderState> {
         match &self.leadership {
             Leadership::Leader(state) => Some(state),
             _ => None,
@@ -383,12 +383,12 @@ impl Member {
         self.replica.config()
     }
 
-    pub fn roster(&self) -> &Roster {
-        self.replica.roster()
+    pub fn roster(&self) -> &Membership {
+        self.replica.membership()
     }
 
     pub fn standing(&self) -> Standing {
-        self.replica.standing()
+        self.replica.status()
     }
 
     /// Returns whether a member id has been removed, so that its messages are ignored.
@@ -398,7 +398,7 @@ impl Member {
 
     /// Returns the number of calls that are parked or wait for timestamps or ReadIndex.
     pub fn waiting(&self) -> usize {
-        let queued = |state: &Office| state.services.tso.waiting() + state.reads.waiting();
+        let queued = |state: &LeaderState| state.services.tso.waiting() + state.reads.waiting();
         self.parked.len() + self.leader_state().map_or(0, queued)
     }
 
@@ -407,8 +407,8 @@ impl Member {
         self.replica.dropped()
     }
 
-    pub fn transfers(&self) -> Transfers {
-        self.replica.transfers()
+    pub fn transfers(&self) -> SnapshotStats {
+        self.replica.snapshot_stats()
     }
 
     /// Returns the number of applied entries in the log.

@@ -5,9 +5,9 @@ use crate::error::Refusal;
 use crate::replica::read::Read;
 use crate::replica::write::Callback;
 use crate::schedule::View;
-use crate::service::call::{Answer, Call};
+use crate::service::call::{Call, ReadResponse};
 use crate::service::context::Context;
-use crate::service::query::overview::{self, Evenness, Overview, RuleOverview};
+use crate::service::query::overview::{self, Imbalance, Overview, RuleOverview};
 use crate::service::query::{self};
 use yadkv_consensus::{ReadReady, ReadToken};
 
@@ -17,7 +17,7 @@ const NOT_A_READ: Refusal = Refusal::Unavailable("the leader cannot serve this r
 pub(super) fn hold(leader: &mut Leader<'_>, call: Call) {
     match execute(leader, &call) {
         Some(response) => leader.state.reads.hold(call, response),
-        None => call.refuse(NOT_A_READ),
+        None => call.reject(NOT_A_READ),
     }
 }
 
@@ -27,36 +27,36 @@ pub(super) fn on_read_index(leader: &mut Leader<'_>, ready: Vec<ReadReady>, lost
     for call in leader.state.reads.advance(ready, lost, applied) {
         match execute(leader, &call) {
             Some(response) => call.respond(response),
-            None => call.refuse(NOT_A_READ),
+            None => call.reject(NOT_A_READ),
         }
     }
 }
 
-fn execute(leader: &mut Leader<'_>, call: &Call) -> Option<Answer> {
+fn execute(leader: &mut Leader<'_>, call: &Call) -> Option<ReadResponse> {
     let (services, ctx) = &leader.services();
     let scheduler = &services.scheduler;
     Some(match call {
-        Call::Pd(request, _) => Answer::Pd(Box::new(query::read(&ctx.query(), request)?)),
-        Call::Order(..) => return None,
-        Call::Why(id, _) => Answer::Why(Box::new(scheduler.explain(ctx, *id))),
+        Call::Pd(request, _) => ReadResponse::Pd(Box::new(query::read(&ctx.query(), request)?)),
+        Call::Admin(..) => return None,
+        Call::Explain(id, _) => ReadResponse::Explanation(Box::new(scheduler.explain(ctx, *id))),
         Call::Regions(from, _) => {
             let page = |view: Option<&View<'_>>| {
-                overview::regions(&ctx.query(), scheduler.ledger(), view, from)
+                overview::regions(&ctx.query(), scheduler.projected(), view, from)
             };
-            Answer::Regions(match ctx.cluster.rules().is_empty() {
+            ReadResponse::Regions(match ctx.cluster.rules().is_empty() {
                 true => page(None),
                 false => scheduler.with_view(ctx, |view| page(Some(view))),
             })
         }
-        Call::Overview(_) => Answer::Overview(Box::new(cluster_overview(ctx, services))),
+        Call::Overview(_) => ReadResponse::Overview(Box::new(cluster_overview(ctx, services))),
     })
 }
 
 fn cluster_overview(ctx: &Context<'_>, services: &Services) -> Overview {
     let scheduler = &services.scheduler;
-    let (stores, evenness) = scheduler.with_view(ctx, |view| {
+    let (stores, imbalance) = scheduler.with_view(ctx, |view| {
         let stores = overview::stores(&ctx.query(), view, |id| scheduler.drain_start(id));
-        (stores, Evenness::of(view))
+        (stores, Imbalance::of(view))
     });
     let (rules, operators) = (ctx.cluster.rules().values(), scheduler.operators());
     Overview {
@@ -65,7 +65,7 @@ fn cluster_overview(ctx: &Context<'_>, services: &Services) -> Overview {
         leader: ctx.config.member,
         members: ctx.config.members.clone(),
         stores,
-        evenness,
+        imbalance,
         waits: services.deadlocks.longest(ctx.now.moment),
         deadlocks: services.deadlocks.deadlocks(ctx.now.moment),
         rules: rules.cloned().map(RuleOverview::new).collect(),
@@ -76,10 +76,10 @@ fn cluster_overview(ctx: &Context<'_>, services: &Services) -> Overview {
         levels: ctx.config.schedule.levels.clone(),
         operators: operators
             .running()
-            .chain(operators.ended())
+            .chain(operators.finished())
             .cloned()
             .collect(),
-        ended: operators.counts(),
+        finished: operators.counts(),
         tso_bound_ms: ctx.cluster.tso_bound_ms(),
         v1_owner: ctx.cluster.v1_owner(),
     }

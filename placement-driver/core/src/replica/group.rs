@@ -1,8 +1,8 @@
 //! The Raft node with its log, and the state machine that it applies entries to.
 
-use super::membership::Roster;
+use super::membership::Membership;
 use crate::cluster::record::FORMAT;
-use crate::cluster::{Cluster, Outcome};
+use crate::cluster::{ApplyResult, Cluster};
 use crate::config::Config;
 use crate::error::{Fatal, OpenError};
 use prost::Message;
@@ -27,7 +27,7 @@ const NORMAL: u32 = 0;
 pub(crate) struct AppliedEntry {
     pub(crate) index: Index,
     pub(crate) term: Term,
-    pub(crate) results: Vec<Outcome>,
+    pub(crate) results: Vec<ApplyResult>,
 }
 
 /// The local view of the Raft group, on which the replica's components operate.
@@ -38,7 +38,7 @@ pub(super) struct Group {
     pub(super) log: LogStore,
     pub(super) node: Node,
     pub(super) cluster: Cluster,
-    pub(super) roster: Roster,
+    pub(super) membership: Membership,
     /// Applied conf changes, which the node accepts only after the round is persisted.
     conf_changes: Vec<(MembersChange, Members)>,
 }
@@ -53,29 +53,29 @@ impl Group {
         now: Now,
     ) -> Result<Self, OpenError> {
         let cluster = Cluster::load(&*kv, FIRST_INDEX, FIRST_TERM)?;
-        let listed = config.listed();
+        let listed = config.member_ids();
         let changed = !cluster.members().is_empty();
         if cluster.id().is_some() && !changed && cluster.member_ids() != listed {
             let formed = cluster.member_ids().to_vec();
             return Err(OpenError::OtherMembers { formed, listed });
         }
-        let roster = Roster::of(cluster.members(), &config);
-        if roster.get(config.member).is_none() {
+        let membership = Membership::of(cluster.members(), &config);
+        if membership.get(config.member).is_none() {
             return Err(OpenError::Removed(config.member.0));
         }
         let applied = cluster.applied().0;
-        let node = open_node(&config, &log, &roster, (applied, start), now.moment)?;
+        let node = open_node(&config, &log, &membership, (applied, start), now.moment)?;
         let mut group = Self {
             config,
             kv,
             log,
             node,
             cluster,
-            roster,
+            membership,
             conf_changes: Vec::new(),
         };
         if changed {
-            group.take_roster();
+            group.load_membership();
         }
         Ok(group)
     }
@@ -84,11 +84,11 @@ impl Group {
     pub(super) fn reopen(&mut self, cluster: Cluster, now: Now) -> Result<(), Fatal> {
         let applied = cluster.applied().0;
         self.cluster = cluster;
-        self.take_roster();
+        self.load_membership();
         let opened = open_node(
             &self.config,
             &self.log,
-            &self.roster,
+            &self.membership,
             (applied, Start::Restart),
             now.moment,
         );
@@ -112,7 +112,7 @@ impl Group {
                     commands.map(apply).collect()
                 }
                 MEMBERS_ENTRY => {
-                    self.apply_members(entry).map_err(fatal)?;
+                    self.apply_conf_change(entry).map_err(fatal)?;
                     vec![Ok(())]
                 }
                 kind => {
@@ -121,7 +121,7 @@ impl Group {
                     )));
                 }
             };
-            self.cluster.close(index, term, &mut batch);
+            self.cluster.set_applied(index, term, &mut batch);
             applied.push(AppliedEntry {
                 index,
                 term,
@@ -144,7 +144,7 @@ impl Group {
         messages
     }
 
-    pub(super) fn holds_nothing(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.node.last_index() == FIRST_INDEX
     }
 
@@ -152,19 +152,19 @@ impl Group {
     /// state may lag behind it after a crash.
     pub(super) fn has_always_been_alone(&self) -> Result<bool, OpenError> {
         let (cluster, own) = (&self.cluster, self.config.member);
-        if self.config.listed() != [own.0] || !cluster.members().is_empty() {
+        if self.config.member_ids() != [own.0] || !cluster.members().is_empty() {
             return Ok(false);
         }
         let (first, last) = (cluster.applied().0.next(), self.node.last_index());
         for entry in self.log.all_entries(GROUP, first, last) {
-            if brings_others(&entry?, own) {
+            if adds_other_members(&entry?, own) {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    fn apply_members(&mut self, entry: &LogEntry) -> Result<(), String> {
+    fn apply_conf_change(&mut self, entry: &LogEntry) -> Result<(), String> {
         let decoded = MembersEntry::decode(entry.context.clone());
         let decoded = decoded.map_err(|error| error.to_string())?;
         if decoded.format != FORMAT {
@@ -173,22 +173,22 @@ impl Group {
                 "format {format}, but this release supports {FORMAT}"
             ));
         }
-        let next = Roster::of(&decoded.members, &self.config);
-        let change = self.roster.step_to(&next);
+        let next = Membership::of(&decoded.members, &self.config);
+        let change = self.membership.conf_change_to(&next);
         let change =
             change.ok_or("the new membership is not one conf change away from the old one")?;
-        self.conf_changes.push((change, next.raft()));
+        self.conf_changes.push((change, next.to_raft()));
         self.cluster.set_members(decoded);
-        self.take_roster();
+        self.load_membership();
         Ok(())
     }
 
     /// Adopts the membership of the replicated state.
-    fn take_roster(&mut self) {
+    fn load_membership(&mut self) {
         let changed = !self.cluster.members().is_empty();
-        let roster = Roster::of(self.cluster.members(), &self.config);
-        if roster != self.roster {
-            let members = roster.records().iter();
+        let membership = Membership::of(self.cluster.members(), &self.config);
+        if membership != self.membership {
+            let members = membership.records().iter();
             let shown: Vec<_> = members
                 .map(|member| {
                     format!(
@@ -202,26 +202,26 @@ impl Group {
             tracing::info!(members = shown.join(", "), "membership changed");
         }
         if let Some(known) = self.config.members.first().filter(|_| changed) {
-            self.config.members = roster.addresses(&known.client_url);
+            self.config.members = membership.addresses(&known.client_url);
         }
-        self.roster = roster;
+        self.membership = membership;
     }
 }
 
 fn open_node(
     config: &Config,
     log: &LogStore,
-    roster: &Roster,
+    membership: &Membership,
     (applied, start): (Index, Start),
     now: Moment,
 ) -> Result<Node, yadkv_consensus::OpenError> {
     let mut raft = yadkv_consensus::Config::new(GROUP, config.member, config.boot_id, config.seed);
     raft.sends_snapshots = true;
-    Node::open(raft, log.clone(), roster.raft(), applied, start, now)
+    Node::open(raft, log.clone(), membership.to_raft(), applied, start, now)
 }
 
 /// Returns whether an entry adds other members. An undecodable entry counts as doing so.
-fn brings_others(entry: &LogEntry, own: PeerId) -> bool {
+fn adds_other_members(entry: &LogEntry, own: PeerId) -> bool {
     if entry.kind == MEMBERS_ENTRY {
         return true;
     }
@@ -240,7 +240,7 @@ mod tests {
     use yadkv_proto::placementpb::{Command, Entry, FormCluster, RaiseIdBound};
 
     #[test]
-    fn the_log_knows_whether_a_member_is_alone() {
+    fn entries_that_add_members_are_detected() {
         let entry = |operation: Operation| LogEntry {
             data: Entry {
                 format: FORMAT,
@@ -262,7 +262,7 @@ mod tests {
             kind: MEMBERS_ENTRY,
             ..LogEntry::default()
         };
-        let damaged = LogEntry {
+        let corrupt = LogEntry {
             data: "?".into(),
             ..LogEntry::default()
         };
@@ -273,10 +273,10 @@ mod tests {
             (other, false),
             (forms(&[1, 2, 3]), true),
             (members, true),
-            (damaged, true),
+            (corrupt, true),
         ];
         for (entry, brings) in cases {
-            assert_eq!(brings_others(&entry, PeerId(1)), brings, "{entry:?}");
+            assert_eq!(adds_other_members(&entry, PeerId(1)), brings, "{entry:?}");
         }
     }
 }

@@ -38,7 +38,7 @@
 //! `tests/scenarios/lost_directory` covers these cases. See also "Safety hazards" in the manual.
 
 use super::group::{GROUP, Group};
-use super::message::Admitted;
+use super::message::Payload;
 use crate::clock::ClusterClock;
 use crate::cluster::Cluster;
 use crate::error::OpenError;
@@ -54,7 +54,7 @@ use yadkv_proto::yadkvpb::Greeting;
 
 /// The time after its last message for which a member counts as up. A longer one relies on dead
 /// members; a shorter one fails admin commands after one lost message.
-pub(crate) const HEARD_MAX: Duration = Duration::from_secs(3);
+pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A member's membership status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub enum Standing {
     #[default]
     Member,
     /// Its directory is empty in an initialised cluster. It waits for admission and a snapshot.
-    Waits,
+    Waiting,
     /// Its directory is empty, but another incarnation is known. It stays out of Raft until an
     /// admin command admits this one.
     Lost,
@@ -75,29 +75,29 @@ pub enum Standing {
 
 /// The last incarnation header from another member.
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct Contact {
     /// 0 if its release has no incarnations.
-    life: u64,
-    waits: bool,
+    incarnation: u64,
+    awaits_snapshot: bool,
     commands: u32,
     at: Moment,
 }
 
 /// This member's volatile knowledge of incarnations.
 #[derive(Debug, Default)]
-pub(super) struct Lives {
+pub(super) struct Incarnations {
     /// The incarnation of the local directory, or 0 if an earlier release created it without one.
     own: u64,
     /// The latest incarnation that others have admitted for this member, with its log index.
-    told: (u64, u64),
+    admitted: (u64, u64),
     /// True if the cluster is known to be initialised.
-    begun: bool,
+    initialized: bool,
     /// True if another member has reported this one as removed.
     removed: bool,
-    heard: BTreeMap<PeerId, Heard>,
+    contacts: BTreeMap<PeerId, Contact>,
 }
 
-impl Lives {
+impl Incarnations {
     pub(super) fn open(
         own: u64,
         cluster: &Cluster,
@@ -105,44 +105,47 @@ impl Lives {
         last: Index,
     ) -> Result<Self, OpenError> {
         let first = log.truncated_index(GROUP)?.unwrap_or(FIRST_INDEX).next();
-        let mut begun = cluster.id().is_some() || first > FIRST_INDEX.next();
+        let mut initialized = cluster.id().is_some() || first > FIRST_INDEX.next();
         let mut entries = log.all_entries(GROUP, first, last);
-        while !begun && let Some(entry) = entries.next() {
-            begun = !entry?.data.is_empty();
+        while !initialized && let Some(entry) = entries.next() {
+            initialized = !entry?.data.is_empty();
         }
         Ok(Self {
             own,
-            begun,
+            initialized,
             ..Self::default()
         })
     }
 
     /// Records that this directory has joined an initialised cluster.
-    pub(super) fn joined(&mut self) {
-        self.begun = true;
+    pub(super) fn on_joined(&mut self) {
+        self.initialized = true;
     }
 
-    pub(super) fn standing(&self, group: &Group) -> Standing {
+    pub(super) fn status(&self, group: &Group) -> Standing {
         let Self {
-            own, told, begun, ..
+            own,
+            admitted,
+            initialized,
+            ..
         } = *self;
-        if self.removed || group.roster.get(group.config.member).is_none() {
+        if self.removed || group.membership.get(group.config.member).is_none() {
             return Standing::Removed;
         }
         if own == 0 || planted::is(Planted::LostMemberCounts) {
             return Standing::Member;
         }
-        let other = told.0 != 0 && told.0 != own;
-        match group.holds_nothing() {
+        let other = admitted.0 != 0 && admitted.0 != own;
+        match group.is_empty() {
             true if other => Standing::Lost,
-            true if begun => Standing::Waits,
-            false if other && told.1 > self.since(group) => Standing::Replaced,
+            true if initialized => Standing::Waiting,
+            false if other && admitted.1 > self.admitted_at(group) => Standing::Replaced,
             _ => Standing::Member,
         }
     }
 
     /// Returns the index at which the local state admitted this incarnation, or 0.
-    fn since(&self, group: &Group) -> u64 {
+    fn admitted_at(&self, group: &Group) -> u64 {
         let known = group.cluster.life(group.config.member);
         known
             .filter(|known| known.life == self.own)
@@ -151,18 +154,18 @@ impl Lives {
 
     /// Returns whether to tick Raft. Ticks make a follower campaign, and a deposed leader step
     /// down.
-    pub(super) fn may_campaign(&self, group: &Group) -> bool {
-        self.standing(group) == Standing::Member || group.node.role() == Role::Leader
+    pub(super) fn should_tick(&self, group: &Group) -> bool {
+        self.status(group) == Standing::Member || group.node.role() == Role::Leader
     }
 
     /// Records that an entry with commands was received or proposed. An append that an empty log
     /// rejects does not count, because the leader may run a release that never admits members.
-    pub(super) fn begun(&mut self, group: &Group) {
-        self.begun |= !group.holds_nothing();
+    pub(super) fn on_commands_appended(&mut self, group: &Group) {
+        self.initialized |= !group.is_empty();
     }
 
     /// Builds the incarnation header for a message to `to`.
-    pub(super) fn greeting(
+    pub(super) fn header(
         &self,
         group: &Group,
         clock: &ClusterClock,
@@ -171,11 +174,11 @@ impl Lives {
         let known = group.cluster.life(to).copied().unwrap_or_default();
         (self.own != 0).then(|| Greeting {
             life: self.own,
-            since: self.since(group),
+            since: self.admitted_at(group),
             known: known.life,
             known_since: known.since,
-            begun: self.begun,
-            waits: self.begun && group.holds_nothing(),
+            begun: self.initialized,
+            waits: self.initialized && group.is_empty(),
             commands: release::COMMANDS,
             wall_ms: clock.wall_ms(),
             cluster_ms: clock.cluster_ms(),
@@ -183,138 +186,142 @@ impl Lives {
     }
 
     /// Records a message's header, and returns whether its payload may be processed.
-    pub(super) fn greeted(
+    pub(super) fn accept(
         &mut self,
         group: &Group,
         from: PeerId,
-        greeting: Option<Greeting>,
-        said: &Admitted,
+        header: Option<Greeting>,
+        payload: &Payload,
         now: Now,
     ) -> bool {
         let known = group.cluster.life(from);
-        let itself = match (known, &greeting) {
+        let is_current = match (known, &header) {
             (None, _) => true,
-            (Some(known), Some(one)) => one.life == known.life || one.since > known.since,
+            (Some(known), Some(peer)) => peer.life == known.life || peer.since > known.since,
             (Some(_), None) => false,
         };
-        let who = Heard {
-            life: greeting.map_or(0, |one| one.life),
-            waits: greeting.is_some_and(|one| one.waits),
-            commands: greeting.map_or(0, |one| one.commands),
+        let contact = Contact {
+            incarnation: header.map_or(0, |peer| peer.life),
+            awaits_snapshot: header.is_some_and(|peer| peer.waits),
+            commands: header.map_or(0, |peer| peer.commands),
             at: now.moment,
         };
-        self.heard.insert(from, who);
-        if let Some(one) = greeting.filter(|_| itself) {
-            self.listen(group, &one);
+        self.contacts.insert(from, contact);
+        if let Some(peer) = header.filter(|_| is_current) {
+            self.observe(group, &peer);
         }
-        match self.standing(group) {
-            Standing::Member => itself || planted::is(Planted::LostMemberCounts),
+        match self.status(group) {
+            Standing::Member => is_current || planted::is(Planted::LostMemberCounts),
             // Accept only the snapshot from the leader that admitted this incarnation.
-            Standing::Waits => {
-                itself && self.told.0 == self.own && matches!(said, Admitted::State(_))
+            Standing::Waiting => {
+                is_current && self.admitted.0 == self.own && matches!(payload, Payload::Snapshot(_))
             }
             Standing::Lost | Standing::Replaced | Standing::Removed => false,
         }
     }
 
     /// Adopts any newer information from a header.
-    fn listen(&mut self, group: &Group, greeting: &Greeting) {
-        let before = self.standing(group);
-        self.begun |= greeting.begun;
-        if greeting.known != 0 && greeting.known_since >= self.told.1 {
-            self.told = (greeting.known, greeting.known_since);
+    fn observe(&mut self, group: &Group, header: &Greeting) {
+        let before = self.status(group);
+        self.initialized |= header.begun;
+        if header.known != 0 && header.known_since >= self.admitted.1 {
+            self.admitted = (header.known, header.known_since);
         }
-        let standing = self.standing(group);
-        if standing != before {
-            tracing::info!(?standing, "membership status changed");
+        let status = self.status(group);
+        if status != before {
+            tracing::info!(?status, "membership status changed");
         }
     }
 
     /// Drops the contacts of former members.
-    pub(super) fn forget_strangers(&mut self, group: &Group) {
-        let roster = &group.roster;
-        self.heard.retain(|id, _| roster.get(*id).is_some());
+    pub(super) fn prune_contacts(&mut self, group: &Group) {
+        let membership = &group.membership;
+        self.contacts.retain(|id, _| membership.get(*id).is_some());
     }
 
-    pub(super) fn removed(&mut self) {
+    pub(super) fn on_removed(&mut self) {
         self.removed = true;
     }
 
     /// Returns the time since the last message from a member.
-    pub(super) fn silence(&self, member: PeerId, now: Now) -> Duration {
-        let heard = self.heard.get(&member);
-        heard.map_or(Duration::MAX, |one| now.moment.since(one.at))
+    pub(super) fn since_last_contact(&self, member: PeerId, now: Now) -> Duration {
+        let contact = self.contacts.get(&member);
+        contact.map_or(Duration::MAX, |peer| now.moment.since(peer.at))
     }
 
     /// Returns whether no member is known to lack support for this release's commands.
-    pub(super) fn nobody_lags(&self) -> bool {
-        let mut heard = self.heard.values();
-        heard.all(|one| one.commands >= release::COMMANDS)
+    pub(super) fn no_member_outdated(&self) -> bool {
+        let mut contact = self.contacts.values();
+        contact.all(|peer| peer.commands >= release::COMMANDS)
     }
 
     /// Returns whether a member is caught up and responsive. Both matter, because a dead member
     /// stays caught up while nothing is written.
     pub(super) fn is_up(&self, group: &Group, member: PeerId, now: Now) -> bool {
-        group.node.follows(member) && self.silence(member, now) < HEARD_MAX
+        group.node.follows(member) && self.since_last_contact(member, now) < CONTACT_TIMEOUT
     }
 
     /// Returns whether a member reports an empty directory with an incarnation that is not
     /// admitted.
     pub(super) fn is_lost(&self, group: &Group, member: PeerId, now: Now) -> bool {
-        let heard = self.heard.get(&member);
+        let contact = self.contacts.get(&member);
         let known = group.cluster.life(member).map_or(0, |known| known.life);
-        heard.is_some_and(|one| {
-            one.waits && one.life != known && now.moment.since(one.at) < HEARD_MAX
+        contact.is_some_and(|peer| {
+            peer.awaits_snapshot
+                && peer.incarnation != known
+                && now.moment.since(peer.at) < CONTACT_TIMEOUT
         })
     }
 
     /// Rejects a snapshot that predates this member's admission.
-    pub(super) fn check_life(&self, group: &Group, state: &Cluster) -> Result<(), String> {
+    pub(super) fn check_snapshot(&self, group: &Group, state: &Cluster) -> Result<(), String> {
         let known = state.life(group.config.member).map(|known| known.life);
-        match self.standing(group) == Standing::Waits && known != Some(self.own) {
+        match self.status(group) == Standing::Waiting && known != Some(self.own) {
             true => Err("the snapshot predates this member's admission: send a newer one".into()),
             false => Ok(()),
         }
     }
 
     /// Returns whether every other member has sent a message.
-    pub(super) fn all_heard(&self, group: &Group) -> bool {
+    pub(super) fn all_contacted(&self, group: &Group) -> bool {
         let mut others = group.config.members.iter().map(|member| member.id);
-        others.all(|id| id == group.config.member || self.heard.contains_key(&id))
+        others.all(|id| id == group.config.member || self.contacts.contains_key(&id))
     }
 
     /// Returns the admitted members that are waiting for their first snapshot.
     pub(super) fn awaiting_snapshot(&self, group: &Group, now: Now) -> Vec<PeerId> {
-        let heard = self.heard.iter();
-        let waiting = heard.filter(|(id, one)| {
+        let contact = self.contacts.iter();
+        let waiting = contact.filter(|(id, peer)| {
             let known = group.cluster.life(**id).map(|known| known.life);
-            one.waits && known == Some(one.life) && now.moment.since(one.at) < HEARD_MAX
+            peer.awaits_snapshot
+                && known == Some(peer.incarnation)
+                && now.moment.since(peer.at) < CONTACT_TIMEOUT
         });
         waiting.map(|(id, _)| *id).collect()
     }
 
     /// Returns the admissions for members that have announced their first incarnation. A cluster
     /// from an earlier release waits until all have, because the command would stop an old member.
-    pub(super) fn strangers(&self, group: &Group) -> Vec<AdmitMember> {
-        let heard = |id: &PeerId| self.heard.get(id).map(|one| one.life);
+    pub(super) fn pending_admissions(&self, group: &Group) -> Vec<AdmitMember> {
+        let contact = |id: &PeerId| self.contacts.get(id).map(|peer| peer.incarnation);
         let others = group.config.members.iter().map(|member| member.id);
         let others: Vec<PeerId> = others.filter(|id| *id != group.config.member).collect();
-        let all_know = match (group.cluster.lives(), group.cluster.id()) {
+        let all_support = match (group.cluster.lives(), group.cluster.id()) {
             ([_, ..], _) => true,
-            ([], None) => others.iter().all(|id| heard(id) != Some(0)),
-            ([], Some(_)) => others.iter().all(|id| heard(id).unwrap_or(0) != 0),
+            ([], None) => others.iter().all(|id| contact(id) != Some(0)),
+            ([], Some(_)) => others.iter().all(|id| contact(id).unwrap_or(0) != 0),
         };
-        if self.own == 0 || !all_know {
+        if self.own == 0 || !all_support {
             return Vec::new();
         }
         let own = (group.config.member, self.own);
-        let told = others.iter().filter_map(|id| Some((*id, heard(id)?)));
+        let admitted = others.iter().filter_map(|id| Some((*id, contact(id)?)));
         std::iter::once(own)
-            .chain(told)
-            .filter(|(id, life)| *life != 0 && group.cluster.life(*id).is_none())
-            .map(|(id, life)| AdmitMember {
+            .chain(admitted)
+            .filter(|(id, incarnation)| *incarnation != 0 && group.cluster.life(*id).is_none())
+            .map(|(id, incarnation)| AdmitMember {
                 member_id: id.0,
-                life,
+                life: incarnation,
                 replaces: 0,
             })
             .collect()
@@ -327,7 +334,7 @@ impl Lives {
         now: Now,
     ) -> Result<AdmitMember, String> {
         let id = member.0;
-        let listed: Vec<u64> = group.roster.voters().iter().map(|id| id.0).collect();
+        let listed: Vec<u64> = group.membership.voters().iter().map(|id| id.0).collect();
         if !listed.contains(&id) {
             return Err(format!(
                 "there is no member {id}: the members are {listed:?}"
@@ -338,8 +345,8 @@ impl Lives {
                 "member {id} is the leader and has not lost its data"
             ));
         }
-        let recent = |one: &&Heard| now.moment.since(one.at) < HEARD_MAX;
-        let Some(heard) = self.heard.get(&member).filter(recent) else {
+        let recent = |peer: &&Contact| now.moment.since(peer.at) < CONTACT_TIMEOUT;
+        let Some(contact) = self.contacts.get(&member).filter(recent) else {
             return Err(format!(
                 "member {id} is unreachable: start it with an empty directory (and --join if \
                  the membership has ever changed), or start another member with --join; then \
@@ -347,32 +354,32 @@ impl Lives {
             ));
         };
         let known = group.cluster.life(member).map_or(0, |known| known.life);
-        if !heard.waits {
+        if !contact.awaits_snapshot {
             return Err(format!(
                 "member {id} has data in its directory: only an empty directory can replace a \
                  lost one"
             ));
         }
-        if known == heard.life || known == 0 {
+        if known == contact.incarnation || known == 0 {
             return Err(format!(
                 "member {id} is admitted automatically and will serve once it has a snapshot"
             ));
         }
         let others = listed.iter().map(|id| PeerId(*id));
         let others = others.filter(|other| *other != member && *other != group.config.member);
-        let whole = 1 + others
+        let healthy = 1 + others
             .filter(|other| self.is_up(group, *other, now))
             .count();
         let majority = listed.len() / 2 + 1;
-        if whole < majority {
+        if healthy < majority {
             return Err(format!(
                 "besides member {id}, {majority} members must be up and caught up, but only \
-                 {whole} are: start the others first"
+                 {healthy} are: start the others first"
             ));
         }
         Ok(AdmitMember {
             member_id: id,
-            life: heard.life,
+            life: contact.incarnation,
             replaces: known,
         })
     }

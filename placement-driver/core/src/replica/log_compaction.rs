@@ -34,17 +34,17 @@ use yadkv_proto::yadkvpb::LogEntry;
 const SLACK: u64 = 16;
 
 /// The number of spans into which the retained log is divided.
-const STRETCH: u64 = 64;
+const SPANS: u64 = 64;
 
 /// The time after which a flush is requested again.
-const ASK_MAX: Duration = Duration::from_secs(60);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The approximate overhead of an entry.
 const ENTRY_BYTES: u64 = 32;
 
 /// A run of consecutive entries.
 #[derive(Clone, Copy, Debug, Default)]
-struct Stretch {
+struct Span {
     last: Index,
     entries: u64,
     bytes: u64,
@@ -52,20 +52,20 @@ struct Stretch {
 
 /// The size and durability of the applied part of the log.
 #[derive(Debug, Default)]
-pub(super) struct Truncation {
+pub(super) struct LogCompaction {
     /// The applied entries that are still in the log, oldest first.
-    stretches: VecDeque<Stretch>,
+    spans: VecDeque<Span>,
     entries: u64,
     bytes: u64,
     /// The time of the outstanding flush request.
-    asked: Option<Moment>,
+    flush_requested: Option<Moment>,
     /// The index up to which the state engine is known to be durable.
     durable: Index,
 }
 
-impl Truncation {
+impl LogCompaction {
     /// Measures an existing log up to the applied index.
-    pub(super) fn count(
+    pub(super) fn load(
         config: &LogConfig,
         log: &LogStore,
         applied: Index,
@@ -73,24 +73,23 @@ impl Truncation {
         let mut counted = Self::default();
         let first = log.truncated_index(GROUP)?.unwrap_or_default().next();
         for entry in log.all_entries(GROUP, first, applied) {
-            counted.applied(config, &entry?);
+            counted.on_applied(config, &entry?);
         }
         Ok(counted)
     }
 
-    pub(super) fn applied(&mut self, config: &LogConfig, entry: &LogEntry) {
-        let full = |stretch: &Stretch| {
-            stretch.entries * STRETCH >= config.keep_entries
-                || stretch.bytes * STRETCH >= config.keep_bytes
+    pub(super) fn on_applied(&mut self, config: &LogConfig, entry: &LogEntry) {
+        let full = |span: &Span| {
+            span.entries * SPANS >= config.keep_entries || span.bytes * SPANS >= config.keep_bytes
         };
-        if self.stretches.back().is_none_or(full) {
-            self.stretches.push_back(Stretch::default());
+        if self.spans.back().is_none_or(full) {
+            self.spans.push_back(Span::default());
         }
         let bytes = (entry.data.len() + entry.context.len()) as u64 + ENTRY_BYTES;
-        if let Some(stretch) = self.stretches.back_mut() {
-            stretch.last = Index(entry.index);
-            stretch.entries += 1;
-            stretch.bytes += bytes;
+        if let Some(span) = self.spans.back_mut() {
+            span.last = Index(entry.index);
+            span.entries += 1;
+            span.bytes += bytes;
         }
         self.entries += 1;
         self.bytes += bytes;
@@ -100,52 +99,53 @@ impl Truncation {
     fn due(&self, config: &LogConfig) -> Option<Index> {
         let (mut entries, mut bytes) = (0, 0);
         let mut end = None;
-        for stretch in &self.stretches {
-            let (gone, gone_bytes) = (entries + stretch.entries, bytes + stretch.bytes);
-            if self.entries - gone < config.keep_entries
-                && self.bytes - gone_bytes < config.keep_bytes
+        for span in &self.spans {
+            let (dropped, dropped_bytes) = (entries + span.entries, bytes + span.bytes);
+            if self.entries - dropped < config.keep_entries
+                && self.bytes - dropped_bytes < config.keep_bytes
             {
                 break;
             }
-            (entries, bytes) = (gone, gone_bytes);
-            end = Some(stretch.last);
+            (entries, bytes) = (dropped, dropped_bytes);
+            end = Some(span.last);
         }
-        let worth = entries * SLACK >= config.keep_entries || bytes * SLACK >= config.keep_bytes;
-        end.filter(|_| worth)
+        let is_worthwhile =
+            entries * SLACK >= config.keep_entries || bytes * SLACK >= config.keep_bytes;
+        end.filter(|_| is_worthwhile)
     }
 
     /// Records that the state engine is durable up to `index`.
-    pub(super) fn durable(&mut self, index: Index) {
-        self.asked = None;
+    pub(super) fn on_flushed(&mut self, index: Index) {
+        self.flush_requested = None;
         self.durable = self.durable.max(index);
     }
 
     /// Returns the last span end at or before `limit`.
     fn end_within(&self, limit: Index) -> Option<Index> {
-        let ends = self.stretches.iter().map(|stretch| stretch.last);
+        let ends = self.spans.iter().map(|span| span.last);
         ends.take_while(|end| *end <= limit).last()
     }
 
     /// Records that the entries up to `end` were deleted.
-    fn left(&mut self, end: Index) {
-        while let Some(stretch) = self.stretches.front().copied()
-            && stretch.last <= end
+    fn on_truncated(&mut self, end: Index) {
+        while let Some(span) = self.spans.front().copied()
+            && span.last <= end
         {
-            self.stretches.pop_front();
-            self.entries -= stretch.entries;
-            self.bytes -= stretch.bytes;
+            self.spans.pop_front();
+            self.entries -= span.entries;
+            self.bytes -= span.bytes;
         }
     }
 
     /// Returns the index up to which the state engine should be flushed, if a flush is due.
     pub(super) fn flush(&mut self, group: &Group, now: Now) -> Option<Index> {
         let due = self.due(&group.config.log)?;
-        let asked = self.asked;
-        let waits = asked.is_some_and(|since| now.moment.since(since) < ASK_MAX);
+        let requested = self.flush_requested;
+        let waits = requested.is_some_and(|since| now.moment.since(since) < FLUSH_TIMEOUT);
         if due <= self.durable || waits {
             return None;
         }
-        self.asked = Some(now.moment);
+        self.flush_requested = Some(now.moment);
         Some(group.cluster.applied().0)
     }
 
@@ -167,7 +167,7 @@ impl Truncation {
     pub(super) fn truncate(&mut self, group: &mut Group, batch: &mut WriteBatch) {
         if let Some(end) = self.prefix(group) {
             group.node.truncate(end, batch);
-            self.left(end);
+            self.on_truncated(end);
         }
     }
 
@@ -189,45 +189,45 @@ mod tests {
         }
     }
 
-    fn fill(config: &LogConfig, entries: u64, bytes: usize) -> Truncation {
-        let mut truncation = Truncation::default();
+    fn fill(config: &LogConfig, entries: u64, bytes: usize) -> LogCompaction {
+        let mut compaction = LogCompaction::default();
         for index in 1..=entries {
             let entry = LogEntry {
                 index,
                 data: vec![0; bytes].into(),
                 ..LogEntry::default()
             };
-            truncation.applied(config, &entry);
+            compaction.on_applied(config, &entry);
         }
-        truncation
+        compaction
     }
 
     #[test]
-    fn the_last_entries_stay() {
+    fn retention_by_entry_count() {
         let config = config(640, u64::MAX >> 8);
         for entries in [0, 1, 640, 679] {
             assert_eq!(fill(&config, entries, 10).due(&config), None, "{entries}");
         }
-        let mut truncation = fill(&config, 700, 10);
-        let end = truncation.due(&config);
+        let mut compaction = fill(&config, 700, 10);
+        let end = compaction.due(&config);
         assert_eq!(end, Some(Index(60)), "whole spans of ten");
-        truncation.left(Index(60));
-        assert_eq!(truncation.entries, 640);
-        assert_eq!(truncation.due(&config), None);
+        compaction.on_truncated(Index(60));
+        assert_eq!(compaction.entries, 640);
+        assert_eq!(compaction.due(&config), None);
     }
 
     #[test]
-    fn the_last_bytes_stay() {
+    fn retention_by_size() {
         let config = config(1 << 30, 64_000);
         assert_eq!(fill(&config, 64, 968).due(&config), None);
-        let truncation = fill(&config, 100, 968);
-        assert_eq!(truncation.due(&config), Some(Index(36)));
+        let compaction = fill(&config, 100, 968);
+        assert_eq!(compaction.due(&config), Some(Index(36)));
     }
 
     #[test]
-    fn one_large_entry_takes_the_place_of_many() {
+    fn one_large_entry_can_fill_the_retention_limit() {
         let config = config(1 << 30, 64_000);
-        let truncation = fill(&config, 3, 100_000);
-        assert_eq!(truncation.due(&config), Some(Index(2)));
+        let compaction = fill(&config, 3, 100_000);
+        assert_eq!(compaction.due(&config), Some(Index(2)));
     }
 }

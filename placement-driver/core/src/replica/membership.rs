@@ -23,9 +23,9 @@ pub const MEMBERS_MAX: usize = VOTERS_MAX + 1;
 
 /// All members, ordered by id.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Roster(Vec<MemberRecord>);
+pub struct Membership(Vec<MemberRecord>);
 
-impl Roster {
+impl Membership {
     /// Returns the replicated membership, or the configured one if it has never changed.
     pub fn of(kept: &[MemberRecord], config: &Config) -> Self {
         let configured = || {
@@ -77,7 +77,7 @@ impl Roster {
         self.get(id).map(MemberRecord::role)
     }
 
-    fn with(&self, roles: &[MemberRole]) -> Vec<PeerId> {
+    fn ids_with_roles(&self, roles: &[MemberRole]) -> Vec<PeerId> {
         let fits = self
             .0
             .iter()
@@ -87,26 +87,26 @@ impl Roster {
 
     /// Returns the voters of the incoming configuration.
     pub fn voters(&self) -> Vec<PeerId> {
-        self.with(&[MemberRole::Voter, MemberRole::Joining])
+        self.ids_with_roles(&[MemberRole::Voter, MemberRole::Joining])
     }
 
     pub fn learners(&self) -> Vec<PeerId> {
-        self.with(&[MemberRole::Learner])
+        self.ids_with_roles(&[MemberRole::Learner])
     }
 
     pub fn is_joint(&self) -> bool {
         !self
-            .with(&[MemberRole::Joining, MemberRole::Leaving])
+            .ids_with_roles(&[MemberRole::Joining, MemberRole::Leaving])
             .is_empty()
     }
 
     /// Converts the membership to a Raft configuration.
-    pub fn raft(&self) -> Members {
+    pub fn to_raft(&self) -> Members {
         Members {
             voters: self.voters(),
             learners: self.learners(),
             outgoing: match self.is_joint() {
-                true => self.with(&[MemberRole::Voter, MemberRole::Leaving]),
+                true => self.ids_with_roles(&[MemberRole::Voter, MemberRole::Leaving]),
                 false => Vec::new(),
             },
             demoted: Vec::new(),
@@ -114,7 +114,7 @@ impl Roster {
     }
 
     #[must_use]
-    pub fn joined_by(&self, id: PeerId, address: &str) -> Self {
+    pub fn with_learner(&self, id: PeerId, address: &str) -> Self {
         let mut next = self.clone();
         next.0.push(MemberRecord {
             id: id.0,
@@ -125,8 +125,8 @@ impl Roster {
     }
 
     #[must_use]
-    pub fn voting(&self, id: PeerId) -> Self {
-        self.having(id, MemberRole::Voter)
+    pub fn with_voter(&self, id: PeerId) -> Self {
+        self.with_role(id, MemberRole::Voter)
     }
 
     #[must_use]
@@ -137,14 +137,14 @@ impl Roster {
 
     /// Returns the joint configuration in which the learner `new` replaces the voter `old`.
     #[must_use]
-    pub fn replacing(&self, old: PeerId, new: PeerId) -> Self {
-        self.having(old, MemberRole::Leaving)
-            .having(new, MemberRole::Joining)
+    pub fn enter_joint(&self, old: PeerId, new: PeerId) -> Self {
+        self.with_role(old, MemberRole::Leaving)
+            .with_role(new, MemberRole::Joining)
     }
 
     /// Returns the configuration after leaving joint consensus.
     #[must_use]
-    pub fn settled(&self) -> Self {
+    pub fn leave_joint(&self) -> Self {
         let mut next = self.clone();
         next.0.retain(|member| member.role() != MemberRole::Leaving);
         for member in &mut next.0 {
@@ -155,7 +155,7 @@ impl Roster {
         next
     }
 
-    fn having(&self, id: PeerId, role: MemberRole) -> Self {
+    fn with_role(&self, id: PeerId, role: MemberRole) -> Self {
         let mut next = self.clone();
         for member in next.0.iter_mut().filter(|member| member.id == id.0) {
             member.set_role(role);
@@ -164,7 +164,7 @@ impl Roster {
     }
 
     /// Returns the conf change that leads to `next`, or `None` unless exactly one is needed.
-    pub fn step_to(&self, next: &Self) -> Option<MembersChange> {
+    pub fn conf_change_to(&self, next: &Self) -> Option<MembersChange> {
         let ids = self.0.iter().chain(&next.0).map(|member| PeerId(member.id));
         let mut changes = Vec::new();
         for id in ids {
@@ -203,55 +203,71 @@ fn address(url: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn three() -> Roster {
+    fn three() -> Membership {
         let member = |id: u64| MemberRecord {
             id,
             address: format!("pd{id}:2379"),
             ..MemberRecord::default()
         };
-        Roster((1..=3).map(member).collect())
+        Membership((1..=3).map(member).collect())
     }
 
     #[test]
-    fn a_place_is_taken_while_three_vote() {
+    fn replacement_uses_joint_consensus() {
         let old = three();
-        let learns = old.joined_by(PeerId(4), "pd4:2379");
+        let is_learner = old.with_learner(PeerId(4), "pd4:2379");
         let change = MemberChange::Learner(PeerId(4));
-        assert_eq!(old.step_to(&learns), Some(MembersChange::Simple(change)));
-        let joint = learns.replacing(PeerId(2), PeerId(4));
+        assert_eq!(
+            old.conf_change_to(&is_learner),
+            Some(MembersChange::Simple(change))
+        );
+        let joint = is_learner.enter_joint(PeerId(2), PeerId(4));
         let changes = vec![
             MemberChange::Remove(PeerId(2)),
             MemberChange::Voter(PeerId(4)),
         ];
-        assert_eq!(learns.step_to(&joint), Some(MembersChange::Enter(changes)));
-        let raft = joint.raft();
+        assert_eq!(
+            is_learner.conf_change_to(&joint),
+            Some(MembersChange::Enter(changes))
+        );
+        let raft = joint.to_raft();
         assert_eq!(raft.voters, [1, 3, 4].map(PeerId));
         assert_eq!(raft.outgoing, [1, 2, 3].map(PeerId));
-        let settled = joint.settled();
-        assert_eq!(joint.step_to(&settled), Some(MembersChange::Leave));
+        let settled = joint.leave_joint();
+        assert_eq!(joint.conf_change_to(&settled), Some(MembersChange::Leave));
         assert_eq!(settled.voters(), [1, 3, 4].map(PeerId));
         assert!(!settled.is_joint() && settled.get(PeerId(2)).is_none());
     }
 
     #[test]
-    fn only_one_step_at_a_time_is_one() {
-        let (old, learns) = (three(), three().joined_by(PeerId(4), "pd4:2379"));
-        let votes = learns.voting(PeerId(4));
+    fn only_single_conf_changes_are_accepted() {
+        let (old, is_learner) = (three(), three().with_learner(PeerId(4), "pd4:2379"));
+        let votes = is_learner.with_voter(PeerId(4));
         let change = MemberChange::Voter(PeerId(4));
-        assert_eq!(learns.step_to(&votes), Some(MembersChange::Simple(change)));
+        assert_eq!(
+            is_learner.conf_change_to(&votes),
+            Some(MembersChange::Simple(change))
+        );
         let less = votes.without(PeerId(1));
         let change = MemberChange::Remove(PeerId(1));
-        assert_eq!(votes.step_to(&less), Some(MembersChange::Simple(change)));
-        assert_eq!(old.step_to(&votes), None, "a member must join as a learner");
-        assert_eq!(old.step_to(&old), None);
+        assert_eq!(
+            votes.conf_change_to(&less),
+            Some(MembersChange::Simple(change))
+        );
+        assert_eq!(
+            old.conf_change_to(&votes),
+            None,
+            "a member must join as a learner"
+        );
+        assert_eq!(old.conf_change_to(&old), None);
         let both = old.without(PeerId(1)).without(PeerId(2));
-        assert_eq!(old.step_to(&both), None);
-        let joint = learns.replacing(PeerId(2), PeerId(4));
-        assert_eq!(joint.step_to(&joint.without(PeerId(1))), None);
+        assert_eq!(old.conf_change_to(&both), None);
+        let joint = is_learner.enter_joint(PeerId(2), PeerId(4));
+        assert_eq!(joint.conf_change_to(&joint.without(PeerId(1))), None);
     }
 
     #[test]
-    fn addresses_follow_the_members_own() {
+    fn addresses_use_the_local_scheme() {
         let addresses = three().addresses("https://pd1:2379");
         assert_eq!(addresses[2].client_url, "https://pd3:2379");
         assert_eq!(addresses[2].name, "pd-3");

@@ -7,30 +7,28 @@ use yadkv_proto::metapb::Peer;
 use yadkv_proto::yadkvpb::{Envelope, RaftMessage, StateMessage};
 
 /// The contents of an envelope.
-pub(super) enum Admitted {
+pub(super) enum Payload {
     Raft(RaftMessage),
-    State(Box<StateMessage>),
+    Snapshot(Box<StateMessage>),
     /// The envelope has only an incarnation header.
-    Nothing,
+    HeaderOnly,
 }
 
 /// Returns the sender and payload of a well-formed message from another member to this one.
-pub(super) fn open_envelope(config: &Config, envelope: Envelope) -> Option<(PeerId, Admitted)> {
+pub(super) fn open_envelope(config: &Config, envelope: Envelope) -> Option<(PeerId, Payload)> {
     let (from, to) = (envelope.from?.id, envelope.to?.id);
     let known = config.members.iter().any(|member| member.id.0 == from);
     let fits = to == config.member.0 && from != to;
     if envelope.region_id != GROUP.0 || !known || !fits {
         return None;
     }
-    let said = match (envelope.message, envelope.state) {
-        (Some(message), None) if message.from == from && message.to == to => {
-            Admitted::Raft(message)
-        }
-        (None, Some(state)) => Admitted::State(state),
-        (None, None) if envelope.greeting.is_some() => Admitted::Nothing,
+    let payload = match (envelope.message, envelope.state) {
+        (Some(message), None) if message.from == from && message.to == to => Payload::Raft(message),
+        (None, Some(state)) => Payload::Snapshot(state),
+        (None, None) if envelope.greeting.is_some() => Payload::HeaderOnly,
         _ => return None,
     };
-    Some((PeerId(from), said))
+    Some((PeerId(from), payload))
 }
 
 pub(super) fn new_envelope(from: u64, to: u64) -> Envelope {

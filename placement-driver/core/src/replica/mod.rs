@@ -21,16 +21,16 @@ pub(crate) mod write;
 use crate::clock::ClusterClock;
 use crate::cluster::Cluster;
 use crate::cluster::record::{self, FORMAT};
-use crate::config::{Changeable, Config, ConfigError, MemberAddress};
+use crate::config::{Config, ConfigError, MemberAddress, OnlineConfig};
 use crate::error::OpenError;
 use group::{GROUP, Group};
-use incarnation::{Lives, Standing};
-use log_compaction::Truncation;
-use membership::Roster;
-use message::{Admitted, new_envelope, open_envelope};
+use incarnation::{Incarnations, Standing};
+use log_compaction::LogCompaction;
+use membership::Membership;
+use message::{Payload, new_envelope, open_envelope};
 use snapshot::receive::{SnapshotReceiver, TransferId};
 use snapshot::send::SnapshotSender;
-use snapshot::{Transfers, install};
+use snapshot::{SnapshotStats, install};
 use std::sync::Arc;
 use yadkv_consensus::{LogStore, Node, Proposal, ProposeError, ReadError, ReadToken, Role, Start};
 use yadkv_engine::{Durability, Engine, WriteBatch};
@@ -43,8 +43,8 @@ use yadkv_proto::yadkvpb::{Envelope, Greeting, StateMessage};
 pub(crate) struct Replica {
     group: Group,
     clock: ClusterClock,
-    lives: Lives,
-    compaction: Truncation,
+    incarnations: Incarnations,
+    compaction: LogCompaction,
     sender: SnapshotSender,
     receiver: SnapshotReceiver,
     /// The commit index at the last tick.
@@ -58,7 +58,7 @@ pub(crate) struct Replica {
 impl Replica {
     pub(crate) fn open(
         config: Config,
-        life: u64,
+        incarnation: u64,
         kv: Arc<dyn Engine>,
         log: LogStore,
         start: Start,
@@ -74,18 +74,23 @@ impl Replica {
         install::resume(&config, &*kv, &log)?;
         let mut group = Group::open(config, kv, log, start, now)?;
         let compaction =
-            Truncation::count(&group.config.log, &group.log, group.cluster.applied().0)?;
-        let mut lives = Lives::open(life, &group.cluster, &group.log, group.node.last_index())?;
-        if group.roster.learners().contains(&group.config.member) {
-            lives.joined();
+            LogCompaction::load(&group.config.log, &group.log, group.cluster.applied().0)?;
+        let mut incarnations = Incarnations::open(
+            incarnation,
+            &group.cluster,
+            &group.log,
+            group.node.last_index(),
+        )?;
+        if group.membership.learners().contains(&group.config.member) {
+            incarnations.on_joined();
         }
-        if lives.may_campaign(&group) && group.has_always_been_alone()? {
+        if incarnations.should_tick(&group) && group.has_always_been_alone()? {
             group.node.lead_alone(now.moment);
         }
         Ok(Self {
             group,
             clock: ClusterClock::new(now),
-            lives,
+            incarnations,
             compaction,
             sender: SnapshotSender::default(),
             receiver: SnapshotReceiver::default(),
@@ -96,7 +101,7 @@ impl Replica {
     }
 
     pub(crate) fn tick(&mut self, now: Now) {
-        if !self.receiver.has_complete() && self.lives.may_campaign(&self.group) {
+        if !self.receiver.has_complete() && self.incarnations.should_tick(&self.group) {
             let node = &mut self.group.node;
             node.tick(now.moment);
             // A few writes per second suppress heartbeats, which would leave the followers' commit
@@ -113,17 +118,17 @@ impl Replica {
 
     /// Handles a message from another member.
     pub(crate) fn step(&mut self, envelope: Envelope, now: Now) {
-        let greeting = envelope.greeting;
+        let header = envelope.greeting;
         let Some((from, payload)) = open_envelope(&self.group.config, envelope) else {
             self.dropped += 1;
             return;
         };
         let accepted = self
-            .lives
-            .greeted(&self.group, from, greeting, &payload, now);
+            .incarnations
+            .accept(&self.group, from, header, &payload, now);
         match payload {
             // Responding to a header with another header would loop forever.
-            Admitted::Nothing => return,
+            Payload::HeaderOnly => return,
             _ if !accepted => {
                 // Inform the sender of this incarnation, and of the one expected for its own id.
                 let response = self.envelope(from);
@@ -133,25 +138,25 @@ impl Replica {
                 return;
             }
             // The log that the message refers to is about to be replaced.
-            Admitted::Raft(_) if self.receiver.has_complete() => {}
-            Admitted::Raft(message) => {
+            Payload::Raft(_) if self.receiver.has_complete() => {}
+            Payload::Raft(message) => {
                 let has_commands = message.entries.iter().any(|entry| !entry.data.is_empty());
                 if let Err(error) = self.group.node.step(message, now.moment) {
                     tracing::trace!(reason = error.reason(), "raft message dropped");
                 } else if has_commands {
-                    self.lives.begun(&self.group);
+                    self.incarnations.on_commands_appended(&self.group);
                 }
             }
-            Admitted::State(message) => self.on_snapshot_message(from, *message, now),
+            Payload::Snapshot(message) => self.on_snapshot_message(from, *message, now),
         }
-        self.observe_clocks(from, greeting.unwrap_or_default());
+        self.observe_clocks(from, header.unwrap_or_default());
     }
 
     /// Records the clocks that another member has sent with a message.
-    fn observe_clocks(&mut self, from: PeerId, greeting: Greeting) {
-        self.clock.observe_wall(from, greeting.wall_ms);
+    fn observe_clocks(&mut self, from: PeerId, header: Greeting) {
+        self.clock.observe_wall(from, header.wall_ms);
         if self.group.node.leader() == Some(from) {
-            self.clock.follow_leader(greeting.cluster_ms);
+            self.clock.follow_leader(header.cluster_ms);
         }
     }
 
@@ -167,24 +172,24 @@ impl Replica {
         };
         let response = self
             .receiver
-            .on_chunk(&self.group, &self.lives, id, chunk, now);
+            .on_chunk(&self.group, &self.incarnations, id, chunk, now);
         if let Some(response) = response {
             self.respond_to_snapshot(id, response);
         }
     }
 
-    fn respond_to_snapshot(&mut self, id: TransferId, answer: What) {
+    fn respond_to_snapshot(&mut self, id: TransferId, response: What) {
         let message = StateMessage {
             term: id.term,
             transfer: id.number,
-            what: Some(answer),
+            what: Some(response),
         };
         self.post(id.from, message);
     }
 
     /// Sends a snapshot to every admitted member that is waiting with an empty directory.
     pub(crate) fn send_initial_snapshots(&mut self, now: Now) {
-        let mut waiting = self.lives.awaiting_snapshot(&self.group, now);
+        let mut waiting = self.incarnations.awaiting_snapshot(&self.group, now);
         waiting.retain(|id| !self.sender.is_sending(*id));
         self.send_snapshots(waiting, now);
     }
@@ -214,14 +219,14 @@ impl Replica {
     /// Creates an empty envelope with the incarnation header.
     fn envelope(&self, to: PeerId) -> Envelope {
         let mut envelope = new_envelope(self.group.config.member.0, to.0);
-        envelope.greeting = self.lives.greeting(&self.group, &self.clock, to);
+        envelope.greeting = self.incarnations.header(&self.group, &self.clock, to);
         envelope
     }
 
     fn propose(&mut self, commands: Vec<Command>, now: Now) -> Result<Proposal, ProposeError> {
         let data = Cluster::encode(commands);
         let proposal = self.group.node.propose(data, now.moment)?;
-        self.lives.begun(&self.group);
+        self.incarnations.on_commands_appended(&self.group);
         Ok(proposal)
     }
 
@@ -229,15 +234,15 @@ impl Replica {
     /// `None` if that is not a single conf change, or if Raft does not accept one now.
     pub(crate) fn propose_membership(
         &mut self,
-        next: &Roster,
-        life: u64,
+        next: &Membership,
+        incarnation: u64,
         now: Now,
     ) -> Option<Proposal> {
-        let change = self.group.roster.step_to(next)?;
+        let change = self.group.membership.conf_change_to(next)?;
         let entry = record::encode(&MembersEntry {
             format: FORMAT,
             members: next.records().to_vec(),
-            life,
+            life: incarnation,
         });
         self.group
             .node
@@ -256,14 +261,14 @@ impl Replica {
 
     /// Transfers leadership to a voter that is up, if there is one.
     pub(crate) fn resign(&mut self, now: Now) {
-        let others = self.group.roster.voters().into_iter();
+        let others = self.group.membership.voters().into_iter();
         let others =
             others.filter(|other| *other != self.group.config.member && self.is_up(*other, now));
-        let silent = |other| (other, self.lives.silence(other, now));
-        let heir = self.group.node.heir(others.map(silent));
-        if let Some(heir) = heir.filter(|_| self.group.node.role() == Role::Leader) {
+        let idle = |other| (other, self.incarnations.since_last_contact(other, now));
+        let transferee = self.group.node.heir(others.map(idle));
+        if let Some(transferee) = transferee.filter(|_| self.group.node.role() == Role::Leader) {
             // A transfer that is already in progress continues.
-            self.transfer_leader(heir, now);
+            self.transfer_leader(transferee, now);
         }
     }
 
@@ -272,18 +277,18 @@ impl Replica {
     }
 
     pub(crate) fn on_removed(&mut self) {
-        self.lives.removed();
+        self.incarnations.on_removed();
     }
 
     /// Validates new settings and makes all of them effective, or none.
-    pub(crate) fn configure(&mut self, wanted: Changeable) -> Result<(), ConfigError> {
+    pub(crate) fn configure(&mut self, wanted: OnlineConfig) -> Result<(), ConfigError> {
         let config = Config {
             schedule: wanted.schedule,
             log: wanted.log,
             gc: wanted.gc,
             ..self.group.config.clone()
         };
-        config.validate_changeable()?;
+        config.validate_online()?;
         self.group.config = config;
         Ok(())
     }
@@ -303,8 +308,8 @@ impl Replica {
         &self.group.cluster
     }
 
-    pub(crate) fn roster(&self) -> &Roster {
-        &self.group.roster
+    pub(crate) fn membership(&self) -> &Membership {
+        &self.group.membership
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -335,53 +340,53 @@ impl Replica {
             .map(|leader| leader.client_url.clone())
     }
 
-    pub(crate) fn standing(&self) -> Standing {
-        self.lives.standing(&self.group)
+    pub(crate) fn status(&self) -> Standing {
+        self.incarnations.status(&self.group)
     }
 
     /// Returns whether another member is caught up and responsive.
     pub(crate) fn is_up(&self, member: PeerId, now: Now) -> bool {
-        self.lives.is_up(&self.group, member, now)
+        self.incarnations.is_up(&self.group, member, now)
     }
 
     /// Returns whether another member has returned with an empty directory that is not admitted.
     pub(crate) fn is_lost(&self, member: PeerId, now: Now) -> bool {
-        self.lives.is_lost(&self.group, member, now)
+        self.incarnations.is_lost(&self.group, member, now)
     }
 
-    pub(crate) fn all_heard(&self) -> bool {
-        self.lives.all_heard(&self.group)
+    pub(crate) fn all_contacted(&self) -> bool {
+        self.incarnations.all_contacted(&self.group)
     }
 
     /// Returns whether no member is known to run a release without this release's commands.
-    pub(crate) fn nobody_lags(&self) -> bool {
-        self.lives.nobody_lags()
+    pub(crate) fn no_member_outdated(&self) -> bool {
+        self.incarnations.no_member_outdated()
     }
 
     /// Returns whether every member has announced support for this release's commands.
     pub(crate) fn all_members_upgraded(&self) -> bool {
-        self.all_heard() && self.nobody_lags()
+        self.all_contacted() && self.no_member_outdated()
     }
 
     /// Returns whether every member has an admitted incarnation, and thus a release that supports
     /// them.
-    pub(crate) fn all_members_told(&self) -> bool {
+    pub(crate) fn all_members_admitted(&self) -> bool {
         let mut members = self.group.config.members.iter();
         members.all(|member| self.group.cluster.life(member.id).is_some())
     }
 
     /// Returns the commands that admit the first incarnations of members.
-    pub(crate) fn strangers(&self) -> Vec<AdmitMember> {
-        self.lives.strangers(&self.group)
+    pub(crate) fn pending_admissions(&self) -> Vec<AdmitMember> {
+        self.incarnations.pending_admissions(&self.group)
     }
 
     /// Returns the command that replaces a member's lost incarnation, or why that is not possible.
     pub(crate) fn readmission(&self, member: PeerId, now: Now) -> Result<AdmitMember, String> {
-        self.lives.readmission(&self.group, member, now)
+        self.incarnations.readmission(&self.group, member, now)
     }
 
-    pub(crate) fn transfers(&self) -> Transfers {
-        Transfers {
+    pub(crate) fn snapshot_stats(&self) -> SnapshotStats {
+        SnapshotStats {
             installed: self.receiver.installed_count(),
             ..self.sender.stats()
         }

@@ -134,25 +134,25 @@ impl<R: Read> ReadQueue<R> {
     }
 
     /// Fails the reads that wait for the lease check.
-    pub(crate) fn reject_held(&mut self, refusal: &Refusal) {
+    pub(crate) fn reject_held(&mut self, error: &Refusal) {
         for (read, _) in self.held.drain(..) {
-            read.refuse(refusal.clone());
+            read.reject(error.clone());
         }
     }
 
     /// Fails all remaining reads after leadership is lost.
-    pub(crate) fn refuse_all(mut self, refusal: &Refusal) {
-        self.reject_held(refusal);
+    pub(crate) fn reject_all(mut self, error: &Refusal) {
+        self.reject_held(error);
         let unconfirmed = self.unconfirmed.into_values().flat_map(|(reads, _)| reads);
         let confirmed = self.confirmed.into_iter().flat_map(|(_, reads)| reads);
         for read in unconfirmed.chain(confirmed) {
-            read.refuse(refusal.clone());
+            read.reject(error.clone());
         }
     }
 }
 
 fn fail(reads: Vec<impl Callback>, reason: &'static str) {
     for read in reads {
-        read.refuse(Refusal::Unavailable(reason));
+        read.reject(Refusal::Unavailable(reason));
     }
 }

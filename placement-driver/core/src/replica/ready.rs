@@ -2,9 +2,9 @@
 
 use super::Replica;
 use super::group::AppliedEntry;
-use super::log_compaction::Truncation;
+use super::log_compaction::LogCompaction;
 use super::snapshot::install;
-use super::snapshot::receive::Arrival;
+use super::snapshot::receive::CompleteSnapshot;
 use crate::error::Fatal;
 use yadkv_consensus::{MEMBERS_ENTRY, ReadReady, ReadToken, Ready};
 use yadkv_engine::WriteBatch;
@@ -31,7 +31,7 @@ enum Work {
     Raft(Box<Ready>),
     /// The round only truncates the log or sends messages.
     Nothing,
-    Install(Box<Arrival>),
+    Install(Box<CompleteSnapshot>),
 }
 
 impl Round {
@@ -103,11 +103,11 @@ impl Replica {
             _ => return Ok(Vec::new()),
         };
         for entry in &entries {
-            self.compaction.applied(&self.group.config.log, entry);
+            self.compaction.on_applied(&self.group.config.log, entry);
         }
         let applied = self.group.apply(&entries)?;
         if entries.iter().any(|entry| entry.kind == MEMBERS_ENTRY) {
-            self.lives.forget_strangers(&self.group);
+            self.incarnations.prune_contacts(&self.group);
         }
         Ok(applied)
     }
@@ -131,9 +131,9 @@ impl Replica {
             Work::Nothing => {}
             Work::Install(snapshot) => {
                 install::finish(&mut self.group, snapshot.cluster, now)?;
-                self.lives.forget_strangers(&self.group);
-                self.compaction = Truncation::default();
-                self.compaction.durable(self.group.cluster.applied().0);
+                self.incarnations.prune_contacts(&self.group);
+                self.compaction = LogCompaction::default();
+                self.compaction.on_flushed(self.group.cluster.applied().0);
                 self.receiver.on_installed(snapshot.id);
                 self.respond_to_snapshot(snapshot.id, What::Taken(true));
             }
@@ -154,7 +154,7 @@ impl Replica {
     }
 
     pub(crate) fn on_flushed(&mut self, index: Index) {
-        self.compaction.durable(index);
+        self.compaction.on_flushed(index);
     }
 
     fn envelopes(&self, messages: Vec<RaftMessage>) -> Vec<Envelope> {

@@ -25,29 +25,29 @@ const QUEUED_MAX: usize = 65_536;
 
 /// A request that waits in one of the leader's queues and may have to be failed.
 pub(crate) trait Callback {
-    fn refuse(self, refusal: Refusal);
+    fn reject(self, error: Refusal);
 }
 
 /// The queued commands, and the callbacks of proposed ones.
-pub(crate) struct Writing<C> {
+pub(crate) struct ProposalQueue<C> {
     queued: Vec<(Command, C)>,
     proposed: BTreeMap<Index, (Term, Vec<C>)>,
     /// The number of callbacks in `proposed`.
-    under_way: usize,
+    in_flight: usize,
 }
 
-impl<C: Callback> Writing<C> {
+impl<C: Callback> ProposalQueue<C> {
     pub(crate) fn new() -> Self {
         Self {
             queued: Vec::new(),
             proposed: BTreeMap::new(),
-            under_way: 0,
+            in_flight: 0,
         }
     }
 
     pub(crate) fn queue(&mut self, operation: Operation, callback: C) {
-        if self.queued.len() + self.under_way >= QUEUED_MAX {
-            callback.refuse(Refusal::Unavailable("too many proposals are in flight"));
+        if self.queued.len() + self.in_flight >= QUEUED_MAX {
+            callback.reject(Refusal::Unavailable("too many proposals are in flight"));
             return;
         }
         self.queued.push((
@@ -60,7 +60,7 @@ impl<C: Callback> Writing<C> {
 
     /// Tracks a proposed entry, with one callback per command.
     pub(crate) fn track(&mut self, proposal: Proposal, callbacks: Vec<C>) {
-        self.under_way += callbacks.len();
+        self.in_flight += callbacks.len();
         let entry = (proposal.term, callbacks);
         let replaced = self.proposed.insert(proposal.index, entry);
         assert!(
@@ -95,7 +95,7 @@ impl<C: Callback> Writing<C> {
                     tracing::warn!(%error, "proposal rejected");
                     for callback in callbacks {
                         on_dropped(&callback);
-                        callback.refuse(Refusal::Unavailable(
+                        callback.reject(Refusal::Unavailable(
                             "the Raft log is not accepting entries; retry",
                         ));
                     }
@@ -109,12 +109,12 @@ impl<C: Callback> Writing<C> {
         let Some((proposed, callbacks)) = self.proposed.remove(&index) else {
             return Vec::new();
         };
-        self.under_way -= callbacks.len();
+        self.in_flight -= callbacks.len();
         if proposed == term {
             return callbacks;
         }
         for callback in callbacks {
-            callback.refuse(Refusal::Unavailable(
+            callback.reject(Refusal::Unavailable(
                 "another leader overwrote the entry; the outcome is unknown",
             ));
         }
@@ -122,18 +122,18 @@ impl<C: Callback> Writing<C> {
     }
 
     /// Fails all commands after leadership is lost.
-    pub(crate) fn refuse_all(self) {
-        let under_way = self
+    pub(crate) fn reject_all(self) {
+        let in_flight = self
             .proposed
             .into_values()
             .flat_map(|(_, callbacks)| callbacks);
-        for callback in under_way {
-            callback.refuse(Refusal::Unavailable(
+        for callback in in_flight {
+            callback.reject(Refusal::Unavailable(
                 "leadership was lost; the outcome is unknown",
             ));
         }
         for (_, callback) in self.queued {
-            callback.refuse(Refusal::Unavailable("leadership was lost"));
+            callback.reject(Refusal::Unavailable("leadership was lost"));
         }
     }
 }

@@ -27,18 +27,18 @@ pub(crate) mod test_cluster;
 pub mod topology;
 
 use crate::cluster::region_map::RegionMap;
-use crate::cluster::reports::{Condition, Reports, StoreReport};
+use crate::cluster::reports::{Reports, StoreReport, StoreStatus};
 use crate::config::ScheduleConfig;
 use operator::Operators;
-use projected_load::Ledger;
-use rules::{Ruled, Rules};
-use score::{Spread, Worth};
+use projected_load::ProjectedLoad;
+use rules::{ResolvedRule, Rules};
+use score::{Distribution, Score};
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
-use store_limit::Traffic;
-use topology::Places;
+use store_limit::InFlight;
+use topology::Topology;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole, Region, Store};
 use yadkv_proto::pdpb::StoreStats;
@@ -47,7 +47,7 @@ use yadkv_proto::time::Moment;
 
 /// The time after a reconnect or restart during which a store gets no leaders. It has to catch up
 /// and may fail again.
-const SETTLE_TIME: Duration = Duration::from_secs(30);
+const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// The leader weight of a slow store, low enough to evict even its last leader.
 const SLOW_WEIGHT: f64 = 0.01;
@@ -62,72 +62,73 @@ pub const LOAD_COST: f64 = 4.0;
 /// A store as the schedulers see it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StoreView {
-    pub condition: Condition,
+    pub status: StoreStatus,
     /// True if its heartbeats arrive, which `status` does not show for a store that is being emptied.
     pub is_responsive: bool,
     /// The bytes available for new replicas; 0 if the store is busy or has corrupt data.
-    pub room: u64,
-    pub is_cramped: bool,
+    pub free_bytes: u64,
+    pub is_nearly_full: bool,
     /// True if the store rejects writes or has an apply backlog.
     pub is_busy: bool,
     /// True if its disk is much slower than the others, so that it gets no leaders.
     pub is_slow: bool,
     /// True if it has been connected for long enough to receive leaders.
-    pub is_settled: bool,
+    pub is_stable: bool,
     /// The free plus used bytes, which are its weight in data balancing.
     pub capacity: f64,
 }
 
 impl StoreView {
     pub fn of(store: &Store, reports: &Reports, config: &ScheduleConfig, now: Moment) -> Self {
-        let report = reports.of_store(StoreId(store.id));
+        let report = reports.store(StoreId(store.id));
         Self {
-            condition: reports.condition(store, config, now),
-            is_responsive: reports.silence(StoreId(store.id), now) <= config.store_disconnect_time,
-            room: report.map_or(0, room),
-            is_cramped: report.is_some_and(|report| is_cramped(&report.stats)),
+            status: reports.status(store, config, now),
+            is_responsive: reports.heartbeat_age(StoreId(store.id), now)
+                <= config.store_disconnect_time,
+            free_bytes: report.map_or(0, free_bytes),
+            is_nearly_full: report.is_some_and(|report| is_nearly_full(&report.stats)),
             is_busy: report
                 .is_some_and(|report| report.stats.is_busy || report.stats.is_apply_busy),
             is_slow: reports.is_slow(StoreId(store.id)),
-            is_settled: report.is_none_or(|report| {
+            is_stable: report.is_none_or(|report| {
                 report
-                    .back
-                    .is_none_or(|back| now.since(back) >= SETTLE_TIME)
+                    .reconnected_at
+                    .is_none_or(|back| now.since(back) >= STABLE_AFTER)
             }),
             capacity: report.map_or(0.0, |report| report.capacity),
         }
     }
 
-    pub fn takes_replicas(&self) -> bool {
-        self.condition == Condition::Up && self.room > 0
+    pub fn accepts_replicas(&self) -> bool {
+        self.status == StoreStatus::Up && self.free_bytes > 0
     }
 
-    pub fn takes_leaders(&self) -> bool {
-        self.condition == Condition::Up && !self.is_busy && !self.is_slow && self.is_settled
+    pub fn accepts_leaders(&self) -> bool {
+        self.status == StoreStatus::Up && !self.is_busy && !self.is_slow && self.is_stable
     }
 
     /// Returns whether its replicas must be replaced on other stores.
     pub fn is_lost(&self) -> bool {
-        !matches!(self.condition, Condition::Up | Condition::Disconnected)
+        !matches!(self.status, StoreStatus::Up | StoreStatus::Disconnected)
     }
 }
 
 /// The space kept free on large disks: the store's own reserve plus four snapshots of full-size
 /// regions.
-const ROOM_BYTES: u64 = 2 << 30;
+const RESERVED_BYTES: u64 = 2 << 30;
 
 /// A disk is nearly full below this many free bytes or a tenth of its capacity, whichever is less.
-const CRAMPED_BYTES: u64 = 32 << 30;
+const NEARLY_FULL_BYTES: u64 = 32 << 30;
 
-fn is_cramped(stats: &StoreStats) -> bool {
-    stats.available < CRAMPED_BYTES.min(stats.capacity / 10)
+fn is_nearly_full(stats: &StoreStats) -> bool {
+    stats.available < NEARLY_FULL_BYTES.min(stats.capacity / 10)
 }
 
 /// Returns the bytes available for new replicas. A twentieth of a small disk stays free.
-fn room(report: &StoreReport) -> u64 {
+fn free_bytes(report: &StoreReport) -> u64 {
     let stats = &report.stats;
     let healthy = !stats.is_busy && stats.damaged_regions_id.is_empty();
-    let kept = ROOM_BYTES.min(stats.capacity / 20);
+    let kept = RESERVED_BYTES.min(stats.capacity / 20);
     if healthy {
         stats.available.saturating_sub(kept)
     } else {
@@ -141,18 +142,18 @@ pub struct RegionView {
     pub region: Arc<Region>,
     pub leader: StoreId,
     /// The peers that are lagging, down or corrupt.
-    pub unfit: Vec<PeerId>,
+    pub unhealthy: Vec<PeerId>,
     /// The stores that report their replica as corrupt.
-    pub damaged: Vec<StoreId>,
+    pub corrupt: Vec<StoreId>,
 }
 
 impl RegionView {
     /// Returns the peer on `store` if it is a healthy voter.
-    pub fn heir(&self, store: StoreId) -> Option<Peer> {
+    pub fn transferee(&self, store: StoreId) -> Option<Peer> {
         let fit = |peer: &&Peer| {
             peer.store_id == store.0
                 && peer.role() == PeerRole::Voter
-                && !self.unfit.contains(&PeerId(peer.id))
+                && !self.unhealthy.contains(&PeerId(peer.id))
         };
         self.region.peers.iter().find(fit).copied()
     }
@@ -173,7 +174,7 @@ impl RegionView {
 #[derive(Clone, Debug, Default)]
 pub struct Stores {
     pub by_id: BTreeMap<StoreId, StoreView>,
-    pub places: Places,
+    pub topology: Topology,
     pub rules: Rules,
 }
 
@@ -189,7 +190,7 @@ impl Stores {
             |(id, store): (&StoreId, &Store)| (*id, StoreView::of(store, reports, config, now));
         Self {
             by_id: stores.iter().map(view).collect(),
-            places: Places::new(stores.values(), &config.levels),
+            topology: Topology::new(stores.values(), &config.levels),
             rules: Rules::new(rules, stores, config),
         }
     }
@@ -197,10 +198,10 @@ impl Stores {
 
 /// The inputs of all scheduling decisions.
 #[derive(Clone, Copy, Debug)]
-pub struct Known<'a> {
+pub struct Inputs<'a> {
     pub map: &'a RegionMap,
     pub reports: &'a Reports,
-    pub ledger: &'a Ledger,
+    pub projected: &'a ProjectedLoad,
     pub operators: &'a Operators,
     pub stores: &'a Stores,
     pub config: &'a ScheduleConfig,
@@ -208,34 +209,34 @@ pub struct Known<'a> {
 
 /// Aggregates of the inputs, valid until an operator starts or finishes.
 #[derive(Debug)]
-pub struct Sums {
-    pub leaders: Spread,
-    pub data: Spread,
-    pub load: Spread,
-    pub traffic: Traffic,
+pub struct Totals {
+    pub leaders: Distribution,
+    pub data: Distribution,
+    pub load: Distribution,
+    pub in_flight: InFlight,
 }
 
-impl Sums {
-    pub fn of(known: &Known<'_>) -> Self {
-        let stores = known.stores.by_id.iter();
+impl Totals {
+    pub fn of(inputs: &Inputs<'_>) -> Self {
+        let stores = inputs.stores.by_id.iter();
         let sharing = stores.filter(|(_, store)| !store.is_lost());
         let leaders = sharing.clone().map(|(id, store)| {
-            let leaders = known.ledger.account(*id).led.len();
+            let leaders = inputs.projected.store(*id).leaders.len();
             let weight = if store.is_slow { SLOW_WEIGHT } else { 1.0 };
             (*id, leaders as f64, weight)
         });
         let load = sharing.clone().map(|(id, _)| {
-            let load = known.ledger.account(*id).load;
+            let load = inputs.projected.store(*id).load;
             (*id, load as f64, 1.0)
         });
         let least = LOAD_MIN * sharing.clone().count() as f64;
         let data = sharing.filter(|(_, store)| store.capacity > 0.0);
-        let data = data.map(|(id, store)| (*id, known.ledger.data(*id), store.capacity));
+        let data = data.map(|(id, store)| (*id, inputs.projected.data(*id), store.capacity));
         Self {
-            leaders: Spread::new(leaders),
-            data: Spread::new(data),
-            load: Spread::new(load).at_least(least),
-            traffic: Traffic::of(known.operators, known.ledger),
+            leaders: Distribution::new(leaders),
+            data: Distribution::new(data),
+            load: Distribution::new(load).at_least(least),
+            in_flight: InFlight::of(inputs.operators, inputs.projected),
         }
     }
 }
@@ -243,62 +244,62 @@ impl Sums {
 /// The scheduling inputs with their aggregates.
 #[derive(Clone, Debug)]
 pub struct View<'a> {
-    pub known: Known<'a>,
-    sums: Arc<Sums>,
+    pub inputs: Inputs<'a>,
+    totals: Arc<Totals>,
 }
 
 impl Deref for View<'_> {
-    type Target = Sums;
+    type Target = Totals;
 
-    fn deref(&self) -> &Sums {
-        &self.sums
+    fn deref(&self) -> &Totals {
+        &self.totals
     }
 }
 
 impl<'a> View<'a> {
-    pub fn new(known: Known<'a>) -> Self {
-        Self::with(known, Arc::new(Sums::of(&known)))
+    pub fn new(inputs: Inputs<'a>) -> Self {
+        Self::with(inputs, Arc::new(Totals::of(&inputs)))
     }
 
     /// Creates a view with cached aggregates.
-    pub fn with(known: Known<'a>, sums: Arc<Sums>) -> Self {
-        Self { known, sums }
+    pub fn with(inputs: Inputs<'a>, totals: Arc<Totals>) -> Self {
+        Self { inputs, totals }
     }
 
     pub fn store(&self, id: StoreId) -> Option<&'a StoreView> {
-        self.known.stores.by_id.get(&id)
+        self.inputs.stores.by_id.get(&id)
     }
 
     /// Scores moving the load `work` between two stores.
-    pub fn relief(&self, from: StoreId, to: StoreId, work: f64) -> Worth {
-        let worth = self.load.worth(from, to, work, LOAD_COST * work);
-        worth.filter(|_| work > 0.0).unwrap_or_default()
+    pub fn score_load(&self, from: StoreId, to: StoreId, work: f64) -> Score {
+        let score = self.load.score(from, to, work, LOAD_COST * work);
+        score.filter(|_| work > 0.0).unwrap_or_default()
     }
 
     /// Returns a region if its leader has reported.
     pub fn region(&self, id: RegionId) -> Option<RegionView> {
-        let region = self.known.map.by_id(id)?;
-        let lead = self.known.reports.lead(id)?;
-        let reports = self.known.reports;
-        let is_damaged = |store: &StoreId| reports.is_damaged(*store, id);
+        let region = self.inputs.map.by_id(id)?;
+        let report = self.inputs.reports.region(id)?;
+        let reports = self.inputs.reports;
+        let is_corrupt = |store: &StoreId| reports.is_corrupt(*store, id);
         let stores = region.peers.iter().map(|peer| StoreId(peer.store_id));
         Some(RegionView {
             region: region.clone(),
-            leader: StoreId(lead.peer.store_id),
-            unfit: reports.unfit(region),
-            damaged: stores.filter(is_damaged).collect(),
+            leader: StoreId(report.leader.store_id),
+            unhealthy: reports.unhealthy_peers(region),
+            corrupt: stores.filter(is_corrupt).collect(),
         })
     }
 
     /// Returns the placement rule that covers a region.
-    pub fn rule(&self, region: &Region) -> Option<&'a Ruled> {
-        self.known.stores.rules.of(region)
+    pub fn rule(&self, region: &Region) -> Option<&'a ResolvedRule> {
+        self.inputs.stores.rules.of(region)
     }
 
     /// Returns the required number of voters.
     pub fn replicas(&self, region: &Region) -> usize {
         let rule = self.rule(region);
-        rule.map_or(self.known.config.replicas, |rule| rule.replicas) as usize
+        rule.map_or(self.inputs.config.replicas, |rule| rule.replicas) as usize
     }
 
     /// Returns the required number of learners.
@@ -307,29 +308,32 @@ impl<'a> View<'a> {
     }
 
     /// Returns the rule that forbids a voter of the region on `store`.
-    pub fn forbids(&self, region: &Region, store: StoreId) -> Option<&'a Ruled> {
-        self.rule(region).filter(|rule| !rule.allows(store))
+    pub fn forbids(&self, region: &Region, store: StoreId) -> Option<&'a ResolvedRule> {
+        self.rule(region).filter(|rule| !rule.allows_voter(store))
     }
 
     /// Returns the region's rule and those of its preferred leader stores that can lead now.
-    pub fn preferred(&self, region: &RegionView) -> Option<(&'a Ruled, Vec<StoreId>)> {
+    pub fn preferred_leaders(
+        &self,
+        region: &RegionView,
+    ) -> Option<(&'a ResolvedRule, Vec<StoreId>)> {
         let rule = self.rule(&region.region)?;
         let leads = |store: &StoreId| {
-            let takes = self.store(*store).is_some_and(StoreView::takes_leaders);
-            takes && rule.prefers(*store) && region.heir(*store).is_some()
+            let accepts = self.store(*store).is_some_and(StoreView::accepts_leaders);
+            accepts && rule.prefers_leader(*store) && region.transferee(*store).is_some()
         };
         let stores: Vec<_> = region.stores().into_iter().filter(leads).collect();
         (!stores.is_empty()).then_some((rule, stores))
     }
 
     /// Returns the rule that prefers another available leader over `store`.
-    pub fn led_elsewhere(&self, region: &RegionView, store: StoreId) -> Option<&'a Ruled> {
-        let (rule, stores) = self.preferred(region)?;
+    pub fn forbids_leader(&self, region: &RegionView, store: StoreId) -> Option<&'a ResolvedRule> {
+        let (rule, stores) = self.preferred_leaders(region)?;
         (!stores.contains(&store)).then_some(rule)
     }
 
     /// Checks that `store` may receive a new replica of the region.
-    pub fn may_take(&self, region: &RegionView, store: StoreId) -> Result<(), String> {
+    pub fn check_target(&self, region: &RegionView, store: StoreId) -> Result<(), String> {
         let Some(target) = self.store(store) else {
             return Err(format!("store {} does not exist: list the stores", store.0));
         };
@@ -340,8 +344,8 @@ impl<'a> View<'a> {
                 store.0
             ));
         }
-        if target.condition != Condition::Up {
-            let name = target.condition.name();
+        if target.status != StoreStatus::Up {
+            let name = target.status.name();
             return Err(format!(
                 "store {} is {name}: choose one that is Up",
                 store.0
@@ -354,7 +358,7 @@ impl<'a> View<'a> {
                 store.0
             ));
         }
-        match target.takes_replicas() {
+        match target.accepts_replicas() {
             true => Ok(()),
             false => Err(format!(
                 "store {} is full, busy or has corrupt data: choose another",
@@ -364,9 +368,9 @@ impl<'a> View<'a> {
     }
 
     /// Filters out lost stores, whose replicas do not count for isolation.
-    pub fn living(&self, stores: &[StoreId]) -> Vec<StoreId> {
-        let lives = |id: &&StoreId| self.store(**id).is_some_and(|store| !store.is_lost());
-        stores.iter().filter(lives).copied().collect()
+    pub fn live_stores(&self, stores: &[StoreId]) -> Vec<StoreId> {
+        let is_live = |id: &&StoreId| self.store(**id).is_some_and(|store| !store.is_lost());
+        stores.iter().filter(is_live).copied().collect()
     }
 }
 
@@ -376,7 +380,7 @@ mod tests {
     use yadkv_proto::pdpb::StoreStats;
 
     #[test]
-    fn room_is_a_share_of_small_disks_and_bytes_on_large_ones() {
+    fn reserved_space_is_a_capped_fraction_of_the_disk() {
         const GIB: u64 = 1 << 30;
         let cases = [
             (10 * GIB, GIB, GIB / 2),
@@ -393,9 +397,9 @@ mod tests {
                 available,
                 ..Default::default()
             };
-            reports.store(stats, Moment(0));
-            let report = reports.of_store(StoreId(1)).expect("it has reported");
-            assert_eq!(room(report), expected, "{available} of {capacity}");
+            reports.record_store(stats, Moment(0));
+            let report = reports.store(StoreId(1)).expect("it has reported");
+            assert_eq!(free_bytes(report), expected, "{available} of {capacity}");
         }
     }
 }

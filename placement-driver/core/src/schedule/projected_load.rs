@@ -1,16 +1,16 @@
 //! The projected load of every store once all running operators have finished (operator influence
 //! in TiKV's PD).
 //!
-//! A heartbeat, map change or operator change marks a region dirty ([`Ledger::touch`]), and the
-//! scheduler recomputes dirty regions ([`Ledger::refresh`]) before it decides. Each region has
-//! exactly one [`Footprint`], so a move counts in full from its start and is reverted if it fails.
+//! A heartbeat, map change or operator change marks a region dirty ([`ProjectedLoad::mark_dirty`]), and the
+//! scheduler recomputes dirty regions ([`ProjectedLoad::refresh`]) before it decides. Each region has
+//! exactly one [`ProjectedRegion`], so a move counts in full from its start and is reverted if it fails.
 //! The per-store totals equal the sums over the regions, which the simulation verifies.
 //!
 //! A region takes about 170 bytes, and an update costs O(log n).
 
 use super::operator::Operator;
 use super::operator::step::Step;
-use crate::cluster::reports::Lead;
+use crate::cluster::reports::RegionReport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use yadkv_proto::id::{RegionId, StoreId};
@@ -20,7 +20,7 @@ use yadkv_proto::metapb::Region;
 const REPLICA_BYTES: u64 = 16 << 20;
 
 /// Iterates over all regions, starting after `last` and wrapping around.
-pub fn around(
+pub fn rotate_after(
     regions: &BTreeSet<RegionId>,
     last: RegionId,
 ) -> impl Iterator<Item = RegionId> + Clone + '_ {
@@ -30,30 +30,30 @@ pub fn around(
 
 /// A region as it will be when its operator has finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Footprint {
+pub struct ProjectedRegion {
     pub stores: Vec<StoreId>,
     /// The leader's store, from the persisted hint if the region has not reported yet.
     pub leader: Option<StoreId>,
     /// The size, if known.
     pub bytes: Option<u64>,
     /// True if the region has reported in this PD leader's term.
-    pub heard: bool,
+    pub reported: bool,
     /// The leader's load, in get-equivalents per second.
-    pub leads: u64,
+    pub leader_load: u64,
     /// The load on each follower.
-    pub follows: u64,
+    pub follower_load: u64,
 }
 
-impl Footprint {
-    fn place(&self) -> (&[StoreId], Option<StoreId>) {
+impl ProjectedRegion {
+    fn placement(&self) -> (&[StoreId], Option<StoreId>) {
         (&self.stores, self.leader)
     }
 
     /// Projects a region from its descriptor, its heartbeat or leader hint, and its operator.
     pub fn of(
         region: &Region,
-        lead: Option<&Lead>,
-        noted: Option<StoreId>,
+        report: Option<&RegionReport>,
+        hint: Option<StoreId>,
         operator: Option<&Operator>,
     ) -> Self {
         let mut stores: Vec<_> = region
@@ -61,7 +61,9 @@ impl Footprint {
             .iter()
             .map(|peer| StoreId(peer.store_id))
             .collect();
-        let mut leader = lead.map(|lead| StoreId(lead.peer.store_id)).or(noted);
+        let mut leader = report
+            .map(|report| StoreId(report.leader.store_id))
+            .or(hint);
         for step in operator.into_iter().flat_map(|operator| &operator.steps) {
             match step {
                 Step::AddLearner(peer) | Step::Promote(peer) => add(&mut stores, peer.store_id),
@@ -78,16 +80,16 @@ impl Footprint {
         Self {
             stores,
             leader,
-            bytes: lead.and_then(|lead| lead.known_bytes),
-            heard: lead.is_some(),
-            leads: lead.map_or(0, |lead| lead.load.leads()),
-            follows: lead.map_or(0, |lead| lead.load.follows()),
+            bytes: report.and_then(|report| report.known_bytes),
+            reported: report.is_some(),
+            leader_load: report.map_or(0, |report| report.load.leader_load()),
+            follower_load: report.map_or(0, |report| report.load.follower_load()),
         }
     }
 
     /// Returns the load that moves with the leadership.
-    pub fn handed(&self) -> f64 {
-        self.leads.saturating_sub(self.follows) as f64
+    pub fn transferable_load(&self) -> f64 {
+        self.leader_load.saturating_sub(self.follower_load) as f64
     }
 }
 
@@ -99,12 +101,12 @@ fn add(stores: &mut Vec<StoreId>, store: u64) {
 
 /// A store as it will be when all operators have finished.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Account {
+pub struct ProjectedStore {
     pub regions: BTreeSet<RegionId>,
     /// The regions that it leads.
-    pub led: BTreeSet<RegionId>,
+    pub leaders: BTreeSet<RegionId>,
     /// The number of unreported regions that it leads or whose leader is unknown.
-    pub unheard: usize,
+    pub unreported: usize,
     /// The total size of the replicas whose size is known.
     pub bytes: u64,
     /// The number of replicas of unknown size.
@@ -112,176 +114,177 @@ pub struct Account {
     /// The load of all replicas, in get-equivalents per second.
     pub load: u64,
     /// The regions that it leads and that have any load, ordered by load.
-    pub busy: BTreeSet<(u64, RegionId)>,
+    pub hot_regions: BTreeSet<(u64, RegionId)>,
 }
 
 /// Balancing tolerates one unreported region in this many. More would cause an error as large as
 /// the cost of a move.
-const UNKNOWN_PART: usize = 50;
+const UNKNOWN_RATIO: usize = 50;
 
-impl Account {
+impl ProjectedStore {
     /// Returns whether enough regions have reported to balance leaders.
     pub fn knows_leaders(&self) -> bool {
-        self.unheard * UNKNOWN_PART <= self.led.len()
+        self.unreported * UNKNOWN_RATIO <= self.leaders.len()
     }
 
     /// Returns whether enough sizes are known to balance data.
     pub fn knows_data(&self) -> bool {
-        self.unmeasured * UNKNOWN_PART <= self.regions.len()
+        self.unmeasured * UNKNOWN_RATIO <= self.regions.len()
     }
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Ledger {
+pub struct ProjectedLoad {
     /// Boxed because up to half of a B-tree's slots are empty.
-    footprints: BTreeMap<RegionId, Box<Footprint>>,
-    accounts: BTreeMap<StoreId, Account>,
+    regions: BTreeMap<RegionId, Box<ProjectedRegion>>,
+    stores: BTreeMap<StoreId, ProjectedStore>,
     /// The number and total size of the regions whose size is known.
     measured: (usize, u64),
     /// The regions whose projection may be out of date.
-    touched: BTreeSet<RegionId>,
-    none: Account,
+    dirty: BTreeSet<RegionId>,
+    none: ProjectedStore,
 }
 
-impl Ledger {
-    pub fn touch(&mut self, region: RegionId) {
-        self.touched.insert(region);
+impl ProjectedLoad {
+    pub fn mark_dirty(&mut self, region: RegionId) {
+        self.dirty.insert(region);
     }
 
-    pub fn touch_all(&mut self, regions: impl Iterator<Item = RegionId>) {
-        self.touched = regions.chain(std::mem::take(&mut self.touched)).collect();
+    pub fn mark_all_dirty(&mut self, regions: impl Iterator<Item = RegionId>) {
+        self.dirty = regions.chain(std::mem::take(&mut self.dirty)).collect();
     }
 
     /// Returns whether no region is dirty.
     pub fn is_fresh(&self) -> bool {
-        self.touched.is_empty()
+        self.dirty.is_empty()
     }
 
     /// Recomputes a limited number of dirty regions and returns them. The callback returns `None`
     /// for a region that has left the map.
     pub fn refresh(
         &mut self,
-        most: usize,
-        mut footprint: impl FnMut(RegionId) -> Option<Footprint>,
+        limit: usize,
+        mut projection: impl FnMut(RegionId) -> Option<ProjectedRegion>,
     ) -> BTreeSet<RegionId> {
-        let touched = match self.touched.len() <= most {
-            true => std::mem::take(&mut self.touched),
-            false => (0..most).filter_map(|_| self.touched.pop_first()).collect(),
+        let touched = match self.dirty.len() <= limit {
+            true => std::mem::take(&mut self.dirty),
+            false => (0..limit).filter_map(|_| self.dirty.pop_first()).collect(),
         };
         for id in &touched {
-            self.replace(*id, footprint(*id));
+            self.replace(*id, projection(*id));
         }
         touched
     }
 
-    fn replace(&mut self, id: RegionId, new: Option<Footprint>) {
+    fn replace(&mut self, id: RegionId, new: Option<ProjectedRegion>) {
         if self.region(id) == new.as_ref() {
             return;
         }
         let new = new.map(Box::new);
         let old = match new.clone() {
-            Some(new) => self.footprints.insert(id, new),
-            None => self.footprints.remove(&id),
+            Some(new) => self.regions.insert(id, new),
+            None => self.regions.remove(&id),
         };
         // Usually only the size or the load has changed.
-        let stays = old.as_deref().map(Footprint::place) == new.as_deref().map(Footprint::place);
+        let remains = old.as_deref().map(ProjectedRegion::placement)
+            == new.as_deref().map(ProjectedRegion::placement);
         if let Some(old) = old {
-            self.count(id, &old, false);
-            if !stays {
-                self.leave(id, &old);
+            self.update_totals(id, &old, false);
+            if !remains {
+                self.detach(id, &old);
             }
         }
         if let Some(new) = new {
-            if !stays {
-                self.enter(id, &new);
+            if !remains {
+                self.attach(id, &new);
             }
-            self.count(id, &new, true);
+            self.update_totals(id, &new, true);
         }
     }
 
-    fn enter(&mut self, id: RegionId, footprint: &Footprint) {
-        for store in &footprint.stores {
-            let account = self.accounts.entry(*store).or_default();
-            account.regions.insert(id);
-            if footprint.leader == Some(*store) {
-                account.led.insert(id);
+    fn attach(&mut self, id: RegionId, projection: &ProjectedRegion) {
+        for store in &projection.stores {
+            let totals = self.stores.entry(*store).or_default();
+            totals.regions.insert(id);
+            if projection.leader == Some(*store) {
+                totals.leaders.insert(id);
             }
         }
     }
 
-    fn leave(&mut self, id: RegionId, footprint: &Footprint) {
-        for store in &footprint.stores {
-            let account = self.accounts.entry(*store).or_default();
-            account.regions.remove(&id);
-            account.led.remove(&id);
-            if account.regions.is_empty() {
-                self.accounts.remove(store);
+    fn detach(&mut self, id: RegionId, projection: &ProjectedRegion) {
+        for store in &projection.stores {
+            let totals = self.stores.entry(*store).or_default();
+            totals.regions.remove(&id);
+            totals.leaders.remove(&id);
+            if totals.regions.is_empty() {
+                self.stores.remove(store);
             }
         }
     }
 
     /// Adds a region to its stores' totals, or subtracts it.
-    fn count(&mut self, id: RegionId, footprint: &Footprint, comes: bool) {
-        let bytes = footprint.bytes.unwrap_or(0);
-        let change = |count: &mut usize| match comes {
+    fn update_totals(&mut self, id: RegionId, projection: &ProjectedRegion, add: bool) {
+        let bytes = projection.bytes.unwrap_or(0);
+        let change = |count: &mut usize| match add {
             true => *count += 1,
             false => *count -= 1,
         };
-        let change_sum = |sum: &mut u64, part: u64| match comes {
+        let change_sum = |sum: &mut u64, part: u64| match add {
             true => *sum += part,
             false => *sum -= part,
         };
-        if footprint.bytes.is_some() {
+        if projection.bytes.is_some() {
             change(&mut self.measured.0);
             change_sum(&mut self.measured.1, bytes);
         }
-        for store in &footprint.stores {
-            let account = self.accounts.entry(*store).or_default();
-            let leads = footprint.leader == Some(*store);
-            change_sum(&mut account.bytes, bytes);
+        for store in &projection.stores {
+            let totals = self.stores.entry(*store).or_default();
+            let leads = projection.leader == Some(*store);
+            change_sum(&mut totals.bytes, bytes);
             let load = if leads {
-                footprint.leads
+                projection.leader_load
             } else {
-                footprint.follows
+                projection.follower_load
             };
-            change_sum(&mut account.load, load);
-            if leads && footprint.leads > 0 {
-                let busy = (footprint.leads, id);
-                match comes {
-                    true => account.busy.insert(busy),
-                    false => account.busy.remove(&busy),
+            change_sum(&mut totals.load, load);
+            if leads && projection.leader_load > 0 {
+                let busy = (projection.leader_load, id);
+                match add {
+                    true => totals.hot_regions.insert(busy),
+                    false => totals.hot_regions.remove(&busy),
                 };
             }
-            if footprint.bytes.is_none() {
-                change(&mut account.unmeasured);
+            if projection.bytes.is_none() {
+                change(&mut totals.unmeasured);
             }
-            if !footprint.heard && (leads || footprint.leader.is_none()) {
-                change(&mut account.unheard);
+            if !projection.reported && (leads || projection.leader.is_none()) {
+                change(&mut totals.unreported);
             }
         }
     }
 
-    pub fn region(&self, id: RegionId) -> Option<&Footprint> {
-        self.footprints.get(&id).map(Box::as_ref)
+    pub fn region(&self, id: RegionId) -> Option<&ProjectedRegion> {
+        self.regions.get(&id).map(Box::as_ref)
     }
 
     /// Iterates over all regions, starting after `last` and wrapping around.
     pub fn after(&self, last: RegionId) -> impl Iterator<Item = RegionId> + '_ {
-        let before = self.footprints.range(..=last);
-        let after = self.footprints.range((Excluded(last), Unbounded));
+        let before = self.regions.range(..=last);
+        let after = self.regions.range((Excluded(last), Unbounded));
         after.chain(before).map(|(id, _)| *id)
     }
 
     pub fn len(&self) -> usize {
-        self.footprints.len()
+        self.regions.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.footprints.is_empty()
+        self.regions.is_empty()
     }
 
-    pub fn account(&self, store: StoreId) -> &Account {
-        self.accounts.get(&store).unwrap_or(&self.none)
+    pub fn store(&self, store: StoreId) -> &ProjectedStore {
+        self.stores.get(&store).unwrap_or(&self.none)
     }
 
     /// Returns the mean region size, which stands in for unknown sizes.
@@ -293,40 +296,40 @@ impl Ledger {
     }
 
     /// Returns the weight of an average replica.
-    pub fn mean_mass(&self) -> f64 {
+    pub fn mean_weight(&self) -> f64 {
         self.mean_bytes() + REPLICA_BYTES as f64
     }
 
     /// Returns the weight of one replica in its store's data size.
-    pub fn mass(&self, footprint: &Footprint) -> f64 {
-        let bytes = footprint
+    pub fn weight(&self, projection: &ProjectedRegion) -> f64 {
+        let bytes = projection
             .bytes
             .map_or(self.mean_bytes(), |bytes| bytes as f64);
         bytes + REPLICA_BYTES as f64
     }
 
-    pub fn mass_of(&self, region: RegionId) -> f64 {
+    pub fn weight_of(&self, region: RegionId) -> f64 {
         self.region(region)
-            .map_or(self.mean_mass(), |footprint| self.mass(footprint))
+            .map_or(self.mean_weight(), |projection| self.weight(projection))
     }
 
     /// Returns the total weight of a store's replicas.
     pub fn data(&self, store: StoreId) -> f64 {
-        let account = self.account(store);
-        let unmeasured = account.unmeasured as f64 * self.mean_bytes();
-        account.bytes as f64 + unmeasured + (account.regions.len() as u64 * REPLICA_BYTES) as f64
+        let totals = self.store(store);
+        let unmeasured = totals.unmeasured as f64 * self.mean_bytes();
+        totals.bytes as f64 + unmeasured + (totals.regions.len() as u64 * REPLICA_BYTES) as f64
     }
 
     /// Describes the first difference from another projection, for tests and the simulation.
     pub fn difference(&self, other: &Self) -> Option<String> {
-        let differs = |id: &&RegionId| self.footprints.get(id) != other.footprints.get(id);
-        let regions = self.footprints.keys().chain(other.footprints.keys());
+        let differs = |id: &&RegionId| self.regions.get(id) != other.regions.get(id);
+        let regions = self.regions.keys().chain(other.regions.keys());
         if let Some(id) = regions.into_iter().find(differs) {
-            let (one, two) = (self.footprints.get(id), other.footprints.get(id));
+            let (one, two) = (self.regions.get(id), other.regions.get(id));
             return Some(format!("region {}: {one:?} and {two:?}", id.0));
         }
-        let same = self.accounts == other.accounts && self.measured == other.measured;
-        (!same).then(|| format!("stores: {:?} and {:?}", self.accounts, other.accounts))
+        let same = self.stores == other.stores && self.measured == other.measured;
+        (!same).then(|| format!("stores: {:?} and {:?}", self.stores, other.stores))
     }
 }
 
@@ -335,7 +338,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn footprint() -> impl Strategy<Value = Option<Footprint>> {
+    fn footprint() -> impl Strategy<Value = Option<ProjectedRegion>> {
         let stores = prop::collection::btree_set(1..6u64, 1..4);
         let parts = (
             stores,
@@ -345,83 +348,85 @@ mod tests {
             (0..100_000u64, 0..100_000u64),
         );
         prop::option::weighted(0.9, parts).prop_map(|parts| {
-            parts.map(|(stores, leader, bytes, heard, (leads, follows))| {
-                let stores: Vec<_> = stores.into_iter().map(StoreId).collect();
-                Footprint {
-                    leader: Some(stores[leader.index(stores.len())]),
-                    stores,
-                    bytes,
-                    heard,
-                    leads,
-                    follows,
-                }
-            })
+            parts.map(
+                |(stores, leader, bytes, reported, (leads, follower_load))| {
+                    let stores: Vec<_> = stores.into_iter().map(StoreId).collect();
+                    ProjectedRegion {
+                        leader: Some(stores[leader.index(stores.len())]),
+                        stores,
+                        bytes,
+                        reported,
+                        leader_load: leads,
+                        follower_load,
+                    }
+                },
+            )
         })
     }
 
     proptest! {
         #[test]
-        fn sums_are_those_of_the_footprints(changes in prop::collection::vec((1..8u64, footprint()), 0..60)) {
-            let (mut ledger, mut last) = (Ledger::default(), BTreeMap::new());
+        fn store_totals_match_the_regions(changes in prop::collection::vec((1..8u64, footprint()), 0..60)) {
+            let (mut projected, mut last) = (ProjectedLoad::default(), BTreeMap::new());
             for (id, new) in changes {
-                ledger.touch(RegionId(id));
-                prop_assert_eq!(ledger.refresh(1, |_| new.clone()).len(), 1);
+                projected.mark_dirty(RegionId(id));
+                prop_assert_eq!(projected.refresh(1, |_| new.clone()).len(), 1);
                 last.insert(RegionId(id), new);
             }
-            let mut fresh = Ledger::default();
+            let mut fresh = ProjectedLoad::default();
             for id in last.keys() {
-                fresh.touch(*id);
+                fresh.mark_dirty(*id);
             }
             while !fresh.is_fresh() {
                 fresh.refresh(3, |id| last[&id].clone());
             }
-            prop_assert_eq!(ledger.difference(&fresh), None);
+            prop_assert_eq!(projected.difference(&fresh), None);
             let all: f64 = (1..6).map(|store| fresh.data(StoreId(store))).sum();
-            let each = last.values().flatten().map(|one| one.stores.len() as f64 * fresh.mass(one));
+            let each = last.values().flatten().map(|one| one.stores.len() as f64 * fresh.weight(one));
             prop_assert!((all - each.sum::<f64>()).abs() < 1.0);
-            let all: u64 = (1..6).map(|store| fresh.account(StoreId(store)).load).sum();
+            let all: u64 = (1..6).map(|store| fresh.store(StoreId(store)).load).sum();
             let each = last.values().flatten();
-            let each = each.map(|one| one.leads + one.follows * (one.stores.len() as u64 - 1));
+            let each = each.map(|one| one.leader_load + one.follower_load * (one.stores.len() as u64 - 1));
             prop_assert_eq!(all, each.sum::<u64>());
         }
     }
 
     #[test]
-    fn what_is_unknown_counts_as_the_mean() {
-        let mut ledger = Ledger::default();
-        let region = |store, bytes| Footprint {
+    fn unknown_sizes_count_as_the_mean() {
+        let mut projected = ProjectedLoad::default();
+        let region = |store, bytes| ProjectedRegion {
             stores: vec![StoreId(store)],
             leader: Some(StoreId(store)),
             bytes,
-            heard: bytes.is_some(),
-            leads: 0,
-            follows: 0,
+            reported: bytes.is_some(),
+            leader_load: 0,
+            follower_load: 0,
         };
-        for (id, footprint) in [
+        for (id, projection) in [
             (1, region(1, Some(100))),
             (2, region(1, Some(300))),
             (3, region(2, None)),
         ] {
-            ledger.touch(RegionId(id));
-            ledger.refresh(1, |_| Some(footprint.clone()));
+            projected.mark_dirty(RegionId(id));
+            projected.refresh(1, |_| Some(projection.clone()));
         }
-        assert_eq!(ledger.data(StoreId(2)), 200.0 + REPLICA_BYTES as f64);
+        assert_eq!(projected.data(StoreId(2)), 200.0 + REPLICA_BYTES as f64);
         let known = |store| {
-            let account = ledger.account(StoreId(store));
-            (account.knows_leaders(), account.knows_data())
+            let totals = projected.store(StoreId(store));
+            (totals.knows_leaders(), totals.knows_data())
         };
         assert_eq!(
             [known(1), known(2), known(3)],
             [(true, true), (false, false), (true, true)]
         );
         // The leader is unknown, so store 1 may lead more regions than it appears to.
-        let unled = Footprint {
+        let leaderless = ProjectedRegion {
             stores: vec![StoreId(1), StoreId(3)],
             leader: None,
             ..region(1, None)
         };
-        ledger.touch(RegionId(4));
-        ledger.refresh(1, |_| Some(unled.clone()));
-        assert!(!ledger.account(StoreId(1)).knows_leaders());
+        projected.mark_dirty(RegionId(4));
+        projected.refresh(1, |_| Some(leaderless.clone()));
+        assert!(!projected.store(StoreId(1)).knows_leaders());
     }
 }

@@ -9,7 +9,7 @@
 //! can take it.
 
 use super::StoreView;
-use super::topology::value;
+use super::topology::label_value;
 use crate::config::ScheduleConfig;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::id::StoreId;
@@ -19,7 +19,7 @@ use yadkv_proto::storagepb::{Place, Rule};
 
 /// A placement rule with its label selectors resolved to stores.
 #[derive(Clone, Debug)]
-pub struct Ruled {
+pub struct ResolvedRule {
     pub name: String,
     range: KeyRange,
     /// The number of voters.
@@ -36,18 +36,18 @@ pub struct Ruled {
 /// A role, the number of stores that a rule requires for it, and the test for a matching store.
 type Demand<'a> = (&'static str, u32, &'a dyn Fn(StoreId) -> bool);
 
-impl Ruled {
+impl ResolvedRule {
     fn new(rule: &Rule, stores: &BTreeMap<StoreId, Store>, replicas: u32) -> Self {
-        let chosen = |places: &[Place]| {
+        let chosen = |selectors: &[Place]| {
             let is_there = |store: &Store| {
-                let has = |place: &Place| {
-                    let value = value(store, &place.level);
+                let amount = |place: &Place| {
+                    let value = label_value(store, &place.level);
                     value.is_some_and(|value| place.values.iter().any(|one| one == value))
                 };
-                places.iter().all(has)
+                selectors.iter().all(amount)
             };
             let there = stores.iter().filter(|(_, store)| is_there(store));
-            (!places.is_empty()).then(|| there.map(|(id, _)| *id).collect())
+            (!selectors.is_empty()).then(|| there.map(|(id, _)| *id).collect())
         };
         let learner_stores: Option<BTreeSet<_>> = chosen(&rule.learner_stores);
         // If a rule selects stores only for learners, its voters go on the other stores.
@@ -70,40 +70,40 @@ impl Ruled {
         }
     }
 
-    pub fn allows(&self, store: StoreId) -> bool {
+    pub fn allows_voter(&self, store: StoreId) -> bool {
         self.stores
             .as_ref()
             .is_none_or(|stores| stores.contains(&store))
     }
 
-    pub fn teaches(&self, store: StoreId) -> bool {
+    pub fn allows_learner(&self, store: StoreId) -> bool {
         let stores = self.learner_stores.as_ref();
         stores.is_none_or(|stores| stores.contains(&store))
     }
 
     /// Returns whether a region's replicas satisfy the rule. The leader is not checked.
-    pub fn is_obeyed(&self, region: &Region) -> bool {
-        let learns = |peer: &&Peer| peer.role() == PeerRole::Learner;
-        let is_there = |peer: &Peer| match learns(&peer) {
-            true => self.teaches(StoreId(peer.store_id)),
-            false => self.allows(StoreId(peer.store_id)),
+    pub fn is_satisfied(&self, region: &Region) -> bool {
+        let is_learner = |peer: &&Peer| peer.role() == PeerRole::Learner;
+        let is_there = |peer: &Peer| match is_learner(&peer) {
+            true => self.allows_learner(StoreId(peer.store_id)),
+            false => self.allows_voter(StoreId(peer.store_id)),
         };
-        let learners = region.peers.iter().filter(learns).count();
+        let learners = region.peers.iter().filter(is_learner).count();
         learners >= self.learners as usize && region.peers.iter().all(is_there)
     }
 
     /// Explains why the rule cannot be satisfied without `store`, if the stores in `others` are all that remain.
     pub fn needs(&self, store: StoreId, others: &[StoreId]) -> Option<String> {
-        let learns = |id| self.learners > 0 && self.teaches(id);
+        let is_learner = |id| self.learners > 0 && self.allows_learner(id);
         let demands: [Demand<'_>; 4] = [
-            ("voters", self.replicas, &|id| self.allows(id)),
-            ("learners", self.learners, &learns),
+            ("voters", self.replicas, &|id| self.allows_voter(id)),
+            ("learners", self.learners, &is_learner),
             (
                 "voters and learners",
                 self.replicas + self.learners,
-                &|id| self.allows(id) || learns(id),
+                &|id| self.allows_voter(id) || is_learner(id),
             ),
-            ("leaders", 1, &|id| self.prefers(id)),
+            ("leaders", 1, &|id| self.prefers_leader(id)),
         ];
         demands.into_iter().find_map(|(role, wanted, matches)| {
             let left = others.iter().filter(|id| matches(**id)).count();
@@ -115,15 +115,15 @@ impl Ruled {
         })
     }
 
-    pub fn prefers(&self, store: StoreId) -> bool {
+    pub fn prefers_leader(&self, store: StoreId) -> bool {
         let leads = self.leaders.as_ref();
-        self.allows(store) && leads.is_none_or(|leaders| leaders.contains(&store))
+        self.allows_voter(store) && leads.is_none_or(|leaders| leaders.contains(&store))
     }
 }
 
 /// All rules, in key order.
 #[derive(Clone, Debug, Default)]
-pub struct Rules(Vec<Ruled>);
+pub struct Rules(Vec<ResolvedRule>);
 
 impl Rules {
     pub fn new<'a>(
@@ -132,14 +132,14 @@ impl Rules {
         config: &ScheduleConfig,
     ) -> Self {
         let mut all: Vec<_> = rules
-            .map(|rule| Ruled::new(rule, stores, config.replicas))
+            .map(|rule| ResolvedRule::new(rule, stores, config.replicas))
             .collect();
         all.sort_by(|one, other| one.range.start.cmp(&other.range.start));
         Self(all)
     }
 
     /// Returns the rule that covers the whole region.
-    pub fn of(&self, region: &Region) -> Option<&Ruled> {
+    pub fn of(&self, region: &Region) -> Option<&ResolvedRule> {
         let next = self
             .0
             .partition_point(|rule| rule.range.start <= region.start_key);
@@ -148,61 +148,68 @@ impl Rules {
     }
 
     /// Returns all rules in key order.
-    pub fn iter(&self) -> impl Iterator<Item = &Ruled> {
+    pub fn iter(&self) -> impl Iterator<Item = &ResolvedRule> {
         self.0.iter()
     }
 
     /// Returns the start and end keys of all rules.
-    pub fn borders(&self) -> impl Iterator<Item = &bytes::Bytes> {
-        let borders = self
+    pub fn boundaries(&self) -> impl Iterator<Item = &bytes::Bytes> {
+        let boundaries = self
             .0
             .iter()
             .flat_map(|rule| [&rule.range.start, &rule.range.end]);
-        borders.filter(|border| !border.is_empty())
+        boundaries.filter(|boundary| !boundary.is_empty())
     }
 
     /// Returns the rule that starts or ends at a key.
-    pub fn at(&self, border: &[u8]) -> Option<&Ruled> {
-        let ends = |rule: &&Ruled| rule.range.start == border || rule.range.end == border;
-        self.0.iter().find(ends).filter(|_| !border.is_empty())
+    pub fn at(&self, boundary: &[u8]) -> Option<&ResolvedRule> {
+        let ends =
+            |rule: &&ResolvedRule| rule.range.start == boundary || rule.range.end == boundary;
+        self.0.iter().find(ends).filter(|_| !boundary.is_empty())
     }
 }
 
 /// Returns the reason why the live stores cannot satisfy a rule, if any.
-pub fn lacks(
+pub fn unsatisfiable_reason(
     rule: &Rule,
     stores: &BTreeMap<StoreId, Store>,
     seen: &BTreeMap<StoreId, StoreView>,
     config: &ScheduleConfig,
 ) -> Option<String> {
-    let ruled = Ruled::new(rule, stores, config.replicas);
-    let lives = |id: &&StoreId| seen.get(*id).is_some_and(|store| !store.is_lost());
-    let living: Vec<_> = stores.keys().filter(lives).collect();
-    let fit = living.iter().filter(|id| ruled.allows(***id)).count();
-    if fit < ruled.replicas as usize {
-        let (wanted, fit) = (ruled.replicas, fit);
+    let resolved = ResolvedRule::new(rule, stores, config.replicas);
+    let is_live = |id: &&StoreId| seen.get(*id).is_some_and(|store| !store.is_lost());
+    let live: Vec<_> = stores.keys().filter(is_live).collect();
+    let fit = live
+        .iter()
+        .filter(|id| resolved.allows_voter(***id))
+        .count();
+    if fit < resolved.replicas as usize {
+        let (wanted, fit) = (resolved.replicas, fit);
         return Some(format!(
             "it requires {wanted} replicas, but only {fit} stores match"
         ));
     }
-    let learn = living.iter().filter(|id| ruled.teaches(***id)).count();
-    let all = ruled.replicas + ruled.learners;
-    if learn < ruled.learners as usize || living.len() < all as usize {
-        let (learners, living) = (ruled.learners, living.len());
+    let learn = live
+        .iter()
+        .filter(|id| resolved.allows_learner(***id))
+        .count();
+    let all = resolved.replicas + resolved.learners;
+    if learn < resolved.learners as usize || live.len() < all as usize {
+        let (learners, live) = (resolved.learners, live.len());
         return Some(format!(
-            "it requires {learners} learners besides its voters, and {learn} of {living} \
+            "it requires {learners} learners besides its voters, and {learn} of {live} \
              stores match"
         ));
     }
-    let leads = living.iter().any(|id| ruled.prefers(**id));
+    let leads = live.iter().any(|id| resolved.prefers_leader(**id));
     (!leads).then(|| "no store matches both `--stores` and `--leaders`".into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schedule::checker::replica::{Finding, check};
-    use crate::schedule::test_cluster::Trial;
+    use crate::schedule::checker::replica::{CheckResult, check};
+    use crate::schedule::test_cluster::TestCluster;
     use yadkv_proto::id::RegionId;
 
     fn place(level: &str, values: &[&str]) -> Place {
@@ -213,13 +220,13 @@ mod tests {
     }
 
     /// Builds six stores in three zones, and three regions with a rule for the second.
-    fn cluster(change: impl FnOnce(&mut Rule)) -> Trial {
-        let mut trial = Trial::new(6);
+    fn cluster(change: impl FnOnce(&mut Rule)) -> TestCluster {
+        let mut cluster = TestCluster::new(6);
         for store in 1..=6 {
-            trial.label(store, "zone", ["c", "a", "b"][store as usize % 3]);
+            cluster.label(store, "zone", ["c", "a", "b"][store as usize % 3]);
         }
         for _ in 0..3 {
-            trial.region(&[1, 2, 3], Some(1));
+            cluster.add_region(&[1, 2, 3], Some(1));
         }
         let mut rule = Rule {
             name: "near".into(),
@@ -228,28 +235,31 @@ mod tests {
             ..Rule::default()
         };
         change(&mut rule);
-        trial.rules.push(rule);
-        trial
+        cluster.rules.push(rule);
+        cluster
     }
 
     /// Repairs region 2 until nothing is left to do, and returns the reasons. The other regions
     /// must need no repair.
-    fn done(trial: &mut Trial) -> Vec<String> {
+    fn done(cluster: &mut TestCluster) -> Vec<String> {
         let mut reasons = Vec::new();
         loop {
-            trial.next_id += 1;
-            let id = trial.next_id;
-            let view = trial.see();
+            cluster.next_id += 1;
+            let id = cluster.next_id;
+            let view = cluster.view();
             for other in [1, 3] {
-                assert_eq!(check(&view, RegionId(other), Some(id)), Finding::Fine);
+                assert_eq!(
+                    check(&view, RegionId(other), Some(id)),
+                    CheckResult::Healthy
+                );
             }
             match check(&view, RegionId(2), Some(id)) {
-                Finding::Wish(wish) => {
+                CheckResult::Repair(operator) => {
                     assert!(reasons.len() < 9, "{reasons:?}");
-                    reasons.push(wish.reason.clone());
-                    trial.carry_out(&wish);
+                    reasons.push(operator.reason.clone());
+                    cluster.execute(&operator);
                 }
-                Finding::Stuck(reason) => {
+                CheckResult::Stuck(reason) => {
                     reasons.push(reason);
                     return reasons;
                 }
@@ -258,8 +268,8 @@ mod tests {
         }
     }
 
-    fn stores(trial: &Trial) -> Vec<u64> {
-        let mut stores: Vec<_> = trial.regions[1]
+    fn stores(cluster: &TestCluster) -> Vec<u64> {
+        let mut stores: Vec<_> = cluster.regions[1]
             .peers
             .iter()
             .map(|peer| peer.store_id)
@@ -269,31 +279,31 @@ mod tests {
     }
 
     #[test]
-    fn replicas_go_where_their_rule_wants_them() {
+    fn voters_move_to_matching_stores() {
         // Stores 1 and 4 are in zone a, 2 and 5 in b.
-        let mut trial = cluster(|rule| rule.stores = vec![place("zone", &["a", "b"])]);
-        let reasons = done(&mut trial);
+        let mut model = cluster(|rule| rule.stores = vec![place("zone", &["a", "b"])]);
+        let reasons = done(&mut model);
         assert_eq!(reasons, ["rule near: voter not allowed on store 3"]);
-        let here = stores(&trial);
+        let here = stores(&model);
         assert!(here.iter().all(|store| store % 3 != 0), "{here:?}");
     }
 
     #[test]
     fn a_rule_has_its_own_number_of_replicas_and_leaders() {
-        let mut trial = cluster(|rule| {
+        let mut model = cluster(|rule| {
             rule.replicas = 5;
             rule.leaders = vec![place("zone", &["b"])];
         });
-        let reasons = done(&mut trial);
+        let reasons = done(&mut model);
         assert_eq!(reasons[0], "rule near: leader is not on a preferred store");
-        assert_eq!((stores(&trial).len(), trial.led[1].0), (5, 2));
+        assert_eq!((stores(&model).len(), model.leaders[1].0), (5, 2));
     }
 
     /// Describes the next operator for region 2.
-    fn next(trial: &mut Trial) -> String {
-        match check(&trial.see(), RegionId(2), Some(99)) {
-            Finding::Wish(wish) => {
-                let steps = wish.steps.iter().map(ToString::to_string);
+    fn next(cluster: &mut TestCluster) -> String {
+        match check(&cluster.view(), RegionId(2), Some(99)) {
+            CheckResult::Repair(operator) => {
+                let steps = operator.steps.iter().map(ToString::to_string);
                 steps.collect::<Vec<_>>().join(", ")
             }
             other => format!("{other:?}"),
@@ -301,15 +311,15 @@ mod tests {
     }
 
     #[test]
-    fn learners_are_where_their_rule_wants_them() {
+    fn learners_move_to_matching_stores() {
         use PeerRole::{Learner, Voter};
-        let mut trial = cluster(|rule| {
+        let mut model = cluster(|rule| {
             rule.learners = 1;
             rule.learner_stores = vec![place("zone", &["c"])];
             rule.stores = vec![place("zone", &["a", "b", "c"])];
         });
         // Stores 3 and 6 are in zone c.
-        assert_eq!(next(&mut trial), "add learner 99 on store 6");
+        assert_eq!(next(&mut model), "add learner 99 on store 6");
         let mut having = |stores: &[(u64, PeerRole)]| {
             let peer = |(store_id, role): &(u64, PeerRole)| Peer {
                 id: store_id + 10,
@@ -317,125 +327,129 @@ mod tests {
                 role: *role as i32,
                 ..Peer::default()
             };
-            trial.regions[1].peers = stores.iter().map(peer).collect();
-            let region = trial.regions[1].clone();
-            let view = trial.see();
-            let obeyed = view
+            model.regions[1].peers = stores.iter().map(peer).collect();
+            let region = model.regions[1].clone();
+            let view = model.view();
+            let satisfied = view
                 .rule(&region)
-                .is_some_and(|rule| rule.is_obeyed(&region));
-            (obeyed, next(&mut trial))
+                .is_some_and(|rule| rule.is_satisfied(&region));
+            (satisfied, next(&mut model))
         };
         let voters = [(1, Voter), (2, Voter), (3, Voter)];
         let with = |learners: &[u64]| {
             let learners = learners.iter().map(|store| (*store, Learner));
             voters.into_iter().chain(learners).collect::<Vec<_>>()
         };
-        assert_eq!(having(&with(&[6])), (true, "Fine".into()));
+        assert_eq!(having(&with(&[6])), (true, "Healthy".into()));
         let moved = "add learner 99 on store 6, remove 14 on store 4";
         assert_eq!(having(&with(&[4])), (false, moved.into()));
         let left = "remove 14 on store 4";
         assert_eq!(having(&with(&[4, 6])), (false, left.into()));
         having(&with(&[]));
         // Without a voter selector, voters avoid the learner stores.
-        trial.rules[0].stores.clear();
-        assert!(next(&mut trial).starts_with("add learner 99 on store 4"));
+        model.rules[0].stores.clear();
+        assert!(next(&mut model).starts_with("add learner 99 on store 4"));
     }
 
     #[test]
-    fn a_learner_votes_rather_than_a_second_one_in_a_zone() {
-        let mut trial = Trial::new(4);
+    fn roles_swap_to_isolate_voters() {
+        let mut cluster = TestCluster::new(4);
         for (store, zone) in (1..).zip(["a", "b", "c", "a"]) {
-            trial.label(store, "zone", zone);
+            cluster.label(store, "zone", zone);
         }
         let voters = [1, 3, 4].map(|store| (store, PeerRole::Voter));
         let learner = (2, PeerRole::Learner);
-        trial.region_of(&[&voters[..], &[learner]].concat(), Some(1));
-        trial.region(&[1, 2, 3], Some(1));
-        trial.rules.push(Rule {
+        cluster.add_region_with_roles(&[&voters[..], &[learner]].concat(), Some(1));
+        cluster.add_region(&[1, 2, 3], Some(1));
+        cluster.rules.push(Rule {
             name: "far".into(),
             learners: 1,
             ..Rule::default()
         });
         let mut next = |rule: &dyn Fn(&mut Rule)| {
-            rule(&mut trial.rules[0]);
-            match check(&trial.see(), RegionId(1), Some(99)) {
-                Finding::Wish(wish) => wish.steps.iter().map(ToString::to_string).collect(),
+            rule(&mut cluster.rules[0]);
+            match check(&cluster.view(), RegionId(1), Some(99)) {
+                CheckResult::Repair(operator) => {
+                    operator.steps.iter().map(ToString::to_string).collect()
+                }
                 other => vec![format!("{other:?}")],
             }
         };
         // Store 1 leads.
         let exchange = "promote 12 on store 2, demote 14 on store 4";
         assert_eq!(next(&|_| ()), [exchange, "leave the joint state"]);
-        let stays = |rule: &mut Rule| rule.learner_stores = vec![place("zone", &["b"])];
-        assert_eq!(next(&stays), ["Fine"]);
+        let remains = |rule: &mut Rule| rule.learner_stores = vec![place("zone", &["b"])];
+        assert_eq!(next(&remains), ["Healthy"]);
     }
 
     #[test]
-    fn a_learner_votes_where_nobody_else_can() {
-        let mut trial = Trial::new(4);
+    fn a_learner_is_promoted_if_no_store_is_free() {
+        let mut cluster = TestCluster::new(4);
         let learner = (4, PeerRole::Learner);
         let voters = [1, 2, 3].map(|store| (store, PeerRole::Voter));
-        trial.region_of(&[&voters[..], &[learner]].concat(), Some(1));
-        trial.rules.push(Rule {
+        cluster.add_region_with_roles(&[&voters[..], &[learner]].concat(), Some(1));
+        cluster.rules.push(Rule {
             name: "far".into(),
             learners: 1,
             ..Rule::default()
         });
-        assert_eq!(check(&trial.see(), RegionId(1), Some(99)), Finding::Fine);
-        trial.be(3, crate::cluster::reports::Condition::Down);
-        let Finding::Wish(wish) = check(&trial.see(), RegionId(1), Some(99)) else {
+        assert_eq!(
+            check(&cluster.view(), RegionId(1), Some(99)),
+            CheckResult::Healthy
+        );
+        cluster.set_status(3, crate::cluster::reports::StoreStatus::Down);
+        let CheckResult::Repair(operator) = check(&cluster.view(), RegionId(1), Some(99)) else {
             panic!("a voter is lost");
         };
         assert!(
-            matches!(wish.steps[0], crate::schedule::operator::step::Step::Exchange { add, .. } if add.id == 14)
+            matches!(operator.steps[0], crate::schedule::operator::step::Step::Exchange { add, .. } if add.id == 14)
         );
     }
 
     #[test]
     fn a_replica_leaves_the_allowed_stores_only_when_its_store_is_lost() {
-        use crate::cluster::reports::Condition;
-        let mut trial = Trial::new(4);
+        use crate::cluster::reports::StoreStatus;
+        let mut cluster = TestCluster::new(4);
         for (store, zone) in (1..).zip(["a", "a", "a", "b"]) {
-            trial.label(store, "zone", zone);
+            cluster.label(store, "zone", zone);
         }
         for _ in 0..2 {
-            trial.region(&[1, 2, 3], Some(1));
+            cluster.add_region(&[1, 2, 3], Some(1));
         }
-        trial.rules.push(Rule {
+        cluster.rules.push(Rule {
             name: "near".into(),
             stores: vec![place("zone", &["a"])],
             ..Rule::default()
         });
-        for condition in [Condition::Draining, Condition::Offline] {
-            trial.be(3, condition);
-            let finding = next(&mut trial);
+        for status in [StoreStatus::Draining, StoreStatus::Offline] {
+            cluster.set_status(3, status);
+            let result = next(&mut cluster);
             let expected = "Stuck(\"placement rule near allows no other store";
-            assert!(finding.starts_with(expected), "{finding}");
+            assert!(result.starts_with(expected), "{result}");
         }
         // The store stops sending heartbeats.
-        trial.stats.remove(&3);
-        let finding = next(&mut trial);
-        assert!(
-            finding.starts_with("add learner 99 on store 4"),
-            "{finding}"
-        );
+        cluster.stats.remove(&3);
+        let result = next(&mut cluster);
+        assert!(result.starts_with("add learner 99 on store 4"), "{result}");
     }
 
     #[test]
-    fn what_a_rule_lacks_is_said() {
-        let mut trial = cluster(|rule| rule.stores = vec![place("zone", &["c"])]);
-        let rule = trial.rules[0].clone();
-        let reasons = done(&mut trial);
+    fn an_unsatisfiable_rule_is_explained() {
+        let mut model = cluster(|rule| rule.stores = vec![place("zone", &["c"])]);
+        let rule = model.rules[0].clone();
+        let reasons = done(&mut model);
         let last = reasons.last().map(String::as_str).unwrap_or_default();
         assert!(
             last.starts_with("rule near: voter not allowed on store "),
             "{reasons:?}"
         );
-        assert!(stores(&trial).contains(&3) && stores(&trial).contains(&6));
-        let view = trial.see();
-        let known = view.known;
-        let lacks = |rule: &Rule, stores| lacks(rule, stores, &known.stores.by_id, known.config);
+        assert!(stores(&model).contains(&3) && stores(&model).contains(&6));
+        let view = model.view();
+        let known = view.inputs;
+        let shortfall = |rule: &Rule, stores| {
+            unsatisfiable_reason(rule, stores, &known.stores.by_id, known.config)
+        };
         let all = crate::schedule::test_cluster::stores(6);
-        assert!(lacks(&rule, &all).is_some_and(|reason| reason.contains("0 stores match")));
+        assert!(shortfall(&rule, &all).is_some_and(|reason| reason.contains("0 stores match")));
     }
 }

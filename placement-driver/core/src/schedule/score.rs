@@ -1,6 +1,6 @@
 //! The balancing objective. A move is made only if it reduces the imbalance by more than it costs.
 //!
-//! A [`Spread`] describes one resource: leaders, data or load. The [`Worth`] of a move sums its
+//! A [`Distribution`] describes one resource: leaders, data or load. The [`Score`] of a move sums its
 //! gains and costs over all three. With `x` a store's amount, `T` the total and `w` its fair
 //! fraction:
 //!
@@ -25,11 +25,11 @@ use yadkv_proto::id::StoreId;
 /// twice this for an average replica. A lower cost lets growth and noise move data; a higher one
 /// leaves stores imbalanced. With small regions, this keeps each of five stores within 5 % of its
 /// share.
-const PRICE: f64 = 0.025;
+const MOVE_COST: f64 = 0.025;
 
 /// The distribution of one resource over the stores that share it.
 #[derive(Clone, Debug, Default)]
-pub struct Spread {
+pub struct Distribution {
     /// Each store's amount and weight. The weights sum to 1.
     shares: BTreeMap<StoreId, (f64, f64)>,
     total: f64,
@@ -37,52 +37,52 @@ pub struct Spread {
 
 /// The gain and cost of a move, in units of imbalance.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Worth {
+pub struct Score {
     /// The reduction in imbalance.
     pub gain: f64,
     /// The reduction needed to justify the move.
-    pub price: f64,
+    pub cost: f64,
 }
 
-impl Worth {
-    pub fn pays(self) -> bool {
-        self.gain > self.price
+impl Score {
+    pub fn is_worthwhile(self) -> bool {
+        self.gain > self.cost
     }
 
     /// Returns the gain per cost, by which moves are ranked.
     pub fn ratio(self) -> f64 {
-        self.gain / self.price
+        self.gain / self.cost
     }
 
     /// Returns whether the move is worthwhile and has a higher ratio.
     pub fn beats(self, ratio: f64) -> bool {
-        self.pays() && self.ratio() > ratio
+        self.is_worthwhile() && self.ratio() > ratio
     }
 }
 
-impl std::ops::Add for Worth {
+impl std::ops::Add for Score {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
         Self {
             gain: self.gain + other.gain,
-            price: self.price + other.price,
+            cost: self.cost + other.cost,
         }
     }
 }
 
-impl Spread {
+impl Distribution {
     /// Creates a distribution from each store's amount and relative weight.
     pub fn new(stores: impl IntoIterator<Item = (StoreId, f64, f64)>) -> Self {
         let mut shares: BTreeMap<_, _> = stores
             .into_iter()
-            .map(|(id, has, weight)| (id, (has, weight)))
+            .map(|(id, amount, weight)| (id, (amount, weight)))
             .collect();
         let all: f64 = shares.values().map(|(_, weight)| weight).sum();
         for (_, weight) in shares.values_mut() {
             *weight /= all;
         }
-        let total = shares.values().map(|(has, _)| has).sum();
+        let total = shares.values().map(|(amount, _)| amount).sum();
         Self { shares, total }
     }
 
@@ -94,9 +94,9 @@ impl Spread {
     }
 
     /// Converts an amount moved into units of imbalance.
-    pub fn price(&self, cost: f64) -> f64 {
+    pub fn cost(&self, cost: f64) -> f64 {
         match self.total > 0.0 {
-            true => 2.0 * PRICE * cost / self.total,
+            true => 2.0 * MOVE_COST * cost / self.total,
             false => 0.0,
         }
     }
@@ -108,16 +108,16 @@ impl Spread {
 
     /// Returns a store's amount relative to its fair share, or `None` if it has no share.
     pub fn fullness(&self, store: StoreId) -> Option<f64> {
-        let (has, weight) = self.shares.get(&store)?;
+        let (amount, weight) = self.shares.get(&store)?;
         Some(if self.total > 0.0 {
-            has / (weight * self.total)
+            amount / (weight * self.total)
         } else {
             1.0
         })
     }
 
     /// Returns all stores with their fullness, emptiest first.
-    pub fn emptiest(&self) -> Vec<(f64, StoreId)> {
+    pub fn by_fullness(&self) -> Vec<(f64, StoreId)> {
         let full = |id: &StoreId| Some((self.fullness(*id)?, *id));
         let mut sorted: Vec<_> = self.shares.keys().filter_map(full).collect();
         sorted.sort_by(|one, other| one.0.total_cmp(&other.0).then(one.1.cmp(&other.1)));
@@ -125,92 +125,94 @@ impl Spread {
     }
 
     /// Returns `U`, which is 1 when every store has its share.
-    pub fn unevenness(&self) -> f64 {
+    pub fn imbalance(&self) -> f64 {
         if self.total <= 0.0 {
             return 1.0;
         }
-        let part = |(has, weight): &(f64, f64)| has * has / (weight * self.total * self.total);
+        let part =
+            |(amount, weight): &(f64, f64)| amount * amount / (weight * self.total * self.total);
         self.shares.values().map(part).sum()
     }
 
     /// Returns the relative deviation from the fair shares; 0.04 means 4 %.
     pub fn deviation(&self) -> f64 {
-        (self.unevenness() - 1.0).max(0.0).sqrt()
+        (self.imbalance() - 1.0).max(0.0).sqrt()
     }
 
     // ANCHOR: worth
     /// Scores moving an amount between two stores. `cost` is the amount that is charged: the amount
     /// moved plus any fixed overhead.
-    pub fn worth(&self, from: StoreId, to: StoreId, mass: f64, cost: f64) -> Option<Worth> {
+    pub fn score(&self, from: StoreId, to: StoreId, size: f64, cost: f64) -> Option<Score> {
         let (from_weight, to_weight) = (self.shares.get(&from)?.1, self.shares.get(&to)?.1);
         if self.total <= 0.0 || from == to {
             return None;
         }
-        let part = mass / self.total;
+        let part = size / self.total;
         let gap = self.fullness(from)? - self.fullness(to)?;
-        Some(Worth {
+        Some(Score {
             gain: 2.0 * part * gap - part * part * (1.0 / from_weight + 1.0 / to_weight),
-            price: self.price(cost),
+            cost: self.cost(cost),
         })
     }
     // ANCHOR_END: worth
 
     /// Scores a set of changes that sum to zero, charging `cost`.
-    pub fn shift(&self, changes: &[(StoreId, f64)], cost: f64) -> Worth {
+    pub fn shift(&self, changes: &[(StoreId, f64)], cost: f64) -> Score {
         let mut all: BTreeMap<StoreId, f64> = BTreeMap::new();
         for (store, change) in changes {
             *all.entry(*store).or_default() += change;
         }
         let rise = |(store, change): (&StoreId, &f64)| {
-            let (has, weight) = self.shares.get(store)?;
-            Some(change * (2.0 * has + change) / (weight * self.total * self.total))
+            let (amount, weight) = self.shares.get(store)?;
+            Some(change * (2.0 * amount + change) / (weight * self.total * self.total))
         };
         match self.total > 0.0 {
-            true => Worth {
+            true => Score {
                 gain: -all.iter().filter_map(rise).sum::<f64>(),
-                price: self.price(cost),
+                cost: self.cost(cost),
             },
-            false => Worth::default(),
+            false => Score::default(),
         }
     }
 
     /// Returns the ideal amount to move between two stores, and its net gain. `cost` is charged per
     /// unit moved.
-    pub fn best(&self, from: StoreId, to: StoreId, cost: f64) -> (f64, f64) {
+    pub fn ideal_move(&self, from: StoreId, to: StoreId, cost: f64) -> (f64, f64) {
         let fullness = self.fullness(from).zip(self.fullness(to));
         let weights = self.shares.get(&from).zip(self.shares.get(&to));
         let Some(((full, empty), ((_, one), (_, other)))) = fullness.zip(weights) else {
             return (0.0, 0.0);
         };
-        let gap = (full - empty - PRICE * cost).max(0.0);
+        let gap = (full - empty - MOVE_COST * cost).max(0.0);
         let part = gap / (1.0 / one + 1.0 / other);
         (part * self.total, gap * part)
     }
 
     /// Returns whether a replica of any size could be worth moving, given the `mean` size. The
     /// ratio of gain to cost peaks at an intermediate size.
-    pub fn may_pay(&self, from: StoreId, to: StoreId, mean: f64) -> bool {
+    pub fn may_be_worthwhile(&self, from: StoreId, to: StoreId, mean: f64) -> bool {
         let fullness = self.fullness(from).zip(self.fullness(to));
         let weights = self.shares.get(&from).zip(self.shares.get(&to));
         let Some(((full, empty), ((_, one), (_, other)))) = fullness.zip(weights) else {
             return false;
         };
-        let least = PRICE + (2.0 * PRICE * mean * (1.0 / one + 1.0 / other) / self.total).sqrt();
+        let least =
+            MOVE_COST + (2.0 * MOVE_COST * mean * (1.0 / one + 1.0 / other) / self.total).sqrt();
         self.total > 0.0 && full - empty > least
     }
 
     /// Returns how much emptier `to` would have to be for a move to be worthwhile.
-    pub fn lacks(&self, to: StoreId, mass: f64, worth: Worth) -> Option<f64> {
+    pub fn shortfall(&self, to: StoreId, size: f64, score: Score) -> Option<f64> {
         let (_, weight) = self.shares.get(&to)?;
-        let gap = (worth.price - worth.gain) * self.total / (2.0 * mass);
+        let gap = (score.cost - score.gain) * self.total / (2.0 * size);
         Some(gap * weight * self.total)
     }
 
     /// Records a move.
-    pub fn moved(&mut self, from: StoreId, to: StoreId, mass: f64) {
-        for (store, change) in [(from, -mass), (to, mass)] {
-            if let Some((has, _)) = self.shares.get_mut(&store) {
-                *has += change;
+    pub fn moved(&mut self, from: StoreId, to: StoreId, size: f64) {
+        for (store, change) in [(from, -size), (to, size)] {
+            if let Some((amount, _)) = self.shares.get_mut(&store) {
+                *amount += change;
             }
         }
     }
@@ -233,13 +235,13 @@ mod tests {
         })
     }
 
-    fn spread(weights: &[f64], regions: &[(usize, f64)]) -> Spread {
-        let has = |store| -> f64 {
+    fn distribution(weights: &[f64], regions: &[(usize, f64)]) -> Distribution {
+        let amount = |store| -> f64 {
             let on = regions.iter().filter(|(on, _)| *on == store);
             on.map(|(_, size)| size).sum()
         };
-        let store = |(at, weight): (usize, &f64)| (StoreId(at as u64), has(at), *weight);
-        Spread::new(weights.iter().enumerate().map(store))
+        let store = |(at, weight): (usize, &f64)| (StoreId(at as u64), amount(at), *weight);
+        Distribution::new(weights.iter().enumerate().map(store))
     }
 
     proptest! {
@@ -247,23 +249,23 @@ mod tests {
         /// to an end.
         #[test]
         fn balancing_ends_and_undoes_nothing((weights, mut regions) in clusters(), seed in any::<u64>()) {
-            let mut spread = spread(&weights, &regions);
+            let mut distribution = distribution(&weights, &regions);
             let mean = regions.iter().map(|(_, size)| size).sum::<f64>() / regions.len().max(1) as f64;
             let cost = |size: f64| size + mean;
-            let least = 2.0 * PRICE * cost(16.0) / spread.total.max(1.0);
-            let most = (spread.unevenness() / least).ceil() as usize + 1;
+            let least = 2.0 * MOVE_COST * cost(16.0) / distribution.total.max(1.0);
+            let most = (distribution.imbalance() / least).ceil() as usize + 1;
             let mut moves = 0;
             let mut random = seed;
             loop {
                 let stores = weights.len();
                 let all = (0..regions.len()).flat_map(|region| (0..stores).map(move |to| (region, to)));
                 let mut may = (0..stores).flat_map(|from| (0..stores).map(move |to| (from, to)));
-                let may = may.any(|(from, to)| spread.may_pay(StoreId(from as u64), StoreId(to as u64), mean));
+                let may = may.any(|(from, to)| distribution.may_be_worthwhile(StoreId(from as u64), StoreId(to as u64), mean));
                 let paying: Vec<_> = all
                     .filter(|(region, to)| {
                         let (from, size) = regions[*region];
-                        let worth = spread.worth(StoreId(from as u64), StoreId(*to as u64), size, cost(size));
-                        worth.is_some_and(Worth::pays)
+                        let score = distribution.score(StoreId(from as u64), StoreId(*to as u64), size, cost(size));
+                        score.is_some_and(Score::is_worthwhile)
                     })
                     .collect();
                 if paying.is_empty() {
@@ -274,14 +276,14 @@ mod tests {
                 let (region, to) = paying[(random >> 33) as usize % paying.len()];
                 let (from, size) = regions[region];
                 let (a, b) = (StoreId(from as u64), StoreId(to as u64));
-                let worth = spread.worth(a, b, size, cost(size)).expect("both have a share");
-                let before = spread.unevenness();
-                spread.moved(a, b, size);
+                let score = distribution.score(a, b, size, cost(size)).expect("both have a share");
+                let before = distribution.imbalance();
+                distribution.moved(a, b, size);
                 regions[region].0 = to;
-                let fell = before - spread.unevenness();
-                prop_assert!((fell - worth.gain).abs() < 1e-9, "{fell} {worth:?}");
-                let back = spread.worth(b, a, size, cost(size)).expect("both have a share");
-                prop_assert!(!back.pays() && back.gain < 0.0, "{back:?}");
+                let fell = before - distribution.imbalance();
+                prop_assert!((fell - score.gain).abs() < 1e-9, "{fell} {score:?}");
+                let back = distribution.score(b, a, size, cost(size)).expect("both have a share");
+                prop_assert!(!back.is_worthwhile() && back.gain < 0.0, "{back:?}");
                 moves += 1;
                 prop_assert!(moves <= most, "{moves} moves");
             }
@@ -289,43 +291,43 @@ mod tests {
 
         /// Both scoring methods agree, and neither exceeds the ideal move.
         #[test]
-        fn a_shift_is_worth_what_its_moves_are((weights, regions) in clusters(), factor in 0.0f64..6.0) {
-            let spread = spread(&weights, &regions).at_least(500.0);
+        fn shift_and_move_scores_agree((weights, regions) in clusters(), factor in 0.0f64..6.0) {
+            let distribution = distribution(&weights, &regions).at_least(500.0);
             for (from, size) in &regions {
                 let (a, b) = (StoreId(*from as u64), StoreId(((from + 1) % weights.len()) as u64));
-                let worth = spread.worth(a, b, *size, factor * size).expect("both have a share");
-                let shift = spread.shift(&[(a, -size), (b, *size)], factor * size);
-                prop_assert!((worth.gain - shift.gain).abs() < 1e-9 && (worth.price - shift.price).abs() < 1e-9);
-                let (mass, most) = spread.best(a, b, factor);
-                let best = spread.worth(a, b, mass, factor * mass).expect("both have a share");
-                prop_assert!((best.gain - best.price - most).abs() < 1e-9);
-                prop_assert!(worth.gain - worth.price <= most + 1e-9);
+                let score = distribution.score(a, b, *size, factor * size).expect("both have a share");
+                let shift = distribution.shift(&[(a, -size), (b, *size)], factor * size);
+                prop_assert!((score.gain - shift.gain).abs() < 1e-9 && (score.cost - shift.cost).abs() < 1e-9);
+                let (weight, most) = distribution.ideal_move(a, b, factor);
+                let best = distribution.score(a, b, weight, factor * weight).expect("both have a share");
+                prop_assert!((best.gain - best.cost - most).abs() < 1e-9);
+                prop_assert!(score.gain - score.cost <= most + 1e-9);
             }
         }
 
         #[test]
-        fn a_move_pays_once_the_store_is_so_much_emptier((weights, regions) in clusters()) {
-            let spread = spread(&weights, &regions);
+        fn shortfall_is_negative_for_worthwhile_moves((weights, regions) in clusters()) {
+            let distribution = distribution(&weights, &regions);
             for (from, size) in &regions {
                 let (a, b) = (StoreId(*from as u64), StoreId(((from + 1) % weights.len()) as u64));
-                let worth = spread.worth(a, b, *size, *size).expect("both have a share");
-                let lacks = spread.lacks(b, *size, worth).expect("it has a share");
-                prop_assert_eq!(lacks < 0.0, worth.pays());
+                let score = distribution.score(a, b, *size, *size).expect("both have a share");
+                let shortfall = distribution.shortfall(b, *size, score).expect("it has a share");
+                prop_assert_eq!(shortfall < 0.0, score.is_worthwhile());
             }
         }
     }
 
     #[test]
-    fn equal_stores_differ_by_what_is_moved_and_a_little() {
+    fn small_differences_are_tolerated() {
         let leaders = |a: f64, b: f64, c: f64| {
-            let has = [
+            let amount = [
                 (StoreId(1), a, 1.0),
                 (StoreId(2), b, 1.0),
                 (StoreId(3), c, 1.0),
             ];
-            let spread = Spread::new(has);
-            let worth = spread.worth(StoreId(1), StoreId(2), 1.0, 1.0);
-            worth.is_some_and(Worth::pays)
+            let distribution = Distribution::new(amount);
+            let score = distribution.score(StoreId(1), StoreId(2), 1.0, 1.0);
+            score.is_some_and(Score::is_worthwhile)
         };
         assert!(leaders(2.0, 0.0, 1.0) && leaders(12.0, 10.0, 11.0));
         assert!(!leaders(1.0, 0.0, 1.0) && !leaders(0.0, 0.0, 0.0));
@@ -334,10 +336,10 @@ mod tests {
 
     #[test]
     fn larger_stores_get_more() {
-        let spread = Spread::new([(StoreId(1), 100.0, 1.0), (StoreId(2), 300.0, 3.0)]);
-        assert!((spread.unevenness() - 1.0).abs() < 1e-9 && spread.deviation() < 1e-4);
-        assert_eq!(spread.fullness(StoreId(2)), Some(1.0));
-        assert_eq!(spread.fullness(StoreId(3)), None);
-        assert_eq!(spread.worth(StoreId(1), StoreId(3), 1.0, 1.0), None);
+        let distribution = Distribution::new([(StoreId(1), 100.0, 1.0), (StoreId(2), 300.0, 3.0)]);
+        assert!((distribution.imbalance() - 1.0).abs() < 1e-9 && distribution.deviation() < 1e-4);
+        assert_eq!(distribution.fullness(StoreId(2)), Some(1.0));
+        assert_eq!(distribution.fullness(StoreId(3)), None);
+        assert_eq!(distribution.score(StoreId(1), StoreId(3), 1.0, 1.0), None);
     }
 }

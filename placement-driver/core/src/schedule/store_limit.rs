@@ -6,12 +6,12 @@
 //! - `schedule.operators_per_store_max` leader transfers;
 //! - `schedule.snapshots_per_store_max` repairs as the receiver;
 //! - that many times [`REGION_BYTES_MIN`] of balancing moves as sender or receiver, or
-//!   [`CRAMPED_TIMES`] as much to relieve a nearly full disk. One move of any size is always
+//!   [`NEARLY_FULL_FACTOR`] as much to relieve a nearly full disk. One move of any size is always
 //!   allowed.
 
 use super::operator::Operators;
 use super::operator::step::Step;
-use super::projected_load::Ledger;
+use super::projected_load::ProjectedLoad;
 use crate::config::ScheduleConfig;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::id::{RegionId, StoreId};
@@ -22,32 +22,32 @@ pub const REGION_BYTES_MIN: u64 = 64 << 20;
 
 /// The factor for moves off a nearly full disk, where higher latency is better than rejected
 /// writes.
-const CRAMPED_TIMES: u64 = 4;
+const NEARLY_FULL_FACTOR: u64 = 4;
 
 /// The work that running operators cause on each store.
 #[derive(Clone, Debug, Default)]
-pub struct Traffic {
-    stores: BTreeMap<StoreId, Busy>,
+pub struct InFlight {
+    stores: BTreeMap<StoreId, StoreUsage>,
     /// The regions that have an operator or are the target of a merge.
     regions: BTreeSet<RegionId>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Busy {
+struct StoreUsage {
     transfers: usize,
-    made: usize,
+    new_replicas: usize,
     bytes: u64,
     merges: usize,
 }
 
-impl Traffic {
-    pub fn of(operators: &Operators, ledger: &Ledger) -> Self {
-        let (mut stores, mut regions) = (BTreeMap::<StoreId, Busy>::new(), BTreeSet::new());
+impl InFlight {
+    pub fn of(operators: &Operators, projected: &ProjectedLoad) -> Self {
+        let (mut stores, mut regions) = (BTreeMap::<StoreId, StoreUsage>::new(), BTreeSet::new());
         for operator in operators.running() {
             regions.extend(operator.target().into_iter().chain([operator.region]));
             let merging = operator
                 .target()
-                .and_then(|_| ledger.region(operator.region));
+                .and_then(|_| projected.region(operator.region));
             for store in merging.into_iter().flat_map(|region| &region.stores) {
                 stores.entry(*store).or_default().merges += 1;
             }
@@ -56,11 +56,11 @@ impl Traffic {
                     stores.entry(store).or_default().transfers += 1;
                 }
             }
-            let Some(made) = operator.makes() else {
+            let Some(made) = operator.new_replica_store() else {
                 continue;
             };
-            stores.entry(made).or_default().made += 1;
-            let leader = ledger.region(operator.region);
+            stores.entry(made).or_default().new_replicas += 1;
+            let leader = projected.region(operator.region);
             let sender = operator.sender(leader.and_then(|region| region.leader));
             for store in sender.into_iter().chain([made]) {
                 stores.entry(store).or_default().bytes += operator.bytes.max(REGION_BYTES_MIN);
@@ -69,38 +69,38 @@ impl Traffic {
         Self { stores, regions }
     }
 
-    fn on(&self, store: StoreId) -> Busy {
+    fn on(&self, store: StoreId) -> StoreUsage {
         self.stores.get(&store).copied().unwrap_or_default()
     }
 
     /// Returns whether a region has an operator or is the target of a merge.
-    pub fn is_busy(&self, region: RegionId) -> bool {
+    pub fn has_operator(&self, region: RegionId) -> bool {
         self.regions.contains(&region)
     }
 
     /// Returns whether a store may give or receive one more leader.
-    pub fn takes_transfer(&self, store: StoreId, config: &ScheduleConfig) -> bool {
+    pub fn allows_transfer(&self, store: StoreId, config: &ScheduleConfig) -> bool {
         self.on(store).transfers < config.operators_per_store_max as usize
     }
 
     /// Returns whether a store may receive one more replica for repair.
-    pub fn takes_repair(&self, store: StoreId, config: &ScheduleConfig) -> bool {
-        self.on(store).made < config.snapshots_per_store_max as usize
+    pub fn allows_repair(&self, store: StoreId, config: &ScheduleConfig) -> bool {
+        self.on(store).new_replicas < config.snapshots_per_store_max as usize
     }
 
     /// Returns whether a store may send or receive `bytes` more for balancing. The limit is higher
     /// if the source disk is nearly full.
-    pub fn takes_copy(
+    pub fn allows_move(
         &self,
         store: StoreId,
         bytes: u64,
-        cramped: bool,
+        nearly_full: bool,
         config: &ScheduleConfig,
     ) -> bool {
-        let (present, more) = (self.on(store).bytes, bytes.max(REGION_BYTES_MIN));
-        let times = if cramped { CRAMPED_TIMES } else { 1 };
+        let (current, more) = (self.on(store).bytes, bytes.max(REGION_BYTES_MIN));
+        let times = if nearly_full { NEARLY_FULL_FACTOR } else { 1 };
         let most = times * u64::from(config.snapshots_per_store_max) * REGION_BYTES_MIN;
-        present == 0 || present.saturating_add(more) <= most
+        current == 0 || current.saturating_add(more) <= most
     }
 
     /// Returns the number of merging regions with a replica on a store.

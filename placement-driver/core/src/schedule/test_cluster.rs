@@ -1,10 +1,10 @@
 //! A model cluster for scheduler unit tests.
 
 use super::operator::{Operator, Operators};
-use super::projected_load::{Footprint, Ledger};
-use super::{Known, Stores, View};
+use super::projected_load::{ProjectedLoad, ProjectedRegion};
+use super::{Inputs, Stores, View};
 use crate::cluster::region_map::RegionMap;
-use crate::cluster::reports::{Condition, Reports};
+use crate::cluster::reports::{Reports, StoreStatus};
 use crate::config::ScheduleConfig;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -22,23 +22,23 @@ use yadkv_proto::work::Counts;
 pub(crate) const DISK_BYTES: u64 = 1 << 40;
 
 /// Store and region ids start at 1.
-pub(crate) struct Trial {
+pub(crate) struct TestCluster {
     pub(crate) stores: BTreeMap<StoreId, Store>,
     pub(crate) regions: Vec<Region>,
     /// Each region's leader store and its size, if known.
-    pub(crate) led: Vec<(u64, Option<u64>)>,
+    pub(crate) leaders: Vec<(u64, Option<u64>)>,
     pub(crate) stats: BTreeMap<u64, StoreStats>,
     pub(crate) rules: Vec<Rule>,
     /// Gets per second, by region.
-    pub(crate) busy: BTreeMap<u64, u64>,
+    pub(crate) loads: BTreeMap<u64, u64>,
     /// The stores whose peers are reported as down.
-    pub(crate) silent: Vec<u64>,
+    pub(crate) down: Vec<u64>,
     pub(crate) config: ScheduleConfig,
     pub(crate) operators: Operators,
     pub(crate) next_id: u64,
     map: RegionMap,
     reports: Reports,
-    ledger: Ledger,
+    ledger: ProjectedLoad,
     seen: Stores,
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn stores(count: u64) -> BTreeMap<StoreId, Store> {
     (1..=count).map(|id| (StoreId(id), store(id))).collect()
 }
 
-impl Trial {
+impl TestCluster {
     /// Creates a cluster of live stores on separate hosts.
     pub(crate) fn new(stores: u64) -> Self {
         let stats = |id| StoreStats {
@@ -64,32 +64,32 @@ impl Trial {
         Self {
             stores: self::stores(stores),
             regions: Vec::new(),
-            led: Vec::new(),
+            leaders: Vec::new(),
             rules: Vec::new(),
-            busy: BTreeMap::new(),
+            loads: BTreeMap::new(),
             stats: (1..=stores).map(|id| (id, stats(id))).collect(),
-            silent: Vec::new(),
+            down: Vec::new(),
             config: ScheduleConfig::default(),
             operators: Operators::default(),
             next_id: 100,
             map: RegionMap::default(),
             reports: Reports::new(Moment(0)),
-            ledger: Ledger::default(),
+            ledger: ProjectedLoad::default(),
             seen: Stores::default(),
         }
     }
 
     /// Adds a region with voters on `stores`, led by the first.
-    pub(crate) fn region(&mut self, stores: &[u64], bytes: Option<u64>) {
+    pub(crate) fn add_region(&mut self, stores: &[u64], bytes: Option<u64>) {
         let roles: Vec<_> = stores
             .iter()
             .map(|store| (*store, PeerRole::Voter))
             .collect();
-        self.region_of(&roles, bytes);
+        self.add_region_with_roles(&roles, bytes);
     }
 
     /// Adds a region with the given roles. A peer's id is its store id plus 10.
-    pub(crate) fn region_of(&mut self, peers: &[(u64, PeerRole)], bytes: Option<u64>) {
+    pub(crate) fn add_region_with_roles(&mut self, peers: &[(u64, PeerRole)], bytes: Option<u64>) {
         let peer = |(store_id, role): &(u64, PeerRole)| Peer {
             id: store_id + 10,
             store_id: *store_id,
@@ -105,7 +105,7 @@ impl Trial {
             }),
             ..Region::default()
         });
-        self.led.push((peers[0].0, bytes));
+        self.leaders.push((peers[0].0, bytes));
     }
 
     pub(crate) fn label(&mut self, store: u64, key: &str, value: &str) {
@@ -119,55 +119,55 @@ impl Trial {
         });
     }
 
-    pub(crate) fn be(&mut self, store: u64, condition: Condition) {
+    pub(crate) fn set_status(&mut self, store: u64, status: StoreStatus) {
         let known = self
             .stores
             .get_mut(&StoreId(store))
             .expect("invariant: it exists");
-        known.set_state(match condition {
-            Condition::Offline | Condition::Draining => StoreState::Offline,
-            Condition::Tombstone => StoreState::Tombstone,
+        known.set_state(match status {
+            StoreStatus::Offline | StoreStatus::Draining => StoreState::Offline,
+            StoreStatus::Tombstone => StoreState::Tombstone,
             _ => StoreState::Up,
         });
-        known.set_node_state(match condition {
-            Condition::Draining => NodeState::Preparing,
+        known.set_node_state(match status {
+            StoreStatus::Draining => NodeState::Preparing,
             _ => NodeState::Serving,
         });
-        if matches!(condition, Condition::Disconnected | Condition::Down) {
+        if matches!(status, StoreStatus::Disconnected | StoreStatus::Down) {
             self.stats.remove(&store);
-            if condition == Condition::Down {
+            if status == StoreStatus::Down {
                 self.config.store_dead_time = Duration::from_secs(60);
             }
         }
     }
 
     /// Builds the view that the PD leader would have.
-    pub(crate) fn see(&mut self) -> View<'_> {
+    pub(crate) fn view(&mut self) -> View<'_> {
         let now = Moment(0).after(Duration::from_secs(100));
         let count = self.regions.len();
-        let border = |at: usize| match at {
+        let boundary = |at: usize| match at {
             0 => Bytes::new(),
             at if at == count => Bytes::new(),
             at => Bytes::from(format!("{at:09}")),
         };
         for (at, region) in self.regions.iter_mut().enumerate() {
-            (region.start_key, region.end_key) = (border(at), border(at + 1));
+            (region.start_key, region.end_key) = (boundary(at), boundary(at + 1));
         }
         self.map = RegionMap::load(self.regions.clone()).expect("the regions tile");
         self.reports = Reports::new(Moment(0));
         // Slow-store detection needs three heartbeats.
         for stats in self.stats.values().cycle().take(3 * self.stats.len()) {
-            self.reports.store(stats.clone(), now);
+            self.reports.record_store(stats.clone(), now);
         }
-        for (region, (leader, bytes)) in self.regions.iter().zip(&self.led) {
+        for (region, (leader, bytes)) in self.regions.iter().zip(&self.leaders) {
             let peers = || region.peers.iter().copied();
-            let silent = peers().filter(|peer| self.silent.contains(&peer.store_id));
+            let unresponsive = peers().filter(|peer| self.down.contains(&peer.store_id));
             let mut heartbeat = RegionHeartbeatRequest {
                 region: Some(region.clone()),
                 leader: peers().find(|peer| peer.store_id == *leader),
                 term: 6,
                 approximate_kv_size: bytes.map_or(0, |bytes| bytes.max(1)),
-                down_peers: silent
+                down_peers: unresponsive
                     .map(|peer| PeerStats {
                         peer: Some(peer),
                         down_seconds: 5,
@@ -175,26 +175,26 @@ impl Trial {
                     .collect(),
                 ..RegionHeartbeatRequest::default()
             };
-            let gets = self.busy.get(&region.id).copied().unwrap_or(0);
+            let gets = self.loads.get(&region.id).copied().unwrap_or(0);
             let counts = Counts {
                 reads: 60 * gets,
                 ..Counts::default()
             };
             counts.tell(&mut heartbeat, Duration::from_secs(60), 1_000_000);
             self.reports
-                .region(&heartbeat, now)
+                .record_region(&heartbeat, now)
                 .expect("the heartbeat is taken");
         }
-        self.ledger = Ledger::default();
+        self.ledger = ProjectedLoad::default();
         for region in &self.regions {
-            self.ledger.touch(RegionId(region.id));
+            self.ledger.mark_dirty(RegionId(region.id));
         }
         let (map, reports, operators) = (&self.map, &self.reports, &self.operators);
         self.ledger.refresh(usize::MAX, |id| {
             let region = map.by_id(id)?;
-            Some(Footprint::of(
+            Some(ProjectedRegion::of(
                 region,
-                reports.lead(id),
+                reports.region(id),
                 None,
                 operators.of(id),
             ))
@@ -206,10 +206,10 @@ impl Trial {
             &self.config,
             now,
         );
-        View::new(Known {
+        View::new(Inputs {
             map: &self.map,
             reports: &self.reports,
-            ledger: &self.ledger,
+            projected: &self.ledger,
             operators: &self.operators,
             stores: &self.seen,
             config: &self.config,
@@ -217,21 +217,29 @@ impl Trial {
     }
 
     /// Starts an operator.
-    pub(crate) fn run(&mut self, wish: Operator) {
-        assert!(self.operators.add(wish, Moment(0)), "the region is free");
+    pub(crate) fn start(&mut self, operator: Operator) {
+        assert!(
+            self.operators.add(operator, Moment(0)),
+            "the region is free"
+        );
     }
 
     /// Applies the final result of an operator immediately.
-    pub(crate) fn carry_out(&mut self, wish: &Operator) {
-        let at = wish.region.0 as usize - 1;
+    pub(crate) fn execute(&mut self, operator: &Operator) {
+        let at = operator.region.0 as usize - 1;
         let region = &mut self.regions[at];
-        let footprint = Footprint::of(region, None, Some(StoreId(self.led[at].0)), Some(wish));
+        let projection = ProjectedRegion::of(
+            region,
+            None,
+            Some(StoreId(self.leaders[at].0)),
+            Some(operator),
+        );
         let peer = |store: &StoreId| Peer {
             id: store.0 + 10,
             store_id: store.0,
             ..Peer::default()
         };
-        region.peers = footprint.stores.iter().map(peer).collect();
-        self.led[at].0 = footprint.leader.expect("the region has a leader").0;
+        region.peers = projection.stores.iter().map(peer).collect();
+        self.leaders[at].0 = projection.leader.expect("the region has a leader").0;
     }
 }

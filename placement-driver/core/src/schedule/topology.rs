@@ -20,7 +20,7 @@ use yadkv_proto::metapb::Store;
 const HOST: &str = "host";
 
 #[derive(Clone, Debug, Default)]
-pub struct Places {
+pub struct Topology {
     levels: Vec<String>,
     /// Each store's interned label value at each level; 0 means unknown.
     stores: BTreeMap<StoreId, Vec<u32>>,
@@ -31,28 +31,28 @@ pub struct Places {
 /// The number of replica pairs that share a failure domain at each level, widest first. It compares
 /// lexicographically, and lower is better.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Crowding([u32; LEVELS_MAX]);
+pub struct Colocation([u32; LEVELS_MAX]);
 
-impl Places {
+impl Topology {
     pub fn new<'a>(stores: impl Iterator<Item = &'a Store>, levels: &[String]) -> Self {
         let mut numbers: BTreeMap<&str, u32> = BTreeMap::new();
-        let mut places = Self {
+        let mut topology = Self {
             levels: levels.to_vec(),
             ..Self::default()
         };
         for store in stores {
             let number = |level: &String| {
-                let value = value(store, level)?;
+                let value = label_value(store, level)?;
                 let next = numbers.len() as u32 + 1;
                 Some(*numbers.entry(value).or_insert(next))
             };
             let numbers = levels.iter().map(number).map(Option::unwrap_or_default);
-            places.stores.insert(StoreId(store.id), numbers.collect());
+            topology.stores.insert(StoreId(store.id), numbers.collect());
         }
         let mut values: Vec<_> = numbers.into_iter().collect();
         values.sort_by_key(|(_, number)| *number);
-        places.values = values.into_iter().map(|(value, _)| value.into()).collect();
-        places
+        topology.values = values.into_iter().map(|(value, _)| value.into()).collect();
+        topology
     }
 
     /// Returns the levels that two stores share, down to the first at which they differ.
@@ -64,7 +64,7 @@ impl Places {
             .map(|(level, _)| level)
     }
 
-    pub fn crowding(&self, stores: &[StoreId]) -> Crowding {
+    pub fn colocation(&self, stores: &[StoreId]) -> Colocation {
         let mut pairs = [0; LEVELS_MAX];
         for (at, one) in stores.iter().enumerate() {
             for other in &stores[at + 1..] {
@@ -73,11 +73,11 @@ impl Places {
                 }
             }
         }
-        Crowding(pairs)
+        Colocation(pairs)
     }
 
     /// Returns the first pair of stores that share a failure domain at the widest level.
-    pub fn closest(&self, stores: &[StoreId]) -> Option<Shared<'_>> {
+    pub fn closest(&self, stores: &[StoreId]) -> Option<SharedDomain<'_>> {
         let pairs = stores.iter().enumerate();
         let pairs =
             pairs.flat_map(|(at, one)| stores[at + 1..].iter().map(move |other| (*one, *other)));
@@ -85,7 +85,7 @@ impl Places {
             pairs.filter_map(|(one, other)| Some((self.shared(one, other).next()?, one, other)));
         let (level, one, other) = shared.min()?;
         let number = self.stores.get(&one)?[level];
-        Some(Shared {
+        Some(SharedDomain {
             level: &self.levels[level],
             value: &self.values[number as usize - 1],
             stores: (one, other),
@@ -95,13 +95,13 @@ impl Places {
 
 /// Two stores in the same failure domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shared<'a> {
+pub struct SharedDomain<'a> {
     level: &'a str,
     value: &'a str,
     stores: (StoreId, StoreId),
 }
 
-impl fmt::Display for Shared<'_> {
+impl fmt::Display for SharedDomain<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (one, other) = self.stores;
         write!(
@@ -112,7 +112,7 @@ impl fmt::Display for Shared<'_> {
     }
 }
 
-pub(super) fn value<'a>(store: &'a Store, level: &str) -> Option<&'a str> {
+pub(super) fn label_value<'a>(store: &'a Store, level: &str) -> Option<&'a str> {
     let mut labels = store.labels.iter();
     let label = labels.find(|label| label.key == level);
     let host = || (level == HOST).then(|| host_of(&store.address))?;
@@ -181,53 +181,57 @@ mod tests {
         }
     }
 
-    fn crowding(stores: &[(&str, &str)]) -> Vec<u32> {
+    fn colocation(stores: &[(&str, &str)]) -> Vec<u32> {
         let ids = (1..).map(StoreId).take(stores.len()).collect::<Vec<_>>();
         let stores = stores.iter().zip(1..);
         let stores: Vec<_> = stores
             .map(|((labels, address), id)| store(id, labels, address))
             .collect();
-        Places::new(stores.iter(), &levels()).crowding(&ids).0[..3].to_vec()
+        Topology::new(stores.iter(), &levels()).colocation(&ids).0[..3].to_vec()
     }
 
     #[test]
-    fn places_that_are_shared_count_level_by_level() {
+    fn shared_domains_are_counted_per_level() {
         let far = [
             ("zone=a,rack=1", "x:1"),
             ("zone=b,rack=1", "x:2"),
             ("zone=c", "x:3"),
         ];
-        assert_eq!(crowding(&far), [0, 0, 0], "rack 1 of a is not rack 1 of b");
+        assert_eq!(
+            colocation(&far),
+            [0, 0, 0],
+            "rack 1 of a is not rack 1 of b"
+        );
         let near = [
             ("zone=a,rack=1", "x:1"),
             ("zone=a,rack=2", "y:1"),
             ("zone=c", "z:1"),
         ];
-        assert_eq!(crowding(&near), [1, 0, 0]);
+        assert_eq!(colocation(&near), [1, 0, 0]);
         let both = [("zone=a,rack=1", "x:1"), ("zone=a,rack=1", "y:1")];
-        assert_eq!(crowding(&both), [1, 1, 0]);
+        assert_eq!(colocation(&both), [1, 1, 0]);
         let rack = [("rack=1", "x:1"), ("rack=1", "y:1"), ("rack=2", "y:2")];
-        assert_eq!(crowding(&rack), [0, 1, 0]);
+        assert_eq!(colocation(&rack), [0, 1, 0]);
     }
 
     #[test]
     fn without_labels_the_host_of_the_address_counts() {
         assert_eq!(
-            crowding(&[("", "x:1"), ("", "x:2"), ("", "y:1")]),
+            colocation(&[("", "x:1"), ("", "x:2"), ("", "y:1")]),
             [0, 0, 1]
         );
         assert_eq!(
-            crowding(&[("", "127.0.0.1:1"), ("", "127.9.0.7:1"), ("", "[::1]:1")]),
+            colocation(&[("", "127.0.0.1:1"), ("", "127.9.0.7:1"), ("", "[::1]:1")]),
             [0, 0, 3],
             "one machine"
         );
         assert_eq!(
-            crowding(&[("", "x:1"), ("zone=a", "x:2")]),
+            colocation(&[("", "x:1"), ("zone=a", "x:2")]),
             [0, 0, 1],
             "only one is labelled"
         );
         assert_eq!(
-            crowding(&[("host=p", "x:1"), ("host=q", "x:2")]),
+            colocation(&[("host=p", "x:1"), ("host=q", "x:2")]),
             [0, 0, 0],
             "a label overrides the address"
         );
@@ -240,26 +244,29 @@ mod tests {
             store(2, "zone=b", "y:1"),
             store(3, "zone=b", "y:2"),
         ];
-        let places = Places::new(stores.iter(), &levels());
-        let closest = places.closest(&[StoreId(1), StoreId(2), StoreId(3)]);
-        let said = closest.map(|shared| shared.to_string());
-        assert_eq!(said.as_deref(), Some("stores 2 and 3 share zone b"));
-        assert_eq!(places.closest(&[StoreId(1), StoreId(2), StoreId(9)]), None);
+        let topology = Topology::new(stores.iter(), &levels());
+        let closest = topology.closest(&[StoreId(1), StoreId(2), StoreId(3)]);
+        let message = closest.map(|shared| shared.to_string());
+        assert_eq!(message.as_deref(), Some("stores 2 and 3 share zone b"));
+        assert_eq!(
+            topology.closest(&[StoreId(1), StoreId(2), StoreId(9)]),
+            None
+        );
     }
 
     #[test]
-    fn labels_that_nobody_asked_for_are_refused() {
+    fn unknown_and_duplicate_labels_are_rejected() {
         assert_eq!(
             check_labels(&store(1, "zone=a,host=b", "x:1"), &levels()),
             Ok(())
         );
-        for (labels, says) in [
+        for (labels, expected) in [
             ("zon=a", "location labels are zone, rack, host"),
             ("zone=a,zone=b", "zone=a and zone=b"),
         ] {
             let refused = check_labels(&store(1, labels, "x:1"), &levels());
             assert!(
-                refused.is_err_and(|reason| reason.contains(says)),
+                refused.is_err_and(|reason| reason.contains(expected)),
                 "{labels}"
             );
         }

@@ -1,6 +1,6 @@
 //! Forms a new cluster: chooses its id and proposes its initial regions.
 
-use super::completion::Purpose;
+use super::completion::Completion;
 use super::context::Context;
 use crate::bootstrap;
 use yadkv_proto::id::{StoreId, Term};
@@ -31,36 +31,37 @@ impl Bootstrapper {
         if ctx.cluster.is_bootstrapped() || ctx.cluster.id().is_none() || stores.len() < wanted {
             return;
         }
-        let borders = bootstrap::borders(&ctx.config.bootstrap.borders);
-        let needed = bootstrap::ids_needed(borders.len(), stores.len());
-        let opens = ctx.replica.nobody_lags();
+        let boundaries = bootstrap::borders(&ctx.config.bootstrap.borders);
+        let needed = bootstrap::ids_needed(boundaries.len(), stores.len());
+        let open_v1 = ctx.replica.no_member_outdated();
         // Configured split keys count as manual splits.
         let named = !ctx.config.bootstrap.borders.is_empty();
-        let keeps = ctx.config.schedule.keep_borders.as_millis() as u64;
-        let keeps = (named && keeps > 0).then_some(keeps);
+        let protection_ms = ctx.config.schedule.keep_borders.as_millis() as u64;
+        let protection_ms = (named && protection_ms > 0).then_some(protection_ms);
         if self.in_flight {
             return;
         }
-        match ctx.ids.take(needed) {
+        match ctx.ids.allocate(needed) {
             Some(ids) => {
                 let mut first =
-                    bootstrap::first_regions(&borders, &stores, ids.start, ctx.now.wall_ms);
-                first.kept_until_ms =
-                    keeps.map_or(0, |keeps| ctx.now.wall_ms.saturating_add(keeps));
+                    bootstrap::initial_regions(&boundaries, &stores, ids.start, ctx.now.wall_ms);
+                first.kept_until_ms = protection_ms.map_or(0, |protection_ms| {
+                    ctx.now.wall_ms.saturating_add(protection_ms)
+                });
                 tracing::info!(
                     regions = first.regions.len(),
                     stores = stores.len(),
                     "bootstrapping the initial regions"
                 );
                 self.in_flight = true;
-                if opens {
-                    let nobody = V1Owner::Nobody as i32;
-                    let open = Operation::ClaimV1(ClaimV1 { owner: nobody });
-                    ctx.propose(open, Purpose::Nothing);
+                if open_v1 {
+                    let unowned = V1Owner::Nobody as i32;
+                    let open = Operation::ClaimV1(ClaimV1 { owner: unowned });
+                    ctx.propose(open, Completion::Nothing);
                 }
-                ctx.propose(Operation::Bootstrap(first), Purpose::Bootstrap);
+                ctx.propose(Operation::Bootstrap(first), Completion::Bootstrap);
             }
-            None => ctx.raise_ids(needed),
+            None => ctx.reserve_ids(needed),
         }
     }
 
@@ -75,9 +76,9 @@ pub(crate) fn form_cluster(ctx: &mut Context<'_>, term: Term) {
     if ctx.cluster.id().is_none() {
         let form = FormCluster {
             cluster_id: generate_cluster_id(ctx.config.seed, ctx.now.wall_ms, term),
-            member_ids: ctx.config.listed(),
+            member_ids: ctx.config.member_ids(),
         };
-        ctx.propose(Operation::FormCluster(form), Purpose::Form);
+        ctx.propose(Operation::FormCluster(form), Completion::FormCluster);
     }
 }
 

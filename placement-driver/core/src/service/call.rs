@@ -4,7 +4,7 @@ use super::query::overview::{Overview, RegionOverview};
 use crate::error::Refusal;
 use crate::replica::read::Read;
 use crate::replica::write::Callback;
-use crate::schedule::explain::Why;
+use crate::schedule::explain::Explanation;
 use bytes::Bytes;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
@@ -17,10 +17,10 @@ pub type OverviewReply = Box<dyn FnOnce(Result<Overview, Refusal>) + Send>;
 pub type RegionsReply = Box<dyn FnOnce(Result<Vec<RegionOverview>, Refusal>) + Send>;
 
 /// The callback for an explanation, which is `None` if the region is unknown or has not reported.
-pub type WhyReply = Box<dyn FnOnce(Result<Option<Why>, Refusal>) + Send>;
+pub type ExplainReply = Box<dyn FnOnce(Result<Option<Explanation>, Refusal>) + Send>;
 
 /// The callback that learns whether an admin command was accepted.
-pub type OrderReply = Box<dyn FnOnce(Result<(), Refusal>) + Send>;
+pub type AdminReply = Box<dyn FnOnce(Result<(), Refusal>) + Send>;
 
 /// An admin command for a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub enum Order {
 
 impl Order {
     /// Returns the store on which the command creates a replica.
-    pub(crate) fn makes(self) -> Option<StoreId> {
+    pub(crate) fn new_replica_store(self) -> Option<StoreId> {
         match self {
             Self::AddPeer(_, store) | Self::MovePeer(_, _, store) => Some(store),
             _ => None,
@@ -74,39 +74,39 @@ pub(crate) enum Call {
     Pd(PdRequest, Reply),
     Overview(OverviewReply),
     Regions(Bytes, RegionsReply),
-    Why(RegionId, WhyReply),
-    Order(Order, OrderReply),
+    Explain(RegionId, ExplainReply),
+    Admin(Order, AdminReply),
 }
 
 /// The response to a read, held until leadership is confirmed.
-pub(crate) enum Answer {
+pub(crate) enum ReadResponse {
     Pd(Box<PdResponse>),
     Overview(Box<Overview>),
     Regions(Vec<RegionOverview>),
-    Why(Box<Option<Why>>),
+    Explanation(Box<Option<Explanation>>),
 }
 
 impl Callback for Call {
-    fn refuse(self, refusal: Refusal) {
+    fn reject(self, error: Refusal) {
         match self {
-            Self::Pd(_, reply) => reply(Err(refusal)),
-            Self::Overview(reply) => reply(Err(refusal)),
-            Self::Regions(_, reply) => reply(Err(refusal)),
-            Self::Why(_, reply) => reply(Err(refusal)),
-            Self::Order(_, reply) => reply(Err(refusal)),
+            Self::Pd(_, reply) => reply(Err(error)),
+            Self::Overview(reply) => reply(Err(error)),
+            Self::Regions(_, reply) => reply(Err(error)),
+            Self::Explain(_, reply) => reply(Err(error)),
+            Self::Admin(_, reply) => reply(Err(error)),
         }
     }
 }
 
 impl Read for Call {
-    type Output = Answer;
+    type Output = ReadResponse;
 
-    fn respond(self, answer: Answer) {
-        match (self, answer) {
-            (Self::Pd(_, reply), Answer::Pd(response)) => reply(Ok(*response)),
-            (Self::Overview(reply), Answer::Overview(overview)) => reply(Ok(*overview)),
-            (Self::Regions(_, reply), Answer::Regions(regions)) => reply(Ok(regions)),
-            (Self::Why(_, reply), Answer::Why(why)) => reply(Ok(*why)),
+    fn respond(self, result: ReadResponse) {
+        match (self, result) {
+            (Self::Pd(_, reply), ReadResponse::Pd(response)) => reply(Ok(*response)),
+            (Self::Overview(reply), ReadResponse::Overview(overview)) => reply(Ok(*overview)),
+            (Self::Regions(_, reply), ReadResponse::Regions(regions)) => reply(Ok(regions)),
+            (Self::Explain(_, reply), ReadResponse::Explanation(why)) => reply(Ok(*why)),
             _ => unreachable!("a response has the same kind as its call"),
         }
     }

@@ -1,6 +1,6 @@
 //! The continuations that wait in the proposal queue until their commands are applied.
 
-use super::call::{OrderReply, Reply};
+use super::call::{AdminReply, Reply};
 use crate::error::Refusal;
 use crate::replica::write::Callback;
 use yadkv_proto::api::PdResponse;
@@ -9,61 +9,61 @@ use yadkv_proto::pdpb::{RegionHeartbeatRequest, UpdateServiceGcSafePointRequest}
 use yadkv_proto::placementpb::GcBarrier;
 
 /// The action to take when a command has been applied or has failed.
-pub(crate) enum Purpose {
-    Form,
+pub(crate) enum Completion {
+    FormCluster,
     TsoBound,
     IdBound,
     Bootstrap,
     Nothing,
     /// A store registration. The flag is true if the request was `Bootstrap`.
     PutStore(Reply, bool),
-    StoreState(OrderReply),
+    StoreState(AdminReply),
     Settings(Reply),
     /// A placement rule change, with the response to send on success.
     Rule(Reply, Box<PdResponse>),
     /// An empty decommissioned store becomes a tombstone.
-    Burial,
+    Tombstone,
     /// The admission of an incarnation, either automatic or by an admin command.
-    Admission(Option<OrderReply>),
+    Admission(Option<AdminReply>),
     Join(Reply, PeerId),
-    Members(OrderReply),
+    Members(AdminReply),
     /// A client sent `UpdateGCSafePoint` with this timestamp.
     GcSafePoint(u64, Reply),
     /// A claim of the V1 key space.
-    V1(Reply),
+    ClaimV1(Reply),
     Barrier(BarrierReply),
     Keyspace(KeyspaceReply),
     Map(Box<MapChange>),
 }
 
-impl Callback for Purpose {
-    fn refuse(self, refusal: Refusal) {
+impl Callback for Completion {
+    fn reject(self, error: Refusal) {
         match self {
             Self::PutStore(reply, _)
             | Self::GcSafePoint(_, reply)
             | Self::Settings(reply)
             | Self::Rule(reply, _)
             | Self::Join(reply, _)
-            | Self::V1(reply) => {
-                reply(Err(refusal));
+            | Self::ClaimV1(reply) => {
+                reply(Err(error));
             }
             Self::StoreState(reply) | Self::Admission(Some(reply)) | Self::Members(reply) => {
-                reply(Err(refusal));
+                reply(Err(error));
             }
-            Self::Barrier(reply) => reply.refuse(refusal),
-            Self::Keyspace(reply) => reply.refuse(refusal),
+            Self::Barrier(reply) => reply.reject(error),
+            Self::Keyspace(reply) => reply.reject(error),
             Self::Map(change) => {
                 if let Some(caller) = change.caller {
-                    caller.refuse(refusal);
+                    caller.reject(error);
                 }
             }
-            Self::Form
+            Self::FormCluster
             | Self::TsoBound
             | Self::IdBound
             | Self::Bootstrap
             | Self::Nothing
             | Self::Admission(None)
-            | Self::Burial => {}
+            | Self::Tombstone => {}
         }
     }
 }
@@ -84,9 +84,9 @@ pub(crate) enum Caller {
 }
 
 impl Callback for Caller {
-    fn refuse(self, refusal: Refusal) {
+    fn reject(self, error: Refusal) {
         let (Self::Heartbeat(_, reply) | Self::Split(reply)) = self;
-        reply(Err(refusal));
+        reply(Err(error));
     }
 }
 
@@ -101,21 +101,21 @@ pub(crate) enum BarrierReply {
 }
 
 impl Callback for BarrierReply {
-    fn refuse(self, refusal: Refusal) {
+    fn reject(self, error: Refusal) {
         let (Self::Service(_, reply) | Self::Set(_, reply) | Self::Deleted(_, reply)) = self;
-        reply(Err(refusal));
+        reply(Err(error));
     }
 }
 
 /// The request that waits for a keyspace change.
 pub(crate) enum KeyspaceReply {
-    Made(String, Reply),
+    Created(String, Reply),
     Changed(u32, Reply),
 }
 
 impl Callback for KeyspaceReply {
-    fn refuse(self, refusal: Refusal) {
-        let (Self::Made(_, reply) | Self::Changed(_, reply)) = self;
-        reply(Err(refusal));
+    fn reject(self, error: Refusal) {
+        let (Self::Created(_, reply) | Self::Changed(_, reply)) = self;
+        reply(Err(error));
     }
 }

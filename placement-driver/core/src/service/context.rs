@@ -1,14 +1,14 @@
 //! The interface through which services read the replica, propose commands and park calls.
 
-use super::completion::Purpose;
+use super::completion::Completion;
 use super::parked::ParkedCalls;
-use super::query::Known;
+use super::query::QueryContext;
 use crate::cluster::Cluster;
-use crate::cluster::id_allocator::IdSource;
+use crate::cluster::id_allocator::IdAllocator;
 use crate::cluster::reports::Reports;
 use crate::config::Config;
 use crate::replica::Replica;
-use crate::replica::write::Writing;
+use crate::replica::write::ProposalQueue;
 use yadkv_proto::placementpb::RaiseIdBound;
 use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::time::Now;
@@ -19,8 +19,8 @@ pub(crate) struct Context<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) config: &'a Config,
     pub(crate) reports: &'a mut Reports,
-    pub(crate) ids: &'a mut IdSource,
-    pub(crate) proposals: &'a mut Writing<Purpose>,
+    pub(crate) ids: &'a mut IdAllocator,
+    pub(crate) proposals: &'a mut ProposalQueue<Completion>,
     pub(crate) parked: &'a mut ParkedCalls,
     /// The current time, on the cluster clock.
     pub(crate) now: Now,
@@ -33,22 +33,22 @@ impl Context<'_> {
     }
 
     /// Queues a command for the next round.
-    pub(crate) fn propose(&mut self, operation: Operation, purpose: Purpose) {
-        self.proposals.queue(operation, purpose);
+    pub(crate) fn propose(&mut self, operation: Operation, completion: Completion) {
+        self.proposals.queue(operation, completion);
     }
 
     /// Proposes a higher id bound, unless one that covers `count` more ids is in flight.
-    pub(crate) fn raise_ids(&mut self, count: u64) {
-        if let Some(bound) = self.ids.raise(count) {
+    pub(crate) fn reserve_ids(&mut self, count: u64) {
+        if let Some(bound) = self.ids.next_bound(count) {
             self.propose(
                 Operation::RaiseIdBound(RaiseIdBound { bound }),
-                Purpose::IdBound,
+                Completion::IdBound,
             );
         }
     }
 
-    pub(crate) fn query(&self) -> Known<'_> {
-        Known {
+    pub(crate) fn query(&self) -> QueryContext<'_> {
+        QueryContext {
             cluster: self.cluster,
             reports: self.reports,
             now: self.now.moment,

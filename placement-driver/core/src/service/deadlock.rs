@@ -4,7 +4,7 @@
 //! leader soon has the whole graph. The victim is the youngest transaction in a cycle: it has done
 //! the least work, and every store gets the same choice.
 //!
-//! A report is valid for [`KNOWN`], so a cycle may contain a wait that has ended. A store aborts
+//! A report is valid for [`REPORT_TTL`], so a cycle may contain a wait that has ended. A store aborts
 //! only waits that still exist, and the worst case is an unnecessary retry.
 
 use std::cmp::Reverse;
@@ -16,16 +16,16 @@ use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::Cycle;
 
 /// The lifetime of a report, a few times the reporting interval.
-const KNOWN: Duration = Duration::from_millis(500);
+const REPORT_TTL: Duration = Duration::from_millis(500);
 
 /// The age and length limits of the deadlock history.
-const REMEMBERED: Duration = Duration::from_secs(3600);
-const REMEMBERED_MAX: usize = 64;
+const HISTORY_AGE_MAX: Duration = Duration::from_secs(3600);
+const HISTORY_MAX: usize = 64;
 /// The number of waits in the overview.
 const SHOWN_MAX: usize = 32;
 
 #[derive(Debug, Default)]
-pub struct Waits {
+pub struct DeadlockDetector {
     stores: BTreeMap<StoreId, (Moment, Vec<WaitForEntry>)>,
     /// The deadlock history, oldest first.
     deadlocks: VecDeque<(Moment, Cycle)>,
@@ -34,10 +34,11 @@ pub struct Waits {
 /// The wait-for edges, by waiting transaction.
 type Graph<'a> = BTreeMap<u64, Vec<&'a WaitForEntry>>;
 
-impl Waits {
+impl DeadlockDetector {
     /// Replaces a store's waits. Returns the cycles whose victim waits on that store.
     pub fn report(&mut self, store: StoreId, waits: Vec<WaitForEntry>, now: Moment) -> Vec<Cycle> {
-        self.stores.retain(|_, (said, _)| said.after(KNOWN) > now);
+        self.stores
+            .retain(|_, (reported_at, _)| reported_at.after(REPORT_TTL) > now);
         if waits.is_empty() {
             self.stores.remove(&store);
             return Vec::new();
@@ -68,7 +69,7 @@ impl Waits {
         let fresh = self
             .stores
             .values()
-            .filter(|(said, _)| said.after(KNOWN) > now);
+            .filter(|(reported_at, _)| reported_at.after(REPORT_TTL) > now);
         let mut waits: Vec<_> = fresh.flat_map(|(_, waits)| waits).cloned().collect();
         waits.sort_by_key(|wait| Reverse(wait.wait_time));
         waits.truncate(SHOWN_MAX);
@@ -79,7 +80,7 @@ impl Waits {
     pub fn deadlocks(&self, now: Moment) -> Vec<(Duration, Cycle)> {
         let ago = self.deadlocks.iter().rev();
         let ago = ago.map(|(at, cycle)| (now.since(*at), cycle.clone()));
-        ago.take_while(|(ago, _)| *ago < REMEMBERED).collect()
+        ago.take_while(|(ago, _)| *ago < HISTORY_AGE_MAX).collect()
     }
 }
 
@@ -92,7 +93,7 @@ fn remember(deadlocks: &mut VecDeque<(Moment, Cycle)>, cycle: &Cycle, now: Momen
     {
         return;
     }
-    if deadlocks.len() >= REMEMBERED_MAX {
+    if deadlocks.len() >= HISTORY_MAX {
         deadlocks.pop_front();
     }
     deadlocks.push_back((now, cycle.clone()));
@@ -107,7 +108,7 @@ fn cycle<'a>(graph: &Graph<'a>) -> Option<Vec<&'a WaitForEntry>> {
             continue;
         }
         // The depth-first search stack, with each transaction's next edge, and the edges followed.
-        let (mut path, mut way) = (vec![(*start, 0_usize)], Vec::<&WaitForEntry>::new());
+        let (mut path, mut edges) = (vec![(*start, 0_usize)], Vec::<&WaitForEntry>::new());
         while let Some((at, next)) = path.last_mut() {
             let (at, number) = (*at, *next);
             *next += 1;
@@ -115,16 +116,16 @@ fn cycle<'a>(graph: &Graph<'a>) -> Option<Vec<&'a WaitForEntry>> {
             let Some(wait) = waits.and_then(|waits| waits.get(number)).copied() else {
                 done.insert(at);
                 path.pop();
-                way.pop();
+                edges.pop();
                 continue;
             };
-            way.truncate(path.len() - 1);
-            way.push(wait);
+            edges.truncate(path.len() - 1);
+            edges.push(wait);
             let holder = wait.wait_for_txn;
-            if let Some(place) = path.iter().position(|(one, _)| *one == holder) {
-                let mut cycle = way.split_off(place);
+            if let Some(position) = path.iter().position(|(one, _)| *one == holder) {
+                let mut cycle = edges.split_off(position);
                 let youngest = cycle.iter().enumerate().max_by_key(|(_, wait)| wait.txn);
-                let youngest = youngest.map_or(0, |(place, _)| place);
+                let youngest = youngest.map_or(0, |(position, _)| position);
                 cycle.rotate_left(youngest);
                 return Some(cycle);
             }
@@ -149,28 +150,31 @@ mod tests {
         }
     }
 
-    fn told(cycles: &[Cycle]) -> Vec<Vec<u64>> {
+    fn txn_ids(cycles: &[Cycle]) -> Vec<Vec<u64>> {
         let order = |cycle: &Cycle| cycle.waits.iter().map(|wait| wait.txn).collect();
         cycles.iter().map(order).collect()
     }
 
     #[test]
-    fn one_of_those_that_wait_for_each_other_is_told_where_it_waits() {
-        let (mut waits, now) = (Waits::default(), Moment(0));
+    fn a_deadlock_is_reported_to_the_victims_store() {
+        let (mut waits, now) = (DeadlockDetector::default(), Moment(0));
         let (one, two) = (StoreId(1), StoreId(2));
         assert_eq!(
-            told(&waits.report(one, vec![wait(3, 5), wait(4, 3)], now)),
+            txn_ids(&waits.report(one, vec![wait(3, 5), wait(4, 3)], now)),
             Vec::<Vec<u64>>::new()
         );
         // Transaction 5 waits for 3 through 4. It is the youngest, and waits on the second store.
-        assert_eq!(told(&waits.report(two, vec![wait(5, 4)], now)), [[5, 4, 3]]);
+        assert_eq!(
+            txn_ids(&waits.report(two, vec![wait(5, 4)], now)),
+            [[5, 4, 3]]
+        );
         assert!(
             waits
                 .report(one, vec![wait(3, 5), wait(4, 3)], now)
                 .is_empty()
         );
         assert_eq!(
-            told(&waits.report(two, vec![wait(5, 4)], now)),
+            txn_ids(&waits.report(two, vec![wait(5, 4)], now)),
             [[5, 4, 3]],
             "the response was lost"
         );
@@ -178,7 +182,7 @@ mod tests {
         assert_eq!(waits.longest(now).len(), 3);
         assert!(
             waits
-                .report(two, vec![wait(5, 4)], now.after(KNOWN))
+                .report(two, vec![wait(5, 4)], now.after(REPORT_TTL))
                 .is_empty(),
             "the report of store 1 expired"
         );
@@ -187,11 +191,11 @@ mod tests {
     proptest! {
         /// Every result is a cycle, and removing the victims makes the graph acyclic.
         #[test]
-        fn nobody_waits_for_itself_in_the_end(
+        fn removing_the_victims_breaks_all_cycles(
             edges in prop::collection::vec((1..12_u64, 1..12_u64), 0..30),
         ) {
             let all: Vec<_> = edges.iter().map(|(txn, holder)| wait(*txn, *holder)).collect();
-            let cycles = Waits::default().report(StoreId(1), all, Moment(0));
+            let cycles = DeadlockDetector::default().report(StoreId(1), all, Moment(0));
             for cycle in &cycles {
                 let next = cycle.waits.iter().cycle().skip(1);
                 for (wait, next) in cycle.waits.iter().zip(next) {

@@ -24,8 +24,8 @@ pub(crate) fn alloc_id(
         ))));
     }
     let header = header(ctx.cluster_id());
-    let Some(ids) = ctx.ids.take(count) else {
-        ctx.raise_ids(count);
+    let Some(ids) = ctx.ids.allocate(count) else {
+        ctx.reserve_ids(count);
         return ctx
             .parked
             .park(Call::Pd(PdRequest::AllocId(request), reply), deadline);

@@ -6,13 +6,13 @@
 //! and states follow the rules of TiKV's PD.
 
 use super::call::Reply;
-use super::completion::{KeyspaceReply, Purpose};
+use super::completion::{Completion, KeyspaceReply};
 use super::context::Context;
 use super::query::keyspaces::meta;
 use super::query::{error, header};
 use super::scheduler::Scheduler;
 use super::split::request::SplitRequests;
-use crate::cluster::{Outcome, Reject, borders_of};
+use crate::cluster::{ApplyResult, CommandError, keyspace_boundaries};
 use crate::error::Refusal;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::keyspacepb::update_keyspace_state_request::Keyspace;
@@ -44,12 +44,12 @@ impl KeyspaceSplitter {
             return;
         }
         let mut all = ctx.cluster.keyspaces();
-        match all.find(|keyspace| !ctx.cluster.is_cut_out(keyspace)) {
+        match all.find(|keyspace| !ctx.cluster.has_own_regions(keyspace)) {
             None => self.verified = count,
             Some(keyspace) => {
-                let borders = borders_of(keyspace).to_vec();
+                let boundaries = keyspace_boundaries(keyspace).to_vec();
                 drop(all);
-                splits.start(ctx, scheduler, borders, false, Box::new(|_| ()));
+                splits.start(ctx, scheduler, boundaries, false, Box::new(|_| ()));
             }
         }
     }
@@ -69,20 +69,23 @@ pub(crate) fn create(ctx: &mut Context<'_>, request: MakeKeyspaceRequest, reply:
         let reason = "there are no regions yet: retry once the stores have joined";
         return reply(Err(Refusal::Unavailable(reason)));
     }
-    if let Err(refusal) = check_supported(ctx) {
-        return reply(Err(refusal));
+    if let Err(error) = check_supported(ctx) {
+        return reply(Err(error));
     }
     let make = Operation::MakeKeyspace(MakeKeyspace {
         name: name.clone(),
         now_ms: ctx.now.wall_ms,
     });
-    ctx.propose(make, Purpose::Keyspace(KeyspaceReply::Made(name, reply)));
+    ctx.propose(
+        make,
+        Completion::Keyspace(KeyspaceReply::Created(name, reply)),
+    );
 }
 
 /// Handles `UpdateKeyspaceState`.
 pub(crate) fn set_state(ctx: &mut Context<'_>, request: &UpdateKeyspaceStateRequest, reply: Reply) {
-    if let Err(refusal) = check_supported(ctx) {
-        return reply(Err(refusal));
+    if let Err(error) = check_supported(ctx) {
+        return reply(Err(error));
     }
     let id = match request.keyspace {
         Some(Keyspace::Id(id)) => id,
@@ -97,7 +100,7 @@ pub(crate) fn set_state(ctx: &mut Context<'_>, request: &UpdateKeyspaceStateRequ
         state: request.state,
         now_ms: ctx.now.wall_ms,
     });
-    ctx.propose(set, Purpose::Keyspace(KeyspaceReply::Changed(id, reply)));
+    ctx.propose(set, Completion::Keyspace(KeyspaceReply::Changed(id, reply)));
 }
 
 /// Responds to a keyspace request with its apply result.
@@ -106,15 +109,15 @@ pub(crate) fn on_applied(
     splits: &mut SplitRequests,
     scheduler: &mut Scheduler,
     reply: KeyspaceReply,
-    outcome: Outcome,
+    result: ApplyResult,
 ) {
     let id = ctx.cluster_id();
-    let header = match &outcome {
+    let header = match &result {
         Ok(()) => header(id),
         Err(reject) => {
             let kind = match reject {
-                Reject::KeyspaceExists(_) => ErrorType::DuplicatedEntry,
-                Reject::NoKeyspace(_) => ErrorType::EntryNotFound,
+                CommandError::KeyspaceExists(_) => ErrorType::DuplicatedEntry,
+                CommandError::NoKeyspace(_) => ErrorType::EntryNotFound,
                 _ => ErrorType::InvalidValue,
             };
             error(id, kind, reject.to_string())
@@ -124,20 +127,20 @@ pub(crate) fn on_applied(
         KeyspaceReply::Changed(id, reply) => {
             let mut all = ctx.cluster.keyspaces();
             let keyspace = all.find(|keyspace| keyspace.id == id).map(meta);
-            let answer = UpdateKeyspaceStateResponse { header, keyspace };
-            reply(Ok(PdResponse::UpdateKeyspaceState(answer)));
+            let response = UpdateKeyspaceStateResponse { header, keyspace };
+            reply(Ok(PdResponse::UpdateKeyspaceState(response)));
         }
-        KeyspaceReply::Made(name, reply) => {
+        KeyspaceReply::Created(name, reply) => {
             let made = ctx.cluster.keyspace(&name).cloned();
-            let answer = MakeKeyspaceResponse {
+            let response = MakeKeyspaceResponse {
                 header,
                 keyspace: made.as_ref().map(meta),
             };
             match made {
-                Some(keyspace) if outcome.is_ok() => {
-                    split_and_respond(ctx, splits, scheduler, &keyspace, reply, answer)
+                Some(keyspace) if result.is_ok() => {
+                    split_and_respond(ctx, splits, scheduler, &keyspace, reply, response)
                 }
-                _ => reply(Ok(PdResponse::MakeKeyspace(answer))),
+                _ => reply(Ok(PdResponse::MakeKeyspace(response))),
             }
         }
     }
@@ -150,25 +153,25 @@ fn split_and_respond(
     scheduler: &mut Scheduler,
     keyspace: &KeyspaceRecord,
     reply: Reply,
-    answer: MakeKeyspaceResponse,
+    response: MakeKeyspaceResponse,
 ) {
     let on_split = Box::new(move |result: Result<PdResponse, Refusal>| {
         reply(match result {
             Ok(PdResponse::SplitRegions(SplitRegionsResponse {
                 finished_percentage: 100,
                 ..
-            })) => Ok(PdResponse::MakeKeyspace(answer)),
+            })) => Ok(PdResponse::MakeKeyspace(response)),
             Ok(_) => Err(Refusal::Unavailable(
                 "the keyspace was created, but its regions are not split yet: clients can \
                      use it once they are",
             )),
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         });
     });
     splits.start(
         ctx,
         scheduler,
-        borders_of(keyspace).to_vec(),
+        keyspace_boundaries(keyspace).to_vec(),
         false,
         on_split,
     );

@@ -5,7 +5,7 @@
 //! Raft replica only through a [`context::Context`], and receive any other service that they need
 //! as an argument.
 //!
-//! To change the replicated state, a service proposes a command with a [`completion::Purpose`],
+//! To change the replicated state, a service proposes a command with a [`completion::Completion`],
 //! which [`crate::member`] routes back to it after apply. A request that cannot proceed yet is
 //! *parked* ([`parked`]) and dispatched again later.
 

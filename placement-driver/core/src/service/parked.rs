@@ -22,7 +22,7 @@ impl ParkedCalls {
     /// Parks a call, or rejects it if the queue is full.
     pub(crate) fn park(&mut self, call: Call, deadline: Moment) {
         if self.calls.len() >= PARKED_MAX {
-            return call.refuse(Refusal::Unavailable(
+            return call.reject(Refusal::Unavailable(
                 "too many requests are waiting; retry later",
             ));
         }
@@ -64,13 +64,13 @@ impl ParkedCalls {
     }
 
     /// Fails the calls whose deadline has passed.
-    pub(crate) fn expire(&mut self, now: Now, refusal: &Refusal) {
+    pub(crate) fn expire(&mut self, now: Now, error: &Refusal) {
         let (overdue, waiting) = std::mem::take(&mut self.calls)
             .into_iter()
             .partition::<VecDeque<_>, _>(|(_, deadline)| now.moment >= *deadline);
         self.calls = waiting;
         for (call, _) in overdue {
-            call.refuse(refusal.clone());
+            call.reject(error.clone());
         }
     }
 }

@@ -4,7 +4,7 @@
 //! scheduler then splits regions at its boundaries and enforces it; see [`crate::schedule::rules`].
 
 use super::call::Reply;
-use super::completion::Purpose;
+use super::completion::Completion;
 use super::context::Context;
 use crate::error::Refusal;
 use crate::schedule::Stores;
@@ -39,9 +39,9 @@ pub(crate) fn set(ctx: &mut Context<'_>, request: SetRuleRequest, reply: Reply) 
         let reason = "placement rules are unavailable until every PD member runs this release";
         return reply(Err(Refusal::Unavailable(reason)));
     }
-    let answer = Box::new(PdResponse::SetRule(SetRuleResponse {}));
+    let response = Box::new(PdResponse::SetRule(SetRuleResponse {}));
     let set = Operation::SetRule(SetRule { rule: Some(rule) });
-    ctx.propose(set, Purpose::Rule(reply, answer));
+    ctx.propose(set, Completion::Rule(reply, response));
 }
 
 /// Handles `RemoveRule`.
@@ -49,9 +49,9 @@ pub(crate) fn remove(ctx: &mut Context<'_>, name: String, reply: Reply) {
     if !ctx.cluster.rules().contains_key(&name) {
         return reply(Err(Refusal::Invalid(format!("there is no rule {name:?}"))));
     }
-    let answer = Box::new(PdResponse::RemoveRule(RemoveRuleResponse {}));
+    let response = Box::new(PdResponse::RemoveRule(RemoveRuleResponse {}));
     let remove = Operation::RemoveRule(RemoveRule { name });
-    ctx.propose(remove, Purpose::Rule(reply, answer));
+    ctx.propose(remove, Completion::Rule(reply, response));
 }
 
 /// Returns whether every member supports the rule. An existing rule with the same features
@@ -72,12 +72,14 @@ fn check_rule(ctx: &Context<'_>, rule: &Rule) -> Result<(), String> {
     if rule.encoded_len() > RULE_BYTES_MAX {
         return Err(format!("a rule has at most {RULE_BYTES_MAX} bytes"));
     }
-    let borders = [&rule.start_key, &rule.end_key];
-    let borders = borders.into_iter().filter(|border| !border.is_empty());
+    let boundaries = [&rule.start_key, &rule.end_key];
+    let boundaries = boundaries
+        .into_iter()
+        .filter(|boundary| !boundary.is_empty());
     let transactional = ctx.cluster.v1_owner() == V1Owner::Transactions;
-    for border in borders {
-        let is_legal = codec::is_legal_border(border);
-        if !is_legal || (transactional && !codec::is_encoded(border)) {
+    for boundary in boundaries {
+        let is_legal = codec::is_legal_border(boundary);
+        if !is_legal || (transactional && !codec::is_encoded(boundary)) {
             return Err("the rule's start or end key is not a valid region boundary".into());
         }
     }
@@ -89,9 +91,9 @@ fn check_rule(ctx: &Context<'_>, rule: &Rule) -> Result<(), String> {
         return Err(format!("at most {REPLICAS_MAX} replicas, not {most}"));
     }
     let levels = &ctx.config.schedule.levels;
-    let places = rule.stores.iter().chain(&rule.leaders);
-    let places = places.chain(&rule.learner_stores);
-    for place in places {
+    let selectors = rule.stores.iter().chain(&rule.leaders);
+    let selectors = selectors.chain(&rule.learner_stores);
+    for place in selectors {
         if !levels.contains(&place.level) {
             let known = levels.join(", ");
             return Err(format!(
@@ -110,5 +112,5 @@ fn unsatisfiable_reason(ctx: &Context<'_>, rule: &Rule) -> Option<String> {
     let (stores, config) = (ctx.cluster.stores(), &ctx.config.schedule);
     let none = std::iter::empty();
     let seen = Stores::of(stores, none, ctx.reports, config, ctx.now.moment);
-    rules::lacks(rule, stores, &seen.by_id, config)
+    rules::unsatisfiable_reason(rule, stores, &seen.by_id, config)
 }

@@ -8,7 +8,7 @@
 //! `tests/scenarios/configure` covers online changes.
 
 use super::call::Reply;
-use super::completion::Purpose;
+use super::completion::Completion;
 use super::context::Context;
 use crate::error::Refusal;
 use yadkv_proto::api::PdResponse;
@@ -28,12 +28,12 @@ pub(crate) fn share(ctx: &mut Context<'_>, settings: Vec<Setting>, reply: Reply)
         return reply(Err(Refusal::Invalid(reason)));
     }
     // If the state already has settings, every member supports the command.
-    let begun = !ctx.cluster.settings().is_empty();
-    if !(begun || ctx.replica.all_members_upgraded()) {
+    let in_use = !ctx.cluster.settings().is_empty();
+    if !(in_use || ctx.replica.all_members_upgraded()) {
         return reply(Ok(response(false)));
     }
     let set = Operation::SetSettings(SetSettings { settings });
-    ctx.propose(set, Purpose::Settings(reply));
+    ctx.propose(set, Completion::Settings(reply));
 }
 
 pub(crate) fn response(shared: bool) -> PdResponse {

@@ -1,11 +1,11 @@
 //! Store registration and store heartbeats.
 
 use super::call::Reply;
-use super::completion::Purpose;
+use super::completion::Completion;
 use super::context::Context;
 use super::query::stores::unknown_store;
 use super::query::{error, header};
-use crate::cluster::{Outcome, Reject};
+use crate::cluster::{ApplyResult, CommandError};
 use crate::error::Refusal;
 use crate::schedule::topology::check_labels;
 use prost::Message;
@@ -29,7 +29,7 @@ pub(crate) fn register(ctx: &mut Context<'_>, store: Option<Store>, reply: Reply
         return reply(Err(Refusal::Invalid(reason)));
     }
     // A log or snapshot may contain entries that this store cannot apply.
-    let wanted = ctx.cluster.entries().unwrap_or(0);
+    let wanted = ctx.cluster.entry_version().unwrap_or(0);
     if release::entries(&store) < wanted {
         return reply(Err(Refusal::Invalid(format!(
             "store {} runs release {}, which cannot apply this cluster's log entries: run \
@@ -39,12 +39,12 @@ pub(crate) fn register(ctx: &mut Context<'_>, store: Option<Store>, reply: Reply
         ))));
     }
     let put = Operation::PutStore(PutStore { store: Some(store) });
-    ctx.propose(put, Purpose::PutStore(reply, bootstrap));
+    ctx.propose(put, Completion::PutStore(reply, bootstrap));
 }
 
-pub(crate) fn on_registered(ctx: &Context<'_>, reply: Reply, bootstrap: bool, outcome: Outcome) {
+pub(crate) fn on_registered(ctx: &Context<'_>, reply: Reply, bootstrap: bool, result: ApplyResult) {
     let cluster_id = ctx.cluster_id();
-    let header = match outcome {
+    let header = match result {
         Ok(()) if bootstrap & ctx.cluster.is_bootstrapped() => error(
             cluster_id,
             ErrorType::AlreadyBootstrapped,
@@ -53,8 +53,8 @@ pub(crate) fn on_registered(ctx: &Context<'_>, reply: Reply, bootstrap: bool, ou
         Ok(()) => header(cluster_id),
         Err(reject) => {
             let kind = match &reject {
-                Reject::Tombstone(_) => ErrorType::StoreTombstone,
-                Reject::AddressTaken { .. } => ErrorType::DuplicatedEntry,
+                CommandError::Tombstone(_) => ErrorType::StoreTombstone,
+                CommandError::AddressTaken { .. } => ErrorType::DuplicatedEntry,
                 _ => ErrorType::InvalidValue,
             };
             error(cluster_id, kind, reject.to_string())
@@ -99,7 +99,7 @@ pub(crate) fn heartbeat(ctx: &mut Context<'_>, request: StoreHeartbeatRequest, r
     if let Err((kind, message)) = check_registered(ctx, id) {
         response.header = error(cluster_id, kind, message);
     } else {
-        ctx.reports.store(stats, ctx.now.moment);
+        ctx.reports.record_store(stats, ctx.now.moment);
     }
     reply(Ok(PdResponse::StoreHeartbeat(response)));
 }
@@ -107,8 +107,11 @@ pub(crate) fn heartbeat(ctx: &mut Context<'_>, request: StoreHeartbeatRequest, r
 /// Returns the log entry version that every store can apply. It is 0 while an older PD member
 /// could become leader and admit older stores.
 fn entry_version(ctx: &Context<'_>) -> u32 {
-    let told = ctx.replica.all_members_told();
-    told.then(|| ctx.cluster.entries()).flatten().unwrap_or(0)
+    let reported = ctx.replica.all_members_admitted();
+    reported
+        .then(|| ctx.cluster.entry_version())
+        .flatten()
+        .unwrap_or(0)
 }
 
 pub(crate) fn check_registered(ctx: &Context<'_>, id: StoreId) -> Result<(), (ErrorType, String)> {

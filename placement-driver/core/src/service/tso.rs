@@ -8,8 +8,8 @@
 //! At most [`PARKED_MAX`] requests wait, each for at most 1.5 s and for 1 to 2^18 timestamps. See
 //! `proto/README.md`.
 
-use super::call::{Answer, Call};
-use super::completion::Purpose;
+use super::call::{Call, ReadResponse};
+use super::completion::Completion;
 use super::context::Context;
 use super::query::header;
 use crate::config::PARKED_MAX;
@@ -17,7 +17,7 @@ use crate::error::Refusal;
 use crate::replica::Replica;
 use crate::replica::read::Read;
 use crate::replica::write::Callback;
-use crate::tso::{Block, LOGICAL_MAX, Oracle, Taken};
+use crate::tso::{Allocation, Block, LOGICAL_MAX, Oracle};
 use std::collections::VecDeque;
 use std::time::Duration;
 use yadkv_proto::api::{PdRequest, PdResponse};
@@ -28,7 +28,7 @@ use yadkv_proto::time::{Moment, Now};
 
 /// The time after the last request for which the bound is kept ahead. A longer one writes entries
 /// in an idle cluster; a shorter one makes requests wait after a pause.
-const STAMPS_WARM: Duration = Duration::from_secs(10);
+const KEEP_WARM: Duration = Duration::from_secs(10);
 
 struct TimestampRequest {
     call: Call,
@@ -41,7 +41,7 @@ pub(crate) struct TsoService {
     /// The requests without timestamps, in arrival order and thus in deadline order.
     queue: VecDeque<TimestampRequest>,
     /// The responses that wait for the lease check of the next round.
-    held: Vec<(TimestampRequest, Answer)>,
+    held: Vec<(TimestampRequest, ReadResponse)>,
     last_request: Moment,
 }
 
@@ -62,10 +62,10 @@ impl TsoService {
         };
         if !(1..=LOGICAL_MAX).contains(&count) {
             let reason = format!("{count} timestamps requested: use 1 to {LOGICAL_MAX}");
-            return call.refuse(Refusal::Invalid(reason));
+            return call.reject(Refusal::Invalid(reason));
         }
         if self.queue.len() >= PARKED_MAX {
-            return call.refuse(Refusal::Unavailable(
+            return call.reject(Refusal::Unavailable(
                 "too many requests are waiting for timestamps",
             ));
         }
@@ -85,12 +85,12 @@ impl TsoService {
         }
         let cluster_id = ctx.cluster_id();
         while let Some(request) = self.queue.pop_front() {
-            match self.oracle.take(request.count, ctx.now) {
-                Taken::Block(block) => {
-                    let answer = build_response(cluster_id, &request, block);
-                    self.held.push((request, answer));
+            match self.oracle.allocate(request.count, ctx.now) {
+                Allocation::Block(block) => {
+                    let response = build_response(cluster_id, &request, block);
+                    self.held.push((request, response));
                 }
-                Taken::Wait => {
+                Allocation::Wait => {
                     self.queue.push_front(request);
                     break;
                 }
@@ -116,16 +116,16 @@ impl TsoService {
 
     /// Keeps the bound ahead of the clock while timestamps are in demand.
     pub(crate) fn tick(&mut self, ctx: &mut Context<'_>) {
-        if ctx.now.moment.since(self.last_request) < STAMPS_WARM {
+        if ctx.now.moment.since(self.last_request) < KEEP_WARM {
             self.raise_bound(ctx);
         }
     }
 
     /// Proposes a higher timestamp bound if one is due.
     pub(crate) fn raise_bound(&mut self, ctx: &mut Context<'_>) {
-        if let Some(bound_ms) = self.oracle.raise(ctx.now) {
+        if let Some(bound_ms) = self.oracle.next_bound(ctx.now) {
             let raise = Operation::RaiseTsoBound(RaiseTsoBound { bound_ms });
-            ctx.propose(raise, Purpose::TsoBound);
+            ctx.propose(raise, Completion::TsoBound);
         }
     }
 
@@ -136,17 +136,17 @@ impl TsoService {
     }
 
     pub(crate) fn on_bound_applied(&mut self, ctx: &mut Context<'_>) {
-        self.oracle.raised(ctx.cluster.tso_bound_ms());
+        self.oracle.on_bound_applied(ctx.cluster.tso_bound_ms());
         self.raise_bound_if_blocked(ctx);
     }
 
     pub(crate) fn on_bound_dropped(&mut self) {
-        self.oracle.dropped();
+        self.oracle.on_bound_dropped();
     }
 
     /// Returns the physical time below which no leader will issue a timestamp.
-    pub(crate) fn present_ms(&mut self, now: Now) -> u64 {
-        self.oracle.present_ms(now)
+    pub(crate) fn current_ms(&mut self, now: Now) -> u64 {
+        self.oracle.current_ms(now)
     }
 
     pub(crate) fn has_held(&self) -> bool {
@@ -163,26 +163,26 @@ impl TsoService {
             && let Some(request) = self.queue.pop_front()
         {
             let reason = "timed out waiting for a lease or a higher timestamp bound";
-            request.call.refuse(Refusal::Unavailable(reason));
+            request.call.reject(Refusal::Unavailable(reason));
         }
     }
 
-    pub(crate) fn refuse_all(self, refusal: &Refusal) {
+    pub(crate) fn reject_all(self, error: &Refusal) {
         let held = self.held.into_iter().map(|(request, _)| request);
         for request in held.chain(self.queue) {
-            request.call.refuse(refusal.clone());
+            request.call.reject(error.clone());
         }
     }
 }
 
-fn build_response(cluster_id: u64, request: &TimestampRequest, block: Block) -> Answer {
+fn build_response(cluster_id: u64, request: &TimestampRequest, block: Block) -> ReadResponse {
     let header = header(cluster_id);
     let timestamp = Some(Timestamp {
         physical: block.physical as i64,
         logical: block.logical as i64,
         suffix_bits: 0,
     });
-    Answer::Pd(Box::new(match &request.call {
+    ReadResponse::Pd(Box::new(match &request.call {
         Call::Pd(PdRequest::GetMinTs(_), _) => {
             PdResponse::GetMinTs(GetMinTsResponse { header, timestamp })
         }

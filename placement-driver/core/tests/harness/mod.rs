@@ -37,45 +37,45 @@ pub struct Host {
     /// The offset of this machine's wall clock.
     pub skew_ms: i64,
     /// The point at which it loses power during its next snapshot installation.
-    pub dies: Option<Dies>,
+    pub crash_point: Option<CrashPoint>,
     /// A single pause between handling inputs and the next round's clock reading.
     pub pause_ms: u64,
     /// The sum of all pauses, which passed only on this machine. Taking it back would extend
     /// leases.
     paused_ms: u64,
     /// The directory's incarnation, or 0 for a release without incarnations.
-    pub life: u64,
+    pub incarnation: u64,
     /// The state, log and incarnation of the last lost directory.
     older: Option<(Memory, Memory, u64)>,
     /// The number of directories lost.
     lost: u64,
     boots: u64,
     /// The members at the time it joined.
-    told: Option<Vec<MemberAddress>>,
+    joined_members: Option<Vec<MemberAddress>>,
 }
 
 impl Host {
-    fn new(life: u64) -> Self {
+    fn new(incarnation: u64) -> Self {
         Self {
             member: None,
             kv: Memory::new(FAMILIES.len()),
             raft: Memory::new(yadkv_consensus::FAMILIES.len()),
             skew_ms: 0,
-            dies: None,
+            crash_point: None,
             pause_ms: 0,
             paused_ms: 0,
-            life,
+            incarnation,
             older: None,
             lost: 0,
             boots: 0,
-            told: None,
+            joined_members: None,
         }
     }
 }
 
 /// A crash point in a snapshot installation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dies {
+pub enum CrashPoint {
     /// The state is replaced, but the log is not reset.
     BeforeLog,
     /// The log is reset, but the marker is not deleted.
@@ -85,20 +85,20 @@ pub enum Dies {
 /// A filter that may modify a message, and returns the number of copies to deliver.
 pub type Tamper = Box<dyn FnMut(&mut Envelope) -> usize>;
 
-pub struct Rig {
+pub struct Harness {
     pub hosts: BTreeMap<u64, Host>,
     pub now_ms: u64,
     pub config: Config,
     /// The members that are partitioned from all others.
-    pub cut: BTreeSet<u64>,
+    pub partitioned: BTreeSet<u64>,
     pub tamper: Option<Tamper>,
     network: VecDeque<(u64, Envelope)>,
 }
 
 pub type Slot<T> = Arc<Mutex<Option<T>>>;
-pub type Answer = Result<PdResponse, Refusal>;
+pub type Response = Result<PdResponse, Refusal>;
 
-impl Rig {
+impl Harness {
     pub fn new(members: u64, seed: u64) -> Self {
         let list = (1..=members).map(|id| MemberAddress {
             id: PeerId(id),
@@ -108,29 +108,29 @@ impl Rig {
             learns: false,
         });
         let config = Config::new(PeerId(1), list.collect(), 1, seed);
-        let mut rig = Self {
+        let mut harness = Self {
             hosts: BTreeMap::new(),
             now_ms: 0,
             config,
-            cut: BTreeSet::new(),
+            partitioned: BTreeSet::new(),
             tamper: None,
             network: VecDeque::new(),
         };
         for id in 1..=members {
-            rig.hosts.insert(id, Host::new(100 + id));
+            harness.hosts.insert(id, Host::new(100 + id));
         }
-        rig
+        harness
     }
 
     /// Sends `JoinMember` to `target`, and creates a host for the new member.
-    pub fn join(&mut self, target: u64, address: &str, life: u64) -> Result<u64, Refusal> {
+    pub fn join(&mut self, target: u64, address: &str, incarnation: u64) -> Result<u64, Refusal> {
         let request = JoinMemberRequest {
             address: address.to_owned(),
-            life,
+            life: incarnation,
             commands: yadkv_proto::release::COMMANDS,
             ..JoinMemberRequest::default()
         };
-        let PdResponse::JoinMember(joined) = self.ask(target, request)? else {
+        let PdResponse::JoinMember(joined) = self.call(target, request)? else {
             panic!("unexpected response type");
         };
         let id = joined.member_id;
@@ -141,8 +141,8 @@ impl Rig {
             peer_url: format!("http://{}", member.address),
             learns: member.id == id,
         };
-        let mut host = Host::new(life);
-        host.told = Some(joined.members.iter().map(place).collect());
+        let mut host = Host::new(incarnation);
+        host.joined_members = Some(joined.members.iter().map(place).collect());
         self.hosts.insert(id, host);
         Ok(id)
     }
@@ -172,8 +172,8 @@ impl Rig {
         let host = self.hosts.get_mut(&id).expect("the member exists");
         host.boots += 1;
         config.member = PeerId(id);
-        if let Some(told) = &host.told {
-            config.members.clone_from(told);
+        if let Some(reported) = &host.joined_members {
+            config.members.clone_from(reported);
         }
         config.boot_id = host.boots;
         config.seed = config.seed.wrapping_mul(31).wrapping_add(id);
@@ -185,7 +185,7 @@ impl Rig {
         };
         host.member = Some(Member::open(
             config,
-            host.life,
+            host.incarnation,
             Arc::new(host.kv.clone()),
             log,
             start,
@@ -208,23 +208,23 @@ impl Rig {
     }
 
     /// Replaces a stopped member's directory with an empty one.
-    pub fn lose(&mut self, id: u64) {
+    pub fn lose_directory(&mut self, id: u64) {
         let host = self.hosts.get_mut(&id).expect("the member exists");
         assert!(host.member.is_none(), "it is down");
         let kv = std::mem::replace(&mut host.kv, Memory::new(FAMILIES.len()));
         let raft = Memory::new(yadkv_consensus::FAMILIES.len());
         let raft = std::mem::replace(&mut host.raft, raft);
-        host.older = Some((kv, raft, host.life));
+        host.older = Some((kv, raft, host.incarnation));
         host.lost += 1;
-        (host.life, host.boots) = (100 * (host.lost + 1) + id, 0);
+        (host.incarnation, host.boots) = (100 * (host.lost + 1) + id, 0);
     }
 
     /// Restores the directory that a stopped member had lost.
-    pub fn find(&mut self, id: u64) {
+    pub fn restore_directory(&mut self, id: u64) {
         let host = self.hosts.get_mut(&id).expect("the member exists");
         assert!(host.member.is_none(), "it is down");
         let older = host.older.take().expect("the member has lost a directory");
-        (host.kv, host.raft, host.life) = older;
+        (host.kv, host.raft, host.incarnation) = older;
         host.boots = 1;
     }
 
@@ -234,8 +234,9 @@ impl Rig {
 
     /// Returns the reachable serving leader with the highest term.
     pub fn leader(&self) -> Option<u64> {
-        let leads =
-            |id: &u64| !self.cut.contains(id) && self.member(*id).is_some_and(Member::is_leader);
+        let leads = |id: &u64| {
+            !self.partitioned.contains(id) && self.member(*id).is_some_and(Member::is_leader)
+        };
         let term = |id: &u64| self.member(*id).map(|member| member.term().0);
         self.ids().into_iter().filter(leads).max_by_key(term)
     }
@@ -264,7 +265,9 @@ impl Rig {
                 envelope.from.map_or(0, |peer| peer.id),
                 envelope.to.map_or(0, |peer| peer.id),
             ];
-            if !ends.iter().any(|end| self.cut.contains(end)) && self.hosts.contains_key(&ends[1]) {
+            if !ends.iter().any(|end| self.partitioned.contains(end))
+                && self.hosts.contains_key(&ends[1])
+            {
                 let receiver = self.member(ends[1]);
                 if receiver.is_some_and(|member| member.has_removed(PeerId(ends[0]))) {
                     self.input(ends[0], Input::Removed);
@@ -279,7 +282,7 @@ impl Rig {
             if (self.now_ms + id * 7).is_multiple_of(TICK_MS) {
                 self.input(id, Input::Tick);
             }
-            self.turn(id);
+            self.drive(id);
         }
     }
 
@@ -290,7 +293,7 @@ impl Rig {
     }
 
     /// Runs the driver loop of one member.
-    pub fn turn(&mut self, id: u64) {
+    pub fn drive(&mut self, id: u64) {
         let host = self.hosts.get_mut(&id).expect("the member exists");
         let pause = std::mem::take(&mut host.pause_ms);
         host.paused_ms += pause;
@@ -306,8 +309,8 @@ impl Rig {
             else {
                 continue;
             };
-            let dies = host.dies.take_if(|_| round.installs());
-            if dies == Some(Dies::BeforeLog) {
+            let crash_point = host.crash_point.take_if(|_| round.installs());
+            if crash_point == Some(CrashPoint::BeforeLog) {
                 return self.kill(id, true);
             }
             let mut send = std::mem::take(&mut round.send_now);
@@ -320,7 +323,7 @@ impl Rig {
             host.raft
                 .write(batch, durability)
                 .expect("memory engines do not fail here");
-            if dies == Some(Dies::AfterLog) {
+            if crash_point == Some(CrashPoint::AfterLog) {
                 return self.kill(id, true);
             }
             send.extend(
@@ -354,7 +357,7 @@ impl Rig {
         let mut ids = Vec::new();
         for zone in zones {
             let (header, count) = (self.header(), 1);
-            let Ok(PdResponse::AllocId(id)) = self.ask(leader, AllocIdRequest { header, count })
+            let Ok(PdResponse::AllocId(id)) = self.call(leader, AllocIdRequest { header, count })
             else {
                 panic!("the leader allocates an id");
             };
@@ -368,7 +371,7 @@ impl Rig {
                 ..Store::default()
             });
             let header = self.header();
-            let registered = self.ask(leader, PutStoreRequest { header, store });
+            let registered = self.call(leader, PutStoreRequest { header, store });
             registered.expect("the leader registers the store");
             ids.push(id.id);
         }
@@ -384,7 +387,7 @@ impl Rig {
             count: 1,
             ..TsoRequest::default()
         };
-        let Ok(PdResponse::Tso(response)) = self.ask(leader, request) else {
+        let Ok(PdResponse::Tso(response)) = self.call(leader, request) else {
             panic!("the leader issues a timestamp");
         };
         let timestamp = response.timestamp.expect("the response has a timestamp");
@@ -407,11 +410,11 @@ impl Rig {
     }
 
     /// Sends a request and returns the slot for its response.
-    pub fn send(&mut self, id: u64, request: impl Into<PdRequest>) -> Slot<Answer> {
+    pub fn send(&mut self, id: u64, request: impl Into<PdRequest>) -> Slot<Response> {
         let slot = Slot::default();
         let fill = slot.clone();
-        let reply = Box::new(move |answer| {
-            let before = fill.lock().expect("one thread").replace(answer);
+        let reply = Box::new(move |response| {
+            let before = fill.lock().expect("one thread").replace(response);
             assert!(before.is_none(), "a call is answered once");
         });
         self.input(id, Input::Request(request.into(), reply));
@@ -419,28 +422,28 @@ impl Rig {
     }
 
     /// Sends a request and runs until the response arrives.
-    pub fn ask(&mut self, id: u64, request: impl Into<PdRequest>) -> Answer {
+    pub fn call(&mut self, id: u64, request: impl Into<PdRequest>) -> Response {
         let slot = self.send(id, request);
         self.wait(&slot)
     }
 
     pub fn wait<T>(&mut self, slot: &Slot<T>) -> T {
         for _ in 0..4000 {
-            if let Some(answer) = slot.lock().expect("one thread").take() {
-                return answer;
+            if let Some(response) = slot.lock().expect("one thread").take() {
+                return response;
             }
             self.step();
         }
         panic!("a call was not answered within 4 s");
     }
 
-    pub fn order(&mut self, id: u64, order: Order) -> Result<(), Refusal> {
+    pub fn admin(&mut self, id: u64, command: Order) -> Result<(), Refusal> {
         let slot: Slot<Result<(), Refusal>> = Slot::default();
         let fill = slot.clone();
-        let reply = Box::new(move |answer| {
-            fill.lock().expect("one thread").replace(answer);
+        let reply = Box::new(move |response| {
+            fill.lock().expect("one thread").replace(response);
         });
-        self.input(id, Input::Order(order, reply));
+        self.input(id, Input::Order(command, reply));
         self.wait(&slot)
     }
 
@@ -448,21 +451,21 @@ impl Rig {
         let mut regions = Vec::new();
         let mut from = Some(Bytes::new());
         while let Some(key) = from {
-            let next = self.look(id, |reply| Input::Regions(key, reply))?;
+            let next = self.query(id, |reply| Input::Regions(key, reply))?;
             from = append(&mut regions, next);
         }
-        Ok(self.look(id, Input::Overview)?.with(regions))
+        Ok(self.query(id, Input::Overview)?.with_regions(regions))
     }
 
-    fn look<T: Send + 'static>(
+    fn query<T: Send + 'static>(
         &mut self,
         id: u64,
         input: impl FnOnce(Box<dyn FnOnce(Result<T, Refusal>) + Send>) -> Input,
     ) -> Result<T, Refusal> {
         let slot: Slot<Result<T, Refusal>> = Slot::default();
         let fill = slot.clone();
-        let reply = Box::new(move |answer| {
-            fill.lock().expect("one thread").replace(answer);
+        let reply = Box::new(move |response| {
+            fill.lock().expect("one thread").replace(response);
         });
         self.input(id, input(reply));
         self.wait(&slot)
@@ -482,8 +485,8 @@ pub fn show_region(region: Option<&Region>, leader: Option<&Peer>) -> String {
         .collect();
     let leader = leader.map_or("none".to_owned(), |leader| leader.store_id.to_string());
     let (start, end) = (
-        key_text::show(&region.start_key),
-        key_text::show(&region.end_key),
+        key_text::escape(&region.start_key),
+        key_text::escape(&region.end_key),
     );
     format!(
         "r{} [{start} .. {end}) {}.{} peers {} leader {leader}",

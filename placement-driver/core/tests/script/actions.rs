@@ -5,7 +5,7 @@ use goldenscript::ArgumentConsumer;
 use std::error::Error;
 use std::fmt::Write as _;
 use std::time::Duration;
-use yadkv_placement_core::{Changeable, Input, Order, StoreOrder};
+use yadkv_placement_core::{Input, OnlineConfig, Order, StoreOrder};
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::Store;
@@ -14,8 +14,8 @@ use yadkv_proto::pdpb;
 impl Script {
     /// Changes one member's settings online.
     pub(super) fn configure(&mut self, target: u64, args: &mut ArgumentConsumer<'_>) -> Output {
-        let rig = self.rig();
-        let config = rig.member(target).ok_or("it is down")?.config().clone();
+        let harness = self.rig();
+        let config = harness.member(target).ok_or("it is down")?.config().clone();
         let (mut schedule, mut log, gc) = (config.schedule, config.log, config.gc);
         macro_rules! set {
             ($section:ident: $($name:ident),*) => { $(
@@ -38,11 +38,11 @@ impl Script {
                 *time = Duration::from_secs(seconds.parse()?);
             }
         }
-        let (sender, outcome) = std::sync::mpsc::channel();
-        let reply = Box::new(move |outcome| sender.send(outcome).unwrap());
-        let wanted = Box::new(Changeable { schedule, log, gc });
-        rig.input(target, Input::Configure(wanted, reply));
-        Ok(match outcome.try_recv()? {
+        let (sender, result) = std::sync::mpsc::channel();
+        let reply = Box::new(move |result| sender.send(result).unwrap());
+        let wanted = Box::new(OnlineConfig { schedule, log, gc });
+        harness.input(target, Input::Configure(wanted, reply));
+        Ok(match result.try_recv()? {
             Ok(()) => "ok".into(),
             Err(error) => error.to_string(),
         })
@@ -51,9 +51,9 @@ impl Script {
     /// Runs a command that affects a machine or the clock.
     pub(super) fn host(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Output {
         if name == "leader" {
-            let rig = self.rig();
-            let id = rig.await_leader();
-            let term = rig.member(id).unwrap().term();
+            let harness = self.rig();
+            let id = harness.await_leader();
+            let term = harness.member(id).unwrap().term();
             return Ok(format!("pd{id} leads in {term}"));
         }
         let first = args.next_pos().unwrap_or("0");
@@ -63,35 +63,39 @@ impl Script {
         } else {
             first.parse()?
         };
-        let rig = self.rig();
+        let harness = self.rig();
         match name {
-            "run" => rig.run(id),
-            "kill" => rig.kill(id, args.take_key("power").is_some()),
-            "leave" => rig.input(id, Input::Leave),
-            "lose-directory" => rig.lose(id),
-            "restore-directory" => rig.find(id),
-            "unreachable" => rig.input(leader, Input::Unreachable(PeerId(id))),
+            "run" => harness.run(id),
+            "kill" => harness.kill(id, args.take_key("power").is_some()),
+            "leave" => harness.input(id, Input::Leave),
+            "lose-directory" => harness.lose_directory(id),
+            "restore-directory" => harness.restore_directory(id),
+            "unreachable" => harness.input(leader, Input::Unreachable(PeerId(id))),
             "upgrade" => {
-                rig.kill(id, false);
-                rig.hosts.get_mut(&id).unwrap().life = 100 + id;
-                rig.start(id)?;
+                harness.kill(id, false);
+                harness.hosts.get_mut(&id).unwrap().incarnation = 100 + id;
+                harness.start(id)?;
             }
             "start" => {
-                let dead: Vec<_> = rig
+                let dead: Vec<_> = harness
                     .ids()
                     .into_iter()
-                    .filter(|other| rig.member(*other).is_none() && [0, *other].contains(&id))
+                    .filter(|other| harness.member(*other).is_none() && [0, *other].contains(&id))
                     .collect();
-                dead.into_iter().try_for_each(|id| rig.start(id))?;
+                dead.into_iter().try_for_each(|id| harness.start(id))?;
             }
             "partition" => {
-                rig.cut.insert(id);
+                harness.partitioned.insert(id);
             }
-            "heal" => rig.cut.clear(),
+            "heal" => harness.partitioned.clear(),
             "pause" => {
-                rig.hosts.get_mut(&id).unwrap().pause_ms = args.take_key("ms").unwrap().parse()?
+                harness.hosts.get_mut(&id).unwrap().pause_ms =
+                    args.take_key("ms").unwrap().parse()?
             }
-            _ => rig.hosts.get_mut(&id).unwrap().skew_ms = args.take_key("ms").unwrap().parse()?,
+            _ => {
+                harness.hosts.get_mut(&id).unwrap().skew_ms =
+                    args.take_key("ms").unwrap().parse()?
+            }
         }
         Ok(String::new())
     }
@@ -100,7 +104,7 @@ impl Script {
         let mut output = String::new();
         for at in 0..count {
             let header = self.rig().header();
-            let PdResponse::AllocId(ids) = self.rig().ask(
+            let PdResponse::AllocId(ids) = self.rig().call(
                 target,
                 pdpb::AllocIdRequest {
                     header: header.clone(),
@@ -115,10 +119,10 @@ impl Script {
                 address: format!("store{}:20160", at + 1),
                 ..Store::default()
             });
-            let answer = self
+            let response = self
                 .rig()
-                .ask(target, pdpb::PutStoreRequest { header, store });
-            writeln!(output, "store {} {}", ids.id, self.show(answer))?;
+                .call(target, pdpb::PutStoreRequest { header, store });
+            writeln!(output, "store {} {}", ids.id, self.show(response))?;
         }
         self.rig().run(50);
         Ok(output)
@@ -127,11 +131,11 @@ impl Script {
     /// `admin add-peer|remove-peer|transfer-leader REGION STORE`, `admin move-peer REGION FROM TO`,
     /// `admin cancel REGION`, `admin remove-store|keep-store STORE`, `admin replace-member MEMBER [BY]`,
     /// `admin add-member|remove-member|lead-member MEMBER`.
-    pub(super) fn order(&mut self, target: u64, args: &mut ArgumentConsumer<'_>) -> Output {
+    pub(super) fn admin(&mut self, target: u64, args: &mut ArgumentConsumer<'_>) -> Output {
         let name = args.next_pos().unwrap_or("").to_owned();
         let mut number =
             || -> Result<u64, Box<dyn Error>> { Ok(args.next_pos().unwrap_or("0").parse()?) };
-        let order = match name.as_str() {
+        let command = match name.as_str() {
             "remove-store" => Order::Store(StoreId(number()?), StoreOrder::Remove),
             "drain-store" => Order::Store(StoreId(number()?), StoreOrder::Drain),
             "keep-store" => Order::Store(StoreId(number()?), StoreOrder::Keep),
@@ -155,9 +159,9 @@ impl Script {
                 }
             }
         };
-        Ok(match self.rig().order(target, order) {
+        Ok(match self.rig().admin(target, command) {
             Ok(()) => "ok".to_owned(),
-            Err(refusal) => format!("rejected: {refusal}"),
+            Err(error) => format!("rejected: {error}"),
         })
     }
 }

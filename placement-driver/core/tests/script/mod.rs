@@ -4,7 +4,7 @@ mod actions;
 mod output;
 mod requests;
 
-use crate::harness::{Answer, Rig, Slot};
+use crate::harness::{Harness, Response, Slot};
 use goldenscript::{ArgumentConsumer, Command, Context};
 use std::error::Error;
 use yadkv_placement_core::key_text;
@@ -13,9 +13,9 @@ type Output = Result<String, Box<dyn Error>>;
 
 #[derive(Default)]
 pub(crate) struct Script {
-    rig: Option<Rig>,
-    last_stamp: (i64, i64),
-    later: Vec<(String, Slot<Answer>)>,
+    rig: Option<Harness>,
+    last_timestamp: (i64, i64),
+    later: Vec<(String, Slot<Response>)>,
 }
 
 impl goldenscript::Runner for Script {
@@ -25,19 +25,19 @@ impl goldenscript::Runner for Script {
         let mut args = command.consume_args();
         if command.name == "cluster" {
             let members = args.take_key("members").unwrap_or("3").parse()?;
-            let mut rig = Rig::new(members, args.take_key("seed").unwrap_or("1").parse()?);
+            let mut harness = Harness::new(members, args.take_key("seed").unwrap_or("1").parse()?);
             if let Some(stores) = args.take_key("bootstrap.stores") {
-                rig.config.bootstrap.stores = stores.parse()?;
+                harness.config.bootstrap.stores = stores.parse()?;
             }
-            if let Some(borders) = args.take_key("bootstrap.borders") {
-                let borders = borders.split(',').map(key_text::parse);
-                rig.config.bootstrap.borders = borders.collect::<Result<_, _>>()?;
+            if let Some(boundaries) = args.take_key("bootstrap.borders") {
+                let boundaries = boundaries.split(',').map(key_text::parse);
+                harness.config.bootstrap.borders = boundaries.collect::<Result<_, _>>()?;
             }
             if let Some(entries) = args.take_key("log.keep_entries") {
-                rig.config.log.keep_entries = entries.parse()?;
+                harness.config.log.keep_entries = entries.parse()?;
             }
             if let Some(bytes) = args.take_key("log.chunk_bytes") {
-                rig.config.log.chunk_bytes = bytes.parse()?;
+                harness.config.log.chunk_bytes = bytes.parse()?;
             }
             let ids = |list: Option<&str>| -> Result<Vec<u64>, std::num::ParseIntError> {
                 list.map_or(Ok(Vec::new()), |list| {
@@ -45,15 +45,15 @@ impl goldenscript::Runner for Script {
                 })
             };
             for id in ids(args.take_key("earlier"))? {
-                rig.hosts.get_mut(&id).unwrap().life = 0;
+                harness.hosts.get_mut(&id).unwrap().incarnation = 0;
             }
             let absent = ids(args.take_key("absent"))?;
             args.reject_next()?;
-            rig.config.validate()?;
-            for id in rig.ids().into_iter().filter(|id| !absent.contains(id)) {
-                rig.start(id)?;
+            harness.config.validate()?;
+            for id in harness.ids().into_iter().filter(|id| !absent.contains(id)) {
+                harness.start(id)?;
             }
-            self.rig = Some(rig);
+            self.rig = Some(harness);
             return Ok(String::new());
         }
         let output = match command.name.as_str() {
@@ -69,7 +69,7 @@ impl goldenscript::Runner for Script {
 }
 
 impl Script {
-    fn rig(&mut self) -> &mut Rig {
+    fn rig(&mut self) -> &mut Harness {
         self.rig.as_mut().expect("the script starts with `cluster`")
     }
 
@@ -81,11 +81,11 @@ impl Script {
     ) -> Output {
         match command.name.as_str() {
             "status" => return Ok(self.status()),
-            "compare-states" => return self.same(),
+            "compare-states" => return self.compare_states(),
             "logs" => return Ok(self.logs()),
-            "incarnations" => return Ok(self.lives()),
-            "responses" => return Ok(self.answers()),
-            "membership" => return Ok(self.roster()),
+            "incarnations" => return Ok(self.incarnations()),
+            "responses" => return Ok(self.responses()),
+            "membership" => return Ok(self.membership()),
             _ => {}
         }
         let target = match &context.prefix {
@@ -96,19 +96,19 @@ impl Script {
             "overview" => return self.overview(target),
             "operators" => return self.operators(target),
             "configure" => return self.configure(target, args),
-            "admin" => return self.order(target, args),
+            "admin" => return self.admin(target, args),
             "join" => {
                 let address = args.next_pos().ok_or("an address")?.to_owned();
-                let life = args.take_key("incarnation").unwrap_or("900").parse()?;
+                let incarnation = args.take_key("incarnation").unwrap_or("900").parse()?;
                 let absent = args.take_key("absent").is_some();
-                let rig = self.rig();
-                return Ok(match rig.join(target, &address, life) {
+                let harness = self.rig();
+                return Ok(match harness.join(target, &address, incarnation) {
                     Ok(id) if absent => format!("pd{id} admitted, not started"),
                     Ok(id) => {
-                        rig.start(id)?;
+                        harness.start(id)?;
                         format!("pd{id} joins")
                     }
-                    Err(refusal) => format!("rejected: {refusal}"),
+                    Err(error) => format!("rejected: {error}"),
                 });
             }
             "stores-join" => {
@@ -123,7 +123,7 @@ impl Script {
             self.later.push((command.name.clone(), slot));
             return Ok(String::new());
         }
-        let answer = self.rig().ask(target, request);
-        Ok(self.show(answer))
+        let response = self.rig().call(target, request);
+        Ok(self.show(response))
     }
 }

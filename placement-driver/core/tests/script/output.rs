@@ -1,7 +1,7 @@
 //! Formats responses and member state for the golden output.
 
 use super::{Output, Script};
-use crate::harness::{Answer, EPOCH_MS, FIRST_TIMESTAMP, show_region};
+use crate::harness::{EPOCH_MS, FIRST_TIMESTAMP, Response, show_region};
 use std::fmt::Write as _;
 use yadkv_placement_core::Standing;
 use yadkv_placement_core::schedule::operator::{Operator, Status};
@@ -11,10 +11,10 @@ use yadkv_proto::placementpb::MemberRole;
 
 impl Script {
     pub(super) fn status(&mut self) -> String {
-        let rig = self.rig();
+        let harness = self.rig();
         let mut output = String::new();
-        for id in rig.ids() {
-            let Some(member) = rig.member(id) else {
+        for id in harness.ids() {
+            let Some(member) = harness.member(id) else {
                 writeln!(output, "pd{id} down").unwrap();
                 continue;
             };
@@ -27,19 +27,19 @@ impl Script {
             write!(output, "pd{id} {role} in {}, sees {leader}", member.term()).unwrap();
             match member.standing() {
                 Standing::Member => writeln!(output).unwrap(),
-                standing => writeln!(output, ", inactive: {standing:?}").unwrap(),
+                status => writeln!(output, ", inactive: {status:?}").unwrap(),
             }
         }
         output
     }
 
     /// Prints the responses to requests tagged `[later]`. Pending ones stay for the next call.
-    pub(super) fn answers(&mut self) -> String {
+    pub(super) fn responses(&mut self) -> String {
         let mut output = String::new();
         for (name, slot) in std::mem::take(&mut self.later) {
-            let answer = slot.lock().unwrap().take();
-            match answer {
-                Some(answer) => writeln!(output, "{name}: {}", self.show(answer)).unwrap(),
+            let response = slot.lock().unwrap().take();
+            match response {
+                Some(response) => writeln!(output, "{name}: {}", self.show(response)).unwrap(),
                 None => {
                     writeln!(output, "{name}: no response yet").unwrap();
                     self.later.push((name, slot));
@@ -51,10 +51,10 @@ impl Script {
 
     /// Prints each member's log length and snapshot counters.
     pub(super) fn logs(&mut self) -> String {
-        let rig = self.rig();
+        let harness = self.rig();
         let mut output = String::new();
-        for id in rig.ids() {
-            let Some(member) = rig.member(id) else {
+        for id in harness.ids() {
+            let Some(member) = harness.member(id) else {
                 writeln!(output, "pd{id} down").unwrap();
                 continue;
             };
@@ -75,15 +75,15 @@ impl Script {
     }
 
     /// Prints the incarnations in each member's state.
-    pub(super) fn lives(&mut self) -> String {
-        let rig = self.rig();
+    pub(super) fn incarnations(&mut self) -> String {
+        let harness = self.rig();
         let mut output = String::new();
-        for id in rig.ids() {
-            let Some(member) = rig.member(id) else {
+        for id in harness.ids() {
+            let Some(member) = harness.member(id) else {
                 continue;
             };
-            let lives = member.cluster().lives().iter();
-            let shown: Vec<_> = lives
+            let incarnations = member.cluster().lives().iter();
+            let shown: Vec<_> = incarnations
                 .map(|one| format!("{}={}", one.member_id, one.life))
                 .collect();
             writeln!(output, "pd{id}: {}", shown.join(" ")).unwrap();
@@ -92,11 +92,14 @@ impl Script {
     }
 
     /// Counts the distinct states among the running members.
-    pub(super) fn same(&mut self) -> Output {
-        let rig = self.rig();
+    pub(super) fn compare_states(&mut self) -> Output {
+        let harness = self.rig();
         // Wait until the leader stops raising the timestamp bound, so that the log is idle.
-        rig.run(12_000);
-        let living = rig.ids().into_iter().filter_map(|id| rig.member(id));
+        harness.run(12_000);
+        let living = harness
+            .ids()
+            .into_iter()
+            .filter_map(|id| harness.member(id));
         let mut states: Vec<_> = living
             .map(|member| format!("{:?}", member.cluster()))
             .collect();
@@ -106,11 +109,11 @@ impl Script {
     }
 
     /// Prints each member's view of the membership.
-    pub(super) fn roster(&mut self) -> String {
-        let rig = self.rig();
+    pub(super) fn membership(&mut self) -> String {
+        let harness = self.rig();
         let mut output = String::new();
-        for id in rig.ids() {
-            let Some(member) = rig.member(id) else {
+        for id in harness.ids() {
+            let Some(member) = harness.member(id) else {
                 continue;
             };
             let members = member.roster().records().iter();
@@ -129,7 +132,7 @@ impl Script {
         let overview = self.rig().overview(target)?;
         let mut output = format!("regions {}\n", overview.regions.len());
         for store in &overview.stores {
-            let (id, name) = (store.store.id, store.condition.name());
+            let (id, name) = (store.store.id, store.status.name());
             writeln!(
                 output,
                 "store {id} {name} regions={} leaders={}",
@@ -156,11 +159,11 @@ impl Script {
         Ok(output)
     }
 
-    pub(super) fn show(&mut self, answer: Answer) -> String {
-        let response = match answer {
+    pub(super) fn show(&mut self, result: Response) -> String {
+        let response = match result {
             Ok(response) => response,
-            Err(refusal) => {
-                return format!("rejected: {refusal}")
+            Err(reason) => {
+                return format!("rejected: {reason}")
                     .replace(&self.rig().cluster_id().to_string(), "CLUSTER");
             }
         };
@@ -193,7 +196,7 @@ impl Script {
             return format!("error {}: {}", error.r#type().as_str_name(), error.message);
         }
         match response {
-            PdResponse::Tso(response) => self.show_stamp(&response),
+            PdResponse::Tso(response) => self.show_timestamp(&response),
             PdResponse::AllocId(response) => format!(
                 "ids {}..={}",
                 response.id,
@@ -248,35 +251,35 @@ impl Script {
             PdResponse::UpdateGcSafePoint(response) => {
                 format!("safe point {}", response.new_safe_point - FIRST_TIMESTAMP)
             }
-            PdResponse::RegionHeartbeat(response) => show_asked(response),
+            PdResponse::RegionHeartbeat(response) => show_instruction(response),
             _ => "ok".to_owned(),
         }
     }
 
     /// Prints whether the block is above all earlier ones, and its offset from the true time.
-    pub(super) fn show_stamp(&mut self, response: &pdpb::TsoResponse) -> String {
-        let stamp = response.timestamp.unwrap();
+    pub(super) fn show_timestamp(&mut self, response: &pdpb::TsoResponse) -> String {
+        let timestamp = response.timestamp.unwrap();
         let first = (
-            stamp.physical,
-            stamp.logical - i64::from(response.count) + 1,
+            timestamp.physical,
+            timestamp.logical - i64::from(response.count) + 1,
         );
-        let order = if first > self.last_stamp {
+        let order = if first > self.last_timestamp {
             "increasing"
         } else {
             "DECREASING"
         };
-        self.last_stamp = (stamp.physical, stamp.logical);
+        self.last_timestamp = (timestamp.physical, timestamp.logical);
         let wall = (EPOCH_MS + self.rig().now_ms) as i64;
         format!(
             "{} timestamps, {order}, {:+} ms from true time",
             response.count,
-            stamp.physical - wall
+            timestamp.physical - wall
         )
     }
 }
 
 /// Formats the instruction in a heartbeat response.
-fn show_asked(response: pdpb::RegionHeartbeatResponse) -> String {
+fn show_instruction(response: pdpb::RegionHeartbeatResponse) -> String {
     let id = response.region_id;
     if let Some(merge) = response.merge {
         let target = merge.target.unwrap_or_default();

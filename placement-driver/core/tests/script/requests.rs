@@ -160,7 +160,7 @@ impl Script {
             peers.collect::<Vec<_>>()
         };
         let (pending_peers, down) = (named("lags"), named("down"));
-        let silent = |peer| pdpb::PeerStats {
+        let unresponsive = |peer| pdpb::PeerStats {
             peer: Some(peer),
             down_seconds: 5,
         };
@@ -170,7 +170,7 @@ impl Script {
             leader,
             term,
             pending_peers,
-            down_peers: down.into_iter().map(silent).collect(),
+            down_peers: down.into_iter().map(unresponsive).collect(),
             ..Default::default()
         }
         .into())

@@ -2,7 +2,7 @@
 //!
 //! | request | effect |
 //! |---|---|
-//! | `POST /operators` | starts a manual operator; the body is a [`Written`], tagged with its kebab-case `name` |
+//! | `POST /operators` | starts a manual operator; the body is a [`OperatorBody`], tagged with its kebab-case `name` |
 //! | `GET /operators` | returns `{operators: [{region_id, status, reason, steps, step}]}`, running ones first |
 //! | `DELETE /operators/REGION` | cancels the region's operator |
 //! | `DELETE /store/STORE` | decommissions the store |
@@ -14,7 +14,7 @@
 //!
 //! An invalid command gets status 400 with the reason, and has no effect.
 
-use super::{Http, id, refused};
+use super::{Http, error_response, parse_id};
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
@@ -29,7 +29,7 @@ use yadkv_proto::id::{PeerId, RegionId, StoreId};
 /// The JSON body of `POST /pd/api/v1/operators`.
 #[derive(Deserialize)]
 #[serde(tag = "name", rename_all = "kebab-case", deny_unknown_fields)]
-enum Written {
+enum OperatorBody {
     AddPeer {
         region_id: u64,
         store_id: u64,
@@ -53,26 +53,26 @@ enum Written {
     },
 }
 
-impl From<Written> for Order {
-    fn from(written: Written) -> Self {
+impl From<OperatorBody> for Order {
+    fn from(written: OperatorBody) -> Self {
         match written {
-            Written::AddPeer {
+            OperatorBody::AddPeer {
                 region_id,
                 store_id,
             } => Self::AddPeer(RegionId(region_id), StoreId(store_id)),
-            Written::RemovePeer {
+            OperatorBody::RemovePeer {
                 region_id,
                 store_id,
             } => Self::RemovePeer(RegionId(region_id), StoreId(store_id)),
-            Written::TransferLeader {
+            OperatorBody::TransferLeader {
                 region_id,
                 to_store_id,
             } => Self::TransferLeader(RegionId(region_id), StoreId(to_store_id)),
-            Written::MergeRegion {
+            OperatorBody::MergeRegion {
                 source_region_id,
                 target_region_id,
             } => Self::Merge(RegionId(source_region_id), RegionId(target_region_id)),
-            Written::TransferPeer {
+            OperatorBody::TransferPeer {
                 region_id,
                 from_store_id,
                 to_store_id,
@@ -86,7 +86,7 @@ impl From<Written> for Order {
 }
 
 pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
-    http.show(&headers, &uri, |overview| {
+    http.render(&headers, &uri, |overview| {
         let operators: Vec<_> = overview.operators.iter().map(show).collect();
         json!({ "count": operators.len(), "operators": operators })
     })
@@ -101,7 +101,7 @@ pub(super) async fn add(
 ) -> Response {
     match read(&body) {
         Ok(written) => {
-            http.order(written.into(), &headers, (Method::POST, uri, body))
+            http.execute(written.into(), &headers, (Method::POST, uri, body))
                 .await
         }
         Err(error) => {
@@ -114,7 +114,7 @@ pub(super) async fn add(
 const EXAMPLE: &str =
     r#"expected JSON like {"name": "add-peer", "region_id": 2, "store_id": 5}, ids as numbers"#;
 
-fn read(body: &[u8]) -> Result<Written, serde_json::Error> {
+fn read(body: &[u8]) -> Result<OperatorBody, serde_json::Error> {
     // Require an object, because serde would also accept an array for an enum.
     let object: Map<String, Value> = serde_json::from_slice(body)?;
     serde_json::from_value(Value::Object(object))
@@ -126,12 +126,12 @@ pub(super) async fn cancel(
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    let region = match id("region", &region) {
+    let region = match parse_id("region", &region) {
         Ok(id) => id,
-        Err(refusal) => return *refusal,
+        Err(error) => return *error,
     };
-    let order = Order::Cancel(RegionId(region));
-    http.order(order, &headers, (Method::DELETE, uri, Bytes::new()))
+    let command = Order::Cancel(RegionId(region));
+    http.execute(command, &headers, (Method::DELETE, uri, Bytes::new()))
         .await
 }
 
@@ -141,12 +141,12 @@ pub(super) async fn remove_store(
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    let store = match id("store", &store) {
+    let store = match parse_id("store", &store) {
         Ok(id) => id,
-        Err(refusal) => return *refusal,
+        Err(error) => return *error,
     };
-    let order = Order::Store(StoreId(store), StoreOrder::Remove);
-    http.order(order, &headers, (Method::DELETE, uri, Bytes::new()))
+    let command = Order::Store(StoreId(store), StoreOrder::Remove);
+    http.execute(command, &headers, (Method::DELETE, uri, Bytes::new()))
         .await
 }
 
@@ -163,8 +163,8 @@ pub(super) async fn replace_member(
     uri: Uri,
 ) -> Response {
     let by = successor.by.map(PeerId);
-    let order = |member| Order::ReplaceMember(member, by);
-    http.order_member(&member, order, &headers, (Method::POST, uri))
+    let command = |member| Order::ReplaceMember(member, by);
+    http.execute_for_member(&member, command, &headers, (Method::POST, uri))
         .await
 }
 
@@ -174,7 +174,7 @@ pub(super) async fn add_member(
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    http.order_member(&member, Order::AddMember, &headers, (Method::POST, uri))
+    http.execute_for_member(&member, Order::AddMember, &headers, (Method::POST, uri))
         .await
 }
 
@@ -184,7 +184,7 @@ pub(super) async fn remove_member(
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    http.order_member(
+    http.execute_for_member(
         &member,
         Order::RemoveMember,
         &headers,
@@ -199,12 +199,12 @@ pub(super) async fn transfer_leader(
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    http.order_member(&member, Order::LeadMember, &headers, (Method::POST, uri))
+    http.execute_for_member(&member, Order::LeadMember, &headers, (Method::POST, uri))
         .await
 }
 
 #[derive(Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct Params {
     #[serde(default)]
     state: String,
 }
@@ -212,15 +212,15 @@ pub(super) struct Wanted {
 pub(super) async fn set_store_state(
     State(http): State<Http>,
     Path(store): Path<String>,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<Params>,
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    let store = match id("store", &store) {
+    let store = match parse_id("store", &store) {
         Ok(id) => id,
-        Err(refusal) => return *refusal,
+        Err(error) => return *error,
     };
-    let order = match wanted.state.as_str() {
+    let command = match wanted.state.as_str() {
         "Up" => StoreOrder::Keep,
         "Draining" => StoreOrder::Drain,
         "Offline" => StoreOrder::Remove,
@@ -231,43 +231,44 @@ pub(super) async fn set_store_state(
             return (StatusCode::BAD_REQUEST, reason).into_response();
         }
     };
-    let order = Order::Store(StoreId(store), order);
-    http.order(order, &headers, (Method::POST, uri, Bytes::new()))
+    let command = Order::Store(StoreId(store), command);
+    http.execute(command, &headers, (Method::POST, uri, Bytes::new()))
         .await
 }
 
 impl Http {
     /// Executes a command for the member with this name or id.
-    async fn order_member(
+    async fn execute_for_member(
         &self,
         member: &str,
-        order: impl FnOnce(PeerId) -> Order,
+        command: impl FnOnce(PeerId) -> Order,
         headers: &HeaderMap,
         (method, uri): (Method, Uri),
     ) -> Response {
-        let members = self.door.handle.members();
+        let members = self.dispatcher.handle.members();
         let named = members.iter().find(|known| known.name == member);
-        let member = match named.map_or_else(|| id("member", member), |known| Ok(known.id.0)) {
+        let member = match named.map_or_else(|| parse_id("member", member), |known| Ok(known.id.0))
+        {
             Ok(id) => PeerId(id),
-            Err(refusal) => return *refusal,
+            Err(error) => return *error,
         };
-        self.order(order(member), headers, (method, uri, Bytes::new()))
+        self.execute(command(member), headers, (method, uri, Bytes::new()))
             .await
     }
 
     /// Executes a command here, or forwards the original request to the leader.
-    async fn order(
+    async fn execute(
         &self,
-        order: Order,
+        command: Order,
         headers: &HeaderMap,
         request: (Method, Uri, Bytes),
     ) -> Response {
-        self.at_the_leader(headers, request, || async {
-            self.door.handle.order(order).await?;
+        self.serve_or_forward(headers, request, || async {
+            self.dispatcher.handle.admin(command).await?;
             Ok(Json(json!("The command was accepted.")).into_response())
         })
         .await
-        .unwrap_or_else(|refusal| refused(&refusal))
+        .unwrap_or_else(|error| error_response(&error))
     }
 }
 

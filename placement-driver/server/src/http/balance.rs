@@ -13,15 +13,15 @@
 //! - `load` is the leader's load in get-equivalents per second.
 //! - `whole_seconds` is the time for which no split key has been found for a hot region.
 
-use super::{Http, id, refused};
+use super::{Http, error_response, parse_id};
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde_json::{Value, json};
-use yadkv_placement_core::schedule::explain::{Move, Why};
-use yadkv_placement_core::service::query::overview::{Leaving, StoreOverview};
+use yadkv_placement_core::schedule::explain::{Explanation, Move};
+use yadkv_placement_core::service::query::overview::{DrainProgress, StoreOverview};
 use yadkv_placement_core::{Overview, Refusal};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Peer;
@@ -30,11 +30,11 @@ use yadkv_proto::metapb::Peer;
 const STUCK_MAX: usize = 100;
 
 pub(super) async fn balance(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
-    http.show(&headers, &uri, |overview| {
+    http.render(&headers, &uri, |overview| {
         json!({
-            "leaders_deviation": overview.evenness.leaders,
-            "data_deviation": overview.evenness.data,
-            "load_deviation": overview.evenness.load,
+            "leaders_deviation": overview.imbalance.leaders,
+            "data_deviation": overview.imbalance.data,
+            "load_deviation": overview.imbalance.load,
             "stuck_count": overview.stuck.len(),
             "stuck": stuck(overview, |_| true),
         })
@@ -49,21 +49,21 @@ fn stuck(overview: &Overview, wanted: impl Fn(RegionId) -> bool) -> Vec<Value> {
 }
 
 /// Describes the progress of a store that is being emptied, and the regions that cannot move.
-pub(super) fn leaving(overview: &Overview, store: &StoreOverview) -> Value {
-    let Some(leaving) = &store.leaving else {
+pub(super) fn drain_progress(overview: &Overview, store: &StoreOverview) -> Value {
+    let Some(leaving) = &store.drain else {
         return Value::Null;
     };
-    let Leaving { since, bytes, rate } = *leaving;
+    let DrainProgress { since, bytes, rate } = *leaving;
     let regions = overview.regions.iter();
     let is_on = |peer: &Peer| peer.store_id == store.store.id;
-    let here = regions.filter(|shown| shown.region.peers.iter().any(is_on));
-    let here: std::collections::BTreeSet<u64> = here.map(|shown| shown.region.id).collect();
+    let here = regions.filter(|entry| entry.region.peers.iter().any(is_on));
+    let here: std::collections::BTreeSet<u64> = here.map(|entry| entry.region.id).collect();
     json!({
         "seconds": since.as_secs_f64(),
         "regions": store.regions,
         "bytes": bytes as u64,
         "bytes_a_second": rate as u64,
-        "seconds_left": leaving.left().map(|left| left.as_secs_f64()),
+        "seconds_left": leaving.remaining().map(|left| left.as_secs_f64()),
         "stuck": stuck(overview, |id| here.contains(&id.0)),
     })
 }
@@ -74,12 +74,12 @@ pub(super) async fn why(
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    let id = match id("region", &region) {
+    let id = match parse_id("region", &region) {
         Ok(id) => id,
-        Err(refusal) => return *refusal,
+        Err(error) => return *error,
     };
     let ask = || async {
-        let why = http.door.handle.why(RegionId(id)).await?;
+        let why = http.dispatcher.handle.explain(RegionId(id)).await?;
         Ok::<_, Refusal>(match why {
             Some(why) => Json(show(id, &why)).into_response(),
             None => {
@@ -90,11 +90,11 @@ pub(super) async fn why(
         })
     };
     let request = (Method::GET, uri, Bytes::new());
-    let answer = http.at_the_leader(&headers, request, ask).await;
-    answer.unwrap_or_else(|refusal| refused(&refusal))
+    let response = http.serve_or_forward(&headers, request, ask).await;
+    response.unwrap_or_else(|error| error_response(&error))
 }
 
-fn show(id: u64, why: &Why) -> Value {
+fn show(id: u64, why: &Explanation) -> Value {
     let placed = why.placed.as_ref();
     json!({
         "region_id": id,
@@ -104,7 +104,7 @@ fn show(id: u64, why: &Why) -> Value {
         "stuck": why.stuck,
         "approximate_bytes": why.bytes,
         "load": why.load,
-        "whole_seconds": why.whole.map(|whole| whole.as_secs_f64()),
+        "whole_seconds": why.unsplittable_for.map(|whole| whole.as_secs_f64()),
         "moves": why.moves.iter().map(show_move).collect::<Vec<_>>(),
     })
 }
@@ -114,10 +114,10 @@ fn show_move(one: &Move) -> Value {
         "kind": if one.transfer { "transfer-leader" } else { "transfer-peer" },
         "from_store_id": one.from.0,
         "to_store_id": one.to.0,
-        "gain": one.worth.map(|worth| worth.gain),
-        "price": one.worth.map(|worth| worth.price),
-        "pays": one.worth.map(|worth| worth.pays()),
-        "barred": one.bar.as_ref().map(ToString::to_string),
-        "lacks": one.lacks.map(|lacks| lacks.ceil() as u64),
+        "gain": one.score.map(|score| score.gain),
+        "price": one.score.map(|score| score.cost),
+        "pays": one.score.map(|score| score.is_worthwhile()),
+        "barred": one.rejection.as_ref().map(ToString::to_string),
+        "lacks": one.shortfall.map(|lacks| lacks.ceil() as u64),
     })
 }

@@ -1,7 +1,7 @@
 //! Groups adjacent regions into equally large cells, so that the cost of a heat map does not depend
 //! on the size of the cluster.
 
-use super::Keys;
+use super::KeyFormat;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use yadkv_placement_core::service::query::overview::RegionOverview;
@@ -35,7 +35,7 @@ impl Cell<'_> {
         self.sum(|region| region.load).saturating_sub(self.reads())
     }
 
-    pub(super) fn show(&self, keys: Keys) -> Value {
+    pub(super) fn show(&self, keys: KeyFormat) -> Value {
         let only = match self.regions {
             [region] => Some(region),
             _ => None,
@@ -62,12 +62,12 @@ pub(super) fn cells<'a>(
     (from, to): (&[u8], &[u8]),
     count: usize,
 ) -> Vec<Cell<'a>> {
-    let ends = |shown: &RegionOverview| {
-        let end = &shown.region.end_key;
+    let ends = |entry: &RegionOverview| {
+        let end = &entry.region.end_key;
         !end.is_empty() && end <= from
     };
     let first = regions.partition_point(ends);
-    let begins = |shown: &RegionOverview| to.is_empty() || shown.region.start_key < to;
+    let begins = |entry: &RegionOverview| to.is_empty() || entry.region.start_key < to;
     let last = regions.partition_point(begins).max(first);
     let inside = &regions[first..last];
     let count = count.clamp(1, CELLS_MAX).min(inside.len());
@@ -79,7 +79,7 @@ pub(super) fn cells<'a>(
 }
 
 /// Parses hexadecimal digits.
-pub(super) fn bytes(digits: &str) -> Option<Vec<u8>> {
+pub(super) fn parse_hex(digits: &str) -> Option<Vec<u8>> {
     let pairs = (0..digits.len()).step_by(2);
     pairs
         .map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok())
@@ -93,9 +93,9 @@ pub(super) mod tests {
     use yadkv_proto::metapb::Region;
 
     /// Builds regions that are split at the given keys.
-    pub(in crate::http) fn regions(borders: &[&'static str]) -> Vec<RegionOverview> {
-        let starts = std::iter::once("").chain(borders.iter().copied());
-        let ends = borders.iter().copied().chain([""]);
+    pub(in crate::http) fn regions(boundaries: &[&'static str]) -> Vec<RegionOverview> {
+        let starts = std::iter::once("").chain(boundaries.iter().copied());
+        let ends = boundaries.iter().copied().chain([""]);
         let region = |((start, end), id): ((&'static str, &'static str), u64)| RegionOverview {
             region: Arc::new(Region {
                 id,
@@ -111,7 +111,7 @@ pub(super) mod tests {
             reads: Some(60 * id),
             pending: Vec::new(),
             down: Vec::new(),
-            mass: 0.0,
+            weight: 0.0,
             rule: None,
         };
         starts.zip(ends).zip(1..).map(region).collect()
@@ -120,28 +120,28 @@ pub(super) mod tests {
     #[test]
     fn a_range_is_shown_in_cells_of_equally_many_regions() {
         let regions = regions(&["b", "d", "f", "h"]);
-        let shown = |from: &str, to: &str, count| -> Vec<(usize, u64)> {
+        let entry = |from: &str, to: &str, count| -> Vec<(usize, u64)> {
             let cells = cells(&regions, (from.as_bytes(), to.as_bytes()), count);
             let cell = |cell: &Cell<'_>| (cell.regions.len(), cell.writes());
             cells.iter().map(cell).collect()
         };
         assert_eq!(
-            shown("", "", 9),
+            entry("", "", 9),
             [(1, 40), (1, 80), (1, 120), (1, 160), (1, 200)]
         );
-        assert_eq!(shown("", "", 2), [(2, 120), (3, 480)]);
+        assert_eq!(entry("", "", 2), [(2, 120), (3, 480)]);
         // The result includes the region with the start key, and excludes those from the end key
         // on.
-        assert_eq!(shown("c", "f", 9), [(1, 80), (1, 120)]);
-        assert_eq!(shown("x", "y", 9), [(1, 200)]);
-        assert_eq!(shown("d", "d", 9).len(), 0);
+        assert_eq!(entry("c", "f", 9), [(1, 80), (1, 120)]);
+        assert_eq!(entry("x", "y", 9), [(1, 200)]);
+        assert_eq!(entry("d", "d", 9).len(), 0);
     }
 
     #[test]
-    fn borders_are_read() {
-        assert_eq!(bytes("00fF"), Some(vec![0, 255]));
+    fn hex_keys_are_parsed() {
+        assert_eq!(parse_hex("00fF"), Some(vec![0, 255]));
         for wrong in ["0", "0g", "é"] {
-            assert_eq!(bytes(wrong), None, "{wrong}");
+            assert_eq!(parse_hex(wrong), None, "{wrong}");
         }
     }
 }

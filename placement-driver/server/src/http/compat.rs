@@ -18,17 +18,17 @@ use yadkv_proto::release;
 use yadkv_proto::storagepb::V1Owner;
 
 /// A member that does not respond within this time is unhealthy.
-const HEALTH_MAX: Duration = Duration::from_secs(1);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The store fields that such a client expects as strings.
 const SIZES: [&str; 3] = ["capacity", "available", "used_size"];
 
 /// Lists all members with their health.
 pub(super) async fn health(State(http): State<Http>) -> Json<Value> {
-    let members = http.door.handle.members();
+    let members = http.dispatcher.handle.members();
     let members = members.iter().map(|member| async {
-        let mut shown = show_member(member);
-        shown["health"] = is_healthy(&http, member).await.into();
-        shown
+        let mut entry = show_member(member);
+        entry["health"] = is_healthy(&http, member).await.into();
+        entry
     });
     Json(join_all(members).await.into())
 }
@@ -38,11 +38,11 @@ async fn is_healthy(http: &Http, member: &MemberAddress) -> bool {
         return super::health(State(http.clone())).await.0 == StatusCode::OK;
     }
     let request = (Method::GET, Uri::from_static("/health"), Bytes::new());
-    let tls = http.door.forwarder.tls();
-    let nobody = HeaderMap::new();
-    let asked = forward(tls, &member.client_url, &nobody, &request);
-    let answer = tokio::time::timeout(HEALTH_MAX, asked).await;
-    matches!(answer, Ok(Ok(answer)) if answer.status() == StatusCode::OK)
+    let tls = http.dispatcher.forwarder.tls();
+    let no_headers = HeaderMap::new();
+    let pending = forward(tls, &member.client_url, &no_headers, &request);
+    let response = tokio::time::timeout(HEALTH_TIMEOUT, pending).await;
+    matches!(response, Ok(Ok(response)) if response.status() == StatusCode::OK)
 }
 
 pub(super) async fn version() -> Json<Value> {
@@ -54,7 +54,7 @@ pub(super) async fn cluster_version() -> Json<&'static str> {
 }
 
 pub(super) async fn cluster(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
-    http.show(
+    http.render(
         &headers,
         &uri,
         |overview| json!({ "id": overview.cluster_id.0, "max_peer_count": overview.replicas }),
@@ -63,7 +63,7 @@ pub(super) async fn cluster(State(http): State<Http>, headers: HeaderMap, uri: U
 }
 
 pub(super) async fn v1_owner(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
-    http.show(&headers, &uri, |overview| {
+    http.render(&headers, &uri, |overview| {
         let owner = match overview.v1_owner {
             V1Owner::Raw => "raw calls",
             V1Owner::Nobody => "whoever writes first",
@@ -75,7 +75,7 @@ pub(super) async fn v1_owner(State(http): State<Http>, headers: HeaderMap, uri: 
 }
 
 pub(super) async fn leader(State(http): State<Http>) -> Response {
-    match &http.door.handle.state().borrow().leader {
+    match &http.dispatcher.handle.state().borrow().leader {
         Some(leader) => Json(show_member(leader)).into_response(),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no leader is known\n").into_response(),
     }
@@ -84,7 +84,7 @@ pub(super) async fn leader(State(http): State<Http>) -> Response {
 /// Returns those of the leader's settings that have a name in TiKV's API.
 pub(super) async fn config(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
     let settings = http.settings.watch();
-    http.show(&headers, &uri, |overview| {
+    http.render(&headers, &uri, |overview| {
         let schedule = &settings.borrow().schedule;
         json!({
             "cluster-version": release::TIKV,
@@ -106,7 +106,7 @@ pub(super) async fn replication_config(
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    http.show(&headers, &uri, replication).await
+    http.render(&headers, &uri, replication).await
 }
 
 fn replication(overview: &Overview) -> Value {
@@ -122,9 +122,9 @@ pub(super) fn for_caller(mut store: Value, headers: &HeaderMap) -> Value {
     if headers.contains_key(CALLER) {
         store["store"]["version"] = release::TIKV.into();
         for name in SIZES {
-            let shown = &mut store["status"][name];
-            if let Some(bytes) = shown.as_u64() {
-                *shown = size(bytes).into();
+            let entry = &mut store["status"][name];
+            if let Some(bytes) = entry.as_u64() {
+                *entry = size(bytes).into();
             }
         }
     }
@@ -188,13 +188,13 @@ mod tests {
     }
 
     #[test]
-    fn scripts_go_on_reading_bytes() {
+    fn only_tikv_clients_get_sizes_as_strings() {
         let store = json!({ "status": { "capacity": 2048, "available": null } });
         let mut headers = HeaderMap::new();
         assert_eq!(for_caller(store.clone(), &headers), store);
         headers.insert(CALLER, "pd-http-client".parse().expect("a header"));
-        let shown = for_caller(store, &headers);
-        assert_eq!(shown["status"]["capacity"], "2KiB");
-        assert!(shown["status"]["available"].is_null());
+        let entry = for_caller(store, &headers);
+        assert_eq!(entry["status"]["capacity"], "2KiB");
+        assert!(entry["status"]["available"].is_null());
     }
 }

@@ -8,9 +8,9 @@
 //! | `GET /pd/api/v1/map?from=&to=&cells=&history=` | the key space and its load history |
 //! | `GET /pd/api/v1/region/id/ID/replicas` | each store's view of a region |
 //!
-//! All browsers share one overview, which is cached for [`FRESH`].
+//! All browsers share one overview, which is cached for [`CACHE_TTL`].
 
-use super::{Http, heat_map, history, refused, replicas, summary};
+use super::{Http, error_response, heat_map, history, replicas, summary};
 use axum::Router;
 use axum::body;
 use axum::extract::Path;
@@ -25,21 +25,21 @@ use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use yadkv_placement_core::{Overview, Refusal};
 
-const FRESH: Duration = Duration::from_secs(2);
+const CACHE_TTL: Duration = Duration::from_secs(2);
 /// The limit on cached responses.
-const ANSWERS_MAX: usize = 32;
+const CACHED_RESPONSES_MAX: usize = 32;
 /// The Content Security Policy, which forbids other origins and inline scripts.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; connect-src \
      'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 #[derive(Clone, Default)]
-pub(crate) struct Recent(Arc<Mutex<Option<Shown>>>);
+pub(crate) struct OverviewCache(Arc<Mutex<Option<Cached>>>);
 
-struct Shown {
+struct Cached {
     since: Instant,
     overview: Arc<Overview>,
     /// Rendered responses by URI, since most browsers send the same requests.
-    answers: BTreeMap<String, Bytes>,
+    responses: BTreeMap<String, Bytes>,
 }
 
 macro_rules! files {
@@ -67,7 +67,7 @@ macro_rules! handbook {
 }
 
 /// The runbooks by name.
-const HANDBOOK: [(&str, &str); 10] = handbook![
+const RUNBOOKS: [(&str, &str); 10] = handbook![
     "damage",
     "disk-fills-up",
     "disk-hangs",
@@ -87,7 +87,7 @@ pub(crate) fn is_static(path: &str) -> bool {
 
 pub(super) fn routes() -> Router<Http> {
     let mut router = Router::new()
-        .route("/handbook/{page}", get(handbook))
+        .route("/handbook/{page}", get(runbook))
         .route("/pd/api/v1/glance", get(summary::show))
         .route("/pd/api/v1/map", get(heat_map::show))
         .route("/pd/api/v1/map/latest", get(history::latest))
@@ -111,8 +111,8 @@ pub(super) fn routes() -> Router<Http> {
     router
 }
 
-async fn handbook(Path(page): Path<String>) -> Response {
-    let found = HANDBOOK.iter().find(|(name, _)| *name == page);
+async fn runbook(Path(page): Path<String>) -> Response {
+    let found = RUNBOOKS.iter().find(|(name, _)| *name == page);
     match found {
         Some((_, text)) => {
             let kind = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
@@ -123,49 +123,49 @@ async fn handbook(Path(page): Path<String>) -> Response {
 }
 
 impl Http {
-    /// Returns an overview no older than [`FRESH`]. Only the leader can refresh it.
-    pub(super) async fn recent(&self) -> Result<Arc<Overview>, Refusal> {
-        let mut last = self.recent.0.lock().await;
-        if let Some(shown) = &*last
-            && shown.since.elapsed() < FRESH
+    /// Returns an overview no older than [`CACHE_TTL`]. Only the leader can refresh it.
+    pub(super) async fn cached_overview(&self) -> Result<Arc<Overview>, Refusal> {
+        let mut last = self.cache.0.lock().await;
+        if let Some(entry) = &*last
+            && entry.since.elapsed() < CACHE_TTL
         {
-            return Ok(shown.overview.clone());
+            return Ok(entry.overview.clone());
         }
         *last = None;
-        let overview = Arc::new(self.door.handle.overview().await?);
-        *last = Some(Shown {
+        let overview = Arc::new(self.dispatcher.handle.overview().await?);
+        *last = Some(Cached {
             since: Instant::now(),
             overview: overview.clone(),
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
         });
         Ok(overview)
     }
 
-    async fn answer(
+    async fn cached_response(
         &self,
         overview: &Arc<Overview>,
         uri: &Uri,
         render: impl Fn(&Overview) -> Value,
     ) -> Bytes {
         let render = || Bytes::from(render(overview).to_string());
-        let mut last = self.recent.0.lock().await;
-        let shown = last.as_mut();
-        let Some(shown) = shown.filter(|shown| Arc::ptr_eq(&shown.overview, overview)) else {
+        let mut last = self.cache.0.lock().await;
+        let entry = last.as_mut();
+        let Some(entry) = entry.filter(|entry| Arc::ptr_eq(&entry.overview, overview)) else {
             return render();
         };
-        let asked = uri.to_string();
-        if let Some(answer) = shown.answers.get(&asked) {
-            return answer.clone();
+        let pending = uri.to_string();
+        if let Some(response) = entry.responses.get(&pending) {
+            return response.clone();
         }
-        let answer = render();
-        if shown.answers.len() < ANSWERS_MAX {
-            shown.answers.insert(asked, answer.clone());
+        let response = render();
+        if entry.responses.len() < CACHED_RESPONSES_MAX {
+            entry.responses.insert(pending, response.clone());
         }
-        answer
+        response
     }
 
     /// Renders a response from the cached overview, here or at the leader.
-    pub(super) async fn show_recent(
+    pub(super) async fn render_cached(
         &self,
         headers: &HeaderMap,
         uri: &Uri,
@@ -173,13 +173,13 @@ impl Http {
     ) -> Response {
         let request = (Method::GET, uri.clone(), Bytes::new());
         let render = &render;
-        self.at_the_leader(headers, request, || async move {
-            let overview = self.recent().await?;
-            let answer = self.answer(&overview, uri, render).await;
+        self.serve_or_forward(headers, request, || async move {
+            let overview = self.cached_overview().await?;
+            let response = self.cached_response(&overview, uri, render).await;
             let kind = [(header::CONTENT_TYPE, "application/json")];
-            Ok((kind, answer).into_response())
+            Ok((kind, response).into_response())
         })
         .await
-        .unwrap_or_else(|refusal| refused(&refusal))
+        .unwrap_or_else(|error| error_response(&error))
     }
 }

@@ -4,7 +4,7 @@
 //! is that of gRPC requests, and a forwarded request is never forwarded again.
 
 use super::Http;
-use crate::forward::{MARK, RETRY};
+use crate::forward::{FORWARDED, RETRY_INTERVAL};
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -22,19 +22,19 @@ use yadkv_tls::{Tls, host_and_port};
 /// The header that identifies TiKV's client library, which accepts sizes only as strings.
 pub(super) const CALLER: HeaderName = HeaderName::from_static("x-caller-id");
 
-const ANSWER_BYTES_MAX: usize = 1 << 30;
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// The timeout for the leader's response, which may list very many regions.
-const FORWARD_MAX: Duration = Duration::from_secs(10);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// A value, or the error response to send instead.
-pub(super) type Page<T> = Result<T, Box<Response>>;
+pub(super) type HttpResult<T> = Result<T, Box<Response>>;
 
 impl Http {
     /// Serves the request if this member leads, and otherwise forwards it to the leader.
-    pub(super) async fn at_the_leader<F>(
+    pub(super) async fn serve_or_forward<F>(
         &self,
         headers: &HeaderMap,
         request: (Method, Uri, Bytes),
@@ -45,21 +45,21 @@ impl Http {
     {
         let deadline = Instant::now() + HOLD_MAX;
         loop {
-            let refusal = match serve().await {
-                Ok(answer) => return Ok(answer),
-                Err(refusal) => refusal,
+            let error = match serve().await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
             };
-            let url = match &refusal {
-                Refusal::NotLeader { leader: Some(url) } if !headers.contains_key(MARK) => url,
-                _ => return Err(refusal),
+            let url = match &error {
+                Refusal::NotLeader { leader: Some(url) } if !headers.contains_key(FORWARDED) => url,
+                _ => return Err(error),
             };
-            let forwarded = forward(self.door.forwarder.tls(), url, headers, &request);
-            match tokio::time::timeout(FORWARD_MAX, forwarded).await {
-                Ok(Ok(answer)) if answer.status() != StatusCode::SERVICE_UNAVAILABLE => {
-                    return Ok(answer);
+            let forwarded = forward(self.dispatcher.forwarder.tls(), url, headers, &request);
+            match tokio::time::timeout(FORWARD_TIMEOUT, forwarded).await {
+                Ok(Ok(response)) if response.status() != StatusCode::SERVICE_UNAVAILABLE => {
+                    return Ok(response);
                 }
-                _ if Instant::now() < deadline => tokio::time::sleep(RETRY).await,
-                Ok(Ok(answer)) => return Ok(answer),
+                _ if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
+                Ok(Ok(response)) => return Ok(response),
                 _ => {
                     let reason = format!("the leader at {url} is not responding\n");
                     return Ok((StatusCode::SERVICE_UNAVAILABLE, reason).into_response());
@@ -70,25 +70,25 @@ impl Http {
 
     pub(super) fn header(&self) -> Option<RequestHeader> {
         Some(RequestHeader {
-            cluster_id: self.door.handle.state().borrow().cluster_id,
+            cluster_id: self.dispatcher.handle.state().borrow().cluster_id,
             ..Default::default()
         })
     }
 
     /// Executes a gRPC request at the leader.
-    pub(super) async fn ask<I, O>(&self, request: I) -> Page<O>
+    pub(super) async fn call<I, O>(&self, request: I) -> HttpResult<O>
     where
         PdRequest: From<I>,
         O: TryFrom<PdResponse, Error = PdResponse>,
     {
-        let answer: Result<tonic::Response<O>, Status> =
-            self.door.unary(Request::new(request)).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| {
+        let response: Result<tonic::Response<O>, Status> =
+            self.dispatcher.unary(Request::new(request)).await;
+        response.map(tonic::Response::into_inner).map_err(|status| {
             let code = match status.code() {
                 Code::InvalidArgument => StatusCode::BAD_REQUEST,
                 _ => StatusCode::SERVICE_UNAVAILABLE,
             };
-            page(code, status.message())
+            text_error(code, status.message())
         })
     }
 }
@@ -113,15 +113,15 @@ pub(super) async fn forward(
                 .map_or(uri.path(), |whole| whole.as_str()),
         )
         .header(header::HOST, address)
-        .header(MARK, "1")
+        .header(FORWARDED, "1")
         .body(Full::new(body.clone()))?;
     if let Some(caller) = caller {
         request.headers_mut().insert(CALLER, caller.clone());
     }
     let exchange = async {
-        let answer = sender.send_request(request).await?;
-        let (parts, body) = answer.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX)
+        let result = sender.send_request(request).await?;
+        let (parts, body) = result.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX)
             .collect()
             .await?
             .to_bytes();
@@ -137,7 +137,7 @@ pub(super) async fn forward(
     let mut connection = std::pin::pin!(connection);
     let mut exchange = std::pin::pin!(exchange);
     tokio::select! {
-        answer = &mut exchange => answer,
+        result = &mut exchange => result,
         end = &mut connection => {
             end?;
             // The connection may close together with the response.
@@ -147,14 +147,14 @@ pub(super) async fn forward(
 }
 
 /// Parses a JSON body.
-pub(super) fn read<T: DeserializeOwned>(body: &[u8], example: &str) -> Page<T> {
+pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8], example: &str) -> HttpResult<T> {
     serde_json::from_slice(body).map_err(|error| {
         let reason = format!("invalid request body: {error}; expected JSON like {example}");
-        page(StatusCode::BAD_REQUEST, &reason)
+        text_error(StatusCode::BAD_REQUEST, &reason)
     })
 }
 
 /// Builds a plain-text error response.
-pub(super) fn page(code: StatusCode, reason: &str) -> Box<Response> {
+pub(super) fn text_error(code: StatusCode, reason: &str) -> Box<Response> {
     Box::new((code, format!("{reason}\n")).into_response())
 }

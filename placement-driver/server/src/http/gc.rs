@@ -1,6 +1,6 @@
 //! The status of MVCC garbage collection.
 
-use super::{Http, Keys};
+use super::{Http, KeyFormat};
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
@@ -10,11 +10,11 @@ use yadkv_placement_core::service::query::overview::GcOverview;
 
 pub(super) async fn show(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;
-    http.show(&headers, &uri, |overview| page(overview, keys))
+    http.render(&headers, &uri, |overview| to_json(overview, keys))
         .await
 }
 
-pub(super) fn page(overview: &Overview, keys: Keys) -> Value {
+pub(super) fn to_json(overview: &Overview, keys: KeyFormat) -> Value {
     let gc = &overview.gc;
     let barriers = gc.barriers.iter().map(|barrier| {
         json!({

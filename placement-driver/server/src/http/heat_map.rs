@@ -11,10 +11,10 @@
 //! so `newest_id` shows recent splits. The history has the load of each cell at each of `times`
 //! (Unix seconds), and in `all_*` that of the whole key space.
 
-use super::cells::{bytes, cells};
-use super::forward::page;
+use super::cells::{cells, parse_hex};
+use super::forward::text_error;
 use super::history::History;
-use super::{Http, Keys};
+use super::{Http, KeyFormat};
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
@@ -23,45 +23,45 @@ use serde_json::{Value, json};
 use yadkv_placement_core::Overview;
 
 #[derive(Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct Params {
     #[serde(default)]
     from: String,
     #[serde(default)]
     to: String,
-    #[serde(default = "some_cells")]
+    #[serde(default = "default_cells")]
     cells: usize,
     #[serde(default)]
     history: bool,
 }
 
-fn some_cells() -> usize {
+fn default_cells() -> usize {
     256
 }
 
 pub(super) async fn show(
     State(http): State<Http>,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<Params>,
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    let (Some(from), Some(to)) = (bytes(&wanted.from), bytes(&wanted.to)) else {
-        return *page(
+    let (Some(from), Some(to)) = (parse_hex(&wanted.from), parse_hex(&wanted.to)) else {
+        return *text_error(
             StatusCode::BAD_REQUEST,
             "from and to must be hexadecimal keys",
         );
     };
     let (keys, history) = (http.keys, &http.history);
-    http.show_recent(&headers, &uri, |overview| {
-        picture(overview, (&from, &to), &wanted, keys, history)
+    http.render_cached(&headers, &uri, |overview| {
+        heat_map(overview, (&from, &to), &wanted, keys, history)
     })
     .await
 }
 
-fn picture(
+fn heat_map(
     overview: &Overview,
     range: (&[u8], &[u8]),
-    wanted: &Wanted,
-    keys: Keys,
+    wanted: &Params,
+    keys: KeyFormat,
     history: &History,
 ) -> Value {
     let cells = cells(&overview.regions, range, wanted.cells);

@@ -2,13 +2,13 @@
 //!
 //! Once a minute, every member samples the leader's `GET /pd/api/v1/map/latest`, which returns
 //! `{time, marks: [[start_key, reads, writes]]}`. The history therefore survives a failover. It
-//! holds [`LOOKS_MAX`] samples of [`MARKS_MAX`] buckets with truncated keys, about 10 MiB.
+//! holds [`SAMPLES_MAX`] samples of [`BUCKETS_MAX`] buckets with truncated keys, about 10 MiB.
 //!
 //! With `pd.redact` the endpoint returns no keys, so a member has only the samples that it took as
 //! leader.
 
-use super::cells::{Cell, bytes, cells};
-use super::{Http, refused};
+use super::cells::{Cell, cells, parse_hex};
+use super::{Http, error_response};
 use crate::clock;
 use axum::Json;
 use axum::extract::State;
@@ -27,59 +27,59 @@ use yadkv_placement_core::Overview;
 use yadkv_proto::key::KeyRange;
 
 /// Six hours of samples.
-const LOOKS_MAX: usize = 360;
-const PACE: Duration = Duration::from_secs(60);
-const MARKS_MAX: usize = 512;
+const SAMPLES_MAX: usize = 360;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
+const BUCKETS_MAX: usize = 512;
 const KEY_BYTES_MAX: usize = 64;
-const PAGE: &str = "/pd/api/v1/map/latest";
+const LATEST_PATH: &str = "/pd/api/v1/map/latest";
 
 /// The start key, reads and writes of adjacent regions, in get-equivalents per second.
-type Mark = (Bytes, u64, u64);
+type Bucket = (Bytes, u64, u64);
 
 #[derive(Clone, Debug)]
-struct Look {
+struct Sample {
     /// Seconds since the Unix epoch.
     time: u64,
-    marks: Vec<Mark>,
+    buckets: Vec<Bucket>,
 }
 
 /// The JSON form of a sample.
 #[derive(Deserialize, Serialize)]
-struct Told {
+struct SampleJson {
     time: u64,
     marks: Vec<(String, u64, u64)>,
 }
 
 /// The samples, oldest first.
 #[derive(Clone, Default)]
-pub(crate) struct History(Arc<Mutex<VecDeque<Look>>>);
+pub(crate) struct History(Arc<Mutex<VecDeque<Sample>>>);
 
 fn range(start: &Bytes, end: Option<&Bytes>) -> KeyRange {
     KeyRange::new(start.clone(), end.cloned().unwrap_or_default())
 }
 
-impl Look {
+impl Sample {
     fn of(overview: &Overview) -> Self {
-        let mark = |cell: &Cell<'_>| {
+        let bucket = |cell: &Cell<'_>| {
             let start = cell.start();
             let start = Bytes::copy_from_slice(&start[..start.len().min(KEY_BYTES_MAX)]);
             (start, cell.reads(), cell.writes())
         };
-        let cells = cells(&overview.regions, (&[], &[]), MARKS_MAX);
+        let cells = cells(&overview.regions, (&[], &[]), BUCKETS_MAX);
         Self {
             time: clock::now().wall_ms / 1000,
-            marks: cells.iter().map(mark).collect(),
+            buckets: cells.iter().map(bucket).collect(),
         }
     }
 
     /// Returns the reads and writes of each range. A bucket that covers several is divided equally.
     fn spread(&self, ranges: &[KeyRange]) -> (Vec<u64>, Vec<u64>) {
         let (mut reads, mut writes) = (vec![0; ranges.len()], vec![0; ranges.len()]);
-        for (at, (start, read, written)) in self.marks.iter().enumerate() {
-            let mark = range(start, self.marks.get(at + 1).map(|(next, ..)| next));
-            let is_before = |cell: &KeyRange| !cell.end.is_empty() && cell.end <= mark.start;
+        for (at, (start, read, written)) in self.buckets.iter().enumerate() {
+            let bucket = range(start, self.buckets.get(at + 1).map(|(next, ..)| next));
+            let is_before = |cell: &KeyRange| !cell.end.is_empty() && cell.end <= bucket.start;
             let first = ranges.partition_point(is_before);
-            let begins = |cell: &KeyRange| mark.end.is_empty() || cell.start < mark.end;
+            let begins = |cell: &KeyRange| bucket.end.is_empty() || cell.start < bucket.end;
             let last = ranges.partition_point(begins).max(first);
             let count = (last - first).max(1) as u64;
             for cell in first..last {
@@ -92,12 +92,12 @@ impl Look {
 }
 
 impl History {
-    fn add(&self, look: Look) {
-        let mut looks = self.0.lock();
-        if looks.len() >= LOOKS_MAX {
-            looks.pop_front();
+    fn add(&self, sample: Sample) {
+        let mut samples = self.0.lock();
+        if samples.len() >= SAMPLES_MAX {
+            samples.pop_front();
         }
-        looks.push_back(look);
+        samples.push_back(sample);
     }
 
     /// Returns the load of the cells in each sample.
@@ -106,19 +106,19 @@ impl History {
             .iter()
             .map(|cell| range(cell.start(), Some(cell.end())))
             .collect();
-        let looks = self.0.lock().clone();
+        let samples = self.0.lock().clone();
         let (reads, writes): (Vec<_>, Vec<_>) =
-            looks.iter().map(|look| look.spread(&ranges)).unzip();
-        let all = |of: fn(&Mark) -> u64| -> Vec<u64> {
-            let sum = |look: &Look| look.marks.iter().map(of).sum();
-            looks.iter().map(sum).collect()
+            samples.iter().map(|sample| sample.spread(&ranges)).unzip();
+        let all = |of: fn(&Bucket) -> u64| -> Vec<u64> {
+            let sum = |sample: &Sample| sample.buckets.iter().map(of).sum();
+            samples.iter().map(sum).collect()
         };
         json!({
-            "times": looks.iter().map(|look| look.time).collect::<Vec<_>>(),
+            "times": samples.iter().map(|sample| sample.time).collect::<Vec<_>>(),
             "reads": reads,
             "writes": writes,
-            "all_reads": all(|mark| mark.1),
-            "all_writes": all(|mark| mark.2),
+            "all_reads": all(|bucket| bucket.1),
+            "all_writes": all(|bucket| bucket.2),
         })
     }
 }
@@ -126,13 +126,13 @@ impl History {
 /// Serves the current sample to other members.
 pub(super) async fn latest(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;
-    http.show_recent(&headers, &uri, |overview| {
-        let look = Look::of(overview);
-        let hidden = keys.hides();
-        let marks = look.marks.iter().filter(|_| !hidden);
-        json!(Told {
-            time: look.time,
-            marks: marks
+    http.render_cached(&headers, &uri, |overview| {
+        let sample = Sample::of(overview);
+        let hidden = keys.is_redacted();
+        let buckets = sample.buckets.iter().filter(|_| !hidden);
+        json!(SampleJson {
+            time: sample.time,
+            marks: buckets
                 .map(|(start, reads, writes)| (keys.show(start), *reads, *writes))
                 .collect(),
         })
@@ -143,39 +143,40 @@ pub(super) async fn latest(State(http): State<Http>, headers: HeaderMap, uri: Ur
 /// Takes a sample every minute until the server stops.
 pub(crate) async fn watch(http: Http, stop: CancellationToken) {
     // Give the regions time to report before the first sample.
-    let mut pause = PACE / 4;
+    let mut delay = SAMPLE_INTERVAL / 4;
     loop {
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
             () = stop.cancelled() => return,
         }
-        if let Some(look) = look(&http).await {
-            http.history.add(look);
+        if let Some(sample) = take_sample(&http).await {
+            http.history.add(sample);
         }
-        pause = PACE;
+        delay = SAMPLE_INTERVAL;
     }
 }
 
-async fn look(http: &Http) -> Option<Look> {
-    if let Ok(overview) = http.recent().await {
-        return Some(Look::of(&overview));
+async fn take_sample(http: &Http) -> Option<Sample> {
+    if let Ok(overview) = http.cached_overview().await {
+        return Some(Sample::of(&overview));
     }
-    let request = (Method::GET, Uri::from_static(PAGE), Bytes::new());
+    let request = (Method::GET, Uri::from_static(LATEST_PATH), Bytes::new());
     let here = || async {
-        let overview = http.recent().await?;
-        Ok(Json(json!({ "time": Look::of(&overview).time, "marks": [] })).into_response())
+        let overview = http.cached_overview().await?;
+        Ok(Json(json!({ "time": Sample::of(&overview).time, "marks": [] })).into_response())
     };
-    let nobody = HeaderMap::new();
-    let answer = http.at_the_leader(&nobody, request, here).await;
-    let answer = answer.unwrap_or_else(|refusal| refused(&refusal));
-    let body = answer.into_body().collect().await.ok()?.to_bytes();
-    let told: Told = serde_json::from_slice(&body).ok()?;
-    let mark =
-        |(start, reads, writes): (String, u64, u64)| Some((bytes(&start)?.into(), reads, writes));
-    let marks: Option<Vec<Mark>> = told.marks.into_iter().map(mark).collect();
-    Some(Look {
-        time: told.time,
-        marks: marks.filter(|marks| !marks.is_empty())?,
+    let no_headers = HeaderMap::new();
+    let response = http.serve_or_forward(&no_headers, request, here).await;
+    let response = response.unwrap_or_else(|error| error_response(&error));
+    let body = response.into_body().collect().await.ok()?.to_bytes();
+    let parsed: SampleJson = serde_json::from_slice(&body).ok()?;
+    let bucket = |(start, reads, writes): (String, u64, u64)| {
+        Some((parse_hex(&start)?.into(), reads, writes))
+    };
+    let buckets: Option<Vec<Bucket>> = parsed.marks.into_iter().map(bucket).collect();
+    Some(Sample {
+        time: parsed.time,
+        buckets: buckets.filter(|buckets| !buckets.is_empty())?,
     })
 }
 
@@ -185,21 +186,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_done_lies_where_it_was_done_whatever_is_cut_later() {
+    fn history_follows_key_ranges_across_splits() {
         let history = History::default();
-        history.add(Look {
+        history.add(Sample {
             time: 60,
-            marks: vec![
+            buckets: vec![
                 ("".into(), 100, 10),
                 ("d".into(), 40, 0),
                 ("h".into(), 7, 1),
             ],
         });
         let regions = regions(&["b", "d", "f"]);
-        let shown = history.show(&cells(&regions, (&[], &[]), 9));
-        assert_eq!(shown["times"], json!([60]));
-        assert_eq!(shown["reads"], json!([[50, 50, 20, 20 + 7]]));
-        assert_eq!(shown["writes"], json!([[5, 5, 0, 1]]));
+        let entry = history.show(&cells(&regions, (&[], &[]), 9));
+        assert_eq!(entry["times"], json!([60]));
+        assert_eq!(entry["reads"], json!([[50, 50, 20, 20 + 7]]));
+        assert_eq!(entry["writes"], json!([[5, 5, 0, 1]]));
         let part = history.show(&cells(&regions, (b"d", b"e"), 9));
         assert_eq!(part["reads"], json!([[40]]));
         assert_eq!(
@@ -209,15 +210,15 @@ mod tests {
     }
 
     #[test]
-    fn old_looks_go() {
+    fn old_samples_are_evicted() {
         let history = History::default();
-        for time in 0..=LOOKS_MAX as u64 {
-            history.add(Look {
+        for time in 0..=SAMPLES_MAX as u64 {
+            history.add(Sample {
                 time,
-                marks: Vec::new(),
+                buckets: Vec::new(),
             });
         }
-        let looks = history.0.lock();
-        assert_eq!((looks.len(), looks[0].time), (LOOKS_MAX, 1));
+        let samples = history.0.lock();
+        assert_eq!((samples.len(), samples[0].time), (SAMPLES_MAX, 1));
     }
 }

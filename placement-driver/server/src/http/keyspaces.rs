@@ -10,7 +10,7 @@
 //! An invalid request gets status 400, and an unknown keyspace 404.
 
 use super::Http;
-use super::forward::{Page, page, read};
+use super::forward::{HttpResult, parse_json, text_error};
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -30,40 +30,41 @@ use yadkv_proto::yadkvpb::{MakeKeyspaceRequest, MakeKeyspaceResponse};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct New {
+struct CreateBody {
     name: String,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Future {
+struct StateBody {
     state: String,
 }
 
 pub(super) async fn list(State(http): State<Http>) -> Response {
-    let all = http.ask::<_, GetAllKeyspacesResponse>(GetAllKeyspacesRequest {
+    let all = http.call::<_, GetAllKeyspacesResponse>(GetAllKeyspacesRequest {
         header: http.header(),
         ..Default::default()
     });
-    let shown = all.await.map(|all| {
+    let entry = all.await.map(|all| {
         let keyspaces: Vec<_> = all.keyspaces.iter().map(show).collect();
         Json(json!({ "keyspaces": keyspaces })).into_response()
     });
-    shown.unwrap_or_else(|page| *page)
+    entry.unwrap_or_else(|page| *page)
 }
 
 pub(super) async fn one(State(http): State<Http>, Path(name): Path<String>) -> Response {
     let found = http.keyspace(name).await;
-    let shown = found.map(|keyspace| Json(show(&keyspace)).into_response());
-    shown.unwrap_or_else(|page| *page)
+    let entry = found.map(|keyspace| Json(show(&keyspace)).into_response());
+    entry.unwrap_or_else(|page| *page)
 }
 
-pub(super) async fn make(State(http): State<Http>, body: Bytes) -> Response {
+pub(super) async fn create(State(http): State<Http>, body: Bytes) -> Response {
     let made = async {
-        let New { name } = read(&body, r#"{"name": "tenant"}"#)?;
+        let CreateBody { name } = parse_json(&body, r#"{"name": "tenant"}"#)?;
         let header = http.header();
-        let answer: MakeKeyspaceResponse = http.ask(MakeKeyspaceRequest { header, name }).await?;
-        shown(answer.header, answer.keyspace)
+        let response: MakeKeyspaceResponse =
+            http.call(MakeKeyspaceRequest { header, name }).await?;
+        shown(response.header, response.keyspace)
     };
     made.await.unwrap_or_else(|page| *page)
 }
@@ -74,50 +75,53 @@ pub(super) async fn set_state(
     body: Bytes,
 ) -> Response {
     let set = async {
-        let Future { state } = read(&body, r#"{"state": "DISABLED"}"#)?;
+        let StateBody { state } = parse_json(&body, r#"{"state": "DISABLED"}"#)?;
         let Some(state) = KeyspaceState::from_str_name(&state.to_ascii_uppercase()) else {
             let reason = format!(
                 "unknown keyspace state {state:?}: use ENABLED, DISABLED, ARCHIVED or TOMBSTONE"
             );
-            return Err(page(StatusCode::BAD_REQUEST, &reason));
+            return Err(text_error(StatusCode::BAD_REQUEST, &reason));
         };
         let keyspace = http.keyspace(name).await?;
-        let answer: UpdateKeyspaceStateResponse = http
-            .ask(UpdateKeyspaceStateRequest {
+        let response: UpdateKeyspaceStateResponse = http
+            .call(UpdateKeyspaceStateRequest {
                 header: http.header(),
                 state: state as i32,
-                keyspace: Some(Wanted::Id(id(&keyspace))),
+                keyspace: Some(Wanted::Id(keyspace_id(&keyspace))),
             })
             .await?;
-        shown(answer.header, answer.keyspace)
+        shown(response.header, response.keyspace)
     };
     set.await.unwrap_or_else(|page| *page)
 }
 
 impl Http {
-    async fn keyspace(&self, name: String) -> Page<KeyspaceMeta> {
+    async fn keyspace(&self, name: String) -> HttpResult<KeyspaceMeta> {
         let reason = format!("there is no keyspace {name:?}");
         let header = self.header();
         let found: LookupKeyspaceResponse =
-            self.ask(LookupKeyspaceRequest { header, name }).await?;
+            self.call(LookupKeyspaceRequest { header, name }).await?;
         let mut found = found.keyspaces.into_iter();
         found
             .next()
-            .ok_or_else(|| page(StatusCode::NOT_FOUND, &reason))
+            .ok_or_else(|| text_error(StatusCode::NOT_FOUND, &reason))
     }
 }
 
 /// Converts a gRPC response into the keyspace or an HTTP error.
-fn shown(header: Option<ResponseHeader>, keyspace: Option<KeyspaceMeta>) -> Page<Response> {
+fn shown(header: Option<ResponseHeader>, keyspace: Option<KeyspaceMeta>) -> HttpResult<Response> {
     let error = header.and_then(|header| header.error);
     match (error, keyspace) {
         (None, Some(keyspace)) => Ok(Json(show(&keyspace)).into_response()),
-        (None, None) => Err(page(StatusCode::NOT_FOUND, "there is no such keyspace")),
-        (Some(error), _) => Err(page(StatusCode::BAD_REQUEST, &error.message)),
+        (None, None) => Err(text_error(
+            StatusCode::NOT_FOUND,
+            "there is no such keyspace",
+        )),
+        (Some(error), _) => Err(text_error(StatusCode::BAD_REQUEST, &error.message)),
     }
 }
 
-fn id(keyspace: &KeyspaceMeta) -> u32 {
+fn keyspace_id(keyspace: &KeyspaceMeta) -> u32 {
     match keyspace.keyspace {
         Some(Keyspace::Id(id)) => id,
         _ => 0,
@@ -126,7 +130,7 @@ fn id(keyspace: &KeyspaceMeta) -> u32 {
 
 fn show(keyspace: &KeyspaceMeta) -> Value {
     json!({
-        "id": id(keyspace),
+        "id": keyspace_id(keyspace),
         "name": keyspace.name,
         "state": keyspace.state().as_str_name(),
         "created_at": keyspace.created_at,

@@ -47,7 +47,7 @@ mod summary;
 use crate::member_status::advice;
 use crate::metrics::cluster::Cluster;
 use crate::online::Settings;
-use crate::service::Door;
+use crate::service::Dispatcher;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -65,14 +65,14 @@ use yadkv_settings::local::LocalOnly;
 use yadkv_settings::page;
 
 /// The liveness timeout, which exceeds any write on a slow disk.
-const LIVE_MAX: Duration = Duration::from_secs(5);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The retry interval while the inbox is full.
-const LIVE_AGAIN_AFTER: Duration = Duration::from_millis(50);
+const LIVENESS_RETRY: Duration = Duration::from_millis(50);
 
 /// The state shared by all endpoints.
 #[derive(Clone)]
 pub struct Http {
-    pub door: Door,
+    pub dispatcher: Dispatcher,
     /// The id of this member.
     pub own: PeerId,
     pub meters: Meters,
@@ -83,19 +83,19 @@ pub struct Http {
     pub settings: Settings,
     /// Restricts changes to the settings.
     pub local_only: LocalOnly,
-    pub keys: Keys,
-    pub(crate) recent: console::Recent,
+    pub keys: KeyFormat,
+    pub(crate) cache: console::OverviewCache,
     pub(crate) history: history::History,
 }
 
 /// Formats keys, which are user data that not every operator may see.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Keys {
+pub struct KeyFormat {
     /// The value of `pd.redact`.
     pub redact: bool,
 }
 
-impl Keys {
+impl KeyFormat {
     /// Returns a key in hexadecimal, or `?` if redacted. An infinite boundary is empty.
     fn show(self, key: &[u8]) -> String {
         match self.redact && !key.is_empty() {
@@ -104,7 +104,7 @@ impl Keys {
         }
     }
 
-    fn hides(self) -> bool {
+    fn is_redacted(self) -> bool {
         self.redact
     }
 }
@@ -167,7 +167,7 @@ pub fn routes(http: Http) -> Router {
         .route("/pd/api/v1/operators/{region}", delete(admin::cancel))
         .route(
             "/pd/api/v2/keyspaces",
-            get(keyspaces::list).post(keyspaces::make),
+            get(keyspaces::list).post(keyspaces::create),
         )
         .route("/pd/api/v2/keyspaces/{name}", get(keyspaces::one))
         .route(
@@ -180,7 +180,7 @@ pub fn routes(http: Http) -> Router {
         .route("/metrics", get(metrics))
         .merge(console::routes())
         .merge(settings)
-        .method_not_allowed_fallback(not_so)
+        .method_not_allowed_fallback(method_not_allowed)
         .with_state(http)
 }
 
@@ -197,7 +197,7 @@ pub async fn unknown(request: Request) -> Response {
     (StatusCode::NOT_FOUND, "no such endpoint\n").into_response()
 }
 
-async fn not_so(method: Method, uri: Uri) -> (StatusCode, String) {
+async fn method_not_allowed(method: Method, uri: Uri) -> (StatusCode, String) {
     let reason = format!(
         "{} does not allow {method}: see the Allow header\n",
         uri.path()
@@ -206,7 +206,7 @@ async fn not_so(method: Method, uri: Uri) -> (StatusCode, String) {
 }
 
 async fn members(State(http): State<Http>) -> Json<Value> {
-    let state = http.door.handle.state().borrow().clone();
+    let state = http.dispatcher.handle.state().borrow().clone();
     Json(json!({
         "header": { "cluster_id": state.cluster_id },
         "members": state.members.iter().map(show_member).collect::<Vec<_>>(),
@@ -216,13 +216,13 @@ async fn members(State(http): State<Http>) -> Json<Value> {
 }
 
 async fn health(State(http): State<Http>) -> (StatusCode, Json<Value>) {
-    let healthy = http.door.handle.state().borrow().leader.is_some();
+    let healthy = http.dispatcher.handle.state().borrow().leader.is_some();
     let code = if healthy {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
-    match http.takes_no_part() {
+    match http.inactive_reason() {
         Some(reason) => (code, Json(json!({ "health": healthy, "reason": reason }))),
         None => (code, Json(json!({ "health": healthy }))),
     }
@@ -235,10 +235,10 @@ async fn ready(State(http): State<Http>) -> (StatusCode, Cow<'static, str>) {
             "the member is shutting down\n".into(),
         );
     }
-    if let Some(reason) = http.takes_no_part() {
+    if let Some(reason) = http.inactive_reason() {
         return (StatusCode::SERVICE_UNAVAILABLE, (reason + "\n").into());
     }
-    match http.door.handle.state().borrow().leader {
+    match http.dispatcher.handle.state().borrow().leader {
         Some(_) => (StatusCode::OK, "ok\n".into()),
         None => (
             StatusCode::SERVICE_UNAVAILABLE,
@@ -248,13 +248,13 @@ async fn ready(State(http): State<Http>) -> (StatusCode, Cow<'static, str>) {
 }
 
 async fn live(State(http): State<Http>) -> (StatusCode, &'static str) {
-    let answer = tokio::time::timeout(LIVE_MAX, async {
+    let response = tokio::time::timeout(LIVENESS_TIMEOUT, async {
         // Retry while the inbox is full.
-        while !http.door.handle.answers().await {
-            tokio::time::sleep(LIVE_AGAIN_AFTER).await;
+        while !http.dispatcher.handle.ping().await {
+            tokio::time::sleep(LIVENESS_RETRY).await;
         }
     });
-    match answer.await {
+    match response.await {
         Ok(()) => (StatusCode::OK, "ok\n"),
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "the member is stuck\n"),
     }
@@ -262,21 +262,21 @@ async fn live(State(http): State<Http>) -> (StatusCode, &'static str) {
 
 async fn metrics(State(http): State<Http>) -> Result<String, (StatusCode, String)> {
     // Only the leader has an overview.
-    let overview = http.door.handle.overview().await.ok();
-    http.cluster.show(overview.as_ref());
+    let overview = http.dispatcher.handle.overview().await.ok();
+    http.cluster.update(overview.as_ref());
     let text = http.meters.text();
     text.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
 impl Http {
     /// Returns the reason and advice if this member does not take part in Raft.
-    fn takes_no_part(&self) -> Option<String> {
-        let standing = self.door.handle.state().borrow().standing;
-        advice(standing, self.own, &self.door.handle.members())
+    fn inactive_reason(&self) -> Option<String> {
+        let status = self.dispatcher.handle.state().borrow().status;
+        advice(status, self.own, &self.dispatcher.handle.members())
     }
 
     /// Renders a response from the overview, here or at the leader.
-    async fn show(
+    async fn render(
         &self,
         headers: &HeaderMap,
         uri: &Uri,
@@ -284,16 +284,16 @@ impl Http {
     ) -> Response {
         let request = (Method::GET, uri.clone(), Bytes::new());
         let render = &render;
-        self.at_the_leader(headers, request, || async move {
-            let overview = self.door.handle.overview().await?;
+        self.serve_or_forward(headers, request, || async move {
+            let overview = self.dispatcher.handle.overview().await?;
             Ok(Json(render(&overview)).into_response())
         })
         .await
-        .unwrap_or_else(|refusal| refused(&refusal))
+        .unwrap_or_else(|error| error_response(&error))
     }
 
     /// Renders one item of the overview, or responds with 404.
-    async fn show_one(
+    async fn render_one(
         &self,
         headers: &HeaderMap,
         uri: &Uri,
@@ -301,25 +301,25 @@ impl Http {
     ) -> Response {
         let request = (Method::GET, uri.clone(), Bytes::new());
         let render = &render;
-        self.at_the_leader(headers, request, || async move {
-            let overview = self.door.handle.overview().await?;
+        self.serve_or_forward(headers, request, || async move {
+            let overview = self.dispatcher.handle.overview().await?;
             Ok(match render(&overview) {
                 Ok(found) => Json(found).into_response(),
                 Err(reason) => (StatusCode::NOT_FOUND, reason + "\n").into_response(),
             })
         })
         .await
-        .unwrap_or_else(|refusal| refused(&refusal))
+        .unwrap_or_else(|error| error_response(&error))
     }
 }
 
 /// Converts a request error to an HTTP response.
-fn refused(refusal: &Refusal) -> Response {
-    let code = match refusal {
+fn error_response(error: &Refusal) -> Response {
+    let code = match error {
         Refusal::Invalid(_) => StatusCode::BAD_REQUEST,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    (code, format!("{refusal}\n")).into_response()
+    (code, format!("{error}\n")).into_response()
 }
 
 fn show_member(member: &MemberAddress) -> Value {
@@ -333,7 +333,7 @@ fn show_member(member: &MemberAddress) -> Value {
 }
 
 /// Parses an id in a path, or returns a 400 response.
-fn id(what: &str, written: &str) -> Result<u64, Box<Response>> {
+fn parse_id(what: &str, written: &str) -> Result<u64, Box<Response>> {
     written.parse().map_err(|_| {
         let reason = format!("{written:?} is not a {what} id: use a number\n");
         Box::new((StatusCode::BAD_REQUEST, reason).into_response())

@@ -1,6 +1,6 @@
 //! The region endpoints. An unknown id gets status 404.
 
-use super::{Http, Keys, id};
+use super::{Http, KeyFormat, parse_id};
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
@@ -11,7 +11,7 @@ use yadkv_proto::pdpb::PeerStats;
 
 pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;
-    http.show(&headers, &uri, |overview| {
+    http.render(&headers, &uri, |overview| {
         let regions = overview.regions.iter();
         let regions: Vec<_> = regions.map(|region| show_region(region, keys)).collect();
         json!({ "count": regions.len(), "regions": regions })
@@ -25,12 +25,12 @@ pub(super) async fn get(
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    let id = match id("region", &region) {
+    let id = match parse_id("region", &region) {
         Ok(id) => id,
-        Err(refusal) => return *refusal,
+        Err(error) => return *error,
     };
-    http.show_one(&headers, &uri, |overview| {
-        let found = overview.regions.iter().find(|shown| shown.region.id == id);
+    http.render_one(&headers, &uri, |overview| {
+        let found = overview.regions.iter().find(|entry| entry.region.id == id);
         found
             .map(|region| show_region(region, http.keys))
             .ok_or(format!(
@@ -40,8 +40,8 @@ pub(super) async fn get(
     .await
 }
 
-fn show_region(shown: &RegionOverview, keys: Keys) -> Value {
-    let region = &shown.region;
+fn show_region(entry: &RegionOverview, keys: KeyFormat) -> Value {
+    let region = &entry.region;
     let epoch = region.region_epoch.unwrap_or_default();
     json!({
         "id": region.id,
@@ -49,16 +49,16 @@ fn show_region(shown: &RegionOverview, keys: Keys) -> Value {
         "end_key": keys.show(&region.end_key),
         "epoch": { "conf_ver": epoch.conf_ver, "version": epoch.version },
         "peers": region.peers.iter().map(show_peer).collect::<Vec<_>>(),
-        "leader": shown.leader.as_ref().map(show_peer),
-        "term": shown.reported.map(|(term, _)| term.0),
-        "reported_seconds_ago": shown.reported.map(|(_, ago)| ago.as_secs_f64()),
-        "approximate_size": shown.size_bytes.map(|bytes| bytes.div_ceil(1 << 20)),
-        "approximate_bytes": shown.size_bytes,
-        "approximate_keys": shown.keys,
-        "load": shown.load,
-        "read_load": shown.reads,
-        "down_peers": shown.down.iter().map(show_down).collect::<Vec<_>>(),
-        "pending_peers": shown.pending.iter().map(show_peer).collect::<Vec<_>>(),
+        "leader": entry.leader.as_ref().map(show_peer),
+        "term": entry.reported.map(|(term, _)| term.0),
+        "reported_seconds_ago": entry.reported.map(|(_, ago)| ago.as_secs_f64()),
+        "approximate_size": entry.size_bytes.map(|bytes| bytes.div_ceil(1 << 20)),
+        "approximate_bytes": entry.size_bytes,
+        "approximate_keys": entry.keys,
+        "load": entry.load,
+        "read_load": entry.reads,
+        "down_peers": entry.down.iter().map(show_down).collect::<Vec<_>>(),
+        "pending_peers": entry.pending.iter().map(show_peer).collect::<Vec<_>>(),
     })
 }
 

@@ -10,8 +10,8 @@
 //! regions with a misplaced replica or leader, or too few learners. A rule that the stores cannot
 //! satisfy gets status 400, unless `anyway` forces it.
 
-use super::forward::{Page, page, read};
-use super::{Http, Keys};
+use super::forward::{HttpResult, parse_json, text_error};
+use super::{Http, KeyFormat};
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
@@ -30,7 +30,7 @@ const EXAMPLE: &str = r#"{"stores": {"zone": ["a", "b"]}, "replicas": 5}"#;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Wanted {
+struct Params {
     start_key: String,
     end_key: String,
     replicas: u32,
@@ -43,7 +43,7 @@ struct Wanted {
 
 pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;
-    http.show(&headers, &uri, |overview| {
+    http.render(&headers, &uri, |overview| {
         let rules: Vec<_> = overview.rules.iter().map(|rule| show(rule, keys)).collect();
         json!({ "rules": rules })
     })
@@ -56,23 +56,23 @@ pub(super) async fn set(
     body: Bytes,
 ) -> Response {
     let set = async {
-        let wanted: Wanted = read(&body, EXAMPLE)?;
+        let wanted: Params = parse_json(&body, EXAMPLE)?;
         let rule = Rule {
             name: name.clone(),
-            start_key: border(&wanted.start_key)?,
-            end_key: border(&wanted.end_key)?,
+            start_key: parse_key(&wanted.start_key)?,
+            end_key: parse_key(&wanted.end_key)?,
             replicas: wanted.replicas,
-            stores: places(wanted.stores),
-            leaders: places(wanted.leaders),
+            stores: selectors(wanted.stores),
+            leaders: selectors(wanted.leaders),
             learners: wanted.learners,
-            learner_stores: places(wanted.learner_stores),
+            learner_stores: selectors(wanted.learner_stores),
         };
         let request = SetRuleRequest {
             header: http.header(),
             rule: Some(rule),
             anyway: wanted.anyway,
         };
-        let SetRuleResponse {} = http.ask(request).await?;
+        let SetRuleResponse {} = http.call(request).await?;
         Ok(Json(json!({ "name": name })).into_response())
     };
     set.await.unwrap_or_else(|page: Box<Response>| *page)
@@ -83,19 +83,19 @@ pub(super) async fn remove(State(http): State<Http>, Path(name): Path<String>) -
         header: http.header(),
         name: name.clone(),
     };
-    match http.ask(request).await {
+    match http.call(request).await {
         Ok(RemoveRuleResponse {}) => Json(json!({ "name": name })).into_response(),
         Err(page) => *page,
     }
 }
 
-fn places(places: BTreeMap<String, Vec<String>>) -> Vec<Place> {
+fn selectors(selectors: BTreeMap<String, Vec<String>>) -> Vec<Place> {
     let place = |(level, values)| Place { level, values };
-    places.into_iter().map(place).collect()
+    selectors.into_iter().map(place).collect()
 }
 
 /// Parses a hexadecimal key.
-fn border(digits: &str) -> Page<Bytes> {
+fn parse_key(digits: &str) -> HttpResult<Bytes> {
     let pairs = (0..digits.len())
         .step_by(2)
         .map(|at| digits.get(at..at + 2));
@@ -104,25 +104,25 @@ fn border(digits: &str) -> Page<Bytes> {
     let reason = format!("{digits:?} is not a hexadecimal key like those in /pd/api/v1/regions");
     bytes
         .map(Bytes::from)
-        .ok_or_else(|| page(StatusCode::BAD_REQUEST, &reason))
+        .ok_or_else(|| text_error(StatusCode::BAD_REQUEST, &reason))
 }
 
-fn show(shown: &RuleOverview, keys: Keys) -> Value {
-    let rule = &shown.rule;
-    let places = |places: &[Place]| {
+fn show(entry: &RuleOverview, keys: KeyFormat) -> Value {
+    let rule = &entry.rule;
+    let selectors = |selectors: &[Place]| {
         let place = |place: &Place| (place.level.clone(), json!(place.values));
-        Value::Object(places.iter().map(place).collect())
+        Value::Object(selectors.iter().map(place).collect())
     };
     json!({
         "name": rule.name,
         "start_key": keys.show(&rule.start_key),
         "end_key": keys.show(&rule.end_key),
         "replicas": rule.replicas,
-        "stores": places(&rule.stores),
-        "leaders": places(&rule.leaders),
+        "stores": selectors(&rule.stores),
+        "leaders": selectors(&rule.leaders),
         "learners": rule.learners,
-        "learner_stores": places(&rule.learner_stores),
-        "region_count": shown.regions,
-        "astray_count": shown.astray,
+        "learner_stores": selectors(&rule.learner_stores),
+        "region_count": entry.regions,
+        "astray_count": entry.violations,
     })
 }

@@ -1,6 +1,6 @@
 //! The store endpoints. An unknown id gets status 404.
 
-use super::{Http, balance, compat, id};
+use super::{Http, balance, compat, parse_id};
 use crate::clock;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, Uri};
@@ -14,12 +14,12 @@ use yadkv_proto::pdpb::StoreStats;
 use yadkv_proto::release;
 
 pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
-    http.show(&headers, &uri, |overview| {
-        let shown = overview
+    http.render(&headers, &uri, |overview| {
+        let entry = overview
             .stores
             .iter()
             .map(|store| show_store(overview, store));
-        let stores: Vec<_> = shown
+        let stores: Vec<_> = entry
             .map(|store| compat::for_caller(store, &headers))
             .collect();
         json!({ "count": stores.len(), "stores": stores })
@@ -33,12 +33,12 @@ pub(super) async fn get(
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    let id = match id("store", &store) {
+    let id = match parse_id("store", &store) {
         Ok(id) => id,
-        Err(refusal) => return *refusal,
+        Err(error) => return *error,
     };
-    http.show_one(&headers, &uri, |overview| {
-        let found = overview.stores.iter().find(|shown| shown.store.id == id);
+    http.render_one(&headers, &uri, |overview| {
+        let found = overview.stores.iter().find(|entry| entry.store.id == id);
         let none = || format!("store {id} was not found: list the stores");
         let found = found
             .map(|store| show_store(overview, store))
@@ -48,12 +48,12 @@ pub(super) async fn get(
     .await
 }
 
-pub(super) fn show_store(overview: &Overview, shown: &StoreOverview) -> Value {
+pub(super) fn show_store(overview: &Overview, entry: &StoreOverview) -> Value {
     let now = Duration::from_millis(clock::now().wall_ms);
-    let stats = shown.stats.as_ref();
-    let told = |field: fn(&StoreStats) -> u64| stats.map(field);
+    let stats = entry.stats.as_ref();
+    let reported = |field: fn(&StoreStats) -> u64| stats.map(field);
     let interval = stats.and_then(|stats| stats.interval);
-    let store = &shown.store;
+    let store = &entry.store;
     json!({
         "store": {
             "id": store.id,
@@ -61,45 +61,45 @@ pub(super) fn show_store(overview: &Overview, shown: &StoreOverview) -> Value {
             "status_address": store.status_address,
             "version": release::own(store),
             "state": store.state,
-            "state_name": shown.condition.name(),
+            "state_name": entry.status.name(),
             "labels": store.labels.iter().map(|label| json!({ "key": label.key, "value": label.value })).collect::<Vec<_>>(),
         },
         "status": {
-            "capacity": told(|stats| stats.capacity),
-            "available": told(|stats| stats.available),
-            "used_size": told(|stats| stats.used_size),
-            "region_count": shown.regions,
-            "peer_count": told(|stats| stats.region_count.into()),
-            "leader_count": shown.leaders,
-            "leader_share": shown.leader_share,
-            "data_share": shown.data_share,
-            "load": shown.load,
-            "load_share": shown.load_share,
-            "leaving": balance::leaving(overview, shown),
-            "sending_snap_count": told(|stats| stats.sending_snap_count.into()),
-            "receiving_snap_count": told(|stats| stats.receiving_snap_count.into()),
-            "applying_snap_count": told(|stats| stats.applying_snap_count.into()),
+            "capacity": reported(|stats| stats.capacity),
+            "available": reported(|stats| stats.available),
+            "used_size": reported(|stats| stats.used_size),
+            "region_count": entry.regions,
+            "peer_count": reported(|stats| stats.region_count.into()),
+            "leader_count": entry.leaders,
+            "leader_share": entry.leader_share,
+            "data_share": entry.data_share,
+            "load": entry.load,
+            "load_share": entry.load_share,
+            "leaving": balance::drain_progress(overview, entry),
+            "sending_snap_count": reported(|stats| stats.sending_snap_count.into()),
+            "receiving_snap_count": reported(|stats| stats.receiving_snap_count.into()),
+            "applying_snap_count": reported(|stats| stats.applying_snap_count.into()),
             "is_busy": stats.map(|stats| stats.is_busy),
-            "is_slow": shown.is_slow,
-            "is_hung": shown.is_hung,
+            "is_slow": entry.is_slow,
+            "is_hung": entry.is_hung,
             "is_apply_busy": stats.map(|stats| stats.is_apply_busy),
-            "bytes_written": told(|stats| stats.bytes_written),
-            "keys_written": told(|stats| stats.keys_written),
+            "bytes_written": reported(|stats| stats.bytes_written),
+            "keys_written": reported(|stats| stats.keys_written),
             "interval_seconds": interval.map(|time| time.end_timestamp.saturating_sub(time.start_timestamp)),
-            "start_time": told(|stats| stats.start_time.into()),
-            "start_ts": stats.map(|stats| moment(Duration::from_secs(stats.start_time.into()))),
-            "last_heartbeat_ts": stats.map(|_| moment(now.saturating_sub(shown.silence))),
+            "start_time": reported(|stats| stats.start_time.into()),
+            "start_ts": stats.map(|stats| format_time(Duration::from_secs(stats.start_time.into()))),
+            "last_heartbeat_ts": stats.map(|_| format_time(now.saturating_sub(entry.heartbeat_age))),
             "uptime": stats.map(|stats| {
                 compat::time(now.saturating_sub(Duration::from_secs(stats.start_time.into())))
             }),
-            "heartbeat_known": shown.stats.is_some(),
-            "silence_seconds": shown.silence.as_secs_f64(),
+            "heartbeat_known": entry.stats.is_some(),
+            "silence_seconds": entry.heartbeat_age.as_secs_f64(),
         },
     })
 }
 
 /// Formats a Unix time such as `2026-01-31T12:00:00Z`.
-fn moment(since_epoch: Duration) -> String {
+fn format_time(since_epoch: Duration) -> String {
     // No real time overflows, but a store may report any value.
     let time = UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH);
     format_rfc3339_seconds(time).to_string()

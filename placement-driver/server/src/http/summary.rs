@@ -13,13 +13,13 @@
 //! ```
 
 use super::stores::show_store;
-use super::{Http, Keys, admin, gc, show_member};
+use super::{Http, KeyFormat, admin, gc, show_member};
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use serde_json::{Value, json};
 use yadkv_placement_core::Overview;
-use yadkv_placement_core::cluster::reports::Condition;
+use yadkv_placement_core::cluster::reports::StoreStatus;
 use yadkv_placement_core::schedule::operator::Status;
 use yadkv_placement_core::service::query::overview::RegionOverview;
 
@@ -27,11 +27,11 @@ const OPERATORS_MAX: usize = 50;
 
 pub(super) async fn show(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;
-    http.show_recent(&headers, &uri, |overview| glance(overview, keys))
+    http.render_cached(&headers, &uri, |overview| summary(overview, keys))
         .await
 }
 
-fn glance(overview: &Overview, keys: Keys) -> Value {
+fn summary(overview: &Overview, keys: KeyFormat) -> Value {
     let running = overview.operators.iter();
     let running = running.filter(|operator| operator.status == Status::Running);
     let regions = &overview.regions;
@@ -61,7 +61,7 @@ fn glance(overview: &Overview, keys: Keys) -> Value {
         "cluster_id": overview.cluster_id.0.to_string(),
         "leader": leader.map(|member| member.name.clone()).next(),
         "members": overview.members.iter().map(show_member).collect::<Vec<_>>(),
-        "troubles": troubles(overview),
+        "troubles": problems(overview),
         "stores": overview.stores.iter().map(|store| show_store(overview, store)).collect::<Vec<_>>(),
         "total": {
             "regions": regions.len(),
@@ -71,56 +71,57 @@ fn glance(overview: &Overview, keys: Keys) -> Value {
             "writes": load.saturating_sub(reads),
         },
         "even": {
-            "leaders": overview.evenness.leaders,
-            "data": overview.evenness.data,
-            "load": overview.evenness.load,
+            "leaders": overview.imbalance.leaders,
+            "data": overview.imbalance.data,
+            "load": overview.imbalance.load,
         },
         "operator_count": running.clone().count(),
         "operators": running.take(OPERATORS_MAX).map(admin::show).collect::<Vec<_>>(),
-        "gc": gc::page(overview, keys),
+        "gc": gc::to_json(overview, keys),
         "waits": waits.collect::<Vec<_>>(),
         "deadlocks": deadlocks.collect::<Vec<_>>(),
     })
 }
 
 /// Lists the cluster's problems, worst first, each with its runbook.
-fn troubles(overview: &Overview) -> Vec<Value> {
-    let mut troubles = Vec::new();
-    let mut tell = |what: String, page: &str| troubles.push(json!({ "what": what, "page": page }));
-    let silent = |condition| matches!(condition, Condition::Disconnected | Condition::Down);
+fn problems(overview: &Overview) -> Vec<Value> {
+    let mut problems = Vec::new();
+    let mut report =
+        |what: String, page: &str| problems.push(json!({ "what": what, "page": page }));
+    let unresponsive = |status| matches!(status, StoreStatus::Disconnected | StoreStatus::Down);
     let leaderless = overview.regions.iter();
     let leaderless = leaderless.filter(|region| region.leader.is_none()).count();
     if leaderless > 0 {
-        tell(
+        report(
             format!("{leaderless} regions have no leader"),
             "regions-without-leader",
         );
     }
-    for shown in &overview.stores {
-        let id = shown.store.id;
-        let stats = shown.stats.as_ref();
-        if silent(shown.condition) {
-            let seconds = shown.silence.as_secs();
-            tell(
+    for entry in &overview.stores {
+        let id = entry.store.id;
+        let stats = entry.stats.as_ref();
+        if unresponsive(entry.status) {
+            let seconds = entry.heartbeat_age.as_secs();
+            report(
                 format!("store {id} has sent no heartbeat for {seconds} s"),
                 "store-down",
             );
         }
         if stats.is_some_and(|stats| !stats.damaged_regions_id.is_empty()) {
-            tell(format!("data on store {id} is corrupt"), "damage");
+            report(format!("data on store {id} is corrupt"), "damage");
         }
-        if shown.is_hung {
-            tell(format!("the disk of store {id} is stalled"), "disk-hangs");
+        if entry.is_hung {
+            report(format!("the disk of store {id} is stalled"), "disk-hangs");
         } else if stats.is_some_and(|stats| stats.available < stats.capacity / 20) {
-            tell(
+            report(
                 format!("the disk of store {id} is nearly full"),
                 "disk-fills-up",
             );
         } else if stats.is_some_and(|stats| stats.is_busy) {
-            tell(format!("store {id} is rejecting writes"), "writes-refused");
+            report(format!("store {id} is rejecting writes"), "writes-refused");
         }
-        if shown.is_slow {
-            tell(
+        if entry.is_slow {
+            report(
                 format!("the disk of store {id} is much slower than others"),
                 "slow-disk",
             );
@@ -128,7 +129,7 @@ fn troubles(overview: &Overview) -> Vec<Value> {
     }
     if let Some((id, reason)) = overview.stuck.iter().next() {
         let (count, id) = (overview.stuck.len(), id.0);
-        tell(
+        report(
             format!("{count} regions cannot be repaired; region {id}: {reason}"),
             "regions-stuck",
         );
@@ -136,10 +137,10 @@ fn troubles(overview: &Overview) -> Vec<Value> {
     let held = gc::held_by(&overview.gc);
     if !held.is_null() {
         let age = overview.gc.age.as_secs() / 60;
-        tell(
+        report(
             format!("the GC safe point is {age} minutes old"),
             "old-states-kept",
         );
     }
-    troubles
+    problems
 }

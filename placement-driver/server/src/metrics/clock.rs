@@ -28,7 +28,7 @@ impl Clock {
     }
 
     /// Updates the metrics. Only the driver thread calls this.
-    pub(super) fn show(&self, clock: &ClusterClock) {
+    pub(super) fn update(&self, clock: &ClusterClock) {
         self.offset.set(clock.offset_ms() / 1000);
         let new = clock.wall_jumps().saturating_sub(self.jumps.get());
         self.jumps.inc_by(new);

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_metrics::{Error, IntCounterVec, IntGauge, IntGaugeVec, Meters, about, level};
 use yadkv_placement_core::Overview;
-use yadkv_placement_core::cluster::reports::Condition;
-use yadkv_placement_core::schedule::operator::{Ended, Status};
+use yadkv_placement_core::cluster::reports::StoreStatus;
+use yadkv_placement_core::schedule::operator::{FinishedCounts, Status};
 use yadkv_placement_core::service::query::overview::{RegionOverview, StoreOverview};
 use yadkv_proto::metapb::PeerRole;
 
@@ -22,23 +22,23 @@ pub struct Cluster {
     regions: IntGaugeVec,
     replicas: IntGaugeVec,
     leaders: IntGaugeVec,
-    uneven: IntGaugeVec,
+    imbalance: IntGaugeVec,
     stuck: IntGauge,
     safe_point_age: IntGauge,
     garbage: IntGauge,
     running: IntGaugeVec,
     ended: IntCounterVec,
     /// The operator counts that have already been exported.
-    counted: Arc<Mutex<Ended>>,
+    counted: Arc<Mutex<FinishedCounts>>,
 }
 
-const CONDITIONS: [Condition; 6] = [
-    Condition::Up,
-    Condition::Disconnected,
-    Condition::Down,
-    Condition::Draining,
-    Condition::Offline,
-    Condition::Tombstone,
+const STATUSES: [StoreStatus; 6] = [
+    StoreStatus::Up,
+    StoreStatus::Disconnected,
+    StoreStatus::Down,
+    StoreStatus::Draining,
+    StoreStatus::Offline,
+    StoreStatus::Tombstone,
 ];
 
 impl Cluster {
@@ -66,7 +66,7 @@ impl Cluster {
                 "Are leaders, and with them requests, spread evenly?",
                 "store",
             )?,
-            uneven: gauges(
+            imbalance: gauges(
                 "uneven_percent",
                 "Deviation of the stores from their fair shares of leaders, data and load.",
                 "Is the cluster imbalanced?",
@@ -106,14 +106,14 @@ impl Cluster {
     }
 
     /// Updates the metrics, or clears them if this member is not the leader.
-    pub fn show(&self, overview: Option<&Overview>) {
+    pub fn update(&self, overview: Option<&Overview>) {
         let Some(overview) = overview else {
             for gauges in [
                 &self.stores,
                 &self.regions,
                 &self.replicas,
                 &self.leaders,
-                &self.uneven,
+                &self.imbalance,
                 &self.running,
             ] {
                 gauges.reset();
@@ -123,16 +123,16 @@ impl Cluster {
             self.garbage.set(0);
             return;
         };
-        for condition in CONDITIONS {
+        for status in STATUSES {
             let stores = overview.stores.iter();
-            let count = stores.filter(|store| store.condition == condition).count();
-            let gauge = self.stores.with_label_values(&[condition.name()]);
+            let count = stores.filter(|store| store.status == status).count();
+            let gauge = self.stores.with_label_values(&[status.name()]);
             gauge.set(level(count));
         }
         self.replicas.reset();
         self.leaders.reset();
-        let gone = |condition| condition == Condition::Tombstone;
-        for store in overview.stores.iter().filter(|one| !gone(one.condition)) {
+        let gone = |status| status == StoreStatus::Tombstone;
+        for store in overview.stores.iter().filter(|one| !gone(one.status)) {
             let id = [store.store.id.to_string()];
             self.replicas
                 .with_label_values(&id)
@@ -141,37 +141,37 @@ impl Cluster {
                 .with_label_values(&id)
                 .set(level(store.leaders));
         }
-        let (percent, evenness) = (
+        let (percent, imbalance) = (
             |part: f64| (100.0 * part).round() as i64,
-            &overview.evenness,
+            &overview.imbalance,
         );
         let parts = [
-            ("leaders", evenness.leaders),
-            ("data", evenness.data),
-            ("load", evenness.load),
+            ("leaders", imbalance.leaders),
+            ("data", imbalance.data),
+            ("load", imbalance.load),
         ];
         for (what, part) in parts {
-            self.uneven.with_label_values(&[what]).set(percent(part));
+            self.imbalance.with_label_values(&[what]).set(percent(part));
         }
         self.stuck.set(level(overview.stuck.len()));
         let age = i64::try_from(overview.gc.age.as_secs());
         self.safe_point_age.set(age.unwrap_or(i64::MAX));
         let garbage = i64::try_from(overview.gc.garbage);
         self.garbage.set(garbage.unwrap_or(i64::MAX));
-        self.show_regions(overview);
-        self.show_operators(overview);
+        self.update_regions(overview);
+        self.update_operators(overview);
     }
 
-    fn show_regions(&self, overview: &Overview) {
+    fn update_regions(&self, overview: &Overview) {
         let regions = &overview.regions;
         let count = |state: &str, count: usize| {
             let gauge = self.regions.with_label_values(&[state]);
             gauge.set(level(count));
         };
         count("all", regions.len());
-        let heard = heard(&overview.stores);
-        let silent = regions.iter().filter(|region| !is_led(region, &heard));
-        count("without_leader", silent.count());
+        let live = live_stores(&overview.stores);
+        let unresponsive = regions.iter().filter(|region| !has_leader(region, &live));
+        count("without_leader", unresponsive.count());
         let down = regions.iter().filter(|region| !region.down.is_empty());
         count("with_down_peer", down.count());
         let lagging = regions.iter().filter(|region| !region.pending.is_empty());
@@ -181,16 +181,16 @@ impl Cluster {
         count("with_missing_peer", short.count());
     }
 
-    fn show_operators(&self, overview: &Overview) {
+    fn update_operators(&self, overview: &Overview) {
         let running = overview.operators.iter();
         let running = running.filter(|operator| operator.status == Status::Running);
         let gauge = self.running.with_label_values(&["running"]);
         gauge.set(level(running.count()));
-        let before = std::mem::replace(&mut *self.counted.lock(), overview.ended);
+        let before = std::mem::replace(&mut *self.counted.lock(), overview.finished);
         let counts = [
-            ("success", overview.ended.success, before.success),
-            ("cancel", overview.ended.cancel, before.cancel),
-            ("timeout", overview.ended.timeout, before.timeout),
+            ("success", overview.finished.success, before.success),
+            ("cancel", overview.finished.cancel, before.cancel),
+            ("timeout", overview.finished.timeout, before.timeout),
         ];
         for (status, now, before) in counts {
             // The counts restart at zero in every leader term.
@@ -201,15 +201,15 @@ impl Cluster {
 }
 
 /// Returns the ids of the stores that are Up or being emptied.
-fn heard(stores: &[StoreOverview]) -> BTreeSet<u64> {
-    let heard = |one: &&StoreOverview| one.condition == Condition::Up || one.condition.leaves();
-    let heard = stores.iter().filter(heard);
-    heard.map(|one| one.store.id).collect()
+fn live_stores(stores: &[StoreOverview]) -> BTreeSet<u64> {
+    let live = |one: &&StoreOverview| one.status == StoreStatus::Up || one.status.is_draining();
+    let live = stores.iter().filter(live);
+    live.map(|one| one.store.id).collect()
 }
 
 /// Returns whether a region has a working leader, by the same test as `yadkv ctl`. A leader that
 /// died with its quorum is never superseded by a newer heartbeat.
-fn is_led(region: &RegionOverview, heard: &BTreeSet<u64>) -> bool {
+fn has_leader(region: &RegionOverview, heard: &BTreeSet<u64>) -> bool {
     let reported = region.reported;
     let reported = reported.is_some_and(|(_, age)| age <= REPORT_AGE_MAX);
     let leader = region.leader.as_ref();
@@ -253,15 +253,15 @@ mod tests {
             keys: None,
             pending: Vec::new(),
             down: Vec::new(),
-            mass: 0.0,
+            weight: 0.0,
             rule: None,
         }
     }
 
     #[test]
-    fn a_leader_that_is_not_heard_of_does_not_count() {
-        let led = |leader, age, heard: &[u64]| {
-            is_led(&region(leader, age), &heard.iter().copied().collect())
+    fn an_unresponsive_leader_does_not_count() {
+        let led = |leader, age, live: &[u64]| {
+            has_leader(&region(leader, age), &live.iter().copied().collect())
         };
         assert!(led(1, 60, &[1, 2, 3]) && led(1, 60, &[1, 2]));
         assert!(!led(3, 60, &[1, 2]), "its store is gone");
@@ -271,6 +271,6 @@ mod tests {
             reported: None,
             ..region(1, 0)
         };
-        assert!(!is_led(&unknown, &[1, 2, 3].into()));
+        assert!(!has_leader(&unknown, &[1, 2, 3].into()));
     }
 }

@@ -31,7 +31,7 @@ pub struct Metrics {
     pub dropped_messages: IntCounterVec,
     pub state_transfers: IntCounterVec,
     pub leader_changes: IntCounter,
-    stamps: Histogram,
+    tso_batch: Histogram,
     leads: IntGauge,
     term: IntGauge,
     waiting: IntGauge,
@@ -52,8 +52,8 @@ impl Metrics {
             ),
             "outcome",
         )?;
-        for outcome in ["sent", "failed", "installed"] {
-            state_transfers.with_label_values(&[outcome]);
+        for result in ["sent", "failed", "installed"] {
+            state_transfers.with_label_values(&[result]);
         }
         let (request_seconds, refused, forwarded) = calls(meters)?;
         Ok(Self {
@@ -73,7 +73,7 @@ impl Metrics {
                 "Changes of leader or term seen by this member.",
                 "Is PD leadership unstable?",
             ))?,
-            stamps: meters.amounts(about(
+            tso_batch: meters.amounts(about(
                 "tso_batch",
                 "Timestamps per TSO request.",
                 "Do clients ask for timestamps in batches?",
@@ -108,19 +108,19 @@ impl Metrics {
     }
 
     /// Records the batch size of a TSO request.
-    pub fn asked(&self, request: &PdRequest) {
+    pub fn observe_request(&self, request: &PdRequest) {
         if let PdRequest::Tso(tso) = request {
-            self.stamps.observe(tso.count.into());
+            self.tso_batch.observe(tso.count.into());
         }
     }
 
     /// Updates the gauges from the member's state.
-    pub fn show(&self, member: &Member) {
+    pub fn update(&self, member: &Member) {
         self.leads.set(member.is_leader().into());
         self.term.set(level(member.term().0));
         self.waiting.set(level(member.waiting()));
         self.log_entries.set(level(member.log_entries()));
-        self.clock.show(member.clock());
+        self.clock.update(member.clock());
         let cluster = member.cluster();
         self.map_stores.set(level(cluster.stores().len()));
         self.map_regions.set(level(cluster.regions().len()));

@@ -4,7 +4,7 @@
 //! after 99 s without a response. Newer ones do not start without `Cluster/MemberList`, which any
 //! member serves. See the start-up probes in `proto/README.md`.
 
-use super::Door;
+use super::Dispatcher;
 use tonic::{Request, Response, Status};
 use yadkv_placement_core::MemberAddress;
 use yadkv_proto::etcdserverpb::cluster_server::Cluster;
@@ -18,7 +18,7 @@ use yadkv_proto::pdpb::{GetGcSafePointRequest, GetGcSafePointResponse, RequestHe
 /// The etcd shims of a member. Cheap to clone.
 #[derive(Clone)]
 pub struct Etcd {
-    pub door: Door,
+    pub dispatcher: Dispatcher,
     pub member_id: u64,
 }
 
@@ -35,13 +35,13 @@ impl Etcd {
                 ..RequestHeader::default()
             }),
         };
-        let answer: Result<Response<GetGcSafePointResponse>, _> =
-            self.door.unary(Request::new(request)).await;
-        answer.map(|answer| answer.into_inner().safe_point)
+        let response: Result<Response<GetGcSafePointResponse>, _> =
+            self.dispatcher.unary(Request::new(request)).await;
+        response.map(|response| response.into_inner().safe_point)
     }
 
     fn header(&self) -> Option<ResponseHeader> {
-        let state = self.door.handle.state();
+        let state = self.dispatcher.handle.state();
         let state = state.borrow();
         Some(ResponseHeader {
             cluster_id: state.cluster_id,
@@ -121,7 +121,7 @@ impl Cluster for Etcd {
             client_ur_ls: vec![member.client_url.clone()],
             is_learner: member.learns,
         };
-        let members = self.door.handle.members();
+        let members = self.dispatcher.handle.members();
         let members = members.iter().map(show).collect();
         Ok(Response::new(MemberListResponse {
             header: self.header(),

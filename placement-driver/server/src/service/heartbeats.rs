@@ -4,7 +4,7 @@
 //! heartbeat responses until it finishes. Empty responses are not sent; errors are. The stream
 //! fails when the PD leader or term changes.
 
-use super::streams::another_office;
+use super::streams::term_ended;
 use super::{Service, status};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -58,7 +58,7 @@ impl Streams {
 }
 
 /// Serves a store's stream until it ends.
-pub fn converse(
+pub fn serve(
     service: &Service,
     reports: Streaming<RegionHeartbeatRequest>,
 ) -> Response<BoxStream<RegionHeartbeatResponse>> {
@@ -68,7 +68,7 @@ pub fn converse(
         let mut store = StoreId::NONE;
         let stop = task.stop.clone();
         let end = tokio::select! {
-            end = answer_all(&task, reports, &sender, &mut store) => end,
+            end = serve_requests(&task, reports, &sender, &mut store) => end,
             () = stop.cancelled() => Err(Status::unavailable("PD is shutting down")),
         };
         task.streams.remove(store, &sender);
@@ -79,22 +79,25 @@ pub fn converse(
     Response::new(Box::pin(ReceiverStream::new(receiver)))
 }
 
-async fn answer_all(
+async fn serve_requests(
     service: &Service,
     mut reports: Streaming<RegionHeartbeatRequest>,
     sender: &Sender,
     store: &mut StoreId,
 ) -> Result<(), Status> {
-    let door = &service.door;
-    let mut state = door.handle.state();
+    let dispatcher = &service.dispatcher;
+    let mut state = dispatcher.handle.state();
     let term = state.borrow().term;
     let name = PdRequest::RegionHeartbeat(RegionHeartbeatRequest::default()).name();
-    let seconds = door.metrics.request_seconds.with_label_values(&[name]);
+    let seconds = dispatcher
+        .metrics
+        .request_seconds
+        .with_label_values(&[name]);
     let refused = CancellationToken::new();
     loop {
         let report = tokio::select! {
             report = reports.message() => report?,
-            status = another_office(&mut state, term) => return Err(status),
+            status = term_ended(&mut state, term) => return Err(status),
             () = refused.cancelled() => return Ok(()),
         };
         let Some(report) = report else { return Ok(()) };
@@ -104,32 +107,32 @@ async fn answer_all(
             service.streams.register(leads, sender);
         }
         let (timer, sender, refused) = (seconds.start_timer(), sender.clone(), refused.clone());
-        let reply = move |answer| {
+        let reply = move |response| {
             timer.observe_duration();
-            let Some(answer) = worth_saying(answer) else {
+            let Some(response) = non_empty(response) else {
                 return;
             };
-            if answer.is_err() {
+            if response.is_err() {
                 refused.cancel();
             }
             // If the queue is full or closed, the next heartbeat gets the response again.
-            let _ = sender.try_send(answer);
+            let _ = sender.try_send(response);
         };
-        let reported = door.handle.report(report, reply).await;
-        reported.map_err(|refusal| status(&refusal))?;
+        let reported = dispatcher.handle.region_heartbeat(report, reply).await;
+        reported.map_err(|error| status(&error))?;
     }
 }
 
 /// Drops a response that has neither an instruction nor an error.
-fn worth_saying(
-    answer: Result<PdResponse, Refusal>,
+fn non_empty(
+    result: Result<PdResponse, Refusal>,
 ) -> Option<Result<RegionHeartbeatResponse, Status>> {
-    let response = match answer {
+    let response = match result {
         Ok(PdResponse::RegionHeartbeat(response)) => response,
         Ok(_) => return Some(Err(Status::internal("unexpected response type"))),
-        Err(refusal) => return Some(Err(status(&refusal))),
+        Err(error) => return Some(Err(status(&error))),
     };
     let refuses = |header: &ResponseHeader| header.error.is_some();
-    let says = response.region_id != 0 || response.header.as_ref().is_some_and(refuses);
-    says.then_some(Ok(response))
+    let expected = response.region_id != 0 || response.header.as_ref().is_some_and(refuses);
+    expected.then_some(Ok(response))
 }

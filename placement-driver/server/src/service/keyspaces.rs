@@ -14,14 +14,14 @@ use yadkv_proto::keyspacepb::{
     WatchKeyspacesResponse,
 };
 
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn watch(
     service: &Service,
     request: WatchKeyspacesRequest,
 ) -> Response<BoxStream<WatchKeyspacesResponse>> {
-    let (answers, receiver) = mpsc::channel(1);
-    let (door, stop) = (service.door.clone(), service.stop.clone());
+    let (responses, receiver) = mpsc::channel(1);
+    let (dispatcher, stop) = (service.dispatcher.clone(), service.stop.clone());
     service.tasks.spawn(async move {
         let mut known: BTreeMap<String, KeyspaceMeta> = BTreeMap::new();
         let mut is_first = true;
@@ -31,7 +31,7 @@ pub(super) fn watch(
                 ..Default::default()
             };
             let all: Result<Response<GetAllKeyspacesResponse>, Status> =
-                door.unary(Request::new(all)).await;
+                dispatcher.unary(Request::new(all)).await;
             let all = match all {
                 Ok(all) => all.into_inner(),
                 Err(status) => break status,
@@ -45,16 +45,16 @@ pub(super) fn watch(
                 keyspaces: changed,
             };
             let is_worth_it = std::mem::take(&mut is_first) || !news.keyspaces.is_empty();
-            if is_worth_it && answers.send(Ok(news)).await.is_err() {
+            if is_worth_it && responses.send(Ok(news)).await.is_err() {
                 return;
             }
             tokio::select! {
-                () = sleep(AGAIN) => {}
-                () = answers.closed() => return,
+                () = sleep(RETRY_INTERVAL) => {}
+                () = responses.closed() => return,
                 () = stop.cancelled() => break Status::unavailable("PD is shutting down"),
             }
         };
-        let _ = answers.send(Err(end)).await;
+        let _ = responses.send(Err(end)).await;
     });
     Response::new(Box::pin(ReceiverStream::new(receiver)))
 }

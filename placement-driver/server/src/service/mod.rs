@@ -1,4 +1,4 @@
-//! The gRPC services, which pass requests to the core through a [`Door`].
+//! The gRPC services, which pass requests to the core through a [`Dispatcher`].
 //!
 //! Errors map to the status codes in `proto/README.md`, and unsupported methods return
 //! `UNIMPLEMENTED`.
@@ -9,7 +9,7 @@ mod keyspaces;
 pub mod pd;
 pub mod streams;
 
-use crate::forward::{Forwarder, MARK, RETRY, may_pass};
+use crate::forward::{FORWARDED, Forwarder, RETRY_INTERVAL, is_retryable};
 use crate::handle::Handle;
 use crate::metrics::Metrics;
 use std::future::Future;
@@ -24,7 +24,7 @@ use yadkv_proto::api::{PdRequest, PdResponse};
 
 /// Dispatches requests to the local member or the leader. Cheap to clone.
 #[derive(Clone)]
-pub struct Door {
+pub struct Dispatcher {
     pub handle: Handle,
     pub forwarder: Arc<Forwarder>,
     pub metrics: Metrics,
@@ -33,7 +33,7 @@ pub struct Door {
 /// The state of the gRPC services. Cheap to clone.
 #[derive(Clone)]
 pub struct Service {
-    pub door: Door,
+    pub dispatcher: Dispatcher,
     pub streams: heartbeats::Streams,
     /// The tasks of open streams.
     pub tasks: TaskTracker,
@@ -42,29 +42,29 @@ pub struct Service {
 }
 
 /// Converts a request error to a gRPC status.
-pub fn status(refusal: &Refusal) -> Status {
-    let message = refusal.to_string();
-    match refusal {
+pub fn status(error: &Refusal) -> Status {
+    let message = error.to_string();
+    match error {
         Refusal::NotLeader { .. } | Refusal::Unavailable(_) => Status::unavailable(message),
         Refusal::ClusterMismatch { .. } => Status::failed_precondition(message),
         Refusal::Invalid(_) => Status::invalid_argument(message),
     }
 }
 
-impl Door {
+impl Dispatcher {
     /// Sends a streamed request to the local member, and records its latency.
     pub fn request(
         &self,
         request: PdRequest,
     ) -> impl Future<Output = Result<PdResponse, Refusal>> + Send + use<> {
-        self.metrics.asked(&request);
+        self.metrics.observe_request(&request);
         let seconds = &self.metrics.request_seconds;
         let timer = seconds.with_label_values(&[request.name()]).start_timer();
-        let answer = self.handle.request(request);
+        let response = self.handle.request(request);
         async move {
-            let answer = answer.await;
+            let response = response.await;
             timer.observe_duration();
-            answer
+            response
         }
     }
 
@@ -74,7 +74,7 @@ impl Door {
         PdRequest: From<I>,
         O: TryFrom<PdResponse, Error = PdResponse>,
     {
-        let may_forward = !request.metadata().contains_key(MARK);
+        let may_forward = !request.metadata().contains_key(FORWARDED);
         let request = PdRequest::from(request.into_inner());
         let name = request.name();
         let timer = self
@@ -82,9 +82,9 @@ impl Door {
             .request_seconds
             .with_label_values(&[name])
             .start_timer();
-        let answer = self.answer(request, may_forward).await;
+        let result = self.serve_or_forward(request, may_forward).await;
         timer.observe_duration();
-        let response = answer.inspect_err(|status| {
+        let response = result.inspect_err(|status| {
             self.metrics.refused.with_label_values(&[name]).inc();
             tracing::debug!(call = name, code = ?status.code(), reason = status.message(), "request failed");
         })?;
@@ -93,26 +93,30 @@ impl Door {
     }
 
     /// Tries the local member and then the leader that it names, retrying until the deadline.
-    async fn answer(&self, request: PdRequest, may_forward: bool) -> Result<PdResponse, Status> {
+    async fn serve_or_forward(
+        &self,
+        request: PdRequest,
+        may_forward: bool,
+    ) -> Result<PdResponse, Status> {
         let deadline = Instant::now() + HOLD_MAX;
         loop {
-            let refusal = match self.handle.request(request.clone()).await {
+            let reason = match self.handle.request(request.clone()).await {
                 Ok(response) => return Ok(response),
-                Err(refusal) => refusal,
+                Err(reason) => reason,
             };
-            let url = match &refusal {
+            let url = match &reason {
                 Refusal::NotLeader { leader: Some(url) } if may_forward => url,
-                _ => return Err(status(&refusal)),
+                _ => return Err(status(&reason)),
             };
             self.metrics
                 .forwarded
                 .with_label_values(&[request.name()])
                 .inc();
-            match self.forwarder.ask(url, request.clone()).await {
-                Err(error) if may_pass(&error) && Instant::now() < deadline => {
-                    tokio::time::sleep(RETRY).await;
+            match self.forwarder.forward(url, request.clone()).await {
+                Err(error) if is_retryable(&error) && Instant::now() < deadline => {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
-                answer => return answer,
+                result => return result,
             }
         }
     }

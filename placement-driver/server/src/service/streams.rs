@@ -18,20 +18,20 @@ use yadkv_proto::api::{PdRequest, PdResponse};
 /// The limit on pipelined requests per stream.
 const IN_FLIGHT_MAX: usize = 256;
 /// The limit on responses that the client has not read.
-const ANSWERS: usize = 256;
+const RESPONSE_QUEUE: usize = 256;
 
 /// Returns an error if another member is the leader. An elected member that is not serving yet
 /// already advertises itself, so its requests wait instead.
-pub(super) fn led_elsewhere(state: &State) -> Option<Status> {
+pub(super) fn not_leader(state: &State) -> Option<Status> {
     let other = |leader: &MemberAddress| leader.id != state.member;
     let elsewhere = state.leader.as_ref().is_some_and(other) && state.cluster_id != 0;
     elsewhere.then(|| Status::unavailable("not leader: ask GetMembers for the leader"))
 }
 
 /// Waits until another member is the leader.
-pub(super) async fn lost(state: &mut watch::Receiver<State>) -> Status {
+pub(super) async fn leadership_lost(state: &mut watch::Receiver<State>) -> Status {
     loop {
-        if let Some(status) = led_elsewhere(&state.borrow_and_update()) {
+        if let Some(status) = not_leader(&state.borrow_and_update()) {
             return status;
         }
         if state.changed().await.is_err() {
@@ -41,10 +41,10 @@ pub(super) async fn lost(state: &mut watch::Receiver<State>) -> Status {
 }
 
 /// Waits until the leader or term changes, which discards all earlier heartbeats.
-pub(super) async fn another_office(state: &mut watch::Receiver<State>, term: u64) -> Status {
+pub(super) async fn term_ended(state: &mut watch::Receiver<State>, term: u64) -> Status {
     loop {
         let now = state.borrow_and_update().clone();
-        if let Some(status) = led_elsewhere(&now) {
+        if let Some(status) = not_leader(&now) {
             return status;
         }
         if now.term != term {
@@ -57,59 +57,59 @@ pub(super) async fn another_office(state: &mut watch::Receiver<State>, term: u64
 }
 
 /// Serves a stream until it ends.
-pub fn converse<I, O>(service: &Service, requests: Streaming<I>) -> Response<BoxStream<O>>
+pub fn serve<I, O>(service: &Service, requests: Streaming<I>) -> Response<BoxStream<O>>
 where
     I: Send + 'static,
     PdRequest: From<I>,
     O: TryFrom<PdResponse, Error = PdResponse> + Send + 'static,
 {
-    let (answers, receiver) = mpsc::channel(ANSWERS);
+    let (responses, receiver) = mpsc::channel(RESPONSE_QUEUE);
     let service_task = service.clone();
     service.tasks.spawn(async move {
         let stop = service_task.stop.clone();
         let end = tokio::select! {
-            end = answer_all(&service_task, requests, &answers) => end,
+            end = serve_requests(&service_task, requests, &responses) => end,
             () = stop.cancelled() => Err(Status::unavailable("PD is shutting down")),
         };
         if let Err(status) = end {
-            let _ = answers.send(Err(status)).await;
+            let _ = responses.send(Err(status)).await;
         }
     });
     Response::new(Box::pin(ReceiverStream::new(receiver)))
 }
 
-async fn answer_all<I, O>(
+async fn serve_requests<I, O>(
     service: &Service,
     mut requests: Streaming<I>,
-    answers: &mpsc::Sender<Result<O, Status>>,
+    responses: &mpsc::Sender<Result<O, Status>>,
 ) -> Result<(), Status>
 where
     PdRequest: From<I>,
     O: TryFrom<PdResponse, Error = PdResponse>,
 {
-    let door = &service.door;
-    let mut state = door.handle.state();
+    let dispatcher = &service.dispatcher;
+    let mut state = dispatcher.handle.state();
     let mut in_flight = FuturesOrdered::new();
     let mut open = true;
     while open || !in_flight.is_empty() {
         tokio::select! {
             biased;
-            Some(answer) = in_flight.next(), if !in_flight.is_empty() => {
-                let answer: Result<PdResponse, _> = answer;
-                let response = answer.map_err(|refusal| status(&refusal))?;
+            Some(result) = in_flight.next(), if !in_flight.is_empty() => {
+                let result: Result<PdResponse, _> = result;
+                let response = result.map_err(|error| status(&error))?;
                 let response = O::try_from(response)
                     .map_err(|_| Status::internal("unexpected response type"))?;
-                if answers.send(Ok(response)).await.is_err() {
+                if responses.send(Ok(response)).await.is_err() {
                     return Ok(());
                 }
             }
             request = requests.message(), if open && in_flight.len() < IN_FLIGHT_MAX => {
                 match request? {
-                    Some(request) => in_flight.push_back(door.request(request.into())),
+                    Some(request) => in_flight.push_back(dispatcher.request(request.into())),
                     None => open = false,
                 }
             }
-            status = lost(&mut state) => return Err(status),
+            status = leadership_lost(&mut state) => return Err(status),
         }
     }
     Ok(())
@@ -121,7 +121,7 @@ mod tests {
     use yadkv_proto::id::PeerId;
 
     #[test]
-    fn an_elected_member_sends_nobody_away() {
+    fn an_elected_member_does_not_redirect() {
         let led_by = |leader: Option<u64>| State {
             member: PeerId(1),
             leader: leader.map(|id| MemberAddress {
@@ -131,12 +131,12 @@ mod tests {
                 peer_url: String::new(),
                 learns: false,
             }),
-            leads: false,
+            is_leader: false,
             cluster_id: 7,
             ..State::default()
         };
-        assert!(led_elsewhere(&led_by(None)).is_none());
-        assert!(led_elsewhere(&led_by(Some(1))).is_none());
-        assert!(led_elsewhere(&led_by(Some(2))).is_some());
+        assert!(not_leader(&led_by(None)).is_none());
+        assert!(not_leader(&led_by(Some(1))).is_none());
+        assert!(not_leader(&led_by(Some(2))).is_some());
     }
 }

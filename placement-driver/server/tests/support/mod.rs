@@ -15,7 +15,7 @@ use yadkv_proto::metapb::Store;
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::*;
 
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct Server {
     pub address: SocketAddr,
@@ -49,9 +49,9 @@ impl Server {
     }
 
     /// Waits for the server to stop on its own.
-    pub async fn stop_by_itself(mut self) -> Result<(), NodeError> {
+    pub async fn wait_for_exit(mut self) -> Result<(), NodeError> {
         let task = self.task.take().unwrap();
-        tokio::time::timeout(PATIENCE, task)
+        tokio::time::timeout(TIMEOUT, task)
             .await
             .expect("it stops in time")
             .unwrap()
@@ -81,7 +81,7 @@ pub async fn bind(address: SocketAddr) -> TcpListener {
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,
-            Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
+            Err(error) => assert!(start.elapsed() < TIMEOUT, "{error}"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -92,7 +92,7 @@ pub async fn connect(url: &str) -> PdClient<Channel> {
     loop {
         match PdClient::connect(url.to_owned()).await {
             Ok(client) => return client,
-            Err(error) => assert!(start.elapsed() < PATIENCE, "{url}: {error}"),
+            Err(error) => assert!(start.elapsed() < TIMEOUT, "{url}: {error}"),
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -105,7 +105,7 @@ pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl F
         if let Some(found) = ask().await {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "timed out waiting for: {what}");
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting for: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -139,19 +139,19 @@ impl Cluster {
     pub async fn leader(&self) -> (u64, usize) {
         until("a leader", || async {
             let server = self.servers.iter().find(|server| !server.is_stopped())?;
-            let answer = server
+            let response = server
                 .pd()
                 .await
                 .get_members(GetMembersRequest::default())
                 .await
                 .ok()?
                 .into_inner();
-            let urls = answer.leader?.client_urls;
+            let urls = response.leader?.client_urls;
             let at = self
                 .servers
                 .iter()
                 .position(|server| urls[0] == server.url())?;
-            let id = answer.header?.cluster_id;
+            let id = response.header?.cluster_id;
             (!self.servers[at].is_stopped()).then_some((id, at))
         })
         .await
@@ -243,9 +243,9 @@ pub async fn http_as(
     stream.write_all(head.as_bytes()).await.unwrap();
     // A server that rejects the body may close the connection early.
     let _ = stream.write_all(body).await;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    let code = answer.split(' ').nth(1).unwrap().parse().unwrap();
-    let body = answer.split_once("\r\n\r\n").unwrap().1.to_owned();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    let code = response.split(' ').nth(1).unwrap().parse().unwrap();
+    let body = response.split_once("\r\n\r\n").unwrap().1.to_owned();
     (code, body)
 }

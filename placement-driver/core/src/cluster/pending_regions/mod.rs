@@ -10,7 +10,7 @@
 //!
 //! See also "Safety hazards" in the manual.
 
-use super::region_map::{RegionMap, epoch_of, is_complete, succeeds};
+use super::region_map::{RegionMap, epoch_of, is_complete, supersedes};
 use std::collections::BTreeMap;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
@@ -31,11 +31,11 @@ pub enum Offer {
     /// The map already has this descriptor.
     Known,
     /// The descriptor is stale or incomplete, or contradicts the map at the same epoch.
-    Refused(&'static str),
+    Rejected(&'static str),
     /// The descriptor is newer and has been buffered.
-    Waiting,
+    Buffered,
     /// The descriptor completes a replacement.
-    Fits(Replacement),
+    Complete(Replacement),
 }
 
 #[derive(Debug)]
@@ -47,12 +47,12 @@ struct Waiting {
 
 /// The buffered descriptors, by start key.
 #[derive(Debug, Default)]
-pub struct Pending {
+pub struct PendingRegions {
     waiting: BTreeMap<bytes::Bytes, Waiting>,
     arrivals: u64,
 }
 
-impl Pending {
+impl PendingRegions {
     pub fn len(&self) -> usize {
         self.waiting.len()
     }
@@ -61,28 +61,28 @@ impl Pending {
         self.waiting.is_empty()
     }
 
-    pub fn waits(&self, id: RegionId) -> bool {
+    pub fn contains(&self, id: RegionId) -> bool {
         self.waiting.values().any(|other| other.region.id == id.0)
     }
 
     /// Compares a reported descriptor with the map, and buffers it if necessary.
     pub fn offer(&mut self, map: &RegionMap, region: &Region) -> Offer {
         if !is_complete(region) {
-            return Offer::Refused("the descriptor is incomplete");
+            return Offer::Rejected("the descriptor is incomplete");
         }
         if map.is_empty() {
-            return Offer::Refused("the cluster is not bootstrapped");
+            return Offer::Rejected("the cluster is not bootstrapped");
         }
         if let Some(known) = map.by_id(RegionId(region.id)) {
             if **known == *region {
                 return Offer::Known;
             }
-            if !succeeds(region, known) {
-                return Offer::Refused("the epoch is stale");
+            if !supersedes(region, known) {
+                return Offer::Rejected("the epoch is stale");
             }
             if KeyRange::of(region) == KeyRange::of(known) {
                 let removed = vec![RegionId(region.id)];
-                return Offer::Fits(Replacement {
+                return Offer::Complete(Replacement {
                     removed,
                     added: vec![region.clone()],
                 });
@@ -91,43 +91,43 @@ impl Pending {
         let range = KeyRange::of(region);
         if map
             .overlapping(&range)
-            .any(|known| !succeeds(region, known))
+            .any(|known| !supersedes(region, known))
         {
-            return Offer::Refused("a newer region covers its keys");
+            return Offer::Rejected("a newer region covers its keys");
         }
-        if !self.admit(region, &range) {
-            return Offer::Refused("a newer region has reported its keys");
+        if !self.insert(region, &range) {
+            return Offer::Rejected("a newer region has reported its keys");
         }
-        match self.fit(map, range) {
+        match self.find_replacement(map, range) {
             Some(replacement) => {
                 for added in &replacement.added {
                     self.waiting.remove(&added.start_key);
                 }
-                Offer::Fits(replacement)
+                Offer::Complete(replacement)
             }
-            None => Offer::Waiting,
+            None => Offer::Buffered,
         }
     }
 
     /// Buffers a descriptor in place of older conflicting ones. Returns false if it is itself
     /// stale.
-    fn admit(&mut self, region: &Region, range: &KeyRange) -> bool {
-        let rivals: Vec<_> = (self.waiting.iter())
+    fn insert(&mut self, region: &Region, range: &KeyRange) -> bool {
+        let conflicts: Vec<_> = (self.waiting.iter())
             .filter(|(_, other)| {
                 other.region.id == region.id || KeyRange::of(&other.region).overlaps(range)
             })
             .map(|(start, other)| {
                 (
                     start.clone(),
-                    succeeds(region, &other.region),
+                    supersedes(region, &other.region),
                     other.region == *region,
                 )
             })
             .collect();
-        if rivals.iter().any(|(_, newer, same)| !newer && !same) {
+        if conflicts.iter().any(|(_, newer, same)| !newer && !same) {
             return false;
         }
-        for (start, ..) in rivals {
+        for (start, ..) in conflicts {
             self.waiting.remove(&start);
         }
         if self.waiting.len() >= PENDING_MAX {
@@ -146,7 +146,7 @@ impl Pending {
     }
 
     /// Returns the smallest complete replacement that contains `range`.
-    fn fit(&self, map: &RegionMap, mut range: KeyRange) -> Option<Replacement> {
+    fn find_replacement(&self, map: &RegionMap, mut range: KeyRange) -> Option<Replacement> {
         // Extend the range to the map's boundaries, then to the buffered ones, until both agree.
         loop {
             let (first, last) = ends(map.overlapping(&range).map(|region| &**region))?;
@@ -207,7 +207,7 @@ impl Pending {
             !range.overlaps(changed)
                 || map
                     .overlapping(&range)
-                    .all(|known| succeeds(&waiting.region, known))
+                    .all(|known| supersedes(&waiting.region, known))
         });
     }
 
@@ -218,7 +218,9 @@ impl Pending {
             .waiting
             .values()
             .map(|waiting| KeyRange::of(&waiting.region));
-        let replacement = ranges.into_iter().find_map(|range| self.fit(map, range))?;
+        let replacement = ranges
+            .into_iter()
+            .find_map(|range| self.find_replacement(map, range))?;
         for added in &replacement.added {
             self.waiting.remove(&added.start_key);
         }

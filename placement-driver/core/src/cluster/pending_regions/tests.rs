@@ -34,18 +34,18 @@ fn ids(replacement: &Replacement) -> (Vec<u64>, Vec<u64>) {
 }
 
 #[test]
-fn a_split_waits_for_its_last_part() {
+fn a_split_waits_for_all_its_regions() {
     let map = map(vec![region(1, "", "", 1, 1)]);
-    let mut pending = Pending::default();
+    let mut pending = PendingRegions::default();
     assert_eq!(
         pending.offer(&map, &region(1, "m", "", 1, 3)),
-        Offer::Waiting
+        Offer::Buffered
     );
     assert_eq!(
         pending.offer(&map, &region(2, "", "c", 1, 3)),
-        Offer::Waiting
+        Offer::Buffered
     );
-    let Offer::Fits(replacement) = pending.offer(&map, &region(3, "c", "m", 1, 3)) else {
+    let Offer::Complete(replacement) = pending.offer(&map, &region(3, "c", "m", 1, 3)) else {
         panic!("three parts cover the whole");
     };
     assert_eq!(ids(&replacement), (vec![1], vec![2, 3, 1]));
@@ -55,23 +55,23 @@ fn a_split_waits_for_its_last_part() {
 #[test]
 fn a_merge_that_follows_an_unreported_split_brings_both_in() {
     let map = map(vec![region(1, "", "m", 1, 1), region(2, "m", "", 1, 1)]);
-    let mut pending = Pending::default();
+    let mut pending = PendingRegions::default();
     // Region 1 split at c into 3 and 1, then merged into 2. The split was never reported.
     assert_eq!(
         pending.offer(&map, &region(3, "", "c", 1, 2)),
-        Offer::Waiting
+        Offer::Buffered
     );
-    let Offer::Fits(replacement) = pending.offer(&map, &region(2, "c", "", 1, 4)) else {
+    let Offer::Complete(replacement) = pending.offer(&map, &region(2, "c", "", 1, 4)) else {
         panic!("the two cover the whole");
     };
     assert_eq!(ids(&replacement), (vec![1, 2], vec![3, 2]));
 }
 
 #[test]
-fn history_and_contradictions_are_refused() {
+fn stale_and_conflicting_descriptors_are_rejected() {
     let map = map(vec![region(1, "", "m", 3, 5), region(2, "m", "", 1, 5)]);
-    let mut pending = Pending::default();
-    let refused = |offer| matches!(offer, Offer::Refused(_));
+    let mut pending = PendingRegions::default();
+    let refused = |offer| matches!(offer, Offer::Rejected(_));
     assert_eq!(pending.offer(&map, &region(1, "", "m", 3, 5)), Offer::Known);
     assert!(
         refused(pending.offer(&map, &region(1, "", "m", 2, 6))),
@@ -95,7 +95,7 @@ fn history_and_contradictions_are_refused() {
     );
     assert_eq!(
         pending.offer(&map, &region(9, "", "c", 1, 7)),
-        Offer::Waiting
+        Offer::Buffered
     );
     assert!(
         refused(pending.offer(&map, &region(8, "b", "d", 1, 6))),
@@ -108,22 +108,22 @@ fn history_and_contradictions_are_refused() {
 }
 
 #[test]
-fn an_id_that_moved_waits_for_its_old_place() {
+fn a_moved_id_waits_until_its_old_range_is_replaced() {
     let (old, left, right) = (
         region(1, "", "m", 1, 1),
         region(2, "m", "p", 1, 1),
         region(7, "p", "", 1, 1),
     );
     let mut map = map(vec![old, left, right]);
-    let mut pending = Pending::default();
+    let mut pending = PendingRegions::default();
     // Region 1 split at c into 3 and 1, absorbed 2 and 7, and split at p into 5 and 1.
     assert_eq!(
         pending.offer(&map, &region(1, "p", "", 1, 5)),
-        Offer::Waiting
+        Offer::Buffered
     );
     assert_eq!(
         pending.offer(&map, &region(5, "c", "p", 1, 5)),
-        Offer::Waiting
+        Offer::Buffered
     );
     deliver(&mut map, &mut pending, &region(3, "", "c", 1, 2));
     let replacement = pending.recheck(&map).unwrap();
@@ -133,13 +133,13 @@ fn an_id_that_moved_waits_for_its_old_place() {
 }
 
 /// A model of the real regions, which records a report for every change.
-struct Truth {
+struct Model {
     regions: Vec<Region>,
     next_id: u64,
     reports: Vec<Region>,
 }
 
-impl Truth {
+impl Model {
     fn new() -> Self {
         let first = region(1, "", "", 1, 1);
         Self {
@@ -149,10 +149,10 @@ impl Truth {
         }
     }
 
-    fn step(&mut self, kind: u8, pick: usize, border: u8) {
+    fn step(&mut self, kind: u8, pick: usize, boundary: u8) {
         let at = pick % self.regions.len();
         match kind % 3 {
-            0 => self.split(at, Bytes::from(vec![border])),
+            0 => self.split(at, Bytes::from(vec![boundary])),
             1 => self.merge(at),
             _ => {
                 let changed = &mut self.regions[at];
@@ -163,16 +163,16 @@ impl Truth {
         }
     }
 
-    fn split(&mut self, at: usize, border: Bytes) {
+    fn split(&mut self, at: usize, boundary: Bytes) {
         let old = self.regions[at].clone();
-        if border <= old.start_key || !KeyRange::of(&old).contains(&border) {
+        if boundary <= old.start_key || !KeyRange::of(&old).contains(&boundary) {
             return;
         }
         let (mut left, mut right) = (old.clone(), old);
         left.id = self.next_id;
         left.peers[0].id = self.next_id * 1000;
         self.next_id += 1;
-        (left.end_key, right.start_key) = (border.clone(), border);
+        (left.end_key, right.start_key) = (boundary.clone(), boundary);
         for part in [&mut left, &mut right] {
             part.region_epoch.as_mut().unwrap().version += 1;
         }
@@ -198,8 +198,8 @@ impl Truth {
     }
 }
 
-fn deliver(map: &mut RegionMap, pending: &mut Pending, report: &Region) {
-    if let Offer::Fits(replacement) = pending.offer(map, report) {
+fn deliver(map: &mut RegionMap, pending: &mut PendingRegions, report: &Region) {
+    if let Offer::Complete(replacement) = pending.offer(map, report) {
         let before = map.clone();
         map.replace(&replacement.removed, replacement.added.clone())
             .unwrap();
@@ -224,26 +224,26 @@ proptest! {
     /// `RegionMap::replace` asserts the tiling after every change. Despite lost and late reports,
     /// the map must equal the model once every region has reported.
     #[test]
-    fn the_map_always_tiles_and_ends_as_the_truth(
+    fn the_map_always_tiles_and_converges(
         steps in prop::collection::vec((any::<u8>(), any::<usize>(), any::<u8>()), 1..40),
         order in prop::collection::vec((any::<prop::sample::Index>(), any::<bool>()), 0..80),
     ) {
-        let mut truth = Truth::new();
-        let mut map = map(truth.regions.clone());
-        let mut pending = Pending::default();
-        for (kind, pick, border) in steps {
-            truth.step(kind, pick, border);
+        let mut model = Model::new();
+        let mut map = map(model.regions.clone());
+        let mut pending = PendingRegions::default();
+        for (kind, pick, boundary) in steps {
+            model.step(kind, pick, boundary);
         }
         for (index, deliver_it) in order {
-            if deliver_it && !truth.reports.is_empty() {
-                deliver(&mut map, &mut pending, index.get(&truth.reports));
+            if deliver_it && !model.reports.is_empty() {
+                deliver(&mut map, &mut pending, index.get(&model.reports));
             }
         }
-        for report in &truth.regions {
+        for report in &model.regions {
             deliver(&mut map, &mut pending, report);
         }
         let seen: Vec<Region> = map.iter().map(|region| (**region).clone()).collect();
-        prop_assert_eq!(seen, truth.regions);
+        prop_assert_eq!(seen, model.regions);
         prop_assert!(pending.is_empty());
     }
 }

@@ -24,7 +24,7 @@
 //! The write blocks the driver thread, for seconds on a slow disk. A lagging member serves no
 //! requests anyway, and the leader waits for it. See also "Safety hazards" in the manual.
 
-use super::receive::Arrival;
+use super::receive::CompleteSnapshot;
 use crate::cluster::Cluster;
 use crate::cluster::record::{self, FORMAT, LoadError};
 use crate::config::Config;
@@ -38,18 +38,21 @@ use yadkv_proto::placementpb::ArrivedRecord;
 use yadkv_proto::time::Now;
 
 /// Replaces the state on disk, and returns the batch that resets the log.
-pub(in crate::replica) fn begin(group: &Group, arrival: &mut Arrival) -> Result<WriteBatch, Fatal> {
-    let position = arrival.cluster.applied();
+pub(in crate::replica) fn begin(
+    group: &Group,
+    snapshot: &mut CompleteSnapshot,
+) -> Result<WriteBatch, Fatal> {
+    let position = snapshot.cluster.applied();
     let (index, term) = position;
     tracing::info!(index = index.0, term = term.0, "installing a snapshot");
-    let arrived = ArrivedRecord {
+    let marker = ArrivedRecord {
         format: FORMAT,
         index: index.0,
         term: term.0,
     };
-    let mut state = std::mem::take(&mut arrival.batch);
-    let record = record::encode(&arrived);
-    state.put(record::META, record::ARRIVED_KEY, record);
+    let mut state = std::mem::take(&mut snapshot.batch);
+    let record = record::encode(&marker);
+    state.put(record::META, record::SNAPSHOT_MARKER_KEY, record);
     group.kv.write(state, Durability::Synced)?;
     let mut batch = WriteBatch::new();
     let reset = group
@@ -75,15 +78,15 @@ pub(in crate::replica) fn resume(
     kv: &dyn Engine,
     log: &LogStore,
 ) -> Result<(), OpenError> {
-    let found = kv.get(record::META, record::ARRIVED_KEY)?;
+    let found = kv.get(record::META, record::SNAPSHOT_MARKER_KEY)?;
     let Some(bytes) = found else {
         return Ok(());
     };
-    let arrived: ArrivedRecord = record::decode(record::META, record::ARRIVED_KEY, &bytes)?;
-    let position = (Index(arrived.index), Term(arrived.term));
+    let marker: ArrivedRecord = record::decode(record::META, record::SNAPSHOT_MARKER_KEY, &bytes)?;
+    let position = (Index(marker.index), Term(marker.term));
     if position.0 == Index(0) {
         let reason = "the snapshot index is 0";
-        return Err(LoadError::damaged(record::META, record::ARRIVED_KEY, reason).into());
+        return Err(LoadError::corrupt(record::META, record::SNAPSHOT_MARKER_KEY, reason).into());
     }
     let kept = planted::is(Planted::LogKeptOnResume);
     if log.truncated_index(GROUP)? < Some(position.0) && !kept {
@@ -97,6 +100,6 @@ pub(in crate::replica) fn resume(
 /// Deletes the marker. The log reset must be durable.
 fn delete_marker(kv: &dyn Engine) -> yadkv_engine::Result<()> {
     let mut batch = WriteBatch::new();
-    batch.delete(record::META, record::ARRIVED_KEY);
+    batch.delete(record::META, record::SNAPSHOT_MARKER_KEY);
     kv.write(batch, Durability::Buffered)
 }

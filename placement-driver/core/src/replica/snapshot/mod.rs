@@ -12,7 +12,7 @@ const TRANSFER_FORMAT: u32 = 1;
 
 /// The snapshot counters since this process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Transfers {
+pub struct SnapshotStats {
     /// Snapshots sent and accepted.
     pub sent: u64,
     /// Snapshots that were started but not accepted.

@@ -19,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::cluster::record::{self, Records};
 use crate::planted::{self, Planted};
 use crate::replica::group::Group;
-use crate::replica::incarnation::Lives;
+use crate::replica::incarnation::Incarnations;
 use std::time::Duration;
 use yadkv_consensus::{Opener, Role};
 use yadkv_engine::WriteBatch;
@@ -33,7 +33,7 @@ use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotHead, SnapshotPairs};
 const STATE_BYTES_MAX: usize = 128 << 20;
 
 /// The time without a chunk after which a transfer is abandoned.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Identifies a transfer by its leader, term and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,26 +44,26 @@ pub(in crate::replica) struct TransferId {
 }
 
 /// A partly received snapshot.
-struct Receiving {
+struct IncomingSnapshot {
     id: TransferId,
     cluster_id: u64,
     position: (Index, Term),
-    opener: Opener,
+    decoder: Opener,
     records: Records,
     /// Replaces the whole state.
     batch: WriteBatch,
-    heard: Moment,
+    last_chunk: Moment,
 }
 
 /// A complete snapshot that awaits installation.
 #[derive(Debug)]
-pub(in crate::replica) struct Arrival {
+pub(in crate::replica) struct CompleteSnapshot {
     pub(in crate::replica) id: TransferId,
     pub(in crate::replica) cluster: Cluster,
     pub(in crate::replica) batch: WriteBatch,
 }
 
-impl Receiving {
+impl IncomingSnapshot {
     fn begin(id: TransferId, head: &SnapshotHead, position: (Index, Term), now: Moment) -> Self {
         let mut batch = WriteBatch::new();
         if !planted::is(Planted::OldStateKept) {
@@ -75,16 +75,19 @@ impl Receiving {
             id,
             cluster_id: head.cluster_id,
             position,
-            opener: Opener::default(),
+            decoder: Opener::default(),
             records: Records::default(),
             batch,
-            heard: now,
+            last_chunk: now,
         }
     }
 
     /// Adds a chunk. Returns true after the last one.
-    fn take(&mut self, chunk: SnapshotChunk) -> Result<bool, String> {
-        let pairs = self.opener.open(chunk).map_err(|error| error.to_string())?;
+    fn add_chunk(&mut self, chunk: SnapshotChunk) -> Result<bool, String> {
+        let pairs = self
+            .decoder
+            .open(chunk)
+            .map_err(|error| error.to_string())?;
         let Some(SnapshotPairs { family, pairs }) = pairs else {
             return Ok(true);
         };
@@ -104,13 +107,13 @@ impl Receiving {
         }
     }
 
-    fn finish(self) -> Result<Arrival, String> {
-        let cluster = Cluster::of(self.records).map_err(|error| error.to_string())?;
-        let said = (self.cluster_id, self.position);
-        if (cluster.id().unwrap_or_default().0, cluster.applied()) != said {
+    fn finish(self) -> Result<CompleteSnapshot, String> {
+        let cluster = Cluster::from_records(self.records).map_err(|error| error.to_string())?;
+        let payload = (self.cluster_id, self.position);
+        if (cluster.id().unwrap_or_default().0, cluster.applied()) != payload {
             return Err("the records do not match the snapshot header".into());
         }
-        Ok(Arrival {
+        Ok(CompleteSnapshot {
             id: self.id,
             cluster,
             batch: self.batch,
@@ -120,8 +123,8 @@ impl Receiving {
 
 #[derive(Default)]
 pub(in crate::replica) struct SnapshotReceiver {
-    receiving: Option<Receiving>,
-    complete: Option<Box<Arrival>>,
+    receiving: Option<IncomingSnapshot>,
+    complete: Option<Box<CompleteSnapshot>>,
     /// The last installed snapshot, in case the leader repeats its final chunk.
     last_installed: Option<TransferId>,
     installed: u64,
@@ -132,7 +135,7 @@ impl SnapshotReceiver {
     pub(in crate::replica) fn on_chunk(
         &mut self,
         group: &Group,
-        lives: &Lives,
+        incarnations: &Incarnations,
         id: TransferId,
         chunk: SnapshotChunk,
         now: Now,
@@ -147,7 +150,7 @@ impl SnapshotReceiver {
         }
         match self.receiving.take() {
             Some(receiving) if receiving.id == id => {
-                self.continue_receiving(group, lives, receiving, chunk, now)
+                self.continue_receiving(group, incarnations, receiving, chunk, now)
             }
             _ if self.last_installed == Some(id) => Some(What::Taken(true)),
             other if chunk.number != 0 => {
@@ -161,30 +164,30 @@ impl SnapshotReceiver {
     fn continue_receiving(
         &mut self,
         group: &Group,
-        lives: &Lives,
-        mut receiving: Receiving,
+        incarnations: &Incarnations,
+        mut receiving: IncomingSnapshot,
         chunk: SnapshotChunk,
         now: Now,
     ) -> Option<What> {
-        receiving.heard = now.moment;
-        let again = chunk.number < receiving.opener.wanted();
-        let over = match again {
+        receiving.last_chunk = now.moment;
+        let is_duplicate = chunk.number < receiving.decoder.wanted();
+        let finished = match is_duplicate {
             true => Ok(false),
-            false => receiving.take(chunk),
+            false => receiving.add_chunk(chunk),
         };
-        match over {
+        match finished {
             Ok(false) => {
-                let wanted = receiving.opener.wanted();
+                let wanted = receiving.decoder.wanted();
                 self.receiving = Some(receiving);
                 Some(What::Wanted(wanted))
             }
             Ok(true) if !needs_snapshot(group, receiving.position) => Some(What::Taken(true)),
             Ok(true) => match receiving
                 .finish()
-                .and_then(|arrival| check_membership(group, lives, arrival))
+                .and_then(|snapshot| check_membership(group, incarnations, snapshot))
             {
-                Ok(arrival) => {
-                    self.complete = Some(Box::new(arrival));
+                Ok(snapshot) => {
+                    self.complete = Some(Box::new(snapshot));
                     None
                 }
                 Err(reason) => Some(What::Refused(reason)),
@@ -203,8 +206,8 @@ impl SnapshotReceiver {
         match check_head(group, chunk.head.as_ref()) {
             Ok((_, position)) if !needs_snapshot(group, position) => What::Taken(true),
             Ok((head, position)) => {
-                let receiving = Receiving::begin(id, head, position, now.moment);
-                let wanted = receiving.opener.wanted();
+                let receiving = IncomingSnapshot::begin(id, head, position, now.moment);
+                let wanted = receiving.decoder.wanted();
                 self.receiving = Some(receiving);
                 What::Wanted(wanted)
             }
@@ -214,8 +217,9 @@ impl SnapshotReceiver {
 
     /// Abandons a stalled transfer.
     pub(in crate::replica) fn tick(&mut self, now: Moment) {
-        let silent = |receiving: &mut Receiving| now.since(receiving.heard) >= SILENCE_MAX;
-        self.receiving.take_if(silent);
+        let idle =
+            |receiving: &mut IncomingSnapshot| now.since(receiving.last_chunk) >= IDLE_TIMEOUT;
+        self.receiving.take_if(idle);
     }
 
     /// Returns whether a snapshot awaits installation, during which Raft is suspended.
@@ -223,7 +227,7 @@ impl SnapshotReceiver {
         self.complete.is_some()
     }
 
-    pub(in crate::replica) fn take_complete(&mut self) -> Option<Box<Arrival>> {
+    pub(in crate::replica) fn take_complete(&mut self) -> Option<Box<CompleteSnapshot>> {
         self.complete.take()
     }
 
@@ -268,19 +272,23 @@ fn needs_snapshot(group: &Group, (index, term): (Index, Term)) -> bool {
 }
 
 /// Rejects a snapshot with which this member could not start.
-fn check_membership(group: &Group, lives: &Lives, arrival: Arrival) -> Result<Arrival, String> {
-    let (formed, listed) = (arrival.cluster.member_ids(), group.config.listed());
-    let changed = !arrival.cluster.members().is_empty();
+fn check_membership(
+    group: &Group,
+    incarnations: &Incarnations,
+    snapshot: CompleteSnapshot,
+) -> Result<CompleteSnapshot, String> {
+    let (formed, listed) = (snapshot.cluster.member_ids(), group.config.member_ids());
+    let changed = !snapshot.cluster.members().is_empty();
     if changed && !formed.contains(&group.config.member.0) {
         return Err(format!(
             "its members are {formed:?}, which do not include this member"
         ));
     }
-    if arrival.cluster.id().is_some() && !changed && formed != listed {
+    if snapshot.cluster.id().is_some() && !changed && formed != listed {
         return Err(format!(
             "formed by members {formed:?}, but the configuration lists {listed:?}"
         ));
     }
-    lives.check_life(group, &arrival.cluster)?;
-    Ok(arrival)
+    incarnations.check_snapshot(group, &snapshot.cluster)?;
+    Ok(snapshot)
 }

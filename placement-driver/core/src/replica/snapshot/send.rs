@@ -9,14 +9,14 @@
 //! last chunk            ──▶  Taken, after installation
 //! ```
 //!
-//! Each member has at most one transfer. A chunk is resent after [`RESEND`], and the transfer fails
+//! Each member has at most one transfer. A chunk is resent after [`RESEND_INTERVAL`], and the transfer fails
 //! after [`SILENCE_MAX`] without a response. Every snapshot that Raft requests is reported back
 //! exactly once, so that Raft resumes appends or retries, unless the term or role has changed and
 //! Raft has forgotten it.
 //!
 //! See section 7 of the Raft paper. See also "Safety hazards" in the manual.
 
-use super::{TRANSFER_FORMAT, Transfers};
+use super::{SnapshotStats, TRANSFER_FORMAT};
 use crate::cluster::record::{self, FORMAT};
 use crate::replica::group::Group;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,64 +31,64 @@ use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::state_message::What;
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotHead, StateMessage};
 
-const RESEND: Duration = Duration::from_millis(500);
+const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The timeout after the last chunk, while installation blocks the receiver's driver.
-const INSTALL_MAX: Duration = Duration::from_secs(120);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The backoff after two rejections in a row. A single one may only mean that the receiver has
 /// restarted.
-const REFUSED_WAIT: Duration = Duration::from_secs(10);
+const REJECTION_BACKOFF: Duration = Duration::from_secs(10);
 
 /// The outgoing snapshots of one term.
 #[derive(Default)]
-struct Sendings {
+struct TermTransfers {
     term: Term,
     /// The number of transfers started in the term.
-    begun: u64,
-    running: BTreeMap<PeerId, Sending>,
+    started: u64,
+    running: BTreeMap<PeerId, OutgoingSnapshot>,
     /// The members whose failure is not reported yet, because Raft accepts no input during a round.
-    lost: Vec<PeerId>,
+    unreported: Vec<PeerId>,
     /// The members that rejected their last snapshot.
-    refused: BTreeSet<PeerId>,
+    rejected: BTreeSet<PeerId>,
 }
 
-struct Sending {
+struct OutgoingSnapshot {
     view: Box<dyn Snapshot + Send>,
-    cutter: Cutter,
+    chunker: Cutter,
     transfer: u64,
     /// The chunk in flight.
     chunk: SnapshotChunk,
     /// The time at which it was last sent.
     sent: Moment,
     /// The time of the last response.
-    heard: Moment,
-    refused: bool,
+    last_response: Moment,
+    rejected: bool,
 }
 
-impl Sending {
-    fn silence_max(&self) -> Duration {
-        match (self.refused, self.chunk.last) {
-            (true, _) => REFUSED_WAIT,
-            (_, true) => INSTALL_MAX,
-            _ => SILENCE_MAX,
+impl OutgoingSnapshot {
+    fn timeout(&self) -> Duration {
+        match (self.rejected, self.chunk.last) {
+            (true, _) => REJECTION_BACKOFF,
+            (_, true) => INSTALL_TIMEOUT,
+            _ => IDLE_TIMEOUT,
         }
     }
 
     fn resend_after(&self) -> Duration {
         match self.chunk.last {
-            true => RESEND * 4,
-            false => RESEND,
+            true => RESEND_INTERVAL * 4,
+            false => RESEND_INTERVAL,
         }
     }
 }
 
 #[derive(Default)]
 pub(in crate::replica) struct SnapshotSender {
-    current: Sendings,
-    stats: Transfers,
+    current: TermTransfers,
+    stats: SnapshotStats,
     /// The chunks that the replica has not collected yet.
     outgoing: Vec<(PeerId, StateMessage)>,
 }
@@ -97,28 +97,28 @@ impl SnapshotSender {
     pub(in crate::replica) fn start(&mut self, group: &Group, members: Vec<PeerId>, now: Now) {
         for to in members {
             match self.prepare(group, now) {
-                Ok(sending) => {
-                    let position = sending.chunk.head.as_ref().and_then(|head| head.applied);
+                Ok(transfer) => {
+                    let position = transfer.chunk.head.as_ref().and_then(|head| head.applied);
                     let index = position.unwrap_or_default().index;
                     tracing::info!(member = to.0, index, "sending a snapshot");
-                    self.current.running.insert(to, sending);
+                    self.current.running.insert(to, transfer);
                     self.send_chunk(to, now.moment);
                 }
                 Err(reason) => {
                     tracing::warn!(member = to.0, reason, "cannot send a snapshot");
                     self.current.running.remove(&to);
-                    self.current.lost.push(to);
+                    self.current.unreported.push(to);
                 }
             }
         }
     }
 
-    fn prepare(&mut self, group: &Group, now: Now) -> Result<Sending, String> {
+    fn prepare(&mut self, group: &Group, now: Now) -> Result<OutgoingSnapshot, String> {
         let term = group.node.term();
         if self.current.term != term {
-            self.current = Sendings {
+            self.current = TermTransfers {
                 term,
-                ..Sendings::default()
+                ..TermTransfers::default()
             };
         }
         let view = group.kv.clone().hold();
@@ -127,7 +127,7 @@ impl SnapshotSender {
         let bytes = found.ok_or("no entry was applied yet")?;
         let cluster: ClusterRecord = record::decode(record::META, record::CLUSTER_KEY, &bytes)
             .map_err(|error| error.to_string())?;
-        self.current.begun += 1;
+        self.current.started += 1;
         let head = SnapshotHead {
             format: TRANSFER_FORMAT,
             cluster_id: cluster.cluster_id,
@@ -141,30 +141,30 @@ impl SnapshotSender {
             ..SnapshotHead::default()
         };
         let bytes_max = usize::try_from(group.config.log.chunk_bytes).unwrap_or(usize::MAX);
-        Ok(Sending {
+        Ok(OutgoingSnapshot {
             view,
-            cutter: Cutter::new(&record::ALL, KeyRange::default(), bytes_max),
-            transfer: self.current.begun,
+            chunker: Cutter::new(&record::ALL, KeyRange::default(), bytes_max),
+            transfer: self.current.started,
             chunk: chunk::first(head),
             sent: now.moment,
-            heard: now.moment,
-            refused: false,
+            last_response: now.moment,
+            rejected: false,
         })
     }
 
     /// Returns whether a transfer to a member is running or not yet reported.
     pub(in crate::replica) fn is_sending(&self, to: PeerId) -> bool {
-        self.current.running.contains_key(&to) || self.current.lost.contains(&to)
+        self.current.running.contains_key(&to) || self.current.unreported.contains(&to)
     }
 
     fn send_chunk(&mut self, to: PeerId, now: Moment) {
         let term = self.current.term.0;
-        if let Some(sending) = self.current.running.get_mut(&to) {
-            sending.sent = now;
+        if let Some(transfer) = self.current.running.get_mut(&to) {
+            transfer.sent = now;
             let message = StateMessage {
                 term,
-                transfer: sending.transfer,
-                what: Some(What::Chunk(sending.chunk.clone())),
+                transfer: transfer.transfer,
+                what: Some(What::Chunk(transfer.chunk.clone())),
             };
             self.outgoing.push((to, message));
         }
@@ -180,27 +180,28 @@ impl SnapshotSender {
     ) {
         let current = message.term == self.current.term.0;
         let running = self.current.running.get_mut(&from);
-        let this = |one: &&mut Sending| one.transfer == message.transfer && !one.refused;
-        let Some(sending) = running.filter(|one| current && this(one)) else {
+        let this =
+            |peer: &&mut OutgoingSnapshot| peer.transfer == message.transfer && !peer.rejected;
+        let Some(transfer) = running.filter(|peer| current && this(peer)) else {
             return;
         };
-        sending.heard = now.moment;
+        transfer.last_response = now.moment;
         match message.what {
             Some(What::Taken(true)) => {
-                self.current.refused.remove(&from);
+                self.current.rejected.remove(&from);
                 self.finish(group, from, true);
             }
             Some(What::Refused(reason)) => {
                 tracing::warn!(member = from.0, reason, "snapshot was rejected");
-                match self.current.refused.insert(from) {
+                match self.current.rejected.insert(from) {
                     true => self.finish(group, from, false),
-                    false => sending.refused = true,
+                    false => transfer.rejected = true,
                 }
             }
-            Some(What::Wanted(number)) if number == sending.chunk.number + 1 => {
-                match sending.cutter.next(&*sending.view) {
+            Some(What::Wanted(number)) if number == transfer.chunk.number + 1 => {
+                match transfer.chunker.next(&*transfer.view) {
                     Ok(Some(chunk)) => {
-                        sending.chunk = chunk;
+                        transfer.chunk = chunk;
                         self.send_chunk(from, now.moment);
                     }
                     // The last chunk is in flight, and `Taken` follows.
@@ -229,9 +230,9 @@ impl SnapshotSender {
         let leads = group.node.role() == Role::Leader && group.node.term() == self.current.term;
         if !leads {
             self.current.running.clear();
-            self.current.lost.clear();
+            self.current.unreported.clear();
         }
-        for to in std::mem::take(&mut self.current.lost) {
+        for to in std::mem::take(&mut self.current.unreported) {
             self.finish(group, to, false);
         }
     }
@@ -240,14 +241,14 @@ impl SnapshotSender {
     pub(in crate::replica) fn tick(&mut self, group: &mut Group, now: Moment) {
         let members: Vec<_> = self.current.running.keys().copied().collect();
         for to in members {
-            let Some(sending) = self.current.running.get(&to) else {
+            let Some(transfer) = self.current.running.get(&to) else {
                 continue;
             };
-            if now.since(sending.heard) >= sending.silence_max() {
-                let refused = sending.refused;
+            if now.since(transfer.last_response) >= transfer.timeout() {
+                let refused = transfer.rejected;
                 tracing::info!(member = to.0, refused, "snapshot transfer abandoned");
                 self.finish(group, to, false);
-            } else if now.since(sending.sent) >= sending.resend_after() && !sending.refused {
+            } else if now.since(transfer.sent) >= transfer.resend_after() && !transfer.rejected {
                 self.send_chunk(to, now);
             }
         }
@@ -257,7 +258,7 @@ impl SnapshotSender {
         std::mem::take(&mut self.outgoing)
     }
 
-    pub(in crate::replica) fn stats(&self) -> Transfers {
+    pub(in crate::replica) fn stats(&self) -> SnapshotStats {
         self.stats
     }
 }

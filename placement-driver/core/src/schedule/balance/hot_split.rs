@@ -9,46 +9,46 @@ use crate::schedule::{StoreView, View};
 use yadkv_proto::id::{RegionId, StoreId};
 
 /// The load, relative to its share, above which a store is overloaded.
-const FULL: f64 = 1.25;
+const OVERLOADED: f64 = 1.25;
 
 /// Returns the region to split, among those that `may` accepts.
 pub fn region(view: &View<'_>, may: impl Fn(RegionId) -> bool) -> Option<RegionId> {
-    let stores = view.load.emptiest();
-    let takes = |store: &StoreId| view.store(*store).is_some_and(StoreView::takes_leaders);
-    let idlest = stores.iter().map(|(_, store)| *store).find(takes)?;
+    let stores = view.load.by_fullness();
+    let accepts = |store: &StoreId| view.store(*store).is_some_and(StoreView::accepts_leaders);
+    let idlest = stores.iter().map(|(_, store)| *store).find(accepts)?;
     let full = stores
         .iter()
         .rev()
-        .take_while(|(fullness, _)| *fullness > FULL);
+        .take_while(|(fullness, _)| *fullness > OVERLOADED);
     full.map(|(_, store)| *store).find_map(|store| {
-        let ledger = view.known.ledger;
-        let (_, busiest) = *ledger.account(store).busy.last()?;
-        let work = ledger.region(busiest)?.handed();
-        let is_free = !view.traffic.is_busy(busiest) && may(busiest);
-        let is_counted = view.known.reports.lead(busiest)?.load.is_counted();
-        let stays = !view.relief(store, idlest, work).pays();
-        (is_free && is_counted && stays && store != idlest).then_some(busiest)
+        let projected = view.inputs.projected;
+        let (_, busiest) = *projected.store(store).hot_regions.last()?;
+        let work = projected.region(busiest)?.transferable_load();
+        let is_free = !view.in_flight.has_operator(busiest) && may(busiest);
+        let is_counted = view.inputs.reports.region(busiest)?.load.has_sample();
+        let remains = !view.score_load(store, idlest, work).is_worthwhile();
+        (is_free && is_counted && remains && store != idlest).then_some(busiest)
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schedule::test_cluster::Trial;
+    use crate::schedule::test_cluster::TestCluster;
 
     fn found(loads: &[(u64, u64)]) -> Option<u64> {
-        let mut trial = Trial::new(3);
+        let mut cluster = TestCluster::new(3);
         for (leader, gets) in loads {
             let others = (1..=3).filter(|store| store != leader);
             let stores: Vec<_> = [*leader].into_iter().chain(others).collect();
-            trial.region(&stores, Some(1));
-            trial.busy.insert(trial.regions.len() as u64, *gets);
+            cluster.add_region(&stores, Some(1));
+            cluster.loads.insert(cluster.regions.len() as u64, *gets);
         }
-        region(&trial.see(), |_| true).map(|id| id.0)
+        region(&cluster.view(), |_| true).map(|id| id.0)
     }
 
     #[test]
-    fn what_no_move_evens_out_is_cut() {
+    fn a_hot_region_splits_only_if_no_move_helps() {
         assert_eq!(found(&[(1, 9000), (2, 10), (3, 10)]), Some(1));
         // Moving one of the two regions is enough.
         assert_eq!(found(&[(1, 4500), (1, 4500), (3, 10)]), None);

@@ -7,15 +7,15 @@
 //! move is worthwhile. [`super::explain`] calls the same functions, so explanations match decisions.
 //!
 //! A move never reduces the isolation of replicas, and a region of unknown size is never moved. A
-//! pass examines at most [`LOOKS_MAX`] regions, and the next resumes where it stopped.
+//! pass examines at most [`REGIONS_PER_PASS`] regions, and the next resumes where it stopped.
 
 use super::operator::Operator;
 use super::operator::step::learner;
 use super::operator::step::{Step, replacement};
-use super::projected_load::around;
-use super::score::{Spread, Worth};
+use super::projected_load::rotate_after;
+use super::score::{Distribution, Score};
 use super::{LOAD_COST, RegionView, StoreView, View};
-use crate::cluster::reports::Condition;
+use crate::cluster::reports::StoreStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use yadkv_proto::id::{RegionId, StoreId};
@@ -23,49 +23,51 @@ use yadkv_proto::metapb::{Peer, PeerRole};
 
 /// The limit on regions per pass. A higher one delays requests; a lower one slows the balancing of
 /// large clusters.
-const LOOKS_MAX: usize = 20_000;
+const REGIONS_PER_PASS: usize = 20_000;
 
 /// The reason why a store cannot receive a leader or a replica.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Bar {
+pub enum Rejection {
     /// The store is not Up.
-    State(Condition),
+    State(StoreStatus),
     /// The store rejects writes or has an apply backlog.
     Busy,
     Slow,
     /// The store has recently reconnected or restarted.
-    Settles,
+    RecentlyReconnected,
     /// Its replica is lagging, down, corrupt or not a voter.
-    Unfit,
-    Has,
+    UnhealthyPeer,
+    HasReplica,
     Full,
     /// Too many regions have not reported yet.
-    Unknown,
+    Unreported,
     /// The move would put replicas into the same failure domain.
-    Near(String),
+    Isolation(String),
     /// This placement rule forbids the move.
     Rule(String),
     /// This store, the sender or the target, has reached its store limit.
-    Budget(StoreId),
+    StoreLimit(StoreId),
 }
 
-impl fmt::Display for Bar {
+impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::State(condition) => write!(f, "it is {}", condition.name()),
+            Self::State(status) => write!(f, "it is {}", status.name()),
             Self::Busy => write!(f, "it is busy"),
             Self::Slow => write!(f, "its disk is much slower than the others"),
-            Self::Settles => write!(f, "it reconnected or restarted less than 30 s ago"),
-            Self::Unfit => write!(f, "its replica is lagging, down or not a voter"),
-            Self::Has => write!(f, "it already has a replica"),
+            Self::RecentlyReconnected => {
+                write!(f, "it reconnected or restarted less than 30 s ago")
+            }
+            Self::UnhealthyPeer => write!(f, "its replica is lagging, down or not a voter"),
+            Self::HasReplica => write!(f, "it already has a replica"),
             Self::Full => write!(f, "its disk has too little free space"),
-            Self::Unknown => write!(
+            Self::Unreported => write!(
                 f,
                 "not all of its regions have reported their size and leader yet"
             ),
-            Self::Near(shared) => write!(f, "{shared}"),
+            Self::Isolation(shared) => write!(f, "{shared}"),
             Self::Rule(name) => write!(f, "rule {name} does not allow it"),
-            Self::Budget(store) => write!(
+            Self::StoreLimit(store) => write!(
                 f,
                 "store {} has reached its limit of concurrent operators",
                 store.0
@@ -77,12 +79,12 @@ impl fmt::Display for Bar {
 /// The progress of the search within a pass.
 #[derive(Debug, Default)]
 pub struct Search {
-    left: usize,
+    budget: usize,
     /// The stores that have no worthwhile leader transfer, and those that have no worthwhile
     /// replica move.
     done: [BTreeSet<StoreId>; 2],
     /// The cursors of stores with more regions than one pass examines.
-    next: BTreeMap<StoreId, RegionId>,
+    cursors: BTreeMap<StoreId, RegionId>,
 }
 
 const LEADERS: usize = 0;
@@ -91,7 +93,7 @@ const DATA: usize = 1;
 impl Search {
     /// Starts a pass.
     pub fn begin(&mut self) {
-        self.left = LOOKS_MAX;
+        self.budget = REGIONS_PER_PASS;
         self.done = Default::default();
     }
 
@@ -101,14 +103,14 @@ impl Search {
         store: StoreId,
         regions: &'a BTreeSet<RegionId>,
     ) -> impl Iterator<Item = RegionId> + 'a {
-        let from = self.next.remove(&store).unwrap_or_default();
-        let count = regions.len().min(self.left);
-        self.left -= count;
-        let chosen = around(regions, from).take(count);
+        let from = self.cursors.remove(&store).unwrap_or_default();
+        let count = regions.len().min(self.budget);
+        self.budget -= count;
+        let chosen = rotate_after(regions, from).take(count);
         if count < regions.len()
             && let Some(last) = chosen.clone().last()
         {
-            self.next.insert(store, last);
+            self.cursors.insert(store, last);
         }
         chosen
     }
@@ -116,34 +118,37 @@ impl Search {
 
 /// Returns the next worthwhile leader transfer.
 pub fn leaders(view: &View<'_>, search: &mut Search) -> Option<Operator> {
-    let (ledger, all) = (view.known.ledger, view.leaders.emptiest());
-    let has_time = |store: StoreId| {
-        let knows = ledger.account(store).knows_leaders();
-        knows && view.traffic.takes_transfer(store, view.known.config)
+    let (projected, all) = (view.inputs.projected, view.leaders.by_fullness());
+    let within_limit = |store: StoreId| {
+        let is_supported = projected.store(store).knows_leaders();
+        is_supported && view.in_flight.allows_transfer(store, view.inputs.config)
     };
-    let takes = |store: StoreId| view.store(store).is_some_and(StoreView::takes_leaders);
-    let mut takers = all.iter().map(|(_, store)| *store);
-    let emptiest = takers.find(|store| takes(*store) && has_time(*store))?;
+    let accepts = |store: StoreId| view.store(store).is_some_and(StoreView::accepts_leaders);
+    let mut targets = all.iter().map(|(_, store)| *store);
+    let emptiest = targets.find(|store| accepts(*store) && within_limit(*store))?;
     for (_, from) in all.iter().rev() {
-        let count = view.leaders.worth(*from, emptiest, 1.0, 1.0);
-        let pays = count.is_some_and(Worth::pays);
-        if !pays || search.done[LEADERS].contains(from) || !has_time(*from) {
+        let count = view.leaders.score(*from, emptiest, 1.0, 1.0);
+        let is_worthwhile = count.is_some_and(Score::is_worthwhile);
+        if !is_worthwhile || search.done[LEADERS].contains(from) || !within_limit(*from) {
             continue;
         }
         let (mut best, mut ratio) = (None, 0.0);
-        for id in search.regions(*from, &ledger.account(*from).led) {
-            let Some(footprint) = ledger.region(id).filter(|_| !view.traffic.is_busy(id)) else {
+        for id in search.regions(*from, &projected.store(*from).leaders) {
+            let Some(projection) = projected
+                .region(id)
+                .filter(|_| !view.in_flight.has_operator(id))
+            else {
                 continue;
             };
-            for to in &footprint.stores {
-                let worth = transfer(view, id, *from, *to).filter(|worth| worth.beats(ratio));
-                let Some(worth) = worth.filter(|_| takes(*to)) else {
+            for to in &projection.stores {
+                let score = score_transfer(view, id, *from, *to).filter(|score| score.beats(ratio));
+                let Some(score) = score.filter(|_| accepts(*to)) else {
                     continue;
                 };
                 let region = view.region(id).filter(|region| region.leader == *from);
-                let fits = |region: &RegionView| transfer_bar(view, region, *to).is_none();
+                let fits = |region: &RegionView| filter_transfer(view, region, *to).is_none();
                 if let Some(region) = region.filter(fits) {
-                    (best, ratio) = (Some((region, *to)), worth.ratio());
+                    (best, ratio) = (Some((region, *to)), score.ratio());
                 }
             }
             // No other region can have an emptier target.
@@ -151,7 +156,7 @@ pub fn leaders(view: &View<'_>, search: &mut Search) -> Option<Operator> {
                 break;
             }
         }
-        let found = best.and_then(|(region, to)| Some((region.heir(to)?, region)));
+        let found = best.and_then(|(region, to)| Some((region.transferee(to)?, region)));
         let Some((to, region)) = found else {
             search.done[LEADERS].insert(*from);
             continue;
@@ -166,251 +171,298 @@ pub fn leaders(view: &View<'_>, search: &mut Search) -> Option<Operator> {
 
 /// Returns the next worthwhile replica move, provided that `new_id` has an id for the new peer.
 pub fn data(view: &View<'_>, search: &mut Search, new_id: Option<u64>) -> Option<Operator> {
-    let ledger = view.known.ledger;
-    let all = view.data.emptiest();
+    let projected = view.inputs.projected;
+    let all = view.data.by_fullness();
     // Filter the stores once for all regions, so that a busy or balanced cluster is cheap to check.
-    let cramped = |store: &StoreId| view.store(*store).is_some_and(|store| store.is_cramped);
-    let urgent = all.iter().any(|(_, store)| cramped(store));
-    let takes = |(_, store): &&(f64, StoreId)| may_take(view, *store, urgent);
-    let takers: Vec<StoreId> = all.iter().filter(takes).map(|(_, store)| *store).collect();
-    let emptiest = *takers.first()?;
+    let nearly_full =
+        |store: &StoreId| view.store(*store).is_some_and(|store| store.is_nearly_full);
+    let urgent = all.iter().any(|(_, store)| nearly_full(store));
+    let accepts = |(_, store): &&(f64, StoreId)| can_receive(view, *store, urgent);
+    let targets: Vec<StoreId> = all
+        .iter()
+        .filter(accepts)
+        .map(|(_, store)| *store)
+        .collect();
+    let emptiest = *targets.first()?;
     let (first, then): (Vec<&(f64, StoreId)>, Vec<_>) =
-        all.iter().rev().partition(|one| cramped(&one.1));
+        all.iter().rev().partition(|one| nearly_full(&one.1));
     for (_, from) in first.into_iter().chain(then) {
-        let account = ledger.account(*from);
-        let may_pay = view.data.may_pay(*from, emptiest, ledger.mean_mass());
-        if !may_pay || search.done[DATA].contains(from) || !account.knows_data() {
+        let totals = projected.store(*from);
+        let is_promising = view
+            .data
+            .may_be_worthwhile(*from, emptiest, projected.mean_weight());
+        if !is_promising || search.done[DATA].contains(from) || !totals.knows_data() {
             continue;
         }
         let (mut best, mut ratio) = (None, 0.0);
-        for id in search.regions(*from, &account.regions) {
-            let found = best_taker(view, id, *from, &takers, ratio);
-            if let Some((worth, found)) = found {
-                (best, ratio) = (Some(found), worth.ratio());
+        for id in search.regions(*from, &totals.regions) {
+            let found = best_target(view, id, *from, &targets, ratio);
+            if let Some((score, found)) = found {
+                (best, ratio) = (Some(found), score.ratio());
             }
         }
-        let Some(Copy { region, to, heir }) = best else {
+        let Some(ReplicaMove {
+            region,
+            to,
+            transferee,
+        }) = best
+        else {
             search.done[DATA].insert(*from);
             continue;
         };
         let (id, region) = (RegionId(region.region.id), region.region);
         let remove = region.peers.iter().find(|peer| peer.store_id == from.0)?;
-        let heir = heir.map(|heir| (*from, heir));
-        let steps = replacement(&region, *remove, learner(new_id?, to), heir);
+        let transferee = transferee.map(|transferee| (*from, transferee));
+        let steps = replacement(&region, *remove, learner(new_id?, to), transferee);
         let reason = reason("data", &view.data, *from, to);
         let mut operator = Operator::new(id, &region, steps, reason);
-        operator.bytes = ledger.region(id)?.bytes?;
+        operator.bytes = projected.region(id)?.bytes?;
         return Some(operator);
     }
     None
 }
 
-struct Copy {
+struct ReplicaMove {
     region: RegionView,
     to: StoreId,
     /// The next leader, if the leader's replica is the one that moves.
-    heir: Option<Peer>,
+    transferee: Option<Peer>,
 }
 
 /// Returns whether a store can currently receive any replica.
-pub(super) fn may_take(view: &View<'_>, to: StoreId, urgent: bool) -> bool {
+pub(super) fn can_receive(view: &View<'_>, to: StoreId, urgent: bool) -> bool {
     let store = view.store(to);
-    let takes = store.is_some_and(|store| store.takes_replicas() && !store.is_busy);
-    let has_time = view.traffic.takes_copy(to, 0, urgent, view.known.config);
-    takes && has_time && view.known.ledger.account(to).knows_data()
+    let accepts = store.is_some_and(|store| store.accepts_replicas() && !store.is_busy);
+    let within_limit = view
+        .in_flight
+        .allows_move(to, 0, urgent, view.inputs.config);
+    accepts && within_limit && view.inputs.projected.store(to).knows_data()
 }
 
 /// Returns the move to the emptiest eligible store, if it beats `ratio`. This runs for every region
 /// of a store, so cheap checks come first.
-fn best_taker(
+fn best_target(
     view: &View<'_>,
     id: RegionId,
     from: StoreId,
-    takers: &[StoreId],
+    targets: &[StoreId],
     ratio: f64,
-) -> Option<(Worth, Copy)> {
-    let (known, places) = (view.known, &view.known.stores.places);
-    let footprint = known.ledger.region(id)?;
-    let cramped = view.store(from)?.is_cramped;
-    let sender_has_time = |leader: &StoreId| {
-        let bytes = footprint.bytes.unwrap_or(0);
-        view.traffic
-            .takes_copy(*leader, bytes, cramped, known.config)
+) -> Option<(Score, ReplicaMove)> {
+    let (inputs, topology) = (view.inputs, &view.inputs.stores.topology);
+    let projection = inputs.projected.region(id)?;
+    let nearly_full = view.store(from)?.is_nearly_full;
+    let sender_within_limit = |leader: &StoreId| {
+        let bytes = projection.bytes.unwrap_or(0);
+        view.in_flight
+            .allows_move(*leader, bytes, nearly_full, inputs.config)
     };
-    if view.traffic.is_busy(id) || !footprint.leader.iter().all(sender_has_time) {
+    if view.in_flight.has_operator(id) || !projection.leader.iter().all(sender_within_limit) {
         return None;
     }
-    let present = places.crowding(&footprint.stores);
-    let mut after = footprint.stores.clone();
+    let current = topology.colocation(&projection.stores);
+    let mut after = projection.stores.clone();
     let place = after.iter().position(|store| *store == from)?;
     let mut region = None;
-    for to in takers {
+    for to in targets {
         // The remaining stores are fuller and score lower.
-        copy_of_data(view, id, from, *to).filter(|worth| worth.beats(ratio))?;
-        let worth = copy(view, id, from, *to).filter(|worth| worth.beats(ratio));
+        score_data(view, id, from, *to).filter(|score| score.beats(ratio))?;
+        let score = score_move(view, id, from, *to).filter(|score| score.beats(ratio));
         after[place] = *to;
-        let goes = !footprint.stores.contains(to) && places.crowding(&after) <= present;
-        let Some(worth) = worth.filter(|_| goes) else {
+        let outgoing = !projection.stores.contains(to) && topology.colocation(&after) <= current;
+        let Some(score) = score.filter(|_| outgoing) else {
             continue;
         };
         let region = match &region {
             Some(region) => region,
-            None => region.insert(view.region(id).filter(|one| is_well(view, one))?),
+            None => region.insert(view.region(id).filter(|one| is_healthy(view, one))?),
         };
-        if copy_bar(view, region, from, *to).is_some() {
+        if filter_move(view, region, from, *to).is_some() {
             continue;
         }
-        let heir = heir(view, region, from);
-        let worth = match &heir {
-            Some(heir) => copy_led(view, id, (from, StoreId(heir.store_id)), *to)?,
-            None => worth,
+        let transferee = choose_transferee(view, region, from);
+        let score = match &transferee {
+            Some(transferee) => {
+                score_leader_move(view, id, (from, StoreId(transferee.store_id)), *to)?
+            }
+            None => score,
         };
         let (region, to) = (region.clone(), *to);
-        return worth
-            .beats(ratio)
-            .then_some((worth, Copy { region, to, heir }));
+        return score.beats(ratio).then_some((
+            score,
+            ReplicaMove {
+                region,
+                to,
+                transferee,
+            },
+        ));
     }
     None
 }
 
 /// Chooses the next leader when the replica on `from` moves. Returns `None` if that replica does
 /// not lead or no other can; a sole replica waits for the new one.
-fn heir(view: &View<'_>, region: &RegionView, from: StoreId) -> Option<Peer> {
+fn choose_transferee(view: &View<'_>, region: &RegionView, from: StoreId) -> Option<Peer> {
     if region.leader != from {
         return None;
     }
-    let takes = |store: &StoreId| {
-        let takes = view.store(*store).is_some_and(StoreView::takes_leaders);
-        takes && view.led_elsewhere(region, *store).is_none()
+    let accepts = |store: &StoreId| {
+        let accepts = view.store(*store).is_some_and(StoreView::accepts_leaders);
+        accepts && view.forbids_leader(region, *store).is_none()
     };
-    let heirs = region
+    let transferees = region
         .stores()
         .into_iter()
-        .filter(|store| *store != from && takes(store));
+        .filter(|store| *store != from && accepts(store));
     let id = RegionId(region.region.id);
-    let heirs =
-        heirs.filter_map(|store| Some((transfer(view, id, from, store)?, region.heir(store)?)));
-    let best = heirs.max_by(|(one, _), (other, _)| one.gain.total_cmp(&other.gain));
-    best.map(|(_, heir)| heir)
+    let transferees = transferees.filter_map(|store| {
+        Some((
+            score_transfer(view, id, from, store)?,
+            region.transferee(store)?,
+        ))
+    });
+    let best = transferees.max_by(|(one, _), (other, _)| one.gain.total_cmp(&other.gain));
+    best.map(|(_, transferee)| transferee)
 }
 
 /// Returns whether a region needs no repair.
-pub(super) fn is_well(view: &View<'_>, region: &RegionView) -> bool {
+pub(super) fn is_healthy(view: &View<'_>, region: &RegionView) -> bool {
     let peers = &region.region.peers;
     let votes = |peer: &Peer| peer.role() == PeerRole::Voter;
-    let lives = |store: StoreId| {
+    let is_live = |store: StoreId| {
         view.store(store)
-            .is_some_and(|store| store.condition == Condition::Up)
+            .is_some_and(|store| store.status == StoreStatus::Up)
     };
     let is_whole = peers.len() >= view.replicas(&region.region);
-    let are_well = region.unfit.is_empty() && peers.iter().all(votes);
-    is_whole && are_well && region.stores().into_iter().all(lives)
+    let all_healthy = region.unhealthy.is_empty() && peers.iter().all(votes);
+    is_whole && all_healthy && region.stores().into_iter().all(is_live)
 }
 
 /// Scores a leader transfer.
-pub fn transfer(view: &View<'_>, id: RegionId, from: StoreId, to: StoreId) -> Option<Worth> {
-    let work = view.known.ledger.region(id)?.handed();
-    let count = view.leaders.worth(from, to, 1.0, 1.0)?;
-    Some(count + view.relief(from, to, work))
+pub fn score_transfer(view: &View<'_>, id: RegionId, from: StoreId, to: StoreId) -> Option<Score> {
+    let work = view.inputs.projected.region(id)?.transferable_load();
+    let count = view.leaders.score(from, to, 1.0, 1.0)?;
+    Some(count + view.score_load(from, to, work))
 }
 
 /// Scores the move of a follower or a sole replica. Returns `None` if the size is unknown.
-pub fn copy(view: &View<'_>, id: RegionId, from: StoreId, to: StoreId) -> Option<Worth> {
-    let footprint = view.known.ledger.region(id)?;
-    let work = match footprint.stores.len() {
-        1 => footprint.leads,
-        _ => footprint.follows,
+pub fn score_move(view: &View<'_>, id: RegionId, from: StoreId, to: StoreId) -> Option<Score> {
+    let projection = view.inputs.projected.region(id)?;
+    let work = match projection.stores.len() {
+        1 => projection.leader_load,
+        _ => projection.follower_load,
     };
-    Some(copy_of_data(view, id, from, to)? + view.relief(from, to, work as f64))
+    Some(score_data(view, id, from, to)? + view.score_load(from, to, work as f64))
 }
 
 /// Scores the move of the leader's replica, including the leader transfer that precedes it.
-fn copy_led(
+fn score_leader_move(
     view: &View<'_>,
     id: RegionId,
-    (from, heir): (StoreId, StoreId),
+    (from, transferee): (StoreId, StoreId),
     to: StoreId,
-) -> Option<Worth> {
-    let footprint = view.known.ledger.region(id)?;
-    let (handed, follows) = (footprint.handed(), footprint.follows as f64);
-    let all = handed + follows;
-    let load = [(from, -all), (heir, handed), (to, follows)];
-    let worth = copy_of_data(view, id, from, to)? + view.leaders.worth(from, heir, 1.0, 1.0)?;
-    Some(worth + view.load.shift(&load, LOAD_COST * all))
+) -> Option<Score> {
+    let projection = view.inputs.projected.region(id)?;
+    let (transferred, follower_load) = (
+        projection.transferable_load(),
+        projection.follower_load as f64,
+    );
+    let all = transferred + follower_load;
+    let load = [(from, -all), (transferee, transferred), (to, follower_load)];
+    let score = score_data(view, id, from, to)? + view.leaders.score(from, transferee, 1.0, 1.0)?;
+    Some(score + view.load.shift(&load, LOAD_COST * all))
 }
 
 /// Scores a replica move by size alone.
-pub(super) fn copy_of_data(
+pub(super) fn score_data(
     view: &View<'_>,
     id: RegionId,
     from: StoreId,
     to: StoreId,
-) -> Option<Worth> {
-    let ledger = view.known.ledger;
-    let footprint = ledger
+) -> Option<Score> {
+    let projected = view.inputs.projected;
+    let projection = projected
         .region(id)
-        .filter(|footprint| footprint.bytes.is_some())?;
-    let mass = ledger.mass(footprint);
-    view.data.worth(from, to, mass, mass + ledger.mean_mass())
+        .filter(|projection| projection.bytes.is_some())?;
+    let size = projected.weight(projection);
+    view.data
+        .score(from, to, size, size + projected.mean_weight())
 }
 
 /// Returns the reason why `to` cannot lead the region now, if any.
-pub fn transfer_bar(view: &View<'_>, region: &RegionView, to: StoreId) -> Option<Bar> {
-    let (known, config) = (view.known, view.known.config);
+pub fn filter_transfer(view: &View<'_>, region: &RegionView, to: StoreId) -> Option<Rejection> {
+    let (inputs, config) = (view.inputs, view.inputs.config);
     let store = view.store(to)?;
     let mut busy = [region.leader, to].into_iter();
-    let busy = busy.find(|store| !view.traffic.takes_transfer(*store, config));
+    let busy = busy.find(|store| !view.in_flight.allows_transfer(*store, config));
     Some(match () {
-        () if store.condition != Condition::Up => Bar::State(store.condition),
-        () if store.is_busy => Bar::Busy,
-        () if store.is_slow => Bar::Slow,
-        () if !store.is_settled => Bar::Settles,
-        () if region.heir(to).is_none() => Bar::Unfit,
-        () if let Some(rule) = view.led_elsewhere(region, to) => Bar::Rule(rule.name.clone()),
-        () if !known.ledger.account(to).knows_leaders() => Bar::Unknown,
-        () => return busy.map(Bar::Budget),
+        () if store.status != StoreStatus::Up => Rejection::State(store.status),
+        () if store.is_busy => Rejection::Busy,
+        () if store.is_slow => Rejection::Slow,
+        () if !store.is_stable => Rejection::RecentlyReconnected,
+        () if region.transferee(to).is_none() => Rejection::UnhealthyPeer,
+        () if let Some(rule) = view.forbids_leader(region, to) => {
+            Rejection::Rule(rule.name.clone())
+        }
+        () if !inputs.projected.store(to).knows_leaders() => Rejection::Unreported,
+        () => return busy.map(Rejection::StoreLimit),
     })
 }
 
 /// Returns the reason why the replica on `from` cannot move to `to` now, if any.
-pub fn copy_bar(view: &View<'_>, region: &RegionView, from: StoreId, to: StoreId) -> Option<Bar> {
-    let (known, config) = (view.known, view.known.config);
+pub fn filter_move(
+    view: &View<'_>,
+    region: &RegionView,
+    from: StoreId,
+    to: StoreId,
+) -> Option<Rejection> {
+    let (inputs, config) = (view.inputs, view.inputs.config);
     let (store, stores) = (view.store(to)?, region.stores());
-    let bytes = known
-        .ledger
+    let bytes = inputs
+        .projected
         .region(RegionId(region.region.id))?
         .bytes
         .unwrap_or(0);
-    let places = &known.stores.places;
+    let topology = &inputs.stores.topology;
     let after: Vec<_> = stores
         .iter()
         .filter(|one| **one != from)
         .chain([&to])
         .copied()
         .collect();
-    let cramped = view.store(from)?.is_cramped;
+    let nearly_full = view.store(from)?.is_nearly_full;
     let mut senders = [region.leader, to].into_iter();
-    let busy = senders.find(|store| !view.traffic.takes_copy(*store, bytes, cramped, config));
-    let learns = |peer: Peer| peer.role() == PeerRole::Learner;
+    let busy = senders.find(|store| {
+        !view
+            .in_flight
+            .allows_move(*store, bytes, nearly_full, config)
+    });
+    let is_learner = |peer: Peer| peer.role() == PeerRole::Learner;
     Some(match () {
-        () if region.peer_on(from).is_ok_and(learns) => Bar::Unfit,
-        () if stores.contains(&to) => Bar::Has,
-        () if store.condition != Condition::Up => Bar::State(store.condition),
-        () if store.is_busy => Bar::Busy,
-        () if let Some(rule) = view.forbids(&region.region, to) => Bar::Rule(rule.name.clone()),
-        () if store.room <= bytes.saturating_add(view.traffic.bytes(to)) => Bar::Full,
-        () if !known.ledger.account(to).knows_data() => Bar::Unknown,
-        () if places.crowding(&after) > places.crowding(&stores) => {
-            let shared = places.closest(&after);
-            Bar::Near(shared.map(|shared| shared.to_string()).unwrap_or_default())
+        () if region.peer_on(from).is_ok_and(is_learner) => Rejection::UnhealthyPeer,
+        () if stores.contains(&to) => Rejection::HasReplica,
+        () if store.status != StoreStatus::Up => Rejection::State(store.status),
+        () if store.is_busy => Rejection::Busy,
+        () if let Some(rule) = view.forbids(&region.region, to) => {
+            Rejection::Rule(rule.name.clone())
         }
-        () => return busy.map(Bar::Budget),
+        () if store.free_bytes <= bytes.saturating_add(view.in_flight.bytes(to)) => Rejection::Full,
+        () if !inputs.projected.store(to).knows_data() => Rejection::Unreported,
+        () if topology.colocation(&after) > topology.colocation(&stores) => {
+            let shared = topology.closest(&after);
+            Rejection::Isolation(shared.map(|shared| shared.to_string()).unwrap_or_default())
+        }
+        () => return busy.map(Rejection::StoreLimit),
     })
 }
 
 /// Describes the imbalance that motivates an operator.
-pub(super) fn reason(what: &str, spread: &Spread, from: StoreId, to: StoreId) -> String {
-    let share = |store| 100.0 * spread.fullness(store).unwrap_or(0.0);
+pub(super) fn reason(
+    what: &str,
+    distribution: &Distribution,
+    from: StoreId,
+    to: StoreId,
+) -> String {
+    let share = |store| 100.0 * distribution.fullness(store).unwrap_or(0.0);
     format!(
         "balance {what}: store {} has {:.0} % of its share, store {} {:.0} %",
         from.0,

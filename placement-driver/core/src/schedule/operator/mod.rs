@@ -10,26 +10,26 @@
 //! | Timeout | a step exceeded `schedule.operator_timeout` plus one second per MiB copied |
 //!
 //! A region has at most one operator, and a merge target has none. Proposers enforce the store
-//! limits in [`super::store_limit`]. The last [`ENDED_MAX`] finished operators, and each region's last
+//! limits in [`super::store_limit`]. The last [`HISTORY_MAX`] finished operators, and each region's last
 //! successful one, are kept for diagnostics.
 
 pub mod step;
 
-use crate::cluster::id_allocator::IdSource;
+use crate::cluster::id_allocator::IdAllocator;
 use crate::cluster::region_map::epoch_of;
 use crate::config::ScheduleConfig;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-use step::{Ask, Progress, Reported, Step};
+use step::{Instruction, Progress, Reported, Step};
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 use yadkv_proto::time::Moment;
 
-pub const ENDED_MAX: usize = 64;
+pub const HISTORY_MAX: usize = 64;
 
 /// The interval after which a step is sent again, because the leader may have rejected or missed
 /// it.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+const RESEND_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
@@ -60,13 +60,13 @@ pub struct Operator {
     /// A human-readable reason.
     pub reason: String,
     /// True for a manual operator, which pre-empts those of the schedulers.
-    pub by_hand: bool,
+    pub is_manual: bool,
     /// The size of the replica that it creates, or 0 if unknown.
     pub bytes: u64,
     /// The start of the current step.
-    pub since: Moment,
+    pub step_started: Moment,
     /// The time at which a step was last sent.
-    pub asked: Moment,
+    pub last_sent: Moment,
     pub status: Status,
 }
 
@@ -79,10 +79,10 @@ impl Operator {
             steps,
             done: 0,
             reason,
-            by_hand: false,
+            is_manual: false,
             bytes: 0,
-            since: Moment::default(),
-            asked: Moment::default(),
+            step_started: Moment::default(),
+            last_sent: Moment::default(),
             status: Status::Running,
         }
     }
@@ -93,7 +93,7 @@ impl Operator {
     }
 
     /// Returns the store on which the operator creates a replica, until that replica is a voter.
-    pub fn makes(&self) -> Option<StoreId> {
+    pub fn new_replica_store(&self) -> Option<StoreId> {
         self.steps
             .iter()
             .enumerate()
@@ -127,35 +127,37 @@ impl Operator {
     ///
     /// A learner added by a later step gets a fresh id: other peers may have come and gone on its
     /// store in the meantime, and the store would reject an older id.
-    fn go_on(&mut self, ids: &mut IdSource, now: Moment) -> bool {
+    fn advance(&mut self, ids: &mut IdAllocator, now: Moment) -> bool {
         if let Some(Step::AddLearner(Peer { id: old, .. })) = self.steps.get(self.done + 1) {
-            let (old, Some(new)) = (*old, ids.take(1)) else {
+            let (old, Some(new)) = (*old, ids.allocate(1)) else {
                 return false;
             };
             let later = &mut self.steps[self.done + 1..];
-            later.iter_mut().for_each(|step| step.name(old, new.start));
+            later
+                .iter_mut()
+                .for_each(|step| step.set_peer_id(old, new.start));
         }
         self.done += 1;
-        self.since = now;
+        self.step_started = now;
         true
     }
 
     /// Returns whether only the merge step remains, so that the region may be prepared or leave the
     /// map.
-    fn merges(&self) -> bool {
+    fn is_merging(&self) -> bool {
         matches!(self.step(), Some(Step::Merge(_)))
     }
 
     /// Returns the step timeout. It grows with the snapshot size, or a slow disk would never
     /// finish.
     fn timeout(&self, config: &ScheduleConfig) -> Duration {
-        let copies = self.makes().map_or(0, |_| self.bytes >> 20);
+        let copies = self.new_replica_store().map_or(0, |_| self.bytes >> 20);
         config
             .operator_timeout
             .saturating_add(Duration::from_secs(copies))
     }
 
-    fn become_(&mut self, next: Status) {
+    fn finish(&mut self, next: Status) {
         assert!(self.status.may_become(next), "an operator ends once");
         self.status = next;
     }
@@ -163,7 +165,7 @@ impl Operator {
 
 /// The number of operators that finished in this leader's term, by status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ended {
+pub struct FinishedCounts {
     pub success: u64,
     pub cancel: u64,
     pub timeout: u64,
@@ -171,7 +173,7 @@ pub struct Ended {
 
 /// The reason and completion time of a region's last successful operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct Placement {
     pub reason: String,
     pub at: Moment,
 }
@@ -179,13 +181,13 @@ pub struct Placed {
 #[derive(Debug, Default)]
 pub struct Operators {
     running: BTreeMap<RegionId, Operator>,
-    placed: BTreeMap<RegionId, Placed>,
+    last_placement: BTreeMap<RegionId, Placement>,
     /// The regions whose operators started or finished since `take_changed`.
     changed: Vec<RegionId>,
-    ended: VecDeque<Operator>,
-    counts: Ended,
+    finished: VecDeque<Operator>,
+    counts: FinishedCounts,
     /// True if an operator has finished since this flag was last taken.
-    room: bool,
+    any_finished: bool,
 }
 
 impl Operators {
@@ -195,27 +197,27 @@ impl Operators {
     }
 
     /// Starts an operator. Returns false if it conflicts with a running one.
-    pub fn add(&mut self, mut wish: Operator, now: Moment) -> bool {
+    pub fn add(&mut self, mut operator: Operator, now: Moment) -> bool {
         // A change to the target would roll back a merge in progress.
-        let target = wish.target();
-        if target.is_some_and(|target| !self.is_free(target)) || self.is_target(wish.region) {
+        let target = operator.target();
+        if target.is_some_and(|target| !self.is_free(target)) || self.is_target(operator.region) {
             return false;
         }
-        if let Some(running) = self.running.get(&wish.region) {
-            if !wish.by_hand || running.by_hand {
+        if let Some(running) = self.running.get(&operator.region) {
+            if !operator.is_manual || running.is_manual {
                 return false;
             }
-            self.cancel(wish.region);
+            self.cancel(operator.region);
         }
         tracing::info!(
-            region = wish.region.0,
-            steps = wish.steps.len(),
-            reason = wish.reason,
+            region = operator.region.0,
+            steps = operator.steps.len(),
+            reason = operator.reason,
             "operator started"
         );
-        wish.since = now;
-        self.changed.push(wish.region);
-        self.running.insert(wish.region, wish);
+        operator.step_started = now;
+        self.changed.push(operator.region);
+        self.running.insert(operator.region, operator);
         true
     }
 
@@ -233,8 +235,8 @@ impl Operators {
         self.running.values()
     }
 
-    pub fn placed(&self, region: RegionId) -> Option<&Placed> {
-        self.placed.get(&region)
+    pub fn last_placement(&self, region: RegionId) -> Option<&Placement> {
+        self.last_placement.get(&region)
     }
 
     pub fn changed(&self) -> &[RegionId] {
@@ -246,13 +248,13 @@ impl Operators {
         std::mem::take(&mut self.changed)
     }
 
-    pub fn counts(&self) -> Ended {
+    pub fn counts(&self) -> FinishedCounts {
         self.counts
     }
 
     /// Returns the finished operators, oldest first.
-    pub fn ended(&self) -> impl Iterator<Item = &Operator> {
-        self.ended.iter()
+    pub fn finished(&self) -> impl Iterator<Item = &Operator> {
+        self.finished.iter()
     }
 
     /// Advances or finishes a region's operator after a heartbeat. Returns the next instruction for
@@ -260,67 +262,70 @@ impl Operators {
     pub fn observe(
         &mut self,
         reported: &Reported<'_>,
-        ids: &mut IdSource,
+        ids: &mut IdAllocator,
         now: Moment,
-    ) -> Option<Ask> {
+    ) -> Option<Instruction> {
         let region = RegionId(reported.region.id);
         let operator = self.running.get_mut(&region)?;
         let RegionEpoch { version, conf_ver } = epoch_of(reported.region);
         let prepared = (operator.version + 1, operator.conf_ver + 1);
-        if operator.merges() && (version, conf_ver) == prepared {
+        if operator.is_merging() && (version, conf_ver) == prepared {
             // The merge is prepared. Next the region either disappears or reports a rollback.
-            operator.asked = now;
+            operator.last_sent = now;
             return None;
         }
         // A merge needs every replica, so repair takes priority while one is unhealthy.
-        let is_kept = operator.merges() && !operator.by_hand && !reported.unfit.is_empty();
-        if version != operator.version || is_kept {
-            self.end(region, Status::Cancel);
+        let is_blocked =
+            operator.is_merging() && !operator.is_manual && !reported.unhealthy.is_empty();
+        if version != operator.version || is_blocked {
+            self.finish(region, Status::Cancel);
             return None;
         }
-        let mut overtaken = operator.conf_ver != conf_ver;
+        let mut conf_changed = operator.conf_ver != conf_ver;
         operator.conf_ver = conf_ver;
         while let Some(step) = operator.step() {
-            match step.judge(reported) {
+            match step.progress(reported) {
                 // The learner may have been added and removed, and its id must not be reused.
-                Progress::Ask(_) if overtaken && matches!(step, Step::AddLearner(_)) => {
-                    self.end(region, Status::Cancel);
+                Progress::Send(_) if conf_changed && matches!(step, Step::AddLearner(_)) => {
+                    self.finish(region, Status::Cancel);
                     return None;
                 }
-                Progress::Done if operator.go_on(ids, now) => overtaken = false,
+                Progress::Done if operator.advance(ids, now) => conf_changed = false,
                 Progress::Done => return None,
-                Progress::Ask(ask) => {
-                    operator.asked = now;
+                Progress::Send(ask) => {
+                    operator.last_sent = now;
                     return Some(ask);
                 }
                 Progress::Wait => return None,
                 Progress::Impossible => {
-                    self.end(region, Status::Cancel);
+                    self.finish(region, Status::Cancel);
                     return None;
                 }
             }
         }
         let reason = operator.reason.clone();
-        self.placed.insert(region, Placed { reason, at: now });
-        self.end(region, Status::Success);
+        self.last_placement
+            .insert(region, Placement { reason, at: now });
+        self.finish(region, Status::Success);
         None
     }
 
     /// Returns the regions whose current step should be sent again.
-    pub fn to_ask_again(&self, now: Moment) -> Vec<RegionId> {
-        let late = |operator: &&Operator| now.since(operator.asked) >= ASK_AGAIN;
+    pub fn due_for_resend(&self, now: Moment) -> Vec<RegionId> {
+        let late = |operator: &&Operator| now.since(operator.last_sent) >= RESEND_INTERVAL;
         let late = self.running.values().filter(late);
         late.map(|operator| operator.region).collect()
     }
 
     /// Returns whether an operator has finished since the last call, which may let others start.
-    pub fn take_room(&mut self) -> bool {
-        std::mem::take(&mut self.room)
+    pub fn take_any_finished(&mut self) -> bool {
+        std::mem::take(&mut self.any_finished)
     }
 
     /// Times out overdue operators.
     pub fn expire(&mut self, config: &ScheduleConfig, now: Moment) {
-        let overdue = |operator: &&Operator| now.since(operator.since) > operator.timeout(config);
+        let overdue =
+            |operator: &&Operator| now.since(operator.step_started) > operator.timeout(config);
         let regions: Vec<_> = self
             .running
             .values()
@@ -328,32 +333,32 @@ impl Operators {
             .map(|operator| operator.region)
             .collect();
         for region in regions {
-            self.end(region, Status::Timeout);
+            self.finish(region, Status::Timeout);
         }
     }
 
     /// Finishes the operator of a region that has left the map. For a merge this means success.
-    pub fn left(&mut self, region: RegionId) {
-        self.placed.remove(&region);
-        match self.running.get(&region).map(Operator::merges) {
-            Some(true) => self.end(region, Status::Success),
-            Some(false) => self.end(region, Status::Cancel),
+    pub fn on_region_removed(&mut self, region: RegionId) {
+        self.last_placement.remove(&region);
+        match self.running.get(&region).map(Operator::is_merging) {
+            Some(true) => self.finish(region, Status::Success),
+            Some(false) => self.finish(region, Status::Cancel),
             None => {}
         }
     }
 
     pub fn cancel(&mut self, region: RegionId) {
         if self.running.contains_key(&region) {
-            self.end(region, Status::Cancel);
+            self.finish(region, Status::Cancel);
         }
     }
 
-    fn end(&mut self, region: RegionId, status: Status) {
+    fn finish(&mut self, region: RegionId, status: Status) {
         let mut operator = self
             .running
             .remove(&region)
             .expect("the caller saw it running");
-        operator.become_(status);
+        operator.finish(status);
         tracing::info!(
             region = region.0,
             ?status,
@@ -365,12 +370,12 @@ impl Operators {
             Status::Timeout => self.counts.timeout += 1,
             Status::Cancel | Status::Running => self.counts.cancel += 1,
         }
-        if self.ended.len() >= ENDED_MAX {
-            self.ended.pop_front();
+        if self.finished.len() >= HISTORY_MAX {
+            self.finished.pop_front();
         }
-        self.ended.push_back(operator);
+        self.finished.push_back(operator);
         self.changed.push(region);
-        self.room = true;
+        self.any_finished = true;
     }
 }
 
@@ -401,9 +406,9 @@ mod tests {
         }
     }
 
-    fn ids() -> IdSource {
-        let mut ids = IdSource::new(1000);
-        ids.raised(2000);
+    fn ids() -> IdAllocator {
+        let mut ids = IdAllocator::new(1000);
+        ids.on_bound_applied(2000);
         ids
     }
 
@@ -419,14 +424,14 @@ mod tests {
         operators: &mut Operators,
         region: &Region,
         leader: u64,
-        unfit: &[u64],
-    ) -> Option<Ask> {
-        let unfit: Vec<_> = unfit.iter().map(|store| PeerId(store * 10)).collect();
+        unhealthy: &[u64],
+    ) -> Option<Instruction> {
+        let unhealthy: Vec<_> = unhealthy.iter().map(|store| PeerId(store * 10)).collect();
         let reported = Reported {
             region,
             leader: peer(leader),
-            unfit: &unfit,
-            damaged: &[],
+            unhealthy: &unhealthy,
+            corrupt: &[],
             leaving: &[],
             map: &RegionMap::default(),
         };
@@ -434,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_lives_until_its_region_shows_the_end() {
+    fn operators_succeed_cancel_and_time_out() {
         let config = ScheduleConfig::default();
         let mut operators = Operators::default();
         let start = Moment(0);
@@ -446,33 +451,36 @@ mod tests {
         assert!(operators.add(transfer(2), start));
         assert!(operators.add(transfer(3), start));
         let both = [peer(1), peer(2)];
-        let asked = observe(&mut operators, &region(1, &both), 1, &[]);
-        assert_eq!(asked, Some(Ask::Transfer(peer(2))));
+        let instruction = observe(&mut operators, &region(1, &both), 1, &[]);
+        assert_eq!(instruction, Some(Instruction::Transfer(peer(2))));
         assert_eq!(observe(&mut operators, &region(1, &both), 2, &[]), None);
-        let mut cut = region(2, &both);
-        cut.region_epoch = Some(RegionEpoch {
+        let mut split = region(2, &both);
+        split.region_epoch = Some(RegionEpoch {
             conf_ver: 1,
             version: 2,
         });
-        assert_eq!(observe(&mut operators, &cut, 1, &[]), None);
+        assert_eq!(observe(&mut operators, &split, 1, &[]), None);
         let lags = observe(&mut operators, &region(3, &both), 1, &[2]);
         assert_eq!(lags, None, "a target that lags");
         let again = operators.add(transfer(3), start);
         assert!(again, "asked again when it has caught up");
         let later = start.after(Duration::from_secs(3));
-        assert_eq!(operators.to_ask_again(start), []);
-        assert_eq!(operators.to_ask_again(later), [RegionId(3)]);
+        assert_eq!(operators.due_for_resend(start), []);
+        assert_eq!(operators.due_for_resend(later), [RegionId(3)]);
         operators.expire(&config, start.after(Duration::from_secs(181)));
-        let ended: Vec<_> = operators.ended().map(|operator| operator.status).collect();
+        let ended: Vec<_> = operators
+            .finished()
+            .map(|operator| operator.status)
+            .collect();
         use Status::{Cancel, Success, Timeout};
         assert_eq!(ended, [Success, Cancel, Cancel, Timeout]);
         assert_eq!(operators.running().count(), 0);
     }
 
     #[test]
-    fn no_learner_is_asked_for_again_after_another_change_of_members() {
+    fn another_conf_change_cancels_add_learner() {
         let both = [peer(1), peer(2)];
-        let heard = |conf_ver| Region {
+        let reported = |conf_ver| Region {
             region_epoch: Some(RegionEpoch {
                 conf_ver,
                 version: 1,
@@ -481,23 +489,23 @@ mod tests {
         };
         let mut operators = Operators::default();
         let steps = vec![Step::AddLearner(peer(3))];
-        let wish = Operator::new(RegionId(1), &heard(1), steps, String::new());
-        assert!(operators.add(wish, Moment(0)));
+        let operator = Operator::new(RegionId(1), &reported(1), steps, String::new());
+        assert!(operators.add(operator, Moment(0)));
         for _ in 0..2 {
-            assert!(observe(&mut operators, &heard(1), 1, &[]).is_some());
+            assert!(observe(&mut operators, &reported(1), 1, &[]).is_some());
         }
         // The learner was added and then removed.
-        assert_eq!(observe(&mut operators, &heard(3), 1, &[]), None);
+        assert_eq!(observe(&mut operators, &reported(3), 1, &[]), None);
         assert_eq!(operators.running().count(), 0);
     }
 
     #[test]
-    fn a_replica_that_is_made_later_is_younger_than_all_before() {
+    fn a_later_learner_gets_a_fresh_id() {
         let both = [peer(1), peer(2)];
         let mut new = peer(3);
         new.set_role(PeerRole::Learner);
-        let mut wish = transfer(1);
-        wish.steps.extend([
+        let mut operator = transfer(1);
+        operator.steps.extend([
             Step::AddLearner(new),
             Step::Exchange {
                 add: new,
@@ -505,21 +513,21 @@ mod tests {
             },
         ]);
         let mut operators = Operators::default();
-        assert!(operators.add(wish, Moment(0)));
+        assert!(operators.add(operator, Moment(0)));
         assert!(observe(&mut operators, &region(1, &both), 1, &[]).is_some());
-        let asked = observe(&mut operators, &region(1, &both), 2, &[]);
-        let Some(Ask::Change(changes)) = asked else {
+        let instruction = observe(&mut operators, &region(1, &both), 2, &[]);
+        let Some(Instruction::Change(changes)) = instruction else {
             panic!("a learner is asked for");
         };
         let made = changes[0].peer.expect("the learner").id;
         assert_eq!(made, 1000);
-        let learns = [peer(1), peer(2), Peer { id: made, ..new }];
-        let asked = observe(&mut operators, &region(1, &learns), 2, &[]);
-        assert!(matches!(asked, Some(Ask::Change(changes)) if changes.len() == 2));
+        let is_learner = [peer(1), peer(2), Peer { id: made, ..new }];
+        let instruction = observe(&mut operators, &region(1, &is_learner), 2, &[]);
+        assert!(matches!(instruction, Some(Instruction::Change(changes)) if changes.len() == 2));
     }
 
     #[test]
-    fn a_merge_ends_when_its_region_is_cut_or_lacks_a_replica() {
+    fn a_split_or_down_peer_cancels_a_merge() {
         let both = [peer(1), peer(2)];
         let epoch = |conf_ver, version| Region {
             region_epoch: Some(RegionEpoch { conf_ver, version }),
@@ -532,39 +540,46 @@ mod tests {
             (epoch(1, 2), &[], false, "it was split"),
             (epoch(1, 1), &[2], false, "a replica is down"),
         ];
-        for (heard, unfit, goes_on, why) in cases {
+        for (reported, unhealthy, continues, why) in cases {
             let mut operators = Operators::default();
             let steps = vec![Step::Merge(RegionId(9))];
-            let wish = Operator::new(RegionId(1), &region(1, &both), steps, String::new());
-            assert!(operators.add(wish, Moment(0)));
-            observe(&mut operators, &heard, 1, unfit);
-            assert_eq!(operators.running().count(), usize::from(goes_on), "{why}");
+            let operator = Operator::new(RegionId(1), &region(1, &both), steps, String::new());
+            assert!(operators.add(operator, Moment(0)));
+            observe(&mut operators, &reported, 1, unhealthy);
+            assert_eq!(operators.running().count(), usize::from(continues), "{why}");
         }
     }
 
     #[test]
-    fn steps_follow_each_other_and_people_come_first() {
+    fn manual_operators_preempt_and_run_in_order() {
         let mut operators = Operators::default();
         let mut new = peer(3);
         new.set_role(PeerRole::Learner);
         let steps = vec![Step::AddLearner(new), Step::Promote(new)];
         let founders = region(1, &[peer(1), peer(2)]);
-        let mut wish = Operator::new(RegionId(1), &founders, steps, String::new());
+        let mut proposal = Operator::new(RegionId(1), &founders, steps, String::new());
         assert!(operators.add(transfer(1), Moment(0)));
-        assert!(!operators.add(wish.clone(), Moment(0)));
-        wish.by_hand = true;
-        assert!(operators.add(wish.clone(), Moment(0)));
+        assert!(!operators.add(proposal.clone(), Moment(0)));
+        proposal.is_manual = true;
+        assert!(operators.add(proposal.clone(), Moment(0)));
         assert!(
-            !operators.add(wish, Moment(0)),
+            !operators.add(proposal, Moment(0)),
             "one manual operator per region"
         );
         assert!(observe(&mut operators, &founders, 1, &[]).is_some());
-        let learns = region(1, &[peer(1), peer(2), new]);
-        assert_eq!(observe(&mut operators, &learns, 1, &[3]), None, "it lags");
-        assert!(observe(&mut operators, &learns, 1, &[]).is_some());
+        let is_learner = region(1, &[peer(1), peer(2), new]);
+        assert_eq!(
+            observe(&mut operators, &is_learner, 1, &[3]),
+            None,
+            "it lags"
+        );
+        assert!(observe(&mut operators, &is_learner, 1, &[]).is_some());
         let votes = region(1, &[peer(1), peer(2), peer(3)]);
         assert_eq!(observe(&mut operators, &votes, 1, &[]), None);
-        let ended: Vec<_> = operators.ended().map(|operator| operator.status).collect();
+        let ended: Vec<_> = operators
+            .finished()
+            .map(|operator| operator.status)
+            .collect();
         assert_eq!(ended, [Status::Cancel, Status::Success]);
     }
 }

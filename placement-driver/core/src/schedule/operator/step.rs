@@ -40,7 +40,7 @@ pub enum Step {
 
 /// An instruction for a region's leader.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Ask {
+pub enum Instruction {
     /// Transfer leadership to this peer.
     Transfer(Peer),
     /// Propose a conf change. An empty one leaves joint consensus.
@@ -53,7 +53,7 @@ pub enum Ask {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Progress {
     Done,
-    Ask(Ask),
+    Send(Instruction),
     Wait,
     Impossible,
 }
@@ -64,9 +64,9 @@ pub struct Reported<'a> {
     pub region: &'a Region,
     pub leader: Peer,
     /// The peers that are lagging, down or corrupt.
-    pub unfit: &'a [PeerId],
+    pub unhealthy: &'a [PeerId],
     /// The corrupt peers, which will never recover.
-    pub damaged: &'a [PeerId],
+    pub corrupt: &'a [PeerId],
     /// The draining, offline and tombstone stores, which get no new replicas.
     pub leaving: &'a [StoreId],
     pub map: &'a RegionMap,
@@ -77,30 +77,32 @@ impl Reported<'_> {
         self.region.peers.iter().find(|peer| peer.id == id)
     }
 
-    fn is_unfit(&self, id: u64) -> bool {
-        self.unfit.contains(&PeerId(id))
+    fn is_unhealthy(&self, id: u64) -> bool {
+        self.unhealthy.contains(&PeerId(id))
     }
 
     /// Returns whether a peer can never be promoted.
-    fn is_hopeless(&self, peer: &Peer) -> bool {
-        self.damaged.contains(&PeerId(peer.id)) || self.leaving.contains(&StoreId(peer.store_id))
+    fn is_unpromotable(&self, peer: &Peer) -> bool {
+        self.corrupt.contains(&PeerId(peer.id)) || self.leaving.contains(&StoreId(peer.store_id))
     }
 
     /// Returns a healthy voter that can take over leadership.
-    fn heir(&self) -> Option<Peer> {
+    fn transferee(&self) -> Option<Peer> {
         let fits = |peer: &&Peer| {
-            stays_voter(peer) && peer.id != self.leader.id && !self.is_unfit(peer.id)
+            stays_voter(peer) && peer.id != self.leader.id && !self.is_unhealthy(peer.id)
         };
         self.region.peers.iter().find(fits).copied()
     }
 
     /// Requests `change`, or a leader transfer if the change would remove the leader.
-    fn without(&self, gone: u64, change: Vec<ChangePeer>) -> Progress {
+    fn change_or_transfer(&self, gone: u64, change: Vec<ChangePeer>) -> Progress {
         if self.leader.id != gone {
-            return Progress::Ask(Ask::Change(change));
+            return Progress::Send(Instruction::Change(change));
         }
-        let heir = self.heir();
-        heir.map_or(Progress::Wait, |heir| Progress::Ask(Ask::Transfer(heir)))
+        let transferee = self.transferee();
+        transferee.map_or(Progress::Wait, |transferee| {
+            Progress::Send(Instruction::Transfer(transferee))
+        })
     }
 }
 
@@ -111,16 +113,16 @@ fn stays_voter(peer: &Peer) -> bool {
 
 impl Step {
     /// Evaluates the step against a heartbeat.
-    pub fn judge(&self, reported: &Reported<'_>) -> Progress {
+    pub fn progress(&self, reported: &Reported<'_>) -> Progress {
         match self {
             Self::TransferLeader { from, to } => {
                 if reported.leader.id == to.id {
                     return Progress::Done;
                 }
                 let votes = reported.peer(to.id).is_some_and(stays_voter);
-                let may = votes && !reported.is_unfit(to.id);
+                let may = votes && !reported.is_unhealthy(to.id);
                 match may && reported.leader.store_id == from.0 {
-                    true => Progress::Ask(Ask::Transfer(*to)),
+                    true => Progress::Send(Instruction::Transfer(*to)),
                     false => Progress::Impossible,
                 }
             }
@@ -129,7 +131,7 @@ impl Step {
                 match peers.iter().find(|known| known.store_id == peer.store_id) {
                     Some(known) if known.id == peer.id => Progress::Done,
                     Some(_) => Progress::Impossible,
-                    None if reported.is_hopeless(peer) => Progress::Impossible,
+                    None if reported.is_unpromotable(peer) => Progress::Impossible,
                     None => change(ConfChangeType::AddLearnerNode, *peer),
                 }
             }
@@ -137,8 +139,8 @@ impl Step {
                 None | Some(PeerRole::DemotingVoter) => Progress::Impossible,
                 Some(PeerRole::Voter) => Progress::Done,
                 Some(PeerRole::IncomingVoter) => Progress::Wait,
-                Some(PeerRole::Learner) if reported.is_hopeless(peer) => Progress::Impossible,
-                Some(PeerRole::Learner) if reported.is_unfit(peer.id) => Progress::Wait,
+                Some(PeerRole::Learner) if reported.is_unpromotable(peer) => Progress::Impossible,
+                Some(PeerRole::Learner) if reported.is_unhealthy(peer.id) => Progress::Wait,
                 Some(PeerRole::Learner) => change(ConfChangeType::AddNode, *peer),
             },
             Self::Exchange { add, remove } => exchange(reported, *add, *remove),
@@ -150,19 +152,21 @@ impl Step {
                         PeerRole::IncomingVoter | PeerRole::DemotingVoter
                     )
                 };
-                let goes = peers
+                let outgoing = peers
                     .clone()
                     .find(|peer| peer.role() == PeerRole::DemotingVoter);
                 match peers.clone().any(joint) {
-                    true => reported.without(goes.map_or(0, |peer| peer.id), Vec::new()),
+                    true => {
+                        reported.change_or_transfer(outgoing.map_or(0, |peer| peer.id), Vec::new())
+                    }
                     false => Progress::Done,
                 }
             }
             Self::Remove(peer) => match reported.peer(peer.id) {
                 None => Progress::Done,
                 Some(known) => {
-                    let removal = one(ConfChangeType::RemoveNode, *known);
-                    reported.without(peer.id, vec![removal])
+                    let removal = change_peer(ConfChangeType::RemoveNode, *known);
+                    reported.change_or_transfer(peer.id, vec![removal])
                 }
             },
             Self::Merge(target) => match reported.map.by_id(*target) {
@@ -170,7 +174,7 @@ impl Step {
                     if stores_of(target) == stores_of(reported.region)
                         && are_neighbours(target, reported.region) =>
                 {
-                    Progress::Ask(Ask::Merge(Box::new(Region::clone(target))))
+                    Progress::Send(Instruction::Merge(Box::new(Region::clone(target))))
                 }
                 _ => Progress::Impossible,
             },
@@ -178,12 +182,12 @@ impl Step {
     }
 
     /// Returns whether the step adds a peer that has no id yet.
-    pub(crate) fn is_first_of_new(&self) -> bool {
+    pub(crate) fn needs_peer_id(&self) -> bool {
         matches!(self, Self::AddLearner(Peer { id: 0, .. }))
     }
 
     /// Replaces the peer id `old`, which is 0 if unassigned, with `id`.
-    pub(crate) fn name(&mut self, old: u64, id: u64) {
+    pub(crate) fn set_peer_id(&mut self, old: u64, id: u64) {
         let peers: &mut [&mut Peer] = match self {
             Self::TransferLeader { to, .. } => &mut [to],
             Self::AddLearner(peer) | Self::Promote(peer) | Self::Remove(peer) => &mut [peer],
@@ -211,7 +215,7 @@ pub fn replacement(
     region: &Region,
     remove: Peer,
     add: Peer,
-    heir: Option<(StoreId, Peer)>,
+    transferee: Option<(StoreId, Peer)>,
 ) -> Vec<Step> {
     let voters = region
         .peers
@@ -231,14 +235,14 @@ pub fn replacement(
     if remove.role() == PeerRole::Learner {
         return vec![Step::AddLearner(add), Step::Remove(remove)];
     }
-    let heir = heir.map(|(from, to)| Step::TransferLeader { from, to });
+    let transferee = transferee.map(|(from, to)| Step::TransferLeader { from, to });
     let steps = [
         Step::AddLearner(add),
         Step::Exchange { add, remove },
         Step::LeaveJoint,
         Step::Remove(remove),
     ];
-    heir.into_iter().chain(steps).collect()
+    transferee.into_iter().chain(steps).collect()
 }
 
 /// Returns the steps that move a replica to another store. The new peer has no id yet.
@@ -250,10 +254,10 @@ pub fn move_peer(region: &Region, remove: Peer, to: StoreId) -> Vec<Step> {
 pub(crate) fn assign_peer_ids(steps: &mut [Step], mut ids: Range<u64>) {
     let mut id = 0;
     for step in steps {
-        if step.is_first_of_new() {
+        if step.needs_peer_id() {
             id = ids.next().unwrap_or_default();
         }
-        step.name(0, id);
+        step.set_peer_id(0, id);
     }
 }
 
@@ -276,22 +280,22 @@ fn exchange(reported: &Reported<'_>, add: Peer, remove: Peer) -> Progress {
             Progress::Impossible
         }
         (Some(PeerRole::Voter | PeerRole::IncomingVoter), _) => Progress::Done,
-        (Some(PeerRole::Learner), _) if reported.is_hopeless(&add) => Progress::Impossible,
-        (Some(PeerRole::Learner), Some(PeerRole::Voter)) if reported.is_unfit(add.id) => {
+        (Some(PeerRole::Learner), _) if reported.is_unpromotable(&add) => Progress::Impossible,
+        (Some(PeerRole::Learner), Some(PeerRole::Voter)) if reported.is_unhealthy(add.id) => {
             Progress::Wait
         }
         (Some(PeerRole::Learner), Some(PeerRole::Voter)) => {
             let changes = vec![
-                one(ConfChangeType::AddNode, add),
-                one(ConfChangeType::AddLearnerNode, remove),
+                change_peer(ConfChangeType::AddNode, add),
+                change_peer(ConfChangeType::AddLearnerNode, remove),
             ];
-            reported.without(remove.id, changes)
+            reported.change_or_transfer(remove.id, changes)
         }
         _ => Progress::Impossible,
     }
 }
 
-fn one(kind: ConfChangeType, peer: Peer) -> ChangePeer {
+fn change_peer(kind: ConfChangeType, peer: Peer) -> ChangePeer {
     ChangePeer {
         peer: Some(peer),
         change_type: kind as i32,
@@ -299,7 +303,7 @@ fn one(kind: ConfChangeType, peer: Peer) -> ChangePeer {
 }
 
 fn change(kind: ConfChangeType, peer: Peer) -> Progress {
-    Progress::Ask(Ask::Change(vec![one(kind, peer)]))
+    Progress::Send(Instruction::Change(vec![change_peer(kind, peer)]))
 }
 
 impl fmt::Display for Step {
@@ -341,16 +345,16 @@ mod tests {
         }
     }
 
-    fn judge(step: Step, peers: &[Peer], leader: u64, unfit: &[u64]) -> Progress {
-        judge_hopeless(step, peers, leader, (unfit, &[], &[]))
+    fn progress(step: Step, peers: &[Peer], leader: u64, unhealthy: &[u64]) -> Progress {
+        progress_with(step, peers, leader, (unhealthy, &[], &[]))
     }
 
     /// Evaluates a step, given the stores that are unhealthy, corrupt and draining.
-    fn judge_hopeless(
+    fn progress_with(
         step: Step,
         peers: &[Peer],
         leader: u64,
-        (unfit, damaged, leaving): (&[u64], &[u64], &[u64]),
+        (unhealthy, corrupt, leaving): (&[u64], &[u64], &[u64]),
     ) -> Progress {
         let region = Region {
             peers: peers.to_vec(),
@@ -358,13 +362,13 @@ mod tests {
         };
         let ids =
             |stores: &[u64]| -> Vec<_> { stores.iter().map(|store| PeerId(store * 10)).collect() };
-        let (unfit, damaged) = (ids(unfit), ids(damaged));
+        let (unhealthy, corrupt) = (ids(unhealthy), ids(corrupt));
         let leaving: Vec<_> = leaving.iter().copied().map(StoreId).collect();
-        step.judge(&Reported {
+        step.progress(&Reported {
             region: &region,
             leader: peer(leader, PeerRole::Voter),
-            unfit: &unfit,
-            damaged: &damaged,
+            unhealthy: &unhealthy,
+            corrupt: &corrupt,
             leaving: &leaving,
             map: &RegionMap::default(),
         })
@@ -377,42 +381,43 @@ mod tests {
         let new = peer(4, Learner);
         let add = Step::AddLearner(new);
         assert!(matches!(
-            judge(add, &[one, two, three], 1, &[]),
-            Progress::Ask(_)
+            progress(add, &[one, two, three], 1, &[]),
+            Progress::Send(_)
         ));
-        let learns = [one, two, three, new];
-        assert_eq!(judge(add, &learns, 1, &[4]), Progress::Done);
+        let is_learner = [one, two, three, new];
+        assert_eq!(progress(add, &is_learner, 1, &[4]), Progress::Done);
         let exchange = Step::Exchange {
             add: new,
             remove: three,
         };
-        assert_eq!(judge(exchange, &learns, 1, &[4]), Progress::Wait);
-        let Progress::Ask(Ask::Change(changes)) = judge(exchange, &learns, 1, &[]) else {
+        assert_eq!(progress(exchange, &is_learner, 1, &[4]), Progress::Wait);
+        let Progress::Send(Instruction::Change(changes)) = progress(exchange, &is_learner, 1, &[])
+        else {
             panic!("the exchange is asked for");
         };
         assert_eq!(changes.len(), 2);
         assert_eq!(
-            judge(exchange, &learns, 3, &[1]),
-            Progress::Ask(Ask::Transfer(two)),
+            progress(exchange, &is_learner, 3, &[1]),
+            Progress::Send(Instruction::Transfer(two)),
             "the leader does not remove itself"
         );
         let joint = [one, two, peer(3, DemotingVoter), peer(4, IncomingVoter)];
-        assert_eq!(judge(exchange, &joint, 1, &[]), Progress::Done);
-        let asked = judge(Step::LeaveJoint, &joint, 1, &[]);
-        assert_eq!(asked, Progress::Ask(Ask::Change(Vec::new())));
+        assert_eq!(progress(exchange, &joint, 1, &[]), Progress::Done);
+        let instruction = progress(Step::LeaveJoint, &joint, 1, &[]);
+        assert_eq!(instruction, Progress::Send(Instruction::Change(Vec::new())));
         let left = [one, two, peer(3, Learner), peer(4, Voter)];
-        assert_eq!(judge(Step::LeaveJoint, &left, 1, &[]), Progress::Done);
-        assert_eq!(judge(exchange, &left, 1, &[]), Progress::Done);
+        assert_eq!(progress(Step::LeaveJoint, &left, 1, &[]), Progress::Done);
+        assert_eq!(progress(exchange, &left, 1, &[]), Progress::Done);
         let remove = Step::Remove(three);
-        assert!(matches!(judge(remove, &left, 1, &[]), Progress::Ask(_)));
+        assert!(matches!(progress(remove, &left, 1, &[]), Progress::Send(_)));
         assert_eq!(
-            judge(remove, &[one, two, peer(4, Voter)], 1, &[]),
+            progress(remove, &[one, two, peer(4, Voter)], 1, &[]),
             Progress::Done
         );
     }
 
     #[test]
-    fn a_learner_whose_data_rots_never_votes() {
+    fn a_corrupt_learner_is_never_promoted() {
         use PeerRole::{Learner, Voter};
         let (one, two, new) = (peer(1, Voter), peer(2, Voter), peer(4, Learner));
         let steps = [
@@ -424,36 +429,43 @@ mod tests {
         ];
         for step in steps {
             let peers = [one, two, new];
-            assert_eq!(judge(step, &peers, 1, &[4]), Progress::Wait);
+            assert_eq!(progress(step, &peers, 1, &[4]), Progress::Wait);
             let add = Step::AddLearner(peer(4, Learner));
-            let leaves = judge_hopeless(add, &[one, two], 1, (&[], &[], &[4]));
+            let leaves = progress_with(add, &[one, two], 1, (&[], &[], &[4]));
             assert_eq!(leaves, Progress::Impossible);
-            for (damaged, leaving) in [(&[4][..], &[][..]), (&[], &[4])] {
-                let hopeless = judge_hopeless(step, &peers, 1, (&[4], damaged, leaving));
-                assert_eq!(hopeless, Progress::Impossible);
+            for (corrupt, leaving) in [(&[4][..], &[][..]), (&[], &[4])] {
+                let result = progress_with(step, &peers, 1, (&[4], corrupt, leaving));
+                assert_eq!(result, Progress::Impossible);
             }
         }
     }
 
     #[test]
-    fn what_others_changed_makes_a_step_impossible() {
+    fn concurrent_changes_make_a_step_impossible() {
         use PeerRole::{Learner, Voter};
         let (one, two) = (peer(1, Voter), peer(2, Voter));
         let mut other = peer(4, Learner);
         other.id = 99;
         let add = Step::AddLearner(peer(4, Learner));
-        assert_eq!(judge(add, &[one, two, other], 1, &[]), Progress::Impossible);
+        assert_eq!(
+            progress(add, &[one, two, other], 1, &[]),
+            Progress::Impossible
+        );
         let promote = Step::Promote(peer(4, Learner));
-        assert_eq!(judge(promote, &[one, two], 1, &[]), Progress::Impossible);
+        assert_eq!(progress(promote, &[one, two], 1, &[]), Progress::Impossible);
         let to = Step::TransferLeader {
             from: StoreId(1),
             to: two,
         };
-        assert_eq!(judge(to, &[one, two], 1, &[2]), Progress::Impossible);
-        assert_eq!(judge(to, &[one], 1, &[]), Progress::Impossible);
+        assert_eq!(progress(to, &[one, two], 1, &[2]), Progress::Impossible);
+        assert_eq!(progress(to, &[one], 1, &[]), Progress::Impossible);
         for role in [Learner, PeerRole::DemotingVoter] {
             let peers = [one, peer(2, role)];
-            assert_eq!(judge(to, &peers, 1, &[]), Progress::Impossible, "{role:?}");
+            assert_eq!(
+                progress(to, &peers, 1, &[]),
+                Progress::Impossible,
+                "{role:?}"
+            );
         }
     }
 }

@@ -6,12 +6,12 @@
 //! until it is recommissioned.
 
 use crate::cluster::is_drained;
-use crate::cluster::reports::Condition;
+use crate::cluster::reports::StoreStatus;
 use crate::error::Refusal;
-use crate::schedule::projected_load::Ledger;
+use crate::schedule::projected_load::ProjectedLoad;
 use crate::schedule::rules::Rules;
-use crate::service::call::{OrderReply, StoreOrder};
-use crate::service::completion::Purpose;
+use crate::service::call::{AdminReply, StoreOrder};
+use crate::service::completion::Completion;
 use crate::service::context::Context;
 use crate::service::regions::RegionService;
 use std::collections::BTreeSet;
@@ -32,7 +32,7 @@ impl Decommissioner {
         &mut self,
         ctx: &mut Context<'_>,
         regions: &RegionService,
-        ledger: &Ledger,
+        projected: &ProjectedLoad,
     ) {
         let stores = ctx.cluster.stores().iter();
         let mut leaving: BTreeSet<StoreId> = stores
@@ -41,7 +41,7 @@ impl Decommissioner {
             .collect();
         // The map is authoritative but may have a million regions, so filter by the projection
         // first.
-        leaving.retain(|id| ledger.account(*id).regions.is_empty());
+        leaving.retain(|id| projected.store(*id).regions.is_empty());
         if leaving.is_empty() || self.in_flight || regions.has_changes_in_flight() {
             return;
         }
@@ -56,7 +56,7 @@ impl Decommissioner {
         if let Some(empty) = leaving.first() {
             self.in_flight = true;
             let tombstone = set_state(*empty, StoreState::Tombstone, false);
-            ctx.propose(tombstone, Purpose::Burial);
+            ctx.propose(tombstone, Completion::Tombstone);
         }
     }
 
@@ -67,51 +67,59 @@ impl Decommissioner {
 }
 
 /// Validates a store command and proposes the new state.
-pub(crate) fn execute(ctx: &mut Context<'_>, store: StoreId, order: StoreOrder, reply: OrderReply) {
-    match validate(ctx, store, order) {
+pub(crate) fn execute(
+    ctx: &mut Context<'_>,
+    store: StoreId,
+    command: StoreOrder,
+    reply: AdminReply,
+) {
+    match validate(ctx, store, command) {
         Ok(true) => {}
         Ok(false) => return reply(Ok(())),
         Err(reason) => return reply(Err(Refusal::Invalid(reason))),
     }
-    tracing::info!(store = store.0, ?order, "store state change requested");
-    let state = match order {
+    tracing::info!(store = store.0, ?command, "store state change requested");
+    let state = match command {
         StoreOrder::Keep => StoreState::Up,
         StoreOrder::Drain | StoreOrder::Remove => StoreState::Offline,
     };
-    let stays = order == StoreOrder::Drain;
-    ctx.propose(set_state(store, state, stays), Purpose::StoreState(reply));
+    let stays = command == StoreOrder::Drain;
+    ctx.propose(
+        set_state(store, state, stays),
+        Completion::StoreState(reply),
+    );
 }
 
 /// Returns whether the command changes the store's state, or why it is not allowed.
-fn validate(ctx: &Context<'_>, id: StoreId, order: StoreOrder) -> Result<bool, String> {
+fn validate(ctx: &Context<'_>, id: StoreId, command: StoreOrder) -> Result<bool, String> {
     let config = &ctx.config.schedule;
-    let condition = |id: &StoreId| {
+    let status = |id: &StoreId| {
         let store = ctx.cluster.stores().get(id)?;
-        Some(ctx.reports.condition(store, config, ctx.now.moment))
+        Some(ctx.reports.status(store, config, ctx.now.moment))
     };
-    let Some(present) = condition(&id) else {
+    let Some(current) = status(&id) else {
         return Err(format!("store {} does not exist: list the stores", id.0));
     };
-    if present == Condition::Tombstone {
+    if current == StoreStatus::Tombstone {
         let advice = "it can rejoin only as a new store, with an empty directory";
         return Err(format!("store {} was removed: {advice}", id.0));
     }
-    let wanted = match order {
-        StoreOrder::Keep => return Ok(present.leaves()),
-        StoreOrder::Drain => Condition::Draining,
-        StoreOrder::Remove => Condition::Offline,
+    let wanted = match command {
+        StoreOrder::Keep => return Ok(current.is_draining()),
+        StoreOrder::Drain => StoreStatus::Draining,
+        StoreOrder::Remove => StoreStatus::Offline,
     };
-    if order == StoreOrder::Drain && !ctx.replica.all_members_told() {
+    if command == StoreOrder::Drain && !ctx.replica.all_members_admitted() {
         return Err(
             "not every PD member is known to support draining: run this release on all of \
                  them, or remove the store"
                 .into(),
         );
     }
-    if present == Condition::Up {
-        check_remaining_stores(ctx, id, condition)?;
+    if current == StoreStatus::Up {
+        check_remaining_stores(ctx, id, status)?;
     }
-    Ok(present != wanted)
+    Ok(current != wanted)
 }
 
 /// Checks that the other live stores satisfy the replica count and every placement rule. An unresponsive store can always be
@@ -119,10 +127,10 @@ fn validate(ctx: &Context<'_>, id: StoreId, order: StoreOrder) -> Result<bool, S
 fn check_remaining_stores(
     ctx: &Context<'_>,
     id: StoreId,
-    condition: impl Fn(&StoreId) -> Option<Condition>,
+    status: impl Fn(&StoreId) -> Option<StoreStatus>,
 ) -> Result<(), String> {
     let others = ctx.cluster.stores().keys().filter(|other| **other != id);
-    let up = others.filter(|other| condition(other) == Some(Condition::Up));
+    let up = others.filter(|other| status(other) == Some(StoreStatus::Up));
     let up: Vec<StoreId> = up.copied().collect();
     let (left, wanted) = (up.len(), ctx.config.schedule.replicas as usize);
     if left < wanted {

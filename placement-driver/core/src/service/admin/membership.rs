@@ -16,11 +16,11 @@
 use crate::config::VOTERS_MAX;
 use crate::error::Refusal;
 use crate::replica::Replica;
-use crate::replica::incarnation::HEARD_MAX;
-use crate::replica::membership::{MEMBERS_MAX, Roster};
-use crate::replica::write::{Callback, Writing};
-use crate::service::call::{Call, Order, OrderReply, Reply};
-use crate::service::completion::Purpose;
+use crate::replica::incarnation::CONTACT_TIMEOUT;
+use crate::replica::membership::{MEMBERS_MAX, Membership};
+use crate::replica::write::{Callback, ProposalQueue};
+use crate::service::call::{AdminReply, Call, Order, Reply};
+use crate::service::completion::Completion;
 use crate::service::parked::ParkedCalls;
 use crate::service::query::header;
 use yadkv_proto::api::PdResponse;
@@ -34,16 +34,16 @@ use yadkv_proto::yadkvpb::{JoinMemberRequest, JoinMemberResponse, MemberPlace};
 /// The context of this service, which is the only one that may change the replica.
 pub(crate) struct MembershipContext<'a> {
     pub(crate) replica: &'a mut Replica,
-    pub(crate) proposals: &'a mut Writing<Purpose>,
+    pub(crate) proposals: &'a mut ProposalQueue<Completion>,
     pub(crate) parked: &'a mut ParkedCalls,
     pub(crate) now: Now,
 }
 
-enum Entrance {
+enum JoinPlan {
     /// This incarnation has already joined.
     Known(PeerId),
     /// A learner has returned with a new directory.
-    Anew(AdmitMember),
+    Readmit(AdmitMember),
     New(PeerId),
 }
 
@@ -63,12 +63,12 @@ impl MembershipService {
 
     /// Admits the first incarnations of members, and sends snapshots to those that wait for one.
     pub(crate) fn admit_members(&mut self, ctx: &mut MembershipContext<'_>) {
-        let admissions = ctx.replica.strangers();
+        let admissions = ctx.replica.pending_admissions();
         if !admissions.is_empty() && !self.admitting {
             self.admitting = true;
             for admit in admissions {
                 let admit = Operation::AdmitMember(admit);
-                ctx.proposals.queue(admit, Purpose::Admission(None));
+                ctx.proposals.queue(admit, Completion::Admission(None));
             }
         }
         ctx.replica.send_initial_snapshots(ctx.now);
@@ -87,21 +87,21 @@ impl MembershipService {
         reply: Reply,
     ) {
         match self.plan_join(ctx, &request) {
-            Err(refusal) => reply(Err(refusal)),
-            Ok(Entrance::Known(id)) => respond_to_join(ctx, id, reply),
-            Ok(Entrance::Anew(admit)) => {
+            Err(error) => reply(Err(error)),
+            Ok(JoinPlan::Known(id)) => respond_to_join(ctx, id, reply),
+            Ok(JoinPlan::Readmit(admit)) => {
                 let id = PeerId(admit.member_id);
                 ctx.proposals
-                    .queue(Operation::AdmitMember(admit), Purpose::Join(reply, id));
+                    .queue(Operation::AdmitMember(admit), Completion::Join(reply, id));
             }
-            Ok(Entrance::New(id)) => {
-                let next = ctx.replica.roster().joined_by(id, &request.address);
+            Ok(JoinPlan::New(id)) => {
+                let next = ctx.replica.membership().with_learner(id, &request.address);
                 tracing::info!(
                     member = id.0,
                     address = request.address,
                     "member is joining"
                 );
-                propose(ctx, &next, request.life, Purpose::Join(reply, id));
+                propose(ctx, &next, request.life, Completion::Join(reply, id));
             }
         }
     }
@@ -110,7 +110,7 @@ impl MembershipService {
         &self,
         ctx: &MembershipContext<'_>,
         request: &JoinMemberRequest,
-    ) -> Result<Entrance, Refusal> {
+    ) -> Result<JoinPlan, Refusal> {
         let invalid = |reason: String| Err(Refusal::Invalid(reason));
         let port = request
             .address
@@ -124,11 +124,11 @@ impl MembershipService {
                 "a new member must run the same release as the others, or a later one".into(),
             );
         }
-        let lives = ctx.replica.cluster().lives();
-        if let Some(known) = lives.iter().find(|known| known.life == request.life) {
-            return Ok(Entrance::Known(PeerId(known.member_id)));
+        let incarnations = ctx.replica.cluster().lives();
+        if let Some(known) = incarnations.iter().find(|known| known.life == request.life) {
+            return Ok(JoinPlan::Known(PeerId(known.member_id)));
         }
-        let mut members = ctx.replica.roster().records().iter();
+        let mut members = ctx.replica.membership().records().iter();
         if let Some(same) = members.find(|member| member.address == request.address) {
             let id = same.id;
             if same.role() != MemberRole::Learner {
@@ -139,7 +139,7 @@ impl MembershipService {
                     request.address
                 ));
             }
-            return Ok(Entrance::Anew(AdmitMember {
+            return Ok(JoinPlan::Readmit(AdmitMember {
                 member_id: id,
                 life: request.life,
                 replaces: ctx
@@ -149,14 +149,14 @@ impl MembershipService {
                     .map_or(0, |known| known.life),
             }));
         }
-        if ctx.replica.roster().records().len() >= MEMBERS_MAX {
+        if ctx.replica.membership().records().len() >= MEMBERS_MAX {
             return invalid(format!(
                 "there are {MEMBERS_MAX} members: remove one first (`yadkv ctl member remove ID`)"
             ));
         }
         // After one membership change, every member supports the entry.
-        let begun = !ctx.replica.cluster().members().is_empty();
-        if !(begun || self.live_members_upgraded(ctx)) {
+        let in_use = !ctx.replica.cluster().members().is_empty();
+        if !(in_use || self.live_members_upgraded(ctx)) {
             return Err(Refusal::Unavailable(
                 "a member runs an earlier release or has not been reached yet: start all \
                  members with this release and retry",
@@ -164,7 +164,7 @@ impl MembershipService {
         }
         let highest = ctx
             .replica
-            .roster()
+            .membership()
             .records()
             .iter()
             .map(|member| member.id + 1);
@@ -172,15 +172,17 @@ impl MembershipService {
             .max()
             .unwrap_or(1)
             .max(ctx.replica.cluster().member_id_bound());
-        Ok(Entrance::New(PeerId(next)))
+        Ok(JoinPlan::New(PeerId(next)))
     }
 
     /// Returns whether all live members support membership changes. One that has sent nothing for
     /// [`HEARD_MAX`] is presumed down, which may be the reason for the change.
     fn live_members_upgraded(&self, ctx: &MembershipContext<'_>) -> bool {
-        let waited = ctx.now.moment.since(self.leader_since) >= HEARD_MAX;
+        let waited = ctx.now.moment.since(self.leader_since) >= CONTACT_TIMEOUT;
         let replica = &ctx.replica;
-        replica.all_members_told() && replica.nobody_lags() && (replica.all_heard() || waited)
+        replica.all_members_admitted()
+            && replica.no_member_outdated()
+            && (replica.all_contacted() || waited)
     }
 }
 
@@ -193,52 +195,58 @@ pub(crate) fn respond_to_join(ctx: &MembershipContext<'_>, id: PeerId, reply: Re
     reply(Ok(PdResponse::JoinMember(JoinMemberResponse {
         header: header(ctx.replica.cluster().id().unwrap_or_default().0),
         member_id: id.0,
-        members: ctx.replica.roster().records().iter().map(place).collect(),
+        members: ctx
+            .replica
+            .membership()
+            .records()
+            .iter()
+            .map(place)
+            .collect(),
     })));
 }
 
-pub(crate) fn promote(ctx: &mut MembershipContext<'_>, id: PeerId, reply: OrderReply) {
-    let next = ctx.replica.roster().voting(id);
-    let refused = match ctx.replica.roster().role(id) {
+pub(crate) fn promote(ctx: &mut MembershipContext<'_>, id: PeerId, reply: AdminReply) {
+    let next = ctx.replica.membership().with_voter(id);
+    let checked = match ctx.replica.membership().role(id) {
         Some(MemberRole::Learner) if !ctx.replica.is_up(id, ctx.now) => Err(not_caught_up(id)),
         Some(MemberRole::Learner) => check_quorum(ctx, &next),
         Some(_) => Err(format!("member {} is already a voter", id.0)),
         None => Err(unknown_member(ctx, id)),
     };
-    propose_or_reject(ctx, refused.map(|()| next), reply);
+    propose_or_reject(ctx, checked.map(|()| next), reply);
 }
 
 pub(crate) fn remove(
     ctx: &mut MembershipContext<'_>,
     id: PeerId,
-    reply: OrderReply,
+    reply: AdminReply,
     deadline: Moment,
 ) {
-    if id == ctx.replica.config().member && ctx.replica.roster().voters().len() > 1 {
+    if id == ctx.replica.config().member && ctx.replica.membership().voters().len() > 1 {
         // The next leader executes the command.
         ctx.replica.resign(ctx.now);
         return ctx
             .parked
-            .park(Call::Order(Order::RemoveMember(id), reply), deadline);
+            .park(Call::Admin(Order::RemoveMember(id), reply), deadline);
     }
-    let next = ctx.replica.roster().without(id);
-    let refused = match ctx.replica.roster().role(id) {
+    let next = ctx.replica.membership().without(id);
+    let checked = match ctx.replica.membership().role(id) {
         Some(_) if next.voters().is_empty() => Err("the last member cannot be removed".into()),
         Some(MemberRole::Learner) => Ok(()),
         Some(_) => check_quorum(ctx, &next),
         None => Err(unknown_member(ctx, id)),
     };
-    propose_or_reject(ctx, refused.map(|()| next), reply);
+    propose_or_reject(ctx, checked.map(|()| next), reply);
 }
 
 /// Replaces a voter with a learner, which need not be named if there is only one.
 pub(crate) fn replace(
     ctx: &mut MembershipContext<'_>,
     (old, new): (PeerId, Option<PeerId>),
-    reply: OrderReply,
+    reply: AdminReply,
     deadline: Moment,
 ) {
-    let learners = ctx.replica.roster().learners();
+    let learners = ctx.replica.membership().learners();
     let new = match (new, &learners[..]) {
         (Some(new), _) => new,
         (None, [only]) if !ctx.replica.is_lost(old, ctx.now) => *only,
@@ -247,29 +255,31 @@ pub(crate) fn replace(
     };
     if old == ctx.replica.config().member {
         ctx.replica.resign(ctx.now);
-        let order = Order::ReplaceMember(old, Some(new));
-        return ctx.parked.park(Call::Order(order, reply), deadline);
+        let command = Order::ReplaceMember(old, Some(new));
+        return ctx.parked.park(Call::Admin(command, reply), deadline);
     }
-    let next = ctx.replica.roster().replacing(old, new);
-    let refused = match (
-        ctx.replica.roster().role(old),
-        ctx.replica.roster().role(new),
+    let next = ctx.replica.membership().enter_joint(old, new);
+    let checked = match (
+        ctx.replica.membership().role(old),
+        ctx.replica.membership().role(new),
     ) {
         (Some(MemberRole::Voter), Some(MemberRole::Learner))
             if !ctx.replica.is_up(new, ctx.now) =>
         {
             Err(not_caught_up(new))
         }
-        (Some(MemberRole::Voter), Some(MemberRole::Learner)) => check_quorum(ctx, &next.settled()),
+        (Some(MemberRole::Voter), Some(MemberRole::Learner)) => {
+            check_quorum(ctx, &next.leave_joint())
+        }
         (Some(MemberRole::Voter), Some(_)) => Err(format!("member {} is already a voter", new.0)),
         (Some(_), _) => Err(format!("member {} is not a voter: remove it", old.0)),
         (None, _) => Err(unknown_member(ctx, old)),
     };
-    propose_or_reject(ctx, refused.map(|()| next), reply);
+    propose_or_reject(ctx, checked.map(|()| next), reply);
 }
 
 /// Admits the empty directory of a member in place of its lost one.
-fn readmit(ctx: &mut MembershipContext<'_>, member: PeerId, reply: OrderReply) {
+fn readmit(ctx: &mut MembershipContext<'_>, member: PeerId, reply: AdminReply) {
     match ctx.replica.readmission(member, ctx.now) {
         Ok(admit) => {
             tracing::warn!(
@@ -277,7 +287,8 @@ fn readmit(ctx: &mut MembershipContext<'_>, member: PeerId, reply: OrderReply) {
                 "admitting the member with an empty directory, as requested"
             );
             let admit = Operation::AdmitMember(admit);
-            ctx.proposals.queue(admit, Purpose::Admission(Some(reply)));
+            ctx.proposals
+                .queue(admit, Completion::Admission(Some(reply)));
         }
         Err(reason) => reply(Err(Refusal::Invalid(reason))),
     }
@@ -287,10 +298,10 @@ fn readmit(ctx: &mut MembershipContext<'_>, member: PeerId, reply: OrderReply) {
 pub(crate) fn transfer_leader(
     ctx: &mut MembershipContext<'_>,
     id: PeerId,
-    reply: OrderReply,
+    reply: AdminReply,
     deadline: Moment,
 ) {
-    let refused = match ctx.replica.roster().role(id) {
+    let checked = match ctx.replica.membership().role(id) {
         Some(_) if id == ctx.replica.config().member => return reply(Ok(())),
         Some(MemberRole::Learner) => format!("member {} is not a voter", id.0),
         Some(_) if !ctx.replica.is_up(id, ctx.now) => not_caught_up(id),
@@ -299,46 +310,56 @@ pub(crate) fn transfer_leader(
             ctx.replica.transfer_leader(id, ctx.now);
             return ctx
                 .parked
-                .park(Call::Order(Order::LeadMember(id), reply), deadline);
+                .park(Call::Admin(Order::LeadMember(id), reply), deadline);
         }
         None => unknown_member(ctx, id),
     };
-    reply(Err(Refusal::Invalid(refused)));
+    reply(Err(Refusal::Invalid(checked)));
 }
 
 /// Leaves joint consensus, if the group is in it.
 pub(crate) fn leave_joint(ctx: &mut MembershipContext<'_>) {
-    if !ctx.replica.roster().is_joint() || ctx.replica.node().is_changing() {
+    if !ctx.replica.membership().is_joint() || ctx.replica.node().is_changing() {
         return;
     }
-    match ctx.replica.roster().role(ctx.replica.config().member) {
+    match ctx.replica.membership().role(ctx.replica.config().member) {
         Some(MemberRole::Leaving) => ctx.replica.resign(ctx.now),
-        _ => propose(ctx, &ctx.replica.roster().settled(), 0, Purpose::Nothing),
+        _ => propose(
+            ctx,
+            &ctx.replica.membership().leave_joint(),
+            0,
+            Completion::Nothing,
+        ),
     }
 }
 
 fn propose_or_reject(
     ctx: &mut MembershipContext<'_>,
-    next: Result<Roster, String>,
-    reply: OrderReply,
+    next: Result<Membership, String>,
+    reply: AdminReply,
 ) {
     match next {
-        Ok(next) => propose(ctx, &next, 0, Purpose::Members(reply)),
+        Ok(next) => propose(ctx, &next, 0, Completion::Members(reply)),
         Err(reason) => reply(Err(Refusal::Invalid(reason))),
     }
 }
 
-fn propose(ctx: &mut MembershipContext<'_>, next: &Roster, life: u64, purpose: Purpose) {
-    match ctx.replica.propose_membership(next, life, ctx.now) {
-        Some(proposal) => ctx.proposals.track(proposal, vec![purpose]),
-        None => purpose.refuse(Refusal::Unavailable(
+fn propose(
+    ctx: &mut MembershipContext<'_>,
+    next: &Membership,
+    incarnation: u64,
+    completion: Completion,
+) {
+    match ctx.replica.propose_membership(next, incarnation, ctx.now) {
+        Some(proposal) => ctx.proposals.track(proposal, vec![completion]),
+        None => completion.reject(Refusal::Unavailable(
             "a membership change or leader transfer is in progress: retry later",
         )),
     }
 }
 
 /// Checks that a quorum of the future voters is up and caught up.
-fn check_quorum(ctx: &MembershipContext<'_>, next: &Roster) -> Result<(), String> {
+fn check_quorum(ctx: &MembershipContext<'_>, next: &Membership) -> Result<(), String> {
     let voters = next.voters();
     if voters.len() > VOTERS_MAX {
         return Err(format!(
@@ -346,13 +367,13 @@ fn check_quorum(ctx: &MembershipContext<'_>, next: &Roster) -> Result<(), String
         ));
     }
     let majority = voters.len() / 2 + 1;
-    let whole =
+    let healthy =
         |id: &&PeerId| **id == ctx.replica.config().member || ctx.replica.is_up(**id, ctx.now);
-    let whole = voters.iter().filter(whole).count();
-    match whole < majority {
+    let healthy = voters.iter().filter(healthy).count();
+    match healthy < majority {
         true => Err(format!(
             "of the {} members that would vote, {majority} must be up and caught up, but \
-                 only {whole} are: start the others first",
+                 only {healthy} are: start the others first",
             voters.len()
         )),
         false => Ok(()),
@@ -362,7 +383,7 @@ fn check_quorum(ctx: &MembershipContext<'_>, next: &Roster) -> Result<(), String
 fn unknown_member(ctx: &MembershipContext<'_>, id: PeerId) -> String {
     let members = ctx
         .replica
-        .roster()
+        .membership()
         .records()
         .iter()
         .map(|member| member.id);

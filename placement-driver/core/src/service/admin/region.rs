@@ -3,14 +3,14 @@
 //! A manual operator pre-empts a scheduler's, and a region has at most one. An invalid command is
 //! rejected with advice and has no effect.
 
-use crate::bootstrap::fixed_borders;
-use crate::cluster::borders_of;
+use crate::bootstrap::fixed_boundaries;
+use crate::cluster::keyspace_boundaries;
 use crate::error::Refusal;
 use crate::schedule::checker::merge;
 use crate::schedule::operator::Operator;
 use crate::schedule::operator::step::{Step, assign_peer_ids, learner, move_peer};
 use crate::schedule::{RegionView, View};
-use crate::service::call::{Call, Order, OrderReply};
+use crate::service::call::{AdminReply, Call, Order};
 use crate::service::context::Context;
 use crate::service::scheduler::Scheduler;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
@@ -22,11 +22,11 @@ pub(crate) fn execute(
     ctx: &mut Context<'_>,
     scheduler: &mut Scheduler,
     id: RegionId,
-    order: Order,
-    reply: OrderReply,
+    command: Order,
+    reply: AdminReply,
     deadline: Moment,
 ) {
-    let steps = match plan(ctx, scheduler, order, id) {
+    let steps = match plan(ctx, scheduler, command, id) {
         Ok(steps) => steps,
         Err(reason) => return reply(Err(Refusal::Invalid(reason))),
     };
@@ -37,17 +37,17 @@ pub(crate) fn execute(
         scheduler.controller().cancel(id);
         return reply(Ok(()));
     };
-    let new = steps.iter().filter(|step| step.is_first_of_new()).count() as u64;
+    let new = steps.iter().filter(|step| step.needs_peer_id()).count() as u64;
     if new > 0 {
-        let Some(ids) = ctx.ids.take(new) else {
-            ctx.raise_ids(new);
-            return ctx.parked.park(Call::Order(order, reply), deadline);
+        let Some(ids) = ctx.ids.allocate(new) else {
+            ctx.reserve_ids(new);
+            return ctx.parked.park(Call::Admin(command, reply), deadline);
         };
         assign_peer_ids(&mut steps, ids);
     }
     let mut operator = Operator::new(id, &region, steps, "requested manually".into());
-    operator.by_hand = true;
-    let size = ctx.reports.lead(id).and_then(|lead| lead.known_bytes);
+    operator.is_manual = true;
+    let size = ctx.reports.region(id).and_then(|report| report.known_bytes);
     operator.bytes = size.unwrap_or(0);
     if !scheduler.controller().start(ctx, operator) {
         let reason = format!(
@@ -63,10 +63,10 @@ pub(crate) fn execute(
 fn plan(
     ctx: &Context<'_>,
     scheduler: &Scheduler,
-    order: Order,
+    command: Order,
     id: RegionId,
 ) -> Result<Option<Vec<Step>>, String> {
-    if matches!(order, Order::Cancel(_)) {
+    if matches!(command, Order::Cancel(_)) {
         let running = scheduler.operators().of(id);
         let none = || format!("region {} has no operator", id.0);
         return running.map(|_| None).ok_or_else(none);
@@ -74,20 +74,20 @@ fn plan(
     if ctx.cluster.regions().by_id(id).is_none() {
         return Err(unknown(id));
     }
-    scheduler.with_view(ctx, |view| steps(ctx, view, order, id).map(Some))
+    scheduler.with_view(ctx, |view| steps(ctx, view, command, id).map(Some))
 }
 
 fn steps(
     ctx: &Context<'_>,
     view: &View<'_>,
-    order: Order,
+    command: Order,
     id: RegionId,
 ) -> Result<Vec<Step>, String> {
     let region = &reported(view, id)?;
-    if let Some(store) = order.makes() {
-        view.may_take(region, store)?;
+    if let Some(store) = command.new_replica_store() {
+        view.check_target(region, store)?;
     }
-    let steps = match order {
+    let steps = match command {
         Order::AddPeer(_, store) => {
             let new = new_peer(store);
             vec![Step::AddLearner(new), Step::Promote(new)]
@@ -114,13 +114,13 @@ fn steps(
             if to.role() != PeerRole::Voter {
                 return Err(format!("the peer on store {} is not a voter", store.0));
             }
-            if region.unfit.contains(&PeerId(to.id)) {
+            if region.unhealthy.contains(&PeerId(to.id)) {
                 return Err(format!(
                     "the peer on store {} is lagging, down or corrupt",
                     store.0
                 ));
             }
-            if let Some(rule) = view.led_elsewhere(region, store) {
+            if let Some(rule) = view.forbids_leader(region, store) {
                 return Err(format!(
                     "rule {} prefers another leader for region {}: change the rule first",
                     rule.name, id.0
@@ -147,25 +147,25 @@ fn plan_merge(
     }
     let into = reported(view, target)?;
     let id = source.region.id;
-    let borders = [&source.region, &into.region].map(|region| {
+    let boundaries = [&source.region, &into.region].map(|region| {
         let region: &Region = region;
         (region.start_key.clone(), region.end_key.clone())
     });
-    let [(start, end), (into_start, into_end)] = borders;
-    let border = match () {
+    let [(start, end), (into_start, into_end)] = boundaries;
+    let boundary = match () {
         () if !end.is_empty() && end == into_start => end,
         () if !start.is_empty() && start == into_end => start,
         () => return Err(format!("regions {id} and {} are not adjacent", target.0)),
     };
     let mut keyspaces = ctx.cluster.keyspaces();
-    let is_theirs = keyspaces.any(|keyspace| borders_of(keyspace).contains(&border));
-    if is_theirs || fixed_borders().contains(&border) {
+    let is_theirs = keyspaces.any(|keyspace| keyspace_boundaries(keyspace).contains(&boundary));
+    if is_theirs || fixed_boundaries().contains(&boundary) {
         return Err(format!(
             "regions {id} and {} cannot be merged across a keyspace boundary",
             target.0
         ));
     }
-    if let Some(rule) = view.known.stores.rules.at(&border) {
+    if let Some(rule) = view.inputs.stores.rules.at(&boundary) {
         return Err(format!(
             "rule {} begins or ends between regions {id} and {}: remove it first",
             rule.name, target.0

@@ -2,11 +2,11 @@
 
 use super::LOGICAL_BITS;
 use super::all_members_support_gc;
-use crate::cluster::{Outcome, Reject};
+use crate::cluster::{ApplyResult, CommandError};
 use crate::error::Refusal;
 use crate::replica::write::Callback;
 use crate::service::call::Reply;
-use crate::service::completion::{BarrierReply, Purpose};
+use crate::service::completion::{BarrierReply, Completion};
 use crate::service::context::Context;
 use crate::service::query::gc::info;
 use crate::service::query::{error, header};
@@ -21,12 +21,12 @@ use yadkv_proto::time::Now;
 
 const NAME_BYTES_MAX: usize = 256;
 
-/// How far a barrier may lie in the future, for clients that derive its timestamp from their own clocks.
+/// The distance that a barrier may lie in the future, for clients that derive its timestamp from their own clocks.
 const BARRIER_AHEAD_MAX_MS: u64 = 60_000;
 
 /// The service id of TiDB's GC worker. It is not a reader, and a barrier for it would block GC
 /// forever.
-const COLLECTOR: &[u8] = b"gc_worker";
+const TIDB_GC_WORKER: &[u8] = b"gc_worker";
 
 /// Handles `UpdateServiceGCSafePoint`, the older API for barriers.
 pub(crate) fn update_service_safe_point(
@@ -35,7 +35,7 @@ pub(crate) fn update_service_safe_point(
     reply: Reply,
 ) {
     let name = String::from_utf8_lossy(&request.service_id).into_owned();
-    if request.service_id == COLLECTOR {
+    if request.service_id == TIDB_GC_WORKER {
         return respond(ctx, BarrierReply::Service(request, reply), Ok(()));
     }
     let barrier = GcBarrier {
@@ -73,7 +73,7 @@ fn set_barrier(
     let reply = reply(barrier.clone());
     if barrier.name.len() > NAME_BYTES_MAX {
         let reason = format!("the name of a GC barrier has at most {NAME_BYTES_MAX} bytes");
-        return reply.refuse(Refusal::Invalid(reason));
+        return reply.reject(Refusal::Invalid(reason));
     }
     // Capping it instead would stop GC at a timestamp that the client did not ask for.
     let latest_ms = ctx.now.wall_ms.max(ctx.cluster.tso_bound_ms());
@@ -82,16 +82,16 @@ fn set_barrier(
             "GC barrier timestamp {} is in the future: use a timestamp that PD has issued",
             barrier.ts
         );
-        return reply.refuse(Refusal::Invalid(reason));
+        return reply.reject(Refusal::Invalid(reason));
     }
     if !all_members_support_gc(ctx) {
         let reason = "GC barriers are unavailable until every PD member runs this release";
-        return reply.refuse(Refusal::Unavailable(reason));
+        return reply.reject(Refusal::Unavailable(reason));
     }
     let set = Operation::SetBarrier(SetBarrier {
         barrier: Some(barrier),
     });
-    ctx.propose(set, Purpose::Barrier(reply));
+    ctx.propose(set, Completion::Barrier(reply));
 }
 
 /// Handles `DeleteGCBarrier`.
@@ -112,7 +112,7 @@ fn delete_barrier(
     let delete = Operation::DeleteBarrier(DeleteBarrier {
         barrier: Some(barrier.clone()),
     });
-    ctx.propose(delete, Purpose::Barrier(reply(Some(barrier))));
+    ctx.propose(delete, Completion::Barrier(reply(Some(barrier))));
 }
 
 /// Deletes the barriers whose TTL has expired.
@@ -124,14 +124,14 @@ pub(crate) fn expire(ctx: &mut Context<'_>) {
         let delete = Operation::DeleteBarrier(DeleteBarrier {
             barrier: Some(barrier),
         });
-        ctx.propose(delete, Purpose::Nothing);
+        ctx.propose(delete, Completion::Nothing);
     }
 }
 
 /// Responds to a barrier request with its apply result.
-pub(crate) fn respond(ctx: &Context<'_>, reply: BarrierReply, outcome: Outcome) {
+pub(crate) fn respond(ctx: &Context<'_>, reply: BarrierReply, result: ApplyResult) {
     let id = ctx.cluster_id();
-    let header = match &outcome {
+    let header = match &result {
         Ok(()) => header(id),
         Err(reject) => error(id, ErrorType::InvalidValue, reject.to_string()),
     };
@@ -139,36 +139,36 @@ pub(crate) fn respond(ctx: &Context<'_>, reply: BarrierReply, outcome: Outcome) 
         BarrierReply::Service(request, reply) => {
             // Clients detect that versions are gone by comparing the response with their
             // request.
-            let header = match outcome {
-                Err(Reject::Collected { .. }) => self::header(id),
+            let header = match result {
+                Err(CommandError::BelowSafePoint { .. }) => self::header(id),
                 _ => header,
             };
             let barriers = ctx.cluster.barriers().iter().map(|barrier| barrier.ts);
             // TiDB's GC worker has no barrier, and collects up to the value that it gets back.
-            let own = (request.service_id == COLLECTOR).then_some(request.safe_point);
+            let own = (request.service_id == TIDB_GC_WORKER).then_some(request.safe_point);
             let lowest = barriers.chain(own).min().unwrap_or(0);
-            let answer = UpdateServiceGcSafePointResponse {
+            let response = UpdateServiceGcSafePointResponse {
                 header,
                 service_id: request.service_id,
                 ttl: request.ttl,
                 min_safe_point: lowest.max(ctx.cluster.safe_point()),
             };
-            reply(Ok(PdResponse::UpdateServiceGcSafePoint(answer)));
+            reply(Ok(PdResponse::UpdateServiceGcSafePoint(response)));
         }
         BarrierReply::Set(barrier, reply) => {
-            let set = outcome.is_ok().then(|| info(&barrier, ctx.now.wall_ms));
-            let answer = SetGcBarrierResponse {
+            let set = result.is_ok().then(|| info(&barrier, ctx.now.wall_ms));
+            let response = SetGcBarrierResponse {
                 header,
                 new_barrier_info: set,
             };
-            reply(Ok(PdResponse::SetGcBarrier(answer)));
+            reply(Ok(PdResponse::SetGcBarrier(response)));
         }
         BarrierReply::Deleted(barrier, reply) => {
-            let answer = DeleteGcBarrierResponse {
+            let response = DeleteGcBarrierResponse {
                 header,
                 deleted_barrier_info: barrier.map(|barrier| info(&barrier, ctx.now.wall_ms)),
             };
-            reply(Ok(PdResponse::DeleteGcBarrier(answer)));
+            reply(Ok(PdResponse::DeleteGcBarrier(response)));
         }
     }
 }

@@ -18,13 +18,13 @@ pub(crate) mod barriers;
 mod resolved;
 
 use super::call::Reply;
-use super::completion::Purpose;
+use super::completion::Completion;
 use super::context::Context;
 use super::query::overview::GcOverview;
 use super::query::{self, header};
 use super::tso::TsoService;
 use bytes::Bytes;
-use resolved::Gc;
+use resolved::ResolvedRanges;
 use std::time::Duration;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::StoreId;
@@ -41,7 +41,7 @@ const STEPS: u32 = 10;
 
 #[derive(Default)]
 pub(crate) struct GcService {
-    ranges: Gc,
+    ranges: ResolvedRanges,
     /// The last safe point that this leader proposed.
     proposed: u64,
 }
@@ -57,12 +57,12 @@ impl GcService {
     ) {
         let life = ctx.config.gc.life;
         let store = StoreId(request.header.map_or(0, |header| header.sender_id));
-        let (safe_point, knows) = (ctx.cluster.safe_point(), all_members_support_gc(ctx));
+        let (safe_point, is_supported) = (ctx.cluster.safe_point(), all_members_support_gc(ctx));
         // Use the oracle rather than the clock. Stores commit nothing below the target, so it must
         // not be ahead of the timestamps.
-        let present_ms = tso.present_ms(ctx.now);
-        let target = target(present_ms, life);
-        drop_future_ranges(&mut request.ranges, store, present_ms);
+        let current_ms = tso.current_ms(ctx.now);
+        let target = target(current_ms, life);
+        drop_future_ranges(&mut request.ranges, store, current_ms);
         // The cap applies to what is recorded, or an excessive report would keep raising the safe point as the target advances.
         for range in &mut request.ranges {
             range.ts = range.ts.min(target);
@@ -72,14 +72,14 @@ impl GcService {
         // Earlier reports lie above the target if `gc.life` has been raised since.
         let reached = self.ranges.resolved().1.min(target);
         let last = safe_point.max(self.proposed);
-        if knows && reached >> LOGICAL_BITS >= (last >> LOGICAL_BITS) + step.max(1) {
+        if is_supported && reached >> LOGICAL_BITS >= (last >> LOGICAL_BITS) + step.max(1) {
             self.proposed = reached;
             let raise = Operation::RaiseSafePoint(RaiseSafePoint {
                 safe_point: reached,
             });
-            ctx.propose(raise, Purpose::Nothing);
+            ctx.propose(raise, Completion::Nothing);
         }
-        if ctx.now.wall_ms.saturating_sub(present_ms) > step / 2 {
+        if ctx.now.wall_ms.saturating_sub(current_ms) > step / 2 {
             // Without TSO requests, as in a raw-only cluster, the oracle's time would stall at the
             // bound.
             tso.raise_bound(ctx);
@@ -113,11 +113,14 @@ pub(crate) fn update_safe_point(
     requested: u64,
     reply: Reply,
 ) {
-    let present = last_timestamp(tso.present_ms(ctx.now));
+    let current = last_timestamp(tso.current_ms(ctx.now));
     let raise = Operation::RaiseGcSafePoint(RaiseGcSafePoint {
-        safe_point: requested.min(present),
+        safe_point: requested.min(current),
     });
-    ctx.propose(raise, Purpose::GcSafePoint(requested.min(present), reply));
+    ctx.propose(
+        raise,
+        Completion::GcSafePoint(requested.min(current), reply),
+    );
 }
 
 /// Responds to `UpdateGCSafePoint` once the request has been applied.
@@ -131,10 +134,10 @@ pub(crate) fn on_safe_point_updated(
     reply: Reply,
 ) {
     let life = ctx.config.gc.life;
-    let present_ms = tso.present_ms(ctx.now);
-    let confirmed = target(present_ms, life)..=last_timestamp(present_ms);
+    let current_ms = tso.current_ms(ctx.now);
+    let confirmed = target(current_ms, life)..=last_timestamp(current_ms);
     // An older release may have recorded a future timestamp, which must not be returned for ever.
-    let requests = [ctx.cluster.named_safe_point(), requested];
+    let requests = [ctx.cluster.requested_safe_point(), requested];
     let highest = requests.into_iter().find(|ts| confirmed.contains(ts));
     let response = UpdateGcSafePointResponse {
         header: header(ctx.cluster_id()),
@@ -146,8 +149,8 @@ pub(crate) fn on_safe_point_updated(
 /// Returns whether every member supports the GC commands: all have announced it, or one has
 /// been applied already.
 fn all_members_support_gc(ctx: &Context<'_>) -> bool {
-    let begun = ctx.cluster.safe_point() > 0 || !ctx.cluster.barriers().is_empty();
-    begun || ctx.replica.all_members_upgraded()
+    let in_use = ctx.cluster.safe_point() > 0 || !ctx.cluster.barriers().is_empty();
+    in_use || ctx.replica.all_members_upgraded()
 }
 
 /// Returns the age of a safe point, or zero if there is none.
@@ -165,14 +168,14 @@ fn last_timestamp(physical_ms: u64) -> u64 {
 }
 
 /// Returns the GC target: the highest safe point that `gc.life` allows.
-fn target(present_ms: u64, life: Duration) -> u64 {
-    present_ms.saturating_sub(life.as_millis() as u64) << LOGICAL_BITS
+fn target(current_ms: u64, life: Duration) -> u64 {
+    current_ms.saturating_sub(life.as_millis() as u64) << LOGICAL_BITS
 }
 
 /// Removes the ranges that are reported as resolved up to a future timestamp, which no store can know.
-fn drop_future_ranges(ranges: &mut Vec<ResolvedRange>, store: StoreId, present_ms: u64) {
+fn drop_future_ranges(ranges: &mut Vec<ResolvedRange>, store: StoreId, current_ms: u64) {
     let reported = ranges.len();
-    ranges.retain(|range| range.ts <= last_timestamp(present_ms));
+    ranges.retain(|range| range.ts <= last_timestamp(current_ms));
     if ranges.len() < reported {
         tracing::warn!(
             store = store.0,

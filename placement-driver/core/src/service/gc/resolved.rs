@@ -13,14 +13,14 @@ use yadkv_proto::yadkvpb::ResolvedRange;
 
 /// The reports received in this leader's term.
 #[derive(Debug)]
-pub(super) struct Gc {
+pub(super) struct ResolvedRanges {
     /// The resolved timestamp from each key up to the next.
     resolved: BTreeMap<Bytes, u64>,
     /// The number of garbage rows that each store reported.
     garbage: BTreeMap<StoreId, u64>,
 }
 
-impl Default for Gc {
+impl Default for ResolvedRanges {
     fn default() -> Self {
         Self {
             resolved: BTreeMap::from([(Bytes::new(), 0)]),
@@ -29,7 +29,7 @@ impl Default for Gc {
     }
 }
 
-impl Gc {
+impl ResolvedRanges {
     /// Records a store's report on the regions that it leads.
     pub(super) fn report(&mut self, store: StoreId, ranges: Vec<ResolvedRange>, garbage: u64) {
         self.garbage.insert(store, garbage);
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn the_slowest_region_decides() {
-        let mut gc = Gc::default();
+        let mut gc = ResolvedRanges::default();
         assert_eq!(gc.resolved(), (&b""[..], 0));
         gc.report(StoreId(1), vec![range("", "m", 10)], 5);
         assert_eq!(gc.resolved(), (&b"m"[..], 0));
@@ -110,11 +110,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn of_each_key_the_last_word_counts(
-            said in prop::collection::vec((0..12_u8, 0..12_u8, 0..5_u64), 0..40),
+        fn the_latest_report_wins_for_each_key(
+            message in prop::collection::vec((0..12_u8, 0..12_u8, 0..5_u64), 0..40),
         ) {
-            let (mut gc, mut keys) = (Gc::default(), [0; 12]);
-            for (start, end, ts) in said {
+            let (mut gc, mut keys) = (ResolvedRanges::default(), [0; 12]);
+            for (start, end, ts) in message {
                 let bound = |name: u8| match name {
                     0 => String::new(),
                     name => char::from(b'a' + name).to_string(),

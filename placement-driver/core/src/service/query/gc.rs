@@ -4,7 +4,7 @@
 //! current timestamp. The cluster advances it automatically, and the `Advance*` requests only
 //! return its current value.
 
-use super::Known;
+use super::QueryContext;
 use yadkv_proto::pdpb::{
     AdvanceGcSafePointResponse, AdvanceTxnSafePointResponse, GcBarrierInfo, GcState,
     GetAllKeyspacesGcStatesRequest, GetAllKeyspacesGcStatesResponse, GetGcStateRequest,
@@ -12,7 +12,7 @@ use yadkv_proto::pdpb::{
 };
 use yadkv_proto::placementpb::GcBarrier;
 
-const BY_ITSELF: &str = "the safe point advances automatically";
+const AUTOMATIC: &str = "the safe point advances automatically";
 
 /// Converts a barrier to its wire form.
 pub(crate) fn info(barrier: &GcBarrier, now_ms: u64) -> GcBarrierInfo {
@@ -27,15 +27,13 @@ pub(crate) fn info(barrier: &GcBarrier, now_ms: u64) -> GcBarrierInfo {
     }
 }
 
-pub(crate) fn barriers(known: &Known<'_>) -> Vec<GcBarrierInfo> {
-    let barriers = known.cluster.barriers().iter();
-    barriers
-        .map(|barrier| info(barrier, known.wall_ms))
-        .collect()
+pub(crate) fn barriers(ctx: &QueryContext<'_>) -> Vec<GcBarrierInfo> {
+    let barriers = ctx.cluster.barriers().iter();
+    barriers.map(|barrier| info(barrier, ctx.wall_ms)).collect()
 }
 
-fn scoped(known: &Known<'_>, scope: Option<KeyspaceScope>, without_barriers: bool) -> GcState {
-    let safe_point = known.cluster.safe_point();
+fn scoped(ctx: &QueryContext<'_>, scope: Option<KeyspaceScope>, without_barriers: bool) -> GcState {
+    let safe_point = ctx.cluster.safe_point();
     GcState {
         keyspace_scope: scope,
         is_keyspace_level_gc: false,
@@ -43,49 +41,49 @@ fn scoped(known: &Known<'_>, scope: Option<KeyspaceScope>, without_barriers: boo
         gc_safe_point: safe_point,
         gc_barriers: match without_barriers {
             true => Vec::new(),
-            false => barriers(known),
+            false => barriers(ctx),
         },
     }
 }
 
 /// Handles `GetGCState`.
-pub(super) fn state(known: &Known<'_>, request: &GetGcStateRequest) -> GetGcStateResponse {
+pub(super) fn state(ctx: &QueryContext<'_>, request: &GetGcStateRequest) -> GetGcStateResponse {
     let scope = request.keyspace_scope;
     GetGcStateResponse {
-        header: known.header(),
-        gc_state: Some(scoped(known, scope, request.exclude_gc_barriers)),
+        header: ctx.header(),
+        gc_state: Some(scoped(ctx, scope, request.exclude_gc_barriers)),
         global_gc_barriers: request.include_global_gc_barriers.then(Default::default),
     }
 }
 
 /// Handles `GetAllKeyspacesGCStates`. All keyspaces share one state.
 pub(super) fn all_states(
-    known: &Known<'_>,
+    ctx: &QueryContext<'_>,
     request: &GetAllKeyspacesGcStatesRequest,
 ) -> GetAllKeyspacesGcStatesResponse {
     GetAllKeyspacesGcStatesResponse {
-        header: known.header(),
-        gc_states: vec![scoped(known, None, request.exclude_gc_barriers)],
+        header: ctx.header(),
+        gc_states: vec![scoped(ctx, None, request.exclude_gc_barriers)],
         global_gc_barriers: Vec::new(),
     }
 }
 
 /// Handles `AdvanceTxnSafePoint`.
-pub(super) fn advance_txn(known: &Known<'_>) -> AdvanceTxnSafePointResponse {
-    let safe_point = known.cluster.safe_point();
+pub(super) fn advance_txn(ctx: &QueryContext<'_>) -> AdvanceTxnSafePointResponse {
+    let safe_point = ctx.cluster.safe_point();
     AdvanceTxnSafePointResponse {
-        header: known.header(),
+        header: ctx.header(),
         old_txn_safe_point: safe_point,
         new_txn_safe_point: safe_point,
-        blocker_description: BY_ITSELF.into(),
+        blocker_description: AUTOMATIC.into(),
     }
 }
 
 /// Handles `AdvanceGCSafePoint`.
-pub(super) fn advance_gc(known: &Known<'_>) -> AdvanceGcSafePointResponse {
-    let safe_point = known.cluster.safe_point();
+pub(super) fn advance_gc(ctx: &QueryContext<'_>) -> AdvanceGcSafePointResponse {
+    let safe_point = ctx.cluster.safe_point();
     AdvanceGcSafePointResponse {
-        header: known.header(),
+        header: ctx.header(),
         old_gc_safe_point: safe_point,
         new_gc_safe_point: safe_point,
     }

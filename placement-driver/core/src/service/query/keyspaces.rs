@@ -3,7 +3,7 @@
 //! A keyspace is visible once regions have been split at its boundaries. `DEFAULT` exists from
 //! bootstrap.
 
-use super::Known;
+use super::QueryContext;
 use yadkv_proto::api::LoadKeyspaceById;
 use yadkv_proto::keyspacepb::get_all_keyspaces_request::StartKeyspace;
 use yadkv_proto::keyspacepb::keyspace_meta::Keyspace;
@@ -29,28 +29,32 @@ pub(crate) fn meta(record: &KeyspaceRecord) -> KeyspaceMeta {
     }
 }
 
-fn found(known: &Known<'_>, record: Option<&KeyspaceRecord>, wanted: &str) -> LoadKeyspaceResponse {
-    let record = record.filter(|record| known.cluster.is_cut_out(record));
+fn found(
+    ctx: &QueryContext<'_>,
+    record: Option<&KeyspaceRecord>,
+    wanted: &str,
+) -> LoadKeyspaceResponse {
+    let record = record.filter(|record| ctx.cluster.has_own_regions(record));
     let missing = || {
         let message = format!("keyspace {wanted} not found");
-        known.error(ErrorType::EntryNotFound, message)
+        ctx.error(ErrorType::EntryNotFound, message)
     };
     LoadKeyspaceResponse {
-        header: record.map_or_else(missing, |_| known.header()),
+        header: record.map_or_else(missing, |_| ctx.header()),
         keyspace: record.map(meta),
     }
 }
 
 /// Handles `LoadKeyspace`, which clients send at startup. A keyspace that is not enabled is an
 /// error, because some clients ignore the state.
-pub(super) fn by_name(known: &Known<'_>, name: &str) -> LoadKeyspaceResponse {
-    let record = known.cluster.keyspace(name);
+pub(super) fn by_name(ctx: &QueryContext<'_>, name: &str) -> LoadKeyspaceResponse {
+    let record = ctx.cluster.keyspace(name);
     match record.map(KeyspaceRecord::state) {
-        None | Some(KeyspaceState::Enabled) => found(known, record, name),
+        None | Some(KeyspaceState::Enabled) => found(ctx, record, name),
         Some(state) => {
             let message = format!("keyspace {name} is {}", state.as_str_name());
             LoadKeyspaceResponse {
-                header: known.error(ErrorType::EntryNotFound, message),
+                header: ctx.error(ErrorType::EntryNotFound, message),
                 keyspace: None,
             }
         }
@@ -59,31 +63,34 @@ pub(super) fn by_name(known: &Known<'_>, name: &str) -> LoadKeyspaceResponse {
 
 /// Handles `LookupKeyspace`. At most one keyspace has the name.
 pub(super) fn look_up(
-    known: &Known<'_>,
+    ctx: &QueryContext<'_>,
     request: &LookupKeyspaceRequest,
 ) -> LookupKeyspaceResponse {
-    let found = found(known, known.cluster.keyspace(&request.name), &request.name);
+    let found = found(ctx, ctx.cluster.keyspace(&request.name), &request.name);
     LookupKeyspaceResponse {
-        header: known.header(),
+        header: ctx.header(),
         keyspaces: found.keyspace.into_iter().collect(),
     }
 }
 
 /// Handles `LoadKeyspaceByID`.
-pub(super) fn by_id(known: &Known<'_>, request: &LoadKeyspaceByIdRequest) -> LoadKeyspaceById {
+pub(super) fn by_id(ctx: &QueryContext<'_>, request: &LoadKeyspaceByIdRequest) -> LoadKeyspaceById {
     let id = match &request.keyspace {
         Some(Wanted::Id(id)) => Some(*id),
         Some(Wanted::KeyspaceIdentity(identity)) => Some(identity.keyspace_id),
         None => None,
     };
-    let mut all = known.cluster.keyspaces();
+    let mut all = ctx.cluster.keyspaces();
     let record = all.find(|record| Some(record.id) == id);
     let wanted = id.map_or("without an id".to_owned(), |id| id.to_string());
-    LoadKeyspaceById(found(known, record, &wanted))
+    LoadKeyspaceById(found(ctx, record, &wanted))
 }
 
 /// Handles `GetAllKeyspaces`, starting at the requested id.
-pub(super) fn all(known: &Known<'_>, request: &GetAllKeyspacesRequest) -> GetAllKeyspacesResponse {
+pub(super) fn all(
+    ctx: &QueryContext<'_>,
+    request: &GetAllKeyspacesRequest,
+) -> GetAllKeyspacesResponse {
     let start = match &request.start_keyspace {
         Some(StartKeyspace::StartId(id)) => *id,
         Some(StartKeyspace::StartKeyspaceIdentity(identity)) => identity.keyspace_id,
@@ -93,11 +100,11 @@ pub(super) fn all(known: &Known<'_>, request: &GetAllKeyspacesRequest) -> GetAll
         0 => usize::MAX,
         limit => limit as usize,
     };
-    let mut records: Vec<_> = known.cluster.keyspaces().collect();
-    records.retain(|record| record.id >= start && known.cluster.is_cut_out(record));
+    let mut records: Vec<_> = ctx.cluster.keyspaces().collect();
+    records.retain(|record| record.id >= start && ctx.cluster.has_own_regions(record));
     records.sort_by_key(|record| record.id);
     GetAllKeyspacesResponse {
-        header: known.header(),
+        header: ctx.header(),
         keyspaces: records.into_iter().take(limit).map(meta).collect(),
     }
 }

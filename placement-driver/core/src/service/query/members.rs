@@ -16,10 +16,10 @@ pub fn get_members(
 ) -> pdpb::GetMembersResponse {
     let leader = leader
         .and_then(|leader| members.iter().find(|member| member.id == leader))
-        .map(shown);
+        .map(to_wire);
     pdpb::GetMembersResponse {
         header: header(cluster_id),
-        members: members.iter().map(shown).collect(),
+        members: members.iter().map(to_wire).collect(),
         etcd_leader: leader.clone(),
         leader,
         ..Default::default()
@@ -35,7 +35,7 @@ pub fn get_cluster_info(cluster_id: u64) -> pdpb::GetClusterInfoResponse {
     }
 }
 
-fn shown(member: &MemberAddress) -> pdpb::Member {
+fn to_wire(member: &MemberAddress) -> pdpb::Member {
     pdpb::Member {
         name: member.name.clone(),
         member_id: member.id.0,

@@ -26,7 +26,7 @@ use yadkv_proto::time::Moment;
 
 /// The state that queries read.
 #[derive(Clone, Copy)]
-pub struct Known<'a> {
+pub struct QueryContext<'a> {
     pub cluster: &'a Cluster,
     /// The heartbeats received in this leader's term.
     pub reports: &'a Reports,
@@ -35,7 +35,7 @@ pub struct Known<'a> {
     pub wall_ms: u64,
 }
 
-impl Known<'_> {
+impl QueryContext<'_> {
     /// Returns the cluster id, or 0 before one has been chosen.
     pub fn cluster_id(&self) -> u64 {
         self.cluster.id().unwrap_or(ClusterId::NONE).0
@@ -55,7 +55,7 @@ impl Known<'_> {
     /// longer a peer is ignored.
     pub fn leader(&self, region: &Region) -> Option<Peer> {
         let id = RegionId(region.id);
-        let reported = self.reports.lead(id).map(|lead| lead.peer);
+        let reported = self.reports.region(id).map(|report| report.leader);
         let noted = self.cluster.leader_hint(id).and_then(|hint| hint.peer);
         let is_peer = |leader: &Peer| {
             let same = |peer: &Peer| (peer.id, peer.store_id) == (leader.id, leader.store_id);
@@ -66,26 +66,26 @@ impl Known<'_> {
 
     /// Returns the peers that the region's leader reports as lagging.
     pub fn pending(&self, region: &Region) -> Vec<Peer> {
-        let Some(lead) = self.reports.lead(RegionId(region.id)) else {
+        let Some(report) = self.reports.region(RegionId(region.id)) else {
             return Vec::new();
         };
-        let lags = |peer: &&Peer| lead.lags(PeerId(peer.id));
+        let lags = |peer: &&Peer| report.is_pending(PeerId(peer.id));
         region.peers.iter().filter(lags).copied().collect()
     }
 
     /// Returns the peers that the region's leader reports as down, with their downtime.
     pub fn down(&self, region: &Region) -> Vec<PeerStats> {
-        let Some(lead) = self.reports.lead(RegionId(region.id)) else {
+        let Some(report) = self.reports.region(RegionId(region.id)) else {
             return Vec::new();
         };
-        let silent = region.peers.iter().filter_map(|peer| {
-            let silence = lead.silence_of(PeerId(peer.id), self.now)?;
+        let unresponsive = region.peers.iter().filter_map(|peer| {
+            let downtime = report.downtime(PeerId(peer.id), self.now)?;
             Some(PeerStats {
                 peer: Some(*peer),
-                down_seconds: silence.as_secs(),
+                down_seconds: downtime.as_secs(),
             })
         });
-        silent.collect()
+        unresponsive.collect()
     }
 }
 
@@ -111,7 +111,7 @@ pub fn error(
 }
 
 /// Returns the cluster id in a request, or `None` if the request does not require one.
-pub fn named_cluster(request: &PdRequest) -> Option<u64> {
+pub fn request_cluster_id(request: &PdRequest) -> Option<u64> {
     macro_rules! headers {
         ($($name:ident),*) => {
             match request {
@@ -171,50 +171,48 @@ pub fn named_cluster(request: &PdRequest) -> Option<u64> {
 }
 
 /// Executes a read-only request. Returns `None` for any other request.
-pub fn read(known: &Known<'_>, request: &PdRequest) -> Option<PdResponse> {
+pub fn read(ctx: &QueryContext<'_>, request: &PdRequest) -> Option<PdResponse> {
     Some(match request {
-        PdRequest::GetRegion(request) => PdResponse::GetRegion(regions::by_key(known, request)),
+        PdRequest::GetRegion(request) => PdResponse::GetRegion(regions::by_key(ctx, request)),
         PdRequest::GetPrevRegion(request) => {
-            PdResponse::GetPrevRegion(regions::previous(known, request))
+            PdResponse::GetPrevRegion(regions::previous(ctx, request))
         }
         PdRequest::GetRegionById(request) => {
-            PdResponse::GetRegionById(regions::by_id(known, request))
+            PdResponse::GetRegionById(regions::by_id(ctx, request))
         }
-        PdRequest::ScanRegions(request) => PdResponse::ScanRegions(regions::scan(known, request)),
+        PdRequest::ScanRegions(request) => PdResponse::ScanRegions(regions::scan(ctx, request)),
         PdRequest::BatchScanRegions(request) => {
-            PdResponse::BatchScanRegions(regions::batch_scan(known, request))
+            PdResponse::BatchScanRegions(regions::batch_scan(ctx, request))
         }
-        PdRequest::QueryRegion(request) => PdResponse::QueryRegion(regions::query(known, request)),
-        PdRequest::GetStore(request) => PdResponse::GetStore(stores::get(known, request)),
-        PdRequest::GetAllStores(request) => PdResponse::GetAllStores(stores::all(known, request)),
+        PdRequest::QueryRegion(request) => PdResponse::QueryRegion(regions::query(ctx, request)),
+        PdRequest::GetStore(request) => PdResponse::GetStore(stores::get(ctx, request)),
+        PdRequest::GetAllStores(request) => PdResponse::GetAllStores(stores::all(ctx, request)),
         PdRequest::LoadKeyspace(request) => {
-            PdResponse::LoadKeyspace(keyspaces::by_name(known, &request.name))
+            PdResponse::LoadKeyspace(keyspaces::by_name(ctx, &request.name))
         }
         PdRequest::LoadKeyspaceById(request) => {
-            PdResponse::LoadKeyspaceById(keyspaces::by_id(known, request))
+            PdResponse::LoadKeyspaceById(keyspaces::by_id(ctx, request))
         }
         PdRequest::GetAllKeyspaces(request) => {
-            PdResponse::GetAllKeyspaces(keyspaces::all(known, request))
+            PdResponse::GetAllKeyspaces(keyspaces::all(ctx, request))
         }
         PdRequest::LookupKeyspace(request) => {
-            PdResponse::LookupKeyspace(keyspaces::look_up(known, request))
+            PdResponse::LookupKeyspace(keyspaces::look_up(ctx, request))
         }
         PdRequest::IsBootstrapped(_) => PdResponse::IsBootstrapped(pdpb::IsBootstrappedResponse {
-            header: known.header(),
-            bootstrapped: known.cluster.is_bootstrapped(),
+            header: ctx.header(),
+            bootstrapped: ctx.cluster.is_bootstrapped(),
         }),
         PdRequest::GetGcSafePoint(_) => PdResponse::GetGcSafePoint(pdpb::GetGcSafePointResponse {
-            header: known.header(),
-            safe_point: known.cluster.safe_point(),
+            header: ctx.header(),
+            safe_point: ctx.cluster.safe_point(),
         }),
-        PdRequest::GetGcState(request) => PdResponse::GetGcState(gc::state(known, request)),
+        PdRequest::GetGcState(request) => PdResponse::GetGcState(gc::state(ctx, request)),
         PdRequest::GetAllKeyspacesGcStates(request) => {
-            PdResponse::GetAllKeyspacesGcStates(gc::all_states(known, request))
+            PdResponse::GetAllKeyspacesGcStates(gc::all_states(ctx, request))
         }
-        PdRequest::AdvanceTxnSafePoint(_) => {
-            PdResponse::AdvanceTxnSafePoint(gc::advance_txn(known))
-        }
-        PdRequest::AdvanceGcSafePoint(_) => PdResponse::AdvanceGcSafePoint(gc::advance_gc(known)),
+        PdRequest::AdvanceTxnSafePoint(_) => PdResponse::AdvanceTxnSafePoint(gc::advance_txn(ctx)),
+        PdRequest::AdvanceGcSafePoint(_) => PdResponse::AdvanceGcSafePoint(gc::advance_gc(ctx)),
         _ => return None,
     })
 }

@@ -2,17 +2,17 @@
 //!
 //! [`crate::Input::Overview`] returns everything except the regions. [`crate::Input::Regions`]
 //! returns those in pages, so that the leader can serve clients in between, and the server combines
-//! both with [`Overview::with`]. Boundaries and counts are exactly those of the region map.
+//! both with [`Overview::with_regions`]. Boundaries and counts are exactly those of the region map.
 //!
 //! A full overview visits every region, so it is meant for operators rather than clients. It is not
 //! atomic: a region that changes during the scan appears in its old or its new state.
 
-use super::Known;
-use crate::cluster::reports::Condition;
+use super::QueryContext;
+use crate::cluster::reports::StoreStatus;
 use crate::config::MemberAddress;
 use crate::schedule::View;
-use crate::schedule::operator::{Ended, Operator};
-use crate::schedule::projected_load::Ledger;
+use crate::schedule::operator::{FinishedCounts, Operator};
+use crate::schedule::projected_load::ProjectedLoad;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const REGIONS_MAX: usize = 250;
 #[derive(Clone, Debug)]
 pub struct StoreOverview {
     pub store: Store,
-    pub condition: Condition,
+    pub status: StoreStatus,
     /// True if its disk is much slower than the others, so that it gets no leaders.
     pub is_slow: bool,
     /// True if its disk is stalled.
@@ -40,7 +40,7 @@ pub struct StoreOverview {
     /// The last heartbeat in this PD leader's term.
     pub stats: Option<StoreStats>,
     /// The time since that heartbeat, or since the term began.
-    pub silence: Duration,
+    pub heartbeat_age: Duration,
     /// The number of regions with a peer on the store.
     pub regions: usize,
     /// The number of regions that it is known to lead.
@@ -54,12 +54,12 @@ pub struct StoreOverview {
     pub load_share: Option<f64>,
     /// Its load in get-equivalents per second.
     pub load: u64,
-    pub leaving: Option<Leaving>,
+    pub drain: Option<DrainProgress>,
 }
 
 /// The progress of a store that is being drained or decommissioned.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Leaving {
+pub struct DrainProgress {
     /// The time since this PD leader first saw the store draining.
     pub since: Duration,
     /// The remaining bytes, including a fixed weight for each replica.
@@ -68,9 +68,9 @@ pub struct Leaving {
     pub rate: f64,
 }
 
-impl Leaving {
+impl DrainProgress {
     /// Estimates the remaining time. Returns `None` until some data has moved.
-    pub fn left(&self) -> Option<Duration> {
+    pub fn remaining(&self) -> Option<Duration> {
         let seconds = self.bytes / self.rate;
         Duration::try_from_secs_f64(seconds).ok()
     }
@@ -78,13 +78,13 @@ impl Leaving {
 
 /// The deviation of the stores from their fair shares; 0.04 means 4 %.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Evenness {
+pub struct Imbalance {
     pub leaders: f64,
     pub data: f64,
     pub load: f64,
 }
 
-impl Evenness {
+impl Imbalance {
     pub(crate) fn of(view: &View<'_>) -> Self {
         Self {
             leaders: view.leaders.deviation(),
@@ -114,7 +114,7 @@ pub struct RegionOverview {
     /// The peers that the leader reports as down.
     pub down: Vec<PeerStats>,
     /// The weight of each replica in its store's data size.
-    pub mass: f64,
+    pub weight: f64,
     /// The name of the region's placement rule, and whether the region satisfies it.
     pub rule: Option<Box<(String, bool)>>,
 }
@@ -125,7 +125,7 @@ pub struct RuleOverview {
     /// The number of regions that the rule covers.
     pub regions: usize,
     /// The number of those whose replicas or leader violate it.
-    pub astray: usize,
+    pub violations: usize,
 }
 
 impl RuleOverview {
@@ -133,7 +133,7 @@ impl RuleOverview {
         Self {
             rule,
             regions: 0,
-            astray: 0,
+            violations: 0,
         }
     }
 }
@@ -170,7 +170,7 @@ pub struct Overview {
     pub replicas: u32,
     /// The location labels, widest first.
     pub levels: Vec<String>,
-    pub evenness: Evenness,
+    pub imbalance: Imbalance,
     /// The current lock waits, longest first.
     pub waits: Vec<WaitForEntry>,
     /// Recent deadlocks, each with its age.
@@ -181,7 +181,7 @@ pub struct Overview {
     /// The running operators, followed by the most recently finished ones.
     pub operators: Vec<Operator>,
     /// The number of operators that have finished in this leader's term.
-    pub ended: Ended,
+    pub finished: FinishedCounts,
     /// The exclusive upper bound of all issued timestamps, in milliseconds since the Unix epoch.
     pub tso_bound_ms: u64,
     pub v1_owner: V1Owner,
@@ -189,35 +189,36 @@ pub struct Overview {
 
 impl Overview {
     /// Adds the regions, and computes the per-store and per-rule counts from them.
-    pub fn with(mut self, regions: Vec<RegionOverview>) -> Self {
+    pub fn with_regions(mut self, regions: Vec<RegionOverview>) -> Self {
         let mut counts: BTreeMap<u64, (usize, usize, f64)> = BTreeMap::new();
         let mut rules: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
-        for shown in &regions {
-            for peer in &shown.region.peers {
+        for entry in &regions {
+            for peer in &entry.region.peers {
                 let count = counts.entry(peer.store_id).or_default();
                 count.0 += 1;
-                count.2 += shown.mass;
+                count.2 += entry.weight;
             }
-            if let Some(leader) = shown.leader {
+            if let Some(leader) = entry.leader {
                 counts.entry(leader.store_id).or_default().1 += 1;
             }
-            if let Some((name, is_obeyed)) = shown.rule.as_deref() {
+            if let Some((name, is_satisfied)) = entry.rule.as_deref() {
                 let count = rules.entry(name).or_default();
                 count.0 += 1;
-                count.1 += usize::from(!is_obeyed);
+                count.1 += usize::from(!is_satisfied);
             }
         }
         for store in &mut self.stores {
             let (regions, leaders, bytes) = counts.remove(&store.store.id).unwrap_or_default();
             (store.regions, store.leaders) = (regions, leaders);
-            if let Some(leaving) = &mut store.leaving {
-                let gone = (leaving.bytes - bytes).max(0.0);
-                leaving.rate = gone / leaving.since.as_secs_f64().max(1.0);
-                leaving.bytes = bytes;
+            if let Some(drain) = &mut store.drain {
+                let gone = (drain.bytes - bytes).max(0.0);
+                drain.rate = gone / drain.since.as_secs_f64().max(1.0);
+                drain.bytes = bytes;
             }
         }
-        for shown in &mut self.rules {
-            (shown.regions, shown.astray) = rules.remove(&shown.rule.name[..]).unwrap_or_default();
+        for entry in &mut self.rules {
+            (entry.regions, entry.violations) =
+                rules.remove(&entry.rule.name[..]).unwrap_or_default();
         }
         self.regions = regions;
         self
@@ -240,66 +241,63 @@ pub fn append(regions: &mut Vec<RegionOverview>, next: Vec<RegionOverview>) -> O
 /// Describes all stores. The callback returns when a store began to drain and its size at that
 /// time.
 pub(crate) fn stores(
-    known: &Known<'_>,
+    ctx: &QueryContext<'_>,
     view: &View<'_>,
-    leaving: impl Fn(StoreId) -> Option<(Moment, f64)>,
+    drain: impl Fn(StoreId) -> Option<(Moment, f64)>,
 ) -> Vec<StoreOverview> {
     let show = |(id, store): (&StoreId, &Store)| StoreOverview {
         store: store.clone(),
-        condition: known.reports.condition(store, view.known.config, known.now),
-        stats: known
-            .reports
-            .of_store(*id)
-            .map(|report| report.stats.clone()),
-        is_slow: known.reports.is_slow(*id),
-        is_hung: known.reports.is_hung(*id),
-        silence: known.reports.silence(*id, known.now),
+        status: ctx.reports.status(store, view.inputs.config, ctx.now),
+        stats: ctx.reports.store(*id).map(|report| report.stats.clone()),
+        is_slow: ctx.reports.is_slow(*id),
+        is_hung: ctx.reports.is_hung(*id),
+        heartbeat_age: ctx.reports.heartbeat_age(*id, ctx.now),
         regions: 0,
         leaders: 0,
         leader_share: view.leaders.fullness(*id),
         data_share: view.data.fullness(*id),
         load_share: view.load.fullness(*id),
-        load: view.known.ledger.account(*id).load,
-        leaving: leaving(*id).map(|(at, bytes)| Leaving {
-            since: known.now.since(at),
+        load: view.inputs.projected.store(*id).load,
+        drain: drain(*id).map(|(at, bytes)| DrainProgress {
+            since: ctx.now.since(at),
             bytes,
             rate: 0.0,
         }),
     };
-    known.cluster.stores().iter().map(show).collect()
+    ctx.cluster.stores().iter().map(show).collect()
 }
 
 /// Returns one page of regions, starting at the key `from`.
 pub(crate) fn regions(
-    known: &Known<'_>,
-    ledger: &Ledger,
+    ctx: &QueryContext<'_>,
+    projected: &ProjectedLoad,
     view: Option<&View<'_>>,
     from: &Bytes,
 ) -> Vec<RegionOverview> {
     let show = |region: &Arc<Region>| {
         let id = RegionId(region.id);
-        let lead = known.reports.lead(id);
-        let ruled = view.and_then(|view| Some((view, view.rule(region)?)));
-        let rule = ruled.map(|(view, rule)| {
+        let report = ctx.reports.region(id);
+        let resolved = view.and_then(|view| Some((view, view.rule(region)?)));
+        let rule = resolved.map(|(view, rule)| {
             let seen = view.region(id);
-            let led = seen.is_some_and(|seen| view.led_elsewhere(&seen, seen.leader).is_some());
-            Box::new((rule.name.clone(), !led && rule.is_obeyed(region)))
+            let led = seen.is_some_and(|seen| view.forbids_leader(&seen, seen.leader).is_some());
+            Box::new((rule.name.clone(), !led && rule.is_satisfied(region)))
         });
         RegionOverview {
             region: region.clone(),
-            leader: known.leader(region),
-            reported: lead.map(|lead| (lead.term, known.now.since(lead.at))),
-            size_bytes: lead.map(|lead| lead.size_bytes),
-            keys: lead.map(|lead| lead.keys),
-            load: lead.map(|lead| lead.load.leads()),
-            reads: lead.map(|lead| lead.load.reads()),
-            pending: known.pending(region),
-            down: known.down(region),
-            mass: ledger.mass_of(id),
+            leader: ctx.leader(region),
+            reported: report.map(|report| (report.term, ctx.now.since(report.at))),
+            size_bytes: report.map(|report| report.size_bytes),
+            keys: report.map(|report| report.keys),
+            load: report.map(|report| report.load.leader_load()),
+            reads: report.map(|report| report.load.reads()),
+            pending: ctx.pending(region),
+            down: ctx.down(region),
+            weight: projected.weight_of(id),
             rule,
         }
     };
     let range = KeyRange::new(from.clone(), Bytes::new());
-    let regions = known.cluster.regions().overlapping(&range);
+    let regions = ctx.cluster.regions().overlapping(&range);
     regions.take(REGIONS_MAX).map(show).collect()
 }

@@ -1,35 +1,35 @@
 //! Store lookups: `GetStore` and `GetAllStores`.
 
-use super::Known;
+use super::QueryContext;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::metapb::StoreState;
 use yadkv_proto::pdpb::{self, ErrorType};
 
 /// Returns a store and its last heartbeat.
-pub fn get(known: &Known<'_>, request: &pdpb::GetStoreRequest) -> pdpb::GetStoreResponse {
+pub fn get(ctx: &QueryContext<'_>, request: &pdpb::GetStoreRequest) -> pdpb::GetStoreResponse {
     let id = StoreId(request.store_id);
-    let Some(store) = known.cluster.stores().get(&id) else {
-        let header = known.error(ErrorType::Unknown, unknown_store(id));
+    let Some(store) = ctx.cluster.stores().get(&id) else {
+        let header = ctx.error(ErrorType::Unknown, unknown_store(id));
         return pdpb::GetStoreResponse {
             header,
             ..Default::default()
         };
     };
     pdpb::GetStoreResponse {
-        header: known.header(),
+        header: ctx.header(),
         store: Some(store.clone()),
-        stats: known
-            .reports
-            .of_store(id)
-            .map(|report| report.stats.clone()),
+        stats: ctx.reports.store(id).map(|report| report.stats.clone()),
     }
 }
 
-pub fn all(known: &Known<'_>, request: &pdpb::GetAllStoresRequest) -> pdpb::GetAllStoresResponse {
+pub fn all(
+    ctx: &QueryContext<'_>,
+    request: &pdpb::GetAllStoresRequest,
+) -> pdpb::GetAllStoresResponse {
     let wanted = |store: &&yadkv_proto::metapb::Store| {
         !(request.exclude_tombstone_stores && store.state() == StoreState::Tombstone)
     };
-    let stores = known
+    let stores = ctx
         .cluster
         .stores()
         .values()
@@ -37,7 +37,7 @@ pub fn all(known: &Known<'_>, request: &pdpb::GetAllStoresRequest) -> pdpb::GetA
         .cloned()
         .collect();
     pdpb::GetAllStoresResponse {
-        header: known.header(),
+        header: ctx.header(),
         stores,
     }
 }

@@ -11,7 +11,7 @@
 
 use crate::cluster::pending_regions::PENDING_MAX;
 use crate::config::{HOLD_MAX, PARKED_MAX};
-use crate::service::completion::Purpose;
+use crate::service::completion::Completion;
 use crate::service::context::Context;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,7 +26,7 @@ const WAIT_MAX: Duration = Duration::from_millis(1200);
 
 /// The interval and batch size for persisting leader hints. A shorter interval wastes log entries;
 /// a longer one leaves more stale hints after a failover.
-const NOTE_INTERVAL: Duration = Duration::from_secs(1);
+const HINT_INTERVAL: Duration = Duration::from_secs(1);
 
 const HINTS_MAX: usize = 256;
 
@@ -83,7 +83,7 @@ impl LeaderTracker {
     /// Records the kept heartbeat of a region that has entered the map.
     pub(crate) fn on_region_added(&mut self, ctx: &mut Context<'_>, id: RegionId) {
         if let Some(report) = self.early.remove(&id)
-            && ctx.reports.region(&report, ctx.now.moment) == Ok(true)
+            && ctx.reports.record_region(&report, ctx.now.moment) == Ok(true)
         {
             self.unpersisted.insert(id);
         }
@@ -105,27 +105,27 @@ impl LeaderTracker {
         if ctx.now.moment < self.next_persist {
             return;
         }
-        self.next_persist = ctx.now.moment.after(NOTE_INTERVAL);
+        self.next_persist = ctx.now.moment.after(HINT_INTERVAL);
         let regions: Vec<_> = self.unpersisted.iter().take(HINTS_MAX).copied().collect();
         let mut leaders = Vec::new();
         for region in regions {
             self.unpersisted.remove(&region);
-            let Some(lead) = ctx.reports.lead(region) else {
+            let Some(report) = ctx.reports.region(region) else {
                 continue;
             };
-            let noted = ctx.cluster.leader_hint(region);
-            if noted.is_none_or(|noted| noted.term < lead.term.0) {
+            let hint = ctx.cluster.leader_hint(region);
+            if hint.is_none_or(|hint| hint.term < report.term.0) {
                 leaders.push(LeaderHint {
                     region_id: region.0,
-                    peer: Some(lead.peer),
-                    term: lead.term.0,
+                    peer: Some(report.leader),
+                    term: report.term.0,
                 });
             }
         }
         if !leaders.is_empty() {
             ctx.propose(
                 Operation::NoteLeaders(NoteLeaders { leaders }),
-                Purpose::Nothing,
+                Completion::Nothing,
             );
         }
     }

@@ -13,14 +13,14 @@
 pub(crate) mod leaders;
 
 use super::call::{Call, Reply};
-use super::completion::{Caller, MapChange, Purpose};
+use super::completion::{Caller, Completion, MapChange};
 use super::context::Context;
 use super::query::{error, header};
 use super::scheduler::Scheduler;
 use super::stores::check_registered;
-use crate::cluster::pending_regions::{Offer, Pending, Replacement};
+use crate::cluster::pending_regions::{Offer, PendingRegions, Replacement};
 use crate::cluster::region_map::epoch_of;
-use crate::cluster::{Outcome, Reject};
+use crate::cluster::{ApplyResult, CommandError};
 use leaders::LeaderTracker;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::api::{CUTS_MAX, PdRequest, PdResponse};
@@ -34,13 +34,13 @@ use yadkv_proto::time::Moment;
 
 /// The limit on regions from unfinished manual splits. Beyond it, the oldest lose their merge
 /// protection.
-const BY_HAND_MAX: usize = 16 * CUTS_MAX;
+const MANUAL_SPLITS_MAX: usize = 16 * CUTS_MAX;
 
 /// The header error of a request that had no effect.
 pub(crate) type HeaderError = (ErrorType, String);
 
 pub(crate) struct RegionService {
-    pending: Pending,
+    pending: PendingRegions,
     /// The regions of the map changes in flight.
     replacing: BTreeSet<RegionId>,
     /// The new regions of manual splits, and until when their start keys will be protected.
@@ -51,7 +51,7 @@ pub(crate) struct RegionService {
 impl RegionService {
     pub(crate) fn new(now: Moment) -> Self {
         Self {
-            pending: Pending::default(),
+            pending: PendingRegions::default(),
             replacing: BTreeSet::new(),
             manual_splits: BTreeMap::new(),
             leaders: LeaderTracker::new(now),
@@ -87,8 +87,8 @@ impl RegionService {
         let id = RegionId(region.id);
         let stale = ctx
             .reports
-            .lead(id)
-            .is_some_and(|lead| heartbeat.term < lead.term.0);
+            .region(id)
+            .is_some_and(|report| heartbeat.term < report.term.0);
         if stale {
             return reject_heartbeat(
                 ctx,
@@ -98,7 +98,7 @@ impl RegionService {
             );
         }
         match self.pending.offer(ctx.cluster.regions(), region) {
-            Offer::Refused(reason) => {
+            Offer::Rejected(reason) => {
                 let epoch = epoch_of(region);
                 let message = format!(
                     "region {} at epoch ({}, {}): {reason}",
@@ -106,10 +106,10 @@ impl RegionService {
                 );
                 reject_heartbeat(ctx, reply, ErrorType::InvalidValue, message);
             }
-            Offer::Known | Offer::Waiting => {
+            Offer::Known | Offer::Buffered => {
                 self.finish_heartbeat(ctx, scheduler, heartbeat, reply)
             }
-            Offer::Fits(replacement) => self.propose_replacement(
+            Offer::Complete(replacement) => self.propose_replacement(
                 ctx,
                 replacement,
                 Some(Caller::Heartbeat(heartbeat, reply)),
@@ -134,7 +134,7 @@ impl RegionService {
             self.leaders.buffer_heartbeat(id, heartbeat);
             return respond_to_heartbeat(ctx, reply, RegionHeartbeatResponse::default());
         }
-        match ctx.reports.region(&heartbeat, ctx.now.moment) {
+        match ctx.reports.record_region(&heartbeat, ctx.now.moment) {
             Err(reason) => {
                 let message = format!("region {}: {reason}", id.0);
                 return reject_heartbeat(ctx, reply, ErrorType::InvalidValue, message);
@@ -152,9 +152,9 @@ impl RegionService {
         let mut fits = None;
         for region in regions {
             match self.pending.offer(map, region) {
-                Offer::Known | Offer::Waiting => {}
-                Offer::Fits(replacement) => fits = Some(replacement),
-                Offer::Refused(reason) => {
+                Offer::Known | Offer::Buffered => {}
+                Offer::Complete(replacement) => fits = Some(replacement),
+                Offer::Rejected(reason) => {
                     let message = format!("region {}: {reason}", region.id);
                     return respond_to_split(ctx, reply, Err((ErrorType::InvalidValue, message)));
                 }
@@ -188,10 +188,10 @@ impl RegionService {
             };
         }
         self.replacing.extend(&regions);
-        let by_hand = regions
+        let manual = regions
             .iter()
             .filter_map(|id| self.manual_splits.remove(id));
-        let kept_until_ms = by_hand.max().unwrap_or(0);
+        let kept_until_ms = manual.max().unwrap_or(0);
         let change = MapChange {
             regions: regions.into_iter().collect(),
             caller,
@@ -203,7 +203,7 @@ impl RegionService {
         };
         ctx.propose(
             Operation::ReplaceRegions(replace),
-            Purpose::Map(Box::new(change)),
+            Completion::Map(Box::new(change)),
         );
     }
 
@@ -213,9 +213,9 @@ impl RegionService {
         ctx: &mut Context<'_>,
         scheduler: &mut Scheduler,
         change: &MapChange,
-        outcome: &Outcome,
+        result: &ApplyResult,
     ) {
-        if let Err(error) = outcome {
+        if let Err(error) = result {
             tracing::info!(%error, "region map change rejected");
         }
         scheduler.on_map_changed(ctx, &change.regions);
@@ -228,7 +228,7 @@ impl RegionService {
                     self.leaders.on_region_added(ctx, *id);
                 }
                 None => {
-                    ctx.reports.forget(*id);
+                    ctx.reports.remove_region(*id);
                     self.leaders.on_region_removed(*id);
                 }
             }
@@ -244,15 +244,15 @@ impl RegionService {
         ctx: &mut Context<'_>,
         scheduler: &mut Scheduler,
         caller: Caller,
-        outcome: Outcome,
+        result: ApplyResult,
     ) {
         match caller {
             Caller::Heartbeat(heartbeat, reply) => {
                 self.finish_heartbeat(ctx, scheduler, heartbeat, reply)
             }
             Caller::Split(reply) => {
-                let invalid = |error: Reject| (ErrorType::InvalidValue, error.to_string());
-                respond_to_split(ctx, reply, outcome.map_err(invalid));
+                let invalid = |error: CommandError| (ErrorType::InvalidValue, error.to_string());
+                respond_to_split(ctx, reply, result.map_err(invalid));
             }
         }
     }
@@ -267,7 +267,7 @@ impl RegionService {
     /// Protects the start keys of future regions from merges until `until_ms`.
     pub(crate) fn protect(&mut self, regions: impl Iterator<Item = RegionId>, until_ms: u64) {
         self.manual_splits.extend(regions.map(|id| (id, until_ms)));
-        while self.manual_splits.len() > BY_HAND_MAX {
+        while self.manual_splits.len() > MANUAL_SPLITS_MAX {
             self.manual_splits.pop_first();
         }
     }
@@ -287,7 +287,7 @@ impl RegionService {
         !self.replacing.is_empty()
     }
 
-    pub(crate) fn pending(&self) -> &Pending {
+    pub(crate) fn pending(&self) -> &PendingRegions {
         &self.pending
     }
 

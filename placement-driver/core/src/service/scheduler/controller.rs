@@ -3,7 +3,7 @@
 //! A step is *pushed* on the store's heartbeat stream when its operator starts or stalls, and is
 //! also sent in the response to every heartbeat of the region.
 
-use crate::schedule::operator::step::{Ask, Reported};
+use crate::schedule::operator::step::{Instruction, Reported};
 use crate::schedule::operator::{Operator, Operators};
 use crate::service::context::Context;
 use crate::service::query::header;
@@ -40,7 +40,7 @@ impl OperatorController {
         let region = operator.region;
         let started = self.operators.add(operator, ctx.now.moment);
         if started {
-            ctx.ids.take(1);
+            ctx.ids.allocate(1);
             self.push(ctx, region);
         }
         started
@@ -53,7 +53,7 @@ impl OperatorController {
     /// Times out overdue operators, and pushes stalled steps again.
     pub(crate) fn tick(&mut self, ctx: &mut Context<'_>) {
         self.operators.expire(&ctx.config.schedule, ctx.now.moment);
-        for region in self.operators.to_ask_again(ctx.now.moment) {
+        for region in self.operators.due_for_resend(ctx.now.moment) {
             self.push(ctx, region);
         }
     }
@@ -69,8 +69,8 @@ impl OperatorController {
         let reported = Reported {
             region,
             leader,
-            unfit: &ctx.reports.unfit(region),
-            damaged: &ctx.reports.damaged(region),
+            unhealthy: &ctx.reports.unhealthy_peers(region),
+            corrupt: &ctx.reports.corrupt_peers(region),
             leaving: &ctx.cluster.leaving_stores(),
             map: ctx.cluster.regions(),
         };
@@ -81,7 +81,7 @@ impl OperatorController {
     fn push(&mut self, ctx: &mut Context<'_>, id: RegionId) {
         if self.pushes.len() < PUSHES_MAX
             && let Some(region) = ctx.cluster.regions().by_id(id)
-            && let Some(leader) = ctx.reports.lead(id).map(|report| report.peer)
+            && let Some(leader) = ctx.reports.region(id).map(|report| report.leader)
             && let Some(mut response) = self.observe(ctx, region, leader)
         {
             response.header = header(ctx.cluster_id());
@@ -91,7 +91,7 @@ impl OperatorController {
 
     /// Asks a region's leader to split at `keys`, or by load if there are none.
     pub(crate) fn request_split(&mut self, ctx: &Context<'_>, region: &Region, keys: Vec<Bytes>) {
-        let Some(lead) = ctx.reports.lead(RegionId(region.id)) else {
+        let Some(report) = ctx.reports.region(RegionId(region.id)) else {
             return;
         };
         let policy = match keys.is_empty() {
@@ -102,14 +102,15 @@ impl OperatorController {
             header: header(ctx.cluster_id()),
             region_id: region.id,
             region_epoch: region.region_epoch,
-            target_peer: Some(lead.peer),
+            target_peer: Some(report.leader),
             split_region: Some(SplitRegion {
                 policy: policy as i32,
                 keys,
             }),
             ..Default::default()
         };
-        self.pushes.push((StoreId(lead.peer.store_id), instruction));
+        self.pushes
+            .push((StoreId(report.leader.store_id), instruction));
     }
 
     pub(crate) fn take_pushes(&mut self) -> Vec<(StoreId, RegionHeartbeatResponse)> {
@@ -121,7 +122,7 @@ impl OperatorController {
     }
 
     pub(crate) fn on_region_removed(&mut self, region: RegionId) {
-        self.operators.left(region);
+        self.operators.on_region_removed(region);
     }
 
     /// Returns the regions whose operators started or finished since the last call.
@@ -130,13 +131,13 @@ impl OperatorController {
     }
 
     /// Returns whether an operator has finished since the last call.
-    pub(crate) fn take_room(&mut self) -> bool {
-        self.operators.take_room()
+    pub(crate) fn take_any_finished(&mut self) -> bool {
+        self.operators.take_any_finished()
     }
 }
 
 /// Converts an operator's instruction to a heartbeat response.
-fn to_response(instruction: Ask, region: &Region, leader: Peer) -> RegionHeartbeatResponse {
+fn to_response(instruction: Instruction, region: &Region, leader: Peer) -> RegionHeartbeatResponse {
     let mut response = RegionHeartbeatResponse {
         region_id: region.id,
         region_epoch: region.region_epoch,
@@ -144,14 +145,14 @@ fn to_response(instruction: Ask, region: &Region, leader: Peer) -> RegionHeartbe
         ..RegionHeartbeatResponse::default()
     };
     match instruction {
-        Ask::Transfer(to) => {
+        Instruction::Transfer(to) => {
             response.transfer_leader = Some(TransferLeader {
                 peer: Some(to),
                 peers: vec![to],
             });
         }
-        Ask::Change(changes) => response.change_peer_v2 = Some(ChangePeerV2 { changes }),
-        Ask::Merge(target) => {
+        Instruction::Change(changes) => response.change_peer_v2 = Some(ChangePeerV2 { changes }),
+        Instruction::Merge(target) => {
             let target = Some(*target);
             response.merge = Some(Merge { target });
         }

@@ -1,8 +1,8 @@
 //! Requests load-based splits, at most one per scheduler pass.
 //!
 //! The region's leader samples requests to choose the split keys. If the region's version is
-//! unchanged after [`LOOK_TIME`], no key divides its load, and it is not tried again for
-//! [`WHOLE_TIME`].
+//! unchanged after [`SAMPLING_TIME`], no key divides its load, and it is not tried again for
+//! [`RETRY_AFTER`].
 
 use crate::cluster::region_map::{RegionMap, epoch_of};
 use crate::schedule::View;
@@ -15,16 +15,16 @@ use yadkv_proto::metapb::Region;
 use yadkv_proto::time::Moment;
 
 /// The backoff for a region that could not be split, for example because of a single hot key.
-const WHOLE_TIME: Duration = Duration::from_secs(600);
+const RETRY_AFTER: Duration = Duration::from_secs(600);
 
 /// A generous bound on the time that a leader spends sampling.
-const LOOK_TIME: Duration = Duration::from_secs(30);
+const SAMPLING_TIME: Duration = Duration::from_secs(30);
 
 /// The region version and time of each recent split request.
 #[derive(Debug, Default)]
-pub(super) struct Parted(BTreeMap<RegionId, (u64, Moment)>);
+pub(super) struct HotSplits(BTreeMap<RegionId, (u64, Moment)>);
 
-impl Parted {
+impl HotSplits {
     /// Returns the time since a split was requested, if the leader found no split key.
     pub(super) fn unsplittable_for(
         &self,
@@ -33,7 +33,7 @@ impl Parted {
         now: Moment,
     ) -> Option<Duration> {
         let since = now.since(self.0.get(&id)?.1);
-        (!self.may_request(map, id) && since >= LOOK_TIME).then_some(since)
+        (!self.may_request(map, id) && since >= SAMPLING_TIME).then_some(since)
     }
 
     /// Returns whether no split has been requested for the region's current version.
@@ -45,12 +45,12 @@ impl Parted {
     /// Forgets expired requests and regions that no longer exist.
     pub(super) fn prune(&mut self, map: &RegionMap, now: Moment) {
         self.0
-            .retain(|id, (_, at)| now.since(*at) < WHOLE_TIME && map.by_id(*id).is_some());
+            .retain(|id, (_, at)| now.since(*at) < RETRY_AFTER && map.by_id(*id).is_some());
     }
 
     /// Selects a region that overloads its store, and records that its split was requested.
     pub(super) fn select(&mut self, view: &View<'_>, now: Moment) -> Option<Arc<Region>> {
-        let map = view.known.map;
+        let map = view.inputs.map;
         let id = hot_split::region(view, |id| self.may_request(map, id))?;
         let region = map.by_id(id)?;
         tracing::info!(

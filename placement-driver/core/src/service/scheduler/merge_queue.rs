@@ -1,9 +1,9 @@
 //! Selects the regions for the merge checker, and tracks the constraints on merging them.
 
-use super::LOOKS_MAX;
-use crate::schedule::checker::merge::{self, Amount, Apart};
+use super::CHECKS_PER_PASS;
+use crate::schedule::checker::merge::{self, MergeConstraints, RegionSize};
 use crate::schedule::operator::Operator;
-use crate::schedule::projected_load::around;
+use crate::schedule::projected_load::rotate_after;
 use crate::schedule::{Stores, View};
 use crate::service::context::Context;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,7 +16,7 @@ pub(super) struct MergeQueue {
     /// The last candidate that a pass selected.
     cursor: RegionId,
     /// The size at which each store splits regions.
-    split_sizes: BTreeMap<StoreId, Amount>,
+    split_sizes: BTreeMap<StoreId, RegionSize>,
     recent_splits: BTreeMap<RegionId, Moment>,
     last_pruned: Moment,
     /// Splits before this time are unknown to this leader.
@@ -35,7 +35,7 @@ impl MergeQueue {
         self.candidates.extend(regions);
     }
 
-    pub(super) fn set_split_size(&mut self, store: StoreId, size: Amount) {
+    pub(super) fn set_split_size(&mut self, store: StoreId, size: RegionSize) {
         self.split_sizes.insert(store, size);
     }
 
@@ -53,7 +53,7 @@ impl MergeQueue {
     /// Takes the merge candidates for one pass. The patrol queues again those that cannot merge
     /// now.
     pub(super) fn select(&mut self) -> VecDeque<RegionId> {
-        let regions = around(&self.candidates, self.cursor).take(LOOKS_MAX);
+        let regions = rotate_after(&self.candidates, self.cursor).take(CHECKS_PER_PASS);
         let regions: BTreeSet<_> = regions.collect();
         self.cursor = regions.last().copied().unwrap_or_default();
         for id in &regions {
@@ -64,14 +64,14 @@ impl MergeQueue {
 
     /// Returns the smallest split size among the live stores, or `None` until all have reported
     /// one.
-    fn split_size(&self, stores: &Stores) -> Option<Amount> {
+    fn split_size(&self, stores: &Stores) -> Option<RegionSize> {
         let living = stores.by_id.iter().filter(|(_, store)| !store.is_lost());
         let limits = living.map(|(id, _)| self.split_sizes.get(id).copied());
         limits.reduce(|one, other| Some(one?.min(other?))).flatten()
     }
 
     /// Forgets old splits. Returns the split size if merges are allowed now.
-    pub(super) fn prepare(&mut self, ctx: &Context<'_>, stores: &Stores) -> Option<Amount> {
+    pub(super) fn prepare(&mut self, ctx: &Context<'_>, stores: &Stores) -> Option<RegionSize> {
         let (pause, now) = (ctx.config.schedule.merge_pause, ctx.now.moment);
         if now.since(self.last_pruned) >= pause / 8 {
             self.last_pruned = now;
@@ -86,16 +86,16 @@ impl MergeQueue {
         ctx: &Context<'_>,
         view: &View<'_>,
         regions: &mut impl Iterator<Item = RegionId>,
-        limits: Amount,
+        limits: RegionSize,
     ) -> Option<Operator> {
-        let apart = Apart {
-            limits,
-            stays: &|id| {
+        let constraints = MergeConstraints {
+            split_size: limits,
+            is_recently_split: &|id| {
                 let at = self.recent_splits.get(&id);
                 at.is_some_and(|at| ctx.now.moment.since(*at) < ctx.config.schedule.merge_pause)
             },
-            begins: &|id| ctx.cluster.kept_until_ms(id) > ctx.now.wall_ms,
+            is_start_protected: &|id| ctx.cluster.protected_until_ms(id) > ctx.now.wall_ms,
         };
-        regions.find_map(|id| merge::wish(view, id, apart))
+        regions.find_map(|id| merge::propose(view, id, constraints))
     }
 }

@@ -21,13 +21,13 @@ use super::context::Context;
 use crate::cluster::Cluster;
 use crate::cluster::reports::Reports;
 use crate::schedule::balance::Search;
-use crate::schedule::checker::merge::Amount;
-use crate::schedule::explain::{Why, why};
+use crate::schedule::checker::merge::RegionSize;
+use crate::schedule::explain::{Explanation, explain};
 use crate::schedule::operator::Operators;
-use crate::schedule::projected_load::Ledger;
+use crate::schedule::projected_load::ProjectedLoad;
 use crate::schedule::{Stores, View};
 use controller::OperatorController;
-use hot_splits::Parted;
+use hot_splits::HotSplits;
 use merge_queue::MergeQueue;
 use pass::Stage;
 use patrol::Patrol;
@@ -40,17 +40,17 @@ use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::ReportResolvedRequest;
 
 /// The limit on replica checks per pass, and separately on merge checks.
-const LOOKS_MAX: usize = 4096;
+const CHECKS_PER_PASS: usize = 4096;
 
 /// The number of regions queued per step.
-const NOTES_MAX: usize = 128;
+const ENQUEUES_PER_STEP: usize = 128;
 
 pub(crate) struct Scheduler {
     controller: OperatorController,
     projection: Projection,
     patrol: Patrol,
     merges: MergeQueue,
-    hot_splits: Parted,
+    hot_splits: HotSplits,
     search: Search,
     /// The next stage of the running pass, and the stores as of its start.
     pass: Option<(Stage, Stores)>,
@@ -66,7 +66,7 @@ impl Scheduler {
             projection: Projection::new(cluster),
             patrol: Patrol::default(),
             merges: MergeQueue::new(first_pass),
-            hot_splits: Parted::default(),
+            hot_splits: HotSplits::default(),
             search: Search::default(),
             pass: None,
             has_work: false,
@@ -86,7 +86,7 @@ impl Scheduler {
         region: &Region,
         leader: Peer,
     ) -> Option<RegionHeartbeatResponse> {
-        self.projection.touch(RegionId(region.id));
+        self.projection.mark_dirty(RegionId(region.id));
         self.controller.observe(ctx, region, leader)
     }
 
@@ -94,7 +94,7 @@ impl Scheduler {
     pub(crate) fn on_map_changed(&mut self, ctx: &Context<'_>, regions: &[RegionId]) {
         self.merges.on_map_changed(ctx, regions);
         for id in regions {
-            self.projection.touch(*id);
+            self.projection.mark_dirty(*id);
             if ctx.cluster.regions().by_id(*id).is_none() {
                 self.controller.on_region_removed(*id);
             }
@@ -104,7 +104,7 @@ impl Scheduler {
     /// Queues every region for checking, after bootstrap or a placement rule change.
     pub(crate) fn recheck_all(&mut self, cluster: &Cluster) {
         for id in cluster.regions().ids() {
-            self.projection.touch(id);
+            self.projection.mark_dirty(id);
         }
     }
 
@@ -113,7 +113,8 @@ impl Scheduler {
         if request.split_bytes > 0 {
             let store = StoreId(request.header.as_ref().map_or(0, |header| header.sender_id));
             let (bytes, keys) = (request.split_bytes, request.split_keys);
-            self.merges.set_split_size(store, Amount { bytes, keys });
+            self.merges
+                .set_split_size(store, RegionSize { bytes, keys });
         }
     }
 
@@ -139,10 +140,10 @@ impl Scheduler {
         inspect(&View::new(inputs))
     }
 
-    pub(crate) fn explain(&self, ctx: &Context<'_>, id: RegionId) -> Option<Why> {
+    pub(crate) fn explain(&self, ctx: &Context<'_>, id: RegionId) -> Option<Explanation> {
         let (map, now) = (ctx.cluster.regions(), ctx.now.moment);
-        let mut explanation = self.with_view(ctx, |view| why(view, id, now))?;
-        explanation.whole = self.hot_splits.unsplittable_for(map, id, now);
+        let mut explanation = self.with_view(ctx, |view| explain(view, id, now))?;
+        explanation.unsplittable_for = self.hot_splits.unsplittable_for(map, id, now);
         Some(explanation)
     }
 
@@ -154,8 +155,8 @@ impl Scheduler {
         self.controller.operators()
     }
 
-    pub(crate) fn ledger(&self) -> &Ledger {
-        self.projection.ledger()
+    pub(crate) fn projected(&self) -> &ProjectedLoad {
+        self.projection.load()
     }
 
     pub(crate) fn has_work(&self) -> bool {

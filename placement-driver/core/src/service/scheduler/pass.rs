@@ -1,12 +1,12 @@
 //! The stages of one scheduler pass.
 
-use super::{LOOKS_MAX, NOTES_MAX, Scheduler, current_stores};
+use super::{CHECKS_PER_PASS, ENQUEUES_PER_STEP, Scheduler, current_stores};
 use crate::schedule::Stores;
 use crate::schedule::balance::{self, hot_leader};
-use crate::schedule::checker::preempt::hinders;
+use crate::schedule::checker::preempt::blocks_repair;
 use crate::schedule::operator::Operator;
 use crate::schedule::operator::step::assign_peer_ids;
-use crate::schedule::projected_load::Ledger;
+use crate::schedule::projected_load::ProjectedLoad;
 use crate::service::context::Context;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,45 +14,45 @@ use std::mem::discriminant;
 use yadkv_proto::id::RegionId;
 
 /// The part of that limit available to the patrol, so that changed regions do not wait behind it.
-const TURN_MAX: usize = LOOKS_MAX / 2;
+const PATROL_PER_PASS: usize = CHECKS_PER_PASS / 2;
 
 /// The number of regions checked per step. Requests wait until a step ends.
-const STEP: usize = 16;
+const CHECKS_PER_STEP: usize = 16;
 
 /// The number of regions projected per step. It exceeds the heartbeats between two steps, so the
 /// backlog drains.
-const COUNTS_MAX: usize = 64;
+const REFRESHES_PER_STEP: usize = 64;
 
 /// With more stores than this, every stage takes its own step.
-const STORES_AT_ONCE: usize = 128;
+const LARGE_CLUSTER_STORES: usize = 128;
 
 /// The limit on repairs started per step.
-const WISHES_MAX: usize = 64;
+const REPAIRS_PER_STEP: usize = 64;
 
 /// The number of passes in which the patrol visits every region.
-const ROUNDS: usize = 60;
+const PATROL_PASSES: usize = 60;
 
 /// The number of ids to request when none is left for a new peer.
-const IDS: u64 = 64;
+const ID_RESERVATION: u64 = 64;
 
 /// The next stage of a pass.
 #[derive(Debug)]
 pub(super) enum Stage {
     /// Detects store changes.
-    Watch,
+    WatchStores,
     /// Queues up to this many regions of changed stores.
     Changed(usize),
     /// Queues this many regions in rotation.
-    Turn(usize),
+    Patrol(usize),
     /// Selects the regions for the replica checker.
-    Choose,
+    Select,
     /// Repairs these regions, most endangered first.
-    Mend(VecDeque<RegionId>),
+    Repair(VecDeque<RegionId>),
     Merge(VecDeque<RegionId>),
     /// Recomputes the totals, so that moves are scored against the current state.
-    Sum,
+    Totals,
     /// Balances the stores and splits a hot region.
-    EvenOut,
+    Balance,
 }
 
 impl Scheduler {
@@ -62,10 +62,10 @@ impl Scheduler {
     pub(crate) fn step(
         &mut self,
         ctx: &mut Context<'_>,
-        before_pass: impl FnOnce(&mut Context<'_>, &Ledger),
+        before_pass: impl FnOnce(&mut Context<'_>, &ProjectedLoad),
     ) {
-        self.refresh_some(ctx, COUNTS_MAX);
-        self.has_work = !self.ledger().is_fresh();
+        self.refresh_some(ctx, REFRESHES_PER_STEP);
+        self.has_work = !self.projected().is_fresh();
         if self.has_work {
             return;
         }
@@ -75,7 +75,7 @@ impl Scheduler {
         else {
             return;
         };
-        let is_large = stores.by_id.len() > STORES_AT_ONCE;
+        let is_large = stores.by_id.len() > LARGE_CLUSTER_STORES;
         let mut yields = is_new && is_large;
         while !yields {
             let before = discriminant(&stage);
@@ -92,77 +92,82 @@ impl Scheduler {
     fn begin_pass(
         &mut self,
         ctx: &mut Context<'_>,
-        before_pass: impl FnOnce(&mut Context<'_>, &Ledger),
+        before_pass: impl FnOnce(&mut Context<'_>, &ProjectedLoad),
     ) -> Option<(Stage, Stores)> {
         let is_due = ctx.now.moment >= self.next_pass;
-        if !self.controller.take_room() && !is_due {
+        if !self.controller.take_any_finished() && !is_due {
             return None;
         }
-        before_pass(ctx, self.ledger());
+        before_pass(ctx, self.projected());
         self.controller.tick(ctx);
         self.refresh(ctx);
         self.projection.invalidate_totals();
         let stores = current_stores(ctx);
         if !is_due {
-            return Some((Stage::Choose, stores));
+            return Some((Stage::Select, stores));
         }
         self.next_pass = ctx.now.moment.after(ctx.config.schedule.interval);
-        Some((Stage::Watch, stores))
+        Some((Stage::WatchStores, stores))
     }
 
     /// Runs as much of a stage as fits into a step, and returns the next stage.
     fn run_stage(&mut self, ctx: &mut Context<'_>, stores: &Stores, stage: Stage) -> Option<Stage> {
         Some(match stage {
-            Stage::Watch => {
+            Stage::WatchStores => {
                 self.patrol
-                    .watch_stores(ctx, self.projection.ledger(), stores);
+                    .watch_stores(ctx, self.projection.load(), stores);
                 self.split_at_rules(ctx, stores);
-                Stage::Changed(LOOKS_MAX)
+                Stage::Changed(CHECKS_PER_PASS)
             }
             Stage::Changed(left) => {
-                self.patrol.enqueue_changed(self.projection.ledger());
-                if left > NOTES_MAX && self.patrol.has_changed_stores() {
-                    return Some(Stage::Changed(left - NOTES_MAX));
+                self.patrol.enqueue_changed(self.projection.load());
+                if left > ENQUEUES_PER_STEP && self.patrol.has_changed_stores() {
+                    return Some(Stage::Changed(left - ENQUEUES_PER_STEP));
                 }
-                Stage::Turn(self.ledger().len().div_ceil(ROUNDS).min(TURN_MAX))
+                Stage::Patrol(
+                    self.projected()
+                        .len()
+                        .div_ceil(PATROL_PASSES)
+                        .min(PATROL_PER_PASS),
+                )
             }
-            Stage::Turn(left) => {
-                let count = left.min(NOTES_MAX);
-                let regions = self.patrol.rotate(self.projection.ledger(), count);
+            Stage::Patrol(left) => {
+                let count = left.min(ENQUEUES_PER_STEP);
+                let regions = self.patrol.rotate(self.projection.load(), count);
                 self.merges.enqueue(&regions);
-                match left.saturating_sub(NOTES_MAX) {
-                    0 => Stage::Choose,
-                    left => Stage::Turn(left),
+                match left.saturating_sub(ENQUEUES_PER_STEP) {
+                    0 => Stage::Select,
+                    left => Stage::Patrol(left),
                 }
             }
-            Stage::Choose if ctx.config.schedule.check_replicas => {
+            Stage::Select if ctx.config.schedule.check_replicas => {
                 self.preempt(ctx, stores);
                 let view = self
                     .projection
                     .view(ctx, self.controller.operators(), stores);
-                Stage::Mend(self.patrol.select(&view))
+                Stage::Repair(self.patrol.select(&view))
             }
-            Stage::Choose => Stage::Mend(VecDeque::new()),
-            Stage::Mend(mut queue) => {
+            Stage::Select => Stage::Repair(VecDeque::new()),
+            Stage::Repair(mut queue) => {
                 self.repair(ctx, stores, &mut queue);
                 match queue.is_empty() {
                     true => Stage::Merge(self.merges.select()),
-                    false => Stage::Mend(queue),
+                    false => Stage::Repair(queue),
                 }
             }
             Stage::Merge(mut queue) => {
                 self.merge(ctx, stores, &mut queue);
                 match queue.is_empty() {
-                    true => Stage::Sum,
+                    true => Stage::Totals,
                     false => Stage::Merge(queue),
                 }
             }
-            Stage::Sum => {
+            Stage::Totals => {
                 let operators = self.controller.operators();
                 self.projection.recompute_totals(ctx, operators, stores);
-                Stage::EvenOut
+                Stage::Balance
             }
-            Stage::EvenOut => {
+            Stage::Balance => {
                 self.balance(ctx, stores);
                 self.split_hot_region(ctx, stores);
                 return None;
@@ -174,13 +179,13 @@ impl Scheduler {
     fn split_at_rules(&mut self, ctx: &Context<'_>, stores: &Stores) {
         let map = ctx.cluster.regions();
         let mut missing: BTreeMap<RegionId, Vec<Bytes>> = BTreeMap::new();
-        for border in stores.rules.borders() {
+        for boundary in stores.rules.boundaries() {
             let region = map
-                .by_key(border)
-                .filter(|region| region.start_key != *border);
+                .by_key(boundary)
+                .filter(|region| region.start_key != *boundary);
             if let Some(region) = region {
                 let keys = missing.entry(RegionId(region.id)).or_default();
-                keys.push(border.clone());
+                keys.push(boundary.clone());
             }
         }
         for (id, mut keys) in missing {
@@ -198,35 +203,35 @@ impl Scheduler {
             .projection
             .view(ctx, self.controller.operators(), stores);
         let running = self.operators().running();
-        let hinder = running.filter(|operator| hinders(&view, operator));
-        let hinder: Vec<_> = hinder.map(|operator| operator.region).collect();
-        if !hinder.is_empty() {
+        let blocking = running.filter(|operator| blocks_repair(&view, operator));
+        let blocking: Vec<_> = blocking.map(|operator| operator.region).collect();
+        if !blocking.is_empty() {
             self.projection.invalidate_totals();
         }
-        for region in hinder {
+        for region in blocking {
             self.controller.cancel(region);
         }
     }
 
     /// Starts repairs for the next regions in the queue.
     fn repair(&mut self, ctx: &mut Context<'_>, stores: &Stores, queue: &mut VecDeque<RegionId>) {
-        let next = queue.drain(..queue.len().min(STEP));
+        let next = queue.drain(..queue.len().min(CHECKS_PER_STEP));
         let mut next = next.collect::<Vec<_>>().into_iter();
-        for _ in 0..WISHES_MAX {
+        for _ in 0..REPAIRS_PER_STEP {
             let new_id = self.next_id(ctx);
             let view = self
                 .projection
                 .view(ctx, self.controller.operators(), stores);
-            let Some(wish) = next.find_map(|id| self.patrol.check(&view, id, new_id)) else {
+            let Some(operator) = next.find_map(|id| self.patrol.check(&view, id, new_id)) else {
                 break;
             };
-            self.start(ctx, wish);
+            self.start(ctx, operator);
         }
     }
 
     /// Starts merges for the next regions in the queue.
     fn merge(&mut self, ctx: &mut Context<'_>, stores: &Stores, queue: &mut VecDeque<RegionId>) {
-        let mut next = queue.drain(..queue.len().min(STEP));
+        let mut next = queue.drain(..queue.len().min(CHECKS_PER_STEP));
         let Some(split_size) = self.merges.prepare(ctx, stores) else {
             return;
         };
@@ -234,16 +239,17 @@ impl Scheduler {
             let view = self
                 .projection
                 .view(ctx, self.controller.operators(), stores);
-            let Some(mut wish) = self.merges.next_merge(ctx, &view, &mut next, split_size) else {
+            let Some(mut operator) = self.merges.next_merge(ctx, &view, &mut next, split_size)
+            else {
                 return;
             };
-            let new = wish.steps.iter().filter(|step| step.is_first_of_new());
+            let new = operator.steps.iter().filter(|step| step.needs_peer_id());
             let new = new.count() as u64;
-            match ctx.ids.take(new) {
-                Some(ids) => assign_peer_ids(&mut wish.steps, ids),
-                None => return ctx.raise_ids(new),
+            match ctx.ids.allocate(new) {
+                Some(ids) => assign_peer_ids(&mut operator.steps, ids),
+                None => return ctx.reserve_ids(new),
             }
-            self.start(ctx, wish);
+            self.start(ctx, operator);
         }
     }
 
@@ -261,16 +267,16 @@ impl Scheduler {
                 .schedule
                 .balance_leaders
                 .then(|| balance::leaders(&view, &mut search));
-            let wish = leaders.flatten().or_else(|| {
+            let operator = leaders.flatten().or_else(|| {
                 let data = ctx.config.schedule.balance_data;
                 data.then(|| balance::data(&view, &mut search, new_id))
                     .flatten()
             });
-            let wish = wish.or_else(|| {
+            let operator = operator.or_else(|| {
                 let load = ctx.config.schedule.balance_load;
                 load.then(|| hot_leader::load(&view, new_id)).flatten()
             });
-            if !wish.is_some_and(|wish| self.start(ctx, wish)) {
+            if !operator.is_some_and(|operator| self.start(ctx, operator)) {
                 break;
             }
         }
@@ -292,23 +298,23 @@ impl Scheduler {
 
     /// Returns the id for the next new peer, or `None` while more ids are being reserved.
     fn next_id(&self, ctx: &mut Context<'_>) -> Option<u64> {
-        let next = ctx.ids.next();
-        if next.is_none() && !self.ledger().is_empty() {
-            ctx.raise_ids(IDS);
+        let next = ctx.ids.peek();
+        if next.is_none() && !self.projected().is_empty() {
+            ctx.reserve_ids(ID_RESERVATION);
         }
         next
     }
 
     /// Starts an operator and adds it to the projected load.
-    fn start(&mut self, ctx: &mut Context<'_>, wish: Operator) -> bool {
-        if ctx.cluster.regions().by_id(wish.region).is_none() {
+    fn start(&mut self, ctx: &mut Context<'_>, operator: Operator) -> bool {
+        if ctx.cluster.regions().by_id(operator.region).is_none() {
             return false;
         }
         // A merge has already allocated its ids.
-        let uses_id = wish.makes().is_some() && wish.target().is_none();
+        let uses_id = operator.new_replica_store().is_some() && operator.target().is_none();
         let started = match uses_id {
-            true => self.controller.start_with_next_id(ctx, wish),
-            false => self.controller.start(ctx, wish),
+            true => self.controller.start_with_next_id(ctx, operator),
+            false => self.controller.start(ctx, operator),
         };
         if started {
             self.refresh(ctx);

@@ -3,11 +3,11 @@
 //! A region is queued when it changes or when one of its stores does. In addition, the *patrol*
 //! queues all regions in rotation, which takes a minute, or several in a large cluster.
 
-use super::{LOOKS_MAX, NOTES_MAX};
-use crate::cluster::reports::Condition;
-use crate::schedule::checker::replica::{Finding, check, lost_replicas};
+use super::{CHECKS_PER_PASS, ENQUEUES_PER_STEP};
+use crate::cluster::reports::StoreStatus;
+use crate::schedule::checker::replica::{CheckResult, check, lost_replicas};
 use crate::schedule::operator::Operator;
-use crate::schedule::projected_load::{Ledger, around};
+use crate::schedule::projected_load::{ProjectedLoad, rotate_after};
 use crate::schedule::{StoreView, Stores, View};
 use crate::service::context::Context;
 use std::cmp::Reverse;
@@ -26,13 +26,13 @@ pub(super) struct Patrol {
     /// The regions that cannot be repaired, with the reason.
     stuck: BTreeMap<RegionId, String>,
     /// The stores being emptied, with the time and data size at which that began.
-    leaving: BTreeMap<StoreId, (Moment, f64)>,
+    draining: BTreeMap<StoreId, (Moment, f64)>,
     /// Each store's status in the last pass, and whether it had free space.
-    seen: BTreeMap<StoreId, (Condition, bool)>,
+    seen: BTreeMap<StoreId, (StoreStatus, bool)>,
     /// The stores whose status changed, with the last of their regions queued so far.
     changed: BTreeMap<StoreId, RegionId>,
     /// Each store's corrupt regions in the last pass.
-    damaged: BTreeMap<StoreId, Vec<RegionId>>,
+    corrupt: BTreeMap<StoreId, Vec<RegionId>>,
 }
 
 impl Patrol {
@@ -41,30 +41,35 @@ impl Patrol {
     }
 
     /// Detects store changes and queues the affected regions.
-    pub(super) fn watch_stores(&mut self, ctx: &Context<'_>, ledger: &Ledger, stores: &Stores) {
+    pub(super) fn watch_stores(
+        &mut self,
+        ctx: &Context<'_>,
+        projected: &ProjectedLoad,
+        stores: &Stores,
+    ) {
         for (id, store) in &stores.by_id {
-            let damaged = ctx.reports.damaged_on(*id);
-            if self.damaged.get(id) != Some(&damaged) {
-                self.to_check.extend(&damaged);
-                self.damaged.insert(*id, damaged);
+            let corrupt = ctx.reports.corrupt_regions(*id);
+            if self.corrupt.get(id) != Some(&corrupt) {
+                self.to_check.extend(&corrupt);
+                self.corrupt.insert(*id, corrupt);
             }
-            let seen = (store.condition, store.room > 0);
+            let seen = (store.status, store.free_bytes > 0);
             let before = self.seen.insert(*id, seen);
             // A new leader checks all regions anyway.
-            if before.is_some_and(|(condition, _)| condition != store.condition) {
+            if before.is_some_and(|(status, _)| status != store.status) {
                 self.changed.insert(*id, RegionId(0));
             }
             if before != Some(seen) {
                 // This store may be the target that stuck regions need.
                 self.to_check.extend(self.stuck.keys());
             }
-            let leaves = store.condition.leaves();
-            match self.leaving.contains_key(id) {
+            let leaves = store.status.is_draining();
+            match self.draining.contains_key(id) {
                 false if leaves => {
-                    let data = ledger.data(*id);
-                    self.leaving.insert(*id, (ctx.now.moment, data));
+                    let data = projected.data(*id);
+                    self.draining.insert(*id, (ctx.now.moment, data));
                 }
-                true if !leaves => drop(self.leaving.remove(id)),
+                true if !leaves => drop(self.draining.remove(id)),
                 _ => {}
             }
         }
@@ -72,10 +77,10 @@ impl Patrol {
 
     /// Queues the regions of changed stores, [`NOTES_MAX`] at a time, because a new leader may see
     /// all stores change.
-    pub(super) fn enqueue_changed(&mut self, ledger: &Ledger) {
-        let mut left = NOTES_MAX;
+    pub(super) fn enqueue_changed(&mut self, projected: &ProjectedLoad) {
+        let mut left = ENQUEUES_PER_STEP;
         while let Some((store, last)) = self.changed.pop_first() {
-            let regions = &ledger.account(store).regions;
+            let regions = &projected.store(store).regions;
             let next = regions.range(RegionId(last.0 + 1)..).take(left);
             let next: Vec<_> = next.copied().collect();
             left -= next.len();
@@ -92,8 +97,8 @@ impl Patrol {
     }
 
     /// Queues the next `count` regions of the rotation, and returns them.
-    pub(super) fn rotate(&mut self, ledger: &Ledger, count: usize) -> Vec<RegionId> {
-        let next: Vec<_> = ledger.after(self.rotation_cursor).take(count).collect();
+    pub(super) fn rotate(&mut self, projected: &ProjectedLoad, count: usize) -> Vec<RegionId> {
+        let next: Vec<_> = projected.after(self.rotation_cursor).take(count).collect();
         self.rotation_cursor = next.last().copied().unwrap_or_default();
         self.to_check.extend(&next);
         next
@@ -101,12 +106,12 @@ impl Patrol {
 
     /// Selects the regions to check in one pass, most endangered first.
     pub(super) fn select(&mut self, view: &View<'_>) -> VecDeque<RegionId> {
-        let some_are_lost = view.known.stores.by_id.values().any(StoreView::is_lost);
+        let some_are_lost = view.inputs.stores.by_id.values().any(StoreView::is_lost);
         let lost = |id| match some_are_lost {
             true => lost_replicas(view, id),
             false => 0,
         };
-        let queue = around(&self.to_check, self.check_cursor).take(LOOKS_MAX);
+        let queue = rotate_after(&self.to_check, self.check_cursor).take(CHECKS_PER_PASS);
         let mut queue: Vec<_> = queue.map(|id| (Reverse(lost(id)), id)).collect();
         self.check_cursor = queue.last().map_or(RegionId(0), |(_, id)| *id);
         queue.sort_unstable();
@@ -121,17 +126,17 @@ impl Patrol {
         new_id: Option<u64>,
     ) -> Option<Operator> {
         let result = check(view, id, new_id);
-        if result != Finding::Waits {
+        if result != CheckResult::Throttled {
             self.to_check.remove(&id);
             self.stuck.remove(&id);
         }
         match result {
-            Finding::Fine | Finding::Waits => None,
-            Finding::Stuck(reason) => {
+            CheckResult::Healthy | CheckResult::Throttled => None,
+            CheckResult::Stuck(reason) => {
                 self.stuck.insert(id, reason);
                 None
             }
-            Finding::Wish(operator) => Some(operator),
+            CheckResult::Repair(operator) => Some(operator),
         }
     }
 
@@ -140,22 +145,22 @@ impl Patrol {
     }
 
     pub(super) fn drain_start(&self, store: StoreId) -> Option<(Moment, f64)> {
-        self.leaving.get(&store).copied()
+        self.draining.get(&store).copied()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schedule::projected_load::Footprint;
+    use crate::schedule::projected_load::ProjectedRegion;
 
     #[test]
-    fn all_regions_of_stores_that_changed_have_their_turn() {
-        const REGIONS: usize = 3 * NOTES_MAX;
-        let (mut patrol, mut ledger) = (Patrol::default(), Ledger::default());
+    fn all_regions_of_changed_stores_are_queued() {
+        const REGIONS: usize = 3 * ENQUEUES_PER_STEP;
+        let (mut patrol, mut projected) = (Patrol::default(), ProjectedLoad::default());
         let ids = (1..=REGIONS as u64).map(RegionId);
-        ledger.touch_all(ids.clone());
-        ledger.refresh(REGIONS, |id| {
+        projected.mark_all_dirty(ids.clone());
+        projected.refresh(REGIONS, |id| {
             let peer = yadkv_proto::metapb::Peer {
                 store_id: 1 + id.0 % 2,
                 ..Default::default()
@@ -164,14 +169,14 @@ mod tests {
                 peers: vec![peer],
                 ..Default::default()
             };
-            Some(Footprint::of(&region, None, None, None))
+            Some(ProjectedRegion::of(&region, None, None, None))
         });
         patrol.changed = [1, 2].map(|store| (StoreId(store), RegionId(0))).into();
         for step in 1..=3 {
-            patrol.enqueue_changed(&ledger);
-            assert_eq!(patrol.to_check.len(), step * NOTES_MAX);
+            patrol.enqueue_changed(&projected);
+            assert_eq!(patrol.to_check.len(), step * ENQUEUES_PER_STEP);
         }
-        patrol.enqueue_changed(&ledger);
+        patrol.enqueue_changed(&projected);
         assert!(patrol.to_check.iter().copied().eq(ids));
         assert!(patrol.changed.is_empty());
     }

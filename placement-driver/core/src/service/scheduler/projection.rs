@@ -4,10 +4,10 @@ use super::controller::OperatorController;
 use crate::cluster::Cluster;
 use crate::cluster::reports::Reports;
 use crate::planted::{self, Planted};
-use crate::schedule::Known;
+use crate::schedule::Inputs;
 use crate::schedule::operator::Operators;
-use crate::schedule::projected_load::{Footprint, Ledger};
-use crate::schedule::{Stores, Sums, View};
+use crate::schedule::projected_load::{ProjectedLoad, ProjectedRegion};
+use crate::schedule::{Stores, Totals, View};
 use crate::service::context::Context;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -15,32 +15,32 @@ use std::sync::Arc;
 use yadkv_proto::id::{RegionId, StoreId};
 
 pub(super) struct Projection {
-    ledger: Ledger,
+    load: ProjectedLoad,
     /// The totals of the current pass, cached until an operator starts or finishes.
-    sums: OnceCell<Arc<Sums>>,
+    totals: OnceCell<Arc<Totals>>,
 }
 
 impl Projection {
     /// Creates a projection in which every region is dirty.
     pub(super) fn new(cluster: &Cluster) -> Self {
-        let mut ledger = Ledger::default();
-        ledger.touch_all(cluster.regions().ids());
+        let mut projected = ProjectedLoad::default();
+        projected.mark_all_dirty(cluster.regions().ids());
         Self {
-            ledger,
-            sums: OnceCell::new(),
+            load: projected,
+            totals: OnceCell::new(),
         }
     }
 
-    pub(super) fn ledger(&self) -> &Ledger {
-        &self.ledger
+    pub(super) fn load(&self) -> &ProjectedLoad {
+        &self.load
     }
 
-    pub(super) fn touch(&mut self, region: RegionId) {
-        self.ledger.touch(region);
+    pub(super) fn mark_dirty(&mut self, region: RegionId) {
+        self.load.mark_dirty(region);
     }
 
     pub(super) fn invalidate_totals(&mut self) {
-        self.sums.take();
+        self.totals.take();
     }
 
     pub(super) fn recompute_totals(
@@ -49,7 +49,7 @@ impl Projection {
         operators: &Operators,
         stores: &Stores,
     ) {
-        self.sums = Arc::new(Sums::of(&self.inputs(ctx, operators, stores))).into();
+        self.totals = Arc::new(Totals::of(&self.inputs(ctx, operators, stores))).into();
     }
 
     /// Recomputes up to `limit` dirty regions, and returns them.
@@ -65,11 +65,11 @@ impl Projection {
         }
         for id in changed {
             if !planted::is(Planted::MovesUncounted) {
-                self.ledger.touch(id);
+                self.load.mark_dirty(id);
             }
         }
         let region = |id| project(ctx.reports, controller.operators(), id, ctx.cluster);
-        self.ledger.refresh(limit, region)
+        self.load.refresh(limit, region)
     }
 
     pub(super) fn inputs<'a>(
@@ -77,11 +77,11 @@ impl Projection {
         ctx: &'a Context<'_>,
         operators: &'a Operators,
         stores: &'a Stores,
-    ) -> Known<'a> {
-        Known {
+    ) -> Inputs<'a> {
+        Inputs {
             map: ctx.cluster.regions(),
             reports: ctx.reports,
-            ledger: &self.ledger,
+            projected: &self.load,
             operators,
             stores,
             config: &ctx.config.schedule,
@@ -96,8 +96,8 @@ impl Projection {
         stores: &'a Stores,
     ) -> View<'a> {
         let inputs = self.inputs(ctx, operators, stores);
-        let sums = self.sums.get_or_init(|| Arc::new(Sums::of(&inputs)));
-        View::with(inputs, sums.clone())
+        let totals = self.totals.get_or_init(|| Arc::new(Totals::of(&inputs)));
+        View::with(inputs, totals.clone())
     }
 
     /// Describes the first difference from a projection computed from scratch.
@@ -107,13 +107,13 @@ impl Projection {
         reports: &Reports,
         operators: &Operators,
     ) -> Option<String> {
-        let mut current = self.ledger.clone();
+        let mut current = self.load.clone();
         for id in operators.changed() {
-            current.touch(*id);
+            current.mark_dirty(*id);
         }
-        let mut fresh = Self::new(cluster).ledger;
-        for ledger in [&mut current, &mut fresh] {
-            ledger.refresh(usize::MAX, |id| project(reports, operators, id, cluster));
+        let mut fresh = Self::new(cluster).load;
+        for projected in [&mut current, &mut fresh] {
+            projected.refresh(usize::MAX, |id| project(reports, operators, id, cluster));
         }
         current.difference(&fresh)
     }
@@ -124,10 +124,10 @@ fn project(
     operators: &Operators,
     id: RegionId,
     cluster: &Cluster,
-) -> Option<Footprint> {
+) -> Option<ProjectedRegion> {
     let noted = cluster.leader_hint(id).and_then(|hint| hint.peer);
     let noted = noted.map(|peer| StoreId(peer.store_id));
-    let (lead, operator) = (reports.lead(id), operators.of(id));
+    let (report, operator) = (reports.region(id), operators.of(id));
     let region = cluster.regions().by_id(id)?;
-    Some(Footprint::of(region, lead, noted, operator))
+    Some(ProjectedRegion::of(region, report, noted, operator))
 }

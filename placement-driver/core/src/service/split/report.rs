@@ -40,14 +40,14 @@ pub(crate) fn ask_split(
         .as_ref()
         .map_or(0, |region| region.peers.len());
     let count = u64::from(request.split_count) * (1 + peers as u64);
-    let keeps = match request.reason() {
+    let protection_ms = match request.reason() {
         SplitReason::Admin if ctx.replica.all_members_upgraded() => {
             ctx.config.schedule.keep_borders.as_millis() as u64
         }
         _ => 0,
     };
-    let Some(mut ids) = ctx.ids.take(count) else {
-        ctx.raise_ids(count);
+    let Some(mut ids) = ctx.ids.allocate(count) else {
+        ctx.reserve_ids(count);
         return ctx
             .parked
             .park(Call::Pd(PdRequest::AskBatchSplit(request), reply), deadline);
@@ -57,8 +57,8 @@ pub(crate) fn ask_split(
         new_peer_ids: ids.by_ref().take(peers).collect(),
     };
     let ids: Vec<_> = (0..request.split_count).map(next_ids).collect();
-    if keeps > 0 {
-        let until_ms = ctx.now.wall_ms.saturating_add(keeps);
+    if protection_ms > 0 {
+        let until_ms = ctx.now.wall_ms.saturating_add(protection_ms);
         regions.protect(ids.iter().map(|id| RegionId(id.new_region_id)), until_ms);
     }
     reply(Ok(PdResponse::AskBatchSplit(pdpb::AskBatchSplitResponse {
@@ -88,7 +88,7 @@ fn check_split(
         )),
         Some(_) => Ok(()),
         // A region from a split that is not in the map yet may split again.
-        None if regions.pending().waits(id) => Ok(()),
+        None if regions.pending().contains(id) => Ok(()),
         None => Err((
             ErrorType::RegionNotFound,
             format!(

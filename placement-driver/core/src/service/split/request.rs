@@ -1,6 +1,6 @@
 //! `SplitRegions` and `SplitAndScatterRegions`, with which clients pre-split a range.
 //!
-//! PD repeatedly asks the region leaders to split until every key is a boundary or [`PATIENCE`] has
+//! PD repeatedly asks the region leaders to split until every key is a boundary or [`TIMEOUT`] has
 //! passed. The response gives the finished percentage, and the client can retry for the rest.
 //! Scattering also waits for the new regions to report their leaders.
 
@@ -25,10 +25,10 @@ const KEYS_MAX: usize = 4096;
 const CALLS_MAX: usize = 64;
 
 /// Shorter than the timeout of a follower that forwards the request.
-const PATIENCE: Duration = Duration::from_millis(1200);
+const TIMEOUT: Duration = Duration::from_millis(1200);
 
 /// About the duration of an election or another region change.
-const AGAIN: Duration = Duration::from_millis(300);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A request that waits for its splits.
 struct SplitRequest {
@@ -57,8 +57,8 @@ impl SplitRequests {
     ) {
         keys.sort();
         keys.dedup();
-        let is_border = |key: &Bytes| !key.is_empty() && codec::is_legal_border(key);
-        if !(1..=KEYS_MAX).contains(&keys.len()) || !keys.iter().all(is_border) {
+        let is_boundary = |key: &Bytes| !key.is_empty() && codec::is_legal_border(key);
+        if !(1..=KEYS_MAX).contains(&keys.len()) || !keys.iter().all(is_boundary) {
             let reason = format!("specify 1 to {KEYS_MAX} valid split keys");
             return reply(Err(Refusal::Invalid(reason)));
         }
@@ -72,7 +72,7 @@ impl SplitRequests {
         }
         self.waiting.push(SplitRequest {
             keys,
-            deadline: ctx.now.moment.after(PATIENCE),
+            deadline: ctx.now.moment.after(TIMEOUT),
             next: ctx.now.moment,
             scatters,
             reply,
@@ -98,22 +98,23 @@ impl SplitRequests {
                         .push(key.clone());
                 }
             }
-            let is_led = |key: &Bytes| {
+            let has_leader = |key: &Bytes| {
                 let part = map.by_key(key);
                 part.is_some_and(|part| {
                     let reports = &ctx.reports;
-                    reports.lead(RegionId(part.id)).is_some() && reports.unfit(part).is_empty()
+                    reports.region(RegionId(part.id)).is_some()
+                        && reports.unhealthy_peers(part).is_empty()
                 })
             };
             let is_done =
-                missing.is_empty() && (!request.scatters || request.keys.iter().all(is_led));
+                missing.is_empty() && (!request.scatters || request.keys.iter().all(has_leader));
             if is_done || ctx.now.moment >= request.deadline {
                 let left = missing.values().map(Vec::len).sum::<usize>();
                 ended.push((request, left));
                 continue;
             }
             if ctx.now.moment >= request.next {
-                request.next = ctx.now.moment.after(AGAIN);
+                request.next = ctx.now.moment.after(RETRY_INTERVAL);
                 for (id, mut keys) in missing {
                     keys.truncate(CUTS_MAX);
                     if let Some(region) = map.by_id(id) {
@@ -132,9 +133,9 @@ impl SplitRequests {
         self.waiting.is_empty()
     }
 
-    pub(crate) fn refuse_all(self, refusal: &Refusal) {
+    pub(crate) fn reject_all(self, error: &Refusal) {
         for request in self.waiting {
-            (request.reply)(Err(refusal.clone()));
+            (request.reply)(Err(error.clone()));
         }
     }
 }
@@ -147,7 +148,7 @@ fn respond(ctx: &mut Context<'_>, scheduler: &mut Scheduler, request: SplitReque
     let all = request.keys.len();
     let finished = ((all - left) * 100 / all) as u64;
     let header = header(ctx.cluster_id());
-    let answer = match request.scatters {
+    let response = match request.scatters {
         false => PdResponse::SplitRegions(SplitRegionsResponse {
             header,
             finished_percentage: finished,
@@ -164,5 +165,5 @@ fn respond(ctx: &mut Context<'_>, scheduler: &mut Scheduler, request: SplitReque
             })
         }
     };
-    (request.reply)(Ok(answer));
+    (request.reply)(Ok(response));
 }

@@ -39,28 +39,28 @@ pub(crate) fn scatter(
     reply: Reply,
 ) {
     let cluster_id = ctx.cluster_id();
-    let asked = match request.regions_id.is_empty() {
+    let requested = match request.regions_id.is_empty() {
         true => vec![request.region_id],
         false => request.regions_id,
     };
     let regions = ctx.cluster.regions();
-    let (mut known, mut failed): (Vec<u64>, Vec<u64>) = asked
+    let (mut known, mut failed): (Vec<u64>, Vec<u64>) = requested
         .iter()
         .partition(|id| regions.by_id(RegionId(**id)).is_some());
     failed.extend(known.drain(known.len().min(REGIONS_MAX)..));
     scatter_regions(ctx, scheduler, &known);
-    if failed.len() == asked.len() {
-        let message = format!("region {} is not known: look it up again", asked[0]);
+    if failed.len() == requested.len() {
+        let message = format!("region {} is not known: look it up again", requested[0]);
         let header = error(cluster_id, ErrorType::RegionNotFound, message);
         return reply(Ok(PdResponse::ScatterRegion(ScatterRegionResponse {
             header,
             ..Default::default()
         })));
     }
-    let done = asked.len() - failed.len();
+    let done = requested.len() - failed.len();
     reply(Ok(PdResponse::ScatterRegion(ScatterRegionResponse {
         header: header(cluster_id),
-        finished_percentage: (done * 100 / asked.len()) as u64,
+        finished_percentage: (done * 100 / requested.len()) as u64,
         failed_regions_id: failed,
     })));
 }
@@ -69,12 +69,12 @@ pub(crate) fn scatter(
 pub(crate) fn scatter_regions(
     ctx: &mut Context<'_>,
     scheduler: &mut Scheduler,
-    asked: &[u64],
+    requested: &[u64],
 ) -> usize {
     scheduler.refresh(ctx);
-    let (wishes, later) = scheduler.with_view(ctx, |view| plan_transfers(view, asked));
-    for wish in wishes {
-        scheduler.controller().start(ctx, wish);
+    let (operators, later) = scheduler.with_view(ctx, |view| plan_transfers(view, requested));
+    for operator in operators {
+        scheduler.controller().start(ctx, operator);
     }
     later
 }
@@ -90,7 +90,7 @@ pub(crate) fn get_operator(
     let id = RegionId(request.region_id);
     let of_region = |operator: &&Operator| operator.region == id;
     let running = operators.of(id);
-    let found = running.or_else(|| operators.ended().filter(of_region).last());
+    let found = running.or_else(|| operators.finished().filter(of_region).last());
     let response = match found {
         Some(operator) => GetOperatorResponse {
             header: header(cluster_id),
@@ -127,14 +127,14 @@ fn description(operator: &Operator) -> &str {
 fn plan_transfers(view: &View<'_>, regions: &[u64]) -> (Vec<Operator>, usize) {
     let regions: BTreeSet<_> = regions.iter().copied().map(RegionId).collect();
     let (mut all, mut own) = (view.leaders.clone(), BTreeMap::<StoreId, i64>::new());
-    let will_lead = |id: &RegionId| view.known.ledger.region(*id)?.leader;
+    let will_lead = |id: &RegionId| view.inputs.projected.region(*id)?.leader;
     for store in regions.iter().filter_map(will_lead) {
         *own.entry(store).or_default() += 1;
     }
-    let takes = |store: &StoreId| view.store(*store).is_some_and(StoreView::takes_leaders);
-    let (mut wishes, mut later) = (Vec::new(), 0);
+    let takes = |store: &StoreId| view.store(*store).is_some_and(StoreView::accepts_leaders);
+    let (mut operators, mut later) = (Vec::new(), 0);
     for id in regions {
-        let Some(region) = view.region(id).filter(|_| !view.traffic.is_busy(id)) else {
+        let Some(region) = view.region(id).filter(|_| !view.in_flight.has_operator(id)) else {
             later += 1;
             continue;
         };
@@ -143,16 +143,18 @@ fn plan_transfers(view: &View<'_>, regions: &[u64]) -> (Vec<Operator>, usize) {
         let voters = region.region.peers.iter();
         let voters = voters.filter(|peer| peer.role() == PeerRole::Voter);
         let stores = voters.map(|peer| StoreId(peer.store_id)).filter(takes);
-        let stores = stores.filter(|to| view.led_elsewhere(&region, *to).is_none());
+        let stores = stores.filter(|to| view.forbids_leader(&region, *to).is_none());
         let gains = stores.filter_map(|to| {
             // A requested move has no cost.
-            let gain = all.worth(from, to, 1.0, 0.0)?.gain;
+            let gain = all.score(from, to, 1.0, 0.0)?.gain;
             Some(((count(from) - count(to) - 1, gain), to))
         });
         let better: Vec<_> = gains.filter(|(gain, _)| *gain > (0, 0.0)).collect();
-        let heirs = better.iter();
-        let heirs = heirs.filter_map(|(gain, to)| Some((gain, region.heir(*to)?)));
-        let Some((_, to)) = heirs.reduce(|best, next| if next.0 > best.0 { next } else { best })
+        let transferees = better.iter();
+        let transferees =
+            transferees.filter_map(|(gain, to)| Some((gain, region.transferee(*to)?)));
+        let Some((_, to)) =
+            transferees.reduce(|best, next| if next.0 > best.0 { next } else { best })
         else {
             later += usize::from(!better.is_empty());
             continue;
@@ -161,19 +163,19 @@ fn plan_transfers(view: &View<'_>, regions: &[u64]) -> (Vec<Operator>, usize) {
         *own.entry(from).or_default() -= 1;
         *own.entry(StoreId(to.store_id)).or_default() += 1;
         let steps = vec![Step::TransferLeader { from, to }];
-        wishes.push(Operator::new(id, &region.region, steps, REASON.into()));
+        operators.push(Operator::new(id, &region.region, steps, REASON.into()));
     }
-    (wishes, later)
+    (operators, later)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schedule::test_cluster::Trial;
+    use crate::schedule::test_cluster::TestCluster;
     use yadkv_proto::metapb::Region;
 
     fn targets(view: &View<'_>) -> Vec<u64> {
-        let target = |wish: &Operator| match wish.step() {
+        let target = |operator: &Operator| match operator.step() {
             Some(Step::TransferLeader { to, .. }) => to.store_id,
             other => panic!("{other:?}"),
         };
@@ -186,42 +188,42 @@ mod tests {
 
     #[test]
     fn leaders_are_spread_until_it_would_change_nothing() {
-        let mut trial = Trial::new(3);
+        let mut cluster = TestCluster::new(3);
         for _ in 0..6 {
-            trial.region(&[1, 2, 3], None);
+            cluster.add_region(&[1, 2, 3], None);
         }
         assert_eq!(
-            targets(&trial.see()),
+            targets(&cluster.view()),
             [2, 3, 2, 3],
             "two are left for the first"
         );
-        if let Some(store) = trial.stats.get_mut(&3) {
+        if let Some(store) = cluster.stats.get_mut(&3) {
             store.is_busy = true;
         }
-        assert_eq!(targets(&trial.see()), [2, 2, 2]);
-        trial.silent = vec![2];
-        assert_eq!(targets(&trial.see()), [0; 0], "no other store can lead");
+        assert_eq!(targets(&cluster.view()), [2, 2, 2]);
+        cluster.down = vec![2];
+        assert_eq!(targets(&cluster.view()), [0; 0], "no other store can lead");
     }
 
     #[test]
-    fn regions_of_a_call_part_although_the_cluster_is_even() {
-        let mut trial = Trial::new(3);
+    fn regions_scatter_in_a_balanced_cluster() {
+        let mut cluster = TestCluster::new(3);
         for stores in [[1, 2, 3], [2, 3, 1], [3, 1, 2]] {
             for _ in 0..6 {
-                trial.region(&stores, None);
+                cluster.add_region(&stores, None);
             }
         }
-        assert_eq!(targets(&trial.see()), [2, 3, 2, 3]);
-        assert_eq!(plan_transfers(&trial.see(), &[1, 1, 1]), (Vec::new(), 0));
+        assert_eq!(targets(&cluster.view()), [2, 3, 2, 3]);
+        assert_eq!(plan_transfers(&cluster.view(), &[1, 1, 1]), (Vec::new(), 0));
         assert_eq!(
-            plan_transfers(&trial.see(), &[1, 99]).1,
+            plan_transfers(&cluster.view(), &[1, 99]).1,
             1,
             "it has not reported"
         );
     }
 
     #[test]
-    fn clients_know_an_operator_by_its_kind() {
+    fn the_description_is_the_reason_prefix() {
         let operator = |reason: &str| {
             Operator::new(RegionId(1), &Region::default(), Vec::new(), reason.into())
         };

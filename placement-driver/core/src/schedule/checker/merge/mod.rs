@@ -10,7 +10,7 @@
 //! Manual split keys are protected for `schedule.keep_borders`. Manual merges use the same
 //! [`steps`].
 
-use super::replica::{Finding, check};
+use super::replica::{CheckResult, check};
 use crate::schedule::operator::Operator;
 use crate::schedule::operator::step::{Step, move_peer, stores_of};
 use crate::schedule::{RegionView, View};
@@ -22,26 +22,26 @@ use yadkv_proto::metapb::Region;
 /// The limit on concurrent merges per store. Each briefly blocks a region's writes.
 const MERGES_MAX: usize = 4;
 /// The divisors of the split size that bound the source region and the merged region.
-const SMALL: u64 = 8;
-const TOGETHER: u64 = 2;
+const SOURCE_DIVISOR: u64 = 8;
+const MERGED_DIVISOR: u64 = 2;
 /// The combined peak load must be below a store's fair share divided by this.
-const IDLE: f64 = 4.0;
+const IDLE_DIVISOR: f64 = 4.0;
 /// The length of a keyspace prefix: the mode byte and the id.
 const PREFIX_BYTES: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Amount {
+pub struct RegionSize {
     /// The total size of keys and values.
     pub bytes: u64,
     pub keys: u64,
 }
 
-impl Amount {
+impl RegionSize {
     fn is_below(self, part: u64, of: Self) -> bool {
         self.bytes < of.bytes / part && self.keys < of.keys / part
     }
 
-    fn and(self, other: Self) -> Self {
+    fn plus(self, other: Self) -> Self {
         Self {
             bytes: self.bytes.saturating_add(other.bytes),
             keys: self.keys.saturating_add(other.keys),
@@ -58,52 +58,60 @@ impl Amount {
 }
 
 #[derive(Clone, Copy)]
-pub struct Apart<'a> {
+pub struct MergeConstraints<'a> {
     /// The size at which stores split regions.
-    pub limits: Amount,
+    pub split_size: RegionSize,
     /// Returns whether a region was split too recently to be merged.
-    pub stays: &'a dyn Fn(RegionId) -> bool,
+    pub is_recently_split: &'a dyn Fn(RegionId) -> bool,
     /// Returns whether a region's start key is protected from merges.
-    pub begins: &'a dyn Fn(RegionId) -> bool,
+    pub is_start_protected: &'a dyn Fn(RegionId) -> bool,
 }
 
 /// Returns whether a key is a keyspace boundary or the sentinel.
-fn is_fixed(border: &[u8]) -> bool {
-    codec::decode(border).is_ok_and(|key| {
+fn is_fixed(boundary: &[u8]) -> bool {
+    codec::decode(boundary).is_ok_and(|key| {
         let of_keyspace = key.len() == PREFIX_BYTES && matches!(key[0], b'r' | b'x');
         of_keyspace || key.iter().all(|byte| *byte == 0xFF)
     })
 }
 
 /// Returns an operator that merges a small region into a neighbour. New peers have no ids yet.
-pub fn wish(view: &View<'_>, id: RegionId, apart: Apart<'_>) -> Option<Operator> {
-    let known = view.known.map.by_id(id)?;
-    let amount = amount(view, id).filter(|amount| amount.is_below(SMALL, apart.limits))?;
-    let neighbours = view.known.map.neighbours(known).filter_map(|other| {
+pub fn propose(
+    view: &View<'_>,
+    id: RegionId,
+    constraints: MergeConstraints<'_>,
+) -> Option<Operator> {
+    let known = view.inputs.map.by_id(id)?;
+    let amount = region_size(view, id)
+        .filter(|amount| amount.is_below(SOURCE_DIVISOR, constraints.split_size))?;
+    let neighbours = view.inputs.map.neighbours(known).filter_map(|other| {
         let behind = match other.end_key == known.start_key {
             true => known,
             false => other,
         };
-        let ruled = view.known.stores.rules.at(&behind.start_key).is_some();
-        let stays = ruled || is_fixed(&behind.start_key) || (apart.begins)(RegionId(behind.id));
+        let resolved = view.inputs.stores.rules.at(&behind.start_key).is_some();
+        let remains = resolved
+            || is_fixed(&behind.start_key)
+            || (constraints.is_start_protected)(RegionId(behind.id));
         let other = RegionId(other.id);
-        let both = amount.and(self::amount(view, other)?);
-        let is_idle = most(view, id) + most(view, other) < view.load.share() / IDLE;
-        let fits = !stays && is_idle && both.is_below(TOGETHER, apart.limits);
+        let both = amount.plus(self::region_size(view, other)?);
+        let is_idle =
+            peak_load(view, id) + peak_load(view, other) < view.load.share() / IDLE_DIVISOR;
+        let fits = !remains && is_idle && both.is_below(MERGED_DIVISOR, constraints.split_size);
         fits.then_some((other, both))
     });
     let neighbours: Vec<_> = neighbours.collect();
     if neighbours.is_empty() {
         return None;
     }
-    let source = free(view, id, apart)?;
+    let source = mergeable(view, id, constraints)?;
     let stores = source.stores();
     let shared = |region: &RegionView| {
         let theirs = region.stores();
         stores.iter().filter(|store| theirs.contains(store)).count()
     };
     let targets = neighbours.into_iter().filter_map(|(other, both)| {
-        let region = free(view, other, apart)?;
+        let region = mergeable(view, other, constraints)?;
         Some((shared(&region), Reverse(both.bytes), region))
     });
     let (.., into) = targets.max_by_key(|(shared, bytes, _)| (*shared, *bytes))?;
@@ -113,34 +121,38 @@ pub fn wish(view: &View<'_>, id: RegionId, apart: Apart<'_>) -> Option<Operator>
         amount.bytes >> 20,
         into.region.id
     );
-    let mut wish = Operator::new(id, &source.region, steps, reason);
-    wish.bytes = amount.bytes;
-    Some(wish)
+    let mut operator = Operator::new(id, &source.region, steps, reason);
+    operator.bytes = amount.bytes;
+    Some(operator)
 }
 
-fn amount(view: &View<'_>, id: RegionId) -> Option<Amount> {
-    let lead = view.known.reports.lead(id)?;
-    Some(Amount {
-        bytes: lead.known_bytes?,
-        keys: lead.keys,
+fn region_size(view: &View<'_>, id: RegionId) -> Option<RegionSize> {
+    let report = view.inputs.reports.region(id)?;
+    Some(RegionSize {
+        bytes: report.known_bytes?,
+        keys: report.keys,
     })
 }
 
-fn most(view: &View<'_>, id: RegionId) -> f64 {
-    let lead = view.known.reports.lead(id);
-    lead.map_or(0.0, |lead| lead.load.most())
+fn peak_load(view: &View<'_>, id: RegionId) -> f64 {
+    let report = view.inputs.reports.region(id);
+    report.map_or(0.0, |report| report.load.peak())
 }
 
 /// Returns the region if it is healthy, has no operator, and may be merged now.
-fn free(view: &View<'_>, id: RegionId, apart: Apart<'_>) -> Option<RegionView> {
-    if view.traffic.is_busy(id) || (apart.stays)(id) {
+fn mergeable(
+    view: &View<'_>,
+    id: RegionId,
+    constraints: MergeConstraints<'_>,
+) -> Option<RegionView> {
+    if view.in_flight.has_operator(id) || (constraints.is_recently_split)(id) {
         return None;
     }
     let region = view.region(id)?;
-    let is_well = region.unfit.is_empty() && check(view, id, None) == Finding::Fine;
+    let healthy = region.unhealthy.is_empty() && check(view, id, None) == CheckResult::Healthy;
     let mut stores = region.stores().into_iter();
-    let has_time = stores.all(|store| view.traffic.merges(store) < MERGES_MAX);
-    (is_well && has_time).then_some(region)
+    let within_limit = stores.all(|store| view.in_flight.merges(store) < MERGES_MAX);
+    (healthy && within_limit).then_some(region)
 }
 
 /// Returns the steps that move the source's replicas to the target's stores and then merge. New
@@ -168,7 +180,7 @@ pub fn steps(view: &View<'_>, source: &RegionView, into: &RegionView) -> Result<
     let coming = there.iter().filter(|store| !here.contains(store));
     let mut steps = Vec::new();
     for (from, to) in leaving.zip(coming) {
-        view.may_take(source, *to)?;
+        view.check_target(source, *to)?;
         let gone = source.peer_on(StoreId(from.0))?;
         steps.extend(move_peer(&source.region, gone, *to));
     }

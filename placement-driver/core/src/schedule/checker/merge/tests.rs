@@ -1,100 +1,105 @@
 //! Tests of the merge checker.
 
 use super::*;
-use crate::schedule::test_cluster::Trial;
+use crate::schedule::test_cluster::TestCluster;
 use bytes::Bytes;
 
 const MIB: u64 = 1 << 20;
-const LIMITS: Amount = Amount {
+const LIMITS: RegionSize = RegionSize {
     bytes: 96 * MIB,
     keys: 1_000_000,
 };
 
 /// Returns the merge target and the number of steps for each region.
-fn wishes(trial: &mut Trial, stays: &[u64]) -> Vec<Option<(u64, usize)>> {
-    let regions = trial.regions.len() as u64;
-    let view = trial.see();
-    let stays = |id: RegionId| stays.contains(&id.0);
-    let apart = Apart {
-        limits: LIMITS,
-        stays: &stays,
-        begins: &|_| false,
+fn merges(cluster: &mut TestCluster, remains: &[u64]) -> Vec<Option<(u64, usize)>> {
+    let regions = cluster.regions.len() as u64;
+    let view = cluster.view();
+    let remains = |id: RegionId| remains.contains(&id.0);
+    let constraints = MergeConstraints {
+        split_size: LIMITS,
+        is_recently_split: &remains,
+        is_start_protected: &|_| false,
     };
     let target = |id| {
-        let wish = wish(&view, RegionId(id), apart)?;
-        Some((wish.target()?.0, wish.steps.len()))
+        let operator = propose(&view, RegionId(id), constraints)?;
+        Some((operator.target()?.0, operator.steps.len()))
     };
     (1..=regions).map(target).collect()
 }
 
 #[test]
-fn small_regions_go_into_neighbours_with_room() {
-    let mut trial = Trial::new(4);
-    trial.region(&[1, 2, 3], Some(40 * MIB));
-    trial.region(&[1, 2, 3], Some(MIB));
-    trial.region(&[2, 3, 4], Some(2 * MIB));
-    trial.region(&[2, 3, 4], Some(47 * MIB));
+fn small_regions_merge_into_small_neighbours() {
+    let mut cluster = TestCluster::new(4);
+    cluster.add_region(&[1, 2, 3], Some(40 * MIB));
+    cluster.add_region(&[1, 2, 3], Some(MIB));
+    cluster.add_region(&[2, 3, 4], Some(2 * MIB));
+    cluster.add_region(&[2, 3, 4], Some(47 * MIB));
     let expected = [None, Some((1, 1)), Some((2, 5)), None];
     assert_eq!(
-        wishes(&mut trial, &[]),
+        merges(&mut cluster, &[]),
         expected,
         "a target on the same stores is preferred; otherwise replicas move first"
     );
     assert_eq!(
-        wishes(&mut trial, &[1]),
+        merges(&mut cluster, &[1]),
         [None, Some((3, 5)), Some((2, 5)), None]
     );
-    assert_eq!(wishes(&mut trial, &[2]), [None; 4]);
+    assert_eq!(merges(&mut cluster, &[2]), [None; 4]);
 }
 
 #[test]
-fn what_is_unknown_unwell_or_busy_stays() {
-    let mut trial = Trial::new(4);
-    trial.region(&[1, 2, 3], Some(MIB));
-    trial.region(&[1, 2, 3], None);
-    assert_eq!(wishes(&mut trial, &[]), [None; 2], "its size is unknown");
-    trial.led[1].1 = Some(MIB);
-    assert_eq!(wishes(&mut trial, &[]), [Some((2, 1)), Some((1, 1))]);
-    trial.silent = vec![3];
-    assert_eq!(wishes(&mut trial, &[]), [None; 2], "a replica is down");
-    trial.silent.clear();
-    let view = trial.see();
-    let apart = Apart {
-        limits: LIMITS,
-        stays: &|_| false,
-        begins: &|_| false,
+fn unmeasured_unhealthy_or_merging_regions_are_skipped() {
+    let mut cluster = TestCluster::new(4);
+    cluster.add_region(&[1, 2, 3], Some(MIB));
+    cluster.add_region(&[1, 2, 3], None);
+    assert_eq!(merges(&mut cluster, &[]), [None; 2], "its size is unknown");
+    cluster.leaders[1].1 = Some(MIB);
+    assert_eq!(merges(&mut cluster, &[]), [Some((2, 1)), Some((1, 1))]);
+    cluster.down = vec![3];
+    assert_eq!(merges(&mut cluster, &[]), [None; 2], "a replica is down");
+    cluster.down.clear();
+    let view = cluster.view();
+    let constraints = MergeConstraints {
+        split_size: LIMITS,
+        is_recently_split: &|_| false,
+        is_start_protected: &|_| false,
     };
-    let wish = wish(&view, RegionId(1), apart).expect("both are small");
-    trial.run(wish);
+    let operator = propose(&view, RegionId(1), constraints).expect("both are small");
+    cluster.start(operator);
     assert_eq!(
-        wishes(&mut trial, &[]),
+        merges(&mut cluster, &[]),
         [None; 2],
         "both are already merging"
     );
 }
 
 #[test]
-fn what_a_person_has_cut_stays_apart() {
-    let mut trial = Trial::new(3);
+fn manual_split_keys_are_protected() {
+    let mut cluster = TestCluster::new(3);
     for _ in 0..3 {
-        trial.region(&[1, 2, 3], Some(MIB));
+        cluster.add_region(&[1, 2, 3], Some(MIB));
     }
-    let view = trial.see();
-    let apart = Apart {
-        limits: LIMITS,
-        stays: &|_| false,
-        begins: &|id| id.0 == 2,
+    let view = cluster.view();
+    let constraints = MergeConstraints {
+        split_size: LIMITS,
+        is_recently_split: &|_| false,
+        is_start_protected: &|id| id.0 == 2,
     };
-    let targets = [1, 2, 3].map(|id| Some(wish(&view, RegionId(id), apart)?.target()?.0));
+    let targets = [1, 2, 3].map(|id| Some(propose(&view, RegionId(id), constraints)?.target()?.0));
     assert_eq!(targets, [None, Some(3), Some(2)]);
 }
 
 #[test]
-fn borders_of_keyspaces_stay() {
-    let borders = [codec::keyspace_borders(0), codec::keyspace_borders(700)];
-    assert!(borders.iter().flatten().all(|border| is_fixed(border)));
+fn keyspace_boundaries_are_fixed() {
+    let boundaries = [codec::keyspace_borders(0), codec::keyspace_borders(700)];
     assert!(
-        crate::bootstrap::fixed_borders()
+        boundaries
+            .iter()
+            .flatten()
+            .all(|boundary| is_fixed(boundary))
+    );
+    assert!(
+        crate::bootstrap::fixed_boundaries()
             .iter()
             .all(|one| is_fixed(one))
     );

@@ -23,53 +23,53 @@
 //! A new replica goes to a store that is Up, has space and holds no replica of the region. The
 //! checker prefers stores that the rule allows, then the best isolation, then the emptiest store.
 
-use crate::cluster::reports::Condition;
+use crate::cluster::reports::StoreStatus;
 use crate::planted::{self, Planted};
 use crate::schedule::operator::Operator;
 use crate::schedule::operator::step::{Step, learner, replacement};
-use crate::schedule::topology::Crowding;
+use crate::schedule::topology::Colocation;
 use crate::schedule::{RegionView, View};
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole};
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Finding {
+pub enum CheckResult {
     /// The region needs no repair, or already has an operator.
-    Fine,
-    Wish(Operator),
+    Healthy,
+    Repair(Operator),
     /// The repair has to wait for a store limit or for ids.
-    Waits,
+    Throttled,
     /// The region cannot be repaired, for this reason.
     Stuck(String),
 }
 
 /// Checks one region. A repair that adds a peer requires `new_id`.
-pub fn check(view: &View<'_>, id: RegionId, new_id: Option<u64>) -> Finding {
-    if view.traffic.is_busy(id) {
-        return Finding::Fine;
+pub fn check(view: &View<'_>, id: RegionId, new_id: Option<u64>) -> CheckResult {
+    if view.in_flight.has_operator(id) {
+        return CheckResult::Healthy;
     }
     let Some(region) = view.region(id) else {
-        return Finding::Fine;
+        return CheckResult::Healthy;
     };
     let checker = Checker {
         view,
         region: &region,
         new_id,
     };
-    match checker.mend() {
+    match checker.plan() {
         Ok(Some((steps, reason))) => {
-            let mut wish = Operator::new(id, &region.region, steps, reason);
-            wish.bytes = checker.bytes();
-            Finding::Wish(wish)
+            let mut operator = Operator::new(id, &region.region, steps, reason);
+            operator.bytes = checker.bytes();
+            CheckResult::Repair(operator)
         }
-        Ok(None) => Finding::Fine,
-        Err(finding) => finding,
+        Ok(None) => CheckResult::Healthy,
+        Err(result) => result,
     }
 }
 
 /// Counts a region's replicas on lost stores, which determines its repair priority.
 pub fn lost_replicas(view: &View<'_>, id: RegionId) -> usize {
-    let region = view.known.map.by_id(id);
+    let region = view.inputs.map.by_id(id);
     let peers = region.iter().flat_map(|region| &region.peers);
     let lost = |peer: &&Peer| {
         view.store(StoreId(peer.store_id))
@@ -79,15 +79,15 @@ pub fn lost_replicas(view: &View<'_>, id: RegionId) -> usize {
 }
 
 /// Returns the reason why a replica must be replaced, if any.
-pub(super) fn lost(view: &View<'_>, region: &RegionView, peer: &Peer) -> Option<String> {
+pub(super) fn lost_reason(view: &View<'_>, region: &RegionView, peer: &Peer) -> Option<String> {
     let store = StoreId(peer.store_id);
-    if region.damaged.contains(&store) {
+    if region.corrupt.contains(&store) {
         return Some(format!("replica on store {} is corrupt", store.0));
     }
     let known = view.store(store);
     let lost = known.is_none_or(|store| store.is_lost());
-    let condition = known.map_or("unknown", |store| store.condition.name());
-    lost.then(|| format!("store {} is {condition}", store.0))
+    let status = known.map_or("unknown", |store| store.status.name());
+    lost.then(|| format!("store {} is {status}", store.0))
 }
 
 struct Checker<'a, 'b> {
@@ -96,26 +96,28 @@ struct Checker<'a, 'b> {
     new_id: Option<u64>,
 }
 
-type Wish = (Vec<Step>, String);
+type Plan = (Vec<Step>, String);
 
 impl Checker<'_, '_> {
     fn bytes(&self) -> u64 {
-        let footprint = self
+        let projection = self
             .view
-            .known
-            .ledger
+            .inputs
+            .projected
             .region(RegionId(self.region.region.id));
-        footprint.and_then(|footprint| footprint.bytes).unwrap_or(0)
+        projection
+            .and_then(|projection| projection.bytes)
+            .unwrap_or(0)
     }
 
     /// Returns whether to remove a corrupt replica first, so that its own store can take the
     /// replacement once it is clean. A corrupt third replica adds no safety to two healthy ones.
-    fn heals_alone(&self, peer: &Peer, voters: usize) -> bool {
-        let damaged = self.region.damaged.contains(&StoreId(peer.store_id));
-        damaged && voters > 2 && self.targets(None, false).is_empty()
+    fn replaces_in_place(&self, peer: &Peer, voters: usize) -> bool {
+        let corrupt = self.region.corrupt.contains(&StoreId(peer.store_id));
+        corrupt && voters > 2 && self.targets(None, false).is_empty()
     }
 
-    fn mend(&self) -> Result<Option<Wish>, Finding> {
+    fn plan(&self) -> Result<Option<Plan>, CheckResult> {
         let peers = &self.region.region.peers;
         let of_role = |role: PeerRole| peers.iter().filter(move |peer| peer.role() == role);
         let joint = [PeerRole::IncomingVoter, PeerRole::DemotingVoter];
@@ -123,22 +125,22 @@ impl Checker<'_, '_> {
             let reason = "region is still in a joint state".into();
             return Ok(Some((vec![Step::LeaveJoint], reason)));
         }
-        if let Some(wish) = self.hand_over()? {
-            return Ok(Some(wish));
+        if let Some(operator) = self.evict_leader()? {
+            return Ok(Some(operator));
         }
-        if let Some(wish) = self.lead_by_rule()? {
-            return Ok(Some(wish));
+        if let Some(operator) = self.fix_leader()? {
+            return Ok(Some(operator));
         }
         let lost = |peer: &Peer| {
-            let reason = lost(self.view, self.region, peer)?;
+            let reason = lost_reason(self.view, self.region, peer)?;
             Some((*peer, reason))
         };
         if let Some((lost, reason)) = of_role(PeerRole::Learner).find_map(lost) {
-            let wish = (vec![Step::Remove(lost)], format!("{reason} (learner)"));
-            return Ok(Some(wish));
+            let operator = (vec![Step::Remove(lost)], format!("{reason} (learner)"));
+            return Ok(Some(operator));
         }
         let learners: Vec<Peer> = of_role(PeerRole::Learner).copied().collect();
-        let spare = self.spare(&learners);
+        let spare = self.surplus_learner(&learners);
         // Promote a permanent learner if no other store can take a voter.
         let only = || {
             learners
@@ -150,111 +152,126 @@ impl Checker<'_, '_> {
         let wanted = self.view.replicas(&self.region.region);
         let lost: Vec<_> = voters.iter().filter_map(lost).collect();
         match lost.first().cloned() {
-            Some((one, reason)) if lost.len() == 1 && self.heals_alone(&one, voters.len()) => {
+            Some((one, reason))
+                if lost.len() == 1 && self.replaces_in_place(&one, voters.len()) =>
+            {
                 Ok(Some((vec![Step::Remove(one)], reason)))
             }
             Some((one, reason)) if voters.len() > wanted => {
                 Ok(Some((vec![Step::Remove(one)], reason)))
             }
             Some((one, reason)) => self.replace(one, reason, learner).map(Some),
-            None if voters.len() < wanted => self.complete(learner).map(Some),
-            None if voters.len() > wanted => Ok(self.reduce(&voters)),
+            None if voters.len() < wanted => self.add_voter(learner).map(Some),
+            None if voters.len() > wanted => Ok(self.remove_surplus_voter(&voters)),
             None => match spare {
                 Some(learner) => {
                     let reason = format!("learner {} is not needed", learner.id);
                     Ok(Some((vec![Step::Remove(learner)], reason)))
                 }
-                None => self.arrange(&voters, &learners),
+                None => self.improve_placement(&voters, &learners),
             },
         }
     }
 
     /// Improves the placement of a region that has the right number of healthy voters.
-    fn arrange(&self, voters: &[Peer], learners: &[Peer]) -> Result<Option<Wish>, Finding> {
-        if let Some(wish) = self.obey(voters)? {
-            return Ok(Some(wish));
+    fn improve_placement(
+        &self,
+        voters: &[Peer],
+        learners: &[Peer],
+    ) -> Result<Option<Plan>, CheckResult> {
+        if let Some(operator) = self.fix_voters(voters)? {
+            return Ok(Some(operator));
         }
-        if let Some(wish) = self.teach(learners)? {
-            return Ok(Some(wish));
+        if let Some(operator) = self.fix_learners(learners)? {
+            return Ok(Some(operator));
         }
-        match self.exchange(voters, learners) {
-            Some(wish) => Ok(Some(wish)),
-            None => self.part(voters),
+        match self.swap_roles(voters, learners) {
+            Some(operator) => Ok(Some(operator)),
+            None => self.improve_isolation(voters),
         }
     }
 
     /// Transfers leadership to a store that the region's rule prefers.
-    fn lead_by_rule(&self) -> Result<Option<Wish>, Finding> {
+    fn fix_leader(&self) -> Result<Option<Plan>, CheckResult> {
         let from = self.region.leader;
-        let Some((rule, stores)) = self.view.preferred(self.region) else {
+        let Some((rule, stores)) = self.view.preferred_leaders(self.region) else {
             return Ok(None);
         };
         if stores.contains(&from) {
             return Ok(None);
         }
-        let emptiest = self.view.leaders.emptiest().into_iter();
-        let mut heirs = emptiest.filter(|(_, id)| stores.contains(id));
-        let Some(to) = heirs.find_map(|(_, id)| self.region.heir(id)) else {
+        let emptiest = self.view.leaders.by_fullness().into_iter();
+        let mut transferees = emptiest.filter(|(_, id)| stores.contains(id));
+        let Some(to) = transferees.find_map(|(_, id)| self.region.transferee(id)) else {
             return Ok(None);
         };
         match self
             .view
-            .traffic
-            .takes_transfer(from, self.view.known.config)
+            .in_flight
+            .allows_transfer(from, self.view.inputs.config)
         {
             true => Ok(Some((
                 vec![Step::TransferLeader { from, to }],
                 format!("rule {}: leader is not on a preferred store", rule.name),
             ))),
-            false => Err(Finding::Waits),
+            false => Err(CheckResult::Throttled),
         }
     }
 
     /// Moves a voter off a store that its rule forbids.
-    fn obey(&self, voters: &[Peer]) -> Result<Option<Wish>, Finding> {
+    fn fix_voters(&self, voters: &[Peer]) -> Result<Option<Plan>, CheckResult> {
         let region = &self.region.region;
         let forbidden = |peer: &&Peer| self.view.forbids(region, StoreId(peer.store_id)).is_some();
-        let goes = voters.iter().find(forbidden).copied();
-        let Some(goes) = goes.filter(|_| !planted::is(Planted::RulesForgetVoters)) else {
+        let outgoing = voters.iter().find(forbidden).copied();
+        let Some(outgoing) = outgoing.filter(|_| !planted::is(Planted::RulesForgetVoters)) else {
             return Ok(None);
         };
-        let store = StoreId(goes.store_id);
+        let store = StoreId(outgoing.store_id);
         let name = self.view.rule(region).map_or("", |rule| &rule.name);
         let reason = format!("rule {name}: voter not allowed on store {}", store.0);
-        let targets = self.targets(Some(goes), true);
+        let targets = self.targets(Some(outgoing), true);
         if targets.is_empty() {
             let reason = format!("{reason}, but no other matching store has space");
-            return Err(Finding::Stuck(reason));
+            return Err(CheckResult::Stuck(reason));
         }
-        let add = learner(self.new_id.ok_or(Finding::Waits)?, self.free(targets)?);
-        let others = voters.iter().filter(|peer| peer.id != goes.id);
-        let heir = others
-            .filter_map(|peer| self.region.heir(StoreId(peer.store_id)))
+        let add = learner(
+            self.new_id.ok_or(CheckResult::Throttled)?,
+            self.first_available(targets)?,
+        );
+        let others = voters.iter().filter(|peer| peer.id != outgoing.id);
+        let transferee = others
+            .filter_map(|peer| self.region.transferee(StoreId(peer.store_id)))
             .next();
-        let heir = heir.filter(|_| store == self.region.leader);
-        let steps = replacement(region, goes, add, heir.map(|heir| (store, heir)));
+        let transferee = transferee.filter(|_| store == self.region.leader);
+        let steps = replacement(
+            region,
+            outgoing,
+            add,
+            transferee.map(|transferee| (store, transferee)),
+        );
         Ok(Some((steps, reason)))
     }
 
     /// Returns a learner in excess of those that the rule requires.
-    fn spare(&self, learners: &[Peer]) -> Option<Peer> {
+    fn surplus_learner(&self, learners: &[Peer]) -> Option<Peer> {
         let region = &self.region.region;
         let is_many = learners.len() > self.view.learners(region);
         let rule = self.view.rule(region);
-        let fits = |peer: &Peer| rule.is_some_and(|rule| rule.teaches(StoreId(peer.store_id)));
+        let fits =
+            |peer: &Peer| rule.is_some_and(|rule| rule.allows_learner(StoreId(peer.store_id)));
         let last = learners.iter().max_by_key(|peer| (!fits(peer), peer.id));
         last.filter(|_| is_many).copied()
     }
 
     /// Adds or moves learners to satisfy the rule.
-    fn teach(&self, learners: &[Peer]) -> Result<Option<Wish>, Finding> {
+    fn fix_learners(&self, learners: &[Peer]) -> Result<Option<Plan>, CheckResult> {
         let region = &self.region.region;
         let Some(rule) = self.view.rule(region).filter(|rule| rule.learners > 0) else {
             return Ok(None);
         };
         let mut there = learners.iter();
-        let goes = there.find(|peer| !rule.teaches(StoreId(peer.store_id)));
-        let reason = match goes {
+        let outgoing = there.find(|peer| !rule.allows_learner(StoreId(peer.store_id)));
+        let reason = match outgoing {
             Some(peer) => format!(
                 "rule {}: learner not allowed on store {}",
                 rule.name, peer.store_id
@@ -264,59 +281,73 @@ impl Checker<'_, '_> {
             }
             None => return Ok(None),
         };
-        let mut targets = self.targets(goes.copied(), false);
-        targets.retain(|(_, store)| rule.teaches(*store));
+        let mut targets = self.targets(outgoing.copied(), false);
+        targets.retain(|(_, store)| rule.allows_learner(*store));
         if targets.is_empty() {
             let reason = format!("{reason}, but no other matching store has space");
-            return Err(Finding::Stuck(reason));
+            return Err(CheckResult::Stuck(reason));
         }
-        let add = learner(self.new_id.ok_or(Finding::Waits)?, self.free(targets)?);
-        let steps = match goes {
-            Some(goes) => replacement(region, *goes, add, None),
+        let add = learner(
+            self.new_id.ok_or(CheckResult::Throttled)?,
+            self.first_available(targets)?,
+        );
+        let steps = match outgoing {
+            Some(outgoing) => replacement(region, *outgoing, add, None),
             None => vec![Step::AddLearner(add)],
         };
         Ok(Some((steps, reason)))
     }
 
     /// Returns the first target that the store limits allow.
-    fn free(&self, targets: Vec<(Crowding, StoreId)>) -> Result<StoreId, Finding> {
-        let (bytes, config) = (self.bytes(), self.view.known.config);
-        let traffic = &self.view.traffic;
-        let has_time = |store: &StoreId| traffic.takes_copy(*store, bytes, false, config);
-        let to = targets.into_iter().map(|(_, store)| store).find(has_time);
-        to.filter(|_| has_time(&self.region.leader))
-            .ok_or(Finding::Waits)
+    fn first_available(&self, targets: Vec<(Colocation, StoreId)>) -> Result<StoreId, CheckResult> {
+        let (bytes, config) = (self.bytes(), self.view.inputs.config);
+        let in_flight = &self.view.in_flight;
+        let within_limit = |store: &StoreId| in_flight.allows_move(*store, bytes, false, config);
+        let to = targets
+            .into_iter()
+            .map(|(_, store)| store)
+            .find(within_limit);
+        to.filter(|_| within_limit(&self.region.leader))
+            .ok_or(CheckResult::Throttled)
     }
 
     /// Transfers leadership off a draining store. This comes first because it copies no data.
-    fn hand_over(&self) -> Result<Option<Wish>, Finding> {
+    fn evict_leader(&self) -> Result<Option<Plan>, CheckResult> {
         let from = self.region.leader;
-        let leaves = |store: &&crate::schedule::StoreView| store.condition.leaves();
+        let leaves = |store: &&crate::schedule::StoreView| store.status.is_draining();
         if self.view.store(from).filter(leaves).is_none() {
             return Ok(None);
         }
         let is_slow = |id: &StoreId| self.view.store(*id).is_some_and(|one| one.is_slow);
-        let mut emptiest = self.view.leaders.emptiest();
+        let mut emptiest = self.view.leaders.by_fullness();
         emptiest.sort_by_key(|(_, id)| is_slow(id));
-        let heirs = emptiest.into_iter().filter(|(_, id)| {
+        let transferees = emptiest.into_iter().filter(|(_, id)| {
             self.view
                 .store(*id)
-                .is_some_and(|one| one.condition == Condition::Up)
+                .is_some_and(|one| one.status == StoreStatus::Up)
         });
-        let Some(to) = heirs.filter_map(|(_, id)| self.region.heir(id)).next() else {
+        let Some(to) = transferees
+            .filter_map(|(_, id)| self.region.transferee(id))
+            .next()
+        else {
             return Ok(None);
         };
-        let config = self.view.known.config;
-        match self.view.traffic.takes_transfer(from, config) {
+        let config = self.view.inputs.config;
+        match self.view.in_flight.allows_transfer(from, config) {
             true => Ok(Some((
                 vec![Step::TransferLeader { from, to }],
                 format!("store {} is being emptied", from.0),
             ))),
-            false => Err(Finding::Waits),
+            false => Err(CheckResult::Throttled),
         }
     }
 
-    fn replace(&self, lost: Peer, reason: String, learner: Option<Peer>) -> Result<Wish, Finding> {
+    fn replace(
+        &self,
+        lost: Peer,
+        reason: String,
+        learner: Option<Peer>,
+    ) -> Result<Plan, CheckResult> {
         if let Some(add) = learner {
             let exchange = Step::Exchange { add, remove: lost };
             return Ok((vec![exchange, Step::LeaveJoint, Step::Remove(lost)], reason));
@@ -325,7 +356,7 @@ impl Checker<'_, '_> {
         Ok((replacement(&self.region.region, lost, add, None), reason))
     }
 
-    fn complete(&self, learner: Option<Peer>) -> Result<Wish, Finding> {
+    fn add_voter(&self, learner: Option<Peer>) -> Result<Plan, CheckResult> {
         let reason = format!(
             "fewer than {} replicas",
             self.view.replicas(&self.region.region)
@@ -339,10 +370,10 @@ impl Checker<'_, '_> {
 
     /// Removes a surplus follower. In order, it prefers one that violates the rule, whose removal
     /// leaves the best isolation, on the fullest store, and with the newest id.
-    fn reduce(&self, voters: &[Peer]) -> Option<Wish> {
+    fn remove_surplus_voter(&self, voters: &[Peer]) -> Option<Plan> {
         let others = voters.iter();
         let others = others.filter(|peer| peer.store_id != self.region.leader.0);
-        let stores = self.view.living(&self.region.stores());
+        let stores = self.view.live_stores(&self.region.stores());
         let key = |peer: &&Peer| {
             let store = StoreId(peer.store_id);
             let left: Vec<_> = stores
@@ -352,8 +383,8 @@ impl Checker<'_, '_> {
                 .collect();
             let full = self.view.data.fullness(store).unwrap_or(f64::MAX);
             let allowed = self.view.forbids(&self.region.region, store).is_none();
-            let crowding = self.view.known.stores.places.crowding(&left);
-            ((allowed, crowding), -full, std::cmp::Reverse(peer.id))
+            let colocation = self.view.inputs.stores.topology.colocation(&left);
+            ((allowed, colocation), -full, std::cmp::Reverse(peer.id))
         };
         let chosen = others.min_by(|one, other| {
             let (one, other) = (key(one), key(other));
@@ -370,29 +401,29 @@ impl Checker<'_, '_> {
     }
 
     /// Improves isolation without moving data, by swapping the roles of a learner and a voter.
-    fn exchange(&self, voters: &[Peer], learners: &[Peer]) -> Option<Wish> {
+    fn swap_roles(&self, voters: &[Peer], learners: &[Peer]) -> Option<Plan> {
         let rule = self.view.rule(&self.region.region)?;
-        let places = &self.view.known.stores.places;
+        let topology = &self.view.inputs.stores.topology;
         let stores = |peers: &mut dyn Iterator<Item = &Peer>| -> Vec<_> {
             peers.map(|peer| StoreId(peer.store_id)).collect()
         };
         let now = stores(&mut voters.iter());
-        let (present, shared) = (places.crowding(&now), places.closest(&now)?);
+        let (current, shared) = (topology.colocation(&now), topology.closest(&now)?);
         let fits = |add: &Peer, remove: &Peer| {
             let [add, remove] = [add, remove].map(|peer| StoreId(peer.store_id));
-            rule.allows(add) && rule.teaches(remove) && remove != self.region.leader
+            rule.allows_voter(add) && rule.allows_learner(remove) && remove != self.region.leader
         };
         let pairs = learners.iter().flat_map(|add| {
             let removed = voters.iter().filter(move |remove| fits(add, remove));
             removed.map(move |remove| (add, remove))
         });
-        let crowding = |(add, remove): &(&Peer, &Peer)| {
+        let colocation = |(add, remove): &(&Peer, &Peer)| {
             let others = voters.iter().filter(|peer| peer.id != remove.id);
-            places.crowding(&stores(&mut others.chain([*add])))
+            topology.colocation(&stores(&mut others.chain([*add])))
         };
-        let best = pairs.min_by_key(crowding).filter(|pair| {
-            let is_well = self.region.unfit.is_empty();
-            is_well && crowding(pair) < present
+        let best = pairs.min_by_key(colocation).filter(|pair| {
+            let healthy = self.region.unhealthy.is_empty();
+            healthy && colocation(pair) < current
         });
         let (add, remove) = best.map(|(add, remove)| (*add, *remove))?;
         let reason = format!("{shared}, store {} does not", add.store_id);
@@ -403,66 +434,68 @@ impl Checker<'_, '_> {
     }
 
     /// Moves a co-located replica to a better isolated store, within the store limits.
-    fn part(&self, voters: &[Peer]) -> Result<Option<Wish>, Finding> {
-        let (places, stores) = (&self.view.known.stores.places, self.region.stores());
-        let present = places.crowding(&stores);
-        let Some(shared) = places
+    fn improve_isolation(&self, voters: &[Peer]) -> Result<Option<Plan>, CheckResult> {
+        let (topology, stores) = (&self.view.inputs.stores.topology, self.region.stores());
+        let current = topology.colocation(&stores);
+        let Some(shared) = topology
             .closest(&stores)
-            .filter(|_| self.region.unfit.is_empty())
+            .filter(|_| self.region.unhealthy.is_empty())
         else {
             return Ok(None);
         };
         let better = |peer: &Peer| {
             let best = self.targets(Some(*peer), true).into_iter().next()?;
-            (best.0 < present).then_some((best.0, *peer, best.1))
+            (best.0 < current).then_some((best.0, *peer, best.1))
         };
         // Prefer moving a follower.
         let leads = |peer: &Peer| peer.store_id == self.region.leader.0;
         let moves = voters.iter().filter_map(better);
-        let best = moves.min_by_key(|(crowding, peer, _)| (crowding.clone(), leads(peer)));
+        let best = moves.min_by_key(|(colocation, peer, _)| (colocation.clone(), leads(peer)));
         let Some((_, remove, to)) = best else {
             return Ok(None);
         };
-        let (bytes, config) = (self.bytes(), self.view.known.config);
+        let (bytes, config) = (self.bytes(), self.view.inputs.config);
         let ends = [to, self.region.leader];
-        if !ends
-            .iter()
-            .all(|store| self.view.traffic.takes_copy(*store, bytes, false, config))
-        {
-            return Err(Finding::Waits);
+        if !ends.iter().all(|store| {
+            self.view
+                .in_flight
+                .allows_move(*store, bytes, false, config)
+        }) {
+            return Err(CheckResult::Throttled);
         }
-        let add = learner(self.new_id.ok_or(Finding::Waits)?, to);
+        let add = learner(self.new_id.ok_or(CheckResult::Throttled)?, to);
         let steps = replacement(&self.region.region, remove, add, None);
         Ok(Some((steps, format!("{shared}, store {} does not", to.0))))
     }
 
     /// Returns the candidate stores for a new replica, best first. The arguments are the replica
     /// that it replaces and whether to enforce the placement rule.
-    fn targets(&self, goes: Option<Peer>, obeys: bool) -> Vec<(Crowding, StoreId)> {
+    fn targets(&self, outgoing: Option<Peer>, enforce_rule: bool) -> Vec<(Colocation, StoreId)> {
         let stores = self.region.stores();
-        let stays: Vec<_> = stores
+        let remains: Vec<_> = stores
             .iter()
-            .filter(|store| goes.is_none_or(|peer| peer.store_id != store.0))
+            .filter(|store| outgoing.is_none_or(|peer| peer.store_id != store.0))
             .copied()
             .collect();
-        let stays = self.view.living(&stays);
+        let remains = self.view.live_stores(&remains);
         let bytes = self.bytes();
-        let known = &self.view.known.stores;
+        let known = &self.view.inputs.stores;
         let isolation_may_fall = |id: &StoreId| {
-            let with: Vec<_> = stays.iter().chain([id]).copied().collect();
-            let present = known.places.crowding(&stores);
-            !planted::is(Planted::LostReplicasIsolate) || known.places.crowding(&with) <= present
+            let with: Vec<_> = remains.iter().chain([id]).copied().collect();
+            let current = known.topology.colocation(&stores);
+            !planted::is(Planted::LostReplicasIsolate)
+                || known.topology.colocation(&with) <= current
         };
         let fits = known.by_id.iter().filter(|(id, store)| {
-            let fits = store.takes_replicas() && store.room > bytes;
-            let may = !obeys || self.view.forbids(&self.region.region, **id).is_none();
+            let fits = store.accepts_replicas() && store.free_bytes > bytes;
+            let may = !enforce_rule || self.view.forbids(&self.region.region, **id).is_none();
             fits && may && !stores.contains(id) && isolation_may_fall(id)
         });
         let mut targets: Vec<_> = fits
             .map(|(id, _)| {
-                let with: Vec<_> = stays.iter().chain([id]).copied().collect();
+                let with: Vec<_> = remains.iter().chain([id]).copied().collect();
                 let full = self.view.data.fullness(*id).unwrap_or(0.0);
-                (known.places.crowding(&with), full, *id)
+                (known.topology.colocation(&with), full, *id)
             })
             .collect();
         targets.sort_by(|one, other| {
@@ -473,7 +506,7 @@ impl Checker<'_, '_> {
         });
         targets
             .into_iter()
-            .map(|(crowding, _, id)| (crowding, id))
+            .map(|(colocation, _, id)| (colocation, id))
             .collect()
     }
 
@@ -482,8 +515,8 @@ impl Checker<'_, '_> {
     fn must_stay(&self, peer: Peer) -> Option<String> {
         let id = StoreId(peer.store_id);
         let (rule, store) = (self.view.rule(&self.region.region)?, self.view.store(id)?);
-        let is_healthy = store.is_responsive && !self.region.damaged.contains(&id);
-        (store.condition.leaves() && is_healthy && rule.allows(id)).then(|| {
+        let is_healthy = store.is_responsive && !self.region.corrupt.contains(&id);
+        (store.status.is_draining() && is_healthy && rule.allows_voter(id)).then(|| {
             format!(
                 "placement rule {} allows no other store that has space: add a matching store, \
                  change the rule, or keep store {}",
@@ -492,40 +525,43 @@ impl Checker<'_, '_> {
         })
     }
 
-    fn new_peer(&self, goes: Option<Peer>) -> Result<Peer, Finding> {
-        let mut targets = self.targets(goes, true);
+    fn new_peer(&self, outgoing: Option<Peer>) -> Result<Peer, CheckResult> {
+        let mut targets = self.targets(outgoing, true);
         if targets.is_empty() {
-            if let Some(reason) = goes.and_then(|peer| self.must_stay(peer)) {
-                return Err(Finding::Stuck(reason));
+            if let Some(reason) = outgoing.and_then(|peer| self.must_stay(peer)) {
+                return Err(CheckResult::Stuck(reason));
             }
             // Violating the rule is better than staying under-replicated.
-            targets = self.targets(goes, false);
+            targets = self.targets(outgoing, false);
         }
         if targets.is_empty() {
-            return Err(Finding::Stuck(self.no_target()));
+            return Err(CheckResult::Stuck(self.no_target()));
         }
-        let config = self.view.known.config;
+        let config = self.view.inputs.config;
         let free =
-            |(_, store): &(Crowding, StoreId)| self.view.traffic.takes_repair(*store, config);
+            |(_, store): &(Colocation, StoreId)| self.view.in_flight.allows_repair(*store, config);
         // Wait for a store with the best isolation, or the replica would have to move again.
         let best = targets[0].0.clone();
         let as_good = targets
             .into_iter()
-            .take_while(|(crowding, _)| *crowding == best);
-        let (_, store) = as_good.into_iter().find(free).ok_or(Finding::Waits)?;
-        let id = self.new_id.ok_or(Finding::Waits)?;
+            .take_while(|(colocation, _)| *colocation == best);
+        let (_, store) = as_good
+            .into_iter()
+            .find(free)
+            .ok_or(CheckResult::Throttled)?;
+        let id = self.new_id.ok_or(CheckResult::Throttled)?;
         Ok(learner(id, store))
     }
 
     /// Explains why no store can take another replica.
     fn no_target(&self) -> String {
         let stores = self.region.stores();
-        let others = self.view.known.stores.by_id.iter();
+        let others = self.view.inputs.stores.by_id.iter();
         let others = others
-            .filter(|(id, store)| !stores.contains(id) && store.condition != Condition::Tombstone);
+            .filter(|(id, store)| !stores.contains(id) && store.status != StoreStatus::Tombstone);
         let reasons: Vec<_> = others
-            .map(|(id, store)| match store.condition {
-                Condition::Up => format!("store {} is full, busy or has corrupt data", id.0),
+            .map(|(id, store)| match store.status {
+                StoreStatus::Up => format!("store {} is full, busy or has corrupt data", id.0),
                 other => format!("store {} is {}", id.0, other.name()),
             })
             .collect();

@@ -9,7 +9,7 @@
 //! A scan limit of 0 or less means no limit. See the headers and key encodings in
 //! `proto/README.md`.
 
-use super::Known;
+use super::QueryContext;
 use std::sync::Arc;
 use yadkv_proto::api::{GetPrevRegion, GetPrevRegionResponse, GetRegionById};
 use yadkv_proto::codec;
@@ -18,8 +18,8 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::Region;
 use yadkv_proto::pdpb::{self, ErrorType, ResponseHeader};
 
-pub fn by_key(known: &Known<'_>, request: &pdpb::GetRegionRequest) -> pdpb::GetRegionResponse {
-    one(known, known.cluster.regions().by_key(&request.region_key))
+pub fn by_key(ctx: &QueryContext<'_>, request: &pdpb::GetRegionRequest) -> pdpb::GetRegionResponse {
+    one(ctx, ctx.cluster.regions().by_key(&request.region_key))
 }
 
 /// Returns the region that holds the keys immediately below a key.
@@ -27,29 +27,32 @@ pub fn by_key(known: &Known<'_>, request: &pdpb::GetRegionRequest) -> pdpb::GetR
 /// At a region boundary this is the previous region. For any other key it is the region that contains the key, where TiKV's PD
 /// skips to the one before. client-go sends this request only for a key that `GetRegion` has just shown to be a boundary, and
 /// does not check the response. If a merge removes the boundary in between, its reverse scan must continue in the merged region.
-pub fn previous(known: &Known<'_>, request: &GetPrevRegion) -> GetPrevRegionResponse {
-    let region = known.cluster.regions().below(&request.0.region_key);
-    GetPrevRegionResponse(one(known, region))
+pub fn previous(ctx: &QueryContext<'_>, request: &GetPrevRegion) -> GetPrevRegionResponse {
+    let region = ctx.cluster.regions().below(&request.0.region_key);
+    GetPrevRegionResponse(one(ctx, region))
 }
 
-pub fn by_id(known: &Known<'_>, request: &pdpb::GetRegionByIdRequest) -> GetRegionById {
-    let region = known.cluster.regions().by_id(RegionId(request.region_id));
-    GetRegionById(one(known, region))
+pub fn by_id(ctx: &QueryContext<'_>, request: &pdpb::GetRegionByIdRequest) -> GetRegionById {
+    let region = ctx.cluster.regions().by_id(RegionId(request.region_id));
+    GetRegionById(one(ctx, region))
 }
 
 /// Returns the regions of a range, in key order.
-pub fn scan(known: &Known<'_>, request: &pdpb::ScanRegionsRequest) -> pdpb::ScanRegionsResponse {
+pub fn scan(
+    ctx: &QueryContext<'_>,
+    request: &pdpb::ScanRegionsRequest,
+) -> pdpb::ScanRegionsResponse {
     let range = KeyRange::new(request.start_key.clone(), request.end_key.clone());
     let mut response = pdpb::ScanRegionsResponse {
-        header: header(known),
+        header: header(ctx),
         ..Default::default()
     };
-    let regions = known.cluster.regions().overlapping(&range);
+    let regions = ctx.cluster.regions().overlapping(&range);
     for region in regions.take(limit(request.limit)) {
-        let shown = shown(known, region);
-        response.region_metas.extend(shown.region.clone());
-        response.leaders.push(shown.leader.unwrap_or_default());
-        response.regions.push(shown);
+        let entry = to_wire(ctx, region);
+        response.region_metas.extend(entry.region.clone());
+        response.leaders.push(entry.leader.unwrap_or_default());
+        response.regions.push(entry);
     }
     response
 }
@@ -57,23 +60,23 @@ pub fn scan(known: &Known<'_>, request: &pdpb::ScanRegionsRequest) -> pdpb::Scan
 /// Returns the regions of several ranges, in request order. A region that spans two consecutive
 /// ranges appears once.
 pub fn batch_scan(
-    known: &Known<'_>,
+    ctx: &QueryContext<'_>,
     request: &pdpb::BatchScanRegionsRequest,
 ) -> pdpb::BatchScanRegionsResponse {
     let mut response = pdpb::BatchScanRegionsResponse {
-        header: header(known),
+        header: header(ctx),
         ..Default::default()
     };
     let limit = limit(request.limit);
     let mut last = 0;
     for range in &request.ranges {
         let range = KeyRange::new(range.start_key.clone(), range.end_key.clone());
-        for region in known.cluster.regions().overlapping(&range) {
+        for region in ctx.cluster.regions().overlapping(&range) {
             if response.regions.len() >= limit {
                 return response;
             }
             if region.id != last {
-                response.regions.push(shown(known, region));
+                response.regions.push(to_wire(ctx, region));
             }
             last = region.id;
         }
@@ -82,10 +85,13 @@ pub fn batch_scan(
 }
 
 /// Serves a batch of lookups by key, by following key and by id.
-pub fn query(known: &Known<'_>, request: &pdpb::QueryRegionRequest) -> pdpb::QueryRegionResponse {
-    let map = known.cluster.regions();
+pub fn query(
+    ctx: &QueryContext<'_>,
+    request: &pdpb::QueryRegionRequest,
+) -> pdpb::QueryRegionResponse {
+    let map = ctx.cluster.regions();
     let mut response = pdpb::QueryRegionResponse {
-        header: header(known),
+        header: header(ctx),
         ..Default::default()
     };
     let mut found: Vec<&Arc<Region>> = Vec::new();
@@ -105,14 +111,14 @@ pub fn query(known: &Known<'_>, request: &pdpb::QueryRegionRequest) -> pdpb::Que
     }
     found.extend(request.ids.iter().filter_map(|id| map.by_id(RegionId(*id))));
     for region in found {
-        let answer = pdpb::RegionResponse {
+        let result = pdpb::RegionResponse {
             region: Some(codec::shown(Region::clone(region))),
-            leader: known.leader(region),
-            down_peers: known.down(region),
-            pending_peers: known.pending(region),
+            leader: ctx.leader(region),
+            down_peers: ctx.down(region),
+            pending_peers: ctx.pending(region),
             ..Default::default()
         };
-        response.regions_by_id.insert(region.id, answer);
+        response.regions_by_id.insert(region.id, result);
     }
     response
 }
@@ -124,35 +130,35 @@ fn limit(limit: i32) -> usize {
         .unwrap_or(usize::MAX)
 }
 
-fn shown(known: &Known<'_>, region: &Region) -> pdpb::Region {
+fn to_wire(ctx: &QueryContext<'_>, region: &Region) -> pdpb::Region {
     pdpb::Region {
         region: Some(codec::shown(Region::clone(region))),
-        leader: known.leader(region),
-        down_peers: known.down(region),
-        pending_peers: known.pending(region),
+        leader: ctx.leader(region),
+        down_peers: ctx.down(region),
+        pending_peers: ctx.pending(region),
         ..pdpb::Region::default()
     }
 }
 
-fn one(known: &Known<'_>, region: Option<&Arc<Region>>) -> pdpb::GetRegionResponse {
+fn one(ctx: &QueryContext<'_>, region: Option<&Arc<Region>>) -> pdpb::GetRegionResponse {
     let mut response = pdpb::GetRegionResponse {
-        header: header(known),
+        header: header(ctx),
         ..Default::default()
     };
     if let Some(region) = region {
         response.region = Some(codec::shown(Region::clone(region)));
-        response.leader = known.leader(region);
-        response.down_peers = known.down(region);
-        response.pending_peers = known.pending(region);
+        response.leader = ctx.leader(region);
+        response.down_peers = ctx.down(region);
+        response.pending_peers = ctx.pending(region);
     }
     response
 }
 
-fn header(known: &Known<'_>) -> Option<ResponseHeader> {
-    if known.cluster.is_bootstrapped() {
-        return known.header();
+fn header(ctx: &QueryContext<'_>) -> Option<ResponseHeader> {
+    if ctx.cluster.is_bootstrapped() {
+        return ctx.header();
     }
-    known.error(
+    ctx.error(
         ErrorType::NotBootstrapped,
         "the cluster is not bootstrapped: too few stores have registered",
     )

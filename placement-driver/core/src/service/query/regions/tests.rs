@@ -23,7 +23,7 @@ fn peer_on(store_id: u64, region: u64) -> Peer {
 /// region 2.
 fn cluster() -> Cluster {
     let raw = |more: &[u8]| Bytes::from([b"c0000000", more].concat());
-    let borders = [
+    let boundaries = [
         Bytes::new(),
         encode(b"b"),
         raw(b"\x01"),
@@ -32,7 +32,7 @@ fn cluster() -> Cluster {
         Bytes::new(),
     ];
     let mut regions = Vec::new();
-    for (at, pair) in borders.windows(2).enumerate() {
+    for (at, pair) in boundaries.windows(2).enumerate() {
         let id = at as u64 + 1;
         regions.push(Region {
             id,
@@ -68,9 +68,9 @@ fn cluster() -> Cluster {
     cluster
 }
 
-fn with_known(test: impl FnOnce(&Known<'_>)) {
+fn with_context(test: impl FnOnce(&QueryContext<'_>)) {
     let (cluster, reports) = (cluster(), Reports::new(Moment(0)));
-    test(&Known {
+    test(&QueryContext {
         cluster: &cluster,
         reports: &reports,
         now: Moment(0),
@@ -78,14 +78,14 @@ fn with_known(test: impl FnOnce(&Known<'_>)) {
     });
 }
 
-fn scan_ids(known: &Known<'_>, start: Bytes, end: Bytes, limit: i32) -> Vec<u64> {
+fn scan_ids(ctx: &QueryContext<'_>, start: Bytes, end: Bytes, limit: i32) -> Vec<u64> {
     let request = pdpb::ScanRegionsRequest {
         start_key: start,
         end_key: end,
         limit,
         header: None,
     };
-    let response = scan(known, &request);
+    let response = scan(ctx, &request);
     assert_eq!(response.regions.len(), response.region_metas.len());
     assert_eq!(response.regions.len(), response.leaders.len());
     response
@@ -98,8 +98,8 @@ fn scan_ids(known: &Known<'_>, start: Bytes, end: Bytes, limit: i32) -> Vec<u64>
 /// A raw client looks up the previous region's end key, whatever its form, and must not skip any
 /// key.
 #[test]
-fn the_walk_from_border_to_border_leaves_nothing_out() {
-    with_known(|known| {
+fn walking_the_boundaries_skips_no_region() {
+    with_context(|ctx| {
         let mut walked = Vec::new();
         let mut key = Bytes::new();
         loop {
@@ -107,13 +107,13 @@ fn the_walk_from_border_to_border_leaves_nothing_out() {
                 region_key: key.clone(),
                 ..Default::default()
             };
-            let region = by_key(known, &request).region.unwrap();
+            let region = by_key(ctx, &request).region.unwrap();
             assert_eq!(region.start_key, key);
             let by_id = pdpb::GetRegionByIdRequest {
                 region_id: region.id,
                 ..Default::default()
             };
-            assert_eq!(super::by_id(known, &by_id).0.region.as_ref(), Some(&region));
+            assert_eq!(super::by_id(ctx, &by_id).0.region.as_ref(), Some(&region));
             walked.push(region.id);
             key = region.end_key;
             if key.is_empty() {
@@ -122,14 +122,14 @@ fn the_walk_from_border_to_border_leaves_nothing_out() {
         }
         assert_eq!(walked, [1, 2, 3, 4, 5]);
         for start in [Bytes::new(), encode(b"")] {
-            assert_eq!(scan_ids(known, start, Bytes::new(), 0), walked);
+            assert_eq!(scan_ids(ctx, start, Bytes::new(), 0), walked);
         }
-        assert_eq!(scan_ids(known, encode(b"b"), Bytes::new(), 2), [2, 3]);
+        assert_eq!(scan_ids(ctx, encode(b"b"), Bytes::new(), 2), [2, 3]);
         let request = pdpb::GetRegionRequest {
             region_key: encode(b"d"),
             ..Default::default()
         };
-        let before = previous(known, &GetPrevRegion(request)).0.region.unwrap();
+        let before = previous(ctx, &GetPrevRegion(request)).0.region.unwrap();
         assert_eq!((before.id, before.end_key), (4, encode(b"d")));
     });
 }
@@ -137,13 +137,13 @@ fn the_walk_from_border_to_border_leaves_nothing_out() {
 /// client-go continues a reverse scan in whichever region `GetPrevRegion` returns, and a merge may just have removed the boundary.
 #[test]
 fn the_previous_region_of_a_key_that_is_no_boundary_contains_it() {
-    with_known(|known| {
+    with_context(|ctx| {
         let previous_id = |region_key: Bytes| {
             let request = pdpb::GetRegionRequest {
                 region_key,
                 ..Default::default()
             };
-            let response = previous(known, &GetPrevRegion(request)).0;
+            let response = previous(ctx, &GetPrevRegion(request)).0;
             response.region.map(|region| region.id)
         };
         assert_eq!(previous_id(encode(b"e")), Some(5));
@@ -154,8 +154,8 @@ fn the_previous_region_of_a_key_that_is_no_boundary_contains_it() {
 }
 
 #[test]
-fn batches_and_queries_answer_in_order() {
-    with_known(|known| {
+fn batch_lookups_keep_request_order() {
+    with_context(|ctx| {
         let range = |start: &str, end: &str| pdpb::KeyRange {
             start_key: encode(start.as_bytes()),
             end_key: encode(end.as_bytes()),
@@ -165,7 +165,7 @@ fn batches_and_queries_answer_in_order() {
             limit: 9,
             ..Default::default()
         };
-        let ids: Vec<_> = batch_scan(known, &request)
+        let ids: Vec<_> = batch_scan(ctx, &request)
             .regions
             .iter()
             .map(|found| found.region.as_ref().unwrap().id)
@@ -177,7 +177,7 @@ fn batches_and_queries_answer_in_order() {
             ids: vec![2, 99],
             ..Default::default()
         };
-        let response = query(known, &request);
+        let response = query(ctx, &request);
         assert_eq!(response.key_id_map, [1, 5]);
         assert_eq!(response.prev_key_id_map, [0, 1, 4]);
         let mut ids: Vec<_> = response.regions_by_id.keys().copied().collect();
@@ -187,22 +187,22 @@ fn batches_and_queries_answer_in_order() {
 }
 
 #[test]
-fn before_bootstrap_the_header_says_so() {
+fn lookups_fail_before_bootstrap() {
     let (cluster, reports) = (Cluster::default(), Reports::new(Moment(0)));
-    let known = Known {
+    let ctx = QueryContext {
         cluster: &cluster,
         reports: &reports,
         now: Moment(0),
         wall_ms: 0,
     };
-    let response = by_key(&known, &pdpb::GetRegionRequest::default());
+    let response = by_key(&ctx, &pdpb::GetRegionRequest::default());
     let error = response.header.unwrap().error.unwrap();
     assert_eq!(error.r#type, ErrorType::NotBootstrapped as i32);
     assert!(response.region.is_none());
 }
 
 #[test]
-fn every_look_up_tells_who_lags_and_who_is_silent() {
+fn lookups_include_pending_and_down_peers() {
     let cluster = cluster();
     let mut reports = Reports::new(Moment(0));
     let region = (**cluster.regions().by_id(RegionId(2)).unwrap()).clone();
@@ -221,36 +221,36 @@ fn every_look_up_tells_who_lags_and_who_is_silent() {
         ..Default::default()
     };
     let start = Moment(0);
-    reports.region(&report, start).unwrap();
-    let known = Known {
+    reports.record_region(&report, start).unwrap();
+    let ctx = QueryContext {
         cluster: &cluster,
         reports: &reports,
         now: start.after(std::time::Duration::from_secs(30)),
         wall_ms: 0,
     };
-    let silent = vec![pdpb::PeerStats {
+    let unresponsive = vec![pdpb::PeerStats {
         peer: Some(other),
         down_seconds: 35,
     }];
-    let expected = (silent, vec![other]);
+    let expected = (unresponsive, vec![other]);
     let request = pdpb::GetRegionRequest {
         region_key: region.start_key.clone(),
         ..Default::default()
     };
-    let found = by_key(&known, &request);
+    let found = by_key(&ctx, &request);
     assert_eq!((found.down_peers, found.pending_peers), expected);
     let request = pdpb::GetRegionByIdRequest {
         region_id: 2,
         ..Default::default()
     };
-    let found = by_id(&known, &request).0;
+    let found = by_id(&ctx, &request).0;
     assert_eq!((found.down_peers, found.pending_peers), expected);
-    let found = scan(&known, &Default::default()).regions.swap_remove(1);
+    let found = scan(&ctx, &Default::default()).regions.swap_remove(1);
     assert_eq!((found.down_peers, found.pending_peers), expected);
     let request = pdpb::QueryRegionRequest {
         ids: vec![2],
         ..Default::default()
     };
-    let found = query(&known, &request).regions_by_id.remove(&2).unwrap();
+    let found = query(&ctx, &request).regions_by_id.remove(&2).unwrap();
     assert_eq!((found.down_peers, found.pending_peers), expected);
 }
