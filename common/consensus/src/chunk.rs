@@ -1,23 +1,10 @@
-//! A state machine's pairs in numbered, checksummed chunks.
+//! Encodes a snapshot as numbered, checksummed chunks (Raft paper, section 7).
 //!
-//! *Place*: who sends a snapshot (a region's leader, the placement driver's) drives a [`Cutter`] over one view of its
-//! engine; who receives it drives an [`Opener`]. Head, transport and installation are theirs.
+//! Chunk 0 carries the caller's header. Each following chunk holds key-value pairs of one column
+//! family in key order, and the last carries a checksum over all of them. The decoder accepts each
+//! chunk exactly once and in order; any error ends the transfer.
 //!
-//! *Types to know*: [`Cutter`], [`Opener`].
-//!
-//! *Life of a snapshot*:
-//! ```text
-//! 0: the head, the caller's │ 1, 2, …: pairs of one family each, in the order of their keys │ n: that these were all
-//! ```
-//!
-//! *Invariants*: an opener takes the chunks of a cutter in their order, each once, and nothing else.
-//!
-//! *Limits and failure*: a chunk holds about the bytes that its cutter was given, and at least one pair. What is damaged
-//! or out of order is an error: the transfer is over.
-//!
-//! *Source*: Raft paper section 7.
-//!
-//! *Next stop*: [`crate::node`], which asks for snapshots.
+//! Regions and PD share this format, and each supplies its own header, transport and installation.
 
 use bytes::Bytes;
 use prost::Message;
@@ -26,34 +13,20 @@ use yadkv_engine::{Direction, Family, Snapshot};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotHead, SnapshotPair, SnapshotPairs};
 
-/// Of the pairs of a chunk.
 const CRC: crc::Crc<u32, crc::Table<16>> = crc::Crc::<u32, crc::Table<16>>::new(&crc::CRC_32_ISCSI);
 
-/// A chunk that does not continue the transfer.
+/// A chunk that is corrupt or out of order.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChunkError {
-    /// Another one is due, or none.
-    #[error("chunk {found} instead of {wanted}")]
-    Order {
-        /// What came.
-        found: u64,
-        /// What was due.
-        wanted: u64,
-    },
-    /// The pairs are not those that were sent.
+    #[error("expected chunk {wanted}, got {found}")]
+    Order { found: u64, wanted: u64 },
     #[error("chunk {0} has a wrong checksum")]
     Checksum(u64),
-    /// The pairs cannot be read.
     #[error("chunk {number}: {reason}")]
-    Malformed {
-        /// Which one.
-        number: u64,
-        /// Why.
-        reason: String,
-    },
+    Malformed { number: u64, reason: String },
 }
 
-/// The chunk that every transfer begins with.
+/// Builds chunk 0.
 pub fn first(head: SnapshotHead) -> SnapshotChunk {
     SnapshotChunk {
         head: Some(head),
@@ -61,24 +34,25 @@ pub fn first(head: SnapshotHead) -> SnapshotChunk {
     }
 }
 
-/// Cuts what a view holds in a range of some families into chunks.
+/// Splits a key range of an engine snapshot into chunks.
 #[derive(Clone, Debug)]
 pub struct Cutter {
     families: &'static [Family],
     range: KeyRange,
     bytes_max: usize,
-    /// Of the chunk that comes next.
+    /// The number of the next chunk.
     number: u64,
-    /// The family that comes next, and where in it; none is left if it is beyond the last.
+    /// The index of the column family to read next, starting at the key `start`.
     family: usize,
     start: Vec<u8>,
-    /// Of everything so far.
+    /// The running checksum of all chunks.
     sum: u32,
     done: bool,
 }
 
 impl Cutter {
-    /// Begins, after the head. A chunk ends with the pair that fills `bytes_max`.
+    /// Starts at chunk 1. A chunk ends with the pair that reaches `bytes_max`, so it has at least
+    /// one.
     pub fn new(families: &'static [Family], range: KeyRange, bytes_max: usize) -> Self {
         Self {
             families,
@@ -92,7 +66,7 @@ impl Cutter {
         }
     }
 
-    /// The next chunk; `None` after the last. The view is always the same.
+    /// Returns the next chunk, or `None` after the last. Every call must pass the same `view`.
     pub fn next(&mut self, view: &dyn Snapshot) -> yadkv_engine::Result<Option<SnapshotChunk>> {
         if self.done {
             return Ok(None);
@@ -118,7 +92,7 @@ impl Cutter {
         Ok(Some(chunk))
     }
 
-    /// Some pairs of a family, and where the next ones are.
+    /// Reads one chunk of pairs and advances the cursor.
     fn read(
         &mut self,
         view: &dyn Snapshot,
@@ -139,7 +113,7 @@ impl Cutter {
         let forward = Direction::Forward;
         view.scan(family, &self.start, &self.range.end, forward, visit)?;
         match pairs.last() {
-            // The least key after it.
+            // Continue at the smallest key after the last one.
             Some(last) if bytes >= self.bytes_max => self.start = [&last.key[..], &[0]].concat(),
             _ => {
                 self.family += 1;
@@ -150,16 +124,16 @@ impl Cutter {
     }
 }
 
-/// The sum of everything, with one chunk more.
+/// Adds a chunk's checksum to the running checksum.
 fn add(sum: u32, chunk: u32) -> u32 {
     CRC.checksum(&((u64::from(sum) << 32) | u64::from(chunk)).to_be_bytes())
 }
 
-/// Opens the chunks behind the head.
+/// Verifies and decodes the chunks after the header.
 #[derive(Clone, Debug)]
 pub struct Opener {
     wanted: u64,
-    /// Of everything so far.
+    /// The running checksum of all chunks.
     sum: u32,
     over: bool,
 }
@@ -175,7 +149,7 @@ impl Default for Opener {
 }
 
 impl Opener {
-    /// The pairs of the next chunk; `None` for the last one.
+    /// Decodes the next chunk. Returns `None` for the last one.
     pub fn open(&mut self, chunk: SnapshotChunk) -> Result<Option<SnapshotPairs>, ChunkError> {
         let number = chunk.number;
         if number != self.wanted || chunk.head.is_some() || self.over {
@@ -205,12 +179,12 @@ impl Opener {
         pairs.map(Some).map_err(malformed)
     }
 
-    /// Number of the chunk that is due.
+    /// Returns the number of the expected chunk.
     pub fn wanted(&self) -> u64 {
         self.wanted
     }
 
-    /// Whether the last one came.
+    /// Returns whether the last chunk has arrived.
     pub fn is_over(&self) -> bool {
         self.over
     }
@@ -225,7 +199,7 @@ mod tests {
 
     static FAMILIES: [Family; 3] = [Family(0), Family(1), Family(2)];
 
-    /// Chunks of "b", "c" and "d" in two of three families.
+    /// Encodes the keys "b", "c" and "d" in two of three column families.
     fn chunks(bytes_max: usize) -> Vec<SnapshotChunk> {
         let engine = Memory::new(3);
         let mut batch = WriteBatch::new();
@@ -282,7 +256,7 @@ mod tests {
                 |chunks| chunks[1].pairs.truncate(0),
                 ChunkError::Checksum(2),
             ),
-            // The end comes too early.
+            // The last chunk arrives too early.
             (
                 |chunks| {
                     let mut last = chunks.pop().unwrap();

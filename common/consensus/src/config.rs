@@ -1,89 +1,76 @@
-//! What one replica of one Raft group is configured with.
+//! The configuration of one Raft replica. The constants are its defaults.
 //!
-//! *Place*: built by whoever opens a [`crate::Node`]; turned into raft-rs's own configuration here and
-//! nowhere else.
-//!
-//! *Invariants*: [`Config::validate`] checks the relations between settings; [`crate::Node::open`] calls it.
-//!
-//! *Limits*: every limit of the Raft layer is a field here (raft-rs's own defaults are one entry per message
-//! and no limit elsewhere).
-//!
-//! *Next stop*: [`crate::node`].
+//! Every limit of the Raft layer is explicit here, because raft-rs defaults to one entry per
+//! message and no other limits. [`crate::Node::open`] validates the settings.
 
 use std::time::Duration;
 use yadkv_proto::id::{Index, PeerId, RegionId};
 
-/// Interval of [`crate::Node::tick`].
 pub const TICK: Duration = Duration::from_millis(100);
-/// Ticks between two heartbeats of a leader.
 pub const HEARTBEAT_TICKS: u32 = 3;
-/// Fewest ticks without a leader before a campaign.
 pub const ELECTION_TICKS_MIN: u32 = 8;
-/// Ticks without a leader that are never reached before a campaign.
 pub const ELECTION_TICKS_MAX: u32 = 16;
-/// How long a leader may serve reads after a quorum heard from it.
 pub const LEASE: Duration = Duration::from_millis(550);
-/// Append messages on their way to one peer.
 pub const INFLIGHT_MESSAGES_MAX: usize = 64;
-/// Bytes of entries in one append message.
 pub const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-/// Bytes of proposals that are not committed yet.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 32 << 20;
-/// Bytes of committed entries that one [`crate::Ready`] hands out.
 pub const COMMITTED_BYTES_PER_READY_MAX: u64 = 16 << 20;
-/// Bytes of one proposal.
 pub const ENTRY_BYTES_MAX: u64 = 8 << 20;
 
-/// Settings of one replica.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The region; 0 is the placement driver's own group.
+    /// The region id, or 0 for PD's own group.
     pub group: RegionId,
-    /// This replica's id within the group; never 0.
+    /// This replica's id, never 0.
     pub peer: PeerId,
-    /// Different at every start of the process: makes read contexts unique over restarts, so that an
-    /// acknowledgement of an earlier life never counts.
+    /// Unique per process start, so that a ReadIndex acknowledgement from before a restart never
+    /// counts.
     pub boot_id: u64,
-    /// Seed of the election timeouts.
+    /// The seed for election timeouts.
     pub seed: u64,
-    /// Time between two calls of [`crate::Node::tick`]. Too small: processor time per idle region; too large:
-    /// coarse elections.
+    /// The interval of [`crate::Node::tick`]. A shorter one costs CPU per idle region; a longer one
+    /// makes election timeouts coarse.
     pub tick: Duration,
-    /// Ticks between heartbeats. Too small: traffic of idle regions; too large: a lost heartbeat is an election.
+    /// The heartbeat interval. A shorter one adds idle traffic; with a longer one, a lost heartbeat
+    /// causes an election.
     pub heartbeat_ticks: u32,
-    /// Fewest ticks without a leader before a campaign; also, as real time, how long a replica that heard its
-    /// leader refuses to vote. Too small: elections under load; too large: long outages.
+    /// The minimum election timeout. It is also the real time for which a replica withholds its
+    /// vote after leader contact. A shorter one causes elections under load; a longer one prolongs
+    /// outages.
     pub election_ticks_min: u32,
-    /// Exclusive upper end of the election timeout. Too near to the minimum: split votes.
+    /// The exclusive maximum election timeout. If it is close to the minimum, votes split.
     pub election_ticks_max: u32,
-    /// Lease of a leader, from the moment before it was last confirmed. Must stay well below the election
-    /// minimum: the difference is what clocks of two machines may drift apart within one lease.
+    /// The duration of the leader lease. Its margin below the minimum election timeout is the clock
+    /// drift tolerated within one lease.
     pub lease: Duration,
-    /// Append messages in flight per peer. Each leader keeps 8 bytes times this per peer.
+    /// The limit on in-flight appends per peer. A leader uses 8 bytes per slot and peer.
     pub inflight_messages_max: usize,
-    /// Bytes of entries per append message. Too small: slow catching up; too large: heartbeats wait behind it.
+    /// The limit on entry bytes per append. A smaller one slows catch-up; a larger one delays
+    /// heartbeats.
     pub message_bytes_max: u64,
-    /// Bytes of uncommitted proposals; above, a proposal is refused with `Busy`. Memory per region.
+    /// The limit on uncommitted bytes, which bounds memory per region. Beyond it, proposals fail
+    /// with `Busy`.
     pub uncommitted_bytes_max: u64,
-    /// Bytes of committed entries per [`crate::Ready`]. Too large: one region starves the others' apply.
+    /// The limit on committed bytes per [`crate::Ready`], which keeps one region from starving
+    /// others in apply.
     pub committed_bytes_per_ready_max: u64,
-    /// Bytes of one proposal; above, it is refused with `TooLarge`.
+    /// The size limit of a proposal, beyond which it fails with `TooLarge`.
     pub entry_bytes_max: u64,
-    /// Bytes of entries that a follower lets come, for a moment, before it hands out those that are committed; 0: none.
-    /// Too small: many small applies; too large: other groups wait behind each.
+    /// The bytes that a follower batches before it applies them; 0 disables batching. Small batches
+    /// cost more per entry; large ones delay other groups.
     pub gathered_bytes_max: u64,
-    /// Whether the caller can send its state to a peer that lags behind the log, as [`crate::Ready::snapshots`] asks.
-    /// Without, entries that any peer lacks must not be taken out of the log.
+    /// True if the caller serves [`crate::Ready::snapshots`]. Otherwise it must not truncate
+    /// entries that any peer lacks.
     pub sends_snapshots: bool,
 }
 
-/// Settings that contradict each other.
+/// An inconsistent configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub &'static str);
 
 impl Config {
-    /// The defaults for one replica.
+    /// Creates a configuration with default settings.
     pub fn new(group: RegionId, peer: PeerId, boot_id: u64, seed: u64) -> Self {
         Self {
             group,
@@ -149,12 +136,11 @@ impl Config {
         }
     }
 
-    /// The shortest election timeout as real time.
     pub fn election_timeout_min(&self) -> Duration {
         self.tick.saturating_mul(self.election_ticks_min)
     }
 
-    /// The form that raft-rs takes.
+    /// Converts the configuration for raft-rs.
     pub(crate) fn raft(&self, applied: Index) -> raft::Config {
         raft::Config {
             id: self.peer.0,

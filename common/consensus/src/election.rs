@@ -1,31 +1,19 @@
-//! When this replica may vote, and when it campaigns.
+//! Vote suppression, which makes leader leases safe, and deterministic election timeouts.
 //!
-//! *Place*: [`crate::node`] asks before every vote request and every tick; raft-rs does the election itself.
+//! raft-rs runs the election. A [`crate::lease`] is safe because every voter that confirmed it
+//! follows two rules. Both use real time, because ticks are coarse and arrive late after a stall.
 //!
-//! *Types to know*: [`Election`], [`Start`].
+//! 1. After processing a message from the leader, a replica neither votes nor campaigns for the
+//!    minimum election timeout, even if it sees a higher term. A leader transfer is exempt, because
+//!    the leader has given up its lease.
+//! 2. After a restart it waits equally long, even for a transfer, because the previous process may
+//!    just have acknowledged a heartbeat. This *vote hold* is skipped only on the very first start,
+//!    and in a group that has never had another member.
 //!
-//! A leader's lease ([`crate::lease`]) is safe because every voter that helped to confirm it keeps two promises,
-//! in **real** time, since ticks are quantised and late after a stall:
+//! The election timeout depends only on the seed, peer, term and attempt. It is set before every
+//! tick, so raft-rs's own random value never takes effect.
 //!
-//! ```text
-//!            leader message processed                     may vote again
-//! voter  ────────────●───── shortest election timeout ──────────●──────▶
-//!            process started (it may have acknowledged just before)
-//! voter  ────────────●───── shortest election timeout ──────────●──────▶
-//! ```
-//!
-//! 1. After it processed a message of the leader it neither votes nor campaigns for one shortest election
-//!    timeout, whatever it hears of higher terms meanwhile. A transfer of leadership is exempt: the leader gave
-//!    its lease up when it ordered the transfer.
-//! 2. After a start of the process it does neither for the same time, transfers included: the process before it
-//!    may have acknowledged a heartbeat. Only the very first start is exempt, and a group that never had another member.
-//!
-//! *Invariants*: the election timeout is a function of (seed, peer, term, attempt) alone, set before every tick;
-//! raft-rs's own random draw never takes effect.
-//!
-//! *Source*: Raft paper §5.2, §9.6 of the thesis (pre-vote), §6.4.1 (leases and clocks).
-//!
-//! *Next stop*: [`crate::lease`].
+//! See §5.2 of the Raft paper, and §9.6 (pre-vote) and §6.4.1 (leases) of the thesis.
 
 use crate::config::Config;
 use crate::error::StepError;
@@ -36,31 +24,30 @@ use yadkv_proto::id::{PeerId, Term};
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::RaftMessage;
 
-/// raft-rs's mark on the vote requests of a transfer.
+/// The context with which raft-rs marks the vote requests of a leader transfer.
 const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 
-/// How a replica came to be opened.
+/// Distinguishes a replica's first start from a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// The first start of this replica ever ([`crate::LogStore::bootstrap`] has just said true and its batch is
-    /// durable): it cannot have acknowledged anything.
+    /// The first start, right after [`crate::LogStore::bootstrap`] returned true and its batch
+    /// became durable. The replica cannot have acknowledged anything.
     Bootstrap,
-    /// Any other start: no vote and no campaign for one shortest election timeout of real time.
+    /// Any later start, which begins with a vote hold.
     Restart,
 }
 
-/// The promises of one replica about votes, and its election timeouts.
 #[derive(Debug)]
 pub(crate) struct Election {
     peer: PeerId,
     seed: u64,
     ticks_min: u64,
     ticks_max: u64,
-    /// The shortest election timeout as real time.
+    /// The minimum election timeout in real time.
     window: Duration,
     hold_until: Option<Moment>,
     last_contact: Option<Moment>,
-    /// Campaigns of this replica since it was opened.
+    /// The number of campaigns since the replica was opened.
     attempts: u64,
 }
 
@@ -82,28 +69,27 @@ impl Election {
     }
     // ANCHOR_END: hold
 
-    /// Whoever was promised something before the start does not exist.
+    /// Ends the vote hold, which is safe only if no other member can hold a lease.
     pub(crate) fn release(&mut self) {
         self.hold_until = None;
     }
 
-    /// A message of the current leader was processed.
+    /// Records a message from the current leader.
     pub(crate) fn heard_leader(&mut self, now: Moment) {
         self.last_contact = Some(now);
     }
 
-    /// This replica campaigned.
     pub(crate) fn campaigned(&mut self) {
         self.attempts += 1;
     }
 
-    /// Whether one of the two promises forbids to vote or campaign now.
+    /// Returns whether voting and campaigning are suppressed.
     pub(crate) fn must_wait(&self, now: Moment) -> bool {
         self.in_hold(now) || self.leader_alive(now)
     }
 
     // ANCHOR: admit
-    /// Decides whether raft-rs may see a message that could make this replica vote.
+    /// Rejects a message that could make this replica vote while it must not.
     pub(crate) fn admit(
         &self,
         kind: MessageType,
@@ -121,8 +107,8 @@ impl Election {
         if self.in_hold(now) {
             return Err(StepError::VoteHold);
         }
-        // A request of an earlier term is let through: raft-rs answers it with the present term and never
-        // with a vote.
+        // A request from an earlier term may pass, because raft-rs responds with the current term
+        // and never with a vote.
         let forced = message.context.as_ref() == CAMPAIGN_TRANSFER;
         if vote && !forced && message.term >= term.0 && self.leader_alive(now) {
             return Err(StepError::LeaderAlive);
@@ -131,7 +117,7 @@ impl Election {
     }
     // ANCHOR_END: admit
 
-    /// Ticks without a leader after which this replica campaigns in `term`.
+    /// Returns the election timeout for `term`, in ticks.
     pub(crate) fn timeout_ticks(&self, term: Term) -> usize {
         let chance = [self.peer.0, term.0, self.attempts]
             .into_iter()

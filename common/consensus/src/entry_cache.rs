@@ -1,22 +1,10 @@
-//! The newest entries of one log in memory, so that replication and apply seldom read the disk.
+//! Caches the newest log entries, so that replication and apply rarely read the disk.
 //!
-//! *Place*: [`crate::storage`] asks it first and the engine second.
+//! Each group caches a contiguous suffix of its log, and all groups of a store share one byte
+//! [`Budget`]. When it is exhausted, a group evicts its own oldest entries and then caches nothing;
+//! reads fall back to the engine. Entries that are applied and fully replicated are released early.
 //!
-//! Each group keeps its own run of entries; all groups of a store draw on one [`Budget`] of bytes:
-//!
-//! ```text
-//! log     6 7 8 9 10 11 12     (12 is the last entry)
-//! cache         9 10 11 12     always a suffix of the log, without holes
-//! ```
-//!
-//! *Invariants*: the cache is empty or ends with the last entry of the log.
-//!
-//! *Limits and failure*: when the budget is used up, a group gives up its own oldest entries first and then
-//! caches nothing; readers fall back to the engine. Entries that nobody will ask for again (applied here and
-//! held by every peer) are given back by [`EntryCache::release`]. An entry may share the buffer of the frame
-//! it came in; only its own bytes are counted.
-//!
-//! *Next stop*: [`crate::storage`].
+//! An entry may share the buffer of its network frame, but only its own bytes are counted.
 
 use raft::eraftpb::Entry;
 use std::collections::VecDeque;
@@ -25,14 +13,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use yadkv_engine::prefetch;
 use yadkv_proto::id::Index;
 
-/// What an entry costs besides its bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
 
-/// Bytes that the caches of all groups of one store may hold together.
+/// The memory limit shared by the caches of one store.
 #[derive(Debug)]
 pub(crate) struct Budget {
     used: AtomicUsize,
-    /// Of entries that have come and wait for their round.
+    /// The bytes of received entries that the next Ready will append.
     expected: AtomicUsize,
     max: usize,
 }
@@ -46,7 +33,6 @@ impl Budget {
         })
     }
 
-    /// Bytes in use.
     pub(crate) fn used(&self) -> usize {
         self.used.load(Ordering::Relaxed)
     }
@@ -64,14 +50,13 @@ impl Budget {
     }
 }
 
-/// The newest entries of one group.
 #[derive(Debug)]
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
-    /// Index of the first one, if there is one: to look at it would miss the processor's cache.
+    /// The index of the first entry, if any. Reading it from the entry would miss the CPU cache.
     first: u64,
     budget: Arc<Budget>,
-    /// Its part of [`Budget::expected`].
+    /// This group's part of [`Budget::expected`].
     expected: usize,
 }
 
@@ -85,13 +70,14 @@ impl EntryCache {
         }
     }
 
-    /// Whether all groups together hold, or expect, three quarters of the budget.
+    /// Returns whether cached and expected entries take three quarters of the budget.
     pub(crate) fn is_crowded(&self) -> bool {
         let expected = self.budget.expected.load(Ordering::Relaxed);
         self.budget.used() + expected >= self.budget.max / 4 * 3
     }
 
-    /// So many bytes are likely to come with the next [`Self::append`]: one round may bring megabytes for hundreds of groups.
+    /// Announces bytes for the next [`Self::append`]. One Ready iteration may bring megabytes for
+    /// hundreds of groups.
     pub(crate) fn expect(&mut self, bytes: usize) {
         self.expected += bytes;
         self.budget.expected.fetch_add(bytes, Ordering::Relaxed);
@@ -104,7 +90,7 @@ impl EntryCache {
         }
     }
 
-    /// See [`crate::Node::prefetch`]. A leader reads its last entry when that is committed.
+    /// See [`crate::Node::prefetch`]. A leader reads its last entry when it commits.
     pub(crate) fn prefetch(&self, leads: bool) {
         prefetch::next(&self.entries);
         if let Some(last) = self.entries.back().filter(|_| leads) {
@@ -112,18 +98,16 @@ impl EntryCache {
         }
     }
 
-    /// First index held; `None` if empty.
     pub(crate) fn first(&self) -> Option<Index> {
         (!self.entries.is_empty()).then_some(Index(self.first))
     }
 
-    /// The entry at `index`, if held.
     pub(crate) fn get(&self, index: Index) -> Option<&Entry> {
         let offset = index.0.checked_sub(self.first()?.0)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// The held entries from `index` on.
+    /// Iterates over the cached entries from `index` on.
     pub(crate) fn from(&self, index: Index) -> impl Iterator<Item = &Entry> {
         let offset = self
             .first()
@@ -133,7 +117,7 @@ impl EntryCache {
             .skip(usize::try_from(offset).unwrap_or(usize::MAX))
     }
 
-    /// Takes entries that have just become the end of the log.
+    /// Adds the new end of the log, replacing any conflicting suffix.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
         self.expect_nothing();
         let Some(start) = entries.first().map(|entry| entry.index) else {
@@ -150,21 +134,20 @@ impl EntryCache {
         }
     }
 
-    /// Gives entries up to `index` back to the budget.
+    /// Evicts the entries up to `index`.
     pub(crate) fn release(&mut self, index: Index) {
         while self.first().is_some_and(|first| first <= index) {
             self.drop_front();
         }
     }
 
-    /// Gives everything back.
     pub(crate) fn clear(&mut self) {
         while !self.entries.is_empty() {
             self.drop_front();
         }
     }
 
-    /// The index behind the last entry.
+    /// Returns the index after the last entry.
     fn end(&self) -> u64 {
         self.first + self.entries.len() as u64
     }

@@ -1,106 +1,79 @@
-//! The errors of this crate, by what the caller does next.
-//!
-//! *Place*: returned by [`crate::LogStore`] and [`crate::Node`]; storage nodes and placement drivers turn them
-//! into region errors, counters, or an end of the process.
-//!
-//! *Next stop*: [`crate::sanitise`], where most of [`StepError`] comes from.
+//! The errors of this crate, classified by what the caller does next.
 
 use crate::config::ConfigError;
 use yadkv_proto::id::{Index, PeerId, RegionId};
 
-/// A log store or a replica that cannot be opened.
+/// A failure to open a log store or a replica.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The engine failed: stop, or report damage with its place.
+    /// The engine failed. Stop, or report the corruption and its location.
     #[error(transparent)]
     Engine(#[from] yadkv_engine::Error),
-    /// Written by a newer release: tell the operator.
-    #[error("the log store has format {found}, this program reads {known}")]
-    TooNew {
-        /// Format on disk.
-        found: u8,
-        /// Newest format that this program knows.
-        known: u8,
-    },
-    /// A record contradicts the others or does not decode: quarantine the region.
-    #[error("damaged Raft state of {group}: {reason}")]
-    Damaged {
-        /// The group.
-        group: RegionId,
-        /// What does not match.
-        reason: String,
-    },
-    /// The group has no state here: bootstrap it first.
+    /// A newer release wrote the store. Report it to the operator.
+    #[error(
+        "the log store has format {found}, but this release supports {known}: run a newer release"
+    )]
+    TooNew { found: u8, known: u8 },
+    /// A record is inconsistent or undecodable. Quarantine the region.
+    #[error("corrupt Raft state of {group}: {reason}")]
+    Damaged { group: RegionId, reason: String },
+    /// The group must be bootstrapped first.
     #[error("{0} has no Raft state in this store")]
     Missing(RegionId),
-    /// The state belongs to an earlier replica of the region on this store: wipe it before creating another.
+    /// The state belongs to an earlier peer of the region, and must be wiped first.
     #[error("the Raft state of {group} belongs to {found}, not to {wanted}")]
     OtherPeer {
-        /// The group.
         group: RegionId,
-        /// Peer that the state belongs to.
         found: PeerId,
-        /// Peer that was to be opened.
         wanted: PeerId,
     },
-    /// The peer is in neither list of members: a mistake of the caller.
-    #[error("{peer} is no member of {group}")]
-    NotMember {
-        /// The group.
-        group: RegionId,
-        /// The peer.
-        peer: PeerId,
-    },
-    /// The settings contradict each other: a mistake of the caller.
+    /// The caller passed a membership that excludes the peer.
+    #[error("{peer} is not a member of {group}")]
+    NotMember { group: RegionId, peer: PeerId },
+    /// The caller passed an inconsistent configuration.
     #[error(transparent)]
     Config(#[from] ConfigError),
 }
 
-/// Why a message was dropped. [`StepError::reason`] names a counter.
+/// The reason why a message was dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StepError {
-    /// Not of the form that any correct peer sends.
+    /// No correct peer sends such a message.
     #[error("malformed message: {0}")]
     Malformed(&'static str),
-    /// The message is for another peer.
     #[error("message for {0}")]
     NotForUs(PeerId),
-    /// A kind that never comes from the wire or that this release does not carry.
-    #[error("message kind {0} is not taken from the wire")]
+    /// The message type is local, or unknown to this release.
+    #[error("message kind {0} is not accepted from the network")]
     Kind(u32),
-    /// The sender must be a member of the group for this kind of message.
-    #[error("{0} is no member")]
+    /// Only members may send this type of message.
+    #[error("{0} is not a member")]
     NotMember(PeerId),
-    /// The process started less than one election timeout ago: no vote, no campaign.
-    #[error("no votes so soon after a restart")]
+    /// The process started less than one election timeout ago.
+    #[error("votes are suppressed after a restart")]
     VoteHold,
-    /// The leader was heard of less than one election timeout ago: no vote.
-    #[error("the leader was heard of a moment ago")]
+    /// The last leader contact was less than one election timeout ago.
+    #[error("votes are suppressed after recent leader contact")]
     LeaderAlive,
-    /// It can have no effect now: late, repeated, or for a role that this replica does not have.
+    /// The message is late, duplicated, or meant for another role.
     #[error("message has no effect now: {0}")]
     Stale(&'static str),
-    /// Too many reads of followers are pending here; they retry.
+    /// Too many follower reads are pending. The followers retry.
     #[error("too many pending reads")]
     Busy,
-    /// The leader counts on entries that this replica does not have: its disk lost what it acknowledged.
-    /// Quarantine the region.
+    /// This replica's disk has lost acknowledged entries. Quarantine the region.
     #[error(
-        "the leader committed up to {commit}, which this replica acknowledged, but its log ends at {last}"
+        "the leader committed up to {commit}, which this replica acknowledged, but its log \
+         ends at {last}"
     )]
-    LostLog {
-        /// What the leader believes this replica holds.
-        commit: Index,
-        /// What it holds.
-        last: Index,
-    },
-    /// The replica is in quarantine, see [`crate::Node::damage`].
-    #[error("the replica's log is damaged")]
+    LostLog { commit: Index, last: Index },
+    /// The replica is quarantined; see [`crate::Node::damage`].
+    #[error("the replica's log is corrupt")]
     Damaged,
 }
 
 impl StepError {
-    /// A stable name for a counter.
+    /// Returns a stable metric label.
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Malformed(_) => "malformed",
@@ -117,73 +90,62 @@ impl StepError {
     }
 }
 
-/// Why a proposal was not taken. Nothing was appended.
+/// The reason why a proposal was rejected. Nothing was appended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Send it to the leader.
+    /// Retry at the leader.
     #[error("not the leader")]
-    NotLeader {
-        /// Whom this replica takes for the leader.
-        leader: Option<PeerId>,
-    },
-    /// Too many bytes are uncommitted: wait or refuse.
+    NotLeader { leader: Option<PeerId> },
+    /// Wait, or fail the request.
     #[error("too many uncommitted bytes")]
     Busy,
-    /// Never possible: refuse.
+    /// Retrying cannot succeed.
     #[error("entry of {bytes} bytes, at most {max} are allowed")]
-    TooLarge {
-        /// Size of the proposal.
-        bytes: u64,
-        /// The limit.
-        max: u64,
-    },
-    /// Leadership is being handed over: retry soon.
+    TooLarge { bytes: u64, max: u64 },
+    /// Retry shortly.
     #[error("leadership is being transferred")]
     Transferring,
-    /// Another change of members is not applied yet: retry soon.
-    #[error("another change of members is under way")]
+    /// The previous conf change is not applied yet. Retry shortly.
+    #[error("another conf change is in progress")]
     Changing,
-    /// A joint state must be left before anything else, and only a joint state can be left.
-    #[error("the change does not fit: leave the joint state first, or there is none")]
+    /// A joint configuration allows only the change that leaves it, and no other configuration
+    /// does.
+    #[error("invalid conf change: the joint state must be left first, or there is none to leave")]
     Joint,
-    /// The replica is in quarantine, see [`crate::Node::damage`].
-    #[error("the replica's log is damaged")]
+    /// The replica is quarantined; see [`crate::Node::damage`].
+    #[error("the replica's log is corrupt")]
     Damaged,
 }
 
-/// Why a read could not be started.
+/// The reason why a ReadIndex could not start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// A leader that has committed nothing in its term yet: retry soon.
+    /// Retry shortly.
     #[error("the leader has not committed in its term yet")]
     NotReady,
-    /// No leader is known: retry or ask another replica.
+    /// Retry, here or at another replica.
     #[error("no leader")]
     NoLeader,
-    /// Too many reads are pending: wait or refuse.
+    /// Wait, or fail the request.
     #[error("too many pending reads")]
     Busy,
-    /// The replica is in quarantine, see [`crate::Node::damage`].
-    #[error("the replica's log is damaged")]
+    /// The replica is quarantined; see [`crate::Node::damage`].
+    #[error("the replica's log is corrupt")]
     Damaged,
 }
 
-/// Why a transfer was not started.
+/// The reason why a leader transfer could not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// Send it to the leader.
+    /// Retry at the leader.
     #[error("not the leader")]
-    NotLeader {
-        /// Whom this replica takes for the leader.
-        leader: Option<PeerId>,
-    },
+    NotLeader { leader: Option<PeerId> },
     /// The target is unknown or a learner.
-    #[error("{0} is no voter")]
+    #[error("{0} is not a voter")]
     NotVoter(PeerId),
-    /// The target leads already.
     #[error("already the leader")]
     AlreadyLeader,
-    /// The replica is in quarantine, see [`crate::Node::damage`].
-    #[error("the replica's log is damaged")]
+    /// The replica is quarantined; see [`crate::Node::damage`].
+    #[error("the replica's log is corrupt")]
     Damaged,
 }

@@ -1,24 +1,19 @@
-//! Where everything of a Raft group is kept in the log store, byte by byte.
+//! The on-disk format of the Raft log store.
 //!
-//! *Place*: [`crate::log_store`] and [`crate::storage`] write and read through it; nobody else knows a key.
+//! Integers are big-endian, so keys sort by group and then by index.
 //!
-//! Numbers are big-endian, so that keys sort by group and then by index.
-//!
-//! | family | key | value |
+//! | column family | key | value |
 //! |---|---|---|
 //! | `state` | `00` | store format: `01` |
 //! | `state` | `01` group:8 `01` | hard state: `01` peer:8 term:8 vote:8 commit:8 |
-//! | `state` | `01` group:8 `02` | truncated: `01` index:8 term:8 |
+//! | `state` | `01` group:8 `02` | truncated state: `01` index:8 term:8 |
 //! | `log` | group:8 index:8 | entry: `01`, then `yadkvpb.LogEntry` in protobuf |
 //!
-//! The first byte of every value is the format of that record. The hard state carries the peer id, because a
-//! later replica of the same region on the same store must never take over the vote of an earlier one.
+//! The first byte of a value is its format version. The hard state includes the peer id, so that a
+//! later peer of the same region never inherits an earlier one's vote.
 //!
-//! *Invariants*: the bytes are pinned by the tests below; a change of them is a new format number.
-//!
-//! *Limits and failure*: a record that does not decode is reported as [`Malformed`] and never guessed at.
-//!
-//! *Next stop*: [`crate::log_store`].
+//! Tests pin these bytes, and any change needs a new version. An undecodable record is reported as
+//! [`Malformed`].
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
@@ -27,37 +22,36 @@ use yadkv_engine::{Family, Value};
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
 use yadkv_proto::yadkvpb::LogEntry;
 
-/// How the keys of the engine's families look, in the order it must be opened with.
+/// The key shapes of the engine's column families, in order.
 pub const FAMILIES: &[Keys] = &[Keys::Numbered, Keys::Any];
 /// Log entries.
 pub(crate) const LOG: Family = Family(0);
-/// Hard states and positions.
+/// Hard states and truncated states.
 pub(crate) const STATE: Family = Family(1);
 /// Key of the store's format record.
 pub(crate) const FORMAT_KEY: &[u8] = &[0];
 /// The store format that this code writes.
 pub(crate) const FORMAT: u8 = 1;
-/// First byte of every record about a group.
+/// The first byte of every per-group state key.
 const GROUP: u8 = 1;
 const HARD_STATE: u8 = 1;
 const TRUNCATED: u8 = 2;
 /// Format of hard state, truncated and entry records.
 const RECORD: u8 = 1;
-/// How protobuf announces `LogEntry::data`: field 4, with a length.
+/// The protobuf tag of `LogEntry::data`: field 4, length-delimited.
 const DATA_FIELD: u8 = 4 << 3 | 2;
-/// What comes before the data at most: the format and four numbers, each behind its field's byte.
+/// The longest prefix before the data: the format byte and four tagged varints.
 const ENTRY_HEAD_BYTES: usize = 1 + 4 * (1 + 10);
 
-/// A record that is not what this code writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
-    #[error("record format {0} is newer than this program")]
+    #[error("record format {0} is newer than this release")]
     TooNew(u8),
     #[error("record has the wrong length or does not decode")]
     Damaged,
 }
 
-/// What Raft must remember over a restart, and of which replica it is.
+/// Raft's persistent state, with the peer that owns it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HardState {
     pub(crate) peer: PeerId,
@@ -66,7 +60,7 @@ pub(crate) struct HardState {
     pub(crate) commit: Index,
 }
 
-/// The last position that is no longer in the log (the position before the first entry).
+/// The index and term just before the first log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Truncated {
     pub(crate) index: Index,
@@ -81,12 +75,12 @@ pub(crate) fn truncated_key(group: RegionId) -> Bytes {
     state_key(group, TRUNCATED)
 }
 
-/// Bounds that enclose the state of every group.
+/// Returns the key range of all groups' state.
 pub(crate) fn state_bounds() -> ([u8; 1], [u8; 1]) {
     ([GROUP], [GROUP + 1])
 }
 
-/// The group of a hard state key; `None` for any other key.
+/// Returns the group of a hard state key, or `None` for any other key.
 pub(crate) fn hard_state_group(key: &[u8]) -> Option<RegionId> {
     match key {
         [GROUP, group @ .., HARD_STATE] => {
@@ -103,7 +97,6 @@ pub(crate) fn entry_key(group: RegionId, index: Index) -> Bytes {
     key.freeze()
 }
 
-/// The index of an entry key; `None` if it is not one.
 pub(crate) fn entry_index(key: &[u8]) -> Option<Index> {
     let tail: [u8; 8] = key.get(8..)?.try_into().ok()?;
     Some(Index(u64::from_be_bytes(tail)))
@@ -135,7 +128,7 @@ pub(crate) fn decode_truncated(value: &[u8]) -> Result<Truncated, Malformed> {
     })
 }
 
-/// The data is not copied, if it is the last field.
+/// Encodes an entry without copying its data, provided that the data is the last field.
 pub(crate) fn encode_entry(mut entry: LogEntry) -> Value {
     if entry.data.is_empty() || !entry.context.is_empty() {
         return Value::behind(&[RECORD], entry.encode_to_vec().into());
@@ -146,7 +139,8 @@ pub(crate) fn encode_entry(mut entry: LogEntry) -> Value {
     room.put_u8(RECORD);
     entry.encode_raw(&mut room);
     room.put_u8(DATA_FIELD);
-    prost::encode_length_delimiter(data.len(), &mut room).expect("there is room for all numbers");
+    prost::encode_length_delimiter(data.len(), &mut room)
+        .expect("the buffer fits the longest prefix");
     let length = ENTRY_HEAD_BYTES - room.len();
     Value::behind(&head[..length], data)
 }
@@ -248,7 +242,7 @@ mod tests {
         assert_eq!(decode_entry(&bytes), Ok(entry));
     }
 
-    /// Of every length that protobuf gives a number.
+    /// Generates integers of every varint length.
     fn number() -> impl Strategy<Value = u64> {
         (0..=64_u32).prop_map(|bits| u64::MAX.checked_shr(bits).unwrap_or(0))
     }

@@ -1,27 +1,20 @@
-//! Until when a leader may answer reads without asking anyone.
+//! The leader lease, during which the leader serves reads locally (Raft thesis, §6.4.1).
 //!
-//! *Place*: [`crate::node`] feeds it; readers get [`crate::Node::lease`].
-//!
-//! *Types to know*: [`Lease`].
-//!
-//! *Life of a renewal*: the moment **before** something is sent is noted → a quorum has acknowledged it (an entry
-//! of this term is committed, a read context is confirmed) → the lease runs from that noted moment.
+//! The leader records the time **before** it sends an entry or a ReadIndex context. When a quorum
+//! has acknowledged that message, the lease runs from the recorded time.
 //!
 //! ```text
-//! leader   ●noted ───── sent ───────────────── acknowledged: lease until noted + 550 ms
-//! voters             ●processed ── refuse to vote for 800 ms (election) ──────▶
+//! leader   ●recorded ── sent ───────────── acknowledged: lease until recorded + 550 ms
+//! voters                 ●processed ── votes suppressed for 800 ms ──────────────────▶
 //! ```
 //!
-//! *Invariants*: acknowledgements carry no time, so nothing else ever renews (raft-rs's `recent_active` says
-//! only that somebody answered at some time). No lease before an entry of the own term is committed. None for
-//! the rest of the term once a `MsgTimeoutNow` was made: however late it arrives, it wins an election over
-//! every promise of the voters.
+//! # Invariants
 //!
-//! *Limits*: at most [`MARKS_MAX`] noted proposals; further ones wait for the next renewal.
-//!
-//! *Source*: Raft thesis §6.4.1.
-//!
-//! *Next stop*: [`crate::reads`].
+//! - Nothing else renews the lease, because acknowledgements carry no time. raft-rs's
+//!   `recent_active` shows only that a peer responded at some point.
+//! - There is no lease until an entry of the leader's term is committed.
+//! - There is none for the rest of the term once a `MsgTimeoutNow` exists. However late it arrives,
+//!   its election overrides vote suppression.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,29 +22,28 @@ use yadkv_engine::prefetch;
 use yadkv_proto::id::{Index, Term};
 use yadkv_proto::time::Moment;
 
-/// Noted proposals of one leader.
+/// The limit on tracked proposals. Further ones do not renew the lease.
 const MARKS_MAX: usize = 1024;
 
-/// The lease of one replica.
 #[derive(Debug)]
 pub(crate) struct Lease {
     duration: Duration,
     office: Option<Office>,
 }
 
-/// What a leader knows of its own term.
+/// The lease state of one leader term.
 #[derive(Debug)]
 struct Office {
     term: Term,
-    /// Index of the entry with which the term began.
+    /// The index of the term's first entry.
     first: Index,
-    /// Whether that entry is committed.
+    /// True once that entry is committed.
     confirmed: bool,
-    /// Moment from which the lease runs.
+    /// The time from which the lease runs.
     since: Option<Moment>,
-    /// A `MsgTimeoutNow` of this term exists.
+    /// True if a `MsgTimeoutNow` of this term exists.
     revoked: bool,
-    /// Proposals that are not committed yet and when they were made; ascending in both.
+    /// The index and time of uncommitted proposals, ascending in both.
     marks: VecDeque<(Index, Moment)>,
 }
 
@@ -63,7 +55,7 @@ impl Lease {
         }
     }
 
-    /// This replica leads `term`, which begins with the entry at `first`.
+    /// Starts a leader term whose first entry is at `first`.
     pub(crate) fn take_office(&mut self, term: Term, first: Index, now: Moment) {
         self.office = Some(Office {
             term,
@@ -75,13 +67,12 @@ impl Lease {
         });
     }
 
-    /// This replica leads no more.
     pub(crate) fn leave_office(&mut self) {
         self.office = None;
     }
 
     // ANCHOR: lease
-    /// An entry was proposed.
+    /// Records the time of a proposal.
     pub(crate) fn proposed(&mut self, index: Index, now: Moment) {
         let Some(office) = &mut self.office else {
             return;
@@ -92,7 +83,7 @@ impl Lease {
         }
     }
 
-    /// Everything up to `commit` is committed.
+    /// Renews the lease from the time of the last committed proposal.
     pub(crate) fn committed(&mut self, commit: Index) {
         let Some(office) = &mut self.office else {
             return;
@@ -103,7 +94,8 @@ impl Lease {
         }
     }
 
-    /// A quorum acknowledged, in this term, something that was registered at `at`.
+    /// Renews the lease from `at`, the send time of a message that a quorum acknowledged in this
+    /// term.
     pub(crate) fn acknowledged(&mut self, at: Moment) {
         if let Some(office) = &mut self.office {
             office.since = office.since.max(Some(at));
@@ -111,7 +103,7 @@ impl Lease {
     }
 
     // ANCHOR_END: lease
-    /// A `MsgTimeoutNow` exists: no lease for the rest of the term.
+    /// Gives up the lease for the rest of the term.
     pub(crate) fn revoke(&mut self) {
         if let Some(office) = &mut self.office {
             office.revoked = true;
@@ -125,19 +117,18 @@ impl Lease {
         }
     }
 
-    /// Whether an entry of the own term is committed.
+    /// Returns whether an entry of this term is committed.
     pub(crate) fn confirmed(&self) -> bool {
         self.office.as_ref().is_some_and(|office| office.confirmed)
     }
 
-    /// Whether renewals can have an effect.
     pub(crate) fn renewable(&self) -> bool {
         self.office
             .as_ref()
             .is_some_and(|office| office.confirmed && !office.revoked)
     }
 
-    /// The first moment at which the lease no longer holds.
+    /// Returns the exclusive end of the lease.
     pub(crate) fn until(&self) -> Option<Moment> {
         let office = self.office.as_ref()?;
         (office.confirmed && !office.revoked)
@@ -145,7 +136,6 @@ impl Lease {
             .map(|since| since.after(self.duration))
     }
 
-    /// The term of the office.
     pub(crate) fn term(&self) -> Option<Term> {
         self.office.as_ref().map(|office| office.term)
     }

@@ -1,33 +1,36 @@
-//! One Raft group around raft-rs: tick, step and propose in, a typed Ready out.
+//! A sans-IO Raft replica built on raft-rs: ticks, messages and proposals in, a typed [`Ready`]
+//! out.
 //!
-//! *Place*: region peers of a storage node and members of a placement driver each own a [`Node`] per replica;
-//! all nodes of a process share one [`LogStore`] over the `raft/` engine.
+//! Every region peer and PD member owns a [`Node`], and all nodes of a process share one
+//! [`LogStore`]. The caller provides the state machine, snapshot contents and transport. This crate
+//! knows nothing of region ranges or epochs.
 //!
-//! *Types to know*: [`Node`], [`Ready`], [`LogStore`].
-//!
-//! *The loop* that every caller runs:
+//! # The Ready loop
 //!
 //! ```text
-//! for each input:          node.tick | step | propose | read_index | transfer_leader | applied
-//! for each touched node:   ready = node.ready(&mut batch, now)       one batch for all
-//!                          show readers node.term(), node.lease(), …   before anything is sent
-//!                          send ready.send_now, hand ready.committed to apply
-//! once:                    raft engine .write(batch, Synced if any ready.must_sync)
-//! for each ready:          send node.persisted(ready, now)          what that commits is in the next ready
+//! for each input:
+//!     node.tick | step | propose | read_index | transfer_leader | applied
+//! for each affected node:
+//!     ready = node.ready(&mut batch, now)              one batch for all nodes
+//!     publish node.term() and node.lease() to readers  before sending anything
+//!     send ready.send_now and apply ready.committed
+//! write the batch, synced if any ready.must_sync
+//! for each ready:
+//!     send node.persisted(ready, now)                  new commits are in the next Ready
 //! ```
 //!
-//! Who does not wait for the disk writes without a sync, says `node.written(ready)`, and `node.synced(number, now)` when a sync that
-//! began after that has ended; rounds are made meanwhile.
+//! One iteration is called a *round*. To pipeline rounds, write without a sync and call
+//! [`Node::written`]. Call [`Node::synced`] when a sync that started after that write has finished.
 //!
-//! *What is where*: [`node`] the replica · [`election`] who may vote when · [`lease`] and [`reads`] reads
-//! without and with a round of messages · [`members`] who belongs to the group · [`sanitise`] what the network may say · [`message`] conversion ·
-//! [`uninitialized`] what a replica says before it exists · [`log_store`], [`storage`], [`layout`], [`entry_cache`], [`terms`] the log · [`chunk`] what a snapshot travels in.
-//!
-//! *Not here*: the state machine, whose state is what a snapshot carries; regions, epochs and transport.
-//!
-//! *Next stop*: [`node`].
+//! | modules | responsibility |
+//! |---|---|
+//! | [`node`], [`ready`] | the replica and its output |
+//! | [`election`], [`lease`], [`reads`] | vote suppression, lease reads and ReadIndex |
+//! | [`members`], [`uninitialized`] | conf changes, and peers that do not exist locally yet |
+//! | [`sanitise`], [`message`], [`chunk`] | validation, messages and snapshot chunks |
+//! | [`log_store`], [`storage`], [`layout`], [`entry_cache`], [`terms`] | the log |
 
-// The tour leads through what is private: `cargo doc --document-private-items`.
+// The docs link to private items; build them with `--document-private-items`.
 #![allow(rustdoc::private_intra_doc_links)]
 
 pub mod chunk;

@@ -1,22 +1,11 @@
-//! The logs and hard states of all Raft groups of one process, in one engine.
+//! The logs and hard states of all Raft groups in a process, kept in one log engine.
 //!
-//! *Place*: servers open one store over the `raft/` engine; every [`crate::Node`] takes a clone of it. It calls
-//! the engine; another log engine may take its place behind this type.
+//! [`crate::Node::ready`] adds a group's writes to the caller's batch, so many groups share one
+//! sync. The store itself writes only its format record. [`crate::storage`] is the per-group view
+//! that raft-rs reads, and [`crate::entry_cache`] bounds the memory of all groups.
 //!
-//! *Types to know*: [`LogStore`]; [`crate::storage`] is the view of one group that raft-rs reads through.
-//!
-//! *Life of an append*: [`crate::Node::ready`] puts entries and hard state of one group into the caller's
-//! batch → the caller adds those of other groups and writes all with one sync → [`crate::Node::persisted`]
-//! tells the group's view what is durable now.
-//!
-//! *Invariants*: nothing is written here except the format record of an empty store; every other write goes
-//! through the caller's batch. State of a group is created only where none exists (a child region's vote and
-//! log may be older than the split that this store has yet to apply).
-//!
-//! *Limits and failure*: a store of a newer format is refused; damage names the group. Entries in memory are
-//! bounded in bytes over all groups ([`crate::entry_cache`]).
-//!
-//! *Next stop*: [`crate::storage`].
+//! A group's initial state never overwrites existing state, because a new region may have voted or
+//! received entries before this store applies its split.
 
 use crate::entry_cache::Budget;
 use crate::error::OpenError;
@@ -29,15 +18,15 @@ use yadkv_engine::{Direction, Durability, LogEngine, WriteBatch};
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
 use yadkv_proto::yadkvpb::LogEntry;
 
-/// Position before the first entry of a bootstrapped or split group. An uninitialised replica starts at 0, so
-/// that it is sent a snapshot and never a log from 1.
+/// The index before the first entry of a bootstrapped or split group. An uninitialized replica is
+/// at 0, so it always needs a snapshot.
 pub const FIRST_INDEX: Index = Index(5);
-/// Entries that are read at once.
+/// The limit on entries per read.
 pub const READ_MAX: u64 = 256;
-/// Bytes of entries after which a read ends.
+/// The size at which a read stops.
 pub const READ_BYTES_MAX: usize = 4 << 20;
 
-/// Term of that position.
+/// The term at [`FIRST_INDEX`].
 pub const FIRST_TERM: Term = Term(5);
 
 /// Logs and hard states of many groups. Cheap to clone.
@@ -45,16 +34,16 @@ pub const FIRST_TERM: Term = Term(5);
 pub struct LogStore {
     engine: Arc<dyn LogEngine>,
     budget: Arc<Budget>,
-    /// Nodes that were opened over it.
+    /// The number of nodes opened so far.
     opened: Arc<AtomicU64>,
 }
 
 impl LogStore {
-    /// Takes an engine opened with [`crate::FAMILIES`]. Entries of all groups in memory stay below
-    /// `cache_bytes_max`. Checks the format, and writes it into an empty store.
+    /// Opens the store on an engine with [`crate::FAMILIES`], checking its format or initialising
+    /// it.
     ///
-    /// A killed process leaves what it wrote and never synced. Raft will count on all of it, as acknowledged entries
-    /// and given votes, so it becomes durable before anybody reads it.
+    /// It syncs first, because a killed process may have left unsynced entries and votes that Raft
+    /// will treat as durable.
     pub fn open(engine: Arc<dyn LogEngine>, cache_bytes_max: usize) -> Result<Self, OpenError> {
         engine.sync()?;
         match engine.get(layout::STATE, layout::FORMAT_KEY)?.as_deref() {
@@ -78,7 +67,7 @@ impl LogStore {
         })
     }
 
-    /// The groups that have state here, ascending.
+    /// Returns the groups that have state, in ascending order.
     pub fn groups(&self) -> Result<Vec<RegionId>, OpenError> {
         let (start, end) = layout::state_bounds();
         let mut groups = Vec::new();
@@ -95,16 +84,15 @@ impl LogStore {
         Ok(groups)
     }
 
-    /// Adds the first state of a bootstrapped or split group to `batch`. False, and nothing added, if the group
-    /// has state already: that is older than this call and must stay. So does the vote that the replica gave before it
-    /// existed ([`crate::uninitialized`]).
+    /// Adds the initial state of a bootstrapped or split group to `batch`. Returns false, and adds
+    /// nothing, if the group has a log. A vote cast while [`crate::uninitialized`] is kept.
     pub fn bootstrap(
         &self,
         group: RegionId,
         peer: PeerId,
         batch: &mut WriteBatch,
     ) -> Result<bool, OpenError> {
-        // Group 0 is the placement driver's, which bootstraps at every start.
+        // Group 0 is PD's, which calls this at every start.
         let reset = planted::is(Planted::GroupStateReset) && group != RegionId(0);
         if self.truncated(group)?.is_some() && !reset {
             return Ok(false);
@@ -137,9 +125,10 @@ impl LogStore {
         Ok(true)
     }
 
-    /// Adds to `batch` what a replica begins with whose state came by a snapshot of position (`index`, `term`): its log
-    /// is empty after that. Whatever is there of the same replica loses its log and keeps term and vote; state of another
-    /// (earlier) replica is forgotten. Doing it twice changes nothing, as long as the replica was not opened in between.
+    /// Resets the log to start after a snapshot at (`index`, `term`).
+    ///
+    /// The same peer keeps its term and vote, whereas an earlier peer's state is discarded. This is
+    /// idempotent until the replica is opened.
     pub fn reset(
         &self,
         group: RegionId,
@@ -174,28 +163,28 @@ impl LogStore {
         Ok(())
     }
 
-    /// Adds the end of a replica to `batch`: nothing of the group stays.
+    /// Adds the deletion of all of a group's state to `batch`.
     pub fn wipe(&self, group: RegionId, batch: &mut WriteBatch) {
         self.delete_log(group, batch);
         batch.delete(layout::STATE, layout::hard_state_key(group));
         batch.delete(layout::STATE, layout::truncated_key(group));
     }
 
-    /// The replica that the log of a group belongs to; `None` if there is none, also where one that does not exist yet
-    /// has voted ([`crate::uninitialized`]).
+    /// Returns the peer that owns a group's log. An uninitialized peer has none, even if it has
+    /// voted.
     pub fn owner(&self, group: RegionId) -> Result<Option<PeerId>, OpenError> {
         let begun = self.truncated(group)?.is_some();
         let state = self.hard_state(group)?.filter(|_| begun);
         Ok(state.map(|state| state.peer))
     }
 
-    /// The term of a group's replica and whom it has voted for in it, as the engine has them.
+    /// Returns a group's stored term and vote.
     pub fn vote(&self, group: RegionId) -> Result<Option<(Term, PeerId)>, OpenError> {
         let state = self.hard_state(group)?;
         Ok(state.map(|state| (state.term, state.vote)))
     }
 
-    /// All entries `first..=last`, read piece by piece.
+    /// Iterates over the entries `first..=last`, reading them in batches.
     pub fn all_entries(
         &self,
         group: RegionId,
@@ -218,9 +207,9 @@ impl LogStore {
         })
     }
 
-    /// Entries `first..=last` as they are on the disk, at most [`READ_MAX`] of them and no more once they have
-    /// [`READ_BYTES_MAX`], but at least one; an error if one is missing. The caller knows that they are committed, and
-    /// were on this disk: nothing will ever replace them.
+    /// Reads a non-empty prefix of `first..=last` from the engine, limited by [`READ_MAX`] and
+    /// [`READ_BYTES_MAX`]. The entries must be committed and persisted, so a missing one is
+    /// corruption.
     pub fn entries(
         &self,
         group: RegionId,
@@ -290,22 +279,21 @@ impl LogStore {
             })
     }
 
-    /// The last position that is no longer in a group's log, as the engine has it; `None` without such a group.
+    /// Returns a group's stored truncated index, or `None` if it has no log.
     pub fn truncated_index(&self, group: RegionId) -> Result<Option<Index>, OpenError> {
         Ok(self.truncated(group)?.map(|truncated| truncated.index))
     }
 
-    /// The engine that holds everything.
     pub fn engine(&self) -> &Arc<dyn LogEngine> {
         &self.engine
     }
 
-    /// A number for each node that is opened: a replica may be opened again in one life of the process.
+    /// Returns a unique number for a node. One process may open the same replica repeatedly.
     pub(crate) fn count_open(&self) -> u64 {
         self.opened.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Bytes of entries held in memory, over all groups.
+    /// Returns the size of the entry cache over all groups.
     pub fn cached_bytes(&self) -> usize {
         self.budget.used()
     }
@@ -314,7 +302,6 @@ impl LogStore {
         Arc::clone(&self.budget)
     }
 
-    /// The two state records of a group.
     pub(crate) fn load(&self, group: RegionId) -> Result<(HardState, Truncated), OpenError> {
         let state = self.hard_state(group)?.ok_or(OpenError::Missing(group))?;
         let truncated = self.truncated(group)?;
@@ -334,6 +321,6 @@ impl LogStore {
 fn no_position(group: RegionId, error: Malformed) -> OpenError {
     OpenError::Damaged {
         group,
-        reason: format!("truncated position: {error}"),
+        reason: format!("truncated state: {error}"),
     }
 }

@@ -1,49 +1,40 @@
-//! Who belongs to a group, and how that changes.
+//! Group membership and conf changes (Raft thesis, chapter 4; Raft paper, section 6).
 //!
-//! *Place*: [`crate::Node::open`] takes [`Members`], [`crate::Node::propose_change`] a [`MembersChange`].
+//! The caller proposes a change with its own description as the context. Once the commit is
+//! durable, it validates the change against its applied state, calls
+//! [`crate::Node::change_members`] unless it rejects it, and then calls [`crate::Node::applied`].
+//! Only one change is in flight.
 //!
-//! *Life of a change*: proposed with the caller's own description of it → committed, and that durable → the caller
-//! judges it by its own applied state → [`crate::Node::change_members`], or nothing if it was rejected → then
-//! [`crate::Node::applied`]. A change of more than one voter goes through a joint state, in which two majorities
-//! decide, and which the caller leaves by a change of its own.
+//! A change of several voters uses joint consensus, in which two quorums decide:
 //!
 //! ```text
-//! voters 1 2 3 ── enter: 4 votes, 3 learns ──▶ voters 1 2 4, outgoing 1 2 3 ── leave ──▶ voters 1 2 4, learner 3
+//! voters 1 2 3 ──enter──▶ voters 1 2 4, outgoing 1 2 3 ──leave──▶ voters 1 2 4, learner 3
 //! ```
 //!
-//! *Invariants*: one change at a time; an automatic end of the joint state is never asked for, since it gets lost
-//! with the leader.
-//!
-//! *Source*: Raft thesis chapter 4; Raft paper section 6.
-//!
-//! *Next stop*: [`crate::node`].
+//! The caller leaves it explicitly, because raft-rs's automatic exit is lost when the leader fails.
 
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
 };
 use yadkv_proto::id::PeerId;
 
-/// Members of a group.
+/// A Raft configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// They vote and count for a quorum.
     pub voters: Vec<PeerId>,
-    /// They receive the log only.
     pub learners: Vec<PeerId>,
-    /// In a joint state: the voters before it, who are a second quorum until it is left. Else empty.
+    /// The previous voters, which form the second quorum. Empty outside joint consensus.
     pub outgoing: Vec<PeerId>,
-    /// Those of `outgoing` that become learners when the joint state is left.
+    /// The outgoing voters that become learners when joint consensus ends.
     pub demoted: Vec<PeerId>,
 }
 
 impl Members {
-    /// Whether a peer is among them.
     pub fn contains(&self, peer: PeerId) -> bool {
         let lists = [&self.voters, &self.learners, &self.outgoing];
         lists.into_iter().any(|list| list.contains(&peer))
     }
 
-    /// The form that raft-rs takes.
     pub(crate) fn conf_state(&self) -> ConfState {
         let ids = |peers: &[PeerId]| -> Vec<u64> { peers.iter().map(|peer| peer.0).collect() };
         ConfState {
@@ -56,30 +47,28 @@ impl Members {
     }
 }
 
-/// What happens to one member.
+/// A change to one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// It votes: a new member, or one that was a learner.
+    /// Adds a voter or promotes a learner.
     Voter(PeerId),
-    /// It learns only: a new member, or (in a joint state) one that was a voter.
+    /// Adds a learner, or demotes a voter in a joint change.
     Learner(PeerId),
-    /// It is no member any more.
     Remove(PeerId),
 }
 
-/// One step from one set of members to the next.
+/// A conf change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembersChange {
-    /// One member at once.
+    /// Changes one peer without joint consensus.
     Simple(MemberChange),
-    /// Several, or a demotion: begins a joint state.
+    /// Enters joint consensus, for several changes or a demotion.
     Enter(Vec<MemberChange>),
-    /// Ends the joint state.
+    /// Leaves joint consensus.
     Leave,
 }
 
 impl MembersChange {
-    /// The form that raft-rs takes.
     pub(crate) fn raft(&self) -> ConfChangeV2 {
         let (transition, changes) = match self {
             Self::Simple(change) => (ConfChangeTransition::Auto, vec![single(*change)]),

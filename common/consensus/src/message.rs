@@ -1,21 +1,15 @@
-//! Our own form of Raft messages and entries, and raft-rs's.
+//! Converts between yadkv's wire types and raft-rs's messages and entries.
 //!
-//! *Place*: [`crate::node`] converts at its border; only this crate sees raft-rs's types.
-//!
-//! Both forms share the bytes of entries, nothing is copied. The generated types of raft-rs are encoded and
-//! decoded nowhere: their format on the wire is not ours to promise.
-//!
-//! *Invariants*: converting there and back changes nothing (property test below), except that raft-rs's
-//! snapshots, and the fields it has deprecated, have no place on our wire.
-//!
-//! *Next stop*: [`crate::sanitise`].
+//! Only this crate sees raft-rs's types, and it never serializes them, because their format is
+//! outside our control. Conversion shares the entry bytes. It round-trips everything except
+//! raft-rs's snapshots and deprecated fields.
 
 use crate::error::StepError;
 use protobuf::ProtobufEnum as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 
-/// Whether a message asks for a vote, also the one before an election.
+/// Returns whether a message is a vote or pre-vote request.
 pub fn is_vote_request(message: &RaftMessage) -> bool {
     let kind = i32::try_from(message.kind).ok();
     matches!(
@@ -24,18 +18,18 @@ pub fn is_vote_request(message: &RaftMessage) -> bool {
     )
 }
 
-/// Whether a message asks how far a replica must have applied to serve reads.
+/// Returns whether a message is a ReadIndex request.
 pub fn asks_for_index(message: &RaftMessage) -> bool {
     let kind = i32::try_from(message.kind).ok();
     kind.and_then(MessageType::from_i32) == Some(MessageType::MsgReadIndex)
 }
 
-/// Whether a follower says that it has the entries of an append.
+/// Returns whether a message is a successful append response.
 pub fn acknowledges(message: &RaftMessage) -> bool {
     message.kind == MessageType::MsgAppendResponse as u32 && !message.reject
 }
 
-/// Whether a message is a heartbeat or the answer to one.
+/// Returns whether a message is a heartbeat or its response.
 pub fn is_heartbeat(message: &RaftMessage) -> bool {
     let kind = i32::try_from(message.kind).ok();
     matches!(
@@ -44,20 +38,21 @@ pub fn is_heartbeat(message: &RaftMessage) -> bool {
     )
 }
 
-/// Whether a message gives somebody a vote.
+/// Returns whether a message grants a real vote.
 pub fn grants_vote(message: &RaftMessage) -> bool {
     let kind = i32::try_from(message.kind).ok();
     kind.and_then(MessageType::from_i32) == Some(MessageType::MsgRequestVoteResponse)
         && !message.reject
 }
 
-/// Whether somebody misses its leader, and asks whether others do.
+/// Returns whether a message is a pre-vote request, which means that its sender has lost the
+/// leader.
 pub fn misses_leader(message: &RaftMessage) -> bool {
     let kind = i32::try_from(message.kind).ok();
     kind.and_then(MessageType::from_i32) == Some(MessageType::MsgRequestPreVote)
 }
 
-/// Whether a message comes from a leader to a peer it takes for a member: entries or a heartbeat.
+/// Returns whether a message is an append or a heartbeat, which a leader sends to its members.
 pub fn acts_as_leader(message: &RaftMessage) -> bool {
     let kind = i32::try_from(message.kind).ok();
     matches!(
@@ -66,7 +61,7 @@ pub fn acts_as_leader(message: &RaftMessage) -> bool {
     )
 }
 
-/// The entry as raft-rs takes it; fails on an unknown kind.
+/// Converts an entry for raft-rs. Fails on an unknown type.
 pub(crate) fn entry_in(entry: LogEntry) -> Result<Entry, StepError> {
     let kind = i32::try_from(entry.kind)
         .ok()
@@ -81,7 +76,6 @@ pub(crate) fn entry_in(entry: LogEntry) -> Result<Entry, StepError> {
     Ok(raft)
 }
 
-/// The entry as we keep and send it.
 pub(crate) fn entry_out(entry: Entry) -> LogEntry {
     LogEntry {
         kind: entry.get_entry_type() as u32,
@@ -92,14 +86,14 @@ pub(crate) fn entry_out(entry: Entry) -> LogEntry {
     }
 }
 
-/// Likewise many. Collected in place, they would be moved once more, to a list of the right size.
+/// Converts entries into a new vector. Collecting in place would move them again to shrink the
+/// allocation.
 pub(crate) fn entries_out(entries: Vec<Entry>) -> Vec<LogEntry> {
     let mut out = Vec::with_capacity(entries.len());
     out.extend(entries.into_iter().map(entry_out));
     out
 }
 
-/// The message kind; fails on an unknown number.
 pub(crate) fn kind(message: &RaftMessage) -> Result<MessageType, StepError> {
     i32::try_from(message.kind)
         .ok()
@@ -107,7 +101,6 @@ pub(crate) fn kind(message: &RaftMessage) -> Result<MessageType, StepError> {
         .ok_or(StepError::Kind(message.kind))
 }
 
-/// The message as raft-rs takes it.
 pub(crate) fn message_in(message: RaftMessage) -> Result<Message, StepError> {
     let mut raft = Message::default();
     raft.set_msg_type(kind(&message)?);
@@ -131,7 +124,6 @@ pub(crate) fn message_in(message: RaftMessage) -> Result<Message, StepError> {
     Ok(raft)
 }
 
-/// The message as we send it.
 pub(crate) fn message_out(mut message: Message) -> RaftMessage {
     RaftMessage {
         kind: message.get_msg_type() as u32,
@@ -151,8 +143,8 @@ pub(crate) fn message_out(mut message: Message) -> RaftMessage {
     }
 }
 
-/// Adds a message to `parts`; an append as several that follow each other, each of at most `bytes_max` bytes of entries or of one
-/// entry. raft-rs joins all appends of one round into one message per peer, without a limit.
+/// Adds a message to `parts`, splitting an append into pieces of at most `bytes_max` or one entry.
+/// raft-rs batches all appends to a peer without a size limit.
 pub(crate) fn split_append(mut message: RaftMessage, bytes_max: u64, parts: &mut Vec<RaftMessage>) {
     if message.kind == MessageType::MsgAppend as u32 {
         let mut bytes = 0;

@@ -1,37 +1,20 @@
-//! One replica of one Raft group.
+//! One replica of one Raft group: a wrapper around raft-rs's `RawNode` with no clock, thread or
+//! socket.
 //!
-//! *Place*: a storage node's region peers and the placement driver's members drive it; it drives raft-rs over
-//! [`crate::storage`]. It has no clock, thread, disk or socket of its own.
+//! A proposal takes these steps, as `tests/scripts/replication` shows:
 //!
-//! *Types to know*: [`Node`]; [`Ready`](crate::Ready) is its output.
-//! Inputs and state are here, `tick`, `rest` (without ticks), `round` (the output), `gather`, `thrift`, `held`, `members`,
-//! `transfer` and `catch_up` in files of their own.
+//! 1. [`Node::propose`] appends it to the unstable log and records the time for the lease.
+//! 2. [`Node::ready`] adds it to the caller's batch. Appends to followers may be sent immediately.
+//! 3. The caller writes the batch, and [`Node::persisted`] counts the leader towards the quorum.
+//! 4. Followers acknowledge after their own write, and [`Node::step`] counts them.
+//! 5. Each replica returns it in `committed` once it is also durable locally.
+//! 6. The caller applies it and calls [`Node::applied`].
 //!
-//! *Life of a proposal*:
-//! 1. [`Node::propose`] appends it to the leader's unwritten log and notes the moment for the lease.
-//! 2. [`Node::ready`] puts the entry into the caller's batch; the appends to the followers may leave at once.
-//! 3. The caller writes the batch, [`Node::persisted`] counts the leader's own disk.
-//! 4. Followers do the same and acknowledge after their write; [`Node::step`] counts them.
-//! 5. The entry comes out in `committed` of some later round, on every replica, once it is durable there.
-//! 6. The caller applies it and says so with [`Node::applied`].
+//! No input is allowed between `ready` and `persisted` or `written`. Pending reads and the lease
+//! end with every change of role or term.
 //!
-//! ```text
-//! tick step propose read_index … ─▶ raft-rs ─▶ ready ─▶ (write) ─▶ persisted ─▶ send
-//!            ▲ sanitise, election                         │
-//!            └──────────── lease, reads ◀─────────────────┘
-//! ```
-//!
-//! *Invariants*: between `ready` and `persisted` or `written` no input is given (asserted). Election timeouts are set after
-//! every input, so raft-rs's own random ones never take effect. Reads and lease never outlive a role or a term.
-//!
-//! *Limits and failure*: everything from the network passes [`crate::sanitise`]. If the log turns out to be
-//! damaged while it is read, the node goes into quarantine ([`Node::damage`]): it says nothing more to anyone.
-//!
-//! *Source*: Raft paper; raft-rs, `RawNode`.
-//!
-//! *Scenario*: `common/consensus/tests/scripts/replication`.
-//!
-//! *Next stop*: [`crate::log_store`].
+//! [`crate::sanitise`] validates every incoming message. A node that finds its log corrupt is
+//! *quarantined* ([`Node::damage`]) and sends nothing more.
 
 use crate::config::Config;
 use crate::election::{Election, Start};
@@ -69,12 +52,10 @@ mod transfer;
 pub use catch_up::{FOLLOWS_ENTRIES_MAX, Follower, Replication};
 pub use members::MEMBERS_ENTRY;
 
-/// Where a proposal will be in the log, if it gets there: compare both when it is applied.
+/// The term and index assigned to a proposal. It succeeded only if the applied entry matches both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Proposal {
-    /// Term in which it was proposed.
     pub term: Term,
-    /// Position it was given.
     pub index: Index,
 }
 
@@ -85,41 +66,41 @@ pub struct Node {
     election: Election,
     lease: Lease,
     reads: Reads,
-    /// Role and term when reads and lease were last adjusted.
+    /// The role and term for which reads and lease are valid.
     seen: (Role, Term),
-    /// What the last [`crate::Ready`] said.
+    /// The role in the last [`crate::Ready`].
     reported: RoleChange,
-    /// Between `ready` and what follows it.
+    /// True between `ready` and `written`.
     writing: bool,
-    /// Rounds that are not on the disk yet, oldest first; the last one may not even be in the log.
+    /// The rounds that are not durable yet, oldest first. The last may not be written yet.
     unsynced: VecDeque<round::Unsynced>,
-    /// What was written last, durable or not.
+    /// The last hard state written, which may not be durable.
     hard_state: HardState,
-    /// Of all nodes that this process has opened.
+    /// Unique among the nodes of this process.
     life: u64,
-    /// Ticks since a follower's reads were last sent again.
+    /// The ticks since a follower last resent its ReadIndex requests.
     ticks_since_retry: u32,
-    /// Ticks since the log last grew.
+    /// The ticks since the last append.
     quiet_ticks: u32,
-    /// Where the log ended at the last tick.
+    /// The last index at the previous tick.
     ticked_at: Index,
-    /// For how many more ticks appends stand in for a heartbeat.
+    /// The remaining ticks for which appends replace heartbeats.
     spared_ticks: u32,
-    /// One that was due has been put off.
+    /// True if a due heartbeat has been deferred.
     owes_heartbeat: bool,
-    /// So has the order to take over.
+    /// True if a `MsgTimeoutNow` has been deferred.
     owes_order: bool,
-    /// Peers whose snapshot has arrived and that have not answered from its position yet.
+    /// The peers that have received a snapshot but not acknowledged its index yet.
     arrived: BTreeMap<PeerId, catch_up::Arrived>,
-    /// Committed entries from the first one on that waits for the commit position.
+    /// The committed entries from the first conf change that waits for a durable commit index.
     held: Vec<LogEntry>,
     gathered: gather::Gathered,
     thrift: thrift::Thrift,
 }
 
 impl Node {
-    /// Opens a replica whose state is in `log`. `applied` is what the state machine durably or otherwise holds
-    /// now; entries after it are handed out again. `now` starts the vote hold of a restart.
+    /// Opens a replica. Entries after `applied`, the state machine's current index, are delivered
+    /// again. The vote hold of a restart begins at `now`.
     pub fn open(
         config: Config,
         log: LogStore,
@@ -178,8 +159,8 @@ impl Node {
 
     // Inputs.
 
-    /// A message of another peer. `now` must have been read after the message arrived: it is what this replica
-    /// promises not to vote from. An error says why the message was dropped.
+    /// Handles a message from a peer, or returns why it was dropped. `now` must be read after its
+    /// arrival, because vote suppression runs from that time.
     pub fn step(&mut self, mut message: RaftMessage, now: Moment) -> Result<(), StepError> {
         self.assert_accepts_input();
         if self.is_damaged() {
@@ -210,7 +191,8 @@ impl Node {
         stepped.map_err(|_| StepError::Stale("dropped by the Raft core"))
     }
 
-    /// Campaigns at once, unless a promise forbids it. For the first leader of a new group only.
+    /// Campaigns immediately, unless votes are suppressed. Meant for the first leader of a new
+    /// group.
     pub fn campaign(&mut self, now: Moment) {
         self.assert_accepts_input();
         if self.is_damaged() || self.election.must_wait(now) || !self.log_is_durable() {
@@ -221,19 +203,20 @@ impl Node {
         self.adjust(now);
     }
 
-    /// Campaigns at once in a group that has never had another member: nobody was promised anything.
+    /// Campaigns without a vote hold. The group must never have had another member.
     pub fn lead_alone(&mut self, now: Moment) {
         self.election.release();
         self.campaign(now);
     }
 
-    /// Appends `data` to the log, if this replica leads.
+    /// Appends `data` to the log if this replica is the leader.
     pub fn propose(&mut self, data: Bytes, now: Moment) -> Result<Proposal, ProposeError> {
         self.propose_without(None, data, now)
     }
 
     // ANCHOR: propose
-    /// Appends `data` to the log, if this replica leads. A follower that is named may be sent it as late as the next heartbeat.
+    /// Appends `data` to the log if this replica is the leader. The append to `follower` may be
+    /// deferred until the next heartbeat.
     pub fn propose_without(
         &mut self,
         follower: Option<PeerId>,
@@ -270,8 +253,8 @@ impl Node {
     }
     // ANCHOR_END: propose
 
-    /// Starts a linearizable read. Its token comes out of a later [`crate::Ready`], in `reads` or in `lost_reads`. All
-    /// reads requested before the next `ready` share one round of messages.
+    /// Starts a linearizable read. A later [`crate::Ready`] returns the token in `reads` or
+    /// `lost_reads`. All reads before the next `ready` share one round trip.
     pub fn read_index(&mut self, _now: Moment) -> Result<ReadToken, ReadError> {
         self.assert_accepts_input();
         if self.is_damaged() {
@@ -286,8 +269,7 @@ impl Node {
         self.reads.request().ok_or(ReadError::Busy)
     }
 
-    /// Tells the others at once how far the log is committed, if this replica leads; else they learn it with
-    /// later entries or the next heartbeat.
+    /// Broadcasts the leader's commit index now, instead of with the next append or heartbeat.
     pub fn announce_commit(&mut self) {
         self.assert_accepts_input();
         if self.role() == Role::Leader {
@@ -295,7 +277,7 @@ impl Node {
         }
     }
 
-    /// A message to `peer` was lost: the leader probes instead of sending ahead.
+    /// Reports a lost message, so that the leader probes the peer instead of pipelining.
     pub fn report_unreachable(&mut self, peer: PeerId) {
         self.assert_accepts_input();
         if !self.is_damaged() {
@@ -303,14 +285,14 @@ impl Node {
         }
     }
 
-    /// Everything up to `index` is applied; earlier positions are ignored. Allowed at any time, between `ready`
-    /// and `persisted` too.
+    /// Advances the applied index, ignoring older values. It is also allowed between `ready` and
+    /// `persisted`.
     pub fn applied(&mut self, index: Index) {
         if !self.is_damaged() && index > self.applied_index() {
             assert!(index <= self.commit(), "only what was committed is applied");
             self.raw.advance_apply_to(index.0);
             self.raw.mut_store().applied(index);
-            // A leader may have to send them again: its tick decides.
+            // A leader may have to resend the entries, so it evicts them on its tick.
             if self.role() != Role::Leader {
                 self.raw.mut_store().release(index);
             }
@@ -319,7 +301,7 @@ impl Node {
 
     // State.
 
-    /// What this replica is now. A damaged one follows.
+    /// Returns the current role. A quarantined replica is a follower.
     pub fn role(&self) -> Role {
         if self.is_damaged() {
             return Role::Follower;
@@ -327,19 +309,19 @@ impl Node {
         self.raw.raft.state.into()
     }
 
-    /// Term now; not necessarily durable yet.
+    /// Returns the current term, which may not be durable yet.
     pub fn term(&self) -> Term {
         Term(self.raw.raft.term)
     }
 
-    /// Whom this replica takes for the leader; itself if it leads.
+    /// Returns the known leader, which may be this replica.
     pub fn leader(&self) -> Option<PeerId> {
         let leader = self.raw.raft.leader_id;
         (leader != raft::INVALID_ID && !self.is_damaged()).then_some(PeerId(leader))
     }
 
-    /// The first moment at which this replica may no longer serve reads without asking; it may be in the past.
-    /// `None` unless it leads, has committed in its term and has not ordered a transfer in it.
+    /// Returns the exclusive end of the lease, which may be in the past. Returns `None` unless this
+    /// replica leads, has committed in its term and has sent no `MsgTimeoutNow`.
     pub fn lease(&self) -> Option<Moment> {
         let suspended =
             planted::is(Planted::LeaseKeptAfterTransfer) && self.raw.raft.lead_transferee.is_some();
@@ -349,32 +331,32 @@ impl Node {
         self.lease.until()
     }
 
-    /// Whether this replica leads and an entry of its term is committed.
+    /// Returns whether this replica is a leader that has committed an entry of its term.
     pub fn committed_own_term(&self) -> bool {
         self.role() == Role::Leader && self.lease.confirmed()
     }
 
-    /// Last position of the log, durable or not.
+    /// Returns the last log index, which may not be durable yet.
     pub fn last_index(&self) -> Index {
         Index(self.raw.raft.raft_log.last_index())
     }
 
-    /// Last position known to be committed; entries are handed out once they are durable here too.
+    /// Returns the commit index. Entries are delivered only once they are also durable locally.
     pub fn commit(&self) -> Index {
         Index(self.raw.raft.raft_log.committed)
     }
 
-    /// Entries up to here will be handed out whatever becomes of other replicas and of the disk.
+    /// Returns the last index that is both committed and durable locally, so that its delivery
+    /// waits for nothing.
     pub fn durable_commit(&self) -> Index {
         self.commit().min(Index(self.raw.raft.raft_log.persisted))
     }
 
-    /// What [`Self::applied`] was told last.
     pub fn applied_index(&self) -> Index {
         Index(self.raw.raft.raft_log.applied)
     }
 
-    /// The term of a position of the log; `None` outside of it.
+    /// Returns the term at `index`, or `None` outside the log.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         let log = &self.raw.raft.raft_log;
         if index.0 >= log.unstable.offset {
@@ -383,36 +365,35 @@ impl Node {
         self.raw.store().term_at(index)
     }
 
-    /// Tells it from all other nodes that this process has opened, also of the same replica.
+    /// Returns a number that is unique among the nodes of this process, even for the same replica.
     pub fn life(&self) -> u64 {
         self.life
     }
 
-    /// The settings it was opened with.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// Why this replica is in quarantine: its log cannot be read. It takes and gives nothing more; the caller
-    /// reports it and takes the replica away.
+    /// Returns the corruption that has quarantined this replica. It then handles no input, and the
+    /// caller must report and remove it.
     pub fn damage(&self) -> Option<String> {
         self.raw.store().damage()
     }
 
-    /// Has the processor fetch what an append or an acknowledgement needs behind pointers.
+    /// Prefetches the heap data that an append or acknowledgement needs into the CPU cache.
     pub fn prefetch(&self) {
         prefetch::behind(&self.raw.raft.raft_log.unstable.entries);
         self.raw.store().prefetch(self.role() == Role::Leader);
         self.prefetch_synced();
     }
 
-    /// As much of that as [`Self::synced`] needs.
+    /// Prefetches only what [`Self::synced`] needs.
     pub fn prefetch_synced(&self) {
         let raft = &self.raw.raft;
         prefetch::ends(&self.unsynced);
         self.lease.prefetch();
         if raft.state == raft::StateRole::Leader {
-            // raft-rs does not show where its tables lie: a look into them brings them.
+            // raft-rs does not expose the addresses of its maps, so load them with a lookup.
             let peers = raft.prs();
             peers.iter().for_each(|(_, peer)| prefetch::own(peer));
             black_box(peers.conf().voters().contains(raft.id));
@@ -447,7 +428,7 @@ impl Node {
         }
     }
 
-    /// Brings everything that depends on role, term, commit or transfer up to date after an input.
+    /// Updates the state that depends on role, term, commit index or leader transfer.
     fn adjust(&mut self, now: Moment) {
         let term = self.term();
         let seen = (Role::from(self.raw.raft.state), term);
@@ -456,7 +437,7 @@ impl Node {
             self.reads.fail_all();
             self.thrift.forget();
             if seen.0 == Role::Leader {
-                // The last entry is the empty one that raft-rs begins every term with.
+                // The last entry is the empty one with which raft-rs starts every term.
                 self.lease.take_office(term, self.last_index(), now);
             } else {
                 self.lease.leave_office();
@@ -467,7 +448,7 @@ impl Node {
     }
 }
 
-/// A local message with one entry.
+/// Builds a local message with one entry.
 fn carrying(kind: MessageType, data: Bytes) -> Message {
     let entry = Entry {
         data,

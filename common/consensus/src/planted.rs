@@ -1,22 +1,20 @@
-//! Bugs that the simulation must be able to find, switched on per thread.
+//! Injected bugs that the simulation must detect, enabled per thread.
 //!
-//! *Place*: consulted where the protecting rule is; only with the cargo feature `planted-bugs` can anything be
-//! switched on, and no shipped binary has it.
-//!
-//! *Next stop*: [`crate::election`].
+//! Each is checked next to the safeguard that it disables. They require the `planted-bugs` feature,
+//! which no released binary has.
 
-/// A bug to plant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
-    /// A voter votes at once after a restart, although it may just have confirmed a lease.
+    /// A voter skips the vote hold after a restart, although it may just have confirmed a lease.
     RestartedVoterVotes,
-    /// A leader whose transfer timed out takes its lease up again, while its `MsgTimeoutNow` is still under way.
+    /// A leader resumes its lease after a transfer times out, while `MsgTimeoutNow` is still in
+    /// flight.
     LeaseKeptAfterTransfer,
-    /// A vote leaves before the disk has it; after a crash the replica may vote again in the same term.
+    /// A vote is sent before it is durable, so the replica may vote twice in a term after a crash.
     VoteBeforeHardState,
-    /// What a round has to say that writes nothing leaves at once, although rounds before it are not on the disk.
+    /// A round without writes sends its messages before earlier rounds are durable.
     RoundOvertakes,
-    /// The first state of a group is written over the one it has: its vote and log are forgotten.
+    /// A group's initial state overwrites its existing vote and log.
     GroupStateReset,
 }
 
@@ -29,7 +27,7 @@ mod switch {
         static ACTIVE: Cell<Option<Planted>> = const { Cell::new(None) };
     }
 
-    /// Plants a bug into every node that this thread runs from now on; `None` removes it.
+    /// Injects a bug into every node that runs on this thread. `None` removes it.
     pub fn set(bug: Option<Planted>) {
         ACTIVE.set(bug);
     }

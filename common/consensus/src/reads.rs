@@ -1,72 +1,57 @@
-//! Reads that need a round of heartbeats (ReadIndex), from request to answer.
+//! Tracks ReadIndex requests (Raft thesis, §6.4).
 //!
-//! *Place*: [`crate::node`] registers rounds with raft-rs and hands answers out in [`crate::Ready`].
+//! Each read gets a [`ReadToken`]. The next Ready starts one ReadIndex round for all waiting
+//! tokens, identified by a context that a leader sends in heartbeats and a follower sends to the
+//! leader. After a quorum responds, the tokens are returned with their read index. raft-rs silently
+//! drops pending reads when the role or term changes, so they are reported as lost.
 //!
-//! *Types to know*: [`Reads`], [`ReadToken`].
-//!
-//! *Life of a read*: [`crate::Node::read_index`] → a token waits → the next `ready` starts one round for all
-//! waiting tokens, under a context → a leader's heartbeats carry the context, a follower's message takes it to
-//! the leader → a quorum answered → the tokens come out with the index to wait for. Whatever is pending when
-//! role or term changes comes out as lost: raft-rs forgets it without a word.
-//!
-//! | context | |
+//! | context field | meaning |
 //! |---|---|
-//! | `01` | format |
-//! | peer:8 boot:8 | who asks; unique over restarts |
-//! | round:8 | counts up, never used twice; each node that the process opens has a stretch of its own |
+//! | `01` | format version |
+//! | peer:8 boot:8 | the requester, unique across restarts |
+//! | round:8 | a counter, with a separate range for each node that the process opens |
 //!
-//! (A replica that installed a snapshot is opened again under the same peer and boot.)
-//!
-//! A repeated context would be dropped by raft-rs in silence, or confirmed by an answer to an older heartbeat. A
-//! follower alone sends one again, unchanged: any answer to it is later than the request.
-//!
-//! *Limits*: [`TOKENS_MAX`] tokens and [`ROUNDS_MAX`] rounds at once; above the first a read is refused, above
-//! the second it waits for the next round.
-//!
-//! *Source*: Raft thesis §6.4.
-//!
-//! *Next stop*: [`crate::node`].
+//! The ranges matter because a replica is reopened with the same peer and boot id after a snapshot.
+//! A reused context would be dropped by raft-rs or confirmed by an old heartbeat response. Only a
+//! follower resends one, which is safe because any response is later than the request.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use std::collections::BTreeMap;
 use yadkv_proto::id::{Index, PeerId};
 use yadkv_proto::time::Moment;
 
-/// Reads pending at once in one group.
+/// The limit on pending reads per group. Further reads are rejected.
 const TOKENS_MAX: usize = 16_384;
-/// Rounds under way at once in one group.
+/// The limit on rounds in flight per group. Further reads wait for a later round.
 const ROUNDS_MAX: usize = 64;
-/// Rounds of followers that a leader keeps.
+/// The limit on followers' requests pending at a leader.
 pub(crate) const FOREIGN_ROUNDS_MAX: usize = 1024;
-/// Rounds of one node: at ten thousand a second they last for three years.
+/// The counter range of one node, which lasts three years at 10,000 rounds per second.
 const ROUND_BITS: u32 = 40;
-/// Bytes of a context.
 pub(crate) const CONTEXT_BYTES: usize = 25;
 const FORMAT: u8 = 1;
 
-/// Names one pending read of one [`crate::Node`].
+/// Identifies a pending read of one [`crate::Node`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadToken(pub u64);
 
-/// A read that may be served once everything up to `index` is applied.
+/// A read that may be served once `index` is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadReady {
-    /// What [`crate::Node::read_index`] returned.
     pub token: ReadToken,
-    /// Everything committed when the read was requested is at or before this position.
+    /// At least the commit index at the time of the request.
     pub index: Index,
 }
 
-/// One round of heartbeats.
+/// One ReadIndex round.
 #[derive(Debug)]
 pub(crate) struct Round {
-    /// Reads that it serves; empty in a round that only renews the lease.
+    /// Empty if the round only renews the lease.
     pub(crate) tokens: Vec<ReadToken>,
-    /// When it was registered, before anything was sent.
+    /// The time before its first message was sent.
     pub(crate) registered: Moment,
 }
 
-/// Pending reads of one replica.
 #[derive(Debug)]
 pub(crate) struct Reads {
     peer: PeerId,
@@ -81,7 +66,7 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    /// Of the node that is the `opened`th of its process.
+    /// Creates the tracker for the `opened`th node of this process.
     pub(crate) fn new(peer: PeerId, boot_id: u64, opened: u64) -> Self {
         Self {
             peer,
@@ -95,7 +80,7 @@ impl Reads {
         }
     }
 
-    /// A new read; `None` if too many are pending.
+    /// Registers a read. Returns `None` if too many are pending.
     pub(crate) fn request(&mut self) -> Option<ReadToken> {
         if self.pending + self.lost.len() >= TOKENS_MAX {
             return None;
@@ -107,12 +92,11 @@ impl Reads {
         Some(token)
     }
 
-    /// Whether [`Self::start_round`] would start one.
     pub(crate) fn can_start(&self) -> bool {
         !self.waiting.is_empty() && self.rounds.len() < ROUNDS_MAX
     }
 
-    /// Starts a round for all waiting tokens and returns its context.
+    /// Starts a round for all waiting tokens, and returns its context.
     pub(crate) fn start_round(&mut self, now: Moment) -> Option<Bytes> {
         if !self.can_start() {
             return None;
@@ -121,12 +105,12 @@ impl Reads {
         Some(self.register(tokens, now))
     }
 
-    /// Starts a round that serves nobody but the lease.
+    /// Starts a round that only renews the lease.
     pub(crate) fn start_renewal(&mut self, now: Moment) -> Option<Bytes> {
         (self.rounds.len() < ROUNDS_MAX).then(|| self.register(Vec::new(), now))
     }
 
-    /// The round of a confirmed context; `None` if it is not ours or not pending.
+    /// Takes the round of a confirmed context, if it is pending here.
     pub(crate) fn answered(&mut self, context: &[u8]) -> Option<Round> {
         let mut expected = self.context(0);
         expected.truncate(CONTEXT_BYTES - 8);
@@ -137,7 +121,7 @@ impl Reads {
         Some(round)
     }
 
-    /// Contexts of all rounds under way, for a follower to send again.
+    /// Returns the contexts in flight, for a follower to resend.
     pub(crate) fn contexts(&self) -> Vec<Bytes> {
         self.rounds
             .keys()
@@ -145,7 +129,7 @@ impl Reads {
             .collect()
     }
 
-    /// Role or term changed: everything pending is lost.
+    /// Marks all pending reads as lost after a change of role or term.
     pub(crate) fn fail_all(&mut self) {
         self.lost.append(&mut self.waiting);
         while let Some((_, mut round)) = self.rounds.pop_first() {
@@ -154,17 +138,14 @@ impl Reads {
         self.pending = 0;
     }
 
-    /// Whether somebody waits for a read.
     pub(crate) fn has_pending(&self) -> bool {
         self.pending > 0 || self.has_lost()
     }
 
-    /// Whether lost tokens wait to be handed out.
     pub(crate) fn has_lost(&self) -> bool {
         !self.lost.is_empty()
     }
 
-    /// Hands out the lost tokens.
     pub(crate) fn take_lost(&mut self) -> Vec<ReadToken> {
         std::mem::take(&mut self.lost)
     }

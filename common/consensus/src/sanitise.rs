@@ -1,28 +1,21 @@
-//! What a message must look like before raft-rs sees it.
+//! Validates messages before raft-rs sees them.
 //!
-//! *Place*: [`crate::Node::step`] calls [`check`] first.
+//! raft-rs trusts its peers and panics on, for example, a commit index beyond the log, a vote in
+//! term 0, a gap between entries, a ReadIndex without a context, or an unexpected vote response.
 //!
-//! raft-rs trusts its peers: a heartbeat that commits beyond the log, a vote of term 0, a gap between entries, a
-//! read without a context, an answer to a campaign that never was, each end the process. Whatever arrives from
-//! the network is therefore compared here with what a correct peer can send.
-//!
-//! | kind | must |
+//! | message | requirement |
 //! |---|---|
-//! | every | be for us, from another peer, of a kind that travels, with numbers below [`NUMBER_MAX`] |
-//! | append | follow without gaps, in rising terms, on a position that has a term |
-//! | append answer | come from a member and speak of entries that this leader has |
-//! | heartbeat | commit no more than this replica's log |
-//! | heartbeat answer | come from a member |
-//! | vote answers | come from a member while the whole log is durable, as it was when votes were asked for |
-//! | timeout now | come from the leader of this very term |
-//! | read index | come from a member to a leader, with one context, while not too many are pending |
+//! | any | addressed to this peer by another, not a local type, with numbers below [`NUMBER_MAX`] |
+//! | append | contiguous entries with non-decreasing terms, after an index that has a term |
+//! | append response | from a member, about entries that this leader has |
+//! | heartbeat | commit index within the local log |
+//! | heartbeat response | from a member |
+//! | vote response | from a member, while the whole log is durable as it was for the request |
+//! | timeout now | from the leader of the current term |
+//! | read index | from a member to a leader, with one context, and within the pending limit |
 //!
-//! *Invariants*: no message that passes makes raft-rs panic (property test in `tests/hostile.rs`).
-//!
-//! *Limits and failure*: a refused message is dropped as if the network had lost it, with a reason that names
-//! a counter. [`StepError::LostLog`] alone says something about this replica's own disk.
-//!
-//! *Next stop*: [`crate::election`].
+//! `tests/invalid_messages.rs` checks that no accepted message causes a panic. A rejected one is
+//! counted and treated as lost. Only [`StepError::LostLog`] indicates a local fault.
 
 use crate::error::StepError;
 use crate::message;
@@ -32,28 +25,29 @@ use raft::eraftpb::MessageType;
 use yadkv_proto::id::{Index, PeerId, Term};
 use yadkv_proto::yadkvpb::RaftMessage;
 
-/// No term, index or id of a correct peer comes near; above, arithmetic in raft-rs could overflow.
+/// No valid term, index or id is near this, and larger ones could overflow in raft-rs.
 pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
-/// What of a replica's state decides about a message.
+/// The replica state that validation needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct View {
     pub(crate) peer: PeerId,
     pub(crate) role: Role,
     pub(crate) term: Term,
     pub(crate) leader: PeerId,
-    /// End of the log, durable or not.
+    /// The last index, durable or not.
     pub(crate) last: Index,
-    /// End of the durable log.
+    /// The last durable index.
     pub(crate) persisted: Index,
-    /// Reads of followers that are pending here.
+    /// The number of pending ReadIndex requests from followers.
     pub(crate) foreign_reads: usize,
 }
 
-/// Accepts a message that a correct peer could have sent and that can have an effect; returns its kind.
+/// Accepts a message that a correct peer could have sent and that can have an effect, and returns
+/// its type.
 ///
-/// `is_member` is asked only where it matters: a follower needs its table of peers for nothing else, and no cache holds those of
-/// many groups.
+/// `is_member` is called only when needed. A follower has no other use for its peer map, which
+/// would miss the CPU cache.
 pub(crate) fn check(
     message: &RaftMessage,
     view: &View,
@@ -91,7 +85,9 @@ pub(crate) fn check(
         MessageType::MsgAppend | MessageType::MsgReadIndex | MessageType::MsgReadIndexResp
     );
     if !carries_entries && !message.entries.is_empty() {
-        return Err(StepError::Malformed("entries in a message without entries"));
+        return Err(StepError::Malformed(
+            "entries in a message type that has none",
+        ));
     }
     Ok(kind)
 }
@@ -115,7 +111,7 @@ fn check_numbers(message: &RaftMessage) -> Result<(), StepError> {
     Ok(())
 }
 
-/// Only a follower's read travels without a term; 0 makes raft-rs take anything else for a local message.
+/// Only a ReadIndex request has term 0. raft-rs would treat any other such message as local.
 fn check_term(kind: MessageType, message: &RaftMessage) -> Result<(), StepError> {
     if (kind == MessageType::MsgReadIndex) == (message.term == 0) {
         Ok(())
@@ -126,7 +122,7 @@ fn check_term(kind: MessageType, message: &RaftMessage) -> Result<(), StepError>
 
 fn check_append(message: &RaftMessage) -> Result<(), StepError> {
     if (message.index == 0) != (message.log_term == 0) {
-        return Err(StepError::Malformed("append on a position without a term"));
+        return Err(StepError::Malformed("append after an index without a term"));
     }
     let mut index = message.index;
     let mut term = message.log_term;
@@ -135,7 +131,7 @@ fn check_append(message: &RaftMessage) -> Result<(), StepError> {
             return Err(StepError::Malformed("gap between entries"));
         }
         if entry.term == 0 || entry.term < term || entry.term > message.term {
-            return Err(StepError::Malformed("terms of entries do not rise"));
+            return Err(StepError::Malformed("entry terms are out of order"));
         }
         index = entry.index;
         term = entry.term;
@@ -148,7 +144,7 @@ fn check_append_response(message: &RaftMessage, view: &View) -> Result<(), StepE
         return Ok(());
     }
     if message.index > view.last.0 || message.reject_hint > view.last.0 {
-        return Err(StepError::Malformed("answer to entries never sent"));
+        return Err(StepError::Malformed("response to entries never sent"));
     }
     Ok(())
 }
@@ -165,7 +161,7 @@ fn check_heartbeat(message: &RaftMessage, view: &View) -> Result<(), StepError> 
 
 fn check_timeout_now(message: &RaftMessage, view: &View) -> Result<(), StepError> {
     if message.term != view.term.0 || message.from != view.leader.0 {
-        return Err(StepError::Stale("order of another leader"));
+        return Err(StepError::Stale("TimeoutNow from another leader"));
     }
     log_durable(view)
 }
@@ -190,7 +186,7 @@ fn check_context(message: &RaftMessage) -> Result<(), StepError> {
     }
 }
 
-/// A leader or a candidate may be a member of which this replica has not heard yet.
+/// Leaders and candidates are exempt, because this replica may not know yet that they are members.
 fn needs_member(kind: MessageType) -> bool {
     matches!(
         kind,
@@ -202,7 +198,7 @@ fn needs_member(kind: MessageType) -> bool {
     )
 }
 
-/// Votes are asked for only after everything before was persisted; raft-rs asserts it when the last vote comes.
+/// A campaign starts only with a durable log, which raft-rs asserts when the last vote arrives.
 fn log_durable(view: &View) -> Result<(), StepError> {
     if view.persisted == view.last {
         Ok(())

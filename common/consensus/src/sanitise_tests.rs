@@ -1,4 +1,4 @@
-//! Each rule of the table, one message on either side of it.
+//! Tests each validation rule with an accepted and a rejected message.
 
 use super::*;
 use bytes::Bytes;
@@ -148,7 +148,11 @@ fn a_heartbeat_beyond_the_log_means_that_the_log_was_lost() {
     };
     assert_eq!(refused(&beyond, &VIEW), "lost_log");
     let old = RaftMessage { term: 6, ..beyond };
-    assert_eq!(refused(&old, &VIEW), "accepted", "an old leader is told so");
+    assert_eq!(
+        refused(&old, &VIEW),
+        "accepted",
+        "a deposed leader learns the term"
+    );
     let within = RaftMessage {
         commit: 10,
         ..heartbeat

@@ -1,25 +1,14 @@
-//! One group's log as raft-rs reads it.
+//! raft-rs's `Storage` for one group, reading from the term and entry caches before the engine.
 //!
-//! *Place*: owned by the raft-rs node inside [`crate::Node`], which also calls the methods that write; reads go
-//! to [`crate::terms`] and [`crate::entry_cache`] first and to the engine second.
+//! [`GroupLog::append`] treats entries as part of the log as soon as they are in the caller's
+//! batch. The node takes no input until that is written, so they are never looked up in the engine
+//! too early.
 //!
-//! *Types to know*: [`GroupLog`].
+//! The log has no gaps, and every entry's index matches its key; anything else is corruption.
+//! raft-rs panics on storage errors, so a failed read records the corruption and returns a harmless
+//! value. The node then discards raft-rs's output and is quarantined.
 //!
-//! *Life of an append*: [`GroupLog::append`] puts entries, and deletions of a conflicting suffix, into the
-//! caller's batch, and takes them for the end of the log → the batch is written. Between the two the node takes no input, so
-//! nobody looks for them in the engine.
-//!
-//! *Invariants*: positions `first..=last` are readable, without holes; an entry read from disk has the index of
-//! its key, or the log is damaged.
-//!
-//! *Limits and failure*: raft-rs ends the process when its storage fails, so reads here never fail towards it:
-//! they note the damage, return something harmless, and [`crate::Node`] throws away whatever raft-rs made of it
-//! and goes into quarantine. Reads are bounded by the bytes asked for. A snapshot is a position only, the applied one:
-//! the state itself is the caller's ([`crate::Config::sends_snapshots`]).
-//!
-//! *Source*: raft-rs, trait `Storage`.
-//!
-//! *Next stop*: `engine`.
+//! A snapshot here is only the applied index, term and membership. The caller sends the data.
 
 use crate::entry_cache::EntryCache;
 use crate::error::OpenError;
@@ -35,7 +24,7 @@ use std::ops::ControlFlow;
 use yadkv_engine::{Direction, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, Term};
 
-/// Entries that a read makes room for at once; it may end early by their bytes.
+/// The limit on entries preallocated for a read, which may stop early at its byte limit.
 const ROOM_MAX: u64 = 64;
 
 /// The log, hard state and members of one group.
@@ -43,21 +32,20 @@ pub(crate) struct GroupLog {
     group: RegionId,
     store: LogStore,
     members: ConfState,
-    /// What the state machine holds, as far as the node was told.
     applied: Index,
     sends_snapshots: bool,
-    /// As on disk, except that `commit` may be ahead after a restart: then it is what the state machine durably holds.
+    /// The durable hard state, except that a restart raises `commit` to the applied index.
     hard_state: HardState,
     truncated: Truncated,
     terms: Terms,
     cache: EntryCache,
-    /// First damage found while reading; never cleared.
+    /// The first corruption found, which is never cleared.
     damage: OnceCell<String>,
 }
 
 impl GroupLog {
-    /// Loads and checks the state of a group. `applied` is what the state machine holds; the commit position
-    /// on disk may be behind it, since it is written only now and then.
+    /// Loads and checks a group's state. The stored commit index is written lazily and may be below
+    /// `applied`.
     pub(crate) fn open(
         config: &Config,
         store: LogStore,
@@ -120,17 +108,14 @@ impl GroupLog {
     }
     // ANCHOR_END: check
 
-    /// The state machine holds everything up to `index`.
     pub(crate) fn applied(&mut self, index: Index) {
         self.applied = index;
     }
 
-    /// The members have changed.
     pub(crate) fn set_members(&mut self, members: &Members) {
         self.members = members.conf_state();
     }
 
-    /// The first damage found while reading.
     pub(crate) fn damage(&self) -> Option<String> {
         self.damage.get().cloned()
     }
@@ -143,7 +128,7 @@ impl GroupLog {
         self.hard_state
     }
 
-    /// Puts `entries` into `batch`, and takes out of the log what they replace.
+    /// Adds `entries` to `batch`, and deletes the suffix that they replace.
     pub(crate) fn append(&mut self, entries: Vec<Entry>, batch: &mut WriteBatch) {
         let old_last = self.terms.last().0;
         let fits =
@@ -164,7 +149,6 @@ impl GroupLog {
         self.cache.append(entries);
     }
 
-    /// Puts the hard state into `batch`.
     pub(crate) fn put_hard_state(&self, state: &HardState, batch: &mut WriteBatch) {
         batch.put(
             layout::STATE,
@@ -173,20 +157,20 @@ impl GroupLog {
         );
     }
 
-    /// What [`Self::put_hard_state`] put into a batch is durable now.
+    /// Records that a hard state has become durable.
     pub(crate) fn hard_state_written(&mut self, state: HardState) {
         self.hard_state = state;
     }
 
-    /// Takes entries up to `index` out of the log: what is behind it stays readable. In one batch, so that the log and
-    /// where it begins never disagree; nobody reads in between.
+    /// Deletes the entries up to `index`, atomically with the new truncated state. No read may
+    /// happen before `batch` is written.
     pub(crate) fn truncate(&mut self, index: Index, batch: &mut WriteBatch) {
         assert!(
             index > self.truncated.index && index <= self.terms.last(),
-            "a log is cut off inside"
+            "the truncation index is within the log"
         );
         let Some(term) = self.term_at(index) else {
-            // Damage, which is noted: nothing is taken out of such a log.
+            // The log is corrupt, which has been recorded. Leave it as it is.
             return;
         };
         batch.delete_range(
@@ -203,17 +187,16 @@ impl GroupLog {
         self.cache.release(index);
     }
 
-    /// The last position that is no longer in the log.
     pub(crate) fn truncated_index(&self) -> Index {
         self.truncated.index
     }
 
-    /// Whether entries that stay in the cache for longer may push others out.
+    /// Returns whether keeping entries cached for longer could evict others.
     pub(crate) fn is_cache_crowded(&self) -> bool {
         self.cache.is_crowded()
     }
 
-    /// So many bytes of entries have come, and count for that until their round.
+    /// Announces received entry bytes to the cache before they are appended.
     pub(crate) fn expect(&mut self, bytes: usize) {
         self.cache.expect(bytes);
     }
@@ -223,12 +206,12 @@ impl GroupLog {
         self.cache.prefetch(leads);
     }
 
-    /// Nobody will read entries up to `index` soon.
+    /// Evicts the cached entries up to `index`.
     pub(crate) fn release(&mut self, index: Index) {
         self.cache.release(index);
     }
 
-    /// The term at a position of the log; `None` outside of it, or if it cannot be read.
+    /// Returns the term at `index`, or `None` if it is outside the log or unreadable.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.truncated.index {
             return Some(self.truncated.term);
@@ -247,7 +230,8 @@ impl GroupLog {
             .map(|entry| Term(entry.term))
     }
 
-    /// Entries `low..high` from the engine, at most `bytes_max` but at least one; fewer if the log is damaged.
+    /// Reads `low..high` from the engine, limited to `bytes_max` or one entry. Corruption ends the
+    /// result early.
     fn read(&self, low: Index, high: Index, bytes_max: u64) -> Vec<Entry> {
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0_u64;
@@ -311,7 +295,7 @@ impl GroupLog {
         })
     }
 
-    /// Notes the first damage: nothing of this log is believed any more.
+    /// Records corruption, which quarantines the node.
     pub(crate) fn note_damage(&self, reason: String) {
         self.damage
             .get_or_init(|| format!("log of {}: {reason}", self.group));
@@ -373,8 +357,8 @@ impl Storage for GroupLog {
         if index > self.terms.last() {
             return Err(StorageError::Unavailable.into());
         }
-        // 0 is no term: it makes raft-rs treat the position as not matching, and the node is in quarantine
-        // before anything that follows from it can leave.
+        // Term 0 makes raft-rs see a mismatch, and the node is quarantined before any resulting
+        // message is sent.
         Ok(self.term_at(index).unwrap_or(Term::NONE).0)
     }
 

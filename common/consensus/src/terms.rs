@@ -1,36 +1,28 @@
-//! Which term each entry near the end of the log has, without reading the entries.
-//!
-//! *Place*: kept by [`crate::storage`]; raft-rs asks for terms at every append and acknowledgement.
-//!
-//! Terms only rise along a log, so the starts of their runs say everything:
+//! A run-length cache of the terms near the end of the log, which raft-rs needs for every append
+//! and acknowledgement.
 //!
 //! ```text
 //! index  6 7 8 9 10 11      runs  (6, t6) (9, t7) (11, t9)
 //! term   6 6 6 7  7  9
 //! ```
-//!
-//! *Limits*: at most [`RUNS_MAX`] runs; older ones are forgotten and read from the log instead.
-//!
-//! *Next stop*: [`crate::storage`].
 
 use std::collections::VecDeque;
 use yadkv_proto::id::{Index, Term};
 
-/// Runs kept. A run is one leadership; a group that had more since it was opened reads older terms from disk.
+/// The limit on cached runs, one per term. Older terms are read from the log.
 const RUNS_MAX: usize = 256;
 
-/// Terms of a suffix of the log; never empty.
+/// The terms of a non-empty suffix of the log.
 #[derive(Debug)]
 pub(crate) struct Terms {
-    /// First index and term of each run, ascending in both.
+    /// The first index and term of each run, ascending in both.
     runs: VecDeque<(Index, Term)>,
-    /// The last of them once more: nearly all questions are about it, and here it is at hand.
+    /// An inline copy of the last run, which serves nearly all lookups.
     newest: (Index, Term),
     last: Index,
 }
 
 impl Terms {
-    /// Knows one position only.
     pub(crate) fn new(last: Index, term: Term) -> Self {
         Self {
             runs: VecDeque::from([(last, term)]),
@@ -39,17 +31,15 @@ impl Terms {
         }
     }
 
-    /// Last position of the log.
     pub(crate) fn last(&self) -> Index {
         self.last
     }
 
-    /// Term of the last position.
     pub(crate) fn last_term(&self) -> Term {
         self.newest.1
     }
 
-    /// The term at `index`; `None` if it is outside of what is known.
+    /// Returns the term at `index` if it is cached.
     pub(crate) fn get(&self, index: Index) -> Option<Term> {
         if index > self.last {
             return None;
@@ -61,7 +51,7 @@ impl Terms {
         self.runs.get(after.checked_sub(1)?).map(|run| run.1)
     }
 
-    /// Notes that the log now ends with an entry at `index`; whatever was there or behind it is gone.
+    /// Records a new last entry, replacing any at or after `index`.
     pub(crate) fn append(&mut self, index: Index, term: Term) {
         self.last = index;
         if index > self.newest.0 && term == self.newest.1 {
@@ -87,7 +77,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Against a plain list of (index, term), under appends that cut and extend.
+        /// Compares the cache with a plain list under appends that overwrite and extend.
         #[test]
         fn like_a_list(steps in proptest::collection::vec((0..4_u64, 1..5_usize, 0..2_u64), 1..40)) {
             let mut terms = Terms::new(Index(5), Term(5));

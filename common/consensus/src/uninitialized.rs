@@ -1,28 +1,25 @@
-//! What a replica answers that its region counts on and that does not exist here yet.
+//! Responses on behalf of a peer that its region lists but this store has not created yet.
 //!
-//! *Place*: a store asks when a message comes for a replica that it has not, and that may still come to be.
-//!
-//! | asked by | answer |
+//! | sender | response |
 //! |---|---|
-//! | a leader | "nothing is here": it sends a snapshot. That promises nothing: it acknowledges no entry and no read |
-//! | a candidate that has only what the group began with | a vote, kept durably for the replica that comes |
-//! | a candidate that had this replica's vote before | the same, in its next term |
-//! | anybody else | nothing |
+//! | a leader | an empty log, which triggers a snapshot and acknowledges no entry or read |
+//! | a candidate with only the group's initial log | a vote, persisted for the future replica |
+//! | a candidate that already had this peer's vote | a vote in its next term |
+//! | any other | none |
 //!
-//! A split makes a replica of each part on every store that applies it. A store that missed the split, and is sent the
-//! other part as it is after it, makes none. If only one store has made its replica, only such a vote gives the part a
-//! leader, which then sends a snapshot.
+//! A store that skips a split by installing a later snapshot never creates the new regions' peers.
+//! If only one store has created its peer, the region needs such a vote to elect a leader, which
+//! then sends snapshots.
 //!
-//! *Invariants*: one vote a term, over the coming to be of the replica and over restarts: [`LogStore::bootstrap`] and
-//! [`LogStore::reset`] take it over. A log that is empty is behind every other, so the vote is what any replica with the
-//! group's first state would give. It helps no lease: a part's candidates, other than the leader of what was cut, have
-//! waited for an election timeout since the split was committed.
+//! # Correctness
 //!
-//! *Limits*: a vote outlives its replica if that never comes: 43 bytes of the log engine.
+//! [`LogStore::bootstrap`] and [`LogStore::reset`] keep the vote, so the peer votes once per term
+//! across creation and restarts. An empty log is behind every other, so any replica in the initial
+//! state would vote the same way (Raft paper, §5.2 and §5.4.1). The vote breaks no lease:
+//! candidates other than the parent region's leader have waited an election timeout since the split
+//! committed.
 //!
-//! *Source*: Raft paper §5.2, §5.4.1.
-//!
-//! *Next stop*: [`crate::log_store`].
+//! If the peer is never created, its vote leaks 43 bytes in the log engine.
 
 use crate::error::OpenError;
 use crate::layout::{self, HardState};
@@ -34,8 +31,8 @@ use yadkv_engine::WriteBatch;
 use yadkv_proto::id::{PeerId, RegionId, Term};
 use yadkv_proto::yadkvpb::RaftMessage;
 
-/// The answer to a leader by a peer that does not exist here yet: it holds nothing, so it needs a snapshot. It acknowledges
-/// no entry and no read; that somebody is there to answer is all that a leader may take from it.
+/// Builds an uninitialized peer's response to a leader. It shows that the peer is reachable and
+/// needs a snapshot, and acknowledges no entry or read.
 pub fn says_nothing_is_here(message: &RaftMessage) -> Option<RaftMessage> {
     let kind = i32::try_from(message.kind).ok();
     let answer = RaftMessage {
@@ -51,7 +48,7 @@ pub fn says_nothing_is_here(message: &RaftMessage) -> Option<RaftMessage> {
             reject: true,
             ..answer
         }),
-        // Without the context of a read, so it confirms none.
+        // Omit the context, so that the response confirms no read.
         MessageType::MsgHeartbeat => Some(RaftMessage {
             kind: MessageType::MsgHeartbeatResponse as u32,
             ..answer
@@ -61,8 +58,9 @@ pub fn says_nothing_is_here(message: &RaftMessage) -> Option<RaftMessage> {
 }
 
 impl LogStore {
-    /// The answer of a replica that does not exist here to a candidate; `None` if it has none. What was added to `batch`
-    /// is to be durable before the answer leaves. The caller knows that the replica never existed here and may still come.
+    /// Returns an uninitialized peer's response to a vote request, if any. `batch` must be durable
+    /// before it is sent. The caller ensures that the peer has never existed here and may still be
+    /// created.
     pub fn vote_uninitialized(
         &self,
         group: RegionId,

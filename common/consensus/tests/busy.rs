@@ -1,4 +1,4 @@
-//! What a group spares itself while it is being written to: applies of single entries, heartbeats, and ticks.
+//! Optimisations for busy groups: batched follower apply, skipped heartbeats and cheap ticks.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -16,7 +16,7 @@ use yadkv_proto::id::{PeerId, RegionId};
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 
-/// Node 1 leads; node 3 gathers so many bytes, and has applied everything.
+/// Starts a cluster led by node 1, in which node 3 batches apply and has applied everything.
 fn led(gathered_bytes_max: u64) -> Cluster {
     let mut cluster = Cluster::new(3, 0);
     let now = cluster.now;
@@ -31,7 +31,7 @@ fn led(gathered_bytes_max: u64) -> Cluster {
     cluster
 }
 
-/// Entries that node 3 has not applied, when nothing moves any more.
+/// Delivers all messages and returns the number of entries that node 3 has not applied.
 fn behind(cluster: &mut Cluster) -> u64 {
     cluster.work(1);
     cluster.work(3);
@@ -62,7 +62,7 @@ fn a_follower_applies_before_its_cache_is_full() {
     assert_eq!(behind, [1, 2, 3, 4, 1, 2]);
 }
 
-/// Peer 1 of a new group, which gathers whatever it can.
+/// Opens peer 1 of a new group, with unlimited batching.
 fn follower(disk: &Memory, log: &LogStore, group: RegionId) -> Node {
     let mut batch = WriteBatch::new();
     log.bootstrap(group, PeerId(1), &mut batch).unwrap();
@@ -77,7 +77,7 @@ fn follower(disk: &Memory, log: &LogStore, group: RegionId) -> Node {
     Node::open(config, log, members, FIRST_INDEX, start, Moment(1)).unwrap()
 }
 
-/// Peer 2 sends the entry behind an index, which is committed.
+/// Builds an append from peer 2 with one entry after the committed `index`.
 fn append_behind(index: u64, bytes: usize) -> RaftMessage {
     let entry = LogEntry {
         term: FIRST_TERM.0,
@@ -98,14 +98,14 @@ fn append_behind(index: u64, bytes: usize) -> RaftMessage {
     }
 }
 
-/// Followers of one store, and apply that stands still.
+/// The followers of one store whose apply is stalled.
 struct Followers {
     log: LogStore,
     nodes: Vec<Node>,
 }
 
 impl Followers {
-    /// What an entry costs in the cache.
+    /// The cache cost of an entry.
     const COST: usize = 1000;
 
     fn new(groups: u64, cached_entries: usize) -> Self {
@@ -116,7 +116,8 @@ impl Followers {
         Self { log, nodes }
     }
 
-    /// Some of them are sent an entry each; how many entries they hand out. The disk is given none: who asks it finds his log damaged.
+    /// Appends an entry to each of `groups`, and returns the number of entries delivered. Nothing
+    /// is written, so a disk read shows up as corruption.
     fn round(&mut self, groups: Range<usize>, now: Moment) -> usize {
         let nodes = &mut self.nodes[groups];
         for node in &mut *nodes {
@@ -140,7 +141,7 @@ impl Followers {
 fn what_many_groups_gather_in_one_round_stays_in_the_cache() {
     let mut followers = Followers::new(14, 40);
     let handed = [(); 12].map(|()| followers.round(0..14, Moment(2)));
-    assert_eq!(handed[..2], [0, 0], "gathered while there is room");
+    assert_eq!(handed[..2], [0, 0], "batched while the cache has space");
     let waiting = 14 * handed.len() - handed.iter().sum::<usize>();
     assert!(waiting <= 40, "{handed:?}");
 }
@@ -190,7 +191,7 @@ fn who_has_a_change_of_members_knows_what_was_committed_before() {
     assert_eq!(behind(&mut cluster), 1);
 }
 
-/// Whether the leader sends heartbeats in so many ticks, with a put before each.
+/// Returns whether the leader sends a heartbeat within `ticks`, with a put before each.
 fn beats(cluster: &mut Cluster, ticks: u32) -> bool {
     cluster.hold_kinds.extend(kind_number("Heartbeat"));
     cluster.held.clear();
@@ -232,7 +233,8 @@ fn a_read_whose_heartbeats_were_lost_gets_others() {
     assert!(beats(&mut cluster, 3));
 }
 
-/// Of the ticks that node 3 gets without a word from its leader: how many are only counted, and at which one it campaigns.
+/// Ticks node 3 without leader contact. Returns the number of cheap ticks, and the tick at which it
+/// campaigns.
 fn ticks_alone(may_count: bool) -> (usize, usize) {
     let mut cluster = led(0);
     put(&mut cluster, 1);

@@ -1,9 +1,9 @@
-//! Nothing that arrives from the network may end the process.
+//! No message from the network may crash a node.
 //!
-//! One replica of three lives through random ticks, proposals, reads, transfers, restarts and above all random
-//! messages, with numbers so near to its own that many pass the sanitiser. The messages lie about everything, so
-//! nothing about agreement can be expected; only that the replica goes on, hands out committed entries in order,
-//! and can be opened again from what it wrote.
+//! One replica receives random ticks, proposals, reads, transfers, restarts and messages. The
+//! numbers in the messages are close to its own, so many pass validation. They are arbitrary, so
+//! agreement cannot be checked. The replica must only survive, deliver committed entries in order,
+//! and reopen its log.
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use yadkv_proto::id::{Index, PeerId, RegionId};
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 
-/// Far below raft-rs's own limits, so that they are reached.
+/// Sized so that the small configured limits are reached.
 const ENTRY_BYTES: usize = 40;
 
 struct Victim {
@@ -45,7 +45,7 @@ fn open(disk: &Memory, boot: u64, voters: u64, now: Moment) -> Node {
         learners: vec![PeerId(9)],
         ..Members::default()
     };
-    // A restart every few steps would leave no time without a vote hold.
+    // With frequent restarts, the vote hold would never end.
     let start = Start::Bootstrap;
     Node::open(config, store, members, FIRST_INDEX, start, now).unwrap()
 }
@@ -100,7 +100,7 @@ impl Victim {
         }
     }
 
-    /// Lets the victim win an election.
+    /// Makes the node win an election.
     fn elect(&mut self) {
         self.work();
         self.now = self.now.after(Duration::from_secs(1));
@@ -134,7 +134,7 @@ impl Victim {
             self.disk.write(batch, durability).unwrap();
             self.node.persisted(ready, self.now);
         }
-        panic!("never comes to rest");
+        panic!("the node never becomes idle");
     }
 
     fn apply(&mut self, entries: Vec<LogEntry>) {
@@ -160,12 +160,13 @@ enum Step {
     Message(Lie),
 }
 
-/// A message relative to the state of the victim.
+/// A random message, relative to the node's state.
 #[derive(Clone, Debug)]
 struct Lie {
     kind: u32,
     from: u64,
-    /// Each is added to something of the victim's, less 2 (less 3 for indexes).
+    /// This and the following fields are offsets from the node's values, less 2 (less 3 for
+    /// indexes).
     term: u64,
     log_term: u64,
     index: u64,
@@ -173,9 +174,9 @@ struct Lie {
     hint: u64,
     reject: bool,
     context: u8,
-    /// Term steps, index steps and kinds of the entries.
+    /// The term increment, index increment and kind of each entry.
     entries: Vec<(u64, u64, u32)>,
-    /// Replaces one number by an extreme one.
+    /// Replaces one field with an extreme value.
     extreme: Option<(u8, u64)>,
 }
 
@@ -183,7 +184,7 @@ impl Lie {
     fn message(self, node: &Node) -> RaftMessage {
         let term = (node.term().0 + self.term).saturating_sub(2);
         let index = (node.last_index().0 + self.index).saturating_sub(3);
-        // Often the truth, or else no append would ever match.
+        // Usually use the real term, or no append would ever match.
         let true_term = node.term_at(Index(index)).map_or(1, |term| term.0);
         let log_term = (true_term + self.log_term).saturating_sub(1);
         let mut message = RaftMessage {
@@ -322,7 +323,7 @@ proptest! {
     }
 }
 
-/// Nothing behind the sanitiser asks who is a member: the answer of anybody would end a term.
+/// Only validation checks membership. Without it, any non-member's response could end a term.
 #[test]
 fn a_stranger_may_lead_but_not_answer() {
     let mut victim = Victim::new(3);
@@ -339,7 +340,7 @@ fn a_stranger_may_lead_but_not_answer() {
         };
         victim.node.step(message, victim.now)
     };
-    // To an append, a request for a vote, a heartbeat, the question before an election.
+    // The responses to an append, a vote, a heartbeat and a pre-vote.
     for answer in [4, 6, 9, 18] {
         let refused = Err(StepError::NotMember(PeerId(7)));
         assert_eq!(hear(answer, term + 1), refused, "kind {answer}");

@@ -1,4 +1,4 @@
-//! The log on disk: what is written, what is refused when it is opened, and what damage does.
+//! Tests of the stored log: writes, checks at open, and corruption.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -27,7 +27,7 @@ fn entry_key(index: u64) -> Vec<u8> {
     [GROUP.0.to_be_bytes(), index.to_be_bytes()].concat()
 }
 
-/// The disk of a node whose log ends at 10 (entry 6 begins the term), everything committed.
+/// Returns a disk whose log has the committed entries 6 to 10, all in one term.
 fn used_disk() -> Memory {
     let mut cluster = Cluster::new(1, 0);
     let now = cluster.now;
@@ -96,7 +96,7 @@ fn state_is_created_once_and_listed() {
     assert_eq!(groups, [RegionId(2), RegionId(7), RegionId(300)]);
 }
 
-/// Term and vote of a node's disk, by what it answers to candidates of its term.
+/// Reopens the node and returns its term and last index.
 fn promises(disk: &Memory, peer: u64) -> (Term, Index) {
     let node = open(disk, peer, 20, 0).unwrap();
     (node.term(), node.last_index())
@@ -123,13 +123,13 @@ fn a_snapshot_ends_the_log_and_keeps_the_promises_of_the_same_replica_only() {
     assert_eq!(promises(&disk, 1), (Term(6), Index(20)));
     assert_eq!(vote(), 1_u64.to_be_bytes(), "it voted for itself in term 6");
     assert_eq!(disk.get(LOG, &entry_key(10)).unwrap(), None);
-    // A later term brings no vote along; an earlier one takes none away.
+    // A snapshot with a later term clears the vote, and one with an earlier term changes nothing.
     reset(1, 20, 8);
     assert_eq!(promises(&disk, 1), (Term(8), Index(20)));
     assert_eq!(vote(), 0_u64.to_be_bytes());
     reset(1, 20, 7);
     assert_eq!(promises(&disk, 1), (Term(8), Index(20)));
-    // Another replica of the region starts afresh.
+    // Another peer of the region inherits nothing.
     reset(2, 20, 7);
     assert_eq!(promises(&disk, 2), (Term(7), Index(20)));
     let mut batch = WriteBatch::new();
@@ -157,7 +157,7 @@ fn a_shortened_log_keeps_what_is_behind_and_opens_where_it_begins() {
     for outside in [5, 10] {
         let mut batch = WriteBatch::new();
         node.truncate(Index(outside), &mut batch);
-        assert!(batch.is_empty(), "{outside} is no place to cut at");
+        assert!(batch.is_empty(), "{outside} is outside the applied log");
     }
     write(&disk, |batch| node.truncate(Index(8), batch));
     assert_eq!(node.truncated_index(), Index(8));
@@ -197,7 +197,7 @@ fn what_does_not_fit_together_is_refused() {
         open(&disk, 3, 10, 0),
         Err(OpenError::NotMember { .. })
     ));
-    // The state machine is ahead of the log, or before its start.
+    // The applied index is beyond the log, or before its start.
     assert!(matches!(
         open(&disk, 1, 11, 0),
         Err(OpenError::Damaged { .. })
@@ -244,7 +244,7 @@ fn damage_found_later_puts_the_replica_into_quarantine() {
         ..RaftMessage::default()
     };
     node.step(heartbeat.clone(), Moment(2)).unwrap();
-    // Reading the committed entries finds the hole.
+    // Reading the committed entries finds the gap.
     assert!(node.ready(&mut WriteBatch::new(), Moment(2)).is_none());
     assert_eq!(node.damage().unwrap(), "log of r1: entry i7 is missing");
     assert!(!node.has_ready());

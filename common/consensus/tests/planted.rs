@@ -1,4 +1,4 @@
-//! Each planted bug does what its rule prevents; without it, the same story ends well.
+//! Each injected bug violates a safety property in a scenario that passes without it.
 //!
 //! `cargo test -p yadkv-consensus --features planted-bugs --test planted`
 #![cfg(feature = "planted-bugs")]
@@ -13,7 +13,7 @@ use yadkv_engine::WriteBatch;
 use yadkv_proto::id::PeerId;
 use yadkv_proto::yadkvpb::RaftMessage;
 
-/// Whether the story makes the harness find two leases at once.
+/// Returns whether the scenario produces two simultaneous leases.
 fn two_leases(bug: Option<Planted>, story: fn()) -> bool {
     planted::set(bug);
     let end = catch_unwind(AssertUnwindSafe(story));
@@ -43,7 +43,8 @@ fn restarted_voter() {
     }
 }
 
-/// As in `scripts/transfer`: the order arrives while the old leader holds a fresh lease and is cut off.
+/// As in `scripts/transfer`, `MsgTimeoutNow` arrives while the old leader is partitioned with a
+/// fresh lease.
 fn delayed_order() {
     let mut cluster = elected();
     cluster

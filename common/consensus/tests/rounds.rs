@@ -1,4 +1,4 @@
-//! Rounds that are made while the disk still works for earlier ones.
+//! Pipelined Ready rounds, which start before earlier ones are durable.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -9,7 +9,7 @@ use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
 use yadkv_proto::id::PeerId;
 use yadkv_proto::yadkvpb::RaftMessage;
 
-/// Node 1 leads and has proposed an entry, which is on its way.
+/// Starts a cluster in which the leader, node 1, has proposed an entry.
 fn proposed() -> Cluster {
     let mut cluster = Cluster::new(3, 0);
     let now = cluster.now;
@@ -20,7 +20,7 @@ fn proposed() -> Cluster {
     cluster
 }
 
-/// A round of a node that goes into its log, and no further.
+/// Writes a node's next Ready without syncing it.
 fn write(cluster: &mut Cluster, id: u64) -> (Ready, Vec<RaftMessage>) {
     let (now, mut batch) = (cluster.now, WriteBatch::new());
     let mut ready = cluster.node(id).ready(&mut batch, now).unwrap();
@@ -35,7 +35,7 @@ fn go_on(cluster: &mut Cluster, id: u64) -> (RoundNumber, Vec<RaftMessage>) {
     (cluster.node(id).written(ready), sent)
 }
 
-/// The followers have these appends on their disks, and node 1 hears of it.
+/// Persists the appends on the followers and delivers their responses to node 1.
 fn acknowledge(cluster: &mut Cluster, appends: Vec<RaftMessage>) {
     let now = cluster.now;
     for append in appends {
@@ -57,7 +57,7 @@ fn a_follower_answers_for_each_round_when_the_disk_has_it() {
     cluster.node(2).step(append.clone(), now).unwrap();
     let (first, early) = go_on(&mut cluster, 2);
     assert_eq!(early, []);
-    // It comes again. There is nothing to write, and still nothing to say.
+    // A duplicate append needs no write, but its response must still wait.
     cluster.node(2).step(append, now).unwrap();
     let (second, early) = go_on(&mut cluster, 2);
     assert_eq!(early, []);
@@ -126,7 +126,7 @@ fn a_round_that_only_commits_neither_waits_for_a_later_entry_nor_makes_it_durabl
     assert_eq!(commit(&mut cluster), ["b"]);
 }
 
-/// Else it would lose its office without knowing whether the entry is committed.
+/// Otherwise the leader would step down without knowing whether its entry committed.
 #[test]
 fn a_leader_hands_over_when_all_is_committed() {
     let mut cluster = Cluster::new(5, 0);

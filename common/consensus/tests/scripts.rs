@@ -1,24 +1,22 @@
-//! Runs every scenario of `tests/scripts` and compares what happens with what the script says.
+//! Runs the golden scripts in `tests/scripts`. `UPDATE_GOLDENFILES=1 cargo test` rewrites them.
 //!
-//! | command | |
+//! | command | effect |
 //! |---|---|
-//! | `cluster voters=3 [learners=0]` | a new cluster, nobody leads |
-//! | `campaign N` · `propose N DATA…` · `read N` · `transfer N to=M` | an input of node N |
-//! | `tick_alone N [COUNT]` | time passes for all, N alone notices; messages wait |
-//! | `tick [COUNT]` | everybody ticks, all messages are delivered after each |
-//! | `time MS` | time passes, nobody ticks |
-//! | `deliver` | all messages are delivered until nothing moves |
-//! | `hold KIND` · `release` · `drop` | keep messages of a kind back, let them go, lose them |
-//! | `cut N…` · `heal` | nodes N… reach each other only |
-//! | `crash N` · `power_loss N [keep=0]` · `start N` | the process ends, and the machine |
-//! | `change N v4 l3` · `change N leave` | proposes: 4 votes and 3 learns, in one joint step; ends it |
-//! | `truncate N INDEX` | takes entries out of the log of N |
-//! | `join N` | a machine without state |
-//! | `snapshot` / `snapshot lost` | the oldest snapshot under way arrives, or not |
-//! | `trace on` / `trace off` | show messages |
-//! | `status` · `log N` | show what nodes know |
-//!
-//! `UPDATE_GOLDENFILES=1 cargo test` rewrites the scripts.
+//! | `cluster voters=3 [learners=0]` | creates a cluster without a leader |
+//! | `campaign N`, `propose N DATA…`, `read N`, `transfer N to=M` | gives node N an input |
+//! | `tick [COUNT]` | ticks all nodes, delivering messages after each tick |
+//! | `tick_alone N [COUNT]` | advances time and ticks only N, without delivering messages |
+//! | `time MS` | advances time without ticks |
+//! | `deliver` | delivers messages until the network is idle |
+//! | `hold KIND`, `release`, `drop` | holds, releases or drops messages of one type |
+//! | `partition N…`, `heal` | isolates nodes from the others, or reconnects all |
+//! | `crash N`, `power_loss N [keep=0]`, `start N` | stops or starts a node |
+//! | `change N v4 l3`, `change N leave` | proposes a conf change, or leaves joint consensus |
+//! | `truncate N INDEX`, `needed N` | truncates the log, or prints the index that peers still need |
+//! | `join N` | adds an empty machine |
+//! | `snapshot`, `snapshot lost` | delivers or drops the oldest snapshot |
+//! | `trace on`, `trace off` | toggles the printing of messages |
+//! | `status`, `log N` | prints the nodes' state, or one log |
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -44,7 +42,7 @@ impl Runner for Script {
         let mut args = command.consume_args();
         let name = command.name.as_str();
         if !self.command(name, &mut args)? {
-            let id = args.next_pos().ok_or("which node?")?.parse()?;
+            let id = args.next_pos().ok_or("missing node id")?.parse()?;
             self.node_command(id, name, &mut args)?;
         }
         args.reject_next()?;
@@ -57,7 +55,7 @@ fn count(args: &mut ArgumentConsumer<'_>) -> Result<u64, Box<dyn Error>> {
 }
 
 impl Script {
-    /// Runs a command about the whole cluster; false if it is none.
+    /// Runs a cluster-wide command. Returns false if `name` is not one.
     fn command(
         &mut self,
         name: &str,
@@ -74,7 +72,8 @@ impl Script {
             "time" => cluster.advance(count(args)?),
             "deliver" => cluster.deliver_all(),
             "hold" => {
-                let kind = kind_number(args.next_pos().ok_or("kind?")?).ok_or("kind?")?;
+                let kind = kind_number(args.next_pos().ok_or("invalid message type")?)
+                    .ok_or("invalid message type")?;
                 cluster.hold_kinds.insert(kind);
             }
             "release" => {
@@ -85,7 +84,7 @@ impl Script {
                 cluster.hold_kinds.clear();
                 cluster.held.clear();
             }
-            "cut" => {
+            "partition" => {
                 let mut island = Vec::new();
                 while let Some(id) = args.next_pos() {
                     island.push(id.parse::<u64>()?);
@@ -99,7 +98,7 @@ impl Script {
                 }
             }
             "heal" => cluster.cuts.clear(),
-            "join" => cluster.join(args.next_pos().ok_or("which node?")?.parse()?),
+            "join" => cluster.join(args.next_pos().ok_or("missing node id")?.parse()?),
             "snapshot" => {
                 let lost = args.next_pos() == Some("lost");
                 cluster.deliver_snapshot(!lost);
@@ -134,7 +133,7 @@ impl Script {
                 let _ = writeln!(cluster.log, "{id} proposes {}", proposal.index);
             }
             "truncate" => {
-                let index = Index(args.next_pos().ok_or("where?")?.parse()?);
+                let index = Index(args.next_pos().ok_or("missing index")?.parse()?);
                 let mut batch = WriteBatch::new();
                 cluster.node(id).truncate(index, &mut batch);
                 let disk = &cluster.machines[&id].disk;
@@ -142,14 +141,14 @@ impl Script {
             }
             "needed" => {
                 let needed = cluster.node(id).replicated_index_within(0);
-                let _ = writeln!(cluster.log, "{id} needs what comes after {needed:?}");
+                let _ = writeln!(cluster.log, "{id} retains entries after {needed:?}");
             }
             "read" => {
                 let token = cluster.node(id).read_index(now)?;
                 let _ = writeln!(cluster.log, "{id} read {} begins", token.0);
             }
             "transfer" => {
-                let to = args.take_key("to").ok_or("to?")?.parse()?;
+                let to = args.take_key("to").ok_or("missing to=")?.parse()?;
                 cluster.node(id).transfer_leader(PeerId(to), now)?;
             }
             "tick_alone" => {
@@ -216,7 +215,7 @@ impl Script {
 fn lease(node: &Node, now: yadkv_proto::time::Moment) -> String {
     match node.lease() {
         None => "no lease".to_owned(),
-        Some(until) if until <= now => "lease over".to_owned(),
+        Some(until) if until <= now => "lease expired".to_owned(),
         Some(until) => format!("lease for {} ms", until.since(now).as_millis()),
     }
 }

@@ -1,4 +1,4 @@
-//! A leader that sends to one follower in portions.
+//! Thrifty replication: deferred, batched appends to one follower.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -8,7 +8,7 @@ use yadkv_consensus::config::{HEARTBEAT_TICKS, INFLIGHT_MESSAGES_MAX};
 use yadkv_consensus::node::FOLLOWS_ENTRIES_MAX;
 use yadkv_proto::id::PeerId;
 
-/// Node 1 leads.
+/// Starts a cluster led by node 1.
 fn led(voters: u64, learners: u64) -> Cluster {
     let mut cluster = Cluster::new(voters, learners);
     let now = cluster.now;
@@ -17,7 +17,7 @@ fn led(voters: u64, learners: u64) -> Cluster {
     cluster
 }
 
-/// Entries that nodes 2 and 3 lack when nothing moves any more.
+/// Delivers all messages and returns the lag of nodes 2 and 3.
 fn lacking(cluster: &mut Cluster) -> [u64; 2] {
     cluster.work(1);
     cluster.deliver_all();
@@ -43,12 +43,12 @@ fn uncommitted(cluster: &mut Cluster) -> u64 {
     cluster.node(1).last_index().0 - cluster.node(1).commit().0
 }
 
-/// Heartbeats would make good whatever is forgotten.
+/// Heartbeats would hide a missing append by triggering it.
 fn hold_heartbeats(cluster: &mut Cluster) {
     cluster.hold_kinds.extend(kind_number("Heartbeat"));
 }
 
-/// What is lacking after each tick up to the next heartbeat, with a put before each.
+/// Returns the lag after each tick until the next heartbeat, with a put before each.
 fn put_until_heartbeat(cluster: &mut Cluster) -> [[u64; 2]; HEARTBEAT_TICKS as usize] {
     std::array::from_fn(|_| {
         put(cluster);
@@ -82,7 +82,7 @@ fn an_entry_that_is_on_its_way_at_a_tick_brings_no_portion() {
 fn its_acknowledgement_frees_the_window_and_fetches_nothing() {
     let mut cluster = led(3, 0);
     hold_heartbeats(&mut cluster);
-    // More portions than may be unacknowledged; each is on its way when the next entry is proposed.
+    // Send more batches than the window holds. Each is in flight when the next entry is proposed.
     for _ in 0..100 {
         assert_eq!(put(&mut cluster), [0, 1]);
         for _ in 0..HEARTBEAT_TICKS {
@@ -119,7 +119,7 @@ fn a_portion_is_bounded_and_any_other_proposal_takes_it_along() {
 #[test]
 fn nobody_is_put_off_while_the_cache_is_crowded() {
     let mut cluster = led(3, 0);
-    // What is not acknowledged stays in the cache, which has 1 MiB.
+    // Unacknowledged entries stay in the 1 MiB cache.
     cluster.hold_kinds.extend(kind_number("AppendResponse"));
     cluster.propose(1, &"x".repeat(700 << 10)).unwrap();
     assert_eq!(lacking(&mut cluster), [0, 0]);
@@ -129,7 +129,11 @@ fn nobody_is_put_off_while_the_cache_is_crowded() {
     cluster.propose(1, "for all").unwrap();
     assert_eq!(lacking(&mut cluster), [0, 0]);
     cluster.tick_all();
-    assert_eq!(put(&mut cluster), [0, 1], "a leader makes room at its tick");
+    assert_eq!(
+        put(&mut cluster),
+        [0, 1],
+        "a leader evicts entries on its tick"
+    );
 }
 
 #[test]
@@ -164,7 +168,7 @@ fn one_that_is_unreachable_is_not_waited_for() {
     assert_eq!(put(&mut cluster), [1, 0]);
 }
 
-/// Node 1 has proposed so many entries, and what node 3 says about them is held.
+/// Proposes `entries` entries while holding back node 3's acknowledgements.
 fn unacknowledged(entries: usize) -> Cluster {
     let mut cluster = led(3, 0);
     cluster.hold_kinds.extend(kind_number("AppendResponse"));

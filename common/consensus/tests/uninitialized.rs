@@ -1,4 +1,4 @@
-//! Votes of replicas that do not exist yet: one a term, whatever comes between.
+//! An uninitialized peer votes once per term, across restarts and its own creation.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -36,7 +36,8 @@ impl Machine {
         made
     }
 
-    /// Asks for a vote as a candidate with the log of position (index, term); whether it was given, and the term.
+    /// Requests a vote for a log that ends at `last` (index, term). Returns whether it was granted,
+    /// and the term.
     fn ask(
         &self,
         kind: u32,
@@ -76,7 +77,7 @@ impl Machine {
         Node::open(config, self.log(), members, FIRST_INDEX, start, Moment(1)).unwrap()
     }
 
-    /// What the replica answers in the same way, once it exists.
+    /// Requests a vote from the replica after it has been created.
     fn asked_later(&self, start: Start, from: u64, term: u64) -> Result<bool, StepError> {
         let mut node = self.node(start);
         let now = Moment(60_000_000_000);
@@ -107,7 +108,7 @@ fn one_vote_a_term_over_losses_of_power() {
     assert_eq!(
         machine.log().groups().unwrap(),
         [],
-        "the question before binds nobody"
+        "a pre-vote is not persisted"
     );
     assert_eq!(machine.vote(1, 6), Some((true, 6)));
     assert_eq!(machine.vote(2, 6), Some((false, 6)));
@@ -154,7 +155,7 @@ fn a_replica_made_by_a_split_keeps_the_vote() {
     assert!(machine.write(|batch| log.bootstrap(GROUP, OWN, batch).unwrap()));
     assert!(!machine.write(|batch| log.bootstrap(GROUP, OWN, batch).unwrap()));
     assert_eq!(log.owner(GROUP).unwrap(), Some(OWN));
-    assert_eq!(machine.vote(1, 7), None, "it speaks for itself now");
+    assert_eq!(machine.vote(1, 7), None, "the peer is initialized now");
     assert_eq!(machine.asked_later(Start::Bootstrap, 2, 6), Ok(false));
     assert_eq!(machine.asked_later(Start::Restart, 1, 6), Ok(true));
     assert_eq!(machine.asked_later(Start::Restart, 2, 7), Ok(true));
@@ -180,7 +181,7 @@ fn a_later_replica_of_the_region_starts_afresh() {
     assert_eq!(machine.vote(1, 6), Some((true, 6)));
     let later = PeerId(9);
     assert_eq!(machine.ask(VOTE, 2, later, 6, (5, 5)), Some((true, 6)));
-    assert_eq!(machine.vote(1, 6), None, "the earlier one is over");
+    assert_eq!(machine.vote(1, 6), None, "the earlier peer is superseded");
     let log = machine.log();
     assert!(machine.write(|batch| log.bootstrap(GROUP, OWN, batch).unwrap()));
     assert_eq!(machine.node(Start::Bootstrap).term(), Term(5));

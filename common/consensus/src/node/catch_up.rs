@@ -1,23 +1,16 @@
-//! How far the log reaches back, and peers that need what is no longer in it.
+//! Follower progress, log truncation and snapshots (Raft paper, section 7; thesis, section 5.1).
 //!
-//! *Place*: part of [`Node`].
+//! When a peer needs a truncated entry, [`crate::Ready::snapshots`] names it. The caller sends its
+//! state at the applied index or later, with the Raft metadata, and always calls
+//! [`Node::report_snapshot`]. Until then the peer gets no entries; afterwards it is probed before
+//! any further snapshot.
 //!
-//! *Life of a snapshot*: a peer needs an entry that was taken out → raft-rs asks [`crate::storage`] for a snapshot and
-//! gets the applied position → [`crate::Ready::snapshots`] names the peer → the caller sends its state, of that
-//! position or a later one, and everything Raft has to know of it → [`Node::report_snapshot`], whatever became of it.
-//! Until then the peer is sent no entries; then it is asked how far it is, before it is sent another snapshot.
+//! The receiving node never sees the snapshot. Its caller resets the log
+//! ([`crate::LogStore::reset`]) and opens a new node.
 //!
-//! The receiving replica is replaced as a whole ([`crate::LogStore::reset`]); its node never sees the snapshot, and
-//! answers the next append from its new position.
-//!
-//! *Invariants*: an entry leaves the log only when it is applied here; what a snapshot under way will need after it
-//! stays, until the peer has answered from its position, if the caller asks [`Node::replicated_index`] what may leave.
-//!
-//! *Source*: Raft paper section 7; Raft thesis section 5.1.
-//!
-//! *Scenario*: `common/consensus/tests/scripts/snapshot`, `common/consensus/tests/scripts/snapshot_of_another_leader`.
-//!
-//! *Next stop*: [`crate::storage`].
+//! Only applied entries are truncated. If the caller respects [`Node::replicated_index`], the
+//! entries after a snapshot stay until the peer has acknowledged its index. See the `snapshot*`
+//! scripts.
 
 use super::Node;
 use crate::ready::Role;
@@ -25,41 +18,39 @@ use raft::{ProgressState, SnapshotStatus};
 use yadkv_engine::WriteBatch;
 use yadkv_proto::id::{Index, PeerId};
 
-/// Entries that a peer may lack and still count as keeping up: a few rounds of a busy region.
+/// The lag at which a peer still counts as caught up: a few rounds of a busy region.
 pub const FOLLOWS_ENTRIES_MAX: u64 = 256;
 
-/// Ticks that a peer has from the arrival of its snapshot to its answer: it opens, and a heartbeat finds it.
+/// The time that a peer has to open a delivered snapshot and respond to a heartbeat.
 const ARRIVED_TICKS: u32 = 50;
 
-/// A snapshot that has arrived.
 #[derive(Debug)]
 pub(super) struct Arrived {
     position: u64,
     ticks_left: u32,
 }
 
-/// How a leader sends entries to a peer.
+/// A follower's replication mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replication {
-    /// One message at a time: it is not known yet what the peer holds, or a message was lost.
+    /// One append at a time, because its log is unknown or a message was lost.
     Probe,
-    /// As they come.
+    /// Pipelined appends.
     Stream,
-    /// Not at all: it is sent a snapshot.
+    /// No appends, because a snapshot is in flight.
     Snapshot,
 }
 
-/// What a leader knows of a peer.
+/// The leader's view of a peer's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Follower {
-    /// What it has on its disk; 0 if it has not said so yet.
+    /// The last index that it has persisted, or 0 if unknown.
     pub matched: Index,
-    /// How entries are sent to it.
     pub replication: Replication,
 }
 
 impl Node {
-    /// What this leader knows of a peer, itself included; `None` on other replicas and of strangers.
+    /// Returns the progress of a member, including the leader. Returns `None` on other replicas.
     pub fn follower(&self, peer: PeerId) -> Option<Follower> {
         if self.role() != Role::Leader {
             return None;
@@ -75,8 +66,8 @@ impl Node {
         })
     }
 
-    /// Whether a peer of this leader keeps up: it takes entries as they come and lacks at most
-    /// [`FOLLOWS_ENTRIES_MAX`] of them. False on any other replica, and for peers that are none.
+    /// Returns whether this leader pipelines to a peer that lags by at most [`FOLLOWS_ENTRIES_MAX`]
+    /// entries.
     pub fn follows(&self, peer: PeerId) -> bool {
         let raft = &self.raw.raft;
         if raft.state != raft::StateRole::Leader {
@@ -88,8 +79,8 @@ impl Node {
         })
     }
 
-    /// A peer that lacks nothing and answers takes entries as they come, after a message to it was lost. raft-rs would find
-    /// out with the next entry, for which a quiet region may wait for ever.
+    /// Resumes pipelining to a probed peer that has the whole log. raft-rs would wait for the next
+    /// entry, which an idle region may never write.
     pub(super) fn stream_if_complete(&mut self, peer: PeerId) {
         let last = self.last_index().0;
         if self.role() != Role::Leader {
@@ -103,8 +94,8 @@ impl Node {
         }
     }
 
-    /// Takes entries up to `index` out of the log, in `batch`, which the caller writes before anything else of this
-    /// node. Only what is applied, and durably so; other positions are ignored.
+    /// Truncates the log up to `index`, which must be durably applied. An index outside the applied
+    /// log is ignored. The caller must write `batch` before any other write of this node.
     pub fn truncate(&mut self, index: Index, batch: &mut WriteBatch) {
         self.assert_accepts_input();
         let inside = index > self.truncated_index() && index <= self.applied_index();
@@ -113,18 +104,18 @@ impl Node {
         }
     }
 
-    /// The last position that is no longer in the log.
     pub fn truncated_index(&self) -> Index {
         self.raw.store().truncated_index()
     }
 
-    /// The last position that every replica has on its disk, or will have with the snapshot that is under way to it, as
-    /// far as this leader knows; `None` on others.
+    /// Returns the last index that every replica has persisted or will get from a snapshot. Only
+    /// the leader knows it.
     pub fn replicated_index(&self) -> Option<Index> {
         self.least_position(|_| true)
     }
 
-    /// Likewise, of those replicas only that are sent a snapshot, or that lack at most `entries_max` entries.
+    /// Returns [`Self::replicated_index`] without the peers that lag by more than `entries_max` and
+    /// have no snapshot in flight.
     pub fn replicated_index_within(&self, entries_max: u64) -> Option<Index> {
         let last = self.last_index().0;
         self.least_position(|position| last.saturating_sub(position) <= entries_max)
@@ -137,7 +128,7 @@ impl Node {
         let positions = self.raw.raft.prs().iter().filter_map(|(peer, progress)| {
             let arrived = self.arrived.get(&PeerId(*peer)).map(|one| one.position);
             match progress.state {
-                // Needed from there on, whatever it lacks until then.
+                // The peer needs everything after the snapshot, whatever its lag.
                 ProgressState::Snapshot => Some(progress.pending_snapshot),
                 _ if arrived > Some(progress.matched) => arrived,
                 _ => counts(progress.matched).then_some(progress.matched),
@@ -146,7 +137,7 @@ impl Node {
         positions.min().map(Index)
     }
 
-    /// What an arrived snapshot needs after it may leave the log if the peer does not come for it.
+    /// Stops retaining entries for peers that do not respond after their snapshot.
     pub(super) fn forget_arrived(&mut self) {
         self.arrived.retain(|_, one| {
             one.ticks_left -= 1;
@@ -154,8 +145,8 @@ impl Node {
         });
     }
 
-    /// A snapshot to `peer` arrived, or it will not. To be called once for each that [`crate::Ready::snapshots`] asked
-    /// for: no entry is sent to that peer before.
+    /// Reports the end of a snapshot transfer. It must be called once for each entry of
+    /// [`crate::Ready::snapshots`], because the peer gets no appends until then.
     pub fn report_snapshot(&mut self, peer: PeerId, arrived: bool) {
         self.assert_accepts_input();
         if self.is_damaged() {
@@ -171,8 +162,8 @@ impl Node {
             };
             self.arrived.insert(peer, one);
         }
-        // After a failure too. Told of that, raft-rs sends the next snapshot unasked, though the peer may have refused this
-        // one for that of an earlier leader; this way it offers entries first, and a peer that lacks their start says so.
+        // Report success even after a failure. Otherwise raft-rs resends at once, although the peer
+        // may have installed an earlier leader's snapshot. This way it probes with an append first.
         self.raw.report_snapshot(peer.0, SnapshotStatus::Finish);
     }
 }

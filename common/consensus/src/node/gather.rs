@@ -1,33 +1,28 @@
-//! A follower gathers entries before it takes them for committed.
+//! Batches apply on followers by delaying their commit index.
 //!
-//! *Place*: part of [`Node`]; every append passes [`Node::gather`] on its way to raft-rs.
+//! No client waits for a follower's apply, and a batch is much cheaper than single entries: it
+//! writes the applied index once, and its keys have better locality. A follower persists and
+//! acknowledges as usual, but ignores the commit index in appends until
+//! [`crate::Config::gathered_bytes_max`] or [`TICKS_MAX`] is reached. A heartbeat, a ReadIndex
+//! response or an empty append advances it immediately.
 //!
-//! *Why*: nobody waits for a follower to apply, and many entries of a group at once cost far less than each by itself: one record
-//! of the position, and keys that find their places near each other.
+//! This is safe because the leader could have sent the modified append before it received the
+//! acknowledgements. An append with a conf change is the exception and is left unchanged: a replica
+//! that has one must know that the previous one is committed (Raft thesis, §4.1).
 //!
-//! *Life of an entry*: written and acknowledged as ever → the next appends say that it is committed, which is overlooked → until
-//! [`crate::Config::gathered_bytes_max`] have come or [`TICKS_MAX`] have passed, or anything else says so: a heartbeat
-//! ([`Node::announce_commit`]), the answer to a read, an append without entries.
-//!
-//! *Invariants*: what raft-rs sees, a leader could have sent before it heard the acknowledgements. That is not so of an append
-//! that changes members, which is left as it is: whoever has a change in its log must know that the one before is committed.
-//!
-//! *Limits*: nothing is gathered while the store's cache of entries is crowded, or will be by what has come in this round:
-//! they would be read from the disk.
-//!
-//! *Source*: Raft thesis §4.1 (one change of members at a time).
-//!
-//! *Next stop*: [`super::round`].
+//! Batching stops while the entry cache is, or is about to be, nearly full, to avoid reading
+//! entries from disk.
 
 use super::{MEMBERS_ENTRY, Node};
 use yadkv_proto::id::Index;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::RaftMessage;
 
-/// For how long entries are gathered. Shorter: fewer at once; longer: more memory, and more to apply for one that takes office.
+/// The longest delay. A shorter one gives smaller batches; a longer one costs memory and leaves a
+/// new leader more to apply.
 const TICKS_MAX: u32 = 10;
 
-/// What has come while the commit position stayed where it is.
+/// The entries received since the commit index last advanced.
 #[derive(Default)]
 pub(super) struct Gathered {
     commit: Index,
@@ -36,7 +31,7 @@ pub(super) struct Gathered {
 }
 
 impl Node {
-    /// Takes out of an append how far the log is committed, if that can wait.
+    /// Lowers an append's commit index to the current one, if apply can wait.
     pub(super) fn gather(&mut self, append: &mut RaftMessage, now: Moment) {
         let commit = self.commit();
         if self.gathered.commit != commit {

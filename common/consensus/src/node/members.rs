@@ -1,18 +1,8 @@
-//! Changes of a group's members.
+//! Proposes and applies conf changes, as described in [`crate::members`].
 //!
-//! *Place*: part of [`Node`]; [`crate::members`] has the life of a change.
-//!
-//! *Invariants*: a change is proposed only while the one before it is applied here, and only if it fits the present
-//! state, so raft-rs never replaces it by an empty entry.
-//!
-//! *Limits and failure*: a change that contradicts the members is an error towards the proposer; one that is committed
-//! and does not fit puts the node into quarantine, since it and the caller disagree about the members.
-//!
-//! *Source*: Raft thesis chapter 4; raft-rs, `Changer`.
-//!
-//! *Scenario*: `common/consensus/tests/scripts/members`.
-//!
-//! *Next stop*: [`crate::storage`].
+//! A change is proposed only if the previous one is applied and it matches the joint state, so
+//! raft-rs never replaces it with an empty entry. If a committed change leaves raft-rs (`Changer`)
+//! and the caller with different members, the node is quarantined. See `tests/scripts/conf_change`.
 
 use super::thrift::Thrift;
 use super::{Node, Proposal};
@@ -23,11 +13,12 @@ use bytes::Bytes;
 use yadkv_proto::id::{Index, PeerId};
 use yadkv_proto::time::Moment;
 
-/// Kind of a [`yadkv_proto::yadkvpb::LogEntry`] that changes members; what the proposer says of it is its context.
+/// The kind of a [`yadkv_proto::yadkvpb::LogEntry`] that is a conf change. Its context is the
+/// proposer's description.
 pub const MEMBERS_ENTRY: u32 = 2;
 
 impl Node {
-    /// Appends a change of members to the log, if this replica leads; `context` travels with it to everybody's apply.
+    /// Proposes a conf change. Every replica receives `context` with the committed entry.
     pub fn propose_change(
         &mut self,
         change: &MembersChange,
@@ -64,7 +55,8 @@ impl Node {
         Ok(proposal)
     }
 
-    /// A committed change was applied by the state machine; says who the members are. Follow it by [`Self::applied`].
+    /// Applies a committed conf change, which must result in `members`. Call [`Self::applied`]
+    /// afterwards.
     pub fn change_members(&mut self, change: &MembersChange, members: &Members, now: Moment) {
         self.assert_accepts_input();
         if self.is_damaged() {
@@ -79,14 +71,14 @@ impl Node {
             return self
                 .raw
                 .store()
-                .note_damage(format!("the change {change:?} does not fit: {reason}"));
+                .note_damage(format!("cannot apply conf change {change:?}: {reason}"));
         }
         self.raw.mut_store().set_members(members);
         self.thrift = Thrift::new(members);
         self.adjust(now);
     }
 
-    /// Whether two majorities decide at the moment.
+    /// Returns whether the group is in joint consensus.
     pub fn is_joint(&self) -> bool {
         !self
             .raw
@@ -98,17 +90,18 @@ impl Node {
             .is_empty()
     }
 
-    /// Whether a change of members is in the log and may not be applied yet.
+    /// Returns whether the log may hold an unapplied conf change.
     pub fn is_changing(&self) -> bool {
         self.raw.raft.has_pending_conf()
     }
 
-    /// Whether this leader has heard nothing of what a peer holds: it may not even exist.
+    /// Returns whether a peer has acknowledged nothing to this leader, so that it may not exist
+    /// yet.
     pub fn knows_nothing_of(&self, peer: PeerId) -> bool {
         self.matched(peer) == Some(Index(0))
     }
 
-    /// What this leader knows a peer to hold; `None` on other replicas and of strangers.
+    /// Returns a member's match index, or `None` if this replica is not the leader.
     pub fn matched(&self, peer: PeerId) -> Option<Index> {
         if self.role() != Role::Leader {
             return None;

@@ -1,15 +1,11 @@
-//! A group that has nothing to do: its replicas may be left without ticks, all together, and go on later.
+//! Hibernation: all replicas of an idle group can stop ticking and resume later.
 //!
-//! *Place*: part of [`Node`]; the caller decides when.
+//! The caller may stop ticks when [`Node::is_quiet`] holds and every peer has the whole log
+//! ([`Node::holds_all`]). It calls [`Node::wake`] before resuming.
 //!
-//! *Life of a rest*: nothing is under way ([`Node::is_quiet`]), and every peer holds everything ([`Node::holds_all`]) → nobody
-//! calls [`Node::tick`] any more → [`Node::wake`], then ticks and messages as ever.
-//!
-//! *Why it is safe*: a replica without ticks is one whose time is late. It has no lease, since nobody renews that, and its
-//! promises about votes are in real time. What needs care is that it gets going again: raft-rs counts ticks to tell whether
-//! a leader is alive, and that count stood still.
-//!
-//! *Next stop*: [`super::tick`].
+//! This is safe because missing ticks only look like a slow clock: the lease expires, and vote
+//! suppression uses real time. Liveness needs care, because raft-rs detects a dead leader by
+//! counting ticks.
 
 use super::Node;
 use crate::ready::Role;
@@ -17,8 +13,8 @@ use yadkv_proto::id::PeerId;
 use yadkv_proto::time::Moment;
 
 impl Node {
-    /// Whether nothing is under way here that needs time to pass: the log is on the disk, committed and applied, and there is
-    /// a leader.
+    /// Returns whether the replica needs no ticks: it has a leader, nothing is in flight, and its
+    /// log is durable, committed and applied.
     pub fn is_quiet(&self) -> bool {
         let (last, raft) = (self.last_index(), &self.raw.raft);
         !self.is_damaged()
@@ -35,18 +31,18 @@ impl Node {
             && !self.is_joint()
     }
 
-    /// Whether a peer of this leader has the whole log on its disk.
+    /// Returns whether a peer of this leader has persisted the whole log.
     pub fn holds_all(&self, peer: PeerId) -> bool {
         self.follows(peer) && self.matched(peer) == Some(self.last_index())
     }
 
-    /// The leader of this follower has said something, if not through Raft.
+    /// Resets the election timer after leader contact outside Raft.
     pub fn heard_leader(&mut self) {
         self.raw.raft.election_elapsed = 0;
     }
 
-    /// Time passes again. A leader says so to all, and has as long as after its election to hear of a majority. Anybody else
-    /// waits for it, or if it is gone votes and campaigns as if it had waited.
+    /// Resumes after hibernation. A leader sends heartbeats and gets a full timeout to reach a
+    /// quorum. A follower restarts its timer, or treats it as elapsed if `leader_is_gone`.
     pub fn wake(&mut self, leader_is_gone: bool, now: Moment) {
         self.assert_accepts_input();
         if self.is_damaged() {

@@ -1,23 +1,15 @@
-//! One round of output: what to write, what to send before and after, what to apply.
+//! Builds each [`Ready`] and tracks it until it is durable.
 //!
-//! *Place*: part of [`Node`]; the caller's loop in [`crate`] carries a round out.
+//! [`Node::ready`] starts a ReadIndex if reads are waiting, adds entries and hard state to the
+//! caller's batch, and withholds the messages that depend on them. [`Node::persisted`] releases
+//! those. With pipelining ([`Node::written`], then [`Node::synced`]) they are released in round
+//! order. Entries that a write commits appear in the next Ready.
 //!
-//! *Life of a round*: [`Node::ready`] starts a round of heartbeats if reads wait, takes raft-rs's own ready apart and gives it
-//! back, adds entries and hard state to the caller's batch, and keeps what has to wait for them → the caller writes the batch →
-//! [`Node::persisted`] tells raft-rs and gives out what was kept → what the write has committed comes out of the next round.
+//! A new term or vote is always in the batch of the round that produced it. An append carries at
+//! most [`crate::Config::message_bytes_max`] or a single entry.
 //!
-//! *Rounds in a row*: a caller that does not wait for its disk says [`Node::written`] instead, goes on, and later [`Node::synced`].
-//! What has to wait then leaves in the order of the rounds.
-//!
-//! *Invariants*: what depends on the write leaves only after it. A term or vote is written in the very batch
-//! of the round that made it. Appends carry at most [`crate::Config::message_bytes_max`] of entries each
-//! (raft-rs joins all appends of a round into one message per peer), or a single entry.
-//!
-//! *Source*: raft-rs, `Ready` and `LightReady`; Raft thesis §10.2.1.
-//!
-//! *Scenario*: `common/consensus/tests/scripts/replication`.
-//!
-//! *Next stop*: [`crate::storage`].
+//! See `Ready` and `LightReady` in raft-rs, §10.2.1 of the Raft thesis, and
+//! `tests/scripts/replication`.
 
 use super::Node;
 use crate::layout::HardState;
@@ -31,12 +23,12 @@ use yadkv_proto::id::{Index, PeerId, Term};
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 
-/// Entries after which the commit position is worth a record beside the next ones. After a restart about so many, and what
-/// was committed since the last entries were written, are applied only once a leader tells that they are committed. With
-/// each batch of entries, the record took a fourteenth of all puts where many regions write little each.
+/// The advance after which the commit index is written along with entries. Writing it every time is
+/// costly when many regions write little. After a restart, the entries beyond the stored index are
+/// applied only once a leader confirms them.
 const COMMIT_STEP: u64 = 64;
 
-/// A round that is not on the disk yet.
+/// A round that is not durable yet.
 pub(super) struct Unsynced {
     number: RoundNumber,
     hard_state: Option<HardState>,
@@ -44,7 +36,7 @@ pub(super) struct Unsynced {
 }
 
 impl Node {
-    /// Whether [`Self::ready`] has something to say.
+    /// Returns whether [`Self::ready`] has output.
     pub fn has_ready(&self) -> bool {
         !self.writing
             && !self.is_damaged()
@@ -55,7 +47,7 @@ impl Node {
                 || self.role_change().is_some())
     }
 
-    /// Collects what is to be done and adds entries and hard state to `batch`, which may stay as it was.
+    /// Returns the pending work, and adds any entries and hard state to `batch`.
     pub fn ready(&mut self, batch: &mut WriteBatch, now: Moment) -> Option<Ready> {
         if self.writing || self.is_damaged() {
             return None;
@@ -93,7 +85,7 @@ impl Node {
         let must_sync = raft.must_sync() || self.must_write_commit();
         self.hard_state = hard_state.unwrap_or(self.hard_state);
         let number = RoundNumber(raft.number());
-        // Here and not after the write, when the replica has left the processor's nearest cache.
+        // Advance now, while the replica is still in the CPU cache, rather than after the write.
         self.raw.advance_append_async(raft);
         let is_pending = writes || !send.is_empty();
         if is_pending {
@@ -103,7 +95,8 @@ impl Node {
                 send,
             });
         } else if self.unsynced.is_empty() {
-            // Else a later round tells raft-rs: it takes this for all rounds up to the one that is named.
+            // raft-rs takes this to cover all earlier rounds too, so otherwise a later round
+            // reports it.
             self.raw.on_persist_ready(number.0);
         }
         self.writing = true;
@@ -120,21 +113,21 @@ impl Node {
         })
     }
 
-    /// Whether `ready` has something for the disk, or something to say after a round that has. If not, it is [`Self::persisted`] as
-    /// it is.
+    /// Returns whether `ready` needs a sync or must wait behind an earlier round's. If not, it can
+    /// go straight to [`Self::persisted`].
     pub fn waits_for_disk(&self, ready: &Ready) -> bool {
         ready.must_sync || (ready.is_pending && self.unsynced.len() > 1)
     }
 
-    /// The batch of `ready` is in the log before the next input, and will be durable later: [`Self::synced`] with this number. Until
-    /// then further rounds may be made.
+    /// Accepts input again before `ready` is durable. Its batch must be written before the next
+    /// input, and the result is later passed to [`Self::synced`].
     pub fn written(&mut self, ready: Ready) -> RoundNumber {
         assert!(self.writing, "a write follows ready");
         self.writing = false;
         ready.number
     }
 
-    /// All rounds up to this one are durable. What is committed by that comes out of the next [`Self::ready`].
+    /// Records that all rounds up to `number` are durable, and returns their withheld messages.
     pub fn synced(&mut self, number: RoundNumber, now: Moment) -> Vec<RaftMessage> {
         self.assert_accepts_input();
         let mut send = Vec::new();
@@ -152,8 +145,8 @@ impl Node {
         }
     }
 
-    /// [`Self::written`] and [`Self::synced`] at once: the batch of `ready` was written, and synced if it had to be, as all before it
-    /// were. Never call it before.
+    /// Combines [`Self::written`] and [`Self::synced`]. This batch and all earlier ones must
+    /// already be written, and synced if required.
     pub fn persisted(&mut self, ready: Ready, now: Moment) -> Vec<RaftMessage> {
         let is_pending = ready.is_pending;
         let number = self.written(ready);
@@ -180,8 +173,9 @@ impl Node {
         }
     }
 
-    /// In a crowded cache, what a follower has gathered makes room for the append that ends the gathering, however long apply takes.
-    /// Else it stays until it is applied: a campaign reads it.
+    /// Converts committed entries for apply. If the cache is nearly full, a follower evicts them
+    /// now to make space for the next append. Otherwise they stay until applied, because a campaign
+    /// reads them.
     fn hand_out(&mut self, committed: Vec<Entry>) -> Vec<LogEntry> {
         if let Some(last) = committed.last()
             && self.role() != Role::Leader
@@ -212,8 +206,8 @@ impl Node {
         ready
     }
 
-    /// A change of the commit position is not worth a write of its own, and beside entries only if it is a large one: it is
-    /// learnt again from the leader. If a change of members waits for it, it is always written.
+    /// Returns the hard state if it must be written. The leader can restore a lost commit index, so
+    /// that is written only for a held conf change, or with entries after a large advance.
     fn hard_state_to_write(&self, changed: bool, entries: &[Entry]) -> Option<HardState> {
         let raft = &self.raw.raft;
         let state = HardState {
@@ -229,8 +223,9 @@ impl Node {
         (office || self.must_write_commit() || (far && !entries.is_empty())).then_some(state)
     }
 
-    /// A leader's appends may leave before its own write: not if the term itself is not durable yet (a single voter wins
-    /// its election without asking anyone), nor if they tell of a change of members that waits for the commit position.
+    /// Separates the messages that may precede the write from those that must follow it. A leader's
+    /// may go first unless its term is not durable (a sole voter wins without a round trip) or a
+    /// conf change is held.
     fn split_messages(
         &self,
         messages: Vec<Message>,
@@ -251,7 +246,7 @@ impl Node {
             let bytes_max = self.config.message_bytes_max;
             message::split_append(message::message_out(message), bytes_max, list);
         }
-        // raft-rs visits its peers in the order of a hash map.
+        // raft-rs iterates over its peers in hash map order.
         now.sort_by_key(|message: &RaftMessage| message.to);
         later.sort_by_key(|message: &RaftMessage| message.to);
         (now, later)
@@ -267,7 +262,7 @@ impl Node {
     }
 }
 
-/// Adds to a list, which is empty as a rule: then nothing is copied.
+/// Appends `more`, without copying in the usual case that `list` is empty.
 fn join<T>(list: &mut Vec<T>, more: Vec<T>) {
     match list.is_empty() {
         true => *list = more,
@@ -275,13 +270,13 @@ fn join<T>(list: &mut Vec<T>, more: Vec<T>) {
     }
 }
 
-/// Whom raft-rs has just begun to send a snapshot.
+/// Returns the peers for which raft-rs has requested a snapshot.
 fn snapshots_wanted(messages: &[Message]) -> Vec<PeerId> {
     let wanted = messages.iter().filter(|message| !travels(message));
     wanted.map(|message| PeerId(message.to)).collect()
 }
 
-/// Whether a message goes the way of all messages: snapshots have their own.
+/// Returns whether a message uses the Raft transport, which snapshots do not.
 fn travels(message: &Message) -> bool {
     message.get_msg_type() != MessageType::MsgSnapshot
 }

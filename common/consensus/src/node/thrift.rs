@@ -1,25 +1,17 @@
-//! A leader that has too much to do sends to one follower in portions.
+//! Thrifty replication: a saturated leader defers and batches its appends to one follower.
 //!
-//! *Place*: part of [`Node`]; proposals, acknowledgements and ticks pass here. The caller chooses the follower.
+//! A quorum commits without that follower, and an append with several entries costs little more
+//! than one with a single entry. The caller chooses the follower in [`Node::propose_without`]. Its
+//! batch is sent when a heartbeat is due, with the next proposal that is not deferred, or when it
+//! responds to a heartbeat.
 //!
-//! *Why*: a majority commits without it, and several entries in one append cost it, and the leader, little more than one.
+//! Only the timing of appends changes. A follower is deferred only if it has been sent everything,
+//! all others are pipelining and have all committed entries, and the entry cache is not nearly
+//! full. If another follower stalls, commits wait for up to two ticks: the batch is sent once an
+//! entry has been uncommitted for a whole tick, and deferral stops while that follower lags.
 //!
-//! *Life of an entry*: [`Node::propose_without`] → to all but one at once → to that one when the next heartbeat is due, with the
-//! next other proposal, or when it answers a heartbeat.
-//!
-//! *Invariants*: nothing but the time of an append changes. Only a follower that was sent everything is put off, and only while the
-//! others take entries as they come and have all that is committed.
-//!
-//! *Limits and failure*: a follower is owed [`OWED_BYTES_MAX`] and [`OWED_ENTRIES_MAX`] at most. If one of the others stands still,
-//! what is proposed meanwhile waits for up to two ticks: the portion leaves once an entry has not been committed for a whole one. From
-//! then on nobody is put off in its favour. Nor is anybody while the store's cache of entries is crowded: portions would be read from
-//! the disk.
-//!
-//! *Source*: "thrifty" in Moraru, Andersen and Kaminsky, *There is more consensus in egalitarian parliaments* (SOSP 2013).
-//!
-//! *Scenario*: `common/consensus/tests/thrift.rs`.
-//!
-//! *Next stop*: [`super::gather`].
+//! The term is from Moraru, Andersen and Kaminsky, *There Is More Consensus in Egalitarian
+//! Parliaments* (SOSP 2013). See `tests/thrifty_replication.rs`.
 
 use super::{FOLLOWS_ENTRIES_MAX, Node};
 use crate::members::Members;
@@ -28,16 +20,16 @@ use raft::eraftpb::Message;
 use raft::{Inflights, Progress, ProgressState};
 use yadkv_proto::id::PeerId;
 
-/// Of one portion; it fits into one append.
+/// The size limit of a deferred batch, which fits into one append.
 const OWED_BYTES_MAX: u64 = 256 << 10;
-/// Of one portion: whoever is put off does not count as lagging for it, even with others on their way.
+/// The entry limit of a deferred batch. The follower still counts as caught up with several in
+/// flight.
 const OWED_ENTRIES_MAX: u64 = FOLLOWS_ENTRIES_MAX / 4;
 
-/// Whom a leader has put off.
 pub(super) struct Thrift {
-    /// Whether any one voter can be done without.
+    /// True if a quorum remains without any one voter.
     is_possible: bool,
-    /// Who is owed how many bytes.
+    /// The deferred follower and its unsent bytes.
     owed: Option<(u64, u64)>,
 }
 
@@ -53,14 +45,14 @@ impl Thrift {
         self.owed.is_some_and(|(owed, _)| owed == peer)
     }
 
-    /// Role or term are others: a new leader finds out anew what its followers have.
+    /// Clears the deferral after a change of role or term, since a new leader probes its followers.
     pub(super) fn forget(&mut self) {
         self.owed = None;
     }
 }
 
 impl Node {
-    /// Whether a follower of this leader has acknowledged more than another one that votes.
+    /// Returns whether a follower has acknowledged more than some other voter.
     pub fn is_ahead(&self, peer: PeerId) -> bool {
         let (peers, own) = (self.raw.raft.prs(), self.config.peer.0);
         let matched = self.follower(peer).map_or(0, |peer| peer.matched.0);
@@ -70,12 +62,12 @@ impl Node {
         peers.iter().any(is_behind)
     }
 
-    /// Whether a follower waits for a portion.
+    /// Returns whether appends to a follower are deferred.
     pub fn has_put_off(&self) -> bool {
         self.thrift.owed.is_some()
     }
 
-    /// Takes a proposal in, and puts a follower off if that can be.
+    /// Steps a proposal, deferring its append to `without` if possible.
     pub(super) fn step_proposal(
         &mut self,
         proposal: Message,
@@ -88,7 +80,8 @@ impl Node {
         Ok(())
     }
 
-    /// Takes a message of a peer in. raft-rs would answer an acknowledgement with all that its sender lacks.
+    /// Steps a peer's message. raft-rs would respond to the deferred follower's acknowledgement
+    /// with all its missing entries.
     pub(super) fn step_message(
         &mut self,
         message: Message,
@@ -103,7 +96,7 @@ impl Node {
         self.step_without(self.thrift.owed.filter(waits), message)
     }
 
-    /// Sends what is owed, unless the tick that asks for it has ended the office.
+    /// Sends the deferred entries, unless this tick has made the leader step down.
     pub(super) fn send_portion(&mut self) {
         if let Some((peer, _)) = self.thrift.owed.take()
             && self.role() == Role::Leader
@@ -112,7 +105,7 @@ impl Node {
         }
     }
 
-    /// What a peer is owed with so many bytes more; none if it is not to be put off.
+    /// Returns the deferral with `bytes` added, or `None` if the peer must not be deferred.
     fn owed_with(&self, peer: u64, bytes: u64) -> Option<(u64, u64)> {
         let peers = self.raw.raft.prs();
         let unsent = (self.last_index().0 + 1).saturating_sub(peers.get(peer)?.next_idx);
@@ -131,12 +124,14 @@ impl Node {
         (may && before + bytes <= OWED_BYTES_MAX).then_some((peer, before + bytes))
     }
 
-    /// A step in which a peer that takes entries as they come is sent none: raft-rs finds no room in its window.
+    /// Steps a message while hiding the deferred peer's in-flight window, so that raft-rs sends it
+    /// nothing.
     fn step_without(&mut self, owed: Option<(u64, u64)>, message: Message) -> raft::Result<()> {
         let progress = owed.and_then(|(peer, _)| self.raw.raft.mut_prs().get_mut(peer));
         let streams = progress.filter(|peer| peer.state == ProgressState::Replicate);
         let window = streams.map(|peer| std::mem::replace(&mut peer.ins, Inflights::new(0)));
-        // `RawNode::step` would refuse local messages and answers of strangers, as `sanitise` has.
+        // `RawNode::step` would only repeat the checks for local messages and non-members that
+        // validation has made.
         let stepped = self.raw.raft.step(message);
         if let Some(((peer, _), window)) = owed.zip(window)
             && let Some(progress) = self.raw.raft.mut_prs().get_mut(peer)

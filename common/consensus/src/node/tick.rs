@@ -1,20 +1,13 @@
-//! What a node does when time passes.
+//! Tick handling.
 //!
-//! *Place*: part of [`Node`]; servers and the simulation call [`Node::tick`] at [`crate::Config::tick`].
+//! A leader attaches a ReadIndex context to each heartbeat, so that the responses renew its lease
+//! (`tests/scripts/lease`), and steps down without a quorum. While the group is being written to,
+//! appends replace heartbeats, and the next heartbeat is timed from the last append.
 //!
-//! *Life of a tick*: a leader whose heartbeat is due attaches a read context to it, so that the acknowledgements
-//! renew its lease, and raft-rs sends it or steps down if too few peers were heard of lately → anyone else counts
-//! towards its next campaign, unless a promise of [`crate::election`] forbids one, and asks again for the
-//! answers to its reads. While a group is being written to, its heartbeat is put off: it comes as long after the last
-//! append as it would after another heartbeat.
+//! Any other replica counts towards its election timeout, subject to [`crate::election`], and
+//! resends its ReadIndex requests.
 //!
-//! *Why [`Node::count_tick`]*: it needs a few lines of the processor's cache, and a tick with what its caller does beside it dozens.
-//!
-//! *Limits*: one tick is one tick however late it comes; real time is compared with real time only.
-//!
-//! *Scenario*: `common/consensus/tests/scripts/lease`.
-//!
-//! *Next stop*: [`crate::election`].
+//! A late tick still counts as one. Ticks are never compared with real time.
 
 use super::{Node, carrying};
 use raft::eraftpb::MessageType;
@@ -22,11 +15,11 @@ use raft::{Progress, ProgressState};
 use yadkv_proto::id::Index;
 use yadkv_proto::time::Moment;
 
-/// Ticks without an append after which applied entries leave the cache even if a peer lacks them.
+/// The idle ticks after which applied entries are evicted even if a peer lacks them.
 const QUIET_TICKS_MAX: u32 = 50;
 
 impl Node {
-    /// One [`crate::Config::tick`] has passed. Missed ticks are given as one.
+    /// Advances time by one [`crate::Config::tick`]. Missed ticks are coalesced.
     pub fn tick(&mut self, now: Moment) {
         self.assert_accepts_input();
         if self.is_damaged() {
@@ -44,8 +37,8 @@ impl Node {
         self.adjust(now);
     }
 
-    /// Instead of a tick, if all that it would do is count: in a follower that has heard its leader within a heartbeat's time, and
-    /// asks it nothing. Whether that is so.
+    /// Tries a cheap substitute for [`Self::tick`] that touches few cache lines. It succeeds on a
+    /// follower with leader contact within the heartbeat interval and no pending reads.
     pub fn count_tick(&mut self) -> bool {
         self.assert_accepts_input();
         let raft = &mut self.raw.raft;
@@ -61,7 +54,7 @@ impl Node {
         let raft = &self.raw.raft;
         let regular = raft.heartbeat_elapsed() + 1 >= raft.heartbeat_timeout();
         let (due, before) = (regular || self.owes_heartbeat, raft.msgs.len());
-        // Appends that suffice may be a tick old.
+        // The appends may be one tick old.
         self.spared_ticks = match self.appends_suffice() {
             true => self.config.heartbeat_ticks - 1,
             false => self.spared_ticks.saturating_sub(1),
@@ -72,7 +65,7 @@ impl Node {
         }
         self.raw.tick();
         if self.owes_heartbeat {
-            // A leader's tick sends nothing but heartbeats, and raft-rs cannot be told to leave them out.
+            // A leader's tick sends only heartbeats, and raft-rs has no way to skip them.
             self.raw.raft.msgs.truncate(before);
         } else if due && !regular {
             self.raw.ping();
@@ -82,8 +75,9 @@ impl Node {
         }
     }
 
-    /// Whether everybody has acknowledged an entry that is younger than a tick, or all that it was sent if it waits for a portion.
-    /// That has renewed the lease and put elections off; only reads need heartbeats besides.
+    /// Returns whether every peer has acknowledged an entry since the last tick, or all that it was
+    /// sent if it is deferred. That renews the lease and resets election timers, so only reads
+    /// still need heartbeats.
     fn appends_suffice(&self) -> bool {
         let raft = &self.raw.raft;
         let follows = |(id, peer): (&u64, &Progress)| {
@@ -96,7 +90,7 @@ impl Node {
         raft.pending_read_count() == 0 && raft.prs().iter().all(follows)
     }
 
-    /// A heartbeat that is about to be sent carries a read context, whose confirmation renews the lease.
+    /// Attaches a ReadIndex context to the next heartbeat.
     fn renew_lease_with_heartbeat(&mut self, now: Moment) {
         let raft = &self.raw.raft;
         if !self.lease.renewable() {
@@ -109,15 +103,15 @@ impl Node {
         let Some(context) = self.reads.start_renewal(now) else {
             return;
         };
-        // `RawNode::read_index` would send a second round of heartbeats beside the one of the tick.
+        // `RawNode::read_index` would send its own heartbeats in addition to the tick's.
         let message = carrying(MessageType::MsgReadIndex, context);
         let (commit, id) = (raft.raft_log.committed, raft.id);
         self.raw.raft.read_only.add_request(commit, message, id);
     }
 
-    /// A tick of a replica that does not lead; stays one tick short of a campaign while it must not campaign.
+    /// Ticks a non-leader. While it must not campaign, it stays one tick short of its timeout.
     fn tick_election(&mut self, now: Moment) {
-        // raft-rs has drawn one by chance.
+        // Override the timeout that raft-rs drew at random.
         let timeout = self.election.timeout_ticks(self.term());
         self.raw.raft.set_randomized_election_timeout(timeout);
         let elapsed = self.raw.raft.election_elapsed;
@@ -129,7 +123,7 @@ impl Node {
         self.raw.tick();
     }
 
-    /// A follower's reads get lost with any message: send them again at heartbeat pace.
+    /// Resends a follower's ReadIndex requests every heartbeat interval, in case one was lost.
     fn retry_reads(&mut self) {
         self.ticks_since_retry += 1;
         if self.ticks_since_retry < self.config.heartbeat_ticks {
@@ -141,7 +135,7 @@ impl Node {
         }
     }
 
-    /// Gives back cached entries that are applied here and that no peer will ask for.
+    /// Evicts the applied entries that no peer needs.
     fn release_cache(&mut self) {
         self.quiet_ticks = self.quiet_ticks.saturating_add(1);
         let mut index = self.applied_index().0;

@@ -1,16 +1,8 @@
-//! A leader hands its office to another voter.
+//! Leader transfer (Raft thesis, §3.10).
 //!
-//! *Place*: part of [`Node`].
-//!
-//! *Life of a transfer*: [`Node::transfer_leader`] ends proposals → the target has the whole log, and all of it is committed → it is
-//! ordered to campaign (`MsgTimeoutNow`), and the lease is over.
-//!
-//! *Invariants*: who hands over knows what became of all that it proposed. raft-rs alone would give the order as soon as the target
-//! has the log, which need not be a majority.
-//!
-//! *Source*: Raft thesis §3.10.
-//!
-//! *Next stop*: [`crate::election`].
+//! The leader stops accepting proposals. When the target has the whole log and all of it is
+//! committed, it sends `MsgTimeoutNow` and gives up its lease. raft-rs alone would not wait for the
+//! commit, and the old leader would not learn the outcome of its last proposals.
 
 use super::Node;
 use crate::error::TransferError;
@@ -22,8 +14,8 @@ use yadkv_proto::id::PeerId;
 use yadkv_proto::time::Moment;
 
 impl Node {
-    /// Hands leadership to another voter: proposals are refused until it took over or an election timeout
-    /// has passed, and there is no lease for the rest of the term.
+    /// Starts a transfer to another voter. Proposals fail until it succeeds or an election timeout
+    /// passes, and the lease ends for the rest of the term.
     pub fn transfer_leader(&mut self, to: PeerId, now: Moment) -> Result<(), TransferError> {
         self.assert_accepts_input();
         if self.is_damaged() {
@@ -45,15 +37,16 @@ impl Node {
         Ok(())
     }
 
-    /// Whom to hand over to, of peers that could take over, each with how long it has been silent: the first that has missed no
-    /// heartbeat, or else the least silent. Among those that answer, the one that was heard of last is the slowest.
+    /// Chooses a transfer target, given each candidate's time since its last message: the first
+    /// that has missed no heartbeat, or else the most recent. Among responsive peers, the most
+    /// recent is the slowest.
     pub fn heir<T>(&self, peers: impl Iterator<Item = (T, Duration)>) -> Option<T> {
         let usual = self.config.tick * (self.config.heartbeat_ticks + 1);
         let heir = peers.min_by_key(|(_, silence)| usual.max(*silence));
         heir.map(|(peer, _)| peer)
     }
 
-    /// Puts the order off while entries are not committed, gives it when they are, and ends the lease with it.
+    /// Defers `MsgTimeoutNow` until all entries are committed, then sends it and revokes the lease.
     pub(super) fn adjust_transfer(&mut self) {
         let owed = std::mem::take(&mut self.owes_order);
         let raft = &mut self.raw.raft;
@@ -67,7 +60,7 @@ impl Node {
             self.owes_order = owed || ordered;
             return;
         }
-        // The target may be another one by now.
+        // The target may have changed in the meantime.
         let is_due = owed && raft.prs().get(target).is_some_and(|it| it.matched == last);
         if is_due && !ordered {
             raft.send_timeout_now(target);

@@ -1,14 +1,7 @@
-//! Several nodes, a network and a clock that only move when told to.
+//! A test cluster with a manual clock and network, which runs each node in the servers' Ready loop.
 //!
-//! *Place*: the scripts (`tests/scripts.rs`) and the property tests (`tests/hostile.rs`) drive it; it runs each
-//! node in the loop that servers run: inputs, `ready`, write, `persisted`, send, apply.
-//!
-//! *Types to know*: [`Cluster`].
-//!
-//! *Invariants* that it checks at every step: at most one node holds a valid lease; what a node applies at an
-//! index is what every other node applied there; a term has one leader.
-//!
-//! *Next stop*: `tests/scripts`.
+//! It checks at every step that at most one node has a valid lease, that all nodes apply the same
+//! entries, and that each term has one leader.
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
 use bytes::Bytes;
@@ -32,22 +25,21 @@ pub use state::{Snapshot, parse_change};
 use state::{State, next_members};
 
 pub const GROUP: RegionId = RegionId(1);
-/// Rounds after which a cluster that still talks is taken to talk for ever.
+/// The limit after which a cluster that is still active counts as livelocked.
 const ROUNDS_MAX: usize = 10_000;
 
-/// One machine: its disk, and its process if that runs.
+/// A disk, and the node that runs on it, if any.
 pub struct Machine {
     pub disk: Memory,
     pub node: Option<Node>,
     pub boot: u64,
-    /// What the state machine holds durably, and begins with after a restart.
+    /// The durable state from which the state machine restarts.
     base: State,
     members: Members,
     pub applied: Vec<LogEntry>,
     pub paused: bool,
 }
 
-/// All machines, the messages under way, and time.
 pub struct Cluster {
     pub now: Moment,
     pub machines: BTreeMap<u64, Machine>,
@@ -55,9 +47,9 @@ pub struct Cluster {
     pub held: Vec<RaftMessage>,
     pub hold_kinds: BTreeSet<u32>,
     pub cuts: BTreeSet<(u64, u64)>,
-    /// Snapshots on their way.
+    /// The snapshots in flight.
     pub snapshots: VecDeque<Snapshot>,
-    /// Of nodes that are started from now on.
+    /// The follower batching limit for nodes that start from now on.
     pub gathered_bytes_max: u64,
     pub trace: bool,
     pub log: String,
@@ -99,7 +91,7 @@ impl Cluster {
         cluster
     }
 
-    /// A machine that belongs to no group yet.
+    /// Adds an empty machine.
     pub fn join(&mut self, id: u64) {
         let machine = Machine {
             disk: Memory::new(FAMILIES.len()),
@@ -113,7 +105,7 @@ impl Cluster {
         assert!(self.machines.insert(id, machine).is_none());
     }
 
-    /// Starts the process of a machine; the first time it bootstraps the group.
+    /// Starts a node, bootstrapping the group on its first start.
     pub fn start(&mut self, id: u64) {
         let now = self.now;
         let machine = self.machines.get_mut(&id).unwrap();
@@ -129,7 +121,7 @@ impl Cluster {
         } else {
             Start::Restart
         };
-        // A state machine that loses everything it has not written with the log: it applies again.
+        // The state machine loses everything since its base, and applies it again.
         machine.applied.clear();
         machine.members = machine.base.members.clone();
         let mut config = Config::new(GROUP, PeerId(id), machine.boot, 1);
@@ -139,7 +131,7 @@ impl Cluster {
         machine.node = Some(Node::open(config, store, members, applied, start, now).unwrap());
     }
 
-    /// Ends the process; with `keep` also the power, of the unsynced batches only the first `keep` remain.
+    /// Stops a node. `keep` adds a power loss that keeps only that many unsynced batches.
     pub fn stop(&mut self, id: u64, keep: Option<usize>) {
         let machine = self.machines.get_mut(&id).unwrap();
         machine.node = None;
@@ -164,7 +156,7 @@ impl Cluster {
         self.now = self.now.after(Duration::from_millis(ms));
     }
 
-    /// One tick of time for everybody, each followed by all messages it causes.
+    /// Ticks every node and delivers the resulting messages.
     pub fn tick_all(&mut self) {
         self.advance(100);
         for id in self.running() {
@@ -175,7 +167,7 @@ impl Cluster {
         self.deliver_all();
     }
 
-    /// Runs the loop of one node until it has nothing more to say.
+    /// Runs a node's Ready loop until it is idle.
     pub fn work(&mut self, id: u64) {
         for _ in 0..ROUNDS_MAX {
             let now = self.now;
@@ -188,7 +180,7 @@ impl Cluster {
             };
             self.finish(id, ready, batch);
         }
-        panic!("{id} never comes to rest");
+        panic!("{id} never becomes idle");
     }
 
     fn finish(&mut self, id: u64, mut ready: Ready, batch: WriteBatch) {
@@ -212,7 +204,7 @@ impl Cluster {
         }
         self.send(std::mem::take(&mut ready.send_now));
         self.take_snapshots(id, std::mem::take(&mut ready.snapshots));
-        // A change of members is an input, which has to wait until the write is over.
+        // A conf change is an input to the node, so it must wait for the write.
         let committed = std::mem::take(&mut ready.committed);
         let changes = committed.iter().any(|entry| entry.kind == MEMBERS_ENTRY);
         let (early, late) = match changes {
@@ -289,7 +281,7 @@ impl Cluster {
         self.node(id).applied(last);
     }
 
-    /// Delivers what is under way, and what that causes, until the network is quiet.
+    /// Delivers messages until the network is idle.
     pub fn deliver_all(&mut self) {
         for _ in 0..ROUNDS_MAX {
             let Some(message) = self.network.pop_front() else {
@@ -297,10 +289,10 @@ impl Cluster {
             };
             self.deliver(message);
         }
-        panic!("the network never comes to rest");
+        panic!("the network never becomes idle");
     }
 
-    /// Delivers a message that left before the network was cut.
+    /// Delivers a message that was sent before the partition.
     pub fn deliver_from_far(&mut self, message: RaftMessage) {
         let cuts = std::mem::take(&mut self.cuts);
         self.deliver(message);
@@ -335,14 +327,14 @@ impl Cluster {
             Err(error @ (StepError::VoteHold | StepError::LeaderAlive)) => {
                 let _ = writeln!(
                     self.log,
-                    "{to} refuses {} of {from}: {error}",
+                    "{to} rejects {} from {from}: {error}",
                     kind_name(kind)
                 );
             }
             Err(error) => {
                 let _ = writeln!(
                     self.log,
-                    "{to} drops {} of {from}: {error}",
+                    "{to} drops {} from {from}: {error}",
                     kind_name(kind)
                 );
             }
@@ -350,7 +342,7 @@ impl Cluster {
         self.work(to);
     }
 
-    /// What must hold at any moment.
+    /// Checks that at most one node holds a lease.
     pub fn check(&self) {
         let now = self.now;
         let holders: Vec<u64> = self
@@ -388,7 +380,7 @@ impl Cluster {
     }
 }
 
-/// Name of a message kind, without the prefix of raft-rs.
+/// Returns the name of a message type without its `Msg` prefix.
 pub fn kind_name(kind: u32) -> &'static str {
     const NAMES: [&str; 19] = [
         "Hup",
@@ -414,12 +406,11 @@ pub fn kind_name(kind: u32) -> &'static str {
     NAMES.get(kind as usize).copied().unwrap_or("?")
 }
 
-/// Number of a message kind.
 pub fn kind_number(name: &str) -> Option<u32> {
     (0..19).find(|kind| kind_name(*kind) == name)
 }
 
-/// One line that shows a message.
+/// Formats a message on one line.
 pub fn show(message: &RaftMessage) -> String {
     let mut line = format!(
         "{}→{} {} t{}",

@@ -1,6 +1,4 @@
-//! What the harness's state machine holds: who the members are, and nothing else.
-//!
-//! *Place*: part of [`super::Cluster`]; snapshots carry a [`State`].
+//! The harness's state machine, which holds only the membership, and its snapshots.
 
 use super::{Cluster, GROUP};
 use std::fmt::Write as _;
@@ -9,7 +7,6 @@ use yadkv_consensus::{LogStore, MemberChange, Members, MembersChange};
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
 use yadkv_proto::id::{Index, PeerId, Term};
 
-/// The state at a position of the log.
 #[derive(Clone, Debug, Default)]
 pub struct State {
     pub index: Index,
@@ -17,7 +14,6 @@ pub struct State {
     pub members: Members,
 }
 
-/// A snapshot on its way.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     pub from: u64,
@@ -25,7 +21,8 @@ pub struct Snapshot {
     pub state: State,
 }
 
-/// `v4` makes 4 a voter, `l4` a learner, `r4` removes it; several begin a joint state, `leave` ends it.
+/// Parses a conf change: `v4` adds a voter, `l4` a learner, and `r4` removes a peer. Several enter
+/// joint consensus, and `leave` leaves it.
 pub fn parse_change(text: &[u8]) -> MembersChange {
     let text = std::str::from_utf8(text).unwrap();
     if text == "leave" {
@@ -37,7 +34,7 @@ pub fn parse_change(text: &[u8]) -> MembersChange {
             "v" => MemberChange::Voter(peer),
             "l" => MemberChange::Learner(peer),
             "r" => MemberChange::Remove(peer),
-            _ => panic!("{word} is no change"),
+            _ => panic!("{word} is not a conf change"),
         }
     };
     let mut changes: Vec<_> = text.split(' ').map(parse).collect();
@@ -47,7 +44,7 @@ pub fn parse_change(text: &[u8]) -> MembersChange {
     }
 }
 
-/// What a change makes of the members, as a caller of the crate works it out.
+/// Computes the membership after a change, as the crate's callers do.
 pub fn next_members(before: &Members, change: &MembersChange) -> Members {
     let mut next = before.clone();
     let changes = match change {
@@ -97,7 +94,7 @@ impl Cluster {
         }
     }
 
-    /// Installs the oldest snapshot under way, or loses it; the sender hears of it.
+    /// Delivers or drops the oldest snapshot, and reports the result to its sender.
     pub fn deliver_snapshot(&mut self, arrives: bool) {
         let Some(snapshot) = self.snapshots.pop_front() else {
             return;
