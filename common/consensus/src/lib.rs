@@ -25,9 +25,9 @@
 //! | modules | responsibility |
 //! |---|---|
 //! | [`node`], [`ready`] | the replica and its output |
-//! | [`election`], [`lease`], [`reads`] | vote suppression, lease reads and ReadIndex |
-//! | [`members`], [`uninitialized`] | conf changes, and peers that do not exist locally yet |
-//! | [`sanitise`], [`message`], [`chunk`] | validation, messages and snapshot chunks |
+//! | [`election`], [`lease`], [`read_index`] | vote suppression, lease reads and ReadIndex |
+//! | [`membership`], [`uninitialized`] | conf changes, and peers that do not exist locally yet |
+//! | [`validate`], [`message`], [`chunk`] | validation, messages and snapshot chunks |
 //! | [`log_store`], [`storage`], [`layout`], [`entry_cache`], [`terms`] | the log |
 
 // The docs link to private items; build them with `--document-private-items`.
@@ -41,16 +41,16 @@ pub mod error;
 pub mod layout;
 pub mod lease;
 pub mod log_store;
-pub mod members;
+pub mod membership;
 pub mod message;
 pub mod node;
 pub mod planted;
-pub mod reads;
+pub mod read_index;
 pub mod ready;
-pub mod sanitise;
 pub mod storage;
 pub mod terms;
 pub mod uninitialized;
+pub mod validate;
 
 pub use chunk::{ChunkError, Cutter, Opener};
 pub use config::{Config, ConfigError};
@@ -58,13 +58,13 @@ pub use election::Start;
 pub use error::{OpenError, ProposeError, ReadError, StepError, TransferError};
 pub use layout::FAMILIES;
 pub use log_store::{FIRST_INDEX, FIRST_TERM, LogStore};
-pub use members::{MemberChange, Members, MembersChange};
+pub use membership::{MemberChange, Members, MembersChange};
 pub use message::{
     acknowledges, acts_as_leader, asks_for_index, grants_vote, is_heartbeat, is_vote_request,
     misses_leader,
 };
 pub use node::{Follower, MEMBERS_ENTRY, Node, Proposal, Replication};
-pub use reads::{ReadReady, ReadToken};
+pub use read_index::{ReadReady, ReadToken};
 pub use ready::{Ready, Role, RoleChange, RoundNumber};
 pub use uninitialized::says_nothing_is_here;
 

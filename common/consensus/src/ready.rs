@@ -17,7 +17,7 @@
 //! The committed entries are limited by [`crate::Config::committed_bytes_per_ready_max`], plus any
 //! from earlier rounds that waited behind a conf change.
 
-use crate::reads::{ReadReady, ReadToken};
+use crate::read_index::{ReadReady, ReadToken};
 use yadkv_proto::id::{PeerId, Term};
 use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 

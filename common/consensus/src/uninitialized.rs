@@ -24,7 +24,7 @@
 use crate::error::OpenError;
 use crate::layout::{self, HardState};
 use crate::log_store::{FIRST_INDEX, FIRST_TERM, LogStore};
-use crate::sanitise::NUMBER_MAX;
+use crate::validate::NUMBER_MAX;
 use protobuf::ProtobufEnum as _;
 use raft::eraftpb::MessageType;
 use yadkv_engine::WriteBatch;

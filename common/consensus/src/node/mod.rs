@@ -13,7 +13,7 @@
 //! No input is allowed between `ready` and `persisted` or `written`. Pending reads and the lease
 //! end with every change of role or term.
 //!
-//! [`crate::sanitise`] validates every incoming message. A node that finds its log corrupt is
+//! [`crate::validate`] validates every incoming message. A node that finds its log corrupt is
 //! *quarantined* ([`Node::damage`]) and sends nothing more.
 
 use crate::config::Config;
@@ -22,13 +22,13 @@ use crate::error::{OpenError, ProposeError, ReadError, StepError};
 use crate::layout::HardState;
 use crate::lease::Lease;
 use crate::log_store::LogStore;
-use crate::members::Members;
+use crate::membership::Members;
 use crate::message;
 use crate::planted::{self, Planted};
-use crate::reads::{ReadToken, Reads};
+use crate::read_index::{ReadToken, Reads};
 use crate::ready::{Role, RoleChange};
-use crate::sanitise::{self, View};
 use crate::storage::GroupLog;
+use crate::validate::{self, View};
 use bytes::Bytes;
 use raft::RawNode;
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -39,18 +39,18 @@ use yadkv_proto::id::{Index, PeerId, Term};
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 
-mod catch_up;
-mod gather;
-mod held;
-mod members;
-mod rest;
-mod round;
-mod thrift;
+mod conf_change;
+mod follower_batching;
+mod hibernate;
+mod pending_conf_change;
+mod ready;
+mod snapshot;
+mod thrifty_replication;
 mod tick;
 mod transfer;
 
-pub use catch_up::{FOLLOWS_ENTRIES_MAX, Follower, Replication};
-pub use members::MEMBERS_ENTRY;
+pub use conf_change::MEMBERS_ENTRY;
+pub use snapshot::{FOLLOWS_ENTRIES_MAX, Follower, Replication};
 
 /// The term and index assigned to a proposal. It succeeded only if the applied entry matches both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,7 +73,7 @@ pub struct Node {
     /// True between `ready` and `written`.
     writing: bool,
     /// The rounds that are not durable yet, oldest first. The last may not be written yet.
-    unsynced: VecDeque<round::Unsynced>,
+    unsynced: VecDeque<ready::Unsynced>,
     /// The last hard state written, which may not be durable.
     hard_state: HardState,
     /// Unique among the nodes of this process.
@@ -91,11 +91,11 @@ pub struct Node {
     /// True if a `MsgTimeoutNow` has been deferred.
     owes_order: bool,
     /// The peers that have received a snapshot but not acknowledged its index yet.
-    arrived: BTreeMap<PeerId, catch_up::Arrived>,
+    arrived: BTreeMap<PeerId, snapshot::Arrived>,
     /// The committed entries from the first conf change that waits for a durable commit index.
     held: Vec<LogEntry>,
-    gathered: gather::Gathered,
-    thrift: thrift::Thrift,
+    gathered: follower_batching::Gathered,
+    thrift: thrifty_replication::Thrift,
 }
 
 impl Node {
@@ -148,8 +148,8 @@ impl Node {
             owes_order: false,
             arrived: BTreeMap::new(),
             held: Vec::new(),
-            gathered: gather::Gathered::default(),
-            thrift: thrift::Thrift::new(&members),
+            gathered: follower_batching::Gathered::default(),
+            thrift: thrifty_replication::Thrift::new(&members),
             config,
             raw,
         };
@@ -168,7 +168,7 @@ impl Node {
         }
         let (from, term) = (message.from, message.term);
         let is_member = |peer: PeerId| self.raw.raft.prs().get(peer.0).is_some();
-        let kind = sanitise::check(&message, &self.view(), is_member)?;
+        let kind = validate::check(&message, &self.view(), is_member)?;
         self.election.admit(kind, &message, self.term(), now)?;
         if kind == MessageType::MsgAppend {
             self.gather(&mut message, now);

@@ -1,13 +1,13 @@
-//! Proposes and applies conf changes, as described in [`crate::members`].
+//! Proposes and applies conf changes, as described in [`crate::membership`].
 //!
 //! A change is proposed only if the previous one is applied and it matches the joint state, so
 //! raft-rs never replaces it with an empty entry. If a committed change leaves raft-rs (`Changer`)
 //! and the caller with different members, the node is quarantined. See `tests/scripts/conf_change`.
 
-use super::thrift::Thrift;
+use super::thrifty_replication::Thrift;
 use super::{Node, Proposal};
 use crate::error::ProposeError;
-use crate::members::{Members, MembersChange};
+use crate::membership::{Members, MembersChange};
 use crate::ready::Role;
 use bytes::Bytes;
 use yadkv_proto::id::{Index, PeerId};

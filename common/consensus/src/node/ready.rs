@@ -15,7 +15,7 @@ use super::Node;
 use crate::layout::HardState;
 use crate::message::{self, entries_out};
 use crate::planted::{self, Planted};
-use crate::reads::ReadReady;
+use crate::read_index::ReadReady;
 use crate::ready::{Ready, Role, RoleChange, RoundNumber};
 use raft::eraftpb::{Entry, Message, MessageType};
 use yadkv_engine::WriteBatch;

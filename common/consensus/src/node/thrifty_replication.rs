@@ -14,7 +14,7 @@
 //! Parliaments* (SOSP 2013). See `tests/thrifty_replication.rs`.
 
 use super::{FOLLOWS_ENTRIES_MAX, Node};
-use crate::members::Members;
+use crate::membership::Members;
 use crate::ready::Role;
 use raft::eraftpb::Message;
 use raft::{Inflights, Progress, ProgressState};

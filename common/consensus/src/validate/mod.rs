@@ -19,7 +19,7 @@
 
 use crate::error::StepError;
 use crate::message;
-use crate::reads::{CONTEXT_BYTES, FOREIGN_ROUNDS_MAX};
+use crate::read_index::{CONTEXT_BYTES, FOREIGN_ROUNDS_MAX};
 use crate::ready::Role;
 use raft::eraftpb::MessageType;
 use yadkv_proto::id::{Index, PeerId, Term};
@@ -208,5 +208,4 @@ fn log_durable(view: &View) -> Result<(), StepError> {
 }
 
 #[cfg(test)]
-#[path = "sanitise_tests.rs"]
 mod tests;
