@@ -132,18 +132,18 @@ fn add(sum: u32, chunk: u32) -> u32 {
 /// Verifies and decodes the chunks after the header.
 #[derive(Clone, Debug)]
 pub struct Opener {
-    wanted: u64,
+    expected: u64,
     /// The running checksum of all chunks.
     sum: u32,
-    over: bool,
+    finished: bool,
 }
 
 impl Default for Opener {
     fn default() -> Self {
         Self {
-            wanted: 1,
+            expected: 1,
             sum: 0,
-            over: false,
+            finished: false,
         }
     }
 }
@@ -152,13 +152,13 @@ impl Opener {
     /// Decodes the next chunk. Returns `None` for the last one.
     pub fn open(&mut self, chunk: SnapshotChunk) -> Result<Option<SnapshotPairs>, ChunkError> {
         let number = chunk.number;
-        if number != self.wanted || chunk.head.is_some() || self.over {
+        if number != self.expected || chunk.head.is_some() || self.finished {
             return Err(ChunkError::Order {
                 found: number,
-                wanted: self.wanted,
+                wanted: self.expected,
             });
         }
-        self.wanted += 1;
+        self.expected += 1;
         let sum = match chunk.last {
             true => self.sum,
             false => CRC.checksum(&chunk.pairs),
@@ -167,7 +167,7 @@ impl Opener {
             return Err(ChunkError::Checksum(number));
         }
         if chunk.last {
-            self.over = true;
+            self.finished = true;
             return Ok(None);
         }
         self.sum = add(self.sum, sum);
@@ -181,12 +181,12 @@ impl Opener {
 
     /// Returns the number of the expected chunk.
     pub fn wanted(&self) -> u64 {
-        self.wanted
+        self.expected
     }
 
     /// Returns whether the last chunk has arrived.
     pub fn is_over(&self) -> bool {
-        self.over
+        self.finished
     }
 }
 
@@ -209,15 +209,15 @@ mod tests {
         }
         engine.write(batch, Durability::Synced).unwrap();
         let view = engine.snapshot();
-        let mut cutter = Cutter::new(&FAMILIES, KeyRange::new("b", "e"), bytes_max);
-        std::iter::from_fn(|| cutter.next(&*view).unwrap()).collect()
+        let mut encoder = Cutter::new(&FAMILIES, KeyRange::new("b", "e"), bytes_max);
+        std::iter::from_fn(|| encoder.next(&*view).unwrap()).collect()
     }
 
     fn open(chunks: Vec<SnapshotChunk>) -> Result<String, ChunkError> {
-        let mut opener = Opener::default();
+        let mut decoder = Opener::default();
         let mut seen = String::new();
         for chunk in chunks {
-            let Some(pairs) = opener.open(chunk)? else {
+            let Some(pairs) = decoder.open(chunk)? else {
                 seen.push('.');
                 continue;
             };
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_is_opened() {
+    fn chunks_round_trip() {
         let ends = [
             (1, "0:b0:c0:d2:b2:c2:d."),
             (4, "0:bc0:d2:bc2:d."),
@@ -242,13 +242,13 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_taken_that_was_not_cut_so() {
+    fn corrupt_or_reordered_chunks_are_rejected() {
         let missing = ChunkError::Order {
             found: 3,
             wanted: 2,
         };
-        type Damage = fn(&mut Vec<SnapshotChunk>);
-        let cases: [(Damage, ChunkError); 5] = [
+        type Corruption = fn(&mut Vec<SnapshotChunk>);
+        let cases: [(Corruption, ChunkError); 5] = [
             (|chunks| drop(chunks.remove(1)), missing.clone()),
             (|chunks| chunks.swap(1, 2), missing),
             (|chunks| chunks[1].checksum ^= 1, ChunkError::Checksum(2)),
@@ -267,9 +267,9 @@ mod tests {
                 ChunkError::Checksum(6),
             ),
         ];
-        for (damage, error) in cases {
+        for (corrupt, error) in cases {
             let mut sent = chunks(1);
-            damage(&mut sent);
+            corrupt(&mut sent);
             assert_eq!(open(sent), Err(error));
         }
     }

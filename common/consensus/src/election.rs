@@ -70,16 +70,16 @@ impl Election {
     // ANCHOR_END: hold
 
     /// Ends the vote hold, which is safe only if no other member can hold a lease.
-    pub(crate) fn release(&mut self) {
+    pub(crate) fn end_vote_hold(&mut self) {
         self.hold_until = None;
     }
 
     /// Records a message from the current leader.
-    pub(crate) fn heard_leader(&mut self, now: Moment) {
+    pub(crate) fn on_leader_contact(&mut self, now: Moment) {
         self.last_contact = Some(now);
     }
 
-    pub(crate) fn campaigned(&mut self) {
+    pub(crate) fn on_campaign(&mut self) {
         self.attempts += 1;
     }
 
@@ -119,10 +119,10 @@ impl Election {
 
     /// Returns the election timeout for `term`, in ticks.
     pub(crate) fn timeout_ticks(&self, term: Term) -> usize {
-        let chance = [self.peer.0, term.0, self.attempts]
+        let random = [self.peer.0, term.0, self.attempts]
             .into_iter()
             .fold(self.seed, |state, part| mix(state ^ part));
-        let ticks = self.ticks_min + chance % (self.ticks_max - self.ticks_min);
+        let ticks = self.ticks_min + random % (self.ticks_max - self.ticks_min);
         usize::try_from(ticks).unwrap_or(usize::MAX)
     }
 
@@ -187,10 +187,10 @@ mod tests {
     }
 
     #[test]
-    fn a_live_leader_is_not_voted_away_but_may_hand_over() {
+    fn leader_contact_suppresses_votes_except_for_a_transfer() {
         let mut election = election(Start::Bootstrap);
         assert!(!election.must_wait(at(1000)));
-        election.heard_leader(at(2000));
+        election.on_leader_contact(at(2000));
         let vote = MessageType::MsgRequestVote;
         let refused = Err(StepError::LeaderAlive);
         assert_eq!(
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(seen, (8..16).collect());
         assert_eq!(one.timeout_ticks(Term(6)), one.timeout_ticks(Term(6)));
         let before: Vec<usize> = (0..20).map(|term| one.timeout_ticks(Term(term))).collect();
-        one.campaigned();
+        one.on_campaign();
         let after: Vec<usize> = (0..20).map(|term| one.timeout_ticks(Term(term))).collect();
         assert_ne!(before, after);
     }

@@ -45,7 +45,7 @@ impl Budget {
             .is_ok()
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         self.used.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
@@ -71,7 +71,7 @@ impl EntryCache {
     }
 
     /// Returns whether cached and expected entries take three quarters of the budget.
-    pub(crate) fn is_crowded(&self) -> bool {
+    pub(crate) fn is_nearly_full(&self) -> bool {
         let expected = self.budget.expected.load(Ordering::Relaxed);
         self.budget.used() + expected >= self.budget.max / 4 * 3
     }
@@ -83,7 +83,7 @@ impl EntryCache {
         self.budget.expected.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    fn expect_nothing(&mut self) {
+    fn clear_expected(&mut self) {
         if self.expected > 0 {
             let bytes = std::mem::take(&mut self.expected);
             self.budget.expected.fetch_sub(bytes, Ordering::Relaxed);
@@ -119,7 +119,7 @@ impl EntryCache {
 
     /// Adds the new end of the log, replacing any conflicting suffix.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
-        self.expect_nothing();
+        self.clear_expected();
         let Some(start) = entries.first().map(|entry| entry.index) else {
             return;
         };
@@ -169,20 +169,20 @@ impl EntryCache {
     fn drop_front(&mut self) {
         if let Some(entry) = self.entries.pop_front() {
             self.first += 1;
-            self.budget.give_back(cost(&entry));
+            self.budget.release(cost(&entry));
         }
     }
 
     fn drop_back(&mut self) {
         if let Some(entry) = self.entries.pop_back() {
-            self.budget.give_back(cost(&entry));
+            self.budget.release(cost(&entry));
         }
     }
 }
 
 impl Drop for EntryCache {
     fn drop(&mut self) {
-        self.expect_nothing();
+        self.clear_expected();
         self.clear();
     }
 }
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_leave_when_the_budget_is_used_up() {
+    fn the_oldest_entries_are_evicted_at_the_budget() {
         let budget = Budget::new(300);
         let mut cache = EntryCache::new(Arc::clone(&budget));
         cache.append(entries(6..11, 6));

@@ -48,7 +48,7 @@ pub(crate) enum Malformed {
     #[error("record format {0} is newer than this release")]
     TooNew(u8),
     #[error("record has the wrong length or does not decode")]
-    Damaged,
+    Corrupt,
 }
 
 /// Raft's persistent state, with the peer that owns it.
@@ -135,19 +135,19 @@ pub(crate) fn encode_entry(mut entry: LogEntry) -> Value {
     }
     let data = std::mem::take(&mut entry.data);
     let mut head = [0; ENTRY_HEAD_BYTES];
-    let mut room = &mut head[..];
-    room.put_u8(RECORD);
-    entry.encode_raw(&mut room);
-    room.put_u8(DATA_FIELD);
-    prost::encode_length_delimiter(data.len(), &mut room)
+    let mut rest = &mut head[..];
+    rest.put_u8(RECORD);
+    entry.encode_raw(&mut rest);
+    rest.put_u8(DATA_FIELD);
+    prost::encode_length_delimiter(data.len(), &mut rest)
         .expect("the buffer fits the longest prefix");
-    let length = ENTRY_HEAD_BYTES - room.len();
+    let length = ENTRY_HEAD_BYTES - rest.len();
     Value::behind(&head[..length], data)
 }
 
 pub(crate) fn decode_entry(value: &Bytes) -> Result<LogEntry, Malformed> {
     let body = body(value)?;
-    LogEntry::decode(value.slice_ref(body)).map_err(|_| Malformed::Damaged)
+    LogEntry::decode(value.slice_ref(body)).map_err(|_| Malformed::Corrupt)
 }
 
 fn state_key(group: RegionId, kind: u8) -> Bytes {
@@ -170,7 +170,7 @@ fn record(numbers: &[u64]) -> Bytes {
 fn body(value: &[u8]) -> Result<&[u8], Malformed> {
     match value.split_first() {
         Some((&RECORD, body)) => Ok(body),
-        Some((&0, _)) | None => Err(Malformed::Damaged),
+        Some((&0, _)) | None => Err(Malformed::Corrupt),
         Some((&format, _)) => Err(Malformed::TooNew(format)),
     }
 }
@@ -178,11 +178,11 @@ fn body(value: &[u8]) -> Result<&[u8], Malformed> {
 fn numbers<const N: usize>(value: &[u8]) -> Result<[u64; N], Malformed> {
     let body = body(value)?;
     if body.len() != 8 * N {
-        return Err(Malformed::Damaged);
+        return Err(Malformed::Corrupt);
     }
     let mut numbers = [0; N];
     for (number, bytes) in numbers.iter_mut().zip(body.chunks_exact(8)) {
-        *number = u64::from_be_bytes(bytes.try_into().map_err(|_| Malformed::Damaged)?);
+        *number = u64::from_be_bytes(bytes.try_into().map_err(|_| Malformed::Corrupt)?);
     }
     Ok(numbers)
 }
@@ -278,12 +278,12 @@ mod tests {
 
     #[test]
     fn other_records_are_refused() {
-        assert_eq!(decode_truncated(b""), Err(Malformed::Damaged));
-        assert_eq!(decode_truncated(b"\x01abc"), Err(Malformed::Damaged));
+        assert_eq!(decode_truncated(b""), Err(Malformed::Corrupt));
+        assert_eq!(decode_truncated(b"\x01abc"), Err(Malformed::Corrupt));
         assert_eq!(decode_truncated(b"\x02\0\0\0\0"), Err(Malformed::TooNew(2)));
         assert_eq!(
             decode_entry(&Bytes::from_static(b"\x01\xff\xff")),
-            Err(Malformed::Damaged)
+            Err(Malformed::Corrupt)
         );
     }
 }

@@ -23,17 +23,17 @@ use yadkv_proto::id::{Index, Term};
 use yadkv_proto::time::Moment;
 
 /// The limit on tracked proposals. Further ones do not renew the lease.
-const MARKS_MAX: usize = 1024;
+const PROPOSALS_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(crate) struct Lease {
     duration: Duration,
-    office: Option<Office>,
+    leader: Option<LeaderTerm>,
 }
 
 /// The lease state of one leader term.
 #[derive(Debug)]
-struct Office {
+struct LeaderTerm {
     term: Term,
     /// The index of the term's first entry.
     first: Index,
@@ -44,100 +44,106 @@ struct Office {
     /// True if a `MsgTimeoutNow` of this term exists.
     revoked: bool,
     /// The index and time of uncommitted proposals, ascending in both.
-    marks: VecDeque<(Index, Moment)>,
+    proposals: VecDeque<(Index, Moment)>,
 }
 
 impl Lease {
     pub(crate) fn new(duration: Duration) -> Self {
         Self {
             duration,
-            office: None,
+            leader: None,
         }
     }
 
     /// Starts a leader term whose first entry is at `first`.
-    pub(crate) fn take_office(&mut self, term: Term, first: Index, now: Moment) {
-        self.office = Some(Office {
+    pub(crate) fn start_term(&mut self, term: Term, first: Index, now: Moment) {
+        self.leader = Some(LeaderTerm {
             term,
             first,
             confirmed: false,
             since: None,
             revoked: false,
-            marks: VecDeque::from([(first, now)]),
+            proposals: VecDeque::from([(first, now)]),
         });
     }
 
-    pub(crate) fn leave_office(&mut self) {
-        self.office = None;
+    pub(crate) fn end_term(&mut self) {
+        self.leader = None;
     }
 
     // ANCHOR: lease
     /// Records the time of a proposal.
     pub(crate) fn proposed(&mut self, index: Index, now: Moment) {
-        let Some(office) = &mut self.office else {
+        let Some(leader) = &mut self.leader else {
             return;
         };
-        let noted = office.marks.back().is_some_and(|mark| mark.1 == now);
-        if !noted && office.marks.len() < MARKS_MAX {
-            office.marks.push_back((index, now));
+        let tracked = leader
+            .proposals
+            .back()
+            .is_some_and(|proposal| proposal.1 == now);
+        if !tracked && leader.proposals.len() < PROPOSALS_MAX {
+            leader.proposals.push_back((index, now));
         }
     }
 
     /// Renews the lease from the time of the last committed proposal.
     pub(crate) fn committed(&mut self, commit: Index) {
-        let Some(office) = &mut self.office else {
+        let Some(leader) = &mut self.leader else {
             return;
         };
-        office.confirmed |= office.first <= commit;
-        while let Some((_, at)) = office.marks.pop_front_if(|mark| mark.0 <= commit) {
-            office.since = office.since.max(Some(at));
+        leader.confirmed |= leader.first <= commit;
+        while let Some((_, at)) = leader
+            .proposals
+            .pop_front_if(|proposal| proposal.0 <= commit)
+        {
+            leader.since = leader.since.max(Some(at));
         }
     }
 
     /// Renews the lease from `at`, the send time of a message that a quorum acknowledged in this
     /// term.
     pub(crate) fn acknowledged(&mut self, at: Moment) {
-        if let Some(office) = &mut self.office {
-            office.since = office.since.max(Some(at));
+        if let Some(leader) = &mut self.leader {
+            leader.since = leader.since.max(Some(at));
         }
     }
 
     // ANCHOR_END: lease
     /// Gives up the lease for the rest of the term.
     pub(crate) fn revoke(&mut self) {
-        if let Some(office) = &mut self.office {
-            office.revoked = true;
+        if let Some(leader) = &mut self.leader {
+            leader.revoked = true;
         }
     }
 
     /// See [`crate::Node::prefetch`].
     pub(crate) fn prefetch(&self) {
-        if let Some(office) = &self.office {
-            prefetch::ends(&office.marks);
+        if let Some(leader) = &self.leader {
+            prefetch::ends(&leader.proposals);
         }
     }
 
     /// Returns whether an entry of this term is committed.
     pub(crate) fn confirmed(&self) -> bool {
-        self.office.as_ref().is_some_and(|office| office.confirmed)
+        self.leader.as_ref().is_some_and(|leader| leader.confirmed)
     }
 
     pub(crate) fn renewable(&self) -> bool {
-        self.office
+        self.leader
             .as_ref()
-            .is_some_and(|office| office.confirmed && !office.revoked)
+            .is_some_and(|leader| leader.confirmed && !leader.revoked)
     }
 
     /// Returns the exclusive end of the lease.
     pub(crate) fn until(&self) -> Option<Moment> {
-        let office = self.office.as_ref()?;
-        (office.confirmed && !office.revoked)
-            .then_some(office.since?)
+        let leader = self.leader.as_ref()?;
+        (leader.confirmed && !leader.revoked)
+            .then_some(leader.since?)
             .map(|since| since.after(self.duration))
     }
 
     pub(crate) fn term(&self) -> Option<Term> {
-        self.office.as_ref().map(|office| office.term)
+        self.leader.as_ref().map(|leader| leader.term)
     }
 }
 
@@ -151,7 +157,7 @@ mod tests {
 
     fn leader() -> Lease {
         let mut lease = Lease::new(Duration::from_millis(550));
-        lease.take_office(Term(6), Index(6), at(100));
+        lease.start_term(Term(6), Index(6), at(100));
         lease
     }
 
@@ -170,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_one_moment_share_a_mark() {
+    fn simultaneous_proposals_share_a_timestamp() {
         let mut lease = leader();
         lease.proposed(Index(7), at(200));
         lease.proposed(Index(8), at(200));
@@ -190,17 +196,17 @@ mod tests {
     }
 
     #[test]
-    fn none_after_a_transfer_was_ordered_nor_out_of_office() {
+    fn no_lease_after_a_transfer_or_step_down() {
         let mut lease = leader();
         lease.committed(Index(6));
         lease.revoke();
         lease.acknowledged(at(400));
         assert_eq!(lease.until(), None);
         assert!(lease.confirmed());
-        lease.take_office(Term(8), Index(9), at(500));
+        lease.start_term(Term(8), Index(9), at(500));
         lease.committed(Index(9));
         assert_eq!(lease.until(), Some(at(1050)));
-        lease.leave_office();
+        lease.end_term();
         assert_eq!(lease.until(), None);
         assert!(!lease.confirmed());
     }

@@ -173,8 +173,8 @@ impl LogStore {
     /// Returns the peer that owns a group's log. An uninitialized peer has none, even if it has
     /// voted.
     pub fn owner(&self, group: RegionId) -> Result<Option<PeerId>, OpenError> {
-        let begun = self.truncated(group)?.is_some();
-        let state = self.hard_state(group)?.filter(|_| begun);
+        let has_log = self.truncated(group)?.is_some();
+        let state = self.hard_state(group)?.filter(|_| has_log);
         Ok(state.map(|state| state.peer))
     }
 
@@ -216,7 +216,7 @@ impl LogStore {
         first: Index,
         last: Index,
     ) -> Result<Vec<LogEntry>, OpenError> {
-        let damaged = |reason: String| OpenError::Damaged { group, reason };
+        let corrupt = |reason: String| OpenError::Damaged { group, reason };
         let end = last.min(Index(first.0.saturating_add(READ_MAX - 1)));
         let mut entries: Vec<LogEntry> = Vec::new();
         let (mut problem, mut bytes) = (None, 0);
@@ -241,7 +241,7 @@ impl LogStore {
             },
         )?;
         if let Some(reason) = problem {
-            return Err(damaged(reason));
+            return Err(corrupt(reason));
         }
         let mut wanted = first;
         for entry in &entries {
@@ -250,9 +250,9 @@ impl LogStore {
             }
             wanted = wanted.next();
         }
-        let cut = bytes >= READ_BYTES_MAX && wanted.0 == first.0 + entries.len() as u64;
-        if wanted <= end && !cut {
-            return Err(damaged(format!("entry {wanted} is missing")));
+        let truncated = bytes >= READ_BYTES_MAX && wanted.0 == first.0 + entries.len() as u64;
+        if wanted <= end && !truncated {
+            return Err(corrupt(format!("entry {wanted} is missing")));
         }
         Ok(entries)
     }
@@ -305,7 +305,8 @@ impl LogStore {
     pub(crate) fn load(&self, group: RegionId) -> Result<(HardState, Truncated), OpenError> {
         let state = self.hard_state(group)?.ok_or(OpenError::Missing(group))?;
         let truncated = self.truncated(group)?;
-        let truncated = truncated.ok_or_else(|| no_position(group, Malformed::Damaged))?;
+        let truncated =
+            truncated.ok_or_else(|| corrupt_truncated_state(group, Malformed::Corrupt))?;
         Ok((state, truncated))
     }
 
@@ -314,11 +315,11 @@ impl LogStore {
         let found = self.engine.get(layout::STATE, &key)?;
         let decode = |bytes: bytes::Bytes| layout::decode_truncated(&bytes);
         let decoded = found.map(decode).transpose();
-        decoded.map_err(|error| no_position(group, error))
+        decoded.map_err(|error| corrupt_truncated_state(group, error))
     }
 }
 
-fn no_position(group: RegionId, error: Malformed) -> OpenError {
+fn corrupt_truncated_state(group: RegionId, error: Malformed) -> OpenError {
     OpenError::Damaged {
         group,
         reason: format!("truncated state: {error}"),

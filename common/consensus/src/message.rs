@@ -228,13 +228,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn there_and_back(message in messages()) {
+        fn messages_round_trip(message in messages()) {
             prop_assert_eq!(message_in(message.clone()).map(message_out), Ok(message));
         }
     }
 
     #[test]
-    fn long_appends_are_cut() {
+    fn long_appends_are_split() {
         let entry = |index, bytes| LogEntry {
             index,
             term: 6,

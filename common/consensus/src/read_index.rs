@@ -25,7 +25,7 @@ const TOKENS_MAX: usize = 16_384;
 /// The limit on rounds in flight per group. Further reads wait for a later round.
 const ROUNDS_MAX: usize = 64;
 /// The limit on followers' requests pending at a leader.
-pub(crate) const FOREIGN_ROUNDS_MAX: usize = 1024;
+pub(crate) const FOLLOWER_READS_MAX: usize = 1024;
 /// The counter range of one node, which lasts three years at 10,000 rounds per second.
 const ROUND_BITS: u32 = 40;
 pub(crate) const CONTEXT_BYTES: usize = 25;
@@ -111,7 +111,7 @@ impl Reads {
     }
 
     /// Takes the round of a confirmed context, if it is pending here.
-    pub(crate) fn answered(&mut self, context: &[u8]) -> Option<Round> {
+    pub(crate) fn take_confirmed(&mut self, context: &[u8]) -> Option<Round> {
         let mut expected = self.context(0);
         expected.truncate(CONTEXT_BYTES - 8);
         let number = context.strip_prefix(expected.as_ref())?;
@@ -183,23 +183,26 @@ mod tests {
         let context = reads.start_round(Moment(10)).unwrap();
         assert_eq!(context.len(), CONTEXT_BYTES);
         assert_eq!(reads.start_round(Moment(11)), None);
-        let round = reads.answered(&context).unwrap();
+        let round = reads.take_confirmed(&context).unwrap();
         assert_eq!(round.tokens, tokens);
         assert_eq!(round.registered, Moment(10));
-        assert!(reads.answered(&context).is_none(), "answered once only");
+        assert!(
+            reads.take_confirmed(&context).is_none(),
+            "answered once only"
+        );
     }
 
     #[test]
-    fn contexts_of_another_life_are_not_ours() {
+    fn contexts_from_before_a_restart_are_ignored() {
         let mut old = Reads::new(PeerId(1), 7, 0);
         let mut new = Reads::new(PeerId(1), 8, 0);
         let context = old.start_renewal(Moment(1)).unwrap();
         new.start_renewal(Moment(1)).unwrap();
-        assert!(new.answered(&context).is_none());
-        assert!(new.answered(b"").is_none());
+        assert!(new.take_confirmed(&context).is_none());
+        assert!(new.take_confirmed(b"").is_none());
         let mut reopened = Reads::new(PeerId(1), 7, 1);
         reopened.start_renewal(Moment(1)).unwrap();
-        assert!(reopened.answered(&context).is_none());
+        assert!(reopened.take_confirmed(&context).is_none());
     }
 
     #[test]
@@ -210,7 +213,7 @@ mod tests {
         let second = reads.request().unwrap();
         reads.fail_all();
         assert_eq!(reads.take_lost(), [second, first]);
-        assert!(reads.answered(&context).is_none());
+        assert!(reads.take_confirmed(&context).is_none());
         assert!(reads.take_lost().is_empty());
     }
 

@@ -25,7 +25,7 @@ use yadkv_engine::{Direction, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, Term};
 
 /// The limit on entries preallocated for a read, which may stop early at its byte limit.
-const ROOM_MAX: u64 = 64;
+const PREALLOCATE_MAX: u64 = 64;
 
 /// The log, hard state and members of one group.
 pub(crate) struct GroupLog {
@@ -40,7 +40,7 @@ pub(crate) struct GroupLog {
     terms: Terms,
     cache: EntryCache,
     /// The first corruption found, which is never cleared.
-    damage: OnceCell<String>,
+    corruption: OnceCell<String>,
 }
 
 impl GroupLog {
@@ -71,7 +71,7 @@ impl GroupLog {
             hard_state,
             truncated,
             terms: Terms::new(truncated.index, truncated.term),
-            damage: OnceCell::new(),
+            corruption: OnceCell::new(),
         };
         if let Some(last) = log.read_last()? {
             log.terms = Terms::new(Index(last.index), Term(last.term));
@@ -116,12 +116,12 @@ impl GroupLog {
         self.members = members.conf_state();
     }
 
-    pub(crate) fn damage(&self) -> Option<String> {
-        self.damage.get().cloned()
+    pub(crate) fn corruption(&self) -> Option<String> {
+        self.corruption.get().cloned()
     }
 
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.damage.get().is_some()
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.corruption.get().is_some()
     }
 
     pub(crate) fn hard_state(&self) -> HardState {
@@ -192,8 +192,8 @@ impl GroupLog {
     }
 
     /// Returns whether keeping entries cached for longer could evict others.
-    pub(crate) fn is_cache_crowded(&self) -> bool {
-        self.cache.is_crowded()
+    pub(crate) fn is_cache_nearly_full(&self) -> bool {
+        self.cache.is_nearly_full()
     }
 
     /// Announces received entry bytes to the cache before they are appended.
@@ -235,7 +235,7 @@ impl GroupLog {
     fn read(&self, low: Index, high: Index, bytes_max: u64) -> Vec<Entry> {
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0_u64;
-        let mut cut = false;
+        let mut truncated = false;
         let mut problem = None;
         let scanned = self.store.engine().scan(
             layout::LOG,
@@ -248,7 +248,7 @@ impl GroupLog {
                     Ok(entry) => {
                         bytes += size(&entry);
                         if bytes > bytes_max && !entries.is_empty() {
-                            cut = true;
+                            truncated = true;
                             return ControlFlow::Break(());
                         }
                         entries.push(entry);
@@ -265,11 +265,11 @@ impl GroupLog {
             problem = Some(error.to_string());
         }
         let next = Index(low.0 + entries.len() as u64);
-        if problem.is_none() && !cut && next < high {
+        if problem.is_none() && !truncated && next < high {
             problem = Some(format!("entry {next} is missing"));
         }
         if let Some(reason) = problem {
-            self.note_damage(reason);
+            self.record_corruption(reason);
         }
         entries
     }
@@ -296,8 +296,8 @@ impl GroupLog {
     }
 
     /// Records corruption, which quarantines the node.
-    pub(crate) fn note_damage(&self, reason: String) {
-        self.damage
+    pub(crate) fn record_corruption(&self, reason: String) {
+        self.corruption
             .get_or_init(|| format!("log of {}: {reason}", self.group));
     }
 }
@@ -338,7 +338,7 @@ impl Storage for GroupLog {
         }
         let mut bytes: u64 = entries.iter().map(size).sum();
         let start = low.max(cached);
-        entries.reserve_exact(high.saturating_sub(start).min(ROOM_MAX) as usize);
+        entries.reserve_exact(high.saturating_sub(start).min(PREALLOCATE_MAX) as usize);
         for entry in self.cache.from(Index(start)) {
             bytes += size(entry);
             if entry.index >= high || (bytes > bytes_max && !entries.is_empty()) {

@@ -79,14 +79,14 @@ mod tests {
     proptest! {
         /// Compares the cache with a plain list under appends that overwrite and extend.
         #[test]
-        fn like_a_list(steps in proptest::collection::vec((0..4_u64, 1..5_usize, 0..2_u64), 1..40)) {
+        fn matches_a_plain_list(steps in proptest::collection::vec((0..4_u64, 1..5_usize, 0..2_u64), 1..40)) {
             let mut terms = Terms::new(Index(5), Term(5));
             let mut list = vec![(5_u64, 5_u64)];
             let mut term = 5;
-            for (cut, count, raise) in steps {
+            for (truncated, count, raise) in steps {
                 term += raise;
                 let last = list.last().unwrap().0;
-                let start = (last + 1 - cut.min(last - 5)).max(6);
+                let start = (last + 1 - truncated.min(last - 5)).max(6);
                 list.retain(|entry| entry.0 < start);
                 for index in start..start + count as u64 {
                     list.push((index, term));

@@ -35,7 +35,7 @@ use yadkv_proto::yadkvpb::RaftMessage;
 /// needs a snapshot, and acknowledges no entry or read.
 pub fn says_nothing_is_here(message: &RaftMessage) -> Option<RaftMessage> {
     let kind = i32::try_from(message.kind).ok();
-    let answer = RaftMessage {
+    let response = RaftMessage {
         to: message.from,
         from: message.to,
         term: message.term,
@@ -46,12 +46,12 @@ pub fn says_nothing_is_here(message: &RaftMessage) -> Option<RaftMessage> {
             kind: MessageType::MsgAppendResponse as u32,
             index: message.index,
             reject: true,
-            ..answer
+            ..response
         }),
         // Omit the context, so that the response confirms no read.
         MessageType::MsgHeartbeat => Some(RaftMessage {
             kind: MessageType::MsgHeartbeatResponse as u32,
-            ..answer
+            ..response
         }),
         _ => None,
     }
@@ -68,7 +68,7 @@ impl LogStore {
         batch: &mut WriteBatch,
     ) -> Result<Option<RaftMessage>, OpenError> {
         let kind = i32::try_from(request.kind).ok();
-        let (before, answer) = match kind.and_then(MessageType::from_i32) {
+        let (is_pre_vote, response) = match kind.and_then(MessageType::from_i32) {
             Some(MessageType::MsgRequestVote) => (false, MessageType::MsgRequestVoteResponse),
             Some(MessageType::MsgRequestPreVote) => (true, MessageType::MsgRequestPreVoteResponse),
             _ => return Ok(None),
@@ -92,8 +92,8 @@ impl LogStore {
         if !first && state.vote != candidate {
             return Ok(None);
         }
-        let answered = |term: Term, reject| RaftMessage {
-            kind: answer as u32,
+        let respond = |term: Term, reject| RaftMessage {
+            kind: response as u32,
             to: candidate.0,
             from: voter.0,
             term: term.0,
@@ -102,13 +102,13 @@ impl LogStore {
         };
         let free = term > state.term || [PeerId::NONE, candidate].contains(&state.vote);
         if term < state.term || !free {
-            return Ok(Some(answered(state.term, true)));
+            return Ok(Some(respond(state.term, true)));
         }
-        if !before {
+        if !is_pre_vote {
             (state.term, state.vote) = (term, candidate);
             let key = layout::hard_state_key(group);
             batch.put(layout::STATE, key, layout::encode_hard_state(&state));
         }
-        Ok(Some(answered(term, false)))
+        Ok(Some(respond(term, false)))
     }
 }

@@ -17,22 +17,22 @@ use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 
 /// Starts a cluster led by node 1, in which node 3 batches apply and has applied everything.
-fn led(gathered_bytes_max: u64) -> Cluster {
+fn with_leader(batch_bytes: u64) -> Cluster {
     let mut cluster = Cluster::new(3, 0);
     let now = cluster.now;
     cluster.node(1).campaign(now);
     cluster.work(1);
     cluster.deliver_all();
-    cluster.gathered_bytes_max = gathered_bytes_max;
+    cluster.follower_batch_bytes = batch_bytes;
     cluster.stop(3, None);
     cluster.start(3);
     (0..3).for_each(|_| cluster.tick_all());
-    assert_eq!(behind(&mut cluster), 0);
+    assert_eq!(unapplied(&mut cluster), 0);
     cluster
 }
 
 /// Delivers all messages and returns the number of entries that node 3 has not applied.
-fn behind(cluster: &mut Cluster) -> u64 {
+fn unapplied(cluster: &mut Cluster) -> u64 {
     cluster.work(1);
     cluster.work(3);
     cluster.deliver_all();
@@ -41,14 +41,14 @@ fn behind(cluster: &mut Cluster) -> u64 {
 
 fn put(cluster: &mut Cluster, bytes: usize) -> u64 {
     cluster.propose(1, &"x".repeat(bytes)).unwrap();
-    behind(cluster)
+    unapplied(cluster)
 }
 
 #[test]
 fn a_follower_applies_when_bytes_or_time_are_up() {
-    let mut cluster = led(40);
-    let behind = [10; 6].map(|bytes| put(&mut cluster, bytes));
-    assert_eq!(behind, [1, 2, 3, 1, 2, 3]);
+    let mut cluster = with_leader(40);
+    let backlog = [10; 6].map(|bytes| put(&mut cluster, bytes));
+    assert_eq!(backlog, [1, 2, 3, 1, 2, 3]);
     cluster.advance(999);
     assert_eq!(put(&mut cluster, 1), 4);
     cluster.advance(1);
@@ -57,9 +57,9 @@ fn a_follower_applies_when_bytes_or_time_are_up() {
 
 #[test]
 fn a_follower_applies_before_its_cache_is_full() {
-    let mut cluster = led(u64::MAX);
-    let behind = [200 << 10; 6].map(|bytes| put(&mut cluster, bytes));
-    assert_eq!(behind, [1, 2, 3, 4, 1, 2]);
+    let mut cluster = with_leader(u64::MAX);
+    let backlog = [200 << 10; 6].map(|bytes| put(&mut cluster, bytes));
+    assert_eq!(backlog, [1, 2, 3, 4, 1, 2]);
 }
 
 /// Opens peer 1 of a new group, with unlimited batching.
@@ -78,7 +78,7 @@ fn follower(disk: &Memory, log: &LogStore, group: RegionId) -> Node {
 }
 
 /// Builds an append from peer 2 with one entry after the committed `index`.
-fn append_behind(index: u64, bytes: usize) -> RaftMessage {
+fn append_after(index: u64, bytes: usize) -> RaftMessage {
     let entry = LogEntry {
         term: FIRST_TERM.0,
         index: index + 1,
@@ -121,65 +121,65 @@ impl Followers {
     fn round(&mut self, groups: Range<usize>, now: Moment) -> usize {
         let nodes = &mut self.nodes[groups];
         for node in &mut *nodes {
-            let append = append_behind(node.last_index().0, Self::COST - 96);
+            let append = append_after(node.last_index().0, Self::COST - 96);
             node.step(append, now).unwrap();
         }
         let ready = |node: &mut Node| node.ready(&mut WriteBatch::new(), now);
         let readies: Vec<_> = nodes.iter_mut().map(ready).collect();
-        let mut handed = 0;
+        let mut delivered = 0;
         for (node, ready) in nodes.iter_mut().zip(readies) {
             assert_eq!(node.damage(), None, "the disk was read");
             let ready = ready.unwrap();
-            handed += ready.committed.len();
+            delivered += ready.committed.len();
             node.persisted(ready, now);
         }
-        handed
+        delivered
     }
 }
 
 #[test]
-fn what_many_groups_gather_in_one_round_stays_in_the_cache() {
+fn batches_of_many_groups_fit_the_cache() {
     let mut followers = Followers::new(14, 40);
-    let handed = [(); 12].map(|()| followers.round(0..14, Moment(2)));
-    assert_eq!(handed[..2], [0, 0], "batched while the cache has space");
-    let waiting = 14 * handed.len() - handed.iter().sum::<usize>();
-    assert!(waiting <= 40, "{handed:?}");
+    let delivered = [(); 12].map(|()| followers.round(0..14, Moment(2)));
+    assert_eq!(delivered[..2], [0, 0], "batched while the cache has space");
+    let waiting = 14 * delivered.len() - delivered.iter().sum::<usize>();
+    assert!(waiting <= 40, "{delivered:?}");
 }
 
 #[test]
-fn what_waits_for_apply_leaves_other_groups_room_in_the_cache() {
+fn stalled_apply_leaves_cache_space_for_other_groups() {
     let mut followers = Followers::new(21, 40);
     for _ in 0..3 {
         followers.round(0..14, Moment(2));
     }
-    let handed = [(); 2].map(|()| followers.round(14..21, Moment(2)));
-    assert_eq!(handed, [0, 7]);
+    let delivered = [(); 2].map(|()| followers.round(14..21, Moment(2)));
+    assert_eq!(delivered, [0, 7]);
 }
 
 #[test]
-fn what_is_handed_out_stays_for_a_campaign_while_there_is_room() {
+fn delivered_entries_stay_cached_while_there_is_space() {
     let mut followers = Followers::new(1, 40);
     let later = Moment(2).after(Duration::from_secs(1));
-    let handed = [Moment(2), Moment(2), later].map(|now| followers.round(0..1, now));
-    assert_eq!(handed, [0, 0, 2]);
+    let delivered = [Moment(2), Moment(2), later].map(|now| followers.round(0..1, now));
+    assert_eq!(delivered, [0, 0, 2]);
     assert_eq!(followers.log.cached_bytes(), 3 * Followers::COST);
 }
 
 #[test]
-fn a_follower_applies_for_a_read_and_when_it_is_told() {
-    let mut cluster = led(40);
+fn a_read_or_commit_broadcast_ends_the_batch() {
+    let mut cluster = with_leader(40);
     let now = cluster.now;
     assert_eq!([1; 2].map(|bytes| put(&mut cluster, bytes)), [1, 2]);
     cluster.node(3).read_index(now).unwrap();
-    assert_eq!(behind(&mut cluster), 0);
+    assert_eq!(unapplied(&mut cluster), 0);
     assert_eq!([1; 2].map(|bytes| put(&mut cluster, bytes)), [1, 2]);
     cluster.node(1).announce_commit();
-    assert_eq!(behind(&mut cluster), 0);
+    assert_eq!(unapplied(&mut cluster), 0);
 }
 
 #[test]
-fn who_has_a_change_of_members_knows_what_was_committed_before() {
-    let mut cluster = led(40);
+fn a_conf_change_keeps_its_commit_index() {
+    let mut cluster = with_leader(40);
     let now = cluster.now;
     put(&mut cluster, 1);
     cluster.hold_kinds.extend(kind_number("AppendResponse"));
@@ -188,11 +188,11 @@ fn who_has_a_change_of_members_knows_what_was_committed_before() {
         .node(1)
         .propose_change(&change, "l4".into(), now)
         .unwrap();
-    assert_eq!(behind(&mut cluster), 1);
+    assert_eq!(unapplied(&mut cluster), 1);
 }
 
 /// Returns whether the leader sends a heartbeat within `ticks`, with a put before each.
-fn beats(cluster: &mut Cluster, ticks: u32) -> bool {
+fn sends_heartbeats(cluster: &mut Cluster, ticks: u32) -> bool {
     cluster.hold_kinds.extend(kind_number("Heartbeat"));
     cluster.held.clear();
     for _ in 0..ticks {
@@ -204,39 +204,39 @@ fn beats(cluster: &mut Cluster, ticks: u32) -> bool {
 
 #[test]
 fn appends_stand_in_for_heartbeats_and_the_lease_has_no_gap() {
-    let mut cluster = led(40);
-    assert!(!beats(&mut cluster, 30));
+    let mut cluster = with_leader(40);
+    assert!(!sends_heartbeats(&mut cluster, 30));
     cluster.hold_kinds.clear();
     for quiet in 1..30 {
         let until = cluster.node(1).lease().unwrap();
         cluster.tick_all();
         assert!(until > cluster.now);
-        let is_told = behind(&mut cluster) == 0;
-        assert_eq!(is_told, quiet > 1, "three ticks after the last put");
+        let is_applied = unapplied(&mut cluster) == 0;
+        assert_eq!(is_applied, quiet > 1, "three ticks after the last put");
     }
 }
 
 #[test]
-fn a_peer_that_is_silent_is_sent_heartbeats() {
-    let mut cluster = led(0);
-    cluster.cuts.insert((2, 1));
-    assert!(beats(&mut cluster, 3));
+fn an_unresponsive_peer_gets_heartbeats() {
+    let mut cluster = with_leader(0);
+    cluster.partitions.insert((2, 1));
+    assert!(sends_heartbeats(&mut cluster, 3));
 }
 
 #[test]
 fn a_read_whose_heartbeats_were_lost_gets_others() {
-    let mut cluster = led(0);
+    let mut cluster = with_leader(0);
     let now = cluster.now;
     cluster.node(1).read_index(now).unwrap();
     cluster.work(1);
     cluster.network.clear();
-    assert!(beats(&mut cluster, 3));
+    assert!(sends_heartbeats(&mut cluster, 3));
 }
 
 /// Ticks node 3 without leader contact. Returns the number of cheap ticks, and the tick at which it
 /// campaigns.
 fn ticks_alone(may_count: bool) -> (usize, usize) {
-    let mut cluster = led(0);
+    let mut cluster = with_leader(0);
     put(&mut cluster, 1);
     let mut counted = 0;
     let campaigns = |_| {
@@ -254,14 +254,14 @@ fn ticks_alone(may_count: bool) -> (usize, usize) {
 }
 
 #[test]
-fn ticks_that_are_only_counted_bring_an_election_as_soon() {
+fn cheap_ticks_do_not_delay_an_election() {
     let (_, at) = ticks_alone(false);
     assert_eq!(ticks_alone(true), (3, at));
 }
 
 #[test]
-fn a_leader_needs_its_ticks_and_so_does_a_follower_that_waits_for_an_answer() {
-    let mut cluster = led(0);
+fn leaders_and_reading_followers_need_full_ticks() {
+    let mut cluster = with_leader(0);
     put(&mut cluster, 1);
     let now = cluster.now;
     cluster.node(3).read_index(now).unwrap();

@@ -20,7 +20,7 @@ use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
 /// Sized so that the small configured limits are reached.
 const ENTRY_BYTES: usize = 40;
 
-struct Victim {
+struct Subject {
     disk: Memory,
     node: Node,
     now: Moment,
@@ -50,7 +50,7 @@ fn open(disk: &Memory, boot: u64, voters: u64, now: Moment) -> Node {
     Node::open(config, store, members, FIRST_INDEX, start, now).unwrap()
 }
 
-impl Victim {
+impl Subject {
     fn new(voters: u64) -> Self {
         let disk = Memory::new(FAMILIES.len());
         let now = Moment::default().after(Duration::from_secs(1));
@@ -93,8 +93,8 @@ impl Victim {
                 self.node = open(&self.disk, self.boot, self.voters, now);
             }
             Step::Work => self.work(),
-            Step::Message(lie) => {
-                let message = lie.message(&self.node);
+            Step::Message(random) => {
+                let message = random.message(&self.node);
                 let _ = self.node.step(message, now);
             }
         }
@@ -157,12 +157,12 @@ enum Step {
     Unreachable(u64),
     Restart,
     Work,
-    Message(Lie),
+    Message(RandomMessage),
 }
 
 /// A random message, relative to the node's state.
 #[derive(Clone, Debug)]
-struct Lie {
+struct RandomMessage {
     kind: u32,
     from: u64,
     /// This and the following fields are offsets from the node's values, less 2 (less 3 for
@@ -180,7 +180,7 @@ struct Lie {
     extreme: Option<(u8, u64)>,
 }
 
-impl Lie {
+impl RandomMessage {
     fn message(self, node: &Node) -> RaftMessage {
         let term = (node.term().0 + self.term).saturating_sub(2);
         let index = (node.last_index().0 + self.index).saturating_sub(3);
@@ -232,7 +232,7 @@ impl Lie {
     }
 }
 
-fn lies() -> impl Strategy<Value = Lie> {
+fn messages() -> impl Strategy<Value = RandomMessage> {
     let kind = prop_oneof![
         20 => prop::sample::select(vec![3_u32, 4, 5, 6, 8, 9, 14, 15, 16, 17, 18]),
         1 => 0..21_u32,
@@ -272,7 +272,7 @@ fn lies() -> impl Strategy<Value = Lie> {
                 context,
                 entries,
                 extreme,
-            )| Lie {
+            )| RandomMessage {
                 kind,
                 from,
                 term,
@@ -305,31 +305,31 @@ fn steps() -> impl Strategy<Value = Step> {
         1 => (1..5_u64).prop_map(Step::Unreachable),
         1 => Just(Step::Restart),
         12 => Just(Step::Work),
-        40 => lies().prop_map(Step::Message),
+        40 => messages().prop_map(Step::Message),
     ]
 }
 
 proptest! {
     #[test]
-    fn lives_through_every_lie(
+    fn survives_arbitrary_messages(
         voters in prop_oneof![1 => Just(1_u64), 3 => Just(3)],
         steps in prop::collection::vec(steps(), 1..200),
     ) {
-        let mut victim = Victim::new(voters);
+        let mut subject = Subject::new(voters);
         for step in steps {
-            victim.act(step);
+            subject.act(step);
         }
-        victim.work();
+        subject.work();
     }
 }
 
 /// Only validation checks membership. Without it, any non-member's response could end a term.
 #[test]
-fn a_stranger_may_lead_but_not_answer() {
-    let mut victim = Victim::new(3);
-    victim.elect();
-    victim.work();
-    let term = victim.node.term().0;
+fn a_non_member_may_lead_but_not_respond() {
+    let mut subject = Subject::new(3);
+    subject.elect();
+    subject.work();
+    let term = subject.node.term().0;
     let mut hear = |kind, term| {
         let message = RaftMessage {
             kind,
@@ -338,16 +338,16 @@ fn a_stranger_may_lead_but_not_answer() {
             term,
             ..RaftMessage::default()
         };
-        victim.node.step(message, victim.now)
+        subject.node.step(message, subject.now)
     };
     // The responses to an append, a vote, a heartbeat and a pre-vote.
-    for answer in [4, 6, 9, 18] {
+    for response in [4, 6, 9, 18] {
         let refused = Err(StepError::NotMember(PeerId(7)));
-        assert_eq!(hear(answer, term + 1), refused, "kind {answer}");
+        assert_eq!(hear(response, term + 1), refused, "kind {response}");
     }
     // An append and a heartbeat.
     for order in [3, 8] {
         assert_eq!(hear(order, term + 1), Ok(()), "kind {order}");
     }
-    assert_eq!(victim.node.leader(), Some(PeerId(7)));
+    assert_eq!(subject.node.leader(), Some(PeerId(7)));
 }

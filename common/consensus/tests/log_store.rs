@@ -60,7 +60,7 @@ fn open(disk: &Memory, peer: u64, applied: u64, cache_bytes: usize) -> Result<No
 }
 
 #[test]
-fn what_a_killed_process_wrote_is_durable_before_it_is_counted_on() {
+fn open_syncs_the_writes_of_a_killed_process() {
     let disk = used_disk();
     let mut batch = WriteBatch::new();
     batch.put(LOG, entry_key(11), vec![1]);
@@ -97,13 +97,13 @@ fn state_is_created_once_and_listed() {
 }
 
 /// Reopens the node and returns its term and last index.
-fn promises(disk: &Memory, peer: u64) -> (Term, Index) {
+fn reopen(disk: &Memory, peer: u64) -> (Term, Index) {
     let node = open(disk, peer, 20, 0).unwrap();
     (node.term(), node.last_index())
 }
 
 #[test]
-fn a_snapshot_ends_the_log_and_keeps_the_promises_of_the_same_replica_only() {
+fn reset_keeps_term_and_vote_only_for_the_same_peer() {
     let disk = used_disk();
     let store = LogStore::open(Arc::new(disk.clone()), 0).unwrap();
     let reset = |peer, index, term| {
@@ -120,18 +120,18 @@ fn a_snapshot_ends_the_log_and_keeps_the_promises_of_the_same_replica_only() {
         state[17..25].to_vec()
     };
     reset(1, 20, 6);
-    assert_eq!(promises(&disk, 1), (Term(6), Index(20)));
+    assert_eq!(reopen(&disk, 1), (Term(6), Index(20)));
     assert_eq!(vote(), 1_u64.to_be_bytes(), "it voted for itself in term 6");
     assert_eq!(disk.get(LOG, &entry_key(10)).unwrap(), None);
     // A snapshot with a later term clears the vote, and one with an earlier term changes nothing.
     reset(1, 20, 8);
-    assert_eq!(promises(&disk, 1), (Term(8), Index(20)));
+    assert_eq!(reopen(&disk, 1), (Term(8), Index(20)));
     assert_eq!(vote(), 0_u64.to_be_bytes());
     reset(1, 20, 7);
-    assert_eq!(promises(&disk, 1), (Term(8), Index(20)));
+    assert_eq!(reopen(&disk, 1), (Term(8), Index(20)));
     // Another peer of the region inherits nothing.
     reset(2, 20, 7);
-    assert_eq!(promises(&disk, 2), (Term(7), Index(20)));
+    assert_eq!(reopen(&disk, 2), (Term(7), Index(20)));
     let mut batch = WriteBatch::new();
     store.wipe(GROUP, &mut batch);
     disk.write(batch, Durability::Synced).unwrap();
@@ -151,7 +151,7 @@ fn a_newer_store_is_refused() {
 }
 
 #[test]
-fn a_shortened_log_keeps_what_is_behind_and_opens_where_it_begins() {
+fn a_truncated_log_reopens_with_its_suffix() {
     let disk = used_disk();
     let mut node = open(&disk, 1, 9, 0).unwrap();
     for outside in [5, 10] {
@@ -183,7 +183,7 @@ fn a_shortened_log_keeps_what_is_behind_and_opens_where_it_begins() {
 }
 
 #[test]
-fn what_does_not_fit_together_is_refused() {
+fn inconsistent_state_is_rejected() {
     let disk = used_disk();
     assert!(open(&disk, 1, 10, 0).is_ok());
     assert!(matches!(
@@ -219,7 +219,7 @@ fn what_does_not_fit_together_is_refused() {
 }
 
 #[test]
-fn the_commit_position_follows_the_state_machine() {
+fn the_commit_index_is_raised_to_the_applied_index() {
     let node = open(&used_disk(), 1, 10, 0).unwrap();
     assert_eq!(
         (node.commit(), node.applied_index()),
@@ -231,7 +231,7 @@ fn the_commit_position_follows_the_state_machine() {
 }
 
 #[test]
-fn damage_found_later_puts_the_replica_into_quarantine() {
+fn corruption_quarantines_the_replica() {
     let disk = used_disk();
     write(&disk, |batch| batch.delete(LOG, entry_key(7)));
     let mut node = open(&disk, 1, FIRST_INDEX.0, 0).unwrap();

@@ -30,7 +30,7 @@ fn write(cluster: &mut Cluster, id: u64) -> (Ready, Vec<RaftMessage>) {
     (ready, sent)
 }
 
-fn go_on(cluster: &mut Cluster, id: u64) -> (RoundNumber, Vec<RaftMessage>) {
+fn write_pipelined(cluster: &mut Cluster, id: u64) -> (RoundNumber, Vec<RaftMessage>) {
     let (ready, sent) = write(cluster, id);
     (cluster.node(id).written(ready), sent)
 }
@@ -43,27 +43,27 @@ fn acknowledge(cluster: &mut Cluster, appends: Vec<RaftMessage>) {
         cluster.node(to).step(append, now).unwrap();
         cluster.work(to);
     }
-    for answer in std::mem::take(&mut cluster.network) {
-        cluster.node(1).step(answer, now).unwrap();
+    for response in std::mem::take(&mut cluster.network) {
+        cluster.node(1).step(response, now).unwrap();
     }
 }
 
 #[test]
-fn a_follower_answers_for_each_round_when_the_disk_has_it() {
+fn a_follower_acknowledges_each_round_after_its_sync() {
     let mut cluster = proposed();
     let now = cluster.now;
     let (_, sent) = write(&mut cluster, 1);
     let append = sent.into_iter().find(|message| message.to == 2).unwrap();
     cluster.node(2).step(append.clone(), now).unwrap();
-    let (first, early) = go_on(&mut cluster, 2);
+    let (first, early) = write_pipelined(&mut cluster, 2);
     assert_eq!(early, []);
     // A duplicate append needs no write, but its response must still wait.
     cluster.node(2).step(append, now).unwrap();
-    let (second, early) = go_on(&mut cluster, 2);
+    let (second, early) = write_pipelined(&mut cluster, 2);
     assert_eq!(early, []);
     for number in [first, second] {
-        let answers = cluster.node(2).synced(number, now);
-        assert_eq!(answers.len(), 1, "{answers:?}");
+        let responses = cluster.node(2).synced(number, now);
+        assert_eq!(responses.len(), 1, "{responses:?}");
     }
 }
 
@@ -87,12 +87,12 @@ fn a_round_without_a_write_waits_for_the_rounds_before_it_alone() {
 }
 
 #[test]
-fn a_leader_goes_on_and_applies_what_its_own_disk_has() {
+fn a_leader_applies_only_locally_durable_entries() {
     let mut cluster = proposed();
     let now = cluster.now;
-    let (_, first) = go_on(&mut cluster, 1);
+    let (_, first) = write_pipelined(&mut cluster, 1);
     cluster.node(1).propose("b".into(), now).unwrap();
-    let (second, next) = go_on(&mut cluster, 1);
+    let (second, next) = write_pipelined(&mut cluster, 1);
     acknowledge(&mut cluster, [first, next].concat());
     let (ready, _) = write(&mut cluster, 1);
     assert_eq!(ready.committed, []);
@@ -107,10 +107,10 @@ fn a_leader_goes_on_and_applies_what_its_own_disk_has() {
 fn a_round_that_only_commits_neither_waits_for_a_later_entry_nor_makes_it_durable() {
     let mut cluster = proposed();
     let now = cluster.now;
-    let (first, appends) = go_on(&mut cluster, 1);
+    let (first, appends) = write_pipelined(&mut cluster, 1);
     cluster.node(1).synced(first, now);
     cluster.node(1).propose("b".into(), now).unwrap();
-    let (second, next) = go_on(&mut cluster, 1);
+    let (second, next) = write_pipelined(&mut cluster, 1);
     acknowledge(&mut cluster, [appends, next].concat());
     let commit = |cluster: &mut Cluster| {
         let (mut ready, _) = write(cluster, 1);
@@ -128,7 +128,7 @@ fn a_round_that_only_commits_neither_waits_for_a_later_entry_nor_makes_it_durabl
 
 /// Otherwise the leader would step down without knowing whether its entry committed.
 #[test]
-fn a_leader_hands_over_when_all_is_committed() {
+fn a_transfer_waits_for_all_entries_to_commit() {
     let mut cluster = Cluster::new(5, 0);
     let now = cluster.now;
     cluster.node(1).campaign(now);

@@ -14,9 +14,9 @@ use yadkv_proto::id::PeerId;
 use yadkv_proto::yadkvpb::RaftMessage;
 
 /// Returns whether the scenario produces two simultaneous leases.
-fn two_leases(bug: Option<Planted>, story: fn()) -> bool {
+fn two_leases(bug: Option<Planted>, scenario: fn()) -> bool {
     planted::set(bug);
-    let end = catch_unwind(AssertUnwindSafe(story));
+    let end = catch_unwind(AssertUnwindSafe(scenario));
     planted::set(None);
     let Err(panic) = end else { return false };
     let reason = panic.downcast_ref::<String>().unwrap();
@@ -28,12 +28,12 @@ fn two_leases(bug: Option<Planted>, story: fn()) -> bool {
 fn restarted_voter() {
     let mut cluster = elected();
     (0..3).for_each(|_| cluster.tick_all());
-    cut(&mut cluster, 3);
+    isolate(&mut cluster, 3);
     (0..9).for_each(|_| cluster.tick_all());
     cluster.stop(2, None);
     cluster.start(2);
-    cluster.cuts.clear();
-    cut(&mut cluster, 1);
+    cluster.partitions.clear();
+    isolate(&mut cluster, 1);
     for _ in 0..3 {
         cluster.advance(100);
         let now = cluster.now;
@@ -45,7 +45,7 @@ fn restarted_voter() {
 
 /// As in `scripts/transfer`, `MsgTimeoutNow` arrives while the old leader is partitioned with a
 /// fresh lease.
-fn delayed_order() {
+fn delayed_timeout_now() {
     let mut cluster = elected();
     cluster
         .hold_kinds
@@ -54,9 +54,9 @@ fn delayed_order() {
     cluster.node(1).transfer_leader(PeerId(2), now).unwrap();
     cluster.work(1);
     (0..12).for_each(|_| cluster.tick_all());
-    cut(&mut cluster, 1);
-    for order in std::mem::take(&mut cluster.held) {
-        cluster.deliver_from_far(order);
+    isolate(&mut cluster, 1);
+    for message in std::mem::take(&mut cluster.held) {
+        cluster.deliver_across_partition(message);
     }
     cluster.deliver_all();
 }
@@ -70,11 +70,11 @@ fn elected() -> Cluster {
     cluster
 }
 
-fn cut(cluster: &mut Cluster, island: u64) {
+fn isolate(cluster: &mut Cluster, island: u64) {
     for other in 1..=3 {
         if other != island {
-            cluster.cuts.insert((island, other));
-            cluster.cuts.insert((other, island));
+            cluster.partitions.insert((island, other));
+            cluster.partitions.insert((other, island));
         }
     }
 }
@@ -90,10 +90,10 @@ fn a_restarted_voter_that_votes_breaks_the_lease() {
 
 #[test]
 fn a_lease_kept_after_a_transfer_breaks() {
-    assert!(!two_leases(None, delayed_order));
+    assert!(!two_leases(None, delayed_timeout_now));
     assert!(two_leases(
         Some(Planted::LeaseKeptAfterTransfer),
-        delayed_order
+        delayed_timeout_now
     ));
 }
 

@@ -29,7 +29,7 @@ use yadkv_consensus::Node;
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
 use yadkv_proto::id::{Index, PeerId};
 
-type Answer = Result<(), Box<dyn Error>>;
+type CommandResult = Result<(), Box<dyn Error>>;
 
 struct Script {
     cluster: Cluster,
@@ -92,12 +92,12 @@ impl Script {
                 for a in cluster.machines.keys().copied() {
                     for b in cluster.machines.keys().copied() {
                         if island.contains(&a) != island.contains(&b) {
-                            cluster.cuts.insert((a, b));
+                            cluster.partitions.insert((a, b));
                         }
                     }
                 }
             }
-            "heal" => cluster.cuts.clear(),
+            "heal" => cluster.partitions.clear(),
             "join" => cluster.join(args.next_pos().ok_or("missing node id")?.parse()?),
             "snapshot" => {
                 let lost = args.next_pos() == Some("lost");
@@ -110,7 +110,12 @@ impl Script {
         Ok(true)
     }
 
-    fn node_command(&mut self, id: u64, name: &str, args: &mut ArgumentConsumer<'_>) -> Answer {
+    fn node_command(
+        &mut self,
+        id: u64,
+        name: &str,
+        args: &mut ArgumentConsumer<'_>,
+    ) -> CommandResult {
         let cluster = &mut self.cluster;
         let now = cluster.now;
         match name {

@@ -9,16 +9,16 @@ use yadkv_consensus::node::FOLLOWS_ENTRIES_MAX;
 use yadkv_proto::id::PeerId;
 
 /// Starts a cluster led by node 1.
-fn led(voters: u64, learners: u64) -> Cluster {
+fn with_leader(voters: u64, learners: u64) -> Cluster {
     let mut cluster = Cluster::new(voters, learners);
     let now = cluster.now;
     cluster.node(1).campaign(now);
-    assert_eq!(lacking(&mut cluster), [0, 0]);
+    assert_eq!(lag(&mut cluster), [0, 0]);
     cluster
 }
 
 /// Delivers all messages and returns the lag of nodes 2 and 3.
-fn lacking(cluster: &mut Cluster) -> [u64; 2] {
+fn lag(cluster: &mut Cluster) -> [u64; 2] {
     cluster.work(1);
     cluster.deliver_all();
     let last = cluster.node(1).last_index().0;
@@ -32,7 +32,7 @@ fn put_without(cluster: &mut Cluster, follower: u64, bytes: usize) -> [u64; 2] {
         .node(1)
         .propose_without(follower, data, now)
         .unwrap();
-    lacking(cluster)
+    lag(cluster)
 }
 
 fn put(cluster: &mut Cluster) -> [u64; 2] {
@@ -54,13 +54,13 @@ fn put_until_heartbeat(cluster: &mut Cluster) -> [[u64; 2]; HEARTBEAT_TICKS as u
         put(cluster);
         assert_eq!(uncommitted(cluster), 0);
         cluster.tick_all();
-        lacking(cluster)
+        lag(cluster)
     })
 }
 
 #[test]
-fn a_portion_comes_when_a_heartbeat_is_due_and_stands_in_for_it() {
-    let mut cluster = led(3, 0);
+fn a_deferred_batch_replaces_the_heartbeat() {
+    let mut cluster = with_leader(3, 0);
     hold_heartbeats(&mut cluster);
     for _ in 0..30 {
         assert_eq!(put_until_heartbeat(&mut cluster), [[0, 1], [0, 2], [0, 0]]);
@@ -69,18 +69,18 @@ fn a_portion_comes_when_a_heartbeat_is_due_and_stands_in_for_it() {
 }
 
 #[test]
-fn an_entry_that_is_on_its_way_at_a_tick_brings_no_portion() {
-    let mut cluster = led(3, 0);
+fn an_entry_in_flight_at_a_tick_flushes_no_batch() {
+    let mut cluster = with_leader(3, 0);
     cluster.hold_kinds.extend(kind_number("AppendResponse"));
     put(&mut cluster);
     cluster.tick_all();
     assert_eq!(uncommitted(&mut cluster), 1);
-    assert_eq!(lacking(&mut cluster), [0, 1]);
+    assert_eq!(lag(&mut cluster), [0, 1]);
 }
 
 #[test]
-fn its_acknowledgement_frees_the_window_and_fetches_nothing() {
-    let mut cluster = led(3, 0);
+fn an_acknowledgement_frees_the_window_without_a_flush() {
+    let mut cluster = with_leader(3, 0);
     hold_heartbeats(&mut cluster);
     // Send more batches than the window holds. Each is in flight when the next entry is proposed.
     for _ in 0..100 {
@@ -94,10 +94,10 @@ fn its_acknowledgement_frees_the_window_and_fetches_nothing() {
 }
 
 #[test]
-fn one_that_is_put_off_and_silent_is_sent_heartbeats() {
-    let mut cluster = led(3, 0);
+fn an_unresponsive_deferred_follower_gets_heartbeats() {
+    let mut cluster = with_leader(3, 0);
     hold_heartbeats(&mut cluster);
-    cluster.cuts.insert((3, 1));
+    cluster.partitions.insert((3, 1));
     put_until_heartbeat(&mut cluster);
     assert_eq!(cluster.held, []);
     put_until_heartbeat(&mut cluster);
@@ -105,29 +105,29 @@ fn one_that_is_put_off_and_silent_is_sent_heartbeats() {
 }
 
 #[test]
-fn a_portion_is_bounded_and_any_other_proposal_takes_it_along() {
-    let mut cluster = led(3, 0);
+fn the_size_limit_or_a_normal_proposal_flushes_the_batch() {
+    let mut cluster = with_leader(3, 0);
     let lacks = [100 << 10; 4].map(|bytes| put_without(&mut cluster, 3, bytes));
     assert_eq!(lacks, [[0, 1], [0, 2], [0, 0], [0, 1]]);
     assert_eq!(put_without(&mut cluster, 3, 1), [0, 2]);
     cluster.propose(1, "for all").unwrap();
-    assert_eq!(lacking(&mut cluster), [0, 0]);
+    assert_eq!(lag(&mut cluster), [0, 0]);
     assert_eq!(put_without(&mut cluster, 2, 1), [1, 0]);
     assert_eq!(put_without(&mut cluster, 3, 1), [0, 0]);
 }
 
 #[test]
-fn nobody_is_put_off_while_the_cache_is_crowded() {
-    let mut cluster = led(3, 0);
+fn no_deferral_while_the_cache_is_nearly_full() {
+    let mut cluster = with_leader(3, 0);
     // Unacknowledged entries stay in the 1 MiB cache.
     cluster.hold_kinds.extend(kind_number("AppendResponse"));
     cluster.propose(1, &"x".repeat(700 << 10)).unwrap();
-    assert_eq!(lacking(&mut cluster), [0, 0]);
+    assert_eq!(lag(&mut cluster), [0, 0]);
     assert_eq!(put_without(&mut cluster, 3, 100 << 10), [0, 1]);
     assert_eq!([(); 2].map(|()| put(&mut cluster)), [[0, 0]; 2]);
     cluster.hold_kinds.clear();
     cluster.propose(1, "for all").unwrap();
-    assert_eq!(lacking(&mut cluster), [0, 0]);
+    assert_eq!(lag(&mut cluster), [0, 0]);
     cluster.tick_all();
     assert_eq!(
         put(&mut cluster),
@@ -137,8 +137,8 @@ fn nobody_is_put_off_while_the_cache_is_crowded() {
 }
 
 #[test]
-fn one_that_is_put_off_in_a_busy_group_does_not_count_as_lagging() {
-    let mut cluster = led(3, 0);
+fn a_deferred_follower_counts_as_caught_up() {
+    let mut cluster = with_leader(3, 0);
     for _ in 0..2 * FOLLOWS_ENTRIES_MAX {
         put(&mut cluster);
         assert!(cluster.node(1).follows(PeerId(3)));
@@ -147,10 +147,10 @@ fn one_that_is_put_off_in_a_busy_group_does_not_count_as_lagging() {
 }
 
 #[test]
-fn another_follower_that_falls_silent_is_waited_for_two_ticks_and_not_again() {
-    let mut cluster = led(3, 0);
+fn a_stalled_follower_delays_commits_once_by_two_ticks() {
+    let mut cluster = with_leader(3, 0);
     hold_heartbeats(&mut cluster);
-    cluster.cuts.insert((2, 1));
+    cluster.partitions.insert((2, 1));
     put(&mut cluster);
     assert_eq!(uncommitted(&mut cluster), 1);
     (0..2).for_each(|_| cluster.tick_all());
@@ -161,20 +161,20 @@ fn another_follower_that_falls_silent_is_waited_for_two_ticks_and_not_again() {
 }
 
 #[test]
-fn one_that_is_unreachable_is_not_waited_for() {
-    let mut cluster = led(3, 0);
-    cluster.cuts.insert((1, 2));
+fn no_deferral_while_another_follower_is_unreachable() {
+    let mut cluster = with_leader(3, 0);
+    cluster.partitions.insert((1, 2));
     cluster.node(1).report_unreachable(PeerId(2));
     assert_eq!(put(&mut cluster), [1, 0]);
 }
 
 /// Proposes `entries` entries while holding back node 3's acknowledgements.
 fn unacknowledged(entries: usize) -> Cluster {
-    let mut cluster = led(3, 0);
+    let mut cluster = with_leader(3, 0);
     cluster.hold_kinds.extend(kind_number("AppendResponse"));
     for _ in 0..entries {
         cluster.propose(1, "fills its window").unwrap();
-        lacking(&mut cluster);
+        lag(&mut cluster);
         let of_2 = cluster.held.extract_if(.., |message| message.from == 2);
         cluster.network.extend(of_2);
     }
@@ -183,7 +183,7 @@ fn unacknowledged(entries: usize) -> Cluster {
 }
 
 #[test]
-fn an_heir_whose_window_was_full_is_put_off_no_longer() {
+fn a_transferee_with_a_full_window_is_not_deferred() {
     let mut cluster = unacknowledged(INFLIGHT_MESSAGES_MAX);
     assert_eq!(put(&mut cluster), [0, 1]);
     let now = cluster.now;
@@ -194,55 +194,55 @@ fn an_heir_whose_window_was_full_is_put_off_no_longer() {
 }
 
 #[test]
-fn a_portion_that_was_lost_is_sent_again_when_the_next_is_refused() {
-    let mut cluster = led(3, 0);
+fn a_lost_batch_is_resent_after_a_rejection() {
+    let mut cluster = with_leader(3, 0);
     hold_heartbeats(&mut cluster);
     put(&mut cluster);
-    cluster.cuts.insert((1, 3));
+    cluster.partitions.insert((1, 3));
     (0..HEARTBEAT_TICKS).for_each(|_| cluster.tick_all());
-    cluster.cuts.clear();
+    cluster.partitions.clear();
     cluster.propose(1, "is refused").unwrap();
     assert_eq!(put(&mut cluster), [0, 0]);
 }
 
 #[test]
-fn nobody_is_put_off_in_a_joint_state() {
-    let mut cluster = led(2, 2);
+fn no_deferral_in_joint_consensus() {
+    let mut cluster = with_leader(2, 2);
     let (change, now) = (parse_change(b"v3 v4"), cluster.now);
     let leader = cluster.node(1);
     leader.propose_change(&change, "v3 v4".into(), now).unwrap();
-    lacking(&mut cluster);
+    lag(&mut cluster);
     assert!(cluster.node(1).is_joint());
     assert_eq!(put_without(&mut cluster, 2, 1), [0, 0]);
 }
 
 #[test]
-fn a_follower_that_catches_up_is_not_put_off() {
+fn a_lagging_follower_is_not_deferred() {
     let mut cluster = unacknowledged(INFLIGHT_MESSAGES_MAX + 1);
     assert_eq!(put(&mut cluster), [0, 2]);
     cluster.network.extend(std::mem::take(&mut cluster.held));
-    assert_eq!(lacking(&mut cluster), [0, 0]);
+    assert_eq!(lag(&mut cluster), [0, 0]);
 }
 
 #[test]
-fn a_voter_that_is_needed_is_not_put_off() {
-    assert_eq!(put_without(&mut led(2, 1), 2, 1), [0, 0]);
-    let mut cluster = led(3, 0);
+fn a_voter_needed_for_the_quorum_is_not_deferred() {
+    assert_eq!(put_without(&mut with_leader(2, 1), 2, 1), [0, 0]);
+    let mut cluster = with_leader(3, 0);
     let (change, now) = (parse_change(b"l2"), cluster.now);
     let leader = cluster.node(1);
     leader.propose_change(&change, "l2".into(), now).unwrap();
-    assert_eq!(lacking(&mut cluster), [0, 0]);
+    assert_eq!(lag(&mut cluster), [0, 0]);
     assert_eq!(put(&mut cluster), [0, 0]);
 }
 
 #[test]
-fn one_that_is_put_off_reads_and_takes_over_without_a_tick() {
-    let mut cluster = led(3, 0);
+fn reads_and_transfers_flush_the_batch_without_a_tick() {
+    let mut cluster = with_leader(3, 0);
     let now = cluster.now;
     assert_eq!(put(&mut cluster), [0, 1]);
     cluster.node(3).read_index(now).unwrap();
     cluster.work(3);
-    assert_eq!(lacking(&mut cluster), [0, 0]);
+    assert_eq!(lag(&mut cluster), [0, 0]);
     assert_eq!(cluster.node(3).applied_index(), cluster.node(1).commit());
     assert_eq!(put(&mut cluster), [0, 1]);
     assert!(cluster.node(1).has_put_off());
@@ -254,10 +254,10 @@ fn one_that_is_put_off_reads_and_takes_over_without_a_tick() {
 }
 
 #[test]
-fn ahead_is_who_has_more_than_another_voter() {
+fn is_ahead_compares_with_other_voters() {
     let ahead = |cluster: &mut Cluster| [2, 3].map(|id| cluster.node(1).is_ahead(PeerId(id)));
-    let mut cluster = led(3, 1);
-    cluster.cuts.insert((4, 1));
+    let mut cluster = with_leader(3, 1);
+    cluster.partitions.insert((4, 1));
     put(&mut cluster);
     assert_eq!(ahead(&mut cluster), [true, false]);
     (0..HEARTBEAT_TICKS).for_each(|_| cluster.tick_all());

@@ -14,9 +14,9 @@ use yadkv_proto::yadkvpb::RaftMessage;
 const GROUP: RegionId = RegionId(7);
 const OWN: PeerId = PeerId(3);
 const VOTE: u32 = 5;
-const VOTE_ANSWER: u32 = 6;
+const VOTE_RESPONSE: u32 = 6;
 const PREVOTE: u32 = 17;
-const PREVOTE_ANSWER: u32 = 18;
+const PREVOTE_RESPONSE: u32 = 18;
 
 struct Machine(Memory);
 
@@ -38,7 +38,7 @@ impl Machine {
 
     /// Requests a vote for a log that ends at `last` (index, term). Returns whether it was granted,
     /// and the term.
-    fn ask(
+    fn request_vote(
         &self,
         kind: u32,
         from: u64,
@@ -56,16 +56,17 @@ impl Machine {
             ..RaftMessage::default()
         };
         let log = self.log();
-        let answer = self.write(|batch| log.vote_uninitialized(GROUP, &request, batch).unwrap())?;
-        assert_eq!((answer.from, answer.to), (to.0, from));
-        let kinds = [(VOTE, VOTE_ANSWER), (PREVOTE, PREVOTE_ANSWER)];
-        assert!(kinds.contains(&(kind, answer.kind)));
+        let response =
+            self.write(|batch| log.vote_uninitialized(GROUP, &request, batch).unwrap())?;
+        assert_eq!((response.from, response.to), (to.0, from));
+        let kinds = [(VOTE, VOTE_RESPONSE), (PREVOTE, PREVOTE_RESPONSE)];
+        assert!(kinds.contains(&(kind, response.kind)));
         self.0.power_loss(0);
-        Some((!answer.reject, answer.term))
+        Some((!response.reject, response.term))
     }
 
     fn vote(&self, from: u64, term: u64) -> Option<(bool, u64)> {
-        self.ask(VOTE, from, OWN, term, (5, 5))
+        self.request_vote(VOTE, from, OWN, term, (5, 5))
     }
 
     fn node(&self, start: Start) -> Node {
@@ -78,7 +79,12 @@ impl Machine {
     }
 
     /// Requests a vote from the replica after it has been created.
-    fn asked_later(&self, start: Start, from: u64, term: u64) -> Result<bool, StepError> {
+    fn request_vote_once_created(
+        &self,
+        start: Start,
+        from: u64,
+        term: u64,
+    ) -> Result<bool, StepError> {
         let mut node = self.node(start);
         let now = Moment(60_000_000_000);
         let request = RaftMessage {
@@ -96,15 +102,18 @@ impl Machine {
         self.0.write(batch, Durability::Synced).unwrap();
         let mut sent = ready.send_now.clone();
         sent.extend(node.persisted(ready, now));
-        let answer = sent.iter().find(|sent| sent.kind == VOTE_ANSWER).unwrap();
-        Ok(!answer.reject)
+        let response = sent.iter().find(|sent| sent.kind == VOTE_RESPONSE).unwrap();
+        Ok(!response.reject)
     }
 }
 
 #[test]
-fn one_vote_a_term_over_losses_of_power() {
+fn one_vote_per_term_across_power_loss() {
     let machine = Machine::new();
-    assert_eq!(machine.ask(PREVOTE, 1, OWN, 6, (5, 5)), Some((true, 6)));
+    assert_eq!(
+        machine.request_vote(PREVOTE, 1, OWN, 6, (5, 5)),
+        Some((true, 6))
+    );
     assert_eq!(
         machine.log().groups().unwrap(),
         [],
@@ -113,33 +122,42 @@ fn one_vote_a_term_over_losses_of_power() {
     assert_eq!(machine.vote(1, 6), Some((true, 6)));
     assert_eq!(machine.vote(2, 6), Some((false, 6)));
     assert_eq!(machine.vote(1, 6), Some((true, 6)));
-    assert_eq!(machine.ask(PREVOTE, 2, OWN, 6, (5, 5)), Some((false, 6)));
-    assert_eq!(machine.ask(PREVOTE, 2, OWN, 7, (5, 5)), Some((true, 7)));
+    assert_eq!(
+        machine.request_vote(PREVOTE, 2, OWN, 6, (5, 5)),
+        Some((false, 6))
+    );
+    assert_eq!(
+        machine.request_vote(PREVOTE, 2, OWN, 7, (5, 5)),
+        Some((true, 7))
+    );
     assert_eq!(machine.vote(2, 7), Some((true, 7)));
     assert_eq!(machine.vote(1, 6), Some((false, 7)), "an earlier term");
     assert_eq!(machine.log().owner(GROUP).unwrap(), None);
 }
 
 #[test]
-fn only_those_that_have_nothing_or_had_the_vote() {
+fn votes_only_for_an_initial_log_or_the_previous_candidate() {
     let machine = Machine::new();
-    assert_eq!(machine.ask(VOTE, 1, OWN, 6, (6, 6)), None);
-    assert_eq!(machine.ask(VOTE, 1, OWN, 6, (5, 6)), None);
+    assert_eq!(machine.request_vote(VOTE, 1, OWN, 6, (6, 6)), None);
+    assert_eq!(machine.request_vote(VOTE, 1, OWN, 6, (5, 6)), None);
     assert_eq!(machine.vote(1, 6), Some((true, 6)));
-    assert_eq!(machine.ask(VOTE, 1, OWN, 7, (6, 6)), Some((true, 7)));
-    assert_eq!(machine.ask(PREVOTE, 2, OWN, 8, (6, 6)), None);
-    assert_eq!(machine.ask(VOTE, 2, OWN, 8, (6, 6)), None);
+    assert_eq!(
+        machine.request_vote(VOTE, 1, OWN, 7, (6, 6)),
+        Some((true, 7))
+    );
+    assert_eq!(machine.request_vote(PREVOTE, 2, OWN, 8, (6, 6)), None);
+    assert_eq!(machine.request_vote(VOTE, 2, OWN, 8, (6, 6)), None);
 }
 
 #[test]
-fn nonsense_is_not_answered() {
+fn invalid_requests_are_ignored() {
     let machine = Machine::new();
     assert_eq!(machine.vote(OWN.0, 6), None);
     assert_eq!(machine.vote(0, 6), None);
     assert_eq!(machine.vote(1, 5), None, "every group begins with term 5");
     assert_eq!(machine.vote(1, u64::MAX), None);
-    assert_eq!(machine.ask(3, 1, OWN, 6, (5, 5)), None);
-    assert_eq!(machine.ask(77, 1, OWN, 6, (5, 5)), None);
+    assert_eq!(machine.request_vote(3, 1, OWN, 6, (5, 5)), None);
+    assert_eq!(machine.request_vote(77, 1, OWN, 6, (5, 5)), None);
     let nothing = says_nothing_is_here(&RaftMessage {
         kind: VOTE,
         ..RaftMessage::default()
@@ -156,9 +174,18 @@ fn a_replica_made_by_a_split_keeps_the_vote() {
     assert!(!machine.write(|batch| log.bootstrap(GROUP, OWN, batch).unwrap()));
     assert_eq!(log.owner(GROUP).unwrap(), Some(OWN));
     assert_eq!(machine.vote(1, 7), None, "the peer is initialized now");
-    assert_eq!(machine.asked_later(Start::Bootstrap, 2, 6), Ok(false));
-    assert_eq!(machine.asked_later(Start::Restart, 1, 6), Ok(true));
-    assert_eq!(machine.asked_later(Start::Restart, 2, 7), Ok(true));
+    assert_eq!(
+        machine.request_vote_once_created(Start::Bootstrap, 2, 6),
+        Ok(false)
+    );
+    assert_eq!(
+        machine.request_vote_once_created(Start::Restart, 1, 6),
+        Ok(true)
+    );
+    assert_eq!(
+        machine.request_vote_once_created(Start::Restart, 2, 7),
+        Ok(true)
+    );
 }
 
 #[test]
@@ -166,11 +193,11 @@ fn a_replica_made_by_a_snapshot_keeps_the_vote() {
     for (snapshot_term, given) in [(5, false), (6, false), (7, true)] {
         let machine = Machine::new();
         assert_eq!(machine.vote(1, 6), Some((true, 6)));
-        let (log, position) = (machine.log(), (Index(5), Term(snapshot_term)));
-        machine.write(|batch| log.reset(GROUP, OWN, position, batch).unwrap());
+        let (log, index) = (machine.log(), (Index(5), Term(snapshot_term)));
+        machine.write(|batch| log.reset(GROUP, OWN, index, batch).unwrap());
         assert_eq!(log.owner(GROUP).unwrap(), Some(OWN));
         let term = snapshot_term.max(6);
-        let asked = machine.asked_later(Start::Restart, 2, term);
+        let asked = machine.request_vote_once_created(Start::Restart, 2, term);
         assert_eq!(asked, Ok(given), "snapshot of term {snapshot_term}");
     }
 }
@@ -180,7 +207,10 @@ fn a_later_replica_of_the_region_starts_afresh() {
     let machine = Machine::new();
     assert_eq!(machine.vote(1, 6), Some((true, 6)));
     let later = PeerId(9);
-    assert_eq!(machine.ask(VOTE, 2, later, 6, (5, 5)), Some((true, 6)));
+    assert_eq!(
+        machine.request_vote(VOTE, 2, later, 6, (5, 5)),
+        Some((true, 6))
+    );
     assert_eq!(machine.vote(1, 6), None, "the earlier peer is superseded");
     let log = machine.log();
     assert!(machine.write(|batch| log.bootstrap(GROUP, OWN, batch).unwrap()));

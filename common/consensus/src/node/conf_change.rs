@@ -4,7 +4,7 @@
 //! raft-rs never replaces it with an empty entry. If a committed change leaves raft-rs (`Changer`)
 //! and the caller with different members, the node is quarantined. See `tests/scripts/conf_change`.
 
-use super::thrifty_replication::Thrift;
+use super::thrifty_replication::Deferral;
 use super::{Node, Proposal};
 use crate::error::ProposeError;
 use crate::membership::{Members, MembersChange};
@@ -26,7 +26,7 @@ impl Node {
         now: Moment,
     ) -> Result<Proposal, ProposeError> {
         self.assert_accepts_input();
-        if self.is_damaged() {
+        if self.is_corrupt() {
             return Err(ProposeError::Damaged);
         }
         if self.role() != Role::Leader {
@@ -51,7 +51,7 @@ impl Node {
             index: self.last_index(),
         };
         self.lease.proposed(proposal.index, now);
-        self.adjust(now);
+        self.after_input(now);
         Ok(proposal)
     }
 
@@ -59,7 +59,7 @@ impl Node {
     /// afterwards.
     pub fn change_members(&mut self, change: &MembersChange, members: &Members, now: Moment) {
         self.assert_accepts_input();
-        if self.is_damaged() {
+        if self.is_corrupt() {
             return;
         }
         let problem = match self.raw.apply_conf_change(&change.raft()) {
@@ -71,11 +71,11 @@ impl Node {
             return self
                 .raw
                 .store()
-                .note_damage(format!("cannot apply conf change {change:?}: {reason}"));
+                .record_corruption(format!("cannot apply conf change {change:?}: {reason}"));
         }
         self.raw.mut_store().set_members(members);
-        self.thrift = Thrift::new(members);
-        self.adjust(now);
+        self.deferral = Deferral::new(members);
+        self.after_input(now);
     }
 
     /// Returns whether the group is in joint consensus.

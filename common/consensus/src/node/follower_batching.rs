@@ -24,7 +24,7 @@ const TICKS_MAX: u32 = 10;
 
 /// The entries received since the commit index last advanced.
 #[derive(Default)]
-pub(super) struct Gathered {
+pub(super) struct ApplyBatch {
     commit: Index,
     since: Moment,
     bytes: u64,
@@ -32,10 +32,10 @@ pub(super) struct Gathered {
 
 impl Node {
     /// Lowers an append's commit index to the current one, if apply can wait.
-    pub(super) fn gather(&mut self, append: &mut RaftMessage, now: Moment) {
+    pub(super) fn delay_commit(&mut self, append: &mut RaftMessage, now: Moment) {
         let commit = self.commit();
-        if self.gathered.commit != commit {
-            self.gathered = Gathered {
+        if self.apply_batch.commit != commit {
+            self.apply_batch = ApplyBatch {
                 commit,
                 since: now,
                 bytes: 0,
@@ -43,12 +43,12 @@ impl Node {
         }
         let entries = &append.entries;
         let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
-        self.gathered.bytes += bytes as u64;
-        let can_wait = self.gathered.bytes < self.config.gathered_bytes_max
-            && now.since(self.gathered.since) < self.config.tick * TICKS_MAX
+        self.apply_batch.bytes += bytes as u64;
+        let can_wait = self.apply_batch.bytes < self.config.gathered_bytes_max
+            && now.since(self.apply_batch.since) < self.config.tick * TICKS_MAX
             && !entries.is_empty()
             && entries.iter().all(|entry| entry.kind != MEMBERS_ENTRY)
-            && !self.raw.store().is_cache_crowded();
+            && !self.raw.store().is_cache_nearly_full();
         self.raw.mut_store().expect(bytes);
         if can_wait {
             append.commit = append.commit.min(commit.0);

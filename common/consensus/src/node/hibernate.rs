@@ -17,7 +17,7 @@ impl Node {
     /// log is durable, committed and applied.
     pub fn is_quiet(&self) -> bool {
         let (last, raft) = (self.last_index(), &self.raw.raft);
-        !self.is_damaged()
+        !self.is_corrupt()
             && !self.writing
             && self.unsynced.is_empty()
             && self.log_is_durable()
@@ -27,7 +27,7 @@ impl Node {
             && self.leader().is_some()
             && raft.lead_transferee.is_none()
             && !self.reads.has_pending()
-            && self.arrived.is_empty()
+            && self.delivered_snapshots.is_empty()
             && !self.is_joint()
     }
 
@@ -45,7 +45,7 @@ impl Node {
     /// quorum. A follower restarts its timer, or treats it as elapsed if `leader_is_gone`.
     pub fn wake(&mut self, leader_is_gone: bool, now: Moment) {
         self.assert_accepts_input();
-        if self.is_damaged() {
+        if self.is_corrupt() {
             return;
         }
         let raft = &mut self.raw.raft;
@@ -57,6 +57,6 @@ impl Node {
         if self.role() == Role::Leader {
             self.raw.ping();
         }
-        self.adjust(now);
+        self.after_input(now);
     }
 }

@@ -77,25 +77,25 @@ pub struct Node {
     /// The last hard state written, which may not be durable.
     hard_state: HardState,
     /// Unique among the nodes of this process.
-    life: u64,
+    instance: u64,
     /// The ticks since a follower last resent its ReadIndex requests.
     ticks_since_retry: u32,
     /// The ticks since the last append.
-    quiet_ticks: u32,
+    idle_ticks: u32,
     /// The last index at the previous tick.
     ticked_at: Index,
     /// The remaining ticks for which appends replace heartbeats.
-    spared_ticks: u32,
+    skip_heartbeat_ticks: u32,
     /// True if a due heartbeat has been deferred.
-    owes_heartbeat: bool,
+    heartbeat_deferred: bool,
     /// True if a `MsgTimeoutNow` has been deferred.
-    owes_order: bool,
+    timeout_now_deferred: bool,
     /// The peers that have received a snapshot but not acknowledged its index yet.
-    arrived: BTreeMap<PeerId, snapshot::Arrived>,
+    delivered_snapshots: BTreeMap<PeerId, snapshot::DeliveredSnapshot>,
     /// The committed entries from the first conf change that waits for a durable commit index.
     held: Vec<LogEntry>,
-    gathered: follower_batching::Gathered,
-    thrift: thrifty_replication::Thrift,
+    apply_batch: follower_batching::ApplyBatch,
+    deferral: thrifty_replication::Deferral,
 }
 
 impl Node {
@@ -139,21 +139,21 @@ impl Node {
             writing: false,
             unsynced: VecDeque::new(),
             hard_state: raw.store().hard_state(),
-            life: opened,
+            instance: opened,
             ticks_since_retry: 0,
-            quiet_ticks: 0,
+            idle_ticks: 0,
             ticked_at: Index(raw.raft.raft_log.last_index()),
-            spared_ticks: 0,
-            owes_heartbeat: false,
-            owes_order: false,
-            arrived: BTreeMap::new(),
+            skip_heartbeat_ticks: 0,
+            heartbeat_deferred: false,
+            timeout_now_deferred: false,
+            delivered_snapshots: BTreeMap::new(),
             held: Vec::new(),
-            gathered: follower_batching::Gathered::default(),
-            thrift: thrifty_replication::Thrift::new(&members),
+            apply_batch: follower_batching::ApplyBatch::default(),
+            deferral: thrifty_replication::Deferral::new(&members),
             config,
             raw,
         };
-        node.adjust(now);
+        node.after_input(now);
         Ok(node)
     }
 
@@ -163,7 +163,7 @@ impl Node {
     /// arrival, because vote suppression runs from that time.
     pub fn step(&mut self, mut message: RaftMessage, now: Moment) -> Result<(), StepError> {
         self.assert_accepts_input();
-        if self.is_damaged() {
+        if self.is_corrupt() {
             return Err(StepError::Damaged);
         }
         let (from, term) = (message.from, message.term);
@@ -171,7 +171,7 @@ impl Node {
         let kind = validate::check(&message, &self.view(), is_member)?;
         self.election.admit(kind, &message, self.term(), now)?;
         if kind == MessageType::MsgAppend {
-            self.gather(&mut message, now);
+            self.delay_commit(&mut message, now);
         }
         let acknowledges = message::acknowledges(&message);
         let stepped = self.step_message(message::message_in(message)?, acknowledges);
@@ -179,13 +179,13 @@ impl Node {
             && term == self.raw.raft.term
             && from == self.raw.raft.leader_id;
         if from_leader {
-            self.election.heard_leader(now);
+            self.election.on_leader_contact(now);
         }
         if kind == MessageType::MsgHeartbeatResponse && term == self.raw.raft.term {
-            self.stream_if_complete(PeerId(from));
+            self.resume_pipelining(PeerId(from));
         }
-        self.adjust(now);
-        if self.is_damaged() {
+        self.after_input(now);
+        if self.is_corrupt() {
             return Err(StepError::Damaged);
         }
         stepped.map_err(|_| StepError::Stale("dropped by the Raft core"))
@@ -195,17 +195,17 @@ impl Node {
     /// group.
     pub fn campaign(&mut self, now: Moment) {
         self.assert_accepts_input();
-        if self.is_damaged() || self.election.must_wait(now) || !self.log_is_durable() {
+        if self.is_corrupt() || self.election.must_wait(now) || !self.log_is_durable() {
             return;
         }
-        self.election.campaigned();
+        self.election.on_campaign();
         let _ = self.raw.campaign();
-        self.adjust(now);
+        self.after_input(now);
     }
 
     /// Campaigns without a vote hold. The group must never have had another member.
     pub fn lead_alone(&mut self, now: Moment) {
-        self.election.release();
+        self.election.end_vote_hold();
         self.campaign(now);
     }
 
@@ -224,7 +224,7 @@ impl Node {
         now: Moment,
     ) -> Result<Proposal, ProposeError> {
         self.assert_accepts_input();
-        if self.is_damaged() {
+        if self.is_corrupt() {
             return Err(ProposeError::Damaged);
         }
         if self.role() != Role::Leader {
@@ -239,7 +239,7 @@ impl Node {
         if self.raw.raft.lead_transferee.is_some() {
             return Err(ProposeError::Transferring);
         }
-        let mut message = carrying(MessageType::MsgPropose, data);
+        let mut message = local_message(MessageType::MsgPropose, data);
         message.from = self.config.peer.0;
         let stepped = self.step_proposal(message, follower);
         stepped.map_err(|_| ProposeError::Busy)?;
@@ -248,7 +248,7 @@ impl Node {
             index: self.last_index(),
         };
         self.lease.proposed(proposal.index, now);
-        self.adjust(now);
+        self.after_input(now);
         Ok(proposal)
     }
     // ANCHOR_END: propose
@@ -257,7 +257,7 @@ impl Node {
     /// `lost_reads`. All reads before the next `ready` share one round trip.
     pub fn read_index(&mut self, _now: Moment) -> Result<ReadToken, ReadError> {
         self.assert_accepts_input();
-        if self.is_damaged() {
+        if self.is_corrupt() {
             return Err(ReadError::Damaged);
         }
         if self.leader().is_none() {
@@ -280,7 +280,7 @@ impl Node {
     /// Reports a lost message, so that the leader probes the peer instead of pipelining.
     pub fn report_unreachable(&mut self, peer: PeerId) {
         self.assert_accepts_input();
-        if !self.is_damaged() {
+        if !self.is_corrupt() {
             self.raw.report_unreachable(peer.0);
         }
     }
@@ -288,7 +288,7 @@ impl Node {
     /// Advances the applied index, ignoring older values. It is also allowed between `ready` and
     /// `persisted`.
     pub fn applied(&mut self, index: Index) {
-        if !self.is_damaged() && index > self.applied_index() {
+        if !self.is_corrupt() && index > self.applied_index() {
             assert!(index <= self.commit(), "only what was committed is applied");
             self.raw.advance_apply_to(index.0);
             self.raw.mut_store().applied(index);
@@ -303,7 +303,7 @@ impl Node {
 
     /// Returns the current role. A quarantined replica is a follower.
     pub fn role(&self) -> Role {
-        if self.is_damaged() {
+        if self.is_corrupt() {
             return Role::Follower;
         }
         self.raw.raft.state.into()
@@ -317,7 +317,7 @@ impl Node {
     /// Returns the known leader, which may be this replica.
     pub fn leader(&self) -> Option<PeerId> {
         let leader = self.raw.raft.leader_id;
-        (leader != raft::INVALID_ID && !self.is_damaged()).then_some(PeerId(leader))
+        (leader != raft::INVALID_ID && !self.is_corrupt()).then_some(PeerId(leader))
     }
 
     /// Returns the exclusive end of the lease, which may be in the past. Returns `None` unless this
@@ -367,7 +367,7 @@ impl Node {
 
     /// Returns a number that is unique among the nodes of this process, even for the same replica.
     pub fn life(&self) -> u64 {
-        self.life
+        self.instance
     }
 
     pub fn config(&self) -> &Config {
@@ -377,7 +377,7 @@ impl Node {
     /// Returns the corruption that has quarantined this replica. It then handles no input, and the
     /// caller must report and remove it.
     pub fn damage(&self) -> Option<String> {
-        self.raw.store().damage()
+        self.raw.store().corruption()
     }
 
     /// Prefetches the heap data that an append or acknowledgement needs into the CPU cache.
@@ -402,8 +402,8 @@ impl Node {
 
     // Helpers.
 
-    fn is_damaged(&self) -> bool {
-        self.raw.store().is_damaged()
+    fn is_corrupt(&self) -> bool {
+        self.raw.store().is_corrupt()
     }
 
     fn assert_accepts_input(&self) {
@@ -424,32 +424,32 @@ impl Node {
             leader: PeerId(raft.leader_id),
             last: self.last_index(),
             persisted: Index(raft.raft_log.persisted),
-            foreign_reads: raft.pending_read_count(),
+            follower_reads: raft.pending_read_count(),
         }
     }
 
     /// Updates the state that depends on role, term, commit index or leader transfer.
-    fn adjust(&mut self, now: Moment) {
+    fn after_input(&mut self, now: Moment) {
         let term = self.term();
         let seen = (Role::from(self.raw.raft.state), term);
         if seen != self.seen {
             self.seen = seen;
             self.reads.fail_all();
-            self.thrift.forget();
+            self.deferral.clear();
             if seen.0 == Role::Leader {
                 // The last entry is the empty one with which raft-rs starts every term.
-                self.lease.take_office(term, self.last_index(), now);
+                self.lease.start_term(term, self.last_index(), now);
             } else {
-                self.lease.leave_office();
+                self.lease.end_term();
             }
         }
         self.lease.committed(self.commit());
-        self.adjust_transfer();
+        self.advance_transfer();
     }
 }
 
 /// Builds a local message with one entry.
-fn carrying(kind: MessageType, data: Bytes) -> Message {
+fn local_message(kind: MessageType, data: Bytes) -> Message {
     let entry = Entry {
         data,
         ..Entry::default()

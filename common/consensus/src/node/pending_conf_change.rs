@@ -33,7 +33,7 @@ impl Node {
         free
     }
 
-    pub(super) fn holds_back(&self) -> bool {
+    pub(super) fn has_held_entries(&self) -> bool {
         !self.held.is_empty()
     }
 
@@ -44,7 +44,7 @@ impl Node {
     }
 
     /// Returns whether a round would make progress for the held entries.
-    pub(super) fn held_can_go_on(&self) -> bool {
+    pub(super) fn held_entries_need_round(&self) -> bool {
         let durable = self.raw.store().hard_state().commit;
         let first = self.held.first();
         self.must_write_commit() || first.is_some_and(|entry| entry.index <= durable.0)

@@ -39,9 +39,9 @@ impl Node {
     /// Returns whether [`Self::ready`] has output.
     pub fn has_ready(&self) -> bool {
         !self.writing
-            && !self.is_damaged()
+            && !self.is_corrupt()
             && (self.raw.has_ready()
-                || self.held_can_go_on()
+                || self.held_entries_need_round()
                 || self.reads.can_start()
                 || self.reads.has_lost()
                 || self.role_change().is_some())
@@ -49,7 +49,7 @@ impl Node {
 
     /// Returns the pending work, and adds any entries and hard state to `batch`.
     pub fn ready(&mut self, batch: &mut WriteBatch, now: Moment) -> Option<Ready> {
-        if self.writing || self.is_damaged() {
+        if self.writing || self.is_corrupt() {
             return None;
         }
         if let Some(context) = self.reads.start_round(now) {
@@ -59,12 +59,12 @@ impl Node {
             return None;
         }
         let mut raft = self.raw.ready();
-        let committed = self.hand_out(raft.take_committed_entries());
-        if self.is_damaged() {
+        let committed = self.deliver_committed(raft.take_committed_entries());
+        if self.is_corrupt() {
             return None;
         }
         let committed = self.hold(committed);
-        let reads = self.answer_reads(raft.take_read_states());
+        let reads = self.complete_reads(raft.take_read_states());
         let entries = raft.take_entries();
         let hard_state = self.hard_state_to_write(raft.hs().is_some(), &entries);
         let writes = hard_state.is_some() || !entries.is_empty();
@@ -72,10 +72,10 @@ impl Node {
         let mut messages = raft.take_messages();
         join(&mut messages, raft.take_persisted_messages());
         let durable = self.raw.store().hard_state();
-        let office = (self.raw.raft.term, self.raw.raft.vote);
-        let office_durable = (durable.term.0, durable.vote.0) == office;
+        let term_and_vote = (self.raw.raft.term, self.raw.raft.vote);
+        let term_durable = (durable.term.0, durable.vote.0) == term_and_vote;
         let snapshots = snapshots_wanted(&messages);
-        let early = office_durable && !self.holds_back();
+        let early = term_durable && !self.has_held_entries();
         let (mut send_now, mut send) = self.split_messages(messages, early);
         if planted::is(Planted::RoundOvertakes) && !writes {
             send_now.append(&mut send);
@@ -138,8 +138,8 @@ impl Node {
             join(&mut send, round.send);
         }
         self.raw.on_persist_ready(number.0);
-        self.adjust(now);
-        match self.is_damaged() {
+        self.after_input(now);
+        match self.is_corrupt() {
             true => Vec::new(),
             false => send,
         }
@@ -164,7 +164,7 @@ impl Node {
         batch: &mut WriteBatch,
     ) {
         if !entries.is_empty() {
-            self.quiet_ticks = 0;
+            self.idle_ticks = 0;
         }
         let log = self.raw.mut_store();
         log.append(entries, batch);
@@ -176,20 +176,20 @@ impl Node {
     /// Converts committed entries for apply. If the cache is nearly full, a follower evicts them
     /// now to make space for the next append. Otherwise they stay until applied, because a campaign
     /// reads them.
-    fn hand_out(&mut self, committed: Vec<Entry>) -> Vec<LogEntry> {
+    fn deliver_committed(&mut self, committed: Vec<Entry>) -> Vec<LogEntry> {
         if let Some(last) = committed.last()
             && self.role() != Role::Leader
-            && self.raw.store().is_cache_crowded()
+            && self.raw.store().is_cache_nearly_full()
         {
             self.raw.mut_store().release(Index(last.index));
         }
         entries_out(committed)
     }
 
-    fn answer_reads(&mut self, states: Vec<raft::ReadState>) -> Vec<ReadReady> {
+    fn complete_reads(&mut self, states: Vec<raft::ReadState>) -> Vec<ReadReady> {
         let mut ready = Vec::new();
         for state in states {
-            let Some(round) = self.reads.answered(&state.request_ctx) else {
+            let Some(round) = self.reads.take_confirmed(&state.request_ctx) else {
                 continue;
             };
             if self.lease.term() == Some(self.term()) {
@@ -217,10 +217,13 @@ impl Node {
             commit: Index(raft.raft_log.committed),
         };
         let old = self.hard_state;
-        let office = (old.term, old.vote) != (state.term, state.vote);
-        assert!(changed || !office, "raft-rs reports a new term or vote");
+        let term_and_vote = (old.term, old.vote) != (state.term, state.vote);
+        assert!(
+            changed || !term_and_vote,
+            "raft-rs reports a new term or vote"
+        );
         let far = state.commit.0 >= old.commit.0 + COMMIT_STEP;
-        (office || self.must_write_commit() || (far && !entries.is_empty())).then_some(state)
+        (term_and_vote || self.must_write_commit() || (far && !entries.is_empty())).then_some(state)
     }
 
     /// Separates the messages that may precede the write from those that must follow it. A leader's
@@ -234,7 +237,7 @@ impl Node {
         let leads = self.raw.raft.state == raft::StateRole::Leader && early;
         let vote_early = planted::is(Planted::VoteBeforeHardState);
         let (mut now, mut later) = (Vec::new(), Vec::new());
-        for message in messages.into_iter().filter(travels) {
+        for message in messages.into_iter().filter(uses_raft_transport) {
             let early = match message.get_msg_type() {
                 MessageType::MsgAppend
                 | MessageType::MsgHeartbeat
@@ -272,11 +275,13 @@ fn join<T>(list: &mut Vec<T>, more: Vec<T>) {
 
 /// Returns the peers for which raft-rs has requested a snapshot.
 fn snapshots_wanted(messages: &[Message]) -> Vec<PeerId> {
-    let wanted = messages.iter().filter(|message| !travels(message));
+    let wanted = messages
+        .iter()
+        .filter(|message| !uses_raft_transport(message));
     wanted.map(|message| PeerId(message.to)).collect()
 }
 
 /// Returns whether a message uses the Raft transport, which snapshots do not.
-fn travels(message: &Message) -> bool {
+fn uses_raft_transport(message: &Message) -> bool {
     message.get_msg_type() != MessageType::MsgSnapshot
 }

@@ -22,11 +22,11 @@ use yadkv_proto::id::{Index, PeerId};
 pub const FOLLOWS_ENTRIES_MAX: u64 = 256;
 
 /// The time that a peer has to open a delivered snapshot and respond to a heartbeat.
-const ARRIVED_TICKS: u32 = 50;
+const SNAPSHOT_ACK_TICKS: u32 = 50;
 
 #[derive(Debug)]
-pub(super) struct Arrived {
-    position: u64,
+pub(super) struct DeliveredSnapshot {
+    index: u64,
     ticks_left: u32,
 }
 
@@ -74,14 +74,14 @@ impl Node {
             return false;
         }
         raft.prs().get(peer.0).is_some_and(|progress| {
-            let lacks = raft.raft_log.last_index().saturating_sub(progress.matched);
-            progress.state == ProgressState::Replicate && lacks <= FOLLOWS_ENTRIES_MAX
+            let lag = raft.raft_log.last_index().saturating_sub(progress.matched);
+            progress.state == ProgressState::Replicate && lag <= FOLLOWS_ENTRIES_MAX
         })
     }
 
     /// Resumes pipelining to a probed peer that has the whole log. raft-rs would wait for the next
     /// entry, which an idle region may never write.
-    pub(super) fn stream_if_complete(&mut self, peer: PeerId) {
+    pub(super) fn resume_pipelining(&mut self, peer: PeerId) {
         let last = self.last_index().0;
         if self.role() != Role::Leader {
             return;
@@ -99,7 +99,7 @@ impl Node {
     pub fn truncate(&mut self, index: Index, batch: &mut WriteBatch) {
         self.assert_accepts_input();
         let inside = index > self.truncated_index() && index <= self.applied_index();
-        if inside && !self.is_damaged() {
+        if inside && !self.is_corrupt() {
             self.raw.mut_store().truncate(index, batch);
         }
     }
@@ -111,26 +111,29 @@ impl Node {
     /// Returns the last index that every replica has persisted or will get from a snapshot. Only
     /// the leader knows it.
     pub fn replicated_index(&self) -> Option<Index> {
-        self.least_position(|_| true)
+        self.min_index(|_| true)
     }
 
     /// Returns [`Self::replicated_index`] without the peers that lag by more than `entries_max` and
     /// have no snapshot in flight.
     pub fn replicated_index_within(&self, entries_max: u64) -> Option<Index> {
         let last = self.last_index().0;
-        self.least_position(|position| last.saturating_sub(position) <= entries_max)
+        self.min_index(|index| last.saturating_sub(index) <= entries_max)
     }
 
-    fn least_position(&self, counts: impl Fn(u64) -> bool) -> Option<Index> {
+    fn min_index(&self, counts: impl Fn(u64) -> bool) -> Option<Index> {
         if self.role() != Role::Leader {
             return None;
         }
         let positions = self.raw.raft.prs().iter().filter_map(|(peer, progress)| {
-            let arrived = self.arrived.get(&PeerId(*peer)).map(|one| one.position);
+            let delivered = self
+                .delivered_snapshots
+                .get(&PeerId(*peer))
+                .map(|one| one.index);
             match progress.state {
                 // The peer needs everything after the snapshot, whatever its lag.
                 ProgressState::Snapshot => Some(progress.pending_snapshot),
-                _ if arrived > Some(progress.matched) => arrived,
+                _ if delivered > Some(progress.matched) => delivered,
                 _ => counts(progress.matched).then_some(progress.matched),
             }
         });
@@ -138,8 +141,8 @@ impl Node {
     }
 
     /// Stops retaining entries for peers that do not respond after their snapshot.
-    pub(super) fn forget_arrived(&mut self) {
-        self.arrived.retain(|_, one| {
+    pub(super) fn expire_delivered_snapshots(&mut self) {
+        self.delivered_snapshots.retain(|_, one| {
             one.ticks_left -= 1;
             one.ticks_left > 0
         });
@@ -147,20 +150,17 @@ impl Node {
 
     /// Reports the end of a snapshot transfer. It must be called once for each entry of
     /// [`crate::Ready::snapshots`], because the peer gets no appends until then.
-    pub fn report_snapshot(&mut self, peer: PeerId, arrived: bool) {
+    pub fn report_snapshot(&mut self, peer: PeerId, delivered: bool) {
         self.assert_accepts_input();
-        if self.is_damaged() {
+        if self.is_corrupt() {
             return;
         }
         let progress = self.raw.raft.prs().get(peer.0);
-        let pending = progress.filter(|one| arrived && one.state == ProgressState::Snapshot);
-        if let Some(position) = pending.map(|one| one.pending_snapshot) {
-            let ticks_left = ARRIVED_TICKS;
-            let one = Arrived {
-                position,
-                ticks_left,
-            };
-            self.arrived.insert(peer, one);
+        let pending = progress.filter(|one| delivered && one.state == ProgressState::Snapshot);
+        if let Some(index) = pending.map(|one| one.pending_snapshot) {
+            let ticks_left = SNAPSHOT_ACK_TICKS;
+            let one = DeliveredSnapshot { index, ticks_left };
+            self.delivered_snapshots.insert(peer, one);
         }
         // Report success even after a failure. Otherwise raft-rs resends at once, although the peer
         // may have installed an earlier leader's snapshot. This way it probes with an append first.

@@ -21,33 +21,33 @@ use raft::{Inflights, Progress, ProgressState};
 use yadkv_proto::id::PeerId;
 
 /// The size limit of a deferred batch, which fits into one append.
-const OWED_BYTES_MAX: u64 = 256 << 10;
+const DEFERRED_BYTES_MAX: u64 = 256 << 10;
 /// The entry limit of a deferred batch. The follower still counts as caught up with several in
 /// flight.
-const OWED_ENTRIES_MAX: u64 = FOLLOWS_ENTRIES_MAX / 4;
+const DEFERRED_ENTRIES_MAX: u64 = FOLLOWS_ENTRIES_MAX / 4;
 
-pub(super) struct Thrift {
+pub(super) struct Deferral {
     /// True if a quorum remains without any one voter.
     is_possible: bool,
     /// The deferred follower and its unsent bytes.
-    owed: Option<(u64, u64)>,
+    deferred: Option<(u64, u64)>,
 }
 
-impl Thrift {
+impl Deferral {
     pub(super) fn new(members: &Members) -> Self {
         Self {
             is_possible: members.voters.len() > 2 && members.outgoing.is_empty(),
-            owed: None,
+            deferred: None,
         }
     }
 
-    pub(super) fn owes(&self, peer: u64) -> bool {
-        self.owed.is_some_and(|(owed, _)| owed == peer)
+    pub(super) fn is_deferred(&self, peer: u64) -> bool {
+        self.deferred.is_some_and(|(deferred, _)| deferred == peer)
     }
 
     /// Clears the deferral after a change of role or term, since a new leader probes its followers.
-    pub(super) fn forget(&mut self) {
-        self.owed = None;
+    pub(super) fn clear(&mut self) {
+        self.deferred = None;
     }
 }
 
@@ -64,7 +64,7 @@ impl Node {
 
     /// Returns whether appends to a follower are deferred.
     pub fn has_put_off(&self) -> bool {
-        self.thrift.owed.is_some()
+        self.deferral.deferred.is_some()
     }
 
     /// Steps a proposal, deferring its append to `without` if possible.
@@ -74,9 +74,9 @@ impl Node {
         without: Option<PeerId>,
     ) -> raft::Result<()> {
         let bytes = proposal.entries.iter().map(|entry| entry.data.len() as u64);
-        let owed = without.and_then(|peer| self.owed_with(peer.0, bytes.sum()));
-        self.step_without(owed, proposal)?;
-        self.thrift.owed = owed;
+        let deferred = without.and_then(|peer| self.deferral_with(peer.0, bytes.sum()));
+        self.step_without(deferred, proposal)?;
+        self.deferral.deferred = deferred;
         Ok(())
     }
 
@@ -93,12 +93,12 @@ impl Node {
                 && message.term == self.raw.raft.term
                 && self.raw.raft.lead_transferee.is_none()
         };
-        self.step_without(self.thrift.owed.filter(waits), message)
+        self.step_without(self.deferral.deferred.filter(waits), message)
     }
 
     /// Sends the deferred entries, unless this tick has made the leader step down.
-    pub(super) fn send_portion(&mut self) {
-        if let Some((peer, _)) = self.thrift.owed.take()
+    pub(super) fn send_deferred(&mut self) {
+        if let Some((peer, _)) = self.deferral.deferred.take()
             && self.role() == Role::Leader
         {
             self.raw.raft.send_append(peer);
@@ -106,11 +106,11 @@ impl Node {
     }
 
     /// Returns the deferral with `bytes` added, or `None` if the peer must not be deferred.
-    fn owed_with(&self, peer: u64, bytes: u64) -> Option<(u64, u64)> {
+    fn deferral_with(&self, peer: u64, bytes: u64) -> Option<(u64, u64)> {
         let peers = self.raw.raft.prs();
         let unsent = (self.last_index().0 + 1).saturating_sub(peers.get(peer)?.next_idx);
-        let before = match self.thrift.owed {
-            Some((owed, bytes)) if owed == peer && unsent < OWED_ENTRIES_MAX => bytes,
+        let before = match self.deferral.deferred {
+            Some((deferred, bytes)) if deferred == peer && unsent < DEFERRED_ENTRIES_MAX => bytes,
             _ if unsent == 0 => 0,
             _ => return None,
         };
@@ -118,22 +118,22 @@ impl Node {
             let is_needed = ![peer, self.config.peer.0].contains(id);
             one.state == ProgressState::Replicate && (!is_needed || one.matched >= self.commit().0)
         };
-        let may = self.thrift.is_possible
-            && !self.raw.store().is_cache_crowded()
+        let may = self.deferral.is_possible
+            && !self.raw.store().is_cache_nearly_full()
             && peers.iter().all(keeps_up);
-        (may && before + bytes <= OWED_BYTES_MAX).then_some((peer, before + bytes))
+        (may && before + bytes <= DEFERRED_BYTES_MAX).then_some((peer, before + bytes))
     }
 
     /// Steps a message while hiding the deferred peer's in-flight window, so that raft-rs sends it
     /// nothing.
-    fn step_without(&mut self, owed: Option<(u64, u64)>, message: Message) -> raft::Result<()> {
-        let progress = owed.and_then(|(peer, _)| self.raw.raft.mut_prs().get_mut(peer));
+    fn step_without(&mut self, deferred: Option<(u64, u64)>, message: Message) -> raft::Result<()> {
+        let progress = deferred.and_then(|(peer, _)| self.raw.raft.mut_prs().get_mut(peer));
         let streams = progress.filter(|peer| peer.state == ProgressState::Replicate);
         let window = streams.map(|peer| std::mem::replace(&mut peer.ins, Inflights::new(0)));
         // `RawNode::step` would only repeat the checks for local messages and non-members that
         // validation has made.
         let stepped = self.raw.raft.step(message);
-        if let Some(((peer, _), window)) = owed.zip(window)
+        if let Some(((peer, _), window)) = deferred.zip(window)
             && let Some(progress) = self.raw.raft.mut_prs().get_mut(peer)
         {
             progress.ins = window;

@@ -9,20 +9,20 @@
 //!
 //! A late tick still counts as one. Ticks are never compared with real time.
 
-use super::{Node, carrying};
+use super::{Node, local_message};
 use raft::eraftpb::MessageType;
 use raft::{Progress, ProgressState};
 use yadkv_proto::id::Index;
 use yadkv_proto::time::Moment;
 
 /// The idle ticks after which applied entries are evicted even if a peer lacks them.
-const QUIET_TICKS_MAX: u32 = 50;
+const IDLE_TICKS_MAX: u32 = 50;
 
 impl Node {
     /// Advances time by one [`crate::Config::tick`]. Missed ticks are coalesced.
     pub fn tick(&mut self, now: Moment) {
         self.assert_accepts_input();
-        if self.is_damaged() {
+        if self.is_corrupt() {
             return;
         }
         if self.raw.raft.state == raft::StateRole::Leader {
@@ -33,8 +33,8 @@ impl Node {
         }
         self.ticked_at = self.last_index();
         self.release_cache();
-        self.forget_arrived();
-        self.adjust(now);
+        self.expire_delivered_snapshots();
+        self.after_input(now);
     }
 
     /// Tries a cheap substitute for [`Self::tick`] that touches few cache lines. It succeeds on a
@@ -53,25 +53,25 @@ impl Node {
     fn tick_leader(&mut self, now: Moment) {
         let raft = &self.raw.raft;
         let regular = raft.heartbeat_elapsed() + 1 >= raft.heartbeat_timeout();
-        let (due, before) = (regular || self.owes_heartbeat, raft.msgs.len());
+        let (due, before) = (regular || self.heartbeat_deferred, raft.msgs.len());
         // The appends may be one tick old.
-        self.spared_ticks = match self.appends_suffice() {
+        self.skip_heartbeat_ticks = match self.appends_suffice() {
             true => self.config.heartbeat_ticks - 1,
-            false => self.spared_ticks.saturating_sub(1),
+            false => self.skip_heartbeat_ticks.saturating_sub(1),
         };
-        self.owes_heartbeat = due && self.spared_ticks > 0;
-        if due && !self.owes_heartbeat {
+        self.heartbeat_deferred = due && self.skip_heartbeat_ticks > 0;
+        if due && !self.heartbeat_deferred {
             self.renew_lease_with_heartbeat(now);
         }
         self.raw.tick();
-        if self.owes_heartbeat {
+        if self.heartbeat_deferred {
             // A leader's tick sends only heartbeats, and raft-rs has no way to skip them.
             self.raw.raft.msgs.truncate(before);
         } else if due && !regular {
             self.raw.ping();
         }
         if regular || self.commit() < self.ticked_at {
-            self.send_portion();
+            self.send_deferred();
         }
     }
 
@@ -81,7 +81,7 @@ impl Node {
     fn appends_suffice(&self) -> bool {
         let raft = &self.raw.raft;
         let follows = |(id, peer): (&u64, &Progress)| {
-            let has_acknowledged = match self.thrift.owes(*id) {
+            let has_acknowledged = match self.deferral.is_deferred(*id) {
                 true => peer.matched + 1 >= peer.next_idx,
                 false => peer.matched > self.ticked_at.0,
             };
@@ -104,7 +104,7 @@ impl Node {
             return;
         };
         // `RawNode::read_index` would send its own heartbeats in addition to the tick's.
-        let message = carrying(MessageType::MsgReadIndex, context);
+        let message = local_message(MessageType::MsgReadIndex, context);
         let (commit, id) = (raft.raft_log.committed, raft.id);
         self.raw.raft.read_only.add_request(commit, message, id);
     }
@@ -118,7 +118,7 @@ impl Node {
         if self.election.must_wait(now) || !self.log_is_durable() {
             self.raw.raft.election_elapsed = elapsed.min(timeout.saturating_sub(2));
         } else if elapsed + 1 >= timeout && self.raw.raft.promotable() {
-            self.election.campaigned();
+            self.election.on_campaign();
         }
         self.raw.tick();
     }
@@ -137,9 +137,9 @@ impl Node {
 
     /// Evicts the applied entries that no peer needs.
     fn release_cache(&mut self) {
-        self.quiet_ticks = self.quiet_ticks.saturating_add(1);
+        self.idle_ticks = self.idle_ticks.saturating_add(1);
         let mut index = self.applied_index().0;
-        if self.raw.raft.state == raft::StateRole::Leader && self.quiet_ticks < QUIET_TICKS_MAX {
+        if self.raw.raft.state == raft::StateRole::Leader && self.idle_ticks < IDLE_TICKS_MAX {
             let peers = self.raw.raft.prs().iter();
             index = peers.fold(index, |least, (_, progress)| least.min(progress.matched));
         }

@@ -18,7 +18,7 @@ impl Node {
     /// passes, and the lease ends for the rest of the term.
     pub fn transfer_leader(&mut self, to: PeerId, now: Moment) -> Result<(), TransferError> {
         self.assert_accepts_input();
-        if self.is_damaged() {
+        if self.is_corrupt() {
             return Err(TransferError::Damaged);
         }
         if self.role() != Role::Leader {
@@ -33,7 +33,7 @@ impl Node {
             return Err(TransferError::NotVoter(to));
         }
         self.raw.transfer_leader(to.0);
-        self.adjust(now);
+        self.after_input(now);
         Ok(())
     }
 
@@ -42,35 +42,35 @@ impl Node {
     /// recent is the slowest.
     pub fn heir<T>(&self, peers: impl Iterator<Item = (T, Duration)>) -> Option<T> {
         let usual = self.config.tick * (self.config.heartbeat_ticks + 1);
-        let heir = peers.min_by_key(|(_, silence)| usual.max(*silence));
-        heir.map(|(peer, _)| peer)
+        let best = peers.min_by_key(|(_, elapsed)| usual.max(*elapsed));
+        best.map(|(peer, _)| peer)
     }
 
     /// Defers `MsgTimeoutNow` until all entries are committed, then sends it and revokes the lease.
-    pub(super) fn adjust_transfer(&mut self) {
-        let owed = std::mem::take(&mut self.owes_order);
+    pub(super) fn advance_transfer(&mut self) {
+        let deferred = std::mem::take(&mut self.timeout_now_deferred);
         let raft = &mut self.raw.raft;
         let Some(target) = raft.lead_transferee else {
             return;
         };
         let last = raft.raft_log.last_index();
-        let ordered = raft.msgs.iter().any(is_order);
+        let queued = raft.msgs.iter().any(is_timeout_now);
         if raft.raft_log.committed < last {
-            raft.msgs.retain(|message| !is_order(message));
-            self.owes_order = owed || ordered;
+            raft.msgs.retain(|message| !is_timeout_now(message));
+            self.timeout_now_deferred = deferred || queued;
             return;
         }
         // The target may have changed in the meantime.
-        let is_due = owed && raft.prs().get(target).is_some_and(|it| it.matched == last);
-        if is_due && !ordered {
+        let is_due = deferred && raft.prs().get(target).is_some_and(|it| it.matched == last);
+        if is_due && !queued {
             raft.send_timeout_now(target);
         }
-        if (is_due || ordered) && !planted::is(Planted::LeaseKeptAfterTransfer) {
+        if (is_due || queued) && !planted::is(Planted::LeaseKeptAfterTransfer) {
             self.lease.revoke();
         }
     }
 }
 
-fn is_order(message: &Message) -> bool {
+fn is_timeout_now(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgTimeoutNow
 }

@@ -19,7 +19,7 @@
 
 use crate::error::StepError;
 use crate::message;
-use crate::read_index::{CONTEXT_BYTES, FOREIGN_ROUNDS_MAX};
+use crate::read_index::{CONTEXT_BYTES, FOLLOWER_READS_MAX};
 use crate::ready::Role;
 use raft::eraftpb::MessageType;
 use yadkv_proto::id::{Index, PeerId, Term};
@@ -40,7 +40,7 @@ pub(crate) struct View {
     /// The last durable index.
     pub(crate) persisted: Index,
     /// The number of pending ReadIndex requests from followers.
-    pub(crate) foreign_reads: usize,
+    pub(crate) follower_reads: usize,
 }
 
 /// Accepts a message that a correct peer could have sent and that can have an effect, and returns
@@ -173,7 +173,7 @@ fn check_read_index(message: &RaftMessage, view: &View) -> Result<(), StepError>
             "read sent to a replica that does not lead",
         ));
     }
-    if view.foreign_reads >= FOREIGN_ROUNDS_MAX {
+    if view.follower_reads >= FOLLOWER_READS_MAX {
         return Err(StepError::Busy);
     }
     Ok(())

@@ -11,10 +11,10 @@ const VIEW: View = View {
     leader: PeerId(2),
     last: Index(10),
     persisted: Index(10),
-    foreign_reads: 0,
+    follower_reads: 0,
 };
 
-const STRANGER: PeerId = PeerId(9);
+const NON_MEMBER: PeerId = PeerId(9);
 
 fn message(kind: MessageType) -> RaftMessage {
     RaftMessage {
@@ -43,8 +43,8 @@ fn append(index: u64, log_term: u64, entries: &[(u64, u64)]) -> RaftMessage {
     }
 }
 
-fn refused(message: &RaftMessage, view: &View) -> &'static str {
-    match check(message, view, |peer| peer != STRANGER) {
+fn outcome(message: &RaftMessage, view: &View) -> &'static str {
+    match check(message, view, |peer| peer != NON_MEMBER) {
         Ok(_) => "accepted",
         Err(error) => error.reason(),
     }
@@ -53,18 +53,18 @@ fn refused(message: &RaftMessage, view: &View) -> &'static str {
 #[test]
 fn address_and_kind() {
     let heartbeat = message(MessageType::MsgHeartbeat);
-    assert_eq!(refused(&heartbeat, &VIEW), "accepted");
+    assert_eq!(outcome(&heartbeat, &VIEW), "accepted");
     let other = RaftMessage {
         to: 3,
         ..heartbeat.clone()
     };
-    assert_eq!(refused(&other, &VIEW), "not_for_us");
+    assert_eq!(outcome(&other, &VIEW), "not_for_us");
     for from in [0, 1] {
         let odd = RaftMessage {
             from,
             ..heartbeat.clone()
         };
-        assert_eq!(refused(&odd, &VIEW), "malformed");
+        assert_eq!(outcome(&odd, &VIEW), "malformed");
     }
     for kind in [
         MessageType::MsgHup,
@@ -76,19 +76,19 @@ fn address_and_kind() {
         MessageType::MsgCheckQuorum,
         MessageType::MsgTransferLeader,
     ] {
-        assert_eq!(refused(&message(kind), &VIEW), "kind");
+        assert_eq!(outcome(&message(kind), &VIEW), "kind");
     }
     let unknown = RaftMessage {
         kind: 99,
         ..heartbeat
     };
-    assert_eq!(refused(&unknown, &VIEW), "kind");
+    assert_eq!(outcome(&unknown, &VIEW), "kind");
 }
 
 #[test]
 fn numbers_and_terms() {
     let vote = message(MessageType::MsgRequestVote);
-    assert_eq!(refused(&vote, &VIEW), "accepted");
+    assert_eq!(outcome(&vote, &VIEW), "accepted");
     for odd in [
         RaftMessage {
             term: 0,
@@ -111,21 +111,21 @@ fn numbers_and_terms() {
             ..vote
         },
     ] {
-        assert_eq!(refused(&odd, &VIEW), "malformed");
+        assert_eq!(outcome(&odd, &VIEW), "malformed");
     }
 }
 
 #[test]
 fn appends_have_no_gaps() {
     assert_eq!(
-        refused(&append(10, 7, &[(11, 7), (12, 7)]), &VIEW),
+        outcome(&append(10, 7, &[(11, 7), (12, 7)]), &VIEW),
         "accepted"
     );
     assert_eq!(
-        refused(&append(10, 6, &[(11, 6), (12, 7)]), &VIEW),
+        outcome(&append(10, 6, &[(11, 6), (12, 7)]), &VIEW),
         "accepted"
     );
-    assert_eq!(refused(&append(0, 0, &[]), &VIEW), "accepted");
+    assert_eq!(outcome(&append(0, 0, &[]), &VIEW), "accepted");
     for odd in [
         append(10, 7, &[(12, 7)]),
         append(10, 7, &[(11, 7), (13, 7)]),
@@ -135,7 +135,7 @@ fn appends_have_no_gaps() {
         append(20, 0, &[(21, 7)]),
         append(0, 5, &[]),
     ] {
-        assert_eq!(refused(&odd, &VIEW), "malformed", "{odd:?}");
+        assert_eq!(outcome(&odd, &VIEW), "malformed", "{odd:?}");
     }
 }
 
@@ -146,10 +146,10 @@ fn a_heartbeat_beyond_the_log_means_that_the_log_was_lost() {
         commit: 11,
         ..heartbeat.clone()
     };
-    assert_eq!(refused(&beyond, &VIEW), "lost_log");
+    assert_eq!(outcome(&beyond, &VIEW), "lost_log");
     let old = RaftMessage { term: 6, ..beyond };
     assert_eq!(
-        refused(&old, &VIEW),
+        outcome(&old, &VIEW),
         "accepted",
         "a deposed leader learns the term"
     );
@@ -157,59 +157,59 @@ fn a_heartbeat_beyond_the_log_means_that_the_log_was_lost() {
         commit: 10,
         ..heartbeat
     };
-    assert_eq!(refused(&within, &VIEW), "accepted");
+    assert_eq!(outcome(&within, &VIEW), "accepted");
 }
 
 #[test]
-fn answers_come_from_members_about_what_was_sent() {
+fn responses_need_a_member_and_a_known_index() {
     let leader = View {
         role: Role::Leader,
         leader: PeerId(1),
         ..VIEW
     };
-    let answer = RaftMessage {
+    let response = RaftMessage {
         index: 10,
         ..message(MessageType::MsgAppendResponse)
     };
-    assert_eq!(refused(&answer, &leader), "accepted");
-    let strange = RaftMessage {
-        from: STRANGER.0,
-        ..answer.clone()
+    assert_eq!(outcome(&response, &leader), "accepted");
+    let non_member = RaftMessage {
+        from: NON_MEMBER.0,
+        ..response.clone()
     };
-    assert_eq!(refused(&strange, &leader), "not_member");
+    assert_eq!(outcome(&non_member, &leader), "not_member");
     let ahead = RaftMessage {
         index: 11,
-        ..answer
+        ..response
     };
-    assert_eq!(refused(&ahead, &leader), "malformed");
+    assert_eq!(outcome(&ahead, &leader), "malformed");
     let vote = message(MessageType::MsgRequestVoteResponse);
-    assert_eq!(refused(&vote, &VIEW), "accepted");
+    assert_eq!(outcome(&vote, &VIEW), "accepted");
     let writing = View {
         persisted: Index(9),
         ..VIEW
     };
-    assert_eq!(refused(&vote, &writing), "stale");
+    assert_eq!(outcome(&vote, &writing), "stale");
 }
 
 #[test]
-fn only_the_leader_of_the_term_orders_a_campaign() {
-    let order = message(MessageType::MsgTimeoutNow);
-    assert_eq!(refused(&order, &VIEW), "accepted");
+fn timeout_now_must_come_from_the_current_leader() {
+    let timeout_now = message(MessageType::MsgTimeoutNow);
+    assert_eq!(outcome(&timeout_now, &VIEW), "accepted");
     assert_eq!(
-        refused(
+        outcome(
             &RaftMessage {
                 from: 3,
-                ..order.clone()
+                ..timeout_now.clone()
             },
             &VIEW
         ),
         "stale"
     );
     assert_eq!(
-        refused(
+        outcome(
             &RaftMessage {
                 term: 8,
-                ..order.clone()
+                ..timeout_now.clone()
             },
             &VIEW
         ),
@@ -219,7 +219,7 @@ fn only_the_leader_of_the_term_orders_a_campaign() {
         persisted: Index(9),
         ..VIEW
     };
-    assert_eq!(refused(&order, &writing), "stale");
+    assert_eq!(outcome(&timeout_now, &writing), "stale");
 }
 
 #[test]
@@ -238,32 +238,38 @@ fn reads_carry_one_context() {
         entries: vec![context.clone()],
         ..message(MessageType::MsgReadIndex)
     };
-    assert_eq!(refused(&read, &leader), "accepted");
-    assert_eq!(refused(&read, &VIEW), "stale");
-    let strange = RaftMessage {
-        from: STRANGER.0,
+    assert_eq!(outcome(&read, &leader), "accepted");
+    assert_eq!(outcome(&read, &VIEW), "stale");
+    let non_member = RaftMessage {
+        from: NON_MEMBER.0,
         ..read.clone()
     };
-    assert_eq!(refused(&strange, &leader), "not_member");
+    assert_eq!(outcome(&non_member, &leader), "not_member");
     let full = View {
-        foreign_reads: FOREIGN_ROUNDS_MAX,
+        follower_reads: FOLLOWER_READS_MAX,
         ..leader
     };
-    assert_eq!(refused(&read, &full), "busy");
+    assert_eq!(outcome(&read, &full), "busy");
     let bare = RaftMessage {
         entries: vec![],
         ..read.clone()
     };
-    assert_eq!(refused(&bare, &leader), "malformed");
+    assert_eq!(outcome(&bare, &leader), "malformed");
     let dated = RaftMessage { term: 7, ..read };
-    assert_eq!(refused(&dated, &leader), "malformed");
-    let answer = RaftMessage {
+    assert_eq!(outcome(&dated, &leader), "malformed");
+    let response = RaftMessage {
         entries: vec![context],
         ..message(MessageType::MsgReadIndexResp)
     };
-    assert_eq!(refused(&answer, &VIEW), "accepted");
+    assert_eq!(outcome(&response, &VIEW), "accepted");
     assert_eq!(
-        refused(&RaftMessage { term: 0, ..answer }, &VIEW),
+        outcome(
+            &RaftMessage {
+                term: 0,
+                ..response
+            },
+            &VIEW
+        ),
         "malformed"
     );
 }

@@ -46,11 +46,11 @@ pub struct Cluster {
     pub network: VecDeque<RaftMessage>,
     pub held: Vec<RaftMessage>,
     pub hold_kinds: BTreeSet<u32>,
-    pub cuts: BTreeSet<(u64, u64)>,
+    pub partitions: BTreeSet<(u64, u64)>,
     /// The snapshots in flight.
     pub snapshots: VecDeque<Snapshot>,
     /// The follower batching limit for nodes that start from now on.
-    pub gathered_bytes_max: u64,
+    pub follower_batch_bytes: u64,
     pub trace: bool,
     pub log: String,
     leaders: BTreeMap<u64, u64>,
@@ -70,9 +70,9 @@ impl Cluster {
             network: VecDeque::new(),
             held: Vec::new(),
             hold_kinds: BTreeSet::new(),
-            cuts: BTreeSet::new(),
+            partitions: BTreeSet::new(),
             snapshots: VecDeque::new(),
-            gathered_bytes_max: 0,
+            follower_batch_bytes: 0,
             trace: false,
             log: String::new(),
             leaders: BTreeMap::new(),
@@ -126,7 +126,7 @@ impl Cluster {
         machine.members = machine.base.members.clone();
         let mut config = Config::new(GROUP, PeerId(id), machine.boot, 1);
         config.sends_snapshots = true;
-        config.gathered_bytes_max = self.gathered_bytes_max;
+        config.gathered_bytes_max = self.follower_batch_bytes;
         let (members, applied) = (machine.members.clone(), machine.base.index);
         machine.node = Some(Node::open(config, store, members, applied, start, now).unwrap());
     }
@@ -293,28 +293,28 @@ impl Cluster {
     }
 
     /// Delivers a message that was sent before the partition.
-    pub fn deliver_from_far(&mut self, message: RaftMessage) {
-        let cuts = std::mem::take(&mut self.cuts);
+    pub fn deliver_across_partition(&mut self, message: RaftMessage) {
+        let partitions = std::mem::take(&mut self.partitions);
         self.deliver(message);
-        self.cuts = cuts;
+        self.partitions = partitions;
     }
 
     pub fn deliver(&mut self, message: RaftMessage) {
         let (from, to) = (message.from, message.to);
-        let lost = self.cuts.contains(&(from, to));
+        let lost = self.partitions.contains(&(from, to));
         let up = self
             .machines
             .get(&to)
             .is_some_and(|m| m.node.is_some() && !m.paused);
         if self.trace {
-            let fate = if lost || !up { " lost" } else { "" };
-            let _ = writeln!(self.log, "{}{fate}", show(&message));
+            let suffix = if lost || !up { " lost" } else { "" };
+            let _ = writeln!(self.log, "{}{suffix}", show(&message));
         }
-        let unborn = self
+        let uninitialized = self
             .machines
             .get(&to)
             .is_some_and(|machine| machine.boot == 0);
-        if unborn && !lost && acts_as_leader(&message) {
+        if uninitialized && !lost && acts_as_leader(&message) {
             return self.network.extend(says_nothing_is_here(&message));
         }
         if lost || !up {
