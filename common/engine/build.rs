@@ -1,4 +1,4 @@
-//! Compiles what is written in C++ against the sources of the RocksDB that is linked.
+//! Compiles the C++ adapters against the sources of the linked RocksDB.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
@@ -12,11 +12,12 @@ fn main() {
             println!("cargo::rerun-if-changed={adapter}");
         }
         let sys = std::env::var("DEP_ROCKSDB_CARGO_MANIFEST_DIR");
-        let sys = sys.expect("librocksdb-sys tells where it lies");
+        let sys = sys.expect("librocksdb-sys exports its source directory");
         cc::Build::new()
             .cpp(true)
             .std("c++20")
-            // As RocksDB is compiled in every profile: some of its classes have other fields without these.
+            // RocksDB is compiled with these definitions in every profile, and the layout of some
+            // of its classes depends on them.
             .define("NDEBUG", "1")
             .define("ROCKSDB_PLATFORM_POSIX", None)
             .flags(["-include", "cstdint"])

@@ -1,7 +1,7 @@
-//! What it costs to find the newest version of a key: at a place of its own, or by a seek over all versions.
+//! Compares two ways to find the newest version of a key: a point lookup, and a seek over all
+//! versions. The on-disk layout of MVCC records depends on this difference.
 //!
-//! `cargo bench -p yadkv-engine --features rocks --bench versions`. It decided how transactions lie on the disk
-//! (`storage-node/core/src/txn/record.rs`).
+//! Run it with `cargo bench -p yadkv-engine --features rocks --bench versions`.
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
@@ -10,17 +10,16 @@ use std::ops::ControlFlow;
 use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
 use yadkv_engine::{Direction, Durability, Engine, Family, LogEngine, WriteBatch};
 
-/// The newest version at the key itself, older ones behind it.
+/// Stores the newest version under the plain key, and older versions under versioned keys.
 const PLACED: Family = Family(0);
-/// All versions behind the key, the newest first.
+/// Stores all versions under versioned keys, newest first.
 const SOUGHT: Family = Family(1);
 const KEYS: u64 = 20_000;
 const VERSIONS: u64 = 8;
-/// What lies beside the version itself.
 const VALUE_BYTES: usize = 200;
 
 fn key(number: u64) -> Bytes {
-    // In no order, as clients ask.
+    // Scatter the keys to model random access.
     let mixed = (number % KEYS).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     format!("user{mixed:020}").into()
 }
@@ -57,13 +56,13 @@ fn newest(criterion: &mut Criterion) {
     let engine = filled(directory.path());
     let mut group = criterion.benchmark_group("newest version");
     let mut number = 0;
-    group.bench_function("at its place", |bench| {
+    group.bench_function("point lookup", |bench| {
         bench.iter(|| {
             number += 1;
             engine.get(PLACED, &key(number)).unwrap().unwrap()
         });
     });
-    group.bench_function("by a seek", |bench| {
+    group.bench_function("seek", |bench| {
         bench.iter(|| {
             number += 1;
             let (key, mut found) = (key(number), None);

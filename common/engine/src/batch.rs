@@ -1,31 +1,25 @@
-//! A list of changes that an engine applies atomically.
+//! Write batches: lists of changes that [`crate::LogEngine::write`] applies atomically.
 //!
-//! *Place*: cores fill it, [`crate::LogEngine::write`] takes it.
-//!
-//! *Invariants*: operations apply in order; a later one on the same key wins.
-//!
-//! *Limits*: the batch holds what it is given; whoever fills it bounds it by [`WriteBatch::bytes`].
-//!
-//! *Next stop*: [`crate::memory`].
+//! Operations apply in order, so the last one on a key wins. A batch has no size limit of its own.
+//! The caller must bound it with [`WriteBatch::bytes`].
 
 use crate::Family;
 use bytes::Bytes;
 
-/// One change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Sets a key.
     Put(Family, Bytes, Value),
-    /// Removes a key; absent is fine.
+    /// Removes a key if it exists.
     Delete(Family, Bytes),
-    /// Removes every key in `[start, end)`; an empty end is plus infinity.
+    /// Removes every key in `[start, end)`. An empty end is unbounded.
     DeleteRange(Family, Bytes, Bytes),
 }
 
-/// Bytes of the head of a [`Value`].
+/// The maximum length of the inline prefix of a [`Value`].
 const HEAD_BYTES_MAX: usize = 23;
 
-/// What a key is set to. Most values are a caller's bytes behind a few of ours: engines put them together where they copy them anyway.
+/// A value in two parts. Most values are a short header followed by client data. The engine has to
+/// copy them anyway, so joining the parts there saves a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
     head: [u8; HEAD_BYTES_MAX],
@@ -34,7 +28,7 @@ pub struct Value {
 }
 
 impl Value {
-    /// The bytes of `head`, and then those of `rest`.
+    /// Creates the concatenation of `head` and `rest`.
     pub fn behind(head: &[u8], rest: Bytes) -> Self {
         if head.len() > HEAD_BYTES_MAX {
             return Bytes::from([head, &rest].concat()).into();
@@ -45,17 +39,17 @@ impl Value {
         value
     }
 
-    /// Its bytes; either part may be empty.
+    /// Returns both parts. Either may be empty.
     pub fn parts(&self) -> [&[u8]; 2] {
         [&self.head[..usize::from(self.head_len)], &self.rest]
     }
 
-    /// How many they are.
+    /// Returns the total length.
     pub fn bytes(&self) -> usize {
         usize::from(self.head_len) + self.rest.len()
     }
 
-    /// All in one piece; a copy if it has a head.
+    /// Returns the value as one buffer, which requires a copy if it has a prefix.
     pub fn joined(&self) -> Bytes {
         match self.head_len {
             0 => self.rest.clone(),
@@ -74,7 +68,7 @@ impl From<Bytes> for Value {
     }
 }
 
-/// Changes that take effect together.
+/// Changes that take effect atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     operations: Vec<Operation>,
@@ -82,7 +76,6 @@ pub struct WriteBatch {
 }
 
 impl Operation {
-    /// The family that it changes.
     pub fn family(&self) -> Family {
         match self {
             Self::Put(family, ..) | Self::Delete(family, _) | Self::DeleteRange(family, ..) => {
@@ -91,7 +84,7 @@ impl Operation {
         }
     }
 
-    /// Bytes of keys and values held.
+    /// Returns the total size of the keys and the value.
     fn bytes(&self) -> usize {
         match self {
             Self::Put(_, key, value) => key.len() + value.bytes(),
@@ -102,12 +95,10 @@ impl Operation {
 }
 
 impl WriteBatch {
-    /// An empty batch.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty batch with room for so many changes.
     pub fn with_capacity(operations: usize) -> Self {
         Self {
             operations: Vec::with_capacity(operations),
@@ -115,49 +106,44 @@ impl WriteBatch {
         }
     }
 
-    /// Sets a key.
     pub fn put(&mut self, family: Family, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.put_value(family, key.into(), Value::from(value.into()));
     }
 
-    /// Likewise, to a value that may be in two parts.
+    /// Sets a key to a value that may have two parts.
     pub fn put_value(&mut self, family: Family, key: Bytes, value: Value) {
         self.push(Operation::Put(family, key, value));
     }
 
-    /// Removes a key.
     pub fn delete(&mut self, family: Family, key: impl Into<Bytes>) {
         self.push(Operation::Delete(family, key.into()));
     }
 
-    /// Removes `[start, end)`; an empty end is plus infinity.
+    /// Removes `[start, end)`. An empty end is unbounded.
     pub fn delete_range(&mut self, family: Family, start: impl Into<Bytes>, end: impl Into<Bytes>) {
         self.push(Operation::DeleteRange(family, start.into(), end.into()));
     }
 
-    /// Appends everything of `other`.
     pub fn append(&mut self, mut other: Self) {
         self.bytes += other.bytes;
         self.operations.append(&mut other.operations);
     }
 
-    /// Keeps the first `len` operations and forgets those behind them.
+    /// Keeps only the first `len` operations.
     pub fn truncate(&mut self, len: usize) {
         self.operations.truncate(len);
         self.bytes = self.operations.iter().map(Operation::bytes).sum();
     }
 
-    /// The changes in order.
     pub fn operations(&self) -> &[Operation] {
         &self.operations
     }
 
-    /// Bytes of keys and values held.
+    /// Returns the total size of all keys and values.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether nothing would change.
     pub fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }

@@ -1,60 +1,59 @@
-//! Many sorted pairs at once: written beside the data, then taken in.
+//! Bulk ingestion of sorted key-value pairs, which RocksDB implements as SST ingestion.
 //!
-//! *Place*: a store that receives a snapshot stages it while it arrives and takes it in when it is whole; both engines
-//! implement [`Intake`].
+//! A store uses it to install a Raft snapshot:
 //!
-//! *Types to know*: [`Intake`], [`Stage`].
+//! 1. [`Ingest::stage`] starts a named set, and [`IngestWriter::put`] adds pairs as they arrive.
+//! 2. [`IngestWriter::finish`] makes the set durable. Readers do not see it yet.
+//! 3. [`Ingest::ingest`] durably adds the pairs to the data, where they supersede all earlier
+//!    writes. This step can be repeated, and it never accepts an unfinished set.
+//! 4. [`Ingest::discard`] removes the set and frees the extra disk space that it occupied.
 //!
-//! *Life of a set*: [`Intake::stage`] → [`Stage::put`], family by family, in key order → [`Stage::finish`], durable and
-//! still invisible → [`Intake::ingest`], as often as wanted: readers see it, and a crash does not take it back →
-//! [`Intake::discard`].
-//!
-//! *Invariants*: a set that was not finished is never taken in. Pairs taken in are newer than everything written before.
-//!
-//! *Limits and failure*: what is staged takes the space of the data once more until it is discarded, and none
-//! beside the data after. A set that is missing or damaged is [`crate::Error::Corrupt`].
-//!
-//! *Next stop*: [`crate::memory`].
+//! A missing or corrupt set is reported as [`crate::Error::Corrupt`].
 
 use crate::{Family, Result};
 
-/// Takes in sets of pairs. The name of a set is one word of ASCII letters, digits and hyphens.
+/// An engine that can ingest staged sets of pairs. A set's name consists of ASCII letters, digits
+/// and hyphens.
 pub trait Intake: Send + Sync {
-    /// Begins a set; one of the same name that was not finished is forgotten.
+    /// Starts a set, replacing any unfinished set of the same name.
     fn stage(&self, name: &str) -> Result<Box<dyn Stage + '_>>;
 
-    /// Puts a finished set among the data. Not atomic over families: do it again after a crash.
+    /// Adds a finished set to the data. This is not atomic across column families, so the caller
+    /// must repeat it after a crash.
     fn ingest(&self, name: &str) -> Result<()>;
 
-    /// Forgets a set; one that is not there is fine.
+    /// Removes a set if it exists.
     fn discard(&self, name: &str) -> Result<()>;
 
-    /// Names of all sets, finished or not.
+    /// Returns the names of all sets, including unfinished ones.
     fn staged(&self) -> Result<Vec<String>>;
 }
 
-/// A set that is being written. Dropped without [`Stage::finish`], it is worth nothing.
+/// The writer of a staged set. The set cannot be ingested until [`IngestWriter::finish`] succeeds.
 pub trait Stage {
-    /// Adds a pair. Families in rising order, keys of a family too, each once: anything else is
-    /// [`crate::Error::Read`], since it came from somebody else.
+    /// Adds a pair. Pairs must strictly ascend by column family and key. They come from another
+    /// server, so a violation returns [`crate::Error::Read`] instead of panicking.
     fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()>;
 
     /// Makes the set durable.
     fn finish(self: Box<Self>) -> Result<()>;
 }
 
-/// Checks the order that [`Stage::put`] asks for.
+/// Enforces the order that [`IngestWriter::put`] requires.
 #[derive(Debug, Default)]
 pub(crate) struct Order {
     last: Option<(Family, Vec<u8>)>,
 }
 
 impl Order {
-    /// Accepts the next pair's place.
+    /// Checks that this key follows the previous one, and records it.
     pub(crate) fn follow(&mut self, family: Family, key: &[u8]) -> Result<()> {
         if let Some((last_family, last_key)) = &mut self.last {
             if (family, key) <= (*last_family, &last_key[..]) {
-                let reason = format!("pairs are out of order: {key:02x?} of family {}", family.0);
+                let reason = format!(
+                    "pairs are out of order: {key:02x?} of column family {}",
+                    family.0
+                );
                 return Err(crate::Error::Read(reason));
             }
             *last_family = family;

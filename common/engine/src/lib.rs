@@ -1,20 +1,20 @@
-//! An ordered key-value engine with column families, and a smaller one for logs: two small traits.
+//! Storage engines: ordered key-value stores with column families.
 //!
-//! *Place*: `consensus::log_store` calls the one for logs: files that are added to (`journal`); the apply side of stores
-//! and placement drivers calls the other one: RocksDB (`rocks`, a cargo feature). `memory` is both, and can lose what a
-//! real disk would lose.
+//! [`LogEngine`] is the small interface that the Raft log needs. [`Engine`] extends it for the
+//! state machines of stores and PD, and [`Ingest`] adds bulk loading. The implementations are:
 //!
-//! *Types to know*: [`Engine`], [`LogEngine`], [`Snapshot`], [`WriteBatch`]; [`Intake`] for many pairs at once.
+//! - [`journal`], the append-only Raft log engine.
+//! - `rocks`, which wraps RocksDB and requires the Cargo feature of the same name.
+//! - [`memory`], which simulates a disk for tests, including data loss in a crash.
 //!
-//! *Life of a batch*: built by a core → [`LogEngine::write`], atomic over all families → visible to every later
-//! read → durable at once ([`Durability::Synced`]) or with the next synced batch or [`LogEngine::sync`].
+//! [`LogEngine::write`] applies a [`WriteBatch`] atomically across column families, and every later
+//! read sees it. The batch is durable on return with [`Durability::Synced`], and otherwise after
+//! the next synced batch or [`LogEngine::sync`]. Batches become durable in order, so a crash
+//! preserves a prefix of them.
 //!
-//! *Invariants*: batches become durable in the order they were written, so a crash keeps a prefix of them.
-//!
-//! *Limits and failure*: a failed write or sync poisons the engine, every later write fails too: what the
-//! disk holds is unknown and the process must stop. Damage found while reading is [`Error::Corrupt`].
-//!
-//! *Next stop*: [`memory`], then [`rows`], [`journal`] and `rocks`.
+//! A failed write or sync poisons the engine, and every later write fails. The state of the disk is
+//! then unknown, so the process must stop. A read that detects corruption returns
+//! [`Error::Corrupt`].
 
 pub mod batch;
 mod direct;
@@ -35,115 +35,104 @@ use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// A column family: its position in the list the engine was opened with.
+/// A column family, identified by its index in the list that the engine was opened with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Family(pub u8);
 
-/// Whether a write waits for the disk.
+/// The durability of a write when the call returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// May be lost at a power loss and, by an engine without a log of its own, at the end of the process.
+    /// The write may be lost in a power failure or, if the engine has no WAL, when the process
+    /// exits.
     Buffered,
-    /// On disk, together with everything written before, when the call returns.
+    /// The write and all earlier writes are on disk.
     Synced,
 }
 
-/// Which way a scan walks.
+/// The direction of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// Ascending from the start.
     Forward,
-    /// Descending from the end.
     Backward,
 }
 
-/// What a look-up that may not touch the disk found out.
+/// The result of a lookup that must not perform disk I/O.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cached {
-    /// The value.
     Found(Bytes),
-    /// The key is certainly absent.
+    /// The key definitely does not exist.
     Missing,
-    /// The disk must be asked: call [`LogEngine::get`] where blocking is allowed.
+    /// The lookup needs disk I/O. Call [`LogEngine::get`] on a thread that may block.
     Unknown,
 }
 
-/// What an operator watches.
+/// The disk and memory usage of an engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
-    /// Bytes the engine occupies on disk.
     pub disk_bytes: u64,
-    /// How many of them [`LogEngine::give_back`] would give back now: of what is kept for later, all but the first file.
+    /// The part of `disk_bytes` that [`LogEngine::release_spare_files`] would free.
     pub kept_bytes: u64,
-    /// About how many of them [`LogEngine::reclaim`] would give back besides: of what was deleted or overwritten, and of what
-    /// stands around records. 0 as well if the engine does not know, whose space nobody reclaims then.
+    /// An estimate of the additional space that [`LogEngine::reclaim`] would free: deleted and
+    /// overwritten data, and record overhead. It is 0 if unknown, in which case callers never
+    /// reclaim.
     pub dead_bytes: u64,
-    /// Bytes it holds in memory (memtables, caches, readers).
+    /// The memory used by memtables, caches and table readers.
     pub memory_bytes: u64,
 }
 
-/// About what lies in a range of keys.
+/// The estimated size of a key range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extent {
-    /// Bytes of keys and values.
+    /// The total size of the keys and values.
     pub bytes: u64,
-    /// Pairs.
     pub keys: u64,
 }
 
-/// An engine error, by what the caller does next.
+/// An engine error, classified by how the caller should react.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Bytes on disk are not what was written. Never serve them; name the place to the operator.
-    #[error("damaged data in {place}: {reason}")]
+    /// Data on disk is corrupt. The caller must not serve it, and should report its location.
+    #[error("corrupt data in {place}: {reason}")]
     Corrupt {
-        /// File and offset, as exactly as known.
+        /// The file and offset, as far as they are known.
         place: String,
-        /// What does not match.
         reason: String,
     },
-    /// Another process holds the directory, or it cannot be opened. Tell the operator.
+    /// The directory is locked by another process or cannot be opened.
     #[error("cannot open {directory}: {reason}")]
-    Open {
-        /// The directory.
-        directory: String,
-        /// What the operating system or the engine says.
-        reason: String,
-    },
-    /// A write or sync failed, now or before: stop the process, never retry.
-    #[error("write failed, the engine takes no more writes: {0}")]
+    Open { directory: String, reason: String },
+    /// This or an earlier write or sync failed. The caller must stop the process and never retry.
+    #[error("write failed, and the engine accepts no more writes: {0}")]
     Poisoned(String),
-    /// A read failed for a reason other than damage. The caller may retry or answer with an error.
+    /// A read failed for a reason other than corruption. The caller may retry or return an error.
     #[error("read failed: {0}")]
     Read(String),
 }
 
-/// A table file with damaged bytes in it. What it holds of other keys may be sound.
+/// An SST file with corrupt data. Some of its keys may still be readable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DamagedFile {
-    /// Its name, without directory.
+    /// The file name without its directory.
     pub name: String,
-    /// The family that it is of.
     pub family: Family,
-    /// Its first key.
+    /// The smallest key in the file.
     pub first: Bytes,
-    /// Its last key.
+    /// The largest key in the file.
     pub last: Bytes,
 }
 
-/// Result of an engine call.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Called once per pair of a scan; break to end it.
+/// A callback for each pair of a scan. Returning `Break` ends the scan.
 pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// What a store of logs needs of an engine. All methods may be called from any thread.
+/// The operations that Raft log storage needs. All methods are thread-safe.
 pub trait LogEngine: Send + Sync {
-    /// The value of a key. May block on the disk.
+    /// Returns the value of a key. May block on disk I/O.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// Visits the pairs with `start <= key < end` (empty `end`: to the last key), in `direction`. What is written
-    /// meanwhile is seen or not.
+    /// Visits the pairs in `[start, end)`. An empty `end` is unbounded. The scan may or may not see
+    /// concurrent writes.
     fn scan(
         &self,
         family: Family,
@@ -153,68 +142,70 @@ pub trait LogEngine: Send + Sync {
         visit: &mut Visitor<'_>,
     ) -> Result<()>;
 
-    /// Applies a batch atomically. Readers see all of it or nothing.
+    /// Applies a batch atomically.
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()>;
 
-    /// Makes everything written so far durable.
+    /// Makes all earlier writes durable.
     fn sync(&self) -> Result<()>;
 
-    /// Gives back the space that is kept for later, but for what the next write may need. Call it where blocking is
-    /// allowed.
+    /// Deletes the files kept for reuse, except one that the next write may need. May block.
     fn give_back(&self) -> Result<()>;
 
-    /// Gives back the space of what was deleted, and of what is kept for later. May rewrite everything that is left: call
-    /// it seldom, and where blocking is allowed.
+    /// Frees the space of deleted data and spare files. This blocks and may rewrite all live data,
+    /// so call it rarely.
     fn reclaim(&self) -> Result<()>;
 
-    /// Space used, at most some seconds old.
+    /// Returns the space usage, which may be a few seconds old.
     fn statistics(&self) -> Statistics;
 
-    /// The same for who must not wait for a disk that hangs: then it is what was told last.
+    /// Returns the space usage without waiting for a stalled disk, falling back to the previous
+    /// result.
     fn recent_statistics(&self) -> Statistics {
         self.statistics()
     }
 }
 
-/// An ordered key-value engine. All methods may be called from any thread.
+/// An ordered key-value engine with snapshots. All methods are thread-safe.
 pub trait Engine: LogEngine {
-    /// The value of a key if that is known without touching the disk.
+    /// Looks up a key without disk I/O.
     fn get_cached(&self, family: Family, key: &[u8]) -> Result<Cached>;
 
-    /// The value that a key would have if the machine lost its power now. May block on the disk.
+    /// Returns the value that a key would have after a power failure now. May block on disk I/O.
     fn get_durable(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// About what lies in `start <= key < end` (empty `end`: to the last key), without reading it: what is only in memory may
-    /// be left out, and what was deleted lately may count. May block on the disk.
+    /// Estimates the size of `[start, end)` without scanning it. An empty `end` is unbounded. The
+    /// estimate may omit unflushed data and include recently deleted data. May block on disk I/O.
     fn extent(&self, family: Family, start: &[u8], end: &[u8]) -> Result<Extent>;
 
-    /// Whether tables come more quickly than they are merged: if that goes on, writes are held up. Who writes much and can
-    /// wait does.
+    /// Returns whether compaction is falling behind, which eventually causes a write stall. Bulk
+    /// writers that can wait should do so.
     fn is_behind(&self) -> bool {
         false
     }
 
-    /// An unchanging view of everything written so far.
+    /// Returns a snapshot of all writes so far.
     fn snapshot(&self) -> Box<dyn Snapshot + '_>;
 
-    /// The same, for another thread, a later moment, or much that is read once: its scans leave caches to those who come
-    /// again. What is overwritten or deleted meanwhile keeps its space: let go of it soon.
+    /// Returns a snapshot that can be stored or sent to another thread. Its scans do not fill the
+    /// caches, which suits bulk reads. Drop it soon, because it pins the space of overwritten and
+    /// deleted data.
     fn hold(self: Arc<Self>) -> Box<dyn Snapshot + Send>;
 
-    /// Table files in which reads have met damaged bytes, now or in an earlier life, and that are still there.
+    /// Returns the remaining SST files in which corruption has been detected, including before a
+    /// restart.
     fn damaged(&self) -> Result<Vec<DamagedFile>>;
 
-    /// Takes a damaged file away, and every other one that lies within its keys, without reading them; whether that was
-    /// possible. What they hold is lost: nobody may need those keys here any more.
+    /// Deletes a corrupt file and all other files within its key range without reading them, and
+    /// returns whether that was possible. Their data is lost, so the caller must no longer need
+    /// those keys.
     fn discard_damaged(&self, file: &DamagedFile) -> Result<bool>;
 }
 
-/// An unchanging view of an engine.
+/// An immutable view of an engine at one point in time.
 pub trait Snapshot {
-    /// The value of a key.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// Visits the pairs with `start <= key < end` (empty `end`: to the last key), in `direction`.
+    /// Visits the pairs in `[start, end)`. An empty `end` is unbounded.
     fn scan(
         &self,
         family: Family,

@@ -1,36 +1,29 @@
-//! The engine in memory, which loses at a crash exactly what a real disk could lose.
+//! An in-memory engine with fault injection, which replaces the real engines in tests and the
+//! simulation.
 //!
-//! *Place*: the simulation and the tests of every core open it where a server opens `rocks`.
+//! # Crashes
 //!
-//! *Types to know*: [`Memory`] (a handle to one simulated disk: clones share it, so it outlives the simulated
-//! process that wrote to it), [`Fault`] (how the next write fails).
+//! The engine models the crash guarantees of ext4 and RocksDB's WAL. A write is applied to
+//! `visible` and appended to `unsynced`. A sync copies `visible` to `durable`, which takes O(1)
+//! with persistent maps, and clears `unsynced`. Replaying `unsynced` on `durable` always yields
+//! `visible`.
 //!
-//! *Life of a batch*: [`Memory::write`] applies it to `visible` and appends it to `unsynced`; a synced write or
-//! [`Memory::sync`] copies `visible` to `durable` (O(1): the maps are persistent trees) and empties `unsynced`.
+//! A process crash preserves `visible`. A power loss preserves `durable` and a prefix of the
+//! unsynced batches, whose length the caller chooses. Beyond [`UNSYNCED_BATCHES_MAX`] batches, the
+//! oldest becomes durable without a sync, like kernel writeback.
 //!
-//! ```text
-//!   durable --replay unsynced[0..n]--> visible        a process crash keeps `visible`
-//!           --replay unsynced[0..keep]--> new visible a power loss keeps a prefix, chosen by the caller
-//! ```
+//! # Write failures
 //!
-//! *Life of damage*: [`Memory::rot`] damages what a table file holds; nobody knows → a read of any key between its
-//! first and last one, or a scan that passes them, is refused, and [`Engine::damaged`] names the file from then on →
-//! [`Engine::discard_damaged`]. Restarts and power losses heal nothing: the file is on the disk. Neither do writes and
-//! sets that are taken in: newer tables lie over the file, and a reader has to pass it all the same, if only to know
-//! that it holds nothing of the key. Views that were taken before the damage show what they showed, those taken before
-//! the file went stay damaged.
+//! A write fails if it exceeds the capacity or hits an injected [`Fault`]. Later writes then return
+//! [`Error::Poisoned`] until [`Memory::restart`] or [`Memory::power_loss`].
 //!
-//! *Invariants*: replaying all of `unsynced` on `durable` gives `visible`; a batch is kept whole or lost whole;
-//! if one is lost then so is every later one.
+//! # Corruption
 //!
-//! *Limits and failure*: at most [`UNSYNCED_BATCHES_MAX`] batches wait for a sync, then the oldest becomes
-//! durable by itself, as a kernel writes back old pages. A write beyond the capacity fails like a full disk.
-//! After a failed write every later one fails with [`Error::Poisoned`] until [`Memory::restart`] or
-//! [`Memory::power_loss`].
-//!
-//! *Source*: what ext4 and RocksDB's log promise at a crash.
-//!
-//! *Next stop*: `rocks`, the same promises on a real disk.
+//! [`Memory::corrupt`] silently corrupts a simulated SST file. Any read or scan that touches its
+//! key range fails, and [`Engine::corrupt_files`] reports the file from then on. Only
+//! [`Engine::discard_corrupt_file`] removes it. Restarts, writes and ingestion do not help, because
+//! a reader still has to consult the file underneath the newer ones. A snapshot keeps the set of
+//! corrupt files that existed when it was taken.
 
 use crate::intake::{Intake, Order, Stage};
 use crate::{
@@ -45,57 +38,55 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Batches that may wait for a sync. Too small and the simulation never loses what a real disk loses; too large
-/// and a long run that never syncs keeps every value it ever wrote.
+/// The maximum number of unsynced batches. It is high enough to lose as much as a real disk would,
+/// and bounds the memory of a long run that never syncs.
 pub const UNSYNCED_BATCHES_MAX: usize = 65_536;
 
-/// How an injected failure looks to the engine.
+/// An injected I/O failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The write itself fails: nothing of the batch is applied.
+    /// The write fails, and none of the batch is applied.
     Write,
-    /// The batch is applied but the following sync fails: a later power loss may keep it or lose it.
+    /// The batch is applied but its sync fails, so a power loss may keep or lose it.
     Sync,
 }
 
 type Map = OrdMap<Bytes, Bytes>;
 
-/// A handle to one simulated disk.
+/// A handle to a simulated disk. Clones share the disk, so it can outlive a simulated process.
 #[derive(Clone)]
 pub struct Memory {
     disk: Arc<Mutex<Disk>>,
 }
 
 struct Disk {
-    /// What readers see, one map a family.
+    /// The state that readers see, with one map per column family.
     visible: Vec<Map>,
-    /// What a power loss certainly leaves.
+    /// The state that is guaranteed to survive a power loss.
     durable: Vec<Map>,
-    /// What leads from `durable` to `visible`, oldest first.
+    /// The batches between `durable` and `visible`, oldest first.
     unsynced: VecDeque<WriteBatch>,
-    /// Batches before those.
+    /// The number of batches written before those in `unsynced`.
     settled: u64,
-    /// Why no write is taken any more.
+    /// The reason for rejecting all writes.
     poisoned: Option<String>,
-    /// The failure to come, and how many writes or syncs still succeed before it.
+    /// The pending fault, and the number of writes or syncs that succeed before it.
     fault: Option<(Fault, usize)>,
-    /// Bytes of visible keys and values.
+    /// The total size of the visible keys and values.
     bytes: u64,
-    /// Most that `bytes` may grow to.
+    /// The limit on `bytes`.
     capacity: u64,
-    /// Whether `get_cached` answers, or always says that the disk must be asked.
+    /// If false, `get_cached` always reports a cache miss.
     cached: bool,
-    /// What reads fail on.
     damaged: Vec<Rotten>,
-    /// Finished sets, durable.
+    /// The finished ingestion sets, which are durable.
     staged: BTreeMap<String, Vec<(Family, Bytes, Bytes)>>,
 }
 
-/// A file whose bytes are not what was written.
 #[derive(Clone)]
 struct Rotten {
     file: DamagedFile,
-    /// Whether a read has found out; all copies tell the same.
+    /// True once a read has hit the corruption. Snapshots share this flag.
     met: Arc<AtomicBool>,
 }
 
@@ -109,12 +100,12 @@ impl Disk {
 }
 
 impl Memory {
-    /// An empty disk with `families` column families, of unlimited capacity.
+    /// Creates an empty disk of unlimited capacity with `families` column families.
     pub fn new(families: usize) -> Self {
         Self::with(vec![Map::new(); families])
     }
 
-    /// What it begins with does not count against its capacity.
+    /// Creates a disk with initial data, which does not count towards its capacity.
     fn with(families: Vec<Map>) -> Self {
         Self {
             disk: Arc::new(Mutex::new(Disk {
@@ -133,18 +124,18 @@ impl Memory {
         }
     }
 
-    /// Batches that a power loss could lose: the range of `keep` in [`Memory::power_loss`].
+    /// Returns the number of unsynced batches, which bounds `keep` in [`Memory::power_loss`].
     pub fn unsynced(&self) -> usize {
         self.disk.lock().unsynced.len()
     }
 
-    /// Batches so far: what [`Memory::sync_up_to`] takes.
+    /// Returns the number of batches written so far, for use with [`Memory::sync_up_to`].
     pub fn written(&self) -> u64 {
         let disk = self.disk.lock();
         disk.settled + disk.unsynced.len() as u64
     }
 
-    /// Ends a sync that began when so many batches were written: nothing later is durable by that.
+    /// Completes a sync that started after `written` batches. Later batches remain unsynced.
     pub fn sync_up_to(&self, written: u64) -> Result<()> {
         let mut disk = self.disk.lock();
         disk.take_sync()?;
@@ -152,10 +143,8 @@ impl Memory {
         Ok(())
     }
 
-    /// Cuts the power: of the unsynced batches the first `keep` survive, the others are lost. The machine comes
-    /// back with a healthy disk: poison and injected faults are gone.
-    ///
-    /// Snapshots taken before keep showing what they showed.
+    /// Simulates a power loss that preserves only the first `keep` unsynced batches. It also clears
+    /// the poisoned state and any pending fault. Existing snapshots are unaffected.
     pub fn power_loss(&self, keep: usize) {
         let mut disk = self.disk.lock();
         disk.visible = disk.durable.clone();
@@ -164,60 +153,61 @@ impl Memory {
         for batch in survivors {
             apply(&mut disk.visible, &batch);
         }
-        // What has survived a power loss is on the platter.
+        // Batches that survived the power loss are durable.
         disk.durable = disk.visible.clone();
         disk.bytes = disk.visible.iter().map(map_bytes).sum();
         disk.heal();
     }
 
-    /// Another disk, with what a loss of power now would certainly leave of this one's pairs: to be read.
+    /// Returns a copy of the durable pairs for inspection.
     pub fn durable(&self) -> Self {
         let durable = self.disk.lock().durable.clone();
         Self::with(durable)
     }
 
-    /// Ends the process and starts it again, the power staying on: nothing that was written is lost. An engine
-    /// without a log does lose: end it with [`Self::power_loss`]. Poison and injected faults are gone.
+    /// Simulates a process restart, which loses no writes and clears the poisoned state and any
+    /// pending fault. Use [`Self::power_loss`] to restart an engine without a WAL.
     pub fn restart(&self) {
         self.disk.lock().heal();
     }
 
-    /// Lets the next `after` writes and syncs succeed and the one after them fail as `fault` says.
+    /// Injects `fault` after the next `after` writes and syncs have succeeded.
     pub fn fail_writes(&self, fault: Fault, after: usize) {
         self.disk.lock().fault = Some((fault, after));
     }
 
-    /// Limits the bytes of all visible keys and values; a write that would grow beyond fails as on a full disk.
+    /// Limits the total size of the visible keys and values. A write beyond it fails as on a full
+    /// disk.
     pub fn set_capacity(&self, bytes: u64) {
         self.disk.lock().capacity = bytes;
     }
 
-    /// Damages the bytes of a file that holds these keys, and somebody has met that already.
+    /// Corrupts a file and marks all corruption as detected.
     pub fn damage(&self, file: DamagedFile) {
         self.rot(file);
         self.meet_damage();
     }
 
-    /// Damages the bytes of a file that holds these keys; nobody knows before somebody reads one of them.
+    /// Corrupts a file. This stays undetected until a read touches its key range.
     pub fn rot(&self, file: DamagedFile) {
         let met = Arc::default();
         self.disk.lock().damaged.push(Rotten { file, met });
     }
 
-    /// All damaged files, whether or not somebody has met the damage: what only a simulation can know.
+    /// Returns all corrupt files, including undetected ones.
     pub fn rotten(&self) -> Vec<DamagedFile> {
         let disk = self.disk.lock();
         disk.damaged.iter().map(|one| one.file.clone()).collect()
     }
 
-    /// Everything is read, as when all tables are merged; whether that found damage.
+    /// Detects all corruption, as a full compaction would, and returns whether any of it was new.
     pub fn meet_damage(&self) -> bool {
         let met = |one: &Rotten| !one.met.swap(true, Ordering::Relaxed);
         let disk = self.disk.lock();
         disk.damaged.iter().filter(|one| met(one)).count() > 0
     }
 
-    /// Whether [`Engine::get_cached`] answers (the start value), or always asks for the disk.
+    /// Sets whether [`Engine::get_cached`] always hits, which is the default, or always misses.
     pub fn set_cached(&self, cached: bool) {
         self.disk.lock().cached = cached;
     }
@@ -349,7 +339,7 @@ impl Engine for Memory {
         disk.check_poison()?;
         let grown = apply(&mut disk.visible, &batch);
         disk.bytes = disk.bytes.saturating_add_signed(grown);
-        // A table is gone at once, and nothing that was written before becomes durable by that.
+        // Deleting an SST file is durable immediately, but does not sync earlier writes.
         apply(&mut disk.durable, &batch);
         let within = |one: &DamagedFile| {
             one.family == file.family && file.first <= one.first && one.last <= file.last
@@ -383,7 +373,7 @@ impl Intake for Memory {
         for (family, key, value) in pairs {
             batch.put(family, key, value);
         }
-        // At once on the disk, whatever was written before waits for.
+        // Ingestion is durable immediately, even if earlier writes are not.
         apply(&mut disk.durable, &batch);
         let grown = apply(&mut disk.visible, &batch);
         disk.bytes = disk.bytes.saturating_add_signed(grown);
@@ -400,7 +390,7 @@ impl Intake for Memory {
     }
 }
 
-/// A set in the making; a crash forgets it.
+/// An unfinished ingestion set, which a crash discards.
 struct Pairs<'a> {
     disk: &'a Memory,
     name: String,
@@ -426,7 +416,7 @@ impl Disk {
     fn family(&self, family: Family) -> &Map {
         self.visible
             .get(usize::from(family.0))
-            .expect("the family is one of those the engine was opened with")
+            .expect("the engine was opened with this column family")
     }
 
     fn check_poison(&self) -> Result<()> {
@@ -446,7 +436,7 @@ impl Disk {
         self.fault = None;
     }
 
-    /// Counts one write towards the injected fault; the fault if it is due now.
+    /// Counts one operation, and returns the pending fault if it is due.
     fn next_fault(&mut self) -> Option<Fault> {
         match &mut self.fault {
             Some((fault, 0)) => Some(*fault),
@@ -465,7 +455,7 @@ impl Disk {
         }
     }
 
-    /// The oldest unsynced batch reaches the disk, if there is one.
+    /// Makes the oldest unsynced batch durable, and returns whether there was one.
     fn settle_oldest(&mut self) -> bool {
         let Some(oldest) = self.unsynced.pop_front() else {
             return false;
@@ -475,7 +465,7 @@ impl Disk {
         true
     }
 
-    /// A sync may fail.
+    /// Fails a sync if the engine is poisoned or a fault is due.
     fn take_sync(&mut self) -> Result<()> {
         self.check_poison()?;
         match self.next_fault() {
@@ -491,7 +481,7 @@ impl Disk {
     }
 }
 
-/// Applies a batch; returns by how many bytes the maps grew.
+/// Applies a batch and returns the change in size, in bytes.
 fn apply(families: &mut [Map], batch: &WriteBatch) -> i64 {
     let mut grown = 0;
     for operation in batch.operations() {
@@ -500,7 +490,7 @@ fn apply(families: &mut [Map], batch: &WriteBatch) -> i64 {
         | Operation::DeleteRange(family, ..)) = operation;
         let map = families
             .get_mut(usize::from(family.0))
-            .expect("the family is one of those the engine was opened with");
+            .expect("the engine was opened with this column family");
         match operation {
             Operation::Put(_, key, value) => {
                 let value = value.joined();
@@ -518,7 +508,7 @@ fn apply(families: &mut [Map], batch: &WriteBatch) -> i64 {
     grown
 }
 
-/// Removes `[start, end)`; returns the bytes removed.
+/// Removes `[start, end)` and returns the number of bytes removed.
 fn delete_range(map: &mut Map, start: &[u8], end: &[u8]) -> i64 {
     let Some(bounds) = bounds(start, end) else {
         return 0;
@@ -547,7 +537,8 @@ fn map_bytes(map: &Map) -> u64 {
 
 type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// The bounds of `[start, end)`, an empty end being plus infinity; nothing if no key lies inside.
+/// Returns the bounds of `[start, end)`, or `None` if the range is empty. An empty end is
+/// unbounded.
 fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> Option<Bounds<'a>> {
     if end.is_empty() {
         return Some((Bound::Included(start), Bound::Unbounded));
@@ -555,18 +546,18 @@ fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> Option<Bounds<'a>> {
     (start < end).then_some((Bound::Included(start), Bound::Excluded(end)))
 }
 
-/// A view of one moment: the persistent maps as they were.
+/// A snapshot of the persistent maps.
 struct View {
     families: Vec<Map>,
     damaged: Vec<Rotten>,
 }
 
-/// Refuses a key that a damaged file may hold.
+/// Fails if `key` is within the range of a corrupt file.
 fn sound(damaged: &[Rotten], family: Family, key: &[u8]) -> Result<()> {
     passes(damaged, family, key, Bound::Included(key))
 }
 
-/// Refuses a way from a key to another one that leads through a damaged file.
+/// Fails if the range overlaps a corrupt file, and marks that file as detected.
 fn passes(damaged: &[Rotten], family: Family, low: &[u8], high: Bound<&[u8]>) -> Result<()> {
     let meets = |one: &&Rotten| {
         let begins = match high {
@@ -588,7 +579,7 @@ fn passes(damaged: &[Rotten], family: Family, low: &[u8], high: Bound<&[u8]>) ->
     }
 }
 
-/// The least key behind another one.
+/// Returns the smallest key greater than `key`.
 fn after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
@@ -597,7 +588,7 @@ impl View {
     fn family(&self, family: Family) -> &Map {
         self.families
             .get(usize::from(family.0))
-            .expect("the family is one of those the engine was opened with")
+            .expect("the engine was opened with this column family")
     }
 }
 
@@ -619,7 +610,7 @@ impl Snapshot for View {
             return Ok(());
         };
         let mut pairs = self.family(family).range::<_, [u8]>(bounds);
-        // What is still ahead.
+        // The range that remains to be scanned.
         let (mut low, mut high) = (start, bounds.1);
         loop {
             let next = match direction {

@@ -1,31 +1,31 @@
-//! Hints to the processor that memory will be needed soon.
+//! CPU cache prefetch hints.
 //!
-//! *Place*: a store's workers and apply ask for the replicas that they handle next (`yadkv_storage_core`); memtables for
-//! their entries, and the row cache for a value that it has found.
+//! Cache misses that are issued together overlap, so each costs a fraction of the memory latency.
+//! Raft and apply workers prefetch the replicas that they handle next, memtables prefetch their
+//! entries, and the row cache prefetches the values that it finds.
 //!
-//! *Why*: a line that no cache holds takes 160 ns to come; of sixteen that are asked for together each takes a tenth of that.
-//!
-//! *Invariants*: nothing is read or written: whatever is asked for, or left out, changes no result.
+//! A hint neither reads nor writes memory, so it never affects a result.
 
 use std::collections::VecDeque;
 
-/// Bytes of a line of the cache.
+/// The size of a cache line in bytes.
 const LINE: usize = 64;
 
-/// All of something that is read, by other threads too.
+/// Prefetches a value for reading. Other threads may share it.
 #[inline]
 pub fn shared<T: ?Sized>(value: &T) {
     let lines = lines(std::ptr::from_ref(value).cast(), size_of_val(value));
     lines.for_each(branches::prefetch_read_data::<u8, 0>);
 }
 
-/// All of something that this thread alone has, and will change.
+/// Prefetches a value that only this thread uses and is about to modify.
 #[inline]
 pub fn own<T: ?Sized>(value: &T) {
     to_write(std::ptr::from_ref(value).cast(), size_of_val(value));
 }
 
-/// The same of several, a line of each in turn: then the ways to their pages are looked up side by side too.
+/// Prefetches several values for writing. Their cache lines are interleaved so that the page table
+/// walks overlap too.
 #[inline]
 pub fn own_all<T>(values: &[&T]) {
     for offset in offsets(size_of::<T>()) {
@@ -36,13 +36,13 @@ pub fn own_all<T>(values: &[&T]) {
     }
 }
 
-/// The place of the next item of a list.
+/// Prefetches the slot after the end of a list.
 #[inline]
 pub fn behind<T>(list: &[T]) {
     to_write(list.as_ptr_range().end.cast(), size_of::<T>());
 }
 
-/// The first item of a queue, and the place of the next one.
+/// Prefetches the front of a queue and the slot for its next push.
 #[inline]
 pub fn ends<T>(queue: &VecDeque<T>) {
     if let Some(front) = queue.front() {
@@ -51,7 +51,7 @@ pub fn ends<T>(queue: &VecDeque<T>) {
     next(queue);
 }
 
-/// The place of the next item of a queue.
+/// Prefetches the slot for a queue's next push.
 #[inline]
 pub fn next<T>(queue: &VecDeque<T>) {
     let (first, second) = queue.as_slices();
@@ -63,7 +63,7 @@ fn to_write(start: *const u8, length: usize) {
     lines(start, length).for_each(branches::prefetch_write_data::<u8, 0>);
 }
 
-/// Where the lines begin that have some of these bytes.
+/// Returns the start of each cache line that overlaps the given bytes.
 #[inline]
 fn lines(start: *const u8, length: usize) -> impl Iterator<Item = *const u8> {
     let before = start.addr() % LINE;
@@ -71,7 +71,7 @@ fn lines(start: *const u8, length: usize) -> impl Iterator<Item = *const u8> {
     (0..count).map(move |line| start.wrapping_sub(before).wrapping_add(line * LINE))
 }
 
-/// A byte in each line of so many, wherever they begin.
+/// Returns offsets that touch every cache line of `length` bytes, whatever their alignment.
 #[inline]
 fn offsets(length: usize) -> impl Iterator<Item = usize> {
     (0..length).step_by(LINE).chain(length.checked_sub(1))

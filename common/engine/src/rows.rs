@@ -1,26 +1,24 @@
-//! Rows that were read lately, in front of an engine: a look-up of one of them touches neither memtables nor blocks.
+//! A row cache in front of an engine.
 //!
-//! *Place*: a store puts [`RowCache`] around its data engine, and everything that writes there goes through it.
+//! A hit avoids searching memtables and SST blocks, which takes many more CPU cache misses. A store
+//! wraps its KV engine in a [`RowCache`], and all writes must go through the wrapper. Only
+//! [`Engine::get_cached`] uses the cache. Snapshots, scans and blocking reads bypass it, so a
+//! lookup that returns [`Cached::Unknown`] caches nothing until it is repeated.
 //!
-//! *Why*: a search in a memtable or a block meets a dozen places that are in no cache of the processor, this one meets three. Of
-//! what a get takes, servers and client together, RocksDB had a third.
+//! # Consistency
 //!
-//! *Life of a row*: a look-up misses and asks the engine → the row is kept, if no write of its shard began meanwhile or was under
-//! way → look-ups find it → a write of its key takes it out **before** the engine gets the write, or room is needed
-//! for others (CLOCK-Pro: what was read once goes first). A deletion of a range takes out everything, as does what names no
-//! keys: to look for the rows of the range would take longer than to fill the cache again. A look-up that needs the disk
-//! ([`Cached::Unknown`]) leaves nothing; its row is kept the next time.
+//! Two rules keep every cached row equal to the engine's value:
 //!
-//! *Invariants*: a row is what the engine holds: it is kept only after a look at the engine that no write can have
-//! overtaken, and no write begins while it is there.
+//! - A write invalidates its keys **before** it reaches the engine. Range deletions, ingestion and
+//!   file deletion clear the whole cache, because finding the affected rows would take longer than
+//!   refilling it.
+//! - A miss inserts its result only if no write to the same shard overlapped the engine read.
 //!
-//! *Limits*: the bytes it is given, each of the [`SHARDS`] an equal part; no values above [`VALUE_BYTES_MAX`], whose
-//! search is little beside the copying. Snapshots, scans and what may block pass it by.
+//! # Eviction
 //!
-//! *Source*: Jiang, Chen and Zhang, "CLOCK-Pro: an effective improvement of the CLOCK replacement", USENIX 2005, as
-//! `quick_cache` has it.
-//!
-//! *Next stop*: [`crate::journal`].
+//! Each of the [`SHARDS`] gets an equal share of the capacity. Rows that were read only once are
+//! evicted first, using the `quick_cache` implementation of "CLOCK-Pro: an effective improvement of
+//! the CLOCK replacement" (Jiang, Chen and Zhang, USENIX 2005).
 
 use crate::prefetch;
 use crate::{
@@ -35,35 +33,33 @@ use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Parts with a lock of their own; a batch names those that it touches by the bits of a word.
+/// The number of independently locked shards. A write tracks the ones that it touches in a `u64`.
 pub const SHARDS: usize = u64::BITS as usize;
-/// Largest value that is kept.
+/// The largest cached value. For larger ones, copying dominates the cost of a lookup.
 pub const VALUE_BYTES_MAX: usize = 16 << 10;
-/// Largest value that lies beside its key.
+/// The largest value that shares an allocation with its key.
 const BESIDE_BYTES_MAX: usize = 4 << 10;
-/// Of a value that is found; the processor follows a longer copy by itself.
+/// The length to prefetch on a hit. The hardware prefetcher handles the rest.
 const PREFETCHED_BYTES: usize = 1 << 10;
-/// What a row takes beside key and value, about.
+/// The approximate overhead of a row beyond its key and value.
 const ROW_BYTES: usize = 128;
 
-/// An engine with rows in front of it. By default keys are hashed so that nobody can choose many that fall on one place
-/// (SipHash under a key of this process).
+/// An engine with a row cache. The default hasher, SipHash with a per-process key, resists hash
+/// flooding.
 pub struct RowCache<E, S = RandomState> {
     engine: Arc<E>,
-    /// Whose rows are kept.
+    /// The column families to cache.
     families: Vec<Family>,
     shards: Vec<Shard<S>>,
     hasher: S,
 }
 
-/// What a cache has done so far, and holds.
+/// Row cache statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RowCounts {
-    /// Look-ups that found their row here.
     pub hits: u64,
-    /// Look-ups that had to ask the engine.
     pub misses: u64,
-    /// Bytes of rows.
+    /// The current size of the cached rows.
     pub bytes: u64,
 }
 
@@ -77,27 +73,27 @@ struct Shard<S> {
 #[derive(Debug)]
 struct Rows<S> {
     kept: Cache<Row, Bytes, Weigh, S>,
-    /// Writes that have begun so far, and those of them that have not ended.
+    /// The number of writes that have started on this shard.
     begun: u64,
     under_way: u64,
 }
 
-/// Where a row is in the engine.
+/// An owned cache key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Row {
     family: Family,
     key: Bytes,
 }
 
-/// The same, of somebody else's key.
+/// A borrowed cache key.
 struct Look<'a> {
     family: Family,
     key: &'a [u8],
 }
 
 impl Look<'_> {
-    /// The row, a small value right behind its key: whoever compares the key has brought the value's first bytes into
-    /// the processor's cache. Larger ones are not copied for that.
+    /// Builds a cache entry. A small value is stored directly after its key, so comparing the key
+    /// also loads the start of the value into the CPU cache. Larger values are not copied.
     fn row(&self, value: &Bytes) -> (Row, Bytes) {
         let family = self.family;
         if value.len() > BESIDE_BYTES_MAX {
@@ -110,12 +106,11 @@ impl Look<'_> {
     }
 }
 
-/// A look-up that found no row.
+/// A cache miss.
 #[derive(Debug)]
 struct Miss {
-    /// The shard.
     number: usize,
-    /// What [`Rows::quiet`] said.
+    /// The shard's [`Rows::version`] at the time of the miss.
     quiet: Option<u64>,
 }
 
@@ -149,7 +144,8 @@ impl Weighter<Row, Bytes> for Weigh {
 }
 
 impl<S: BuildHasher> Rows<S> {
-    /// What has to be the same again for a look at the engine to be good; `None` while a write is under way.
+    /// Returns a version that must be the same before and after an engine read for its result to be
+    /// cached. Returns `None` while a write is in flight.
     fn quiet(&self) -> Option<u64> {
         (self.under_way == 0).then_some(self.begun)
     }
@@ -166,14 +162,14 @@ impl<S: BuildHasher> Rows<S> {
     }
 }
 
-/// The shards of a write, as bits.
+/// A bitset of the shards that a write touches.
 #[derive(Clone, Copy, Default)]
 struct Touched(u64);
 
 impl Touched {
     const ALL: Self = Self(u64::MAX);
 
-    /// Whether it is touched for the first time.
+    /// Adds a shard and returns whether it is new.
     fn add(&mut self, shard: usize) -> bool {
         let bit = 1 << shard;
         let new = self.0 & bit == 0;
@@ -183,7 +179,7 @@ impl Touched {
 }
 
 impl<E, S: BuildHasher + Clone> RowCache<E, S> {
-    /// Rows of some families, of up to about `bytes_max` bytes, in front of an engine.
+    /// Wraps an engine with a cache of about `bytes_max` for the given column families.
     pub fn new(engine: Arc<E>, families: &[Family], bytes_max: usize, hasher: S) -> Self {
         let bytes = bytes_max / SHARDS;
         let shard = || {
@@ -212,7 +208,6 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         }
     }
 
-    /// What it has done so far, and holds.
     pub fn counts(&self) -> RowCounts {
         let mut counts = RowCounts::default();
         for shard in &self.shards {
@@ -223,9 +218,9 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         counts
     }
 
-    /// The shard of a row.
     fn number(&self, row: &Look<'_>) -> usize {
-        // The cache within it takes the low and the highest bits of the same.
+        // Use the middle bits, because the shard's own table uses the low and high bits of this
+        // hash.
         (self.hasher.hash_one(row) >> 40) as usize % SHARDS
     }
 
@@ -234,7 +229,8 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         let shard = &self.shards[number];
         let rows = shard.rows.read();
         if let Some(value) = rows.kept.get(row) {
-            // It comes while the other gets of a frame are looked up; their answers are encoded together.
+            // The value loads while the other gets in the frame are looked up. Their responses are
+            // encoded together.
             prefetch::shared(&value[..value.len().min(PREFETCHED_BYTES)]);
             shard.hits.fetch_add(1, Ordering::Relaxed);
             return Ok(value.clone());
@@ -244,7 +240,7 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         Err(Miss { number, quiet })
     }
 
-    /// Keeps what the engine held after a miss.
+    /// Caches the value read after a miss, unless a write overlapped the read.
     fn keep(&self, miss: Miss, look: &Look<'_>, value: &Bytes) {
         if miss.quiet.is_none() || value.len() > VALUE_BYTES_MAX {
             return;
@@ -256,7 +252,7 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         }
     }
 
-    /// Takes out what a write will change.
+    /// Registers a write and invalidates the rows that it will change.
     fn begin(&self, operations: &[Operation]) -> Touched {
         let mut touched = Touched::default();
         for operation in operations {
@@ -288,7 +284,7 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         touched
     }
 
-    /// Takes everything out, for a change that names no keys.
+    /// Registers a write to unknown keys and clears the cache.
     fn begin_anywhere(&self) -> Touched {
         for shard in &self.shards {
             let mut rows = shard.rows.write();
@@ -446,7 +442,7 @@ mod tests {
         Cached::Found(Bytes::copy_from_slice(value.as_bytes()))
     }
 
-    /// A look-up that misses, up to its look at the engine.
+    /// Runs a cache miss up to its engine read, and returns a closure that completes it.
     fn half(cache: &RowCache<Memory>, key: &'static str) -> impl FnOnce(&RowCache<Memory>) {
         let row = || Look {
             family: FAMILY,
@@ -461,7 +457,11 @@ mod tests {
     fn what_was_read_is_found_again_until_it_is_written() {
         let cache = cache(1 << 20);
         put(&cache, "a", "1");
-        assert_eq!(cache.counts(), RowCounts::default(), "nobody has read it");
+        assert_eq!(
+            cache.counts(),
+            RowCounts::default(),
+            "writes do not fill the cache"
+        );
         for _ in 0..3 {
             assert_eq!(get(&cache, "a"), found("1"));
         }
@@ -539,7 +539,7 @@ mod tests {
         batch.put(FAMILY, "a", "new");
         assert!(cache.write(batch, Durability::Buffered).is_err());
         for _ in 0..2 {
-            assert_eq!(get(&cache, "a"), found("old"), "as the engine has it");
+            assert_eq!(get(&cache, "a"), found("old"), "matches the engine");
         }
         assert_eq!(cache.counts().hits, 1, "the write has ended");
     }
@@ -610,7 +610,7 @@ mod tests {
         assert_eq!(get(&cache, "a"), Cached::Missing);
     }
 
-    /// A look-up under way whose row nobody has kept before.
+    /// Clears the cache and starts a miss.
     fn half_after_clear(cache: &RowCache<Memory>) -> impl FnOnce(&RowCache<Memory>) {
         cache.end(cache.begin_anywhere());
         half(cache, "a")
@@ -653,7 +653,7 @@ mod tests {
                     while seen < 19_999 {
                         let least = last.load(Ordering::SeqCst).max(seen);
                         let Cached::Found(value) = get(&cache, "a") else {
-                            panic!("the key is there");
+                            panic!("the key is missing");
                         };
                         seen = std::str::from_utf8(&value).unwrap().parse().unwrap();
                         assert!(seen >= least, "{seen} after {least}");
@@ -693,7 +693,7 @@ mod tests {
                     },
                     Step::Delete(key) => batch.delete(FAMILY, vec![key]),
                     Step::DeleteRange(start, end) => {
-                        // 16 stands for the end of all keys.
+                        // 16 stands for an unbounded end.
                         let end = if end == 16 { vec![] } else { vec![end] };
                         batch.delete_range(FAMILY, vec![start], end);
                     }

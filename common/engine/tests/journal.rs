@@ -1,4 +1,5 @@
-//! The journal against the engine in memory, and what it loses at a crash and refuses when it is damaged.
+//! Tests of the journal: equivalence with the in-memory engine, crash recovery and corruption
+//! detection.
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
@@ -14,16 +15,16 @@ use yadkv_engine::{Direction, Durability, Error, Family, LogEngine, Value, Write
 const LOG: Family = Family(0);
 const STATE: Family = Family(1);
 const SEGMENT: u64 = 8 << 10;
-/// The record that ends a full segment may have a block of its own.
+/// The maximum file size. A full segment's end record may need an extra block.
 const FILE: u64 = SEGMENT + (4 << 10);
-/// Segments that are kept for later.
+/// The number of spare segments.
 const KEPT: u64 = 4;
 
 fn open(directory: &Path) -> Result<Journal, Error> {
     open_with(directory, QUIET)
 }
 
-/// One that marks its last record after this time only, and when it is closed.
+/// Opens a journal with the given sync marker delay.
 fn open_with(directory: &Path, quiet: Duration) -> Result<Journal, Error> {
     let families = vec![Keys::Numbered, Keys::Any];
     let segment_bytes = SEGMENT;
@@ -42,7 +43,7 @@ fn key(group: u64, index: u64) -> Bytes {
     [group.to_be_bytes(), index.to_be_bytes()].concat().into()
 }
 
-/// Everything that an engine holds.
+/// Returns all pairs in an engine.
 fn all(engine: &dyn LogEngine) -> Vec<(Family, Bytes, Bytes)> {
     [LOG, STATE]
         .into_iter()
@@ -76,8 +77,9 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// What a killed process would leave. The journal's own thread goes on meanwhile: newer files are copied first, so that
-/// what it does between two copies is missing and not torn, and all once more if files came or went.
+/// Copies the files as a killed process would leave them. The cleaner keeps running, so newer files
+/// are copied first, which makes concurrent writes missing rather than torn. The copy restarts if
+/// the set of files changes.
 fn copy(from: &Path) -> tempfile::TempDir {
     loop {
         let (to, names) = (tempfile::tempdir().unwrap(), files(from));
@@ -104,7 +106,7 @@ fn put(number: u64, size: usize) -> WriteBatch {
     batch
 }
 
-/// The last batch of [`put`] that is there; all before it are.
+/// Returns the number of the last [`put`] batch present, and asserts that all earlier ones are too.
 fn last(engine: &dyn LogEngine) -> u64 {
     let found = engine.get(STATE, b"last").unwrap();
     let last = found.map_or(0, |value| u64::from_be_bytes(value[..].try_into().unwrap()));
@@ -118,7 +120,10 @@ fn last(engine: &dyn LogEngine) -> u64 {
 fn eventually(what: &str, condition: impl Fn() -> bool) {
     let begun = Instant::now();
     while !condition() {
-        assert!(begun.elapsed() < Duration::from_secs(30), "never: {what}");
+        assert!(
+            begun.elapsed() < Duration::from_secs(30),
+            "timed out waiting until {what}"
+        );
         std::thread::yield_now();
     }
 }
@@ -164,7 +169,7 @@ proptest! {
                 Step::Append(group, count, size) => {
                     for _ in 0..count {
                         let index = &mut next[group as usize];
-                        // Heads of every length, up to those that are too long to stay apart.
+                        // Cover every prefix length, including those too long to store inline.
                         let head = vec![size as u8; usize::from(size) % 30];
                         let rest = vec![*index as u8; usize::from(size)].into();
                         batch.put_value(LOG, key(group, *index), Value::behind(&head, rest));
@@ -201,13 +206,13 @@ proptest! {
                 }
             }
         }
-        // Killed: what was synced is there.
+        // Synced data survives a kill.
         journal.sync().unwrap();
         let left = copy(directory.path());
         prop_assert_eq!(all(&open(left.path()).unwrap()), all(&model));
     }
 
-    /// A power loss: what was not synced may be there in parts, and what is there of it is a beginning.
+    /// After a power loss, recovery yields all synced batches and a prefix of the unsynced ones.
     #[test]
     fn a_torn_end_loses_nothing_that_was_synced(
         synced in 0..30_u64,
@@ -216,7 +221,7 @@ proptest! {
         holes in prop::collection::vec((0..64_usize, any::<bool>()), 0..4),
     ) {
         let directory = tempfile::tempdir().unwrap();
-        // A mark would make durable what the test takes away again.
+        // A sync marker would declare the records durable that this test tears.
         let journal = open_with(directory.path(), Duration::MAX).unwrap();
         for number in 1..=synced {
             journal.write(put(number, size), Durability::Buffered).unwrap();
@@ -226,11 +231,11 @@ proptest! {
         for number in synced + 1..=synced + more {
             journal.write(put(number, size), Durability::Buffered).unwrap();
         }
-        // Nothing in the files tells that this came to its end.
+        // No record shows that this sync completed.
         journal.sync().unwrap();
         let written = copy(directory.path());
-        // Of the file that was written last, some blocks have not arrived. One that was only made longer, to be written
-        // next, holds nothing yet.
+        // Drop some blocks of the last written file. A file that was only extended for later use
+        // has no records yet.
         let first_change = |file: &PathBuf| {
             let before = std::fs::read(left.path().join(file.file_name().unwrap())).ok()?;
             let bytes = std::fs::read(file).unwrap();
@@ -239,7 +244,7 @@ proptest! {
         };
         let all = files(written.path());
         let changed: Vec<_> = all.iter().filter_map(|file| Some((file, first_change(file)?))).collect();
-        // One that was ended before is durable.
+        // Skip runs with a rotation, which makes the closed segment durable.
         let ended = all.len() > files(left.path()).len();
         if let ([(file, first)], false) = (&changed[..], ended) {
             let before = std::fs::read(left.path().join(file.file_name().unwrap())).unwrap();
@@ -252,8 +257,8 @@ proptest! {
             }
             std::fs::write(file, bytes).unwrap();
             let after = last(&open(written.path()).unwrap());
-            prop_assert!((synced..=synced + more).contains(&after), "{synced} synced, {after} there");
-            prop_assert_eq!(last(&open(written.path()).unwrap()), after, "a second start says the same");
+            prop_assert!((synced..=synced + more).contains(&after), "{synced} synced, {after} recovered");
+            prop_assert_eq!(last(&open(written.path()).unwrap()), after, "recovery is repeatable");
         }
     }
 }
@@ -286,11 +291,12 @@ fn a_flipped_byte_is_refused_or_changes_nothing() {
             }
         }
     }
-    // Two segments and a half are full of records.
+    // The records fill two and a half segments.
     assert!(refused > 60 * 300 / 7, "{refused}");
 }
 
-/// Without a mark the last record could be a torn one; every other one is vouched for by those behind it.
+/// Without a sync marker, a corrupt last record looks torn. Later records prove all the others
+/// durable.
 #[test]
 fn a_flipped_byte_of_a_killed_process_costs_the_last_record_at_most() {
     let directory = tempfile::tempdir().unwrap();
@@ -314,7 +320,7 @@ fn a_quiet_journal_vouches_for_its_last_record() {
     let directory = tempfile::tempdir().unwrap();
     let journal = open(directory.path()).unwrap();
     journal.write(put(1, 100), Durability::Synced).unwrap();
-    eventually("the flip of the last record is refused", || {
+    eventually("corruption of the last record is detected", || {
         let copied = copy(directory.path());
         flip(&files(copied.path())[0], 64 + 20);
         open(copied.path()).is_err()
@@ -358,7 +364,7 @@ fn a_missing_file_is_refused_by_name() {
     }
 }
 
-/// A process that was killed while it filled a segment with zeros.
+/// Simulates a kill while a segment was being zero-filled.
 #[test]
 fn a_segment_that_was_half_filled_is_used() {
     let directory = tempfile::tempdir().unwrap();
@@ -399,7 +405,8 @@ fn what_is_no_journal_is_refused() {
     assert!(journal::exists(directory.path()));
 }
 
-/// Logs that are shortened from the front, beside one that is not: files are used again, and what stays is carried along.
+/// One log is compacted from the front and another is not, so the cleaner must rewrite live pairs
+/// to recycle segments.
 #[test]
 fn segments_are_used_again_and_lose_nothing() {
     let directory = tempfile::tempdir().unwrap();
@@ -429,7 +436,7 @@ fn segments_are_used_again_and_lose_nothing() {
     assert!(all(&journal) == expected);
     journal.reclaim().unwrap();
     assert!(all(&journal) == expected);
-    // What is alive takes two, or parts of three; one is kept for later.
+    // The live data spans two or three segments, and there is one spare.
     assert!(journal.statistics().disk_bytes <= 5 * FILE);
     assert!(journal.statistics().dead_bytes < SEGMENT);
     assert_eq!(journal.statistics().kept_bytes, 0);
@@ -451,8 +458,8 @@ fn a_batch_larger_than_a_segment_is_one_of_its_own() {
     batch.delete_range(LOG, key(1, 0), key(1, 4));
     batch.put(STATE, "last", 0_u64.to_be_bytes().to_vec());
     journal.write(batch, Durability::Synced).unwrap();
-    eventually("its space is given back", || {
-        // One that is gone meanwhile is not large.
+    eventually("its space is freed", || {
+        // The cleaner may delete a file concurrently.
         let length = |file: &PathBuf| file.metadata().map_or(0, |metadata| metadata.len());
         files(directory.path())
             .iter()
@@ -488,7 +495,7 @@ fn a_failed_write_is_final() {
     let journal = open(&path).unwrap();
     journal.write(put(1, 10), Durability::Synced).unwrap();
     std::fs::remove_dir_all(&path).unwrap();
-    // No segment can be made any more.
+    // Creating the next segment now fails.
     let failed =
         (2..1000).find_map(|number| journal.write(put(number, 1000), Durability::Synced).err());
     assert!(matches!(failed, Some(Error::Poisoned(_))), "{failed:?}");
@@ -497,12 +504,12 @@ fn a_failed_write_is_final() {
     assert!(matches!(journal.sync(), Err(Error::Poisoned(_))));
 }
 
-/// What is damaged is not written again as if it were sound.
+/// The cleaner must not rewrite corrupt data with a valid checksum.
 #[test]
 fn damage_that_is_met_while_segments_are_cleaned_ends_the_writes() {
     let directory = tempfile::tempdir().unwrap();
     let journal = open(directory.path()).unwrap();
-    // More than a block: the last one is written again with what comes.
+    // Write more than a block, because the next write would repair a partial last block.
     journal.write(put(1, 5000), Durability::Synced).unwrap();
     flip(&files(directory.path())[0], 64 + 500);
     let failed = (2..2000).find_map(|number| {

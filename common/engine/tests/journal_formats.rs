@@ -350,7 +350,7 @@ fn format_1_still_detects_corruption_of_a_durable_record() {
         let earlier = segment(2, &old, &[]);
         let put = |(size, sequence)| record(BATCH, 9, sequence, Some(("key", &vec![7; size])));
         let mut records: Vec<_> = sizes.into_iter().zip(101..).map(put).collect();
-        // The last 7 bytes of a record may be padding, so the damage starts in a header.
+        // The last 7 bytes of a record may be padding, so the corruption starts in a header.
         let victim = at.index(records.len());
         let offset = START + records[..victim].concat().len();
         let end = (offset + length).min(START + records.concat().len());

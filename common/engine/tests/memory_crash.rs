@@ -1,5 +1,4 @@
-//! What the engine in memory may lose at a crash, and what it may not: each history against a naive model that
-//! keeps every state the disk ever had.
+//! Tests the in-memory engine's crash behaviour against a naive model that records every state.
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
@@ -18,7 +17,7 @@ enum Step {
     Write(Vec<Change>, Durability),
     Sync,
     ProcessCrash,
-    /// Keeps this share (of 255) of the unsynced batches.
+    /// Preserves this fraction, out of 255, of the unsynced batches.
     PowerLoss(u8),
 }
 
@@ -58,7 +57,7 @@ fn batch(changes: &[Change]) -> WriteBatch {
         match *change {
             Change::Put(family, key, value) => batch.put(Family(family), vec![key], vec![value]),
             Change::Delete(family, key) => batch.delete(Family(family), vec![key]),
-            // Key 0 as the end stands for plus infinity.
+            // An end key of 0 means unbounded.
             Change::DeleteRange(family, start, 0) => {
                 batch.delete_range(Family(family), vec![start], vec![]);
             }
@@ -106,12 +105,12 @@ fn dump(snapshot: &dyn Snapshot) -> State {
 }
 
 proptest! {
-    /// After a power loss the disk shows a state it really had, at or after the last sync, exactly `keep`
-    /// batches after it; snapshots never change; a process crash loses nothing.
+    /// A power loss restores the state exactly `keep` batches after the last sync. Snapshots never
+    /// change, and a process crash loses nothing.
     #[test]
     fn a_power_loss_keeps_a_prefix(steps in proptest::collection::vec(step(), 1..60)) {
         let engine = Memory::new(2);
-        // States since the last durable one, which is the first.
+        // The last durable state, followed by all later states.
         let mut states = vec![State::new()];
         for step in steps {
             let before = dump(&*engine.snapshot());

@@ -1,4 +1,5 @@
-//! Damage in the engine in memory: nobody knows of it before somebody reads, and nothing but its removal heals it.
+//! Tests that simulated corruption stays undetected until a read, and persists until the file is
+//! deleted.
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
@@ -25,7 +26,7 @@ fn put(disk: &Memory, key: &'static str) {
     disk.write(batch, Durability::Buffered).unwrap();
 }
 
-/// What a scan visits before it ends, and whether damage ended it.
+/// Returns the keys that a scan visits, and whether it failed with a corruption error.
 fn scan(disk: &Memory, start: &str, end: &str, direction: Direction) -> (String, bool) {
     let mut seen = String::new();
     let mut visit = |key: &[u8], _: &[u8]| {
@@ -47,7 +48,7 @@ fn a_read_meets_damage_and_tells() {
     assert_eq!(disk.damaged().unwrap(), []);
     assert!(disk.get(DATA, b"a").unwrap().is_some());
     assert!(disk.get(DATA, b"f").unwrap().is_some());
-    assert_eq!(disk.damaged().unwrap(), [], "nobody has read of it");
+    assert_eq!(disk.damaged().unwrap(), [], "no read has touched the file");
     assert!(matches!(disk.get(DATA, b"d"), Err(Error::Corrupt { .. })));
     assert_eq!(disk.damaged().unwrap(), [file("c", "d")]);
 }
@@ -74,7 +75,10 @@ fn damage_stays_until_the_file_goes() {
     put(&disk, "c");
     disk.power_loss(1);
     disk.restart();
-    assert!(disk.get(DATA, b"c").is_err(), "newer tables lie over it");
+    assert!(
+        disk.get(DATA, b"c").is_err(),
+        "newer writes do not hide the file"
+    );
     assert!(disk.discard_damaged(&file("b", "e")).unwrap());
     assert_eq!(disk.rotten(), []);
     assert_eq!(disk.get(DATA, b"c").unwrap(), None);

@@ -1,5 +1,4 @@
-//! What RocksDB may lose at a crash and what it refuses: a killed process, torn and damaged files, a full stop
-//! after a failed write.
+//! Tests of the RocksDB engine with killed processes, torn and corrupt files, and failed writes.
 #![cfg(feature = "rocks")]
 #![allow(clippy::unwrap_used)]
 
@@ -18,15 +17,15 @@ const A: Family = Family(0);
 
 fn options() -> Options {
     let mut families: Vec<_> = ["a", "b"].map(FamilyOptions::new).into();
-    // Offsets in messages are of the bytes on disk; without compression each flipped one matters.
+    // Disable compression so that file offsets are predictable and every flipped byte matters.
     families[0].compression = Compression::None;
     families[0].sorts_late = true;
     Options::new(families, BlockCache::new(1 << 20))
 }
 
-/// Where the process that is killed writes.
+/// The environment variable that gives the child process its data directory.
 const KILLED_DIRECTORY: &str = "YADKV_TEST_KILLED_DIRECTORY";
-/// The last batch that it syncs.
+/// The last batch that the child process syncs.
 const SYNCED: usize = 100;
 
 fn unlogged() -> Options {
@@ -78,7 +77,7 @@ fn count(engine: &Rocks, family: Family) -> usize {
     engine
         .snapshot()
         .scan(family, b"", b"", Direction::Forward, &mut |found, _| {
-            assert_eq!(found, key(count).as_bytes(), "a hole");
+            assert_eq!(found, key(count).as_bytes(), "a key is missing");
             count += 1;
             ControlFlow::Continue(())
         })
@@ -107,7 +106,7 @@ fn refusal(directory: &Path, options: &Options) -> (String, String) {
     match Rocks::open(directory, options) {
         Err(Error::Corrupt { place, reason }) => (place, reason),
         Err(other) => panic!("{other}"),
-        Ok(_) => panic!("it opened"),
+        Ok(_) => panic!("opening succeeded unexpectedly"),
     }
 }
 
@@ -117,7 +116,8 @@ fn a_killed_process_leaves_a_prefix() {
     let engine = Rocks::open(directory.path(), &options().verified()).unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // Less than a memtable in all: files that come and go would make the copy something no kill leaves.
+            // Write less than one memtable. A copy taken during a flush would not be a valid crash
+            // state.
             for number in 0..3000 {
                 let durability = if number % 8 == 0 {
                     Durability::Synced
@@ -129,7 +129,7 @@ fn a_killed_process_leaves_a_prefix() {
         });
         let mut before = 0;
         for _ in 0..10 {
-            // Copies while it writes: the end of the log is torn like after a kill.
+            // Copying during writes tears the end of the WAL, as a kill would.
             let copy = copy(directory.path());
             let left = Rocks::open(copy.path(), &options().verified()).unwrap();
             let found = count(&left, A);
@@ -154,7 +154,7 @@ fn a_directory_in_use_is_refused_by_name() {
             assert!(reason.contains("in use by a process"), "{reason}");
         }
         Err(other) => panic!("{other}"),
-        Ok(_) => panic!("it opened"),
+        Ok(_) => panic!("opening succeeded unexpectedly"),
     }
 }
 
@@ -179,7 +179,7 @@ fn a_damaged_log_is_refused_with_file_and_offset() {
     let directory = tempfile::tempdir().unwrap();
     fill(&Rocks::open(directory.path(), &options()).unwrap(), 0..100);
     let length = file(directory.path(), ".log").metadata().unwrap().len() as usize;
-    // All records are the same length, so the last header is one record before the end.
+    // All records have the same length, so the last header is one record before the end.
     let record = length / 100;
     for at in [4, 300, length / 2, length - record + 4, length - 1] {
         let copy = copy(directory.path());
@@ -193,7 +193,7 @@ fn a_damaged_log_is_refused_with_file_and_offset() {
     }
 }
 
-/// The process that [`a_killed_process_without_a_log_leaves_a_prefix`] kills.
+/// The child process of [`a_killed_process_without_a_log_leaves_a_prefix`].
 #[test]
 #[ignore = "runs until it is killed"]
 fn write_without_a_log_until_killed() {
@@ -212,7 +212,7 @@ fn write_without_a_log_until_killed() {
     }
 }
 
-/// A process that ends here, whatever becomes of the test.
+/// A child process that is killed on drop.
 struct Killed(Child);
 
 impl Drop for Killed {
@@ -222,8 +222,8 @@ impl Drop for Killed {
     }
 }
 
-/// The first family fills its memtables long before the second: unless they are flushed together, a kill leaves
-/// more of one than of the other.
+/// The first column family fills its memtables much faster than the second. Without atomic flushes,
+/// a kill would leave them inconsistent.
 #[test]
 fn a_killed_process_without_a_log_leaves_a_prefix() {
     for _ in 0..3 {
@@ -238,7 +238,7 @@ fn a_killed_process_without_a_log_leaves_a_prefix() {
         let mut child = Killed(child);
         let output = BufReader::new(child.0.stdout.take().unwrap());
         let mut lines = output.lines().map_while(Result::ok);
-        // A test runner that names the test first does so on the same line.
+        // The test runner may print the test name on the same line.
         assert!(lines.any(|line| line.ends_with("synced")));
         let begun = Instant::now();
         while tables(directory.path()) < 8 {
@@ -289,17 +289,17 @@ fn a_damaged_table_is_never_served() {
     let table = &tables[0];
     flip(table, 40_000);
 
-    // A database that is checked on open refuses to.
+    // With verification, opening fails.
     let (place, reason) = refusal(directory.path(), &options().verified());
     assert!(
         place.starts_with(&format!("{} offset ", table.display())),
         "{place}: {reason}"
     );
 
-    // One that is not refuses the block, and goes on serving the others.
+    // Without it, only reads of the corrupt block fail.
     let engine = Rocks::open(directory.path(), &options()).unwrap();
     let mut damaged = 0;
-    // It may be of either family.
+    // The file may belong to either column family.
     let all = [A, Family(1)].into_iter();
     let all = all.flat_map(|family| (0..1000).map(move |number| (family, number)));
     for (family, number) in all {
@@ -316,8 +316,8 @@ fn a_damaged_table_is_never_served() {
     assert!((1..400).contains(&damaged), "{damaged}");
 }
 
-/// RocksDB alone takes a flipped length of a record for the end of the manifest, and opens as if what it names from there
-/// on had never been.
+/// On its own, RocksDB treats a corrupt record length as the end of the manifest and ignores all
+/// later edits.
 #[test]
 fn a_damaged_manifest_is_refused_wherever_it_is() {
     let directory = tempfile::tempdir().unwrap();
@@ -412,8 +412,8 @@ fn compaction_drops_what_it_may() {
     assert!(engine.statistics().disk_bytes > 0);
 }
 
-/// Many small keys make one table with a large index and a large filter. Both are to be read in parts: what a
-/// look-up brings in must not grow with the table.
+/// Many small keys produce an SST file with a large index and filter. Both must be partitioned so
+/// that the bytes read per lookup do not grow with the file.
 #[test]
 #[cfg(target_os = "linux")]
 fn a_look_up_reads_a_few_blocks_of_a_large_table() {
@@ -427,7 +427,7 @@ fn a_look_up_reads_a_few_blocks_of_a_large_table() {
         ..options()
     };
     let engine = Rocks::open(directory.path(), &small_cache).unwrap();
-    // Two tables that overlap, so that compaction writes a new one.
+    // Write two overlapping files so that compaction produces a new one.
     for first in [0, 1] {
         let mut batch = WriteBatch::new();
         for number in (first..KEYS).step_by(2) {
@@ -443,10 +443,10 @@ fn a_look_up_reads_a_few_blocks_of_a_large_table() {
         assert_eq!(engine.get(A, key.as_bytes()).unwrap().unwrap(), "small");
     }
     let each = (bytes_read_by_this_thread() - before) / LOOK_UPS;
-    assert!(each <= BYTES_PER_LOOK_UP_MAX, "{each} bytes a look-up");
+    assert!(each <= BYTES_PER_LOOK_UP_MAX, "{each} bytes per lookup");
 }
 
-/// A region that is measured or sent is read once: blocks that clients read again and again must not give way to it.
+/// Size checks and Raft snapshots read a region once, and must not evict hot blocks.
 #[test]
 fn scans_of_a_view_that_is_held_leave_the_cache_as_it_was() {
     const KEYS: usize = 10_000;
@@ -473,7 +473,7 @@ fn scans_of_a_view_that_is_held_leave_the_cache_as_it_was() {
         .unwrap();
         assert_eq!(seen, KEYS);
     };
-    // What is kept of indexes and filters.
+    // Load the index and filter blocks first.
     scan(&*engine.clone().hold());
     let before = cache.usage_bytes();
     scan(&*engine.clone().hold());
@@ -513,13 +513,14 @@ fn a_damaged_table_is_remembered_and_taken_away() {
         let failing = (0..100).map(key).find(fails).unwrap();
         let found = engine.damaged().unwrap();
         let [file] = &found[..] else {
-            panic!("one file is damaged: {found:?}");
+            panic!("expected one corrupt file: {found:?}");
         };
         assert_eq!(file.name, name);
         let inside = failing.as_bytes();
         assert!(*file.first <= *inside && *inside <= *file.last, "{file:?}");
     }
-    // Another life knows it before it reads it, and merges nothing.
+    // After a restart, the file is known to be corrupt before any read, and compactions stay
+    // disabled.
     let engine = Rocks::open(&path, &unlogged()).unwrap();
     let file = engine.damaged().unwrap().remove(0);
     for round in 0..8 {
@@ -540,7 +541,7 @@ fn a_damaged_table_is_remembered_and_taken_away() {
     assert!(engine.get(A, key(207).as_bytes()).unwrap().is_some());
 }
 
-/// The largest table: one of the first family, which is not compressed.
+/// Returns the largest SST file, which belongs to the uncompressed first column family.
 fn largest_table(directory: &Path) -> PathBuf {
     let entries = std::fs::read_dir(directory).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
@@ -578,20 +579,20 @@ fn what_lies_in_a_range_is_known_about_without_reading_it() {
     let directory = tempfile::tempdir().unwrap();
     let mut options = unlogged();
     options.families[0].compression = Compression::Lz4;
-    // Room for all: no flush begins by itself.
+    // Make the memtable large enough to prevent automatic flushes.
     options.write_buffer_bytes = 16 << 20;
     let engine = Rocks::open(directory.path(), &options).unwrap();
     let extent = |start: &str, end: &str| {
         let found = engine.extent(A, start.as_bytes(), end.as_bytes());
         found.unwrap()
     };
-    // Values that compress to nearly nothing.
+    // These values are highly compressible.
     for number in 1..20_000 {
         engine
             .write(put(number, 100), Durability::Buffered)
             .unwrap();
     }
-    assert_eq!(extent("", "").keys, 0, "nothing is in a table yet");
+    assert_eq!(extent("", "").keys, 0, "nothing is flushed yet");
     engine.flush().unwrap();
     let pair = 8 + 100;
     for (first, last) in [(1, 20_000), (5000, 10_000), (19_000, 20_000)] {
@@ -608,7 +609,7 @@ fn what_lies_in_a_range_is_known_about_without_reading_it() {
     assert_eq!(extent("x", "").keys, 0);
     assert_eq!(extent(&key(9), &key(9)).keys, 0);
 
-    // What comes to the tables is known at once, whatever was known of them before; many are small.
+    // New SST files, including many small ones, invalidate the cached totals immediately.
     fill(&engine, 20_000..20_300);
     assert!(extent("", "").keys.abs_diff(20_299) < 400);
     engine
@@ -621,7 +622,7 @@ fn what_lies_in_a_range_is_known_about_without_reading_it() {
 fn an_engine_says_when_tables_come_more_quickly_than_they_are_merged() {
     let directory = tempfile::tempdir().unwrap();
     let mut options = unlogged();
-    // Nothing is merged.
+    // Prevent compactions.
     options.families[0].level0_files = 100;
     let engine = Rocks::open(directory.path(), &options).unwrap();
     for number in 0..15 {

@@ -1,9 +1,15 @@
-//! Runs every script of `tests/scripts` on both engines: what is written there is what an engine is.
+//! Runs the golden scripts in `tests/scripts` on the in-memory and RocksDB engines. They specify
+//! the engine contract.
 //!
-//! Commands, keys being `FAMILY/KEY`: `put K=V…`, `delete K…`, `delete_range FAMILY A..B…` (one synced batch, or
-//! part of the batch begun by `batch` and ended by `commit` or `commit buffered`) · `get K…` · `scan FAMILY A..B
-//! [reverse] [limit=N]` · `view NAME` (then `view=NAME` reads there) · in a range `min` and `max` are no bounds · `sync` · `crash` (of the process; the
-//! power stays on) · `stage NAME K=V…`, `ingest NAME`, `discard NAME`, `staged` (sets of pairs).
+//! Keys have the form `FAMILY/KEY`. In a range, `min` and `max` mean unbounded.
+//!
+//! - `put K=V…`, `delete K…`, `delete_range FAMILY A..B…`: synced writes, unless a batch is open.
+//! - `batch`, `commit [buffered]`: open and write a batch.
+//! - `get K…`, `scan FAMILY A..B [reverse] [limit=N]`: reads.
+//! - `view NAME`: takes a snapshot, which reads select with `view=NAME`.
+//! - `sync`: makes all writes durable.
+//! - `crash`: restarts the process without a power loss.
+//! - `stage NAME K=V…`, `ingest NAME`, `discard NAME`, `staged`: bulk ingestion.
 #![allow(clippy::unwrap_used)]
 
 use goldenscript::{Command, Context};
@@ -14,13 +20,13 @@ use std::ops::ControlFlow;
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Direction, Durability, Engine, Family, Intake, Snapshot, WriteBatch};
 
-/// What both engines can do.
 trait Both: Engine + Intake {}
 impl<T: Engine + Intake> Both for T {}
 
 const FAMILIES: usize = 2;
 
-/// Opens what a crash leaves; engines are leaked, so that views can outlive a crash.
+/// Opens an engine or reopens it after a crash. Engines are leaked so that snapshots can outlive a
+/// crash.
 trait Host {
     fn open(&mut self) -> &'static dyn Both;
 }
@@ -39,13 +45,13 @@ struct RocksHost(Option<tempfile::TempDir>);
 
 #[cfg(feature = "rocks")]
 impl Host for RocksHost {
-    /// Opens a copy of the directory: what a killed process would leave, the old one still holding its own.
+    /// Opens a copy of the directory, because the previous engine still holds its lock.
     fn open(&mut self) -> &'static dyn Both {
         use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
         let directory = tempfile::tempdir().unwrap();
         if let Some(before) = self.0.take() {
             copy(before.path(), directory.path());
-            // The leaked engine goes on writing there.
+            // The leaked engine keeps writing to this directory.
             std::mem::forget(before);
         }
         let families = (0..FAMILIES).map(|family| FamilyOptions {
@@ -59,7 +65,7 @@ impl Host for RocksHost {
     }
 }
 
-/// Copies a directory as it is at one moment: the engine in it may take a file away meanwhile, then again.
+/// Copies a directory, and retries if the engine deletes a file during the copy.
 #[cfg(feature = "rocks")]
 fn copy(from: &std::path::Path, to: &std::path::Path) {
     const TRIES: usize = 100;
@@ -72,7 +78,7 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
             Err(error) => panic!("{}: {error}", from.display()),
         }
     }
-    panic!("files of {} come and go", from.display());
+    panic!("the files in {} keep changing", from.display());
 }
 
 #[cfg(feature = "rocks")]
@@ -187,7 +193,7 @@ impl<H: Host> goldenscript::Runner for Runner<H> {
                     Some("buffered") => Durability::Buffered,
                     _ => Durability::Synced,
                 };
-                let batch = self.batch.take().ok_or("no batch was begun")?;
+                let batch = self.batch.take().ok_or("no batch is open")?;
                 self.engine.write(batch, durability)?;
             }
             "put" => {
@@ -203,7 +209,7 @@ impl<H: Host> goldenscript::Runner for Runner<H> {
                 }
             }
             "delete_range" => {
-                let family = Family(args.next_pos().ok_or("which family?")?.parse()?);
+                let family = Family(args.next_pos().ok_or("missing column family")?.parse()?);
                 while let Some(bounds) = args.next_pos() {
                     let (start, end) = range(bounds)?;
                     self.write(|batch| {
@@ -218,8 +224,8 @@ impl<H: Host> goldenscript::Runner for Runner<H> {
             }
             "scan" => {
                 let limit = args.take_key("limit").map_or(Ok(usize::MAX), str::parse)?;
-                let family = Family(args.next_pos().ok_or("which family?")?.parse()?);
-                let bounds = range(args.next_pos().ok_or("which range?")?)?;
+                let family = Family(args.next_pos().ok_or("missing column family")?.parse()?);
+                let bounds = range(args.next_pos().ok_or("missing range")?)?;
                 let direction = match args.next_pos() {
                     Some(_) => Direction::Backward,
                     None => Direction::Forward,
@@ -229,11 +235,11 @@ impl<H: Host> goldenscript::Runner for Runner<H> {
                 out = scan(&**snapshot, family, bounds, direction, limit)?;
             }
             "view" => {
-                let name = args.next_pos().ok_or("which name?")?.to_owned();
+                let name = args.next_pos().ok_or("missing name")?.to_owned();
                 self.views.insert(name, self.engine.snapshot());
             }
             "stage" => {
-                let name = args.next_pos().ok_or("which name?")?.to_owned();
+                let name = args.next_pos().ok_or("missing name")?.to_owned();
                 let mut stage = self.engine.stage(&name)?;
                 while let Some((key, value)) = args.next_key() {
                     let (family, key) = parse(key)?;
@@ -241,8 +247,10 @@ impl<H: Host> goldenscript::Runner for Runner<H> {
                 }
                 stage.finish()?;
             }
-            "ingest" => self.engine.ingest(args.next_pos().ok_or("which name?")?)?,
-            "discard" => self.engine.discard(args.next_pos().ok_or("which name?")?)?,
+            "ingest" => self.engine.ingest(args.next_pos().ok_or("missing name")?)?,
+            "discard" => self
+                .engine
+                .discard(args.next_pos().ok_or("missing name")?)?,
             "staged" => out = format!("{:?}\n", self.engine.staged()?),
             "sync" => self.engine.sync()?,
             "crash" => self.engine = self.host.open(),

@@ -1,36 +1,34 @@
-//! Memory that is written past the page cache.
+//! Aligned buffers for direct I/O, backed by huge pages.
 //!
-//! *Why*: the disk is told of each stretch of physical memory by itself. What an allocator has given back to the kernel and taken
-//! again lies on small pages, all over the place: on a virtual disk 256 KiB of that took four to five times as long to write as from
-//! one large page, and every sync of the log waited behind them (`benches/EXPERIMENTS.md`).
+//! The kernel passes each physically contiguous range of a buffer to the device separately. Memory
+//! from the allocator is often scattered over small pages, which makes a write to a virtual disk
+//! several times slower and delays the Raft log fsyncs queued behind it.
 //!
-//! *Life of a piece*: large pages are mapped and cut when no piece of a size is free → a [`Buffer`] has one → it is free again, and never
-//! goes back to the kernel.
-//!
-//! *Limits*: [`PAGES_MAX`] pages a process for each of the two sizes. Beyond them, and for other sizes, a buffer is ordinary memory.
-//!
-//! *Next stop*: [`crate::journal`], `rocks`.
+//! There are two pools, one for each buffer size. A pool maps huge pages on demand, up to
+//! [`PAGES_MAX`] per process, and never returns them to the kernel. A [`Buffer`] falls back to the
+//! heap if its pool is exhausted or no pool suits its size.
 
 use super::BLOCK;
 use memmap2::{Advice, MmapMut};
 use parking_lot::Mutex;
 use std::ops::{Deref, DerefMut};
 
-/// A large page, where the small ones have 4 KiB.
+/// The size of a huge page on a system with 4 KiB base pages.
 const PAGE_BYTES: usize = 2 << 20;
-/// Holds what a sync of the log writes, as a rule.
+/// The buffer size that fits a typical Raft log write.
 pub(crate) const PIECE_BYTES: usize = PAGE_BYTES / 2;
-/// Holds it when portions of many regions come at once: few syncs, with many of the bytes.
+/// The buffer size for bulk writes to many regions. They cause few fsyncs but much of the volume.
 const LARGE_BYTES: usize = 2 * PAGE_BYTES;
-/// So few small pages do not matter.
+/// Buffers up to this size span too few pages to benefit from a pool.
 const FEW_BYTES: usize = 4 * BLOCK;
-/// A log has two pieces at a time, and each thread that writes a table has one.
+/// The number of huge pages per pool. A Raft log uses two buffers at a time, and each thread that
+/// writes an SST file uses one.
 const PAGES_MAX: usize = 4;
 
 static USUAL: Mutex<Pieces> = Mutex::new(Pieces::new(PIECE_BYTES));
 static LARGE: Mutex<Pieces> = Mutex::new(Pieces::new(LARGE_BYTES));
 
-/// All of one size.
+/// A pool of buffers of one size.
 struct Pieces {
     bytes: usize,
     free: Vec<&'static mut [u8]>,
@@ -46,7 +44,7 @@ impl Pieces {
         }
     }
 
-    /// Those that are for so many bytes, if any are.
+    /// Returns the pool for a buffer of `bytes`, if there is one.
     fn holding(bytes: usize) -> Option<&'static Mutex<Self>> {
         match bytes {
             _ if bytes <= FEW_BYTES => None,
@@ -67,23 +65,23 @@ impl Pieces {
 
 fn large_pages(count: usize) -> Option<&'static mut [u8]> {
     let bytes = count * PAGE_BYTES;
-    // With one more they can begin where they must. The rest is never touched, and takes no memory.
+    // Map one extra page to allow for alignment. The excess is never touched, so it uses no memory.
     let map = Box::leak(Box::new(MmapMut::map_anon(bytes + PAGE_BYTES).ok()?));
-    // A kernel that has no large pages gives small ones.
+    // A kernel without huge pages falls back to small ones.
     let _ = map.advise(Advice::HugePage);
     let start = map.as_ptr().align_offset(PAGE_BYTES);
     Some(&mut map[start..][..bytes])
 }
 
-/// Bytes that begin at a multiple of [`BLOCK`]. They hold whatever was there before.
+/// A buffer that is aligned to [`BLOCK`]. It may contain data from an earlier use.
 pub(crate) enum Buffer {
     Piece(&'static mut [u8]),
-    /// And where it begins there.
+    /// A heap allocation and the offset of its first aligned byte.
     Ordinary(Vec<u8>, usize),
 }
 
 impl Buffer {
-    /// Of at least so many bytes.
+    /// Allocates at least `bytes` bytes.
     pub(crate) fn new(bytes: usize) -> Self {
         if let Some(piece) = Pieces::holding(bytes).and_then(|pieces| pieces.lock().take()) {
             return Self::Piece(piece);
@@ -138,7 +136,7 @@ mod tests {
     #[test]
     fn buffers_are_aligned_long_enough_and_apart() {
         let sizes = [0, FEW_BYTES, PIECE_BYTES, LARGE_BYTES].map(|bytes| [bytes, bytes + 1]);
-        // More than there are pieces.
+        // Allocate more buffers than the pools hold.
         let sizes = (1..=10 * PAGES_MAX as u8).zip(sizes.into_iter().flatten().cycle());
         let filled = sizes.map(|(mark, bytes)| {
             let mut buffer = Buffer::new(bytes);
@@ -168,9 +166,12 @@ mod tests {
     fn a_piece_is_used_again() {
         let began = Instant::now();
         for bytes in [PIECE_BYTES, LARGE_BYTES].repeat(100) {
-            // Other tests may have all of them for a moment.
+            // Concurrent tests may briefly exhaust the pool.
             while !matches!(&Buffer::new(bytes), Buffer::Piece(piece) if piece.len() == bytes) {
-                assert!(began.elapsed() < Duration::from_secs(30), "none came back");
+                assert!(
+                    began.elapsed() < Duration::from_secs(30),
+                    "no buffer returned to the pool"
+                );
             }
         }
     }

@@ -1,15 +1,11 @@
-//! Whether files can be written past the page cache.
+//! Direct I/O (`O_DIRECT`) for SST files and the Raft log.
 //!
-//! *Place*: RocksDB and the journal ask before they open a database.
+//! Flushes and compactions write each SST file once, in large chunks, and the block cache holds the
+//! parts that are read again. Log entries are rarely read at all. The page cache would therefore
+//! only add a copy of each byte and fill up with unused data.
 //!
-//! Flush and compaction write each table once, in large pieces, and the block cache holds what of it is read
-//! again. Through the page cache each byte is copied, and the cache is full of tables: nothing at best, 14 % fewer puts at
-//! worst (`benches/EXPERIMENTS.md`). Entries of logs are hardly read at all.
-//!
-//! *Limits*: some file systems (older tmpfs among them) know no direct writes; there everything goes through the page
-//! cache.
-//!
-//! *Next stop*: `buffer`, `rocks`, [`crate::journal`].
+//! Some file systems, such as older versions of tmpfs, do not support direct I/O. Both engines
+//! probe for it when they open, and fall back to buffered I/O.
 
 mod buffer;
 
@@ -23,15 +19,15 @@ use std::io::Result;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-/// A size and an alignment that every device takes.
+/// A write size and alignment that every device accepts.
 pub(crate) const BLOCK: usize = 4096;
 
-/// Tries it with one block in a file of its own. Errors count as "no": a directory that cannot be written to at
-/// all is for the opening of the database to report.
+/// Probes for direct I/O by writing one block to a temporary file. Any error yields `false`. If the
+/// directory is not writable at all, opening the database reports that.
 pub(crate) fn is_possible(directory: &Path) -> bool {
     let path = directory.join("direct-write-test");
     let written = write_block(&path);
-    // If it cannot be removed it does no harm, and is overwritten next time.
+    // A leftover file is harmless, and the next probe overwrites it.
     let _ = fs::remove_file(&path);
     written.is_ok()
 }
@@ -41,17 +37,18 @@ fn write_block(path: &Path) -> Result<()> {
     open(path)?.write_all_at(&Buffer::new(BLOCK)[..BLOCK], 0)
 }
 
-/// Opens a file for writing past the page cache: whole blocks, from memory that begins at a multiple of one.
+/// Opens a file for direct I/O. Writes must consist of whole blocks in block-aligned memory.
 pub(crate) fn open(path: &Path) -> Result<File> {
     let direct = OFlags::DIRECT.bits().cast_signed();
     File::options().write(true).custom_flags(direct).open(path)
 }
 
-/// File systems that write elsewhere what is written over, so that zeros beforehand only cost: btrfs, ZFS, bcachefs, F2FS.
-/// Source: `linux/magic.h`; ZFS and bcachefs name theirs in their own sources.
+/// The magic numbers of file systems that do not overwrite in place, so that zero-filling a file
+/// gains nothing: btrfs, ZFS, bcachefs and F2FS. They come from `linux/magic.h` and the ZFS and
+/// bcachefs sources.
 const ELSEWHERE: [u32; 4] = [0x9123_683E, 0x2FC1_2FC1, 0xCA45_1A4E, 0xF2F5_2010];
 
-/// Whether blocks that are written over stay where they are. One that cannot be asked counts as one where they do not.
+/// Returns whether the file system overwrites blocks in place, or `false` if its type is unknown.
 pub(crate) fn stay_in_place(directory: &Path) -> bool {
     let kind = rustix::fs::statfs(directory).map(|found| found.f_type);
     kind.is_ok_and(|kind| {

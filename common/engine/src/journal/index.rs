@@ -1,11 +1,8 @@
-//! Which pairs there are, and where the value of each lies.
+//! The in-memory index from each key to the location of its value.
 //!
-//! *Place*: [`super::Journal`] keeps one for each family, in memory, made anew from the segments at a start.
-//!
-//! *Limits*: a numbered family costs 16 bytes a pair where numbers follow each other, and up to 1 KiB for one that is
-//! alone; another family costs keys and values.
-//!
-//! *Next stop*: [`super::record`].
+//! [`super::Journal`] has one index per column family and rebuilds it from the segments at startup.
+//! Numbered keys cost 16 bytes each if they are consecutive, and up to 1 KiB if isolated. Other
+//! keys are kept in memory together with their values.
 
 use super::Keys;
 use super::record::Span;
@@ -16,54 +13,53 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::ops::Bound;
 
-/// Pairs of one piece.
+/// The number of consecutive keys per chunk.
 const CHUNK: usize = 64;
-/// Bits of a key inside its piece.
+/// The number of low key bits that select a slot in a chunk.
 const CHUNK_BITS: u32 = CHUNK.trailing_zeros();
-/// Bytes that it costs to find a piece, about.
+/// The approximate size of a chunk's map entries, in bytes.
 const CHUNK_OVERHEAD: usize = 64;
-/// Bytes that a pair of a family that is kept in memory costs beside key and value, about.
+/// The approximate overhead of an in-memory pair beyond its key and value, in bytes.
 const KEPT_OVERHEAD: usize = 128;
 
-/// A key of a numbered family.
+/// A key in a numbered column family.
 pub(super) type Number = [u8; size_of::<u128>()];
 
-/// Where a value lies.
+/// The location of a value on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place {
-    /// Number of the segment.
     pub(super) segment: NonZeroU32,
     pub(super) span: Span,
 }
 
-/// A pair as it is found.
+/// The result of an index lookup.
 #[derive(Clone, Debug)]
 pub(super) enum Found {
-    /// To be read from its segment.
+    /// The value must be read from its segment.
     At(Place),
     Value(Bytes),
 }
 
-/// The pairs of a family.
+/// The index of one column family.
 pub(super) enum Index {
-    /// Keys of 16 bytes, as numbers; their values are in the segments only.
+    /// Keys of 16 bytes, treated as numbers. The values are only on disk.
     Numbered(Chunks),
-    /// Few small pairs, kept whole.
+    /// A few small pairs, whose values are also kept in memory.
     Kept {
         pairs: BTreeMap<Bytes, (Bytes, Place)>,
         bytes: usize,
     },
 }
 
-/// The pieces of a numbered family, by those bits of their keys.
+/// The chunks of a numbered column family, by the high bits of their keys.
 #[derive(Default)]
 pub(super) struct Chunks {
-    /// By a hash: where many logs grow, each level of a tree would be a miss of the processor's cache.
+    /// A hash map, because with many active logs each level of a tree would cost a CPU cache miss.
     found: FxHashMap<u128, Box<Chunk>>,
     order: BTreeSet<u128>,
 }
 
-/// Pairs whose keys have all bits but the last ones in common.
+/// The locations for keys that differ only in their low [`CHUNK_BITS`] bits.
 struct Chunk {
     places: [Option<Place>; CHUNK],
 }
@@ -79,22 +75,22 @@ impl Index {
         }
     }
 
-    /// Whether a key may be put here.
+    /// Returns whether the key is valid for this index.
     pub(super) fn takes(&self, key: &[u8]) -> bool {
         matches!(self, Self::Kept { .. }) || key.len() == size_of::<u128>()
     }
 
-    /// The key, if this is a numbered family: then its value is not needed to put it.
+    /// Returns the key if this index is numbered. Such a key can be inserted without its value.
     pub(super) fn number(&self, key: &[u8]) -> Option<Number> {
         let is_numbered = matches!(self, Self::Numbered(_));
         key.try_into().ok().filter(|_| is_numbered)
     }
 
-    /// Sets a key; where the value lies that it had before.
+    /// Inserts a key and returns the location of its previous value.
     pub(super) fn put(&mut self, key: &[u8], value: [&[u8]; 2], place: Place) -> Option<Place> {
         match self {
             Self::Numbered(chunks) => {
-                let key = exactly(key).expect("whoever puts has asked whether the key is taken");
+                let key = exactly(key).expect("the caller has validated the key");
                 chunks.put(key, place)
             }
             Self::Kept { pairs, bytes } => {
@@ -118,7 +114,8 @@ impl Index {
         }
     }
 
-    /// Removes `[start, end)`, an empty end being plus infinity; where the values lay.
+    /// Removes `[start, end)` and returns the locations of the removed values. An empty end is
+    /// unbounded.
     pub(super) fn delete_range(&mut self, start: &[u8], end: &[u8]) -> Vec<Place> {
         if !end.is_empty() && start >= end {
             return Vec::new();
@@ -149,7 +146,6 @@ impl Index {
         }
     }
 
-    /// Where the value of a key lies.
     pub(super) fn place(&self, key: &[u8]) -> Option<Place> {
         match self {
             Self::Numbered(chunks) => {
@@ -160,7 +156,8 @@ impl Index {
         }
     }
 
-    /// The first `most` pairs of `[start, end)` in a direction, an empty end being plus infinity.
+    /// Returns up to `limit` pairs of `[start, end)` in the given direction. An empty end is
+    /// unbounded.
     pub(super) fn range(
         &self,
         start: &[u8],
@@ -199,7 +196,7 @@ impl Index {
         }
     }
 
-    /// Bytes in memory, about.
+    /// Returns the approximate memory usage.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Numbered(chunks) => chunks.found.len() * (size_of::<Chunk>() + CHUNK_OVERHEAD),
@@ -222,7 +219,7 @@ impl Chunks {
         let block = key >> CHUNK_BITS;
         let chunk = self.found.get_mut(&block)?;
         let old = chunk.places[inside(key)].take()?;
-        // From the end: logs are deleted from their front.
+        // Logs are deleted from the front, so a remaining entry is most likely at the end.
         if chunk.places.iter().rev().all(Option::is_none) {
             self.found.remove(&block);
             self.order.remove(&block);
@@ -239,12 +236,12 @@ impl Default for Chunk {
     }
 }
 
-/// A key of a numbered family as a number; nothing if it cannot be one.
+/// Converts a key to a number if it is 16 bytes long.
 fn exactly(key: &[u8]) -> Option<u128> {
     Some(u128::from_be_bytes(key.try_into().ok()?))
 }
 
-/// The first number whose key is not before a bound; nothing if there is none.
+/// Returns the smallest number whose key is at least `bound`, if there is one.
 fn at_least(bound: &[u8]) -> Option<u128> {
     let mut padded = [0; size_of::<u128>()];
     match bound.get(..padded.len()) {
@@ -256,7 +253,7 @@ fn at_least(bound: &[u8]) -> Option<u128> {
     }
 }
 
-/// The first number whose key is not before the end of a range; nothing if all are.
+/// Converts the end of a range to an exclusive upper bound. `None` means unbounded.
 fn below(end: &[u8]) -> Option<u128> {
     match end.is_empty() {
         true => None,
@@ -268,7 +265,7 @@ fn inside(key: u128) -> usize {
     (key % CHUNK as u128) as usize
 }
 
-/// The pairs from `low` on and, if there is a `high`, below it.
+/// Iterates over the keys in `[low, high)`.
 fn numbers(
     chunks: &Chunks,
     low: u128,

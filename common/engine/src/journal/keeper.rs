@@ -1,20 +1,22 @@
-//! The thread of a journal: marks, cleaning of segments, and the next segment before it is needed.
+//! The segment cleaner, which is the journal's background thread.
 //!
-//! *Place*: [`super::Journal`] starts it with itself, and ends it.
+//! It has three tasks:
 //!
-//! *Life of a look*: nothing was written for [`Options::quiet`] → a mark, synced: it vouches for the last record, which nothing
-//! else does yet. Segments take more than they may → what is alive in the oldest one is written again at the end → all of
-//! that durable → the oldest one is used again, or goes. No segment is prepared → one is made, with zeros if syncs are small. Who
-//! wants the space back has all of them given back but one.
+//! - After [`Options::marker_delay`] without writes, it appends and syncs a sync marker. The marker
+//!   proves to recovery that the last record was durable.
+//! - When the segments exceed their space budget, it rewrites the live pairs of the oldest segment
+//!   at the end of the log, syncs them, and then recycles or deletes that segment.
+//! - It prepares the next segment ahead of time, and zero-fills it if fsyncs are small. Sync
+//!   markers are still written during the fill, and the fill stops as soon as a writer needs the
+//!   segment.
 //!
-//! *Invariants*: a pair is written again only if the index still has it there, under the same lock; a segment leaves when
-//! the index knows nothing of it, and is used again only if nobody reads it; of those that are prepared the last one goes
-//! first, so that no number is missing. While a segment is filled with zeros, marks are written when they are due, and
-//! whoever needs the segment has it as far as it is.
+//! A pair is rewritten only if the index still points to it, which is checked under the same lock
+//! as the write. A segment is removed only when the index no longer refers to it, and is recycled
+//! only if it has no readers. Spare segments are deleted newest first, so segment numbers never
+//! have gaps.
 //!
-//! *Limits and failure*: pieces of [`CARRY_BYTES`]; one segment in memory. A failure poisons the engine.
-//!
-//! *Next stop*: the end of the tour.
+//! The cleaner holds one segment in memory and rewrites it in batches of [`REWRITE_BATCH_BYTES`].
+//! Any failure poisons the journal.
 
 use super::index::Place;
 use super::record::{Draft, Kind, Span};
@@ -28,17 +30,16 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-/// Bytes of pairs that are written again at once.
 const CARRY_BYTES: usize = 1 << 20;
-/// Segments that are kept for later, at most. A flush of the memtables lets a dozen go at once (a store's hold six
-/// sixteenths of its memory, a segment half of one), and the next ones are soon needed.
+/// The maximum number of spare segments. A memtable flush frees about a dozen segments at once,
+/// because a store gives 6/16 of its memory to memtables and a segment is 1/32 of it. The same
+/// number is soon needed again.
 const PREPARED_MAX: u64 = 16;
-/// Bytes of a sync up to which zeros pay. They spare each sync a write of the file system's own, and have each byte written twice.
+/// The largest average write per fsync for which zero-filling is worthwhile. It saves each fsync a
+/// file system metadata write, but writes each byte twice.
 const SMALL_SYNC_BYTES: u64 = 16 << 10;
-/// Why a journal takes no more writes when it is closed.
 const CLOSED: &str = "the journal is closed";
 
-/// Starts the thread.
 pub(super) fn start(shared: &Arc<Shared>) -> Result<JoinHandle<()>> {
     let keeper = shared.clone();
     let thread = std::thread::Builder::new().name("journal".into());
@@ -49,7 +50,7 @@ pub(super) fn start(shared: &Arc<Shared>) -> Result<JoinHandle<()>> {
     })
 }
 
-/// Since when no record came.
+/// Tracks how long no record has been appended.
 struct Quiet {
     sequence: u64,
     since: Instant,
@@ -65,12 +66,12 @@ impl Quiet {
 }
 
 impl Options {
-    /// Bytes that segments may take where this much is alive.
+    /// Returns the space budget of the segments for `live` bytes of live data.
     fn bytes_max(&self, live: u64) -> u64 {
         2 * live + SLACK * self.segment_bytes
     }
 
-    /// Segments that are kept for later; more are given back to the file system.
+    /// Returns the number of spare segments to keep. Any others are deleted.
     fn prepared_max(&self) -> usize {
         let fit = self.kept_bytes / self.segment_bytes.max(1);
         fit.clamp(1, PREPARED_MAX) as usize
@@ -78,7 +79,8 @@ impl Options {
 }
 
 impl State {
-    /// Whether the next segment is worth filling, judged by the last full one.
+    /// Returns whether to zero-fill the next segment, based on the fsync sizes of the last full
+    /// one.
     fn zeros_pay(&self) -> bool {
         let full = self.segments.iter().nth_back(1);
         let bytes = full.and_then(|full| full.bytes_a_sync());
@@ -87,10 +89,11 @@ impl State {
 }
 
 impl Shared {
-    /// No more writes; the last record gets its mark.
+    /// Writes a final sync marker and rejects further writes.
     pub(super) fn stop(&self) {
         let last = self.state.lock().sequence;
-        // A failure means that nothing vouches for it: the next start decides.
+        // If this fails, the last record has no marker, and recovery treats it as it would after a
+        // crash.
         let _ = self.mark(last);
         let mut state = self.state.lock();
         state.poisoned.get_or_insert_with(|| CLOSED.to_owned());
@@ -98,7 +101,7 @@ impl Shared {
         self.wake.notify_all();
     }
 
-    /// Looks until the journal is closed, or something fails: the next writer hears of that.
+    /// Runs until the journal closes or an operation fails. The next writer receives the error.
     fn run(&self) {
         loop {
             if let Err(error) = self.keep() {
@@ -109,7 +112,7 @@ impl Shared {
         }
     }
 
-    /// One look, after waiting for a reason.
+    /// Waits for work and performs one round of it.
     fn keep(&self) -> Result<()> {
         let mut state = self.state.lock();
         state.healthy()?;
@@ -138,12 +141,13 @@ impl Shared {
         Ok(())
     }
 
-    /// Cleans the oldest segment, if that is due when this has its turn: somebody else may have cleaned meanwhile.
+    /// Cleans the oldest segment if that is still necessary once the maintenance lock is held.
     fn clean_if_due(&self) -> Result<()> {
         self.clean(self.options.prepared_max(), |state| self.must_clean(state))
     }
 
-    /// Whether the oldest segment is empty, or all together are too many.
+    /// Returns whether the oldest segment has no live data or the segments exceed their space
+    /// budget.
     fn must_clean(&self, state: &State) -> bool {
         let (mut all, mut live) = (0, 0);
         for segment in &state.segments {
@@ -156,7 +160,7 @@ impl Shared {
         })
     }
 
-    /// A mark behind the last record, both durable, unless another one came.
+    /// Syncs record `last`, then appends and syncs a marker unless another record has followed it.
     fn mark(&self, last: u64) -> Result<()> {
         self.sync(last)?;
         let mut state = self.state.lock();
@@ -165,15 +169,16 @@ impl Shared {
         }
         self.write(&mut state, Kind::Mark, Draft::sign())?;
         state.marked = state.sequence;
-        // The next look is the last one before it sleeps.
+        // Update the live byte counts, because the cleaner checks them only once more before it
+        // sleeps.
         state.complete_index();
         let mark = state.sequence;
         drop(state);
         self.sync(mark)
     }
 
-    /// Makes a segment while others write, with zeros in it if they pay and nobody waits for it. None if there is one by now: who
-    /// reclaims space may have kept one while this waited for its turn.
+    /// Creates a spare segment without blocking writers. Does nothing if a concurrent reclaim has
+    /// recycled one while this call waited for the lock.
     fn prepare(&self) -> Result<()> {
         let _turn = self.keeping.lock();
         let (mut quiet, fills) = {
@@ -186,7 +191,7 @@ impl Shared {
         self.prepare_by(|number| self.create(number, |_| fills && self.fills_on(&mut quiet)))
     }
 
-    /// Whether a segment goes on being filled; what a look would mark is marked meanwhile.
+    /// Returns whether zero-filling should continue, and writes a sync marker if one is due.
     fn fills_on(&self, quiet: &mut Quiet) -> bool {
         if self.hurry.load(Ordering::Relaxed) {
             return false;
@@ -203,11 +208,13 @@ impl Shared {
         if quiet.since.elapsed() < self.options.quiet {
             return true;
         }
-        // In a full segment the mark would wait for this very one. A failure has poisoned the journal.
+        // If the current segment is full, the marker would wait for the segment being filled and
+        // deadlock. A failed marker has already poisoned the journal.
         !full && self.mark(seen).is_ok()
     }
 
-    /// Has a segment made under the next number; whoever needs one meanwhile waits for it.
+    /// Calls `make` to prepare the segment with the next number. A writer that needs it meanwhile
+    /// waits.
     fn prepare_by(
         &self,
         make: impl FnOnce(NonZeroU32) -> std::io::Result<Arc<Segment>>,
@@ -228,8 +235,8 @@ impl Shared {
         done.map(drop)
     }
 
-    /// Gives back the space of everything that is deleted, but for the newest segment, and of what is kept for later, but
-    /// for one segment: whoever needs the next one does not wait.
+    /// Frees the space of deleted data in all but the newest segment. Also deletes all spare
+    /// segments but one, which keeps the next rotation from waiting.
     pub(super) fn reclaim(&self) -> Result<()> {
         let newest = self.state.lock().healthy()?.current().number;
         loop {
@@ -241,13 +248,13 @@ impl Shared {
         }
     }
 
-    /// Gives back what is kept for later, but for one segment.
+    /// Deletes all spare segments but one.
     pub(super) fn give_back(&self) -> Result<()> {
         self.give_back_by(|segment| self.remove(segment))
     }
 
-    /// Has the segments that are prepared removed, the last one first, until one is left. Whoever has used that one up
-    /// meanwhile waits for the file that is about to go, and makes one under its number.
+    /// Removes spare segments, newest first, until one is left. A writer that uses up that one
+    /// meanwhile waits for the removal in progress, and then reuses its number.
     fn give_back_by(&self, remove: impl Fn(&Segment) -> std::io::Result<()>) -> Result<()> {
         let _turn = self.keeping.lock();
         loop {
@@ -269,14 +276,15 @@ impl Shared {
         }
     }
 
-    /// Durably: a number that is missing between others would be damage.
+    /// Deletes a segment durably, because recovery treats a gap in the numbers as corruption.
     fn remove(&self, segment: &Segment) -> std::io::Result<()> {
         std::fs::remove_file(segment.path())?;
         segment::sync_directory(&self.directory)
     }
 
-    /// Empties the oldest segment and takes it away, for later if fewer than `kept_max` are kept. Nothing if it is not
-    /// wanted any more when this has its turn.
+    /// Empties the oldest segment, then recycles it if there are fewer than `spare_max` spares or
+    /// deletes it otherwise. Does nothing unless `wanted` holds once the maintenance lock is
+    /// acquired.
     fn clean(&self, kept_max: usize, wanted: impl FnOnce(&State) -> bool) -> Result<()> {
         let _turn = self.keeping.lock();
         let oldest = {
@@ -294,11 +302,11 @@ impl Shared {
         self.retire(oldest, kept_max)
     }
 
-    /// Writes again what the index has in a segment.
+    /// Rewrites the live pairs of a segment at the end of the log.
     fn carry(&self, segment: &Segment) -> Result<()> {
         let bytes = Bytes::from(segment.bytes()?);
         let Some(puts) = open::puts(&bytes, segment.salt) else {
-            return Err(damage(segment.path(), 0, "a record is damaged"));
+            return Err(damage(segment.path(), 0, "a record is corrupt"));
         };
         let mut some = Vec::new();
         let mut carried = 0;
@@ -337,15 +345,15 @@ impl Shared {
         }
     }
 
-    /// Uses the oldest segment, of which nothing is alive, for later records, or takes it away.
+    /// Recycles or deletes the oldest segment, which must have no live data.
     fn retire(&self, oldest: Arc<Segment>, kept_max: usize) -> Result<()> {
         let again = {
             let mut state = self.state.lock();
             state.healthy()?;
-            // What was written again takes the place of what lay there.
+            // Point the index at the rewritten pairs before their old segment disappears.
             state.complete_index();
             state.segments.pop_front();
-            // Nobody can find it any more; who has found it before may still read.
+            // New readers can no longer find the segment, but earlier ones may still hold it.
             let read = Arc::strong_count(&oldest) > 1;
             let large = oldest.bytes_on_disk() > 2 * self.options.segment_bytes;
             !read && !large && state.prepared.len() < kept_max

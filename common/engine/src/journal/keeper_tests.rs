@@ -1,4 +1,4 @@
-//! What the thread keeps, cleans and gives back.
+//! Tests of segment cleaning, recycling and deletion.
 
 use super::super::{Journal, Keys, QUIET, UNINDEXED_MAX};
 use super::*;
@@ -19,8 +19,8 @@ fn put(size: usize) -> WriteBatch {
 fn wait(journal: &Journal, state: &mut MutexGuard<'_, State>, until: impl Fn(&State) -> bool) {
     let end = Instant::now() + Duration::from_secs(20);
     while !until(state) {
-        assert!(Instant::now() < end, "never as it should be");
-        // Not all that is waited for is announced.
+        assert!(Instant::now() < end, "timed out waiting for the condition");
+        // Poll, because not every condition is signalled.
         let step = Duration::from_millis(10);
         journal.shared.prepared.wait_for(state, step);
     }
@@ -32,7 +32,7 @@ fn names(directory: &Path) -> BTreeSet<PathBuf> {
     numbers.into_iter().map(path).collect()
 }
 
-/// What tells a file that has another name now from a new one.
+/// Returns the segments' inodes, which distinguish recycled files from new ones.
 fn inodes(journal: &Journal) -> BTreeSet<u64> {
     let _turn = journal.shared.keeping.lock();
     let inode = |path: PathBuf| path.metadata().expect("a file").ino();
@@ -40,7 +40,7 @@ fn inodes(journal: &Journal) -> BTreeSet<u64> {
     names.into_iter().map(inode).collect()
 }
 
-/// Two records of [`fill`] do not fit into one.
+/// A segment size that holds only one record written by [`fill`].
 const SMALL: u64 = 8 << 10;
 const KEPT: u64 = 256 << 20;
 
@@ -70,17 +70,22 @@ fn delete_all(journal: &Journal) {
     written.expect("all deleted");
 }
 
-/// Waits until the keeper has let go of all segments but the newest one; how many are kept.
+/// Waits until the cleaner has retired all but the newest segment, and returns the number of
+/// spares.
 fn kept(journal: &Journal) -> usize {
     let shared = &journal.shared;
     wait(journal, &mut shared.state.lock(), |state| {
         state.segments.len() == 1 && !state.prepared.is_empty()
     });
-    // It may still be at the last one.
+    // The cleaner may still be recycling the last segment.
     let _turn = shared.keeping.lock();
     let kept = shared.state.lock().prepared.len();
     let files = names(&shared.directory).len();
-    assert_eq!(files, kept + 1, "one is written to, the others are kept");
+    assert_eq!(
+        files,
+        kept + 1,
+        "all segments but the active one are spares"
+    );
     kept
 }
 
@@ -88,7 +93,10 @@ fn kept(journal: &Journal) -> usize {
 fn zeros_are_for_logs_whose_syncs_are_small() {
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_with(directory.path(), 128 << 10);
-    assert!(journal.shared.state.lock().zeros_pay(), "of a new one");
+    assert!(
+        journal.shared.state.lock().zeros_pay(),
+        "a new journal zero-fills"
+    );
     for key in 0..3 {
         let mut batch = WriteBatch::new();
         batch.put(Family(0), vec![key], vec![1; 120 << 10]);
@@ -99,7 +107,7 @@ fn zeros_are_for_logs_whose_syncs_are_small() {
     assert!(journal.shared.state.lock().zeros_pay());
 }
 
-/// What one flush lets go is there for the records of the next one, across a restart, too.
+/// The segments freed by one flush hold the records until the next flush, even across a restart.
 #[test]
 fn segments_that_are_let_go_at_once_are_kept_for_later() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -114,7 +122,7 @@ fn segments_that_are_let_go_at_once_are_kept_for_later() {
             journal = open_with(directory.path(), SMALL);
             now = kept(&journal);
         }
-        assert!((12..=16).contains(&now), "{now} are kept");
+        assert!((12..=16).contains(&now), "{now} spare segments");
         let before = inodes(&journal);
         fill(&journal, 0..12);
         let after = inodes(&journal);
@@ -134,7 +142,7 @@ fn fewer_are_kept_where_they_are_larger() {
         };
         assert_eq!(options.prepared_max(), kept, "{mebibytes} MiB");
     }
-    // The files are small ones: only the option says that segments are large.
+    // The files stay small. Only the configured segment size is large.
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_with(directory.path(), SMALL);
     fill(&journal, 0..40);
@@ -151,7 +159,7 @@ fn fewer_are_kept_where_they_are_larger() {
 fn space_that_is_kept_for_later_is_counted_and_given_back() {
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_with(directory.path(), SMALL);
-    // One is of its own, and stays as large as it is.
+    // An oversized record gets its own segment, which keeps its size when it is recycled.
     let mut batch = WriteBatch::new();
     batch.put(Family(0), vec![0], vec![1; 12_000]);
     let written = journal.write(batch, Durability::Synced);
@@ -167,7 +175,7 @@ fn space_that_is_kept_for_later_is_counted_and_given_back() {
     let used = || journal.statistics().disk_bytes;
     let (newest, prepared) = {
         let mut state = journal.shared.state.lock();
-        // A mark would come in between.
+        // Wait for the sync marker so that it cannot change the sizes.
         wait(&journal, &mut state, |state| state.marked == state.sequence);
         let length = |one: &Arc<Segment>| one.path().metadata().expect("a file").len();
         let prepared: Vec<u64> = state.prepared.iter().map(length).collect();
@@ -178,7 +186,7 @@ fn space_that_is_kept_for_later_is_counted_and_given_back() {
     let kept_bytes = || journal.statistics().kept_bytes;
     assert_eq!(kept_bytes(), prepared.iter().skip(1).sum::<u64>());
 
-    journal.give_back().expect("given back");
+    journal.give_back().expect("spares are released");
     assert_eq!(kept_bytes(), 0);
     assert_eq!(journal.shared.state.lock().prepared.len(), 1);
     assert_eq!(kept(&journal), 1);
@@ -191,7 +199,7 @@ fn space_that_is_kept_for_later_is_counted_and_given_back() {
     assert_eq!(found.map(|value| value.len()), Some(5000));
 }
 
-/// Files of larger segments: of records larger than a segment, or of a store that had more memory before.
+/// Such files come from oversized records, or from a store that previously had more memory.
 #[test]
 fn files_that_are_too_large_are_not_kept_for_later() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -201,7 +209,7 @@ fn files_that_are_too_large_are_not_kept_for_later() {
     let journal = open_with(directory.path(), SMALL);
     fill(&journal, 40..45);
     let written = journal.write(put(5 * SMALL as usize), Durability::Synced);
-    written.expect("a record of its own");
+    written.expect("an oversized record");
     fill(&journal, 45..50);
     delete_all(&journal);
     assert!(kept(&journal) >= 5);
@@ -224,7 +232,7 @@ fn nothing_is_written_again_that_need_not_be_any_more() {
     assert!(oldest() > before);
 }
 
-/// The number of the file that is about to go is the one that comes next.
+/// The writer needs the number of the file that is being deleted.
 #[test]
 fn whoever_needs_a_segment_while_others_are_given_back_has_one() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -237,17 +245,17 @@ fn whoever_needs_a_segment_while_others_are_given_back_has_one() {
         let given_back = journal.shared.give_back_by(|segment| {
             if journal.shared.state.lock().prepared.len() == 1 {
                 journal.shared.hurry.store(false, Ordering::Relaxed);
-                // The first one is there, the second one is not.
+                // There is a spare segment for the first record but not for the second.
                 let writes = scope.spawn(|| fill(journal, 0..2));
                 wait(journal, &mut journal.shared.state.lock(), |_| {
                     journal.shared.hurry.load(Ordering::Relaxed) || writes.is_finished()
                 });
-                assert!(!writes.is_finished(), "it does not wait");
+                assert!(!writes.is_finished(), "the writer did not wait");
                 writer.set(Some(writes));
             }
             journal.shared.remove(segment)
         });
-        given_back.expect("given back");
+        given_back.expect("spares are released");
         let writes = writer.take().expect("one was left");
         writes.join().expect("both are written");
     });
@@ -258,7 +266,8 @@ fn whoever_needs_a_segment_while_others_are_given_back_has_one() {
     assert!(found.is_some());
 }
 
-/// The keeper decides before it has its turn; somebody else may keep a segment in between.
+/// The cleaner decides before it takes the lock, so another thread may recycle a segment in
+/// between.
 #[test]
 fn no_segment_is_made_where_one_is_kept_by_now() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -268,7 +277,7 @@ fn no_segment_is_made_where_one_is_kept_by_now() {
     assert_eq!(kept(&journal), 1);
 }
 
-/// The mark would go to the next segment, which is the one that is being filled.
+/// The marker would go to the next segment, which is the one being zero-filled.
 #[test]
 fn a_mark_that_is_due_does_not_wait_for_the_segment_that_is_filled() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -278,7 +287,7 @@ fn a_mark_that_is_due_does_not_wait_for_the_segment_that_is_filled() {
         kept_bytes: KEPT,
         quiet: Duration::ZERO,
     };
-    // Closing it would wait for a keeper that waits for itself.
+    // If the cleaner deadlocks, dropping the journal would hang the test.
     let journal = ManuallyDrop::new(Journal::open(directory.path(), options).expect("opens"));
     let prepared = |state: &mut MutexGuard<'_, State>| {
         wait(&journal, state, |state| !state.prepared.is_empty());
@@ -307,7 +316,10 @@ fn sizes_are_told_while_a_writer_waits_for_the_disk() {
     fill(&journal, 0..4);
     let end = Instant::now() + Duration::from_secs(20);
     while journal.recent_statistics().disk_bytes < 4 * 5000 {
-        assert!(Instant::now() < end, "what was written is never told");
+        assert!(
+            Instant::now() < end,
+            "the statistics never reflected the writes"
+        );
     }
     let told = journal.recent_statistics();
     let _ends_a_segment = journal.shared.state.lock();
@@ -324,7 +336,7 @@ fn open_numbered(directory: &Path, quiet: Duration) -> Journal {
     Journal::open(directory, options).expect("opens")
 }
 
-/// The last pair waits for the index until its segment ends, or its record gets a mark.
+/// The last pair is not indexed until its segment ends or a sync marker follows it.
 #[test]
 fn segments_of_replaced_pairs_go_although_nobody_reads() {
     for (quiet, puts) in [(Duration::from_secs(3600), 3), (QUIET, 2)] {

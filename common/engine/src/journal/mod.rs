@@ -1,32 +1,37 @@
-//! An engine for logs: files that are only added to, and an index in memory that says where each value lies.
+//! The journal, which is the Raft log engine: append-only segment files with an in-memory index.
 //!
-//! *Place*: `consensus::log_store` keeps the logs and hard states of all groups in it: entries are written once, read by
-//! peers that lag, and deleted from the front. Nothing is sorted, merged or written twice for that.
+//! It stores the logs and hard states of all Raft groups. Entries are written once, read only for
+//! lagging peers and deleted from the front, so they do not need the sorting and compaction of an
+//! LSM tree.
 //!
-//! *Types to know*: [`Journal`]; `index` (what there is), `segment` (one file), `record` (one batch), `syncs`
-//! (whose turn it is).
+//! A write appends one record to the in-memory tail of the newest segment and updates the index.
+//! Numbered keys are indexed in batches, at the latest before the next read. A sync writes all
+//! buffered records at once, and concurrent callers share it (group commit).
 //!
-//! *Life of a batch*: a record at the end of the newest segment, in memory → index (numbered pairs many at once, at the latest when
-//! somebody looks) → a sync writes all there are, in one piece; whoever waits for one sync is served by the same one.
-//! *Life of a segment* (`keeper`): full → the next one → nothing of it is in the index any more, or the little that is was
-//! written again at the end → used again under a later number.
+//! When a segment is full, the journal rotates to the next one. The `cleaner` thread rewrites any
+//! live pairs in the oldest segment and recycles its file under a new number.
 //!
 //! ```text
-//!   oldest ──▶ newest            prepared
-//!   [······][·#··#·][######][####▶   ][        ]     # in the index   · deleted or written anew
+//!   oldest ──▶ newest                   spare
+//!   [······][·#··#·][######][####▶   ][        ]     # live   · deleted or overwritten
 //! ```
 //!
-//! *Invariants*: a batch is one record, so it is kept whole or lost whole; a segment begins when all before it is durable;
-//! segments leave oldest first, so a deletion outlives what it deletes.
+//! # Invariants
 //!
-//! *Limits and failure*: the index is in memory ([`Statistics::memory_bytes`] counts it), and so are families of
-//! [`Keys::Any`]. Segments take twice what is alive, and [`SLACK`] segments; up to sixteen more are kept for later. A
-//! failed write or sync poisons the engine. Damage is found at the next start, or by the read that meets it.
+//! - A batch is one record, so a crash keeps or loses it as a whole.
+//! - A segment receives records only after all earlier segments are durable.
+//! - Segments are removed oldest first, so a tombstone outlives the data that it deletes.
 //!
-//! *Source*: Bitcask: A Log-Structured Hash Table for Fast Key/Value Data (Sheehy, Smith, 2010); cleaning of segments:
-//! The Design and Implementation of a Log-Structured File System (Rosenblum, Ousterhout, 1992).
+//! # Limits
 //!
-//! *Next stop*: `open`, then `keeper`.
+//! The index and all [`Keys::Any`] column families stay in memory, and count towards
+//! [`Statistics::memory_bytes`]. Segments occupy up to twice the live data plus [`SLACK`] segments,
+//! and up to 16 more are kept as spares. A failed write or sync poisons the engine. Corruption is
+//! detected at the next startup or by a read of the affected value.
+//!
+//! The design follows "Bitcask: A Log-Structured Hash Table for Fast Key/Value Data" (Sheehy and
+//! Smith, 2010). Segment cleaning follows "The Design and Implementation of a Log-Structured File
+//! System" (Rosenblum and Ousterhout, 1992).
 
 mod header;
 mod index;
@@ -60,101 +65,108 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use syncs::Syncs;
 
-/// Segments that there may be beyond twice what is alive.
+/// The number of segments allowed beyond twice the live data.
 pub const SLACK: u64 = 4;
-/// Pairs that a scan looks up at once.
+/// The number of keys that a scan looks up per lock acquisition.
 const SCAN_STEP: usize = 128;
-/// Pairs that wait for the index at most. Where hundreds of logs grow, each one alone would meet a part of it that no cache of the
-/// processor has; of so many, several meet the same.
+/// The maximum number of deferred index insertions. With hundreds of active logs, each single
+/// insertion would miss the CPU cache. In a batch of this size, several hit the same chunk.
 const UNINDEXED_MAX: usize = 4096;
-/// What a pair costs in its segment beside its value, about.
+/// The approximate on-disk size of a pair, excluding its value.
 const PAIR_BYTES: u64 = 32;
-/// Who holds the state for longer waits for the disk, as at the end of a segment.
+/// The time that [`LogEngine::recent_statistics`] waits for the state lock. A thread that holds the
+/// lock for longer is waiting for the disk, as during a rotation.
 const LOOK_MAX: Duration = Duration::from_millis(10);
 
-/// How the keys of a family look.
+/// The key format of a column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keys {
-    /// 16 bytes, many of them numbers that follow each other: 16 bytes of memory each; values stay on the disk.
+    /// Keys of 16 bytes that are mostly consecutive numbers. Each costs 16 bytes of memory, and
+    /// values stay on disk.
     Numbered,
-    /// Any bytes; few and small: they are kept in memory with their values.
+    /// Arbitrary keys. They are kept in memory with their values, so they must be few and small.
     Any,
 }
 
-/// How to open a journal.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The families; their order gives the [`Family`] numbers.
+    /// The column families, indexed by [`Family`].
     pub families: Vec<Keys>,
-    /// Bytes of a segment, at most 1 GiB; a larger batch has one of its own. Small: more files, each with two more
-    /// syncs; large: more to read again when one is cleaned, all at once in memory, and more zeros before one is used.
+    /// The segment size, at most 1 GiB. A larger batch gets its own segment. Each segment costs two
+    /// extra fsyncs, while larger segments take more memory to clean and longer to zero-fill.
     pub segment_bytes: u64,
-    /// Bytes of segments that are kept for later, about; one is in any case, sixteen at most. They count as
-    /// [`Statistics::disk_bytes`] until [`LogEngine::give_back`] gives them back. Few: under load files are made anew, with
-    /// zeros; many: a start reads each of them whole.
+    /// The approximate space for spare segments, clamped to between 1 and 16 segments. Spares count
+    /// towards [`Statistics::disk_bytes`] until [`LogEngine::release_spare_files`] deletes them.
+    /// With too few, files are created and zero-filled under load. With too many, startup slows
+    /// down because it reads each one in full.
     pub kept_bytes: u64,
-    /// Time without a record after which a mark vouches for the last one, at the cost of a sync: [`QUIET`].
+    /// The idle time after which the journal writes a sync marker, at the cost of one fsync.
+    /// Normally [`MARKER_DELAY`].
     pub quiet: Duration,
 }
 
-/// Short enough that few records are ever without a mark, long enough that a journal in use writes none.
+/// The default sync marker delay. It is short enough that few records lack a marker, and long
+/// enough that a busy journal writes none.
 pub const QUIET: Duration = Duration::from_millis(50);
 
-/// A log-structured engine.
+/// The Raft log engine.
 pub struct Journal {
     shared: Arc<Shared>,
     keeper: Option<JoinHandle<()>>,
-    /// See [`LogEngine::recent_statistics`].
+    /// The fallback for [`LogEngine::recent_statistics`].
     told: Mutex<Statistics>,
 }
 
 struct Shared {
     directory: PathBuf,
     options: Options,
-    /// Whether records are written past the page cache.
+    /// True if records are written with direct I/O.
     direct: bool,
     state: Mutex<State>,
-    /// Wakes the keeper.
+    /// Wakes the cleaner.
     wake: Condvar,
-    /// Wakes who needs a segment that is being prepared.
+    /// Wakes writers that are waiting for a segment to be prepared.
     prepared: Condvar,
-    /// Somebody waits for the segment that is being prepared, or the journal is closed: changed under the lock of `state`.
+    /// Stops zero-filling because a writer needs the segment or the journal is closed. It changes
+    /// only while `state` is locked.
     hurry: AtomicBool,
-    /// Held by who takes segments away or makes new ones, but for one that is needed at once.
+    /// Serializes the creation and removal of segments, except for one that a rotation creates on
+    /// demand.
     keeping: Mutex<()>,
     syncs: Syncs,
 }
 
 struct State {
-    /// Read through [`State::family`].
+    /// Read this through [`State::family`], which applies the deferred insertions.
     index: Vec<Index>,
-    /// Pairs of numbered families in the newest segment that are not in it yet, oldest first. What they replace counts as alive.
+    /// Deferred index insertions for numbered keys in the newest segment, oldest first. The values
+    /// that they replace still count as live.
     unindexed: Vec<(Family, Number, Place)>,
-    /// Oldest first; the last one is written to.
+    /// The segments in use, oldest first. The last one is active.
     segments: VecDeque<Arc<Segment>>,
-    /// Of that one.
+    /// The sync handles of the active segment.
     handles: Arc<Handles>,
-    /// What comes after it.
+    /// The spare segments that follow the active one.
     prepared: VecDeque<Arc<Segment>>,
-    /// The next number is taken: one more is about to come under it, or the file that had it is about to go.
+    /// True while the file with the next segment number is being created or deleted.
     preparing: bool,
-    /// Of the last record.
+    /// The sequence number of the last record.
     sequence: u64,
-    /// A mark vouches for all records up to this one.
+    /// The sequence number up to which records are covered by a sync marker.
     marked: u64,
     poisoned: Option<String>,
 }
 
-/// Whether a directory holds a journal.
+/// Returns whether a directory contains a journal.
 pub fn exists(directory: &Path) -> bool {
     segment::numbers(directory).is_ok_and(|numbers| !numbers.is_empty())
 }
 
 impl Journal {
-    /// Opens the journal in `directory`, or begins one. What is there is durable after that.
+    /// Opens or creates the journal in `directory`, and makes all recovered records durable.
     ///
-    /// Errors: [`Error::Open`] if the operating system refuses, or the files are of another release; [`Error::Corrupt`] if
-    /// something that was durable is damaged or missing.
+    /// Returns [`Error::Open`] on an I/O error or an unsupported format, and [`Error::Corrupt`] if
+    /// durable data is corrupt or missing.
     pub fn open(directory: impl AsRef<Path>, options: Options) -> Result<Self> {
         let directory = directory.as_ref().to_path_buf();
         let (mut state, direct) = open::open(&directory, &options)?;
@@ -184,7 +196,7 @@ impl Drop for Journal {
     fn drop(&mut self) {
         self.shared.stop();
         if let Some(keeper) = self.keeper.take() {
-            // It ends without a result; a panic of it was printed.
+            // The thread has no result, and a panic has already been printed.
             let _ = keeper.join();
         }
     }
@@ -262,11 +274,11 @@ impl LogEngine for Journal {
     }
 }
 
-/// A pair, and where to read its value.
+/// A key, its index entry, and the segment to read its value from.
 type Pair = (Bytes, Found, Option<Arc<Segment>>);
 
 impl Shared {
-    /// The first pairs of a range; fewer than [`SCAN_STEP`] only if there are no more.
+    /// Returns the first [`SCAN_STEP`] pairs of a range, or all of them if there are fewer.
     fn some(
         &self,
         family: Family,
@@ -282,7 +294,7 @@ impl Shared {
         pairs.into_iter().map(with_segment).collect()
     }
 
-    /// Adds a batch and lets readers see it; its sequence number.
+    /// Appends a batch, makes it visible to readers and returns its sequence number.
     fn append(&self, batch: &WriteBatch) -> Result<u64> {
         let draft = Draft::new(batch);
         let mut state = self.state.lock();
@@ -299,14 +311,15 @@ impl Shared {
         let spans = std::mem::take(&mut draft.spans);
         let (segment, offset) = self.write(state, Kind::Batch, draft)?;
         state.apply(batch, &spans, segment, offset);
-        // One call a mark: it looks again of its own accord while there is more.
+        // Wake the cleaner only for the first record after a marker. It then polls until it has
+        // written the next marker.
         if state.marked + 1 == state.sequence {
             self.wake.notify_one();
         }
         Ok(state.sequence)
     }
 
-    /// Writes a record, to the next segment if this one is full; where it is.
+    /// Appends a record, rotating first if necessary, and returns its segment and offset.
     fn write(
         &self,
         state: &mut MutexGuard<'_, State>,
@@ -325,7 +338,7 @@ impl Shared {
         Ok((segment.number, offset))
     }
 
-    /// For the record after the last one.
+    /// Assigns the next sequence number.
     fn stamp(&self, state: &mut State, kind: Kind) -> Stamp {
         state.sequence += 1;
         Stamp {
@@ -335,7 +348,8 @@ impl Shared {
         }
     }
 
-    /// Ends the newest segment, durably, and begins the next one, unless somebody else did while this waited.
+    /// Durably closes the active segment and starts the next one, unless another thread did so
+    /// while this one waited.
     fn rotate(&self, state: &mut MutexGuard<'_, State>) -> Result<()> {
         let last = state.current().clone();
         while state.preparing && state.prepared.is_empty() {
@@ -364,7 +378,7 @@ impl Shared {
         Ok(())
     }
 
-    /// A new segment whose name is durable; zeros as in [`Segment::create`].
+    /// Creates a segment with [`Segment::create`] and syncs its directory entry.
     fn create(
         &self,
         number: NonZeroU32,
@@ -376,7 +390,7 @@ impl Shared {
         Ok(Arc::new(segment))
     }
 
-    /// Returns when all records up to a sequence number are durable.
+    /// Blocks until all records up to `sequence` are durable.
     fn sync(&self, sequence: u64) -> Result<()> {
         let Some(turn) = self.syncs.turn(sequence) else {
             return Ok(());
@@ -414,10 +428,10 @@ impl State {
         self.complete_index();
         self.index
             .get(usize::from(family.0))
-            .expect("the family is one of those the engine was opened with")
+            .expect("the engine was opened with this column family")
     }
 
-    /// Puts into the index what waits for it.
+    /// Applies the deferred index insertions.
     fn complete_index(&mut self) {
         for (family, key, place) in self.unindexed.drain(..) {
             let old = self.index[usize::from(family.0)].put(&key, [&[], &[]], place);
@@ -449,14 +463,14 @@ impl State {
         }
     }
 
-    /// What [`Shared::give_back`] would give back.
+    /// Returns the space that deleting all spare segments but one would free.
     fn kept_bytes(&self) -> u64 {
         let kept = self.prepared.iter().skip(1);
         kept.map(|one| one.bytes_on_disk()).sum()
     }
 
-    /// What [`Shared::reclaim`] would give back besides, about: of the records of all segments but the newest, what nothing
-    /// is alive of. Room behind a segment's last record is not in it.
+    /// Estimates the additional space that [`Shared::reclaim`] would free: the dead records in all
+    /// but the newest segment. Unused space at the end of a segment does not count.
     fn dead_bytes(&self) -> u64 {
         let older = self.segments.len().saturating_sub(1);
         let dead = self.segments.iter().take(older).map(|one| {
@@ -470,21 +484,20 @@ impl State {
         self.segments.back().expect("a journal has a segment")
     }
 
-    /// The number after all that there are.
     fn next_number(&self) -> NonZeroU32 {
         let last = self.prepared.back().or(self.segments.back());
         let next = last.map_or(Some(NonZeroU32::MIN), |last| last.number.checked_add(1));
-        next.expect("four thousand million segments are never written")
+        next.expect("segment numbers do not overflow")
     }
 
-    /// Lets readers see what a record at a place of a segment has changed.
+    /// Makes the batch that was written at `offset` of `segment` visible to readers.
     fn apply(&mut self, batch: &WriteBatch, spans: &[Span], segment: NonZeroU32, offset: u32) {
         count_live(&self.segments, segment, spans);
         let mut spans = spans.iter();
         for operation in batch.operations() {
             let family = usize::from(operation.family().0);
             let index = self.index.get(family);
-            let index = index.expect("the family is one of those the engine was opened with");
+            let index = index.expect("the engine was opened with this column family");
             match operation {
                 Operation::Put(_, key, value) => {
                     let span = *spans.next().expect("every put has a span");
@@ -522,7 +535,7 @@ fn value(found: Found, segment: Option<Arc<Segment>>) -> Result<Bytes> {
     match (found, segment) {
         (Found::At(place), Some(segment)) => segment.value(place.span),
         (Found::Value(value), _) => Ok(value),
-        (Found::At(_), None) => unreachable!("a place is looked up with its segment"),
+        (Found::At(_), None) => unreachable!("a location is looked up with its segment"),
     }
 }
 
@@ -530,16 +543,16 @@ fn segment_of(segments: &VecDeque<Arc<Segment>>, number: NonZeroU32) -> &Arc<Seg
     let oldest = segments.front().map_or(0, |first| first.number.get());
     let at = number.get().checked_sub(oldest);
     at.and_then(|at| segments.get(at as usize))
-        .expect("a segment stays while the index knows of it")
+        .expect("a segment exists while the index refers to it")
 }
 
-/// Pairs with these values have come to lie in a segment.
+/// Adds newly written values to a segment's live bytes.
 fn count_live(segments: &VecDeque<Arc<Segment>>, number: NonZeroU32, values: &[Span]) {
     let live = &segment_of(segments, number).live;
     live.fetch_add(values.iter().copied().map(cost).sum(), Ordering::Relaxed);
 }
 
-/// The pair that lay there, if one did, was replaced or deleted.
+/// Subtracts an overwritten or deleted value, if any, from its segment's live bytes.
 fn count_dead(segments: &VecDeque<Arc<Segment>>, old: Option<Place>) {
     if let Some(old) = old {
         let live = &segment_of(segments, old.segment).live;
@@ -547,7 +560,7 @@ fn count_dead(segments: &VecDeque<Arc<Segment>>, old: Option<Place>) {
     }
 }
 
-/// Bytes of its segment that a pair with such a value keeps alive.
+/// Returns the number of live bytes that a pair accounts for.
 fn cost(value: Span) -> u64 {
     PAIR_BYTES + u64::from(value.length)
 }

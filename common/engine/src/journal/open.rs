@@ -1,14 +1,12 @@
-//! Reads all segments at a start: what is there, where it ends, and whether that is damage.
+//! Recovery, which replays all segments at startup to rebuild the index.
 //!
-//! *Life of a start*: segments in the order of their numbers → records one after another, each checked → the end of the
-//! last segment with records is written down → what comes next goes to the segment after it.
+//! It reads the segments in order, one at a time, and verifies every record. It then closes the
+//! last used segment with an end record, so that new records go to the next one. Corruption is
+//! reported with its file and offset.
 //!
-//! [`super::torn_tail`] decides whether a segment that ends without an end record is torn or corrupt. Segments without records
-//! get a new header and salt, so that the remains of a torn write cannot become part of their next use.
-//!
-//! *Limits and failure*: one segment in memory at a time. Damage is refused with file and offset.
-//!
-//! *Next stop*: [`super::record`].
+//! [`super::torn_tail`] decides whether a segment without an end record is torn or corrupt.
+//! Segments without records get a new header and salt, so that the remains of a torn write cannot
+//! become part of their next use.
 
 use super::header::{self, FORMAT, Header, START};
 use super::index::{Index, Place};
@@ -25,28 +23,29 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Zeros in the first file: who opens a journal waits for them.
+/// The limit on zero-filling a segment during startup, which has to wait for it.
 const FILLED_AT_OPEN: u64 = 8 << 20;
 
 /// The reason given for a format 1 segment, where a stored value can imitate the evidence of corruption.
-const CORRUPT_OR_IMITATED: &str = "a record is damaged or missing, and later ones say that it was durable. In this \
-    format 1 segment a stored value can imitate such records: if several servers report this, do not empty their \
-    directories, and read \"Raft log format\" in the upgrade guide";
+const CORRUPT_OR_IMITATED: &str = "a record is corrupt or missing, and later ones show that it was durable. In this format 1 \
+     segment a stored value can imitate such records: if several servers report this, do not \
+     empty their directories, and read \"Raft log format\" in the upgrade guide";
 
-/// How far the reading has come.
+/// The state of a recovery in progress.
 struct Reading {
     index: Vec<Index>,
-    /// With records, ascending.
+    /// The segments that contain records, in ascending order.
     segments: VecDeque<Arc<Segment>>,
-    /// Without, ascending.
+    /// The segments without records, in ascending order.
     unused: Vec<NonZeroU32>,
-    /// Of the last record.
+    /// The sequence number of the last record.
     sequence: Option<u64>,
-    /// Where the last segment's records end without a word that they do.
+    /// The offset after the last record, if its segment has no end record.
     open_end: Option<u64>,
 }
 
-/// Reads what is in a directory, and makes it ready for more; whether that can be written past the page cache.
+/// Recovers the journal in `directory` and prepares it for writes. Also returns whether direct I/O
+/// is available.
 pub(super) fn open(directory: &Path, options: &Options) -> Result<(State, bool)> {
     let failed = |error: std::io::Error| Error::Open {
         directory: directory.display().to_string(),
@@ -57,7 +56,7 @@ pub(super) fn open(directory: &Path, options: &Options) -> Result<(State, bool)>
     if directory.join("CURRENT").exists() {
         return Err(Error::Open {
             directory: directory.display().to_string(),
-            reason: "it was made by an earlier release, with another format of logs".into(),
+            reason: "an earlier release wrote this Raft log in an unsupported format".into(),
         });
     }
     let mut reading = Reading {
@@ -97,8 +96,8 @@ fn later_format(directory: &Path, format: u32) -> Error {
     Error::Open {
         directory: directory.display().to_string(),
         reason: format!(
-            "a later release wrote this Raft log in format {format}, and this release reads formats up to {FORMAT}. \
-             The data is intact: start the later release again"
+            "a later release wrote this Raft log in format {format}, and this release reads \
+             formats up to {FORMAT}. The data is intact: start the later release again"
         ),
     }
 }
@@ -144,7 +143,7 @@ impl Reading {
         Ok(())
     }
 
-    /// The record at a place, if it is the one that comes next.
+    /// Returns the record at offset `at` if it has the next sequence number.
     fn next<'a>(&self, bytes: &'a [u8], at: usize, salt: Salt) -> Option<Record<'a>> {
         let record = Record::read(bytes, at, salt)?;
         let follows = |last: u64| last.checked_add(1) == Some(record.stamp.sequence);
@@ -171,9 +170,10 @@ impl Reading {
         }
     }
 
-    /// Damage that is known by what comes behind it: where the records before end.
+    /// Builds the error for a gap that later records prove to be corruption. It points to the end
+    /// of the last valid record.
     fn damage(&self, segment: &Segment, at: usize) -> Error {
-        let reason = "a record is damaged or missing, and later ones tell that it was durable";
+        let reason = "a record is corrupt or missing, and later ones show that it was durable";
         let begins = at == START as usize;
         let before = self.open_end.zip(self.segments.back());
         match (begins, before, self.unused.first()) {
@@ -192,13 +192,13 @@ impl Reading {
         | Change::DeleteRange(family, ..)) = &change;
         let family = usize::from(family.0);
         let Some(index) = self.index.get_mut(family) else {
-            let reason = "a record is of a family that is not known";
+            let reason = "a record refers to an unknown column family";
             return Err(damage(segment.path(), 0, reason));
         };
         match change {
             Change::Put(_, key, span) => {
                 if !index.takes(&key) {
-                    let reason = "a key has another length than those of its family";
+                    let reason = "a key has the wrong length for its column family";
                     return Err(damage(segment.path(), span.offset.into(), reason));
                 }
                 let value = span.offset as usize..span.offset as usize + span.length as usize;
@@ -220,10 +220,10 @@ impl Reading {
         Ok(())
     }
 
-    /// Writes down where the last segment ends, and what comes after it.
+    /// Closes the last used segment and prepares the next one.
     fn finish(self, directory: &Path, options: &Options, direct: bool) -> std::io::Result<State> {
         let mut sequence = self.sequence.unwrap_or(0);
-        // Whatever a killed process left there unsynced is counted on from here on.
+        // A killed process may have left unsynced records, and callers now rely on them.
         self.segments
             .iter()
             .try_for_each(|segment| segment.sync())?;
@@ -271,7 +271,7 @@ impl Reading {
     }
 }
 
-/// The puts of a segment that is read again, with the bytes of their values.
+/// Returns the puts of a closed segment with the spans of their values, or `None` if it is corrupt.
 pub(super) fn puts(bytes: &[u8], salt: Salt) -> Option<Vec<(crate::Family, Bytes, Span)>> {
     let mut puts = Vec::new();
     let mut at = START as usize;

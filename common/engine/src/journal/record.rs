@@ -1,53 +1,47 @@
-//! Bytes of a record: one batch of changes, or a sign.
+//! The encoding of a journal record. Numbers are little-endian, and records are aligned to 8 bytes.
 //!
-//! *Place*: [`super::Journal`] makes records, [`super::open`] and [`super::keeper`] read them.
-//!
-//! Numbers are little-endian; a record begins at a multiple of 8.
-//!
-//! | at | bytes | content |
+//! | offset | bytes | content |
 //! |---|---|---|
-//! | 0 | 4 | CRC-32 of everything up to the values, starting from the seed of the segment's [`Salt`] |
-//! | 4 | 4 | kind: 1 batch, 2 mark, 3 end of the segment |
-//! | 8 | 4 | tag of the salt, which excludes records and values that an earlier use of the file left behind |
+//! | 0 | 4 | CRC-32 of the rest of the header and the changes, seeded by the segment's [`Salt`] |
+//! | 4 | 4 | kind: 1 batch, 2 sync marker, 3 end of segment |
+//! | 8 | 4 | tag of the salt, which excludes data left by an earlier use of the file |
 //! | 12 | 4 | length of the changes |
-//! | 16 | 8 | sequence number: each record has the one after the record before |
-//! | 24 | 8 | records up to this sequence number were durable before this one was written |
+//! | 16 | 8 | sequence number, one higher than that of the previous record |
+//! | 24 | 8 | highest sequence number that was durable when this record was written |
 //! | 32 | 8 | length of the values |
-//! | 40 | | changes: kind 1 (1 put, 2 delete, 3 delete range) · family 1 · key length 4 · key · of a put: length 4 and CRC-32 4 of its value; of a range: end length 4 · end |
-//! | | | values of all puts, one after another; zeros up to a multiple of 8 |
+//! | 40 | | changes |
+//! | | | the values of all puts, then zero padding to a multiple of 8 |
 //!
-//! *Invariants*: pinned by the tests below; a change of them is a new format number of segments.
+//! A change consists of its kind (1 byte: 1 put, 2 delete, 3 delete range), column family (1), key
+//! length (4) and key. A put adds the length (4) and CRC-32 (4) of its value. A range deletion adds
+//! the length (4) and bytes of its end key.
 //!
-//! *Limits*: a record is below 2 GiB; whoever makes batches bounds them far below.
-//!
-//! *Next stop*: [`super::segment`].
+//! A record must be smaller than 2 GiB, and callers keep batches far below that. The tests pin this
+//! encoding. Changing it requires a new segment format number.
 
 use super::salt::Salt;
 use crate::{Family, Operation, WriteBatch};
 use bytes::Bytes;
 
-/// Bytes before the changes.
+/// The size of a record header.
 pub(super) const HEADER: usize = 40;
-/// Where records may begin.
 pub(super) const ALIGNMENT: usize = 8;
-/// Bytes that the checksum covers begin here.
+/// The offset of the first byte that the checksum covers.
 const COVERED: usize = 4;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
 
-/// What a record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Changes.
     Batch = 1,
-    /// Nothing but the word that what came before is durable.
+    /// A sync marker: an empty record that only states that earlier records are durable.
     Mark = 2,
-    /// The last record of its segment: the next one goes on.
+    /// The last record of a segment. The log continues in the next one.
     End = 3,
 }
 
-/// Where a record stands.
+/// The header fields that are assigned when a record is appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub(super) kind: Kind,
@@ -55,7 +49,7 @@ pub(super) struct Stamp {
     pub(super) durable: u64,
 }
 
-/// Where a value lies in the bytes of its record, or of its file.
+/// The position and checksum of a value within its record or file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) offset: u32,
@@ -63,18 +57,18 @@ pub(super) struct Span {
     pub(super) crc: u32,
 }
 
-/// A record that has no place yet. Its values stay in the batch until it has.
+/// An encoded record that has no sequence number yet. It borrows its values from the batch.
 pub(super) struct Draft<'a> {
-    /// Header and changes.
+    /// The header and the changes.
     bytes: Vec<u8>,
     operations: &'a [Operation],
     values: usize,
-    /// Of each put in order, from the beginning of the record.
+    /// The value of each put, relative to the start of the record.
     pub(super) spans: Vec<Span>,
 }
 
 impl<'a> Draft<'a> {
-    /// A record without changes.
+    /// Creates a record without changes.
     pub(super) fn sign() -> Self {
         Self::of(&[])
     }
@@ -128,7 +122,7 @@ impl<'a> Draft<'a> {
         (self.bytes.len() + self.values).next_multiple_of(ALIGNMENT)
     }
 
-    /// The bytes of the record at its place, in pieces.
+    /// Fills in the header and returns the slices that make up the record.
     pub(super) fn seal(&mut self, stamp: Stamp, salt: Salt) -> Vec<&[u8]> {
         let changes = self.bytes.len() - HEADER;
         let mut header = [0; HEADER];
@@ -165,11 +159,11 @@ fn length(bytes: &[u8]) -> u32 {
 
 fn narrow(bytes: usize) -> u32 {
     i32::try_from(bytes)
-        .expect("whoever makes batches bounds them far below 2 GiB")
+        .expect("callers keep batches far below 2 GiB")
         .cast_unsigned()
 }
 
-/// A change as it is read; values lie in the bytes that were read.
+/// A decoded change. Its span refers to the buffer that it was decoded from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Put(Family, Bytes, Span),
@@ -218,14 +212,14 @@ impl Unverified {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record<'a> {
     pub(super) stamp: Stamp,
-    /// Where it begins.
+    /// The record's offset in its segment.
     at: usize,
     changes: &'a [u8],
     values: &'a [u8],
 }
 
 impl<'a> Record<'a> {
-    /// The record that begins `at` a place of a segment's bytes; nothing if none does.
+    /// Returns the record at offset `at` of a segment, if a valid one starts there.
     pub(super) fn read(bytes: &'a [u8], at: usize, salt: Salt) -> Option<Self> {
         // The tag is compared first because recovery calls this for every offset after the last record.
         let header = Unverified::read(bytes, at).filter(|header| header.tag == salt.tag)?;
@@ -238,13 +232,13 @@ impl<'a> Record<'a> {
         })
     }
 
-    /// Where the next record begins.
+    /// Returns the offset of the next record.
     pub(super) fn end(&self) -> usize {
         let end = self.at + HEADER + self.changes.len() + self.values.len();
         end.next_multiple_of(ALIGNMENT)
     }
 
-    /// Its changes, each value checked; nothing if one does not match or they do not parse.
+    /// Decodes the changes. Returns `None` if they are malformed or a value fails its checksum.
     pub(super) fn changes(&self) -> Option<Vec<Change>> {
         let (mut rest, mut values) = (self.changes, self.values);
         let mut offset = self.at + HEADER + self.changes.len();
@@ -290,12 +284,12 @@ fn field(bytes: &mut &[u8]) -> Option<Bytes> {
 
 fn number(bytes: &[u8], at: usize) -> u32 {
     let bytes = bytes[at..].first_chunk();
-    u32::from_le_bytes(*bytes.expect("the caller has looked at the length"))
+    u32::from_le_bytes(*bytes.expect("the caller has checked the length"))
 }
 
 fn long(bytes: &[u8], at: usize) -> u64 {
     let bytes = bytes[at..].first_chunk();
-    u64::from_le_bytes(*bytes.expect("the caller has looked at the length"))
+    u64::from_le_bytes(*bytes.expect("the caller has checked the length"))
 }
 
 #[cfg(test)]

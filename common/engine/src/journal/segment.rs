@@ -1,12 +1,10 @@
-//! One segment file: a [`header`] followed by records.
+//! A segment file: a [`header`] followed by records.
 //!
-//! *Life of a file*: made with room for a segment → zeros, if they pay and there is time → records → nobody needs them →
-//! renamed to a later number and written over: a sync of data need not wait for the file system's own records there, if it
-//! writes in place.
+//! A new file is preallocated and may be zero-filled. Once its records are dead, it is recycled:
+//! renamed to a later number and overwritten. On a file system that overwrites in place, both
+//! techniques let `fdatasync` skip the metadata write.
 //!
-//! *Invariants*: a file bears the name of a number before it says so itself; in between it holds no records.
-//!
-//! *Next stop*: [`super::tail`].
+//! A file gets its new name before its new header, and holds no valid records in between.
 
 use super::header::{self, START};
 use super::record::Span;
@@ -26,34 +24,34 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A segment's file, opened once more for each sync that may be under way. Linux tells of a failure once to each opening: of two syncs
-/// by the same one, that whose records are lost may succeed.
+/// One open file for each concurrent fsync. Linux reports a writeback error once per open file
+/// description. If two fsyncs shared one, the call whose records were lost could succeed.
 pub(super) type Handles = [File];
 
-/// A file that is open.
 pub(super) struct Segment {
     pub(super) number: NonZeroU32,
     pub(super) salt: Salt,
     path: PathBuf,
     file: File,
     tail: Mutex<Tail>,
-    /// Held while the tail is written out; why that has failed, once it has: nothing behind the gap counts.
+    /// Serializes writes of the tail and records the first failure. A failed write leaves a gap, so
+    /// every later one must fail too.
     out: Mutex<Option<String>>,
-    /// What lies before this place is in the file.
+    /// The offset up to which records have been written to the file.
     written: AtomicU64,
-    /// How often its records were made durable.
+    /// The number of fsyncs.
     syncs: AtomicU64,
-    /// Bytes of the file when it was opened.
+    /// The file size when it was opened.
     room: u64,
-    /// Where its records end.
+    /// The offset after the last record.
     pub(super) end: AtomicU64,
-    /// Bytes of values that the index knows here, and something for each.
+    /// The size of the values that the index refers to, plus a fixed overhead for each.
     pub(super) live: AtomicU64,
 }
 
 impl Segment {
-    /// A new file with room for `bytes`, and zeros in it as long as `goes_on` says so, which is asked before each piece and
-    /// told how far it has come; its name is not durable yet.
+    /// Creates a file and preallocates `bytes`. Zero-filling continues while `keep_filling` returns
+    /// true for the offset of the next chunk. The caller must sync the directory.
     pub(super) fn create(
         directory: &Path,
         number: NonZeroU32,
@@ -75,8 +73,8 @@ impl Segment {
         Self::begin(path, file, number, direct)
     }
 
-    /// A file whose records nobody needs, under a later number. The name is durable before the file says so itself: under
-    /// its old name it would be of a later segment.
+    /// Reuses a dead segment under a later number. The rename must be durable before the header
+    /// changes, because recovery treats a header with a later number than its file name as corrupt.
     pub(super) fn recycle(
         old: &Path,
         directory: &Path,
@@ -100,7 +98,7 @@ impl Segment {
         Ok(segment)
     }
 
-    /// A file that was there before.
+    /// Opens an existing segment.
     pub(super) fn open(
         directory: &Path,
         number: NonZeroU32,
@@ -134,7 +132,7 @@ impl Segment {
         })
     }
 
-    /// Bytes that it occupies, used or not, up to a block.
+    /// Returns the allocated size, accurate to one block.
     pub(super) fn bytes_on_disk(&self) -> u64 {
         self.room.max(self.end.load(Ordering::Relaxed))
     }
@@ -143,13 +141,14 @@ impl Segment {
         &self.path
     }
 
-    /// Whether so many bytes go to the next segment. A record larger than a segment has one of its own.
+    /// Returns whether a record of `bytes` must go to the next segment. An empty segment accepts a
+    /// record of any size.
     pub(super) fn is_full(&self, bytes: u64, segment_bytes: u64) -> bool {
         let end = self.end.load(Ordering::Relaxed);
         end > START && end + bytes > segment_bytes
     }
 
-    /// Adds the pieces of a record behind the last one. It may be in memory alone until the next sync.
+    /// Appends a record, which may stay in memory until the next sync.
     pub(super) fn append(&self, record: &[&[u8]]) -> io::Result<()> {
         let end = self.end.load(Ordering::Relaxed);
         let is_much = self.tail.lock().append(&self.file, end, record)?;
@@ -161,7 +160,7 @@ impl Segment {
         }
     }
 
-    /// Has in the file what was added before. Others may add more meanwhile.
+    /// Writes the buffered records to the file. Other threads can append meanwhile.
     fn write_out(&self) -> io::Result<()> {
         let mut failure = self.out.lock();
         if let Some(reason) = &*failure {
@@ -178,7 +177,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Goes on at `end` in a file that was there before.
+    /// Prepares to append at offset `end`.
     pub(super) fn resume(&self, end: u64) -> io::Result<()> {
         self.end.store(end, Ordering::Relaxed);
         let written = self.tail.lock().resume(&self.file, end)?;
@@ -186,31 +185,33 @@ impl Segment {
         Ok(())
     }
 
-    /// To be taken before it gets records.
+    /// Opens the sync handles. Call this before the segment receives records.
     pub(super) fn handles(&self) -> io::Result<Arc<Handles>> {
         let open = |_| File::options().write(true).open(&self.path);
         (0..SYNCS_MAX).map(open).collect()
     }
 
-    /// Makes all records durable; for one caller at a time.
+    /// Makes all records durable. Calls must not overlap.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.sync_by(&self.file)
     }
 
-    /// Likewise beside others, each by one of its [`Handles`].
+    /// Makes all records durable. Calls may overlap if each uses a different one of the
+    /// [`Handles`].
     pub(super) fn sync_by(&self, handle: &File) -> io::Result<()> {
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.write_out()?;
         handle.sync_data()
     }
 
-    /// On average; none if it was not synced since it was opened.
+    /// Returns the average number of bytes per fsync, or `None` if there was none since the file
+    /// was opened.
     pub(super) fn bytes_a_sync(&self) -> Option<u64> {
         let syncs = self.syncs.load(Ordering::Relaxed);
         self.end.load(Ordering::Relaxed).checked_div(syncs)
     }
 
-    /// Reads a value.
+    /// Reads a value and verifies its checksum.
     pub(super) fn value(&self, span: Span) -> Result<Bytes> {
         let (offset, length) = (u64::from(span.offset), span.length as usize);
         let is_written = offset + length as u64 <= self.written.load(Ordering::Acquire);
@@ -237,13 +238,13 @@ impl Segment {
         }
     }
 
-    /// All of it.
+    /// Reads the whole file.
     pub(super) fn bytes(&self) -> Result<Vec<u8>> {
         read(&self.path)
     }
 }
 
-/// The numbers of all segments of a directory, ascending.
+/// Returns the numbers of the segments in a directory, in ascending order.
 pub(super) fn numbers(directory: &Path) -> Result<Vec<NonZeroU32>> {
     let entries = fs::read_dir(directory).map_err(|error| read_error(directory, &error))?;
     let mut numbers = Vec::new();
@@ -257,7 +258,7 @@ pub(super) fn numbers(directory: &Path) -> Result<Vec<NonZeroU32>> {
     Ok(numbers)
 }
 
-/// The file of a segment.
+/// Returns the file name of a segment.
 pub(super) fn name(number: NonZeroU32) -> String {
     format!("{number:010}.log")
 }
@@ -266,7 +267,6 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>> {
     fs::read(path).map_err(|error| read_error(path, &error))
 }
 
-/// Makes the names in a directory durable.
 pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
@@ -288,34 +288,38 @@ mod tests {
     use crate::journal::header::Header;
     use rustix::fs::{SeekFrom, seek};
 
-    /// Who has met the failure may not have poisoned the journal yet.
+    /// The thread that saw the failure may not have poisoned the journal yet.
     #[test]
     fn no_sync_succeeds_after_a_write_that_failed() {
         let directory = crate::direct::test_directory();
         let made = Segment::create(directory.path(), NonZeroU32::MIN, 1 << 20, true, |_| false);
         let segment = made.expect("a segment");
-        // No file goes on there.
+        // A write at this offset always fails.
         segment.resume(1 << 63).expect("nothing to read");
-        segment.append(&[b"a record"]).expect("it is gathered");
+        segment
+            .append(&[b"a record"])
+            .expect("the record is buffered");
         for handle in segment.handles().expect("the file is there").iter() {
             assert!(segment.sync_by(handle).is_err());
         }
     }
 
-    /// File systems that know which blocks were never written call them a hole.
+    /// The file system reports preallocated blocks that were never written as a hole.
     #[test]
     fn zeros_are_written_until_somebody_waits() {
         let directory = crate::direct::test_directory();
         assert!(
             stay_in_place(directory.path()),
-            "this test needs a file system that overwrites in place: set TMPDIR to a directory on ext4 or XFS"
+            "this test needs a file system that overwrites in place: set TMPDIR to a directory \
+             on ext4 or XFS"
         );
         let bytes = (1 << 20) + 5000;
         for (number, end) in [(1, bytes), (2, 1 << 19)] {
             let number = NonZeroU32::new(number).expect("a number");
             let made = Segment::create(directory.path(), number, bytes, true, |at| at < end);
             let segment = made.expect("a segment");
-            let hole = seek(&segment.file, SeekFrom::Hole(0)).expect("how far it is written");
+            let hole =
+                seek(&segment.file, SeekFrom::Hole(0)).expect("the offset of the first hole");
             assert!(hole >= end, "written up to {hole} instead of {end}");
             let content = segment.bytes().expect("readable");
             assert!(content.len() as u64 >= bytes);

@@ -1,27 +1,25 @@
-//! Whose turn it is to sync.
+//! Group commit: schedules all fsyncs of a [`super::Journal`] except the one that closes a segment.
 //!
-//! *Place*: every sync of a [`super::Journal`] passes here, but that which ends a segment.
+//! A caller waits if an fsync in flight already covers its records. Otherwise it starts its own, as
+//! soon as none is in flight or the latest has been running for [`SYNC_GAP`].
 //!
-//! *Life of a turn*: somebody wants records durable → waits, if a sync under way is for them too → has a lane, if no sync is under way
-//! or the last one has taken [`SYNC_GAP`] by now → syncs → frees it. On a quick disk syncs so follow each other, and each serves all
-//! that came meanwhile; on a slow one nobody waits for the end of one that is of no use to him.
-//!
-//! *Limits*: [`SYNCS_MAX`] at once.
-//!
-//! *Next stop*: [`super::segment`].
+//! On a fast disk, fsyncs therefore run back to back, and each covers all records that arrived
+//! during the previous one. On a slow disk, up to [`SYNCS_MAX`] overlap, so a caller need not wait
+//! out an fsync that does not cover its records.
 
 use parking_lot::{Condvar, Mutex};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Syncs that may be under way at once. With three a record waits a sixth of a sync for the next one to begin, instead of half.
+/// The maximum number of concurrent fsyncs. With three, a record waits on average a sixth of the
+/// fsync latency for the next one to start, instead of half.
 pub const SYNCS_MAX: usize = 3;
-/// Least time between the beginnings of two that are. Less: each serves few.
+/// The minimum time between the starts of overlapping fsyncs. A shorter gap would batch fewer
+/// records.
 pub const SYNC_GAP: Duration = Duration::from_millis(2);
 
-/// What is durable, and what is about to be.
 pub(super) struct Syncs {
-    /// Records up to this sequence number.
+    /// The sequence number up to which records are durable.
     durable: AtomicU64,
     under_way: Mutex<UnderWay>,
     ended: Condvar,
@@ -29,16 +27,16 @@ pub(super) struct Syncs {
 }
 
 struct UnderWay {
-    /// Up to which sequence number each one is for, at least.
+    /// For each fsync in flight, a sequence number that it is known to cover.
     lanes: [Option<u64>; SYNCS_MAX],
-    /// When the last one began.
+    /// The start of the latest fsync.
     began: Instant,
 }
 
-/// Leave to sync, until it is dropped.
+/// Permission to run an fsync, released on drop.
 pub(super) struct Turn<'a> {
     syncs: &'a Syncs,
-    /// Nobody else has it meanwhile.
+    /// The index of the sync handle reserved for this permit.
     pub(super) lane: usize,
 }
 
@@ -55,17 +53,17 @@ impl Syncs {
         }
     }
 
-    /// Records up to this sequence number are durable.
+    /// Returns the sequence number up to which records are durable.
     pub(super) fn durable(&self) -> u64 {
         self.durable.load(Ordering::Relaxed)
     }
 
-    /// Those up to `sequence` are now.
+    /// Records that everything up to `sequence` is durable.
     pub(super) fn reached(&self, sequence: u64) {
         self.durable.fetch_max(sequence, Ordering::Relaxed);
     }
 
-    /// Waits for a turn; none if others have made the records up to `sequence` durable.
+    /// Waits for a permit. Returns `None` if other threads have made `sequence` durable.
     pub(super) fn turn(&self, sequence: u64) -> Option<Turn<'_>> {
         let mut under_way = self.under_way.lock();
         while self.durable() < sequence {
@@ -99,8 +97,9 @@ mod tests {
     use super::*;
     use std::thread;
 
-    /// The lane of who asks for `sequence` while `held` are under way, which end a moment later and reach `reached`; and whether he
-    /// has waited for that.
+    /// Requests a permit for `sequence` while fsyncs for `held` are in flight. They finish shortly
+    /// afterwards and make `reached` durable. Returns the granted slot and whether the request
+    /// waited for them.
     fn asks(syncs: &Syncs, held: &[u64], sequence: u64, reached: u64) -> (Option<usize>, bool) {
         let turns: Vec<_> = held.iter().map(|held| syncs.turn(*held)).collect();
         thread::scope(|scope| {
@@ -108,7 +107,7 @@ mod tests {
                 let lane = syncs.turn(sequence).map(|turn| turn.lane);
                 (lane, syncs.durable() == reached)
             });
-            // Only so that who would not wait has the time to show it.
+            // Give a request that does not block time to return.
             thread::sleep(Duration::from_millis(50));
             syncs.reached(reached);
             drop(turns);

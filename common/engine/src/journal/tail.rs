@@ -1,21 +1,19 @@
-//! The end of a segment: records are gathered in memory until somebody syncs, and written in whole blocks, past the page cache, where
-//! that is possible.
+//! The write buffer at the end of a [`super::segment::Segment`].
 //!
-//! *Place*: each [`super::segment::Segment`] has one.
+//! A direct write blocks until the disk completes it. Records are therefore buffered until the next
+//! sync, which writes them all at once while other threads append to a second buffer. A reader
+//! always finds a value in the file or in one of the two buffers. Without direct I/O, records go
+//! straight to the page cache.
+//!
+//! Direct I/O writes whole blocks. A partial last block is padded with zeros, and the next write
+//! repeats it with its existing bytes unchanged:
 //!
 //! ```text
-//!   [ block ][ block ][ rec|0000 ]      the last block is written again with what comes next: bytes that were there before
-//!                                       stay as they are
+//!   [ block ][ block ][ rec|0000 ]
 //! ```
 //!
-//! *Why in memory*: past the page cache a write takes as long as the disk does. Whoever adds records meanwhile does not wait, and all of
-//! them are one write.
-//!
-//! *Invariants*: bytes are found in the file, in what is being written or in what is filled, whenever somebody looks.
-//!
-//! *Limits*: [`GATHERED_MAX`] bytes and one record, twice; two pieces of zeros while a file is filled.
-//!
-//! *Next stop*: [`crate::direct`].
+//! Each buffer holds at most [`BUFFERED_MAX`] bytes plus one record. Zero-filling uses two more
+//! chunks of memory.
 
 use crate::direct::{self, BLOCK, Buffer};
 use std::fs::File;
@@ -24,38 +22,37 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Bytes that are gathered at most: whoever adds more writes them out.
+/// The buffer size at which an append writes the buffer out.
 const GATHERED_MAX: usize = 4 << 20;
 
-/// Zeros that are written at once, a multiple of a block's size.
+/// The size of one zero-filling write, a multiple of the block size.
 const FILL_BYTES: usize = 256 << 10;
 
-/// Where a segment goes on.
 pub(super) enum Tail {
-    /// Through the page cache, at once.
+    /// Records are written to the page cache immediately.
     Buffered,
-    /// Past it, when somebody syncs.
+    /// Records are written with direct I/O at the next sync.
     Direct(Gathered),
 }
 
-/// What is on its way to the file.
+/// The records that have not reached the file yet.
 pub(super) struct Gathered {
     file: Arc<File>,
-    /// Takes what is added.
+    /// The buffer that receives appends.
     filling: Blocks,
-    /// Is being written.
+    /// The buffer that is being written.
     writing: Option<Arc<Blocks>>,
 }
 
-/// Whole blocks in memory, the first of which begins at a multiple of a block's size, there and in the file.
+/// A buffer that is block-aligned both in memory and in the file.
 #[derive(Default)]
 pub(super) struct Blocks {
     memory: Buffer,
-    /// Where they begin in the file.
+    /// The file offset of the buffer.
     at: u64,
-    /// Bytes that are there.
+    /// The number of bytes in use.
     filled: usize,
-    /// How many of them the file has already.
+    /// The length of the prefix that is already in the file.
     known: usize,
 }
 
@@ -71,7 +68,8 @@ impl Tail {
         }))
     }
 
-    /// Goes on at the `end` of what a file has; up to where all is in the file from now on.
+    /// Prepares to append at `end`. Returns the offset below which values can be read from the
+    /// file.
     pub(super) fn resume(&mut self, file: &File, end: u64) -> Result<u64> {
         let Self::Direct(gathered) = self else {
             return Ok(u64::MAX);
@@ -83,7 +81,7 @@ impl Tail {
         Ok(end)
     }
 
-    /// Adds bytes behind the `end` of what is there; whether they should be written out now.
+    /// Appends bytes at `end`, and returns whether the buffer should be written out now.
     pub(super) fn append(&mut self, file: &File, end: u64, pieces: &[&[u8]]) -> Result<bool> {
         let Self::Direct(gathered) = self else {
             file.write_all_at(&pieces.concat(), end)?;
@@ -93,7 +91,8 @@ impl Tail {
         Ok(gathered.filling.filled >= GATHERED_MAX)
     }
 
-    /// What is to be written, if there is something. Until it is [`Self::written`] it is found here.
+    /// Swaps the buffers and returns the one to write, if there is new data. It stays readable
+    /// until [`Self::finish_write`].
     pub(super) fn take_out(&mut self) -> Option<(Arc<File>, Arc<Blocks>)> {
         let Self::Direct(gathered) = self else {
             return None;
@@ -102,7 +101,7 @@ impl Tail {
         if full.filled == full.known {
             return None;
         }
-        // The last block, if it is not full, is where the next bytes go.
+        // Carry a partial last block over to the new buffer.
         let last = full.filled - full.filled % BLOCK;
         let next = Blocks::new(full.at + last as u64, &full.bytes()[last..]);
         let full = Arc::new(std::mem::replace(&mut gathered.filling, next));
@@ -110,14 +109,14 @@ impl Tail {
         Some((gathered.file.clone(), full))
     }
 
-    /// What was taken out is in the file.
+    /// Releases the buffer that has been written.
     pub(super) fn written(&mut self) {
         if let Self::Direct(gathered) = self {
             gathered.writing = None;
         }
     }
 
-    /// Bytes at a place that may not be in the file yet.
+    /// Returns the bytes at file offset `at` if they are in a buffer.
     pub(super) fn value(&self, at: u64, length: usize) -> Option<Vec<u8>> {
         let Self::Direct(gathered) = self else {
             return None;
@@ -128,8 +127,9 @@ impl Tail {
     }
 }
 
-/// Writes zeros into a file that nobody has written to, past the page cache (through it they cost more than they bring), while
-/// `goes_on` at the place of the next ones: up to `bytes`, and to the end of a block.
+/// Zero-fills a new file up to `bytes`, rounded up to a block, while `keep_filling` returns true
+/// for the next offset. It uses direct I/O, because zero-filling through the page cache costs more
+/// than it saves.
 pub(super) fn fill(path: &Path, bytes: u64, mut goes_on: impl FnMut(u64) -> bool) -> Result<()> {
     let file = direct::open(path)?;
     let zeros = Blocks::new(0, &[0; FILL_BYTES]);
@@ -145,7 +145,7 @@ pub(super) fn fill(path: &Path, bytes: u64, mut goes_on: impl FnMut(u64) -> bool
 }
 
 impl Blocks {
-    /// Holds these bytes, which the file has, and goes on behind them.
+    /// Creates a buffer that starts with bytes that the file already has at offset `at`.
     fn new(at: u64, known: &[u8]) -> Self {
         let mut blocks = Self {
             at,
@@ -156,17 +156,16 @@ impl Blocks {
         blocks
     }
 
-    /// The bytes that are there.
     fn bytes(&self) -> &[u8] {
         &self.memory[..self.filled]
     }
 
-    /// Those bytes, with zeros up to a whole block, and where they go.
+    /// Returns the contents padded to whole blocks, and their file offset.
     pub(super) fn whole(&self) -> (&[u8], u64) {
         (&self.memory[..self.filled.next_multiple_of(BLOCK)], self.at)
     }
 
-    /// Where the bytes end in the file.
+    /// Returns the file offset after the last byte.
     pub(super) fn end(&self) -> u64 {
         self.at + self.filled as u64
     }
@@ -180,11 +179,11 @@ impl Blocks {
             blocks[self.filled..][..piece.len()].copy_from_slice(piece);
             self.filled += piece.len();
         }
-        // What was here before is no record of this place.
+        // Clear stale data from an earlier use of the buffer.
         blocks[self.filled..].fill(0);
     }
 
-    /// Makes room for `length` bytes.
+    /// Grows the buffer to at least `length` bytes.
     fn hold(&mut self, length: usize) {
         if self.memory.len() >= length {
             return;
@@ -229,12 +228,12 @@ mod tests {
                 for (direct, (tail, file)) in [false, true].into_iter().zip(tails.iter_mut().zip(&files)) {
                     if number == again {
                         *tail = open(direct);
-                        tail.resume(file, end).expect("what is there");
+                        tail.resume(file, end).expect("the last block is readable");
                     }
                     let (head, rest) = bytes.split_at(size / 3);
                     tail.append(file, end, &[head, rest]).expect("a write");
                     if direct && let Some((out, blocks)) = tail.take_out() {
-                        // Not in the file yet, and no longer what is filled.
+                        // The value is now only in the buffer that is being written.
                         let (whole, at) = blocks.whole();
                         let found = tail.value(end, bytes.len());
                         prop_assert!(found.as_ref() == Some(&bytes));

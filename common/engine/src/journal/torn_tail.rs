@@ -14,8 +14,9 @@ use super::header::START;
 use super::record::{ALIGNMENT, HEADER, Record, Stamp, Unverified};
 use super::salt::Salt;
 
-/// How many times its file size the format 1 search may checksum in order to step over records. Forged headers could
-/// otherwise make the search quadratic. At the limit the search examines every remaining offset.
+/// The number of bytes that the format 1 search may checksum to step over records, as a multiple of
+/// the file size. Forged headers could otherwise make the search quadratic. At the limit the search
+/// examines every remaining offset.
 const CHECKSUM_PASSES_MAX: usize = 8;
 
 /// The part of a segment file that follows its last valid record.

@@ -1,58 +1,48 @@
-//! What RocksDB does in the background, and how well reads are served from memory.
+//! RocksDB statistics on flushes, compactions and caches, for the store's metrics.
 //!
-//! *Place*: the store's meters ask for it before they are shown.
-//!
-//! *Invariants*: counted since the database was opened; only what RocksDB counts without looking at a clock, so that reads
-//! pay next to nothing.
-//!
-//! *Limits*: each call asks RocksDB for a dozen numbers of each family, some under its lock: for seconds, not for requests.
-//!
-//! *Source*: the comments in RocksDB's `statistics.h` and `db.h`.
-//!
-//! *Next stop*: [`super::options`].
+//! Only counters that need no timer are enabled, so their cost on the read path is negligible.
+//! Collecting the statistics queries about a dozen properties per column family, some under the
+//! database mutex, so do not do it per request. RocksDB documents them in `statistics.h` and
+//! `db.h`.
 
 use super::Rocks;
 use super::options::LEVEL0_FILES;
 use rocksdb::properties;
 use rocksdb::statistics::Ticker;
 
-/// Counters since the start, and states.
+/// Current gauges, and counters since the database was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Activity {
-    /// Blocks found in the cache.
+    /// Block cache hits.
     pub cache_hits: u64,
-    /// Blocks that were read from a file.
+    /// Block cache misses.
     pub cache_misses: u64,
-    /// Look-ups that a filter spared a table.
+    /// SST file reads avoided by a Bloom filter.
     pub filtered: u64,
-    /// Look-ups that a memtable answered.
     pub memtable_hits: u64,
-    /// Bytes of tables that flushes wrote.
+    /// Bytes written by flushes.
     pub flush_bytes: u64,
-    /// Bytes that compactions read.
     pub compaction_read_bytes: u64,
-    /// Bytes that compactions wrote.
     pub compaction_write_bytes: u64,
-    /// Microseconds that writes were held up for.
+    /// Time spent in write stalls.
     pub stall_micros: u64,
-    /// Bytes of memtables, those that are being flushed too.
+    /// The size of all memtables, including those being flushed.
     pub memtable_bytes: u64,
-    /// Bytes that compactions have before them, about.
+    /// The estimated compaction backlog.
     pub pending_compaction_bytes: u64,
-    /// Files of level 0, of all families.
+    /// The number of level 0 files across all column families.
     pub level0_files: u64,
-    /// Flushes that run.
+    /// The number of running flushes.
     pub flushes: u64,
-    /// Compactions that run.
+    /// The number of running compactions.
     pub compactions: u64,
-    /// Whether writes are stopped until there are fewer files or memtables.
+    /// True if writes are stopped until there are fewer files or memtables.
     pub stopped: bool,
-    /// Bytes of blocks in the cache.
+    /// The block cache usage.
     pub cache_bytes: u64,
 }
 
 impl Rocks {
-    /// What happens now, and what has happened since the start.
     pub fn activity(&self) -> Activity {
         let count = |ticker| self.database_options.get_ticker_count(ticker);
         let first = self.families.first().map(|name| self.handle(name));
@@ -79,13 +69,14 @@ impl Rocks {
         }
     }
 
-    /// Whether a family has as many files in level 0 as two merges take: with three times as many writes are slowed down.
+    /// Returns whether any column family has twice as many level 0 files as trigger a compaction.
+    /// RocksDB throttles writes at three times the trigger.
     pub(super) fn is_crowded(&self) -> bool {
         let most = 2 * u64::from(LEVEL0_FILES);
         self.level0_files().any(|files| files >= most)
     }
 
-    /// Of each family. RocksDB has this one as text only.
+    /// Returns the count for each column family. RocksDB exposes this property only as a string.
     fn level0_files(&self) -> impl Iterator<Item = u64> + '_ {
         let name = properties::num_files_at_level(0);
         let families = self.families.iter().map(|family| self.handle(family));

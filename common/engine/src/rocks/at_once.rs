@@ -1,19 +1,17 @@
-//! Flushes that begin at once.
+//! Options for flushes that start immediately.
 //!
-//! RocksDB's default puts a flush off while it could slow writes down: as long as compaction is behind, that is, for
-//! minutes under a heavy import. A synced write of a database without log is a flush, apply waits for it, and nothing
-//! would be applied meanwhile.
-//!
-//! *Next stop*: [`super::options`].
+//! By default, RocksDB delays a manual flush while it could cause a write stall, which can take
+//! minutes during a heavy import. Without a WAL, a synced write is a flush, so that delay would
+//! block the apply worker.
 
 use librocksdb_sys as ffi;
 use rocksdb::FlushOptions;
 
-/// Options of a flush that does not wait until no slowdown is near, but until it is done.
+/// Returns options for a blocking flush with `allow_write_stall` set.
 pub(super) fn options() -> FlushOptions {
     let mut options = FlushOptions::default();
     options.set_wait(true);
-    // SAFETY: the pointer is that of living options, and the function only sets a field in them.
+    // SAFETY: The pointer refers to live options, and the function only sets one of their fields.
     #[allow(unsafe_code)]
     unsafe {
         ffi::rocksdb_flushoptions_set_allow_write_stall(inner(&options), 1);
@@ -21,11 +19,11 @@ pub(super) fn options() -> FlushOptions {
     options
 }
 
-/// What the crate `rocksdb` wraps, since it does not offer this option.
+/// Returns the raw pointer, because the `rocksdb` crate does not expose `allow_write_stall`.
 #[allow(unsafe_code)]
 fn inner(options: &FlushOptions) -> *mut ffi::rocksdb_flushoptions_t {
     const { assert!(size_of::<FlushOptions>() == size_of::<*mut ffi::rocksdb_flushoptions_t>()) };
-    // SAFETY: the wrapper is this one pointer and nothing else, as its size says.
+    // SAFETY: The size assertion shows that the wrapper consists of exactly this pointer.
     unsafe {
         std::ptr::from_ref(options)
             .cast::<*mut ffi::rocksdb_flushoptions_t>()
@@ -40,7 +38,7 @@ mod tests {
     #[test]
     fn a_flush_waits_for_no_quiet_moment() {
         let options = options();
-        // SAFETY: as above; it only reads fields.
+        // SAFETY: The pointer refers to live options, and the functions only read their fields.
         #[allow(unsafe_code)]
         let set = unsafe {
             let inner = inner(&options);

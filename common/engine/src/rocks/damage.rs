@@ -1,15 +1,13 @@
-//! Table files with damaged bytes: remembered, kept away from compaction, and taken away in the end.
+//! Tracks corrupt SST files and keeps compactions away from them until they are deleted.
 //!
-//! *Life of a damaged file*: a read, a compaction or a flush meets a wrong checksum → its name is written to
-//! `DIRECTORY.damaged`, and compactions stop, since one that met it would end all writes → whoever uses the engine moves
-//! what lies between its keys elsewhere → [`Engine::discard_damaged`] → compactions go on.
+//! When a read, flush or compaction finds a checksum mismatch, the engine records the file name in
+//! `DIRECTORY.damaged`. It also disables compactions, because one that read the file would make
+//! RocksDB reject all writes. The caller moves the affected key range to other stores and calls
+//! [`Engine::discard_corrupt_file`], after which compactions resume. In the meantime, level 0 files
+//! accumulate and eventually stall writes.
 //!
-//! *Limits and failure*: a file of level 0 cannot be taken away, since newer ones lie over it: the directory has to be
-//! emptied. While compactions stand still, files of level 0 add up, until writes are slowed down and stop.
-//!
-//! *Source*: RocksDB, `DeleteFilesInRange` (files that lie in the range as a whole, of level 1 and below).
-//!
-//! *Next stop*: `place`, which finds the name in RocksDB's words.
+//! RocksDB's `DeleteFilesInRange` deletes only files that are entirely within the range and not in
+//! level 0. A corrupt level 0 file therefore requires emptying the data directory.
 
 use super::Rocks;
 use super::place::table_in;
@@ -21,14 +19,14 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// Names of damaged files of one database.
+/// The names of a database's corrupt files.
 pub(super) struct Damage {
     list: PathBuf,
     names: Mutex<BTreeSet<String>>,
 }
 
 impl Damage {
-    /// What earlier lives have found.
+    /// Loads the names recorded by earlier runs.
     pub(super) fn load(directory: &Path) -> Result<Self> {
         let mut list = directory.to_path_buf().into_os_string();
         list.push(".damaged");
@@ -44,12 +42,11 @@ impl Damage {
         })
     }
 
-    /// Whether there is any.
     pub(super) fn is_empty(&self) -> bool {
         self.names.lock().is_empty()
     }
 
-    /// Writes the list down, so that a restart knows it before a compaction does.
+    /// Persists the list, so that compactions stay disabled after a restart.
     fn save(&self, names: &BTreeSet<String>) -> std::io::Result<()> {
         if names.is_empty() {
             return fs::remove_file(&self.list);
@@ -69,7 +66,7 @@ fn cannot(list: &Path, error: &std::io::Error) -> Error {
 }
 
 impl Rocks {
-    /// Notes the table file that an error names, if it names one.
+    /// Records the SST file that an error names, if any.
     pub(super) fn note_damage(&self, error: &rocksdb::Error) {
         let Some(name) = table_in(error.as_ref()) else {
             return;
@@ -77,7 +74,7 @@ impl Rocks {
         let mut names = self.damage.names.lock();
         if names.insert(name) {
             self.set_compactions(false);
-            // What cannot be written down is met again after a restart.
+            // If saving fails, the corruption is detected again after a restart.
             let _ = self.damage.save(&names);
         }
     }
@@ -86,7 +83,8 @@ impl Rocks {
         let value = if on { "false" } else { "true" };
         for family in &self.families {
             let options = [("disable_auto_compactions", value)];
-            // An option that is not taken leaves what was: a compaction may meet the damage, and end all writes.
+            // On failure the old setting remains, so a compaction may hit the corruption and stop
+            // all writes.
             let _ = self.db.set_options_cf(self.handle(family), &options);
         }
     }
@@ -112,7 +110,7 @@ impl Rocks {
             };
             found.push(DamagedFile {
                 name,
-                // Families are a list of at most 256.
+                // There are at most 256 column families.
                 family: Family(u8::try_from(family).unwrap_or(u8::MAX)),
                 first: Bytes::from(file.start_key.unwrap_or_default()),
                 last: Bytes::from(file.end_key.unwrap_or_default()),

@@ -1,27 +1,23 @@
-//! About what lies in a range of keys, by what RocksDB knows of its tables without reading their data.
+//! Estimates the size of a key range from SST file metadata.
 //!
-//! *Place*: [`crate::Engine::extent`].
+//! RocksDB uses the index blocks to compute the file bytes between the ends of the range. This
+//! module converts them to a key count and an uncompressed size, using the averages of the column
+//! family.
 //!
-//! *Life of an answer*: RocksDB finds both ends of the range in the tables' indexes and says how many bytes of files lie
-//! between them → what a byte of the family's files holds on average, in pairs and in bytes of keys and values, makes an
-//! [`Extent`] of it.
-//!
-//! *Limits*: memtables are left out. What compresses better than the rest of its family seems smaller than it is. What was
-//! overwritten or deleted counts until its tables are merged. Blocks count whole or not at all: a range that is smaller may
-//! seem empty.
-//!
-//! *Next stop*: [`super::Rocks`].
+//! The estimate ignores memtables, and includes overwritten and deleted data until it is compacted.
+//! It is too low for data that compresses better than average. A range smaller than a block may
+//! appear empty.
 
 use super::{AFTER_EVERY_KEY, Rocks};
 use crate::{Error, Extent, Family, Result};
 use parking_lot::Mutex;
 use rocksdb::{Range, properties};
 
-/// What RocksDB adds to each key: a sequence number and what was done.
+/// The size of the sequence number and value type that RocksDB appends to each key.
 const KEY_TRAILER_BYTES: u64 = 8;
 
-/// What the tables of each family hold. To find out means to look at every table, and regions are asked for by the
-/// thousand: it is kept as long as the tables are the same, by the number that RocksDB counts their changes with.
+/// The cached totals of each column family, valid for one super version. Computing them visits
+/// every SST file, and callers estimate thousands of regions.
 pub(super) struct Contents(Vec<Mutex<Option<(u64, Tables)>>>);
 
 impl Contents {
@@ -30,17 +26,16 @@ impl Contents {
     }
 }
 
-/// All tables of a family.
+/// The totals over all SST files of a column family.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Tables {
-    /// Bytes of files.
     file_bytes: u64,
     holds: Extent,
 }
 
 impl Tables {
-    /// Reads what RocksDB says of their contents: `name=number`, separated by `; `. What it says there of their size leaves
-    /// out a kilobyte or two of each.
+    /// Parses the aggregated table properties, which are `name=number` pairs separated by `; `. The
+    /// file size is passed separately, because the properties omit a kilobyte or two per file.
     fn parse(text: &str, file_bytes: u64) -> Option<Self> {
         let number = |wanted: &str| -> Option<u64> {
             let mut pairs = text.split(';').filter_map(|pair| pair.split_once('='));
@@ -58,7 +53,7 @@ impl Tables {
         })
     }
 
-    /// What so many bytes of the files hold.
+    /// Scales the totals to `file_bytes` of SST data.
     fn part(&self, file_bytes: u64) -> Extent {
         let part = |all: u64| {
             let part = u128::from(all) * u128::from(file_bytes);
@@ -115,8 +110,9 @@ impl Rocks {
         let tables = text
             .as_deref()
             .and_then(|text| Tables::parse(text, file_bytes));
-        let tables =
-            tables.ok_or_else(|| Error::Read(format!("RocksDB says of its tables: {text:?}")))?;
+        let tables = tables.ok_or_else(|| {
+            Error::Read(format!("cannot parse RocksDB's table properties: {text:?}"))
+        })?;
         *known = version.map(|version| (version, tables));
         Ok(tables)
     }
@@ -128,9 +124,9 @@ mod tests {
 
     #[test]
     fn a_part_of_the_files_holds_that_part_of_the_pairs() {
-        let text = "# data blocks=2; # entries=110; # deletions=10; raw key size=1980; raw average key size=18.0; \
-                    raw value size=8900; data block size=4000; filter policy name=none";
-        let tables = Tables::parse(text, 5000).expect("it is all there");
+        let text = "# data blocks=2; # entries=110; # deletions=10; raw key size=1980; raw average \
+             key size=18.0; raw value size=8900; data block size=4000; filter policy name=none";
+        let tables = Tables::parse(text, 5000).expect("all properties are present");
         let (bytes, keys) = (10_000, 100);
         assert_eq!(tables.part(5000), Extent { bytes, keys });
         let half = Extent {

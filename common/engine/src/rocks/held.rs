@@ -1,8 +1,5 @@
-//! A view of one moment that keeps its database open.
-//!
-//! *Place*: [`crate::Engine::hold`]. RocksDB's snapshots borrow the database; this one owns a share of it.
-//!
-//! *Next stop*: `view` in [`super`].
+//! A snapshot that keeps its database open. RocksDB's snapshots borrow the database, so this one is
+//! stored together with an `Arc` of it.
 
 use super::{Rocks, View};
 use crate::{Direction, Family, Result, Snapshot, Visitor};

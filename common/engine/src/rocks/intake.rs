@@ -1,22 +1,15 @@
-//! Sets of pairs as table files beside the database.
-//!
-//! *Place*: [`super::Rocks`] implements [`Intake`] here.
+//! SST ingestion: the implementation of [`Ingest`] for RocksDB.
 //!
 //! ```text
 //! kv/                       the database
-//! kv.staged/NAME/FAMILY     one table file a family, while it is written
-//! kv.staged/NAME.ready/     a finished set: the folder is renamed when all its files are on the disk
+//! kv.staged/NAME/FAMILY     an unfinished set, with one SST file per column family
+//! kv.staged/NAME.ready/     a finished set, renamed once all its files are durable
 //! ```
 //!
-//! *Life of a file*: written and synced → linked under a second name → RocksDB moves that name into the database, so
-//! nothing is copied and the set can be taken in again.
-//!
-//! *Limits and failure*: RocksDB flushes first what it has in memory of the same keys. A table whose checksum is wrong
-//! is refused.
-//!
-//! *Source*: RocksDB, `IngestExternalFileOptions` (the file itself is not written to).
-//!
-//! *Next stop*: `wal`.
+//! To ingest a file, the engine creates a hard link and lets RocksDB move the link into the
+//! database. RocksDB does not modify the file (see `IngestExternalFileOptions`), so nothing is
+//! copied and the set can be ingested again. RocksDB first flushes any overlapping memtables, and
+//! rejects a file if it finds a checksum mismatch.
 
 use super::Rocks;
 use super::place::name_place;
@@ -27,7 +20,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 const READY: &str = ".ready";
-/// The second name of a table while it is taken in.
+/// The extension of the hard link that RocksDB ingests.
 const LINK: &str = "link";
 
 impl Rocks {
@@ -114,13 +107,13 @@ impl Intake for Rocks {
     }
 }
 
-/// A set in the making.
+/// Writes the SST files of a staged set.
 struct Files<'a> {
     engine: &'a Rocks,
     name: String,
     folder: PathBuf,
     order: Order,
-    /// The table of the family that is being written.
+    /// The SST file that is being written, and its column family.
     table: Option<(Family, SstFileWriter<'a>)>,
 }
 
@@ -145,7 +138,7 @@ impl Stage for Files<'_> {
             let path = self.folder.join(family.0.to_string());
             let options = self.engine.table_options.get(usize::from(family.0));
             let Some(options) = options else {
-                return Err(Error::Read(format!("there is no family {}", family.0)));
+                return Err(Error::Read(format!("unknown column family {}", family.0)));
             };
             let writer = SstFileWriter::create(options);
             writer.open(&path).map_err(|error| cannot(&path, &error))?;
@@ -173,7 +166,8 @@ fn sync(path: &Path) -> Result<()> {
     synced.map_err(|error| cannot(path, &error))
 }
 
-/// Nothing that was acknowledged depends on a staged set: whoever sent it sends it again.
+/// Builds an error that does not poison the engine. No acknowledged write depends on a staged set,
+/// and its sender retries.
 fn cannot(path: &Path, error: &dyn std::fmt::Display) -> Error {
     Error::Read(format!("{}: {error}", path.display()))
 }

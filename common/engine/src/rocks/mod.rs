@@ -1,25 +1,19 @@
-//! The engine on RocksDB.
+//! The RocksDB engine, which holds the state machines of stores and PD.
 //!
-//! *Place*: stores open two (`kv/`, `raft/`) and placement drivers two; they share one [`BlockCache`].
+//! A batch is appended to the write-ahead log (`*.log`), fsynced on request, and inserted into the
+//! memtables. Background flushes write the memtables to SST files (`*.sst`), after which the log
+//! file is deleted. With [`Options::without_wal`], as in a store's `kv/` directory, a synced write
+//! waits for a flush instead. All column families share one WAL or are flushed atomically, so a
+//! batch is atomic across a crash either way.
 //!
-//! *Types to know*: [`Rocks`], [`Options`] (`options`), `wal` (what RocksDB itself would overlook in its log).
+//! Checksums are always verified. Corruption is reported as [`Error::Corrupt`] with its file and
+//! offset. The WAL and manifest are checked on open (`verify_log`). SST files are checked by every
+//! read and compaction, and also on open if [`Options::verify`] is set.
 //!
-//! *Life of a batch*: [`LogEngine::write`] → one record of the write-ahead log (`*.log`), fsynced if asked → memtable
-//! of each family → table files (`*.sst`) in the background → the log file is deleted. `kv/` has no such log
-//! ([`Options::unlogged`]): there a synced batch waits for its tables.
+//! Opening a directory that is locked or holds foreign data returns [`Error::Open`]. A failed write
+//! or sync poisons the engine, because the state of the disk is unknown until the next recovery.
 //!
-//! *Invariants*: every family is in the same log, or flushed together where there is none, so a batch over several
-//! families is atomic at a crash too.
-//! Checksums are verified on every read, in compaction and on open; there is no option to turn that off.
-//!
-//! *Limits and failure*: a directory that another process holds, or that was made by something else, is
-//! [`Error::Open`]. Damage (`damage`) is [`Error::Corrupt`] with file and offset, on open where [`Options::verify`] says so
-//! and in the log, otherwise on the read that meets it. A failed write or sync poisons the engine for the
-//! rest of the process: what the disk holds is known again only after a restart.
-//!
-//! *Source*: the comments in RocksDB's `options.h` and `log_format.h`.
-//!
-//! *Next stop*: `wal`; the end of the tour.
+//! RocksDB documents the underlying guarantees in `options.h` and `log_format.h`.
 
 mod activity;
 mod at_once;
@@ -49,25 +43,25 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-/// Stands for plus infinity in a range deletion, which RocksDB wants to have an end. Keys are at most 8 KiB, 9.3
-/// KiB encoded, so no key is as long a row of `FF`.
+/// The end key for an unbounded range, since RocksDB requires one. Keys are at most 8 KiB, or 9.3
+/// KiB when encoded, so all of them sort before it.
 const AFTER_EVERY_KEY: [u8; 16 * 1024] = [0xFF; 16 * 1024];
 
-/// What an operation takes in RocksDB's batch beside its key and value, at most.
+/// The maximum overhead of an operation in a RocksDB write batch.
 const OPERATION_BYTES: usize = 16;
 
-/// Read ahead this many bytes where everything will be read: one or two requests to the disk at a time.
+/// The readahead for a full verification, which keeps one or two disk requests in flight.
 const VERIFY_READAHEAD_BYTES: usize = 2 * 1024 * 1024;
 
-/// One RocksDB database.
+/// A RocksDB database.
 pub struct Rocks {
     db: DB,
     directory: PathBuf,
-    /// Position = [`Family`].
+    /// The column family names, indexed by [`Family`].
     families: Vec<String>,
-    /// What the database was opened with: RocksDB's counters are in it.
+    /// The options that the database was opened with, which own its statistics.
     database_options: rocksdb::Options,
-    /// How tables of each family are made.
+    /// The options for writing each column family's SST files.
     table_options: Vec<rocksdb::Options>,
     logged: bool,
     damage: Damage,
@@ -81,10 +75,10 @@ pub struct Rocks {
 }
 
 impl Rocks {
-    /// Opens the database in `directory`, creating it if there is none.
+    /// Opens or creates the database in `directory`.
     ///
-    /// Errors: [`Error::Open`] if another process holds it or the operating system refuses; [`Error::Corrupt`]
-    /// if files are missing or damaged.
+    /// Returns [`Error::Open`] if another process holds its lock or an I/O error occurs, and
+    /// [`Error::Corrupt`] if files are missing or corrupt.
     pub fn open(directory: impl AsRef<Path>, options: &Options) -> Result<Self> {
         let directory = directory.as_ref().to_path_buf();
         std::fs::create_dir_all(&directory).map_err(|error| Error::Open {
@@ -134,7 +128,7 @@ impl Rocks {
         Ok(engine)
     }
 
-    /// Reads every block of every table file and checks it against its checksum, without filling the cache.
+    /// Verifies the checksum of every SST block without filling the block cache.
     pub fn verify(&self) -> Result<()> {
         for family in &self.families {
             let mut options = ReadOptions::default();
@@ -151,7 +145,7 @@ impl Rocks {
         Ok(())
     }
 
-    /// Writes all memtables to table files, so that the log before is not needed any more.
+    /// Flushes all memtables to SST files, which makes the existing WAL obsolete.
     pub fn flush(&self) -> Result<()> {
         self.check_poison()?;
         let families: Vec<_> = self.families.iter().map(|name| self.handle(name)).collect();
@@ -160,7 +154,8 @@ impl Rocks {
             .map_err(|error| self.poison(&error))
     }
 
-    /// Rewrites all table files, applying deletions and [`FamilyOptions::drop`]. Slow: reads and writes everything.
+    /// Runs a full compaction, which applies tombstones and [`FamilyOptions::compaction_filter`].
+    /// This is slow because it rewrites all data.
     pub fn compact(&self) {
         for family in &self.families {
             self.db
@@ -171,14 +166,14 @@ impl Rocks {
     fn handle(&self, name: &str) -> &ColumnFamily {
         self.db
             .cf_handle(name)
-            .expect("every family was opened with the database")
+            .expect("every column family was opened with the database")
     }
 
     fn family(&self, family: Family) -> &ColumnFamily {
         let name = self
             .families
             .get(usize::from(family.0))
-            .expect("the family is one of those the engine was opened with");
+            .expect("the engine was opened with this column family");
         self.handle(name)
     }
 
@@ -208,10 +203,9 @@ impl Rocks {
     }
 
     fn translate(&self, batch: &WriteBatch) -> rocksdb::WriteBatch {
-        // Keys and values, and what RocksDB says before each of them.
         let bytes = batch.bytes() + batch.operations().len() * OPERATION_BYTES;
         let mut out = rocksdb::WriteBatch::with_capacity_bytes(bytes);
-        // One place for all values that have a head: it stays in the processor's cache.
+        // Join all two-part values in one buffer, which stays in the CPU cache.
         let mut joined = Vec::new();
         for operation in batch.operations() {
             match operation {
@@ -241,7 +235,7 @@ impl Rocks {
     }
 
     fn property(&self, name: &rocksdb::properties::PropName) -> u64 {
-        // A property that cannot be read counts as nothing: statistics never fail a server.
+        // An unreadable property counts as 0, because statistics must never fail a server.
         self.families
             .iter()
             .filter_map(|family| {
@@ -286,7 +280,7 @@ impl LogEngine for Rocks {
                 .write_opt(self.translate(&batch), options)
                 .map_err(|error| self.poison(&error))?;
         }
-        // RocksDB writes no log record for an empty batch, so nothing would carry the sync.
+        // RocksDB writes no WAL record for an empty batch, so the sync has to be explicit.
         if synced && (batch.is_empty() || !self.logged) {
             self.sync()?;
         }
@@ -338,7 +332,7 @@ impl Engine for Rocks {
 
     fn get_durable(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
         if self.logged {
-            // What is in the log and what of it is synced is not told apart.
+            // RocksDB does not distinguish synced from unsynced WAL records when reading.
             self.sync()?;
         }
         self.db
@@ -372,11 +366,10 @@ impl Engine for Rocks {
     }
 }
 
-/// A view of one moment.
 struct View<'a> {
     engine: &'a Rocks,
     snapshot: rocksdb::Snapshot<'a>,
-    /// Whether blocks that its scans read stay in the cache.
+    /// True if scans add blocks to the block cache.
     fills_cache: bool,
 }
 
@@ -438,8 +431,8 @@ impl Snapshot for View<'_> {
     }
 }
 
-/// Refuses a directory that has data files but lost the file that names them: RocksDB would take it for a new
-/// database and delete what it finds.
+/// Rejects a directory that has data files but no `CURRENT` file. RocksDB would treat it as a new
+/// database and delete the files.
 fn check_current(directory: &Path) -> Result<()> {
     let entries = std::fs::read_dir(directory).map_err(|error| Error::Open {
         directory: directory.display().to_string(),
@@ -450,7 +443,7 @@ fn check_current(directory: &Path) -> Result<()> {
         .map(|entry| entry.file_name().to_string_lossy().into_owned())
         .collect();
     let current = names.iter().any(|name| name == "CURRENT");
-    // A creation that was interrupted leaves a manifest at most; only tables and logs hold data.
+    // An interrupted creation may leave a manifest, but only SST and WAL files hold data.
     let data = names
         .iter()
         .find(|name| name.ends_with(".sst") || name.ends_with(".log"));
@@ -463,7 +456,7 @@ fn check_current(directory: &Path) -> Result<()> {
     }
 }
 
-/// Bytes of all log files; 0 if the directory cannot be read.
+/// Returns the total size of the WAL files, or 0 if the directory is unreadable.
 fn log_bytes(directory: &Path) -> u64 {
     let files = wal::log_files(directory).unwrap_or_default();
     files

@@ -1,8 +1,5 @@
-//! What a RocksDB database is opened with.
-//!
-//! *Place*: servers fill [`Options`] from their configuration; [`super::Rocks::open`] translates it.
-//!
-//! *Next stop*: [`super::Rocks`].
+//! RocksDB tuning. Servers fill in [`Options`] from their configuration, and [`super::Rocks::open`]
+//! translates them.
 
 use super::{files, memtable};
 use rocksdb::statistics::StatsLevel;
@@ -13,106 +10,110 @@ use rocksdb::{
 use std::ffi::c_int;
 use std::sync::Arc;
 
-/// RocksDB's own text logs: this many files of at most [`INFO_LOG_BYTES_MAX`].
+/// The number of RocksDB info logs to keep, each up to [`INFO_LOG_BYTES_MAX`].
 const INFO_LOGS_MAX: usize = 4;
 const INFO_LOG_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Memtables a family may have before writes to it wait: one filling, the others being flushed.
+/// The number of memtables per column family at which writes stall. One is active, and the others
+/// are being flushed.
 const MEMTABLES_PER_FAMILY_MAX: c_int = 4;
 
-/// Index and filter of a table are cut into blocks of this size, so that a look-up brings in only the two it needs.
-/// Whole, those of a table with a million small keys are megabytes: larger than a shard of the block cache, and then
-/// read from the file again by every look-up.
+/// The partition size of SST indexes and filters, so that a lookup loads only the two blocks that
+/// it needs. Unpartitioned, they can exceed a block cache shard, and every lookup would then reread
+/// them from disk.
 const METADATA_BLOCK_BYTES: usize = 4 * 1024;
 
-/// A table is merged soon if half of so many pairs in a row are deletions, or this part of all.
+/// An SST file is marked for compaction if half of this many consecutive entries are tombstones, or
+/// if [`DELETIONS_RATIO`] of all its entries are.
 const DELETIONS_WINDOW: usize = 1024;
 const DELETIONS_RATIO: f64 = 0.3;
 
-/// Keys between two of which a block knows the places. A look-up walks over the others; with large values each step is a
-/// miss of the processor's cache. Fewer than RocksDB's 16, and a block of small records grows by a few bytes a key.
+/// The number of keys between restart points in a block. A lookup scans them linearly, and with
+/// large values each step is a CPU cache miss. Using fewer than RocksDB's default of 16 costs a few
+/// bytes per key.
 const RESTART_INTERVAL: c_int = 4;
 
-/// Part of a memtable that tells which keys are not in it: most look-ups need not search it then.
+/// The fraction of a memtable used for its Bloom filter, which lets most lookups skip the memtable.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.02;
 
-/// Bytes that an entry of the cache takes, on average: between the blocks of metadata and those of data. Too many, and
-/// the cache runs out of places before it is full; too few, and places take memory that nothing uses.
+/// The estimated size of a block cache entry, between that of metadata and data blocks. If it is
+/// too high, the cache runs out of slots before it is full. If it is too low, unused slots waste
+/// memory.
 const ENTRY_BYTES: usize = 8 * 1024;
 
-/// Bytes that a compaction reads at a time. Large ones keep the disk from what clients wait for: the log's writes. Where each
-/// read takes 5 ms a compaction gets 50 MB a second.
+/// The size of a compaction read. Larger reads would delay Raft log writes, which clients wait for.
+/// At 5 ms per read, this size allows a compaction 50 MB/s.
 const COMPACTION_READ_BYTES: usize = 256 * 1024;
 
-/// Likewise that a flush or a compaction writes at a time: a sync of the log waits for what the disk was given before it.
+/// The size of a flush or compaction write. A Raft log fsync waits for the writes queued ahead of
+/// it.
 const TABLE_WRITE_BYTES: u64 = 256 * 1024;
 
-/// How often [`Options::background_rate`] lets some more bytes through: often, so that they come in small portions.
+/// The refill period of the [`Options::background_rate`] limiter. It is short to avoid bursts.
 const RATE_PERIOD_MICROS: i64 = 10_000;
-/// Flushes go before compactions, except one time in so many.
+/// Flushes take priority over compactions, except once in this many requests.
 const RATE_FAIRNESS: i32 = 10;
 
-/// Smallest memtable; below, flushes make tables too small to be worth a file.
+/// The minimum memtable size, which prevents tiny SST files.
 const MEMTABLE_BYTES_MIN: usize = 1024 * 1024;
-/// Memory that a memtable takes at a time, at least and at most: large pieces, which the allocator lays side by side on large
-/// pages; little beside all memtables.
+/// The bounds on a memtable's arena block size. Blocks should be large enough for the allocator to
+/// pack them onto huge pages, but small relative to the total memtable budget.
 const ARENA_BYTES_MIN: usize = 64 * 1024;
 const ARENA_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// See [`FamilyOptions::level0_files`]. Twice RocksDB's own: level 1 is rewritten half as often, and filters and the rows in
-/// front of the engine spare most reads the search.
+/// The default for [`FamilyOptions::level0_files`], which is twice RocksDB's. Level 1 is rewritten
+/// half as often, while Bloom filters and the row cache hide most of the read amplification.
 pub(super) const LEVEL0_FILES: u16 = 8;
 
-/// Compression of level 0, and of all below: what is flushed is merged soon.
+/// The compression of level 0, which is compacted soon anyway, and of all deeper levels.
 const BY_LEVEL: [DBCompressionType; 2] = [DBCompressionType::None, DBCompressionType::Lz4];
 
-/// How blocks of table files are compressed.
+/// The compression of SST blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compression {
-    /// Not at all.
     None,
-    /// LZ4 below level 0.
+    /// LZ4 on all levels except level 0.
     Lz4,
-    /// The same, and Zstandard on the last level, where most data rests.
+    /// Like `Lz4`, but with Zstandard on the bottommost level, which holds most of the data.
     Lz4ThenZstd,
 }
 
-/// Tells whether a pair may be dropped when its table is rewritten. It runs at any time, on any thread, ignoring
-/// snapshots: only what no reader may still ask for may be dropped.
+/// A compaction filter, which returns true to drop a pair. It runs at any time on any thread and
+/// ignores snapshots, so it must drop only data that no reader can still request.
 pub type Drop = Arc<dyn Fn(&[u8], &[u8]) -> bool + Send + Sync>;
 
-/// One column family.
+/// The options of a column family.
 #[derive(Clone)]
 pub struct FamilyOptions {
-    /// Its name on disk.
+    /// The name on disk.
     pub name: String,
-    /// Bytes of a table block before compression: 4–64 KiB. Small blocks read less for a point look-up, large
+    /// The uncompressed block size, from 4 to 64 KiB. Small blocks suit point lookups, and large
     /// ones compress better.
     pub block_bytes: usize,
-    /// Bits a key costs in the Bloom filter; 0 = no filter. 10 gives about 1 % false positives.
+    /// The Bloom filter size, or 0 for no filter. With 10 bits, about 1% of probes are false
+    /// positives.
     pub bloom_bits_per_key: f64,
-    /// Keys that share this many first bytes share a filter entry as well; 0 = none.
+    /// The key prefix length for the prefix Bloom filter, or 0 for none.
     pub prefix_bytes: usize,
-    /// Whether a memtable puts keys in order only when they are looked for, or many at a time: writes that no read follows take less
-    /// time, and each takes about 60 bytes more.
+    /// Enables the lazily sorted memtable. It speeds up writes that are not read soon, and costs
+    /// about 60 bytes more per entry.
     pub sorts_late: bool,
-    /// Compression of its blocks.
     pub compression: Compression,
-    /// Files of level 0 that start a compaction, 2 or more; three times as many slow writes down. Few: reads find
-    /// less to search, and the same data is rewritten more often. Many suit data that is hardly read and soon
-    /// deleted.
+    /// The number of level 0 files that triggers a compaction, at least 2. Writes are throttled at
+    /// three times this number. A higher value trades read amplification for less write
+    /// amplification, which suits short-lived data that is rarely read.
     pub level0_files: u16,
-    /// Bytes of a table file below level 0. Whatever is merged into one rewrites all of it: large ones suit large values, small ones
-    /// small rows that change here and there.
+    /// The target SST file size below level 0. A compaction rewrites whole files, so large files
+    /// suit large values, and small files suit scattered updates of small rows.
     pub table_bytes: u64,
-    /// Tables below the first two levels in use are so many times as large as those above: much data is not in too many files.
+    /// The factor by which the file size grows per level after the first two levels in use. It
+    /// limits the number of files in a large database.
     pub table_growth: u8,
-    /// What compaction may drop; nothing by default.
     pub drop: Option<Drop>,
 }
 
 impl FamilyOptions {
-    /// A family for point look-ups and scans: 16 KiB blocks, 10 filter bits, LZ4.
+    /// Returns defaults for point lookups and scans: 16 KiB blocks, 10 Bloom filter bits and LZ4.
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -129,51 +130,51 @@ impl FamilyOptions {
     }
 }
 
-/// Memory for uncompressed blocks, shared by all databases of a process.
+/// The cache of uncompressed blocks, shared by all databases in a process.
 #[derive(Clone)]
 pub struct BlockCache(Cache);
 
 impl BlockCache {
-    /// A cache of at most `bytes`; blocks that were not asked for lately leave first. Look-ups take no lock.
+    /// Creates a lock-free CLOCK cache with a capacity of `bytes`.
     pub fn new(bytes: usize) -> Self {
         Self(Cache::new_hyper_clock_cache(bytes, ENTRY_BYTES))
     }
 
-    /// Bytes used now.
     pub fn usage_bytes(&self) -> usize {
         self.0.get_usage()
     }
 }
 
-/// How to open a database.
+/// The options of a database.
 #[derive(Clone)]
 pub struct Options {
-    /// The column families; their order gives the [`crate::Family`] numbers.
+    /// The column families, indexed by [`crate::Family`].
     pub families: Vec<FamilyOptions>,
-    /// Shared with the other databases of the process.
     pub block_cache: BlockCache,
-    /// Bytes of all memtables together. Too small: many small flushes, then compaction; too large: a long
-    /// recovery, and memory gone.
+    /// The total memtable budget. A small one causes more flushes and compactions, and a large one
+    /// lengthens recovery.
     pub write_buffer_bytes: usize,
-    /// Whether batches are in a write-ahead log before they are in tables. Without one, what was not flushed is
-    /// gone with the process, and a synced write is a flush; all families are flushed together, so that a prefix
-    /// of the batches stays.
+    /// Enables the write-ahead log. Without it, unflushed data is lost when the process exits, and
+    /// a synced write is a flush. All column families are then flushed atomically, so a prefix of
+    /// the batches survives.
     pub logged: bool,
-    /// Threads for flushes and compactions, at least 2.
+    /// The number of flush and compaction threads, at least 2.
     pub background_jobs: u16,
-    /// Bytes that flushes and compactions may write in a second; 0 = as fast as they can. In bursts they would take the
-    /// disk from whoever syncs a log on it. Too small: writes wait for them.
+    /// The write rate limit for flushes and compactions in bytes per second, or 0 for none. It
+    /// keeps their bursts from delaying Raft log fsyncs on the same disk. Too low a limit causes
+    /// write stalls.
     pub background_rate: u64,
-    /// Above this many bytes of log the oldest memtable is flushed, so that the log before it can go.
+    /// The WAL size above which the oldest memtable is flushed, so that its WAL files can be
+    /// deleted.
     pub wal_bytes_max: u64,
-    /// Whether tables are merged in the background; never while a damaged one is known.
+    /// Enables background compactions. They stay disabled while a corrupt file is known.
     pub compactions: bool,
-    /// Whether to read and check every table block on open. Worth its time where the database is small.
+    /// Verifies every SST block on open, which is practical for small databases.
     pub verify: bool,
 }
 
 impl Options {
-    /// Options for `families`: 64 MiB of memtables, 256 MiB of log, 2 background jobs.
+    /// Returns the defaults: 64 MiB of memtables, 256 MiB of WAL and 2 background jobs.
     pub fn new(families: Vec<FamilyOptions>, block_cache: BlockCache) -> Self {
         Self {
             families,
@@ -188,32 +189,32 @@ impl Options {
         }
     }
 
-    /// The same with a full check on open, as `raft/` wants it.
+    /// Enables full verification on open.
     pub fn verified(mut self) -> Self {
         self.verify = true;
         self
     }
 
-    /// The same without a write-ahead log, as `kv/` wants it, whose batches come again out of the Raft log.
+    /// Disables the WAL, for a state machine that recovers by replaying the Raft log.
     pub fn unlogged(mut self) -> Self {
         self.logged = false;
         self
     }
 
-    /// `direct`: whether tables can be written past the page cache.
+    /// Builds the database options. `direct` enables direct I/O for flushes and compactions.
     pub(super) fn database(&self, direct: bool) -> rocksdb::Options {
         let options = rocksdb::Options::default().get_options_from_string(files::option());
         let mut options = options.expect("invariant: RocksDB knows this option");
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_paranoid_checks(true);
-        // Other damage than an unfinished record at the very end is found before ([`crate::wal`]).
+        // `verify_log` has already ruled out any corruption other than a torn last record.
         options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-        // Otherwise the applied index could be in a table before the data that it stands for.
+        // Otherwise the applied index could become durable before the data that it covers.
         options.set_atomic_flush(!self.logged);
-        // Old bytes in a reused log file cannot be told from damage.
+        // Stale bytes in a recycled WAL file would be indistinguishable from corruption.
         options.set_recycle_log_file_num(0);
-        // A log file that the manifest knows of must be there and be as long as it was.
+        // Detect WAL files that are missing or shorter than the manifest records.
         options.set_track_and_verify_wals_in_manifest(true);
         options.set_max_total_wal_size(self.wal_bytes_max);
         options.set_db_write_buffer_size(self.write_buffer_bytes);
@@ -241,13 +242,13 @@ impl Options {
             .collect()
     }
 
-    /// How tables of each family are made.
+    /// Returns the options for writing each column family's SST files.
     pub(super) fn tables(&self) -> Vec<rocksdb::Options> {
         let families = self.families.iter();
         families.map(|family| self.family(family)).collect()
     }
 
-    /// RocksDB insists on a family called `default`.
+    /// Returns an unused `default` column family if necessary, because RocksDB requires one.
     fn unused_default(&self) -> Option<ColumnFamilyDescriptor> {
         let used = self.families.iter().any(|family| family.name == "default");
         (!used).then(|| ColumnFamilyDescriptor::new("default", rocksdb::Options::default()))
@@ -288,7 +289,7 @@ impl Options {
         options.set_level_zero_stop_writes_trigger(4 * level0_files);
         options.set_target_file_size_base(family.table_bytes);
         options.set_target_file_size_multiplier(family.table_growth.into());
-        // Scans look over what was deleted until it is merged away.
+        // Scans have to skip tombstones until a compaction removes them.
         options.add_compact_on_deletion_collector_factory(
             DELETIONS_WINDOW,
             DELETIONS_WINDOW / 2,

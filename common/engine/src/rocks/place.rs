@@ -1,16 +1,11 @@
-//! From RocksDB's error text to the place that an operator can look at.
-//!
-//! *Place*: [`super::Rocks`] passes every error of kind "corruption", and every error on open, through here.
-//!
-//! *Limits*: RocksDB's errors are text. Where it names no file, the directory is the place.
-//!
-//! *Next stop*: `wal`, which finds the place itself.
+//! Extracts the file and offset from RocksDB's error messages, which are plain text. If a message
+//! names no file, the location is the database directory.
 
 use crate::Error;
 use rocksdb::ErrorKind;
 use std::path::Path;
 
-/// What [`super::Rocks::open`] answers when RocksDB refuses.
+/// Converts an error from opening the database.
 pub(super) fn open_error(directory: &Path, error: &rocksdb::Error) -> Error {
     let text = error.to_string();
     if error.kind() == ErrorKind::Corruption {
@@ -20,14 +15,17 @@ pub(super) fn open_error(directory: &Path, error: &rocksdb::Error) -> Error {
     Error::Open {
         directory: directory.display().to_string(),
         reason: if locked {
-            format!("it is in use by a process that is still running; stop that first ({text})")
+            format!(
+                "it is in use by a process that is still running; stop that process first \
+                 ({text})"
+            )
         } else {
             text
         },
     }
 }
 
-/// A corruption error with its file and offset.
+/// Builds a corruption error with the file and offset.
 pub(super) fn name_place(directory: &Path, error: &rocksdb::Error) -> Error {
     let text = error.to_string();
     Error::Corrupt {
@@ -36,7 +34,7 @@ pub(super) fn name_place(directory: &Path, error: &rocksdb::Error) -> Error {
     }
 }
 
-/// The table file that a message names, without directory.
+/// Returns the name of the SST file that a message mentions, without its directory.
 pub(super) fn table_in(text: &str) -> Option<String> {
     let words = text.split_whitespace();
     let mut words = words.map(|word| word.trim_matches(|mark: char| ":;,()\"'".contains(mark)));
@@ -63,7 +61,7 @@ fn place_in(directory: &str, text: &str) -> String {
     let file = match file {
         None => return directory.to_owned(),
         Some(file) if file.starts_with('/') && !file.starts_with(directory) => {
-            // Some messages name a file relative to the directory, with a slash before it.
+            // Some messages give a path that is relative to the directory but starts with a slash.
             format!("{directory}{file}")
         }
         Some(file) if file.starts_with(directory) => file.to_owned(),

@@ -1,31 +1,33 @@
-//! Finds damage in RocksDB's write-ahead log, and in its manifest, that RocksDB would take for their ends.
+//! Detects corruption in RocksDB's WAL and manifest that RocksDB would mistake for the end of the
+//! file.
 //!
-//! *Place*: `rocks::Rocks::open` calls [`verify`] before RocksDB sees the files of a database: nothing but a torn
-//! tail may be lost. It only reads. (One that keeps no log has a manifest only, unless an earlier release kept one.)
+//! [`verify`] runs before RocksDB opens a database, and ensures that recovery drops at most a torn
+//! tail. With `TolerateCorruptedTailRecords`, RocksDB rejects most corruption but silently loses
+//! acknowledged writes in three cases:
 //!
-//! *Why*: with `TolerateCorruptedTailRecords` RocksDB refuses most damage, but three kinds end or thin the log
-//! silently, and with it votes and acknowledged entries: a flipped length in the last block (looks like a record
-//! cut short), a zeroed sector (looks like preallocated space), and a log cut short that is not the last. A manifest with a
-//! flipped length ends there as well: whatever tables it names later are gone, and their logs may be deleted already.
+//! - A corrupt length in the last block looks like a torn record.
+//! - A zeroed sector looks like preallocated space.
+//! - A WAL file other than the last one is truncated.
 //!
-//! *Bytes*: a file is blocks of 32 KiB; a block is records; fewer than 7 bytes at its end are padding.
+//! A corrupt length also ends the manifest early. The SST files that it lists later would be lost,
+//! and their WAL files may already be deleted. A database without a WAL has only a manifest to
+//! check, unless an earlier release left WAL files.
+//!
+//! # Format
+//!
+//! A file consists of 32 KiB blocks of records. Fewer than 7 remaining bytes in a block are
+//! padding. See RocksDB's `log_format.h` and `log_reader.cc`.
 //!
 //! ```text
-//!   record  = crc32c, masked (4, over type and payload) | length (2) | type (1) | payload
-//!   type    = 1 whole, 2 first, 3 middle, 4 last piece of a batch
-//!   batch   = sequence number of its first change (8) | count of changes (4) | changes
+//!   record  = masked crc32c of type and payload (4) | length (2) | type (1) | payload
+//!   type    = 1 full batch, 2 first fragment, 3 middle fragment, 4 last fragment
+//!   batch   = sequence number of its first change (8) | number of changes (4) | changes
 //! ```
 //!
-//! The manifest is made of the same records; what is in them is no batch, and not looked at.
+//! Sequence numbers must be contiguous within a WAL file, and from a truncated file to the next
+//! one. The manifest uses the same records, but its payloads are not inspected.
 //!
-//! *Invariants*: within a log file each batch starts at the sequence number where the one before ended; the next
-//! file goes on where a cut one ended.
-//!
-//! *Limits and failure*: one block in memory. Cost: one pass over the log, bounded by `wal_bytes_max`.
-//!
-//! *Source*: RocksDB's `log_format.h` and `log_reader.cc`, whose leniency it makes up for.
-//!
-//! *Next stop*: the end of the tour.
+//! The check is one read-only pass over at most `wal_bytes_max`, with one block in memory.
 
 use crate::{Error, Result};
 use crc::{CRC_32_ISCSI, Crc, Table};
@@ -35,7 +37,7 @@ use std::path::{Path, PathBuf};
 
 const BLOCK: usize = 32 * 1024;
 const HEADER: usize = 7;
-/// The smallest unit that a disk writes atomically.
+/// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
 const BATCH_HEADER: usize = 12;
 const CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
@@ -45,10 +47,10 @@ const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
 
-/// Checks the manifest and all log files of a database, oldest first.
+/// Checks a database's manifest and WAL files, oldest first.
 ///
-/// Errors: [`Error::Corrupt`] with the file and offset of the first damage, [`Error::Read`] if a file cannot be
-/// read.
+/// Returns [`Error::Corrupt`] with the file and offset of the first corruption, or [`Error::Read`]
+/// if a file is unreadable.
 pub(crate) fn verify(directory: &Path) -> Result<()> {
     if let Some(path) = manifest(directory)? {
         Scan::of(&path, Kind::Manifest)?;
@@ -62,7 +64,7 @@ pub(crate) fn verify(directory: &Path) -> Result<()> {
             return Err(damage(
                 path,
                 cut.offset,
-                "the log is cut short here, and a later log file goes on after what is missing",
+                "the log is truncated here, and a later log file continues after the gap",
             ));
         }
         if scan.first.is_some() || scan.cut.is_some() {
@@ -72,7 +74,8 @@ pub(crate) fn verify(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The manifest that is in use; `None` in a new database. A name that is none, or of no file, is for RocksDB to refuse.
+/// Returns the current manifest, or `None` for a new database. An invalid `CURRENT` file is left
+/// for RocksDB to reject.
 fn manifest(directory: &Path) -> Result<Option<PathBuf>> {
     let current = directory.join("CURRENT");
     let name = match std::fs::read_to_string(&current) {
@@ -85,7 +88,7 @@ fn manifest(directory: &Path) -> Result<Option<PathBuf>> {
     Ok(path.is_file().then_some(path))
 }
 
-/// The `NUMBER.log` files in ascending order.
+/// Returns the `NUMBER.log` files in ascending order.
 pub(crate) fn log_files(directory: &Path) -> Result<Vec<PathBuf>> {
     let entries = std::fs::read_dir(directory).map_err(|error| read_error(directory, &error))?;
     let mut files: Vec<(u64, PathBuf)> = entries
@@ -111,35 +114,32 @@ fn damage(path: &Path, offset: u64, reason: &str) -> Error {
     }
 }
 
-/// Where a file ends inside a batch.
+/// The point where a file ends in the middle of a batch.
 #[derive(Debug)]
 struct Cut {
     offset: u64,
-    /// Sequence number that the lost batch had; unknown if the file holds no whole batch.
+    /// The sequence number of the lost batch, which is unknown if the file has no complete batch.
     next: Option<u64>,
 }
 
-/// What the records of a file are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Kind {
-    /// Batches.
     #[default]
     Log,
-    /// Changes of the set of files.
     Manifest,
 }
 
-/// What one file holds, as far as it was read.
+/// The state of a scan through one file.
 #[derive(Debug, Default)]
 struct Scan {
     kind: Kind,
-    /// Sequence number of the first batch.
+    /// The sequence number of the first batch.
     first: Option<u64>,
-    /// Sequence number after the last whole batch.
+    /// The sequence number after the last complete batch.
     next: Option<u64>,
-    /// The batch being put together from pieces.
+    /// The batch that is being assembled from fragments.
     open: Option<Open>,
-    /// Set when the file turned out to end inside a batch.
+    /// Set if the file ends in the middle of a batch.
     cut: Option<Cut>,
 }
 
@@ -149,15 +149,15 @@ struct Open {
     head: Vec<u8>,
 }
 
-/// One look at a position in a block.
+/// The result of parsing a record at one position in a block.
 enum Look<'a> {
     Piece {
         kind: u8,
         payload: &'a [u8],
     },
-    /// The file ends inside the record.
+    /// The file ends within the record.
     Short,
-    /// Zeros up to the end of the file.
+    /// The rest of the block is zero.
     Zeros,
     Bad(&'static str),
 }
@@ -171,7 +171,7 @@ impl Scan {
         };
         let mut block = Vec::with_capacity(BLOCK);
         let mut base = 0;
-        // Offset of zeros that must go on to the end of the file.
+        // The start of a run of zeros, which must extend to the end of the file.
         let mut zeros: Option<u64> = None;
         loop {
             block.clear();
@@ -184,7 +184,7 @@ impl Scan {
                     return Err(damage(
                         path,
                         offset,
-                        "the log is zero here and goes on later",
+                        "the log has zeros here, followed by more data",
                     ));
                 }
             } else {
@@ -206,7 +206,8 @@ impl Scan {
         Ok(scan)
     }
 
-    /// Reads one block; the offset where zeros begin that reach its end, or else the place of damage.
+    /// Scans one block. Returns the offset of its trailing zeros, if any, or the offset and cause
+    /// of corruption.
     fn block(
         &mut self,
         block: &[u8],
@@ -242,8 +243,8 @@ impl Scan {
         offset: u64,
     ) -> std::result::Result<(), &'static str> {
         match (kind, self.open.take()) {
-            (WHOLE | FIRST, Some(_)) => return Err("the batch before has no end"),
-            (MIDDLE | LAST, None) => return Err("a batch without a beginning"),
+            (WHOLE | FIRST, Some(_)) => return Err("the previous batch has no last fragment"),
+            (MIDDLE | LAST, None) => return Err("the batch has no first fragment"),
             (_, open) => {
                 let mut open = open.unwrap_or(Open {
                     offset,
@@ -272,10 +273,10 @@ impl Scan {
             head.last_chunk::<4>()
                 .map(|bytes| u32::from_le_bytes(*bytes)),
         ) else {
-            return Err("a batch without a header");
+            return Err("the batch has no header");
         };
         if head.len() < BATCH_HEADER {
-            return Err("a batch without a header");
+            return Err("the batch has no header");
         }
         if self.next.is_some_and(|next| next != sequence) {
             return Err("batches before this one are missing");
@@ -298,7 +299,7 @@ fn look(block: &[u8], position: usize) -> Look<'_> {
         return if rest.iter().all(|byte| *byte == 0) {
             Look::Zeros
         } else {
-            Look::Bad("the log is zero here and goes on later")
+            Look::Bad("the log has zeros here, followed by more data")
         };
     }
     let Some(payload) = rest.get(HEADER..HEADER + length) else {
@@ -355,7 +356,8 @@ fn is_one_record(bytes: &[u8]) -> bool {
     (WHOLE..=LAST).contains(&kind) && length == payload.len() && checksum(kind, payload) == stored
 }
 
-/// CRC-32C over type and payload, rotated and shifted so that checksums of checksums stay useful.
+/// Returns the CRC-32C of the type and payload, masked so that it stays effective on data that
+/// contains checksums.
 fn checksum(kind: u8, payload: &[u8]) -> u32 {
     let mut digest = CRC.digest();
     digest.update(&[kind]);

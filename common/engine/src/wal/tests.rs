@@ -1,17 +1,17 @@
-//! What the check of a log finds, and what it lets pass.
+//! Tests that WAL and manifest verification accepts torn tails and detects corruption.
 
 #![allow(clippy::unwrap_used)]
 
 use super::*;
 use proptest::prelude::*;
 
-/// Writes log files as RocksDB does.
+/// Encodes log files in RocksDB's format.
 #[derive(Default)]
 struct Writer {
     bytes: Vec<u8>,
-    /// Where each piece starts.
+    /// The start offset of each fragment.
     pieces: Vec<usize>,
-    /// Where each batch ends.
+    /// The end offset of each batch.
     ends: Vec<usize>,
 }
 
@@ -61,7 +61,7 @@ fn log(first: u64, payloads: &[usize]) -> (Writer, u64) {
     (writer, sequence)
 }
 
-/// The place of damage in a database of these log files.
+/// Verifies these WAL files and returns the location of any corruption.
 fn check(files: &[&[u8]]) -> Option<String> {
     let directory = tempfile::tempdir().unwrap();
     for (index, bytes) in files.iter().enumerate() {
@@ -89,7 +89,7 @@ fn whole_logs_of_any_shape_pass() {
     assert_eq!(check(&[&first.bytes, &second.bytes]), None);
 }
 
-/// What is found in a manifest of these bytes.
+/// Verifies a manifest and returns the error message, if any.
 fn check_manifest(bytes: &[u8]) -> Option<String> {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("CURRENT"), "MANIFEST-000005\n").unwrap();
@@ -101,7 +101,7 @@ fn check_manifest(bytes: &[u8]) -> Option<String> {
 
 #[test]
 fn a_manifest_is_checked_as_a_log_is() {
-    // Sequence numbers mean nothing there.
+    // A manifest has no sequence numbers, so repeating one is valid.
     let mut writer = Writer::default();
     for length in [40, 900, 30_000, 10] {
         writer.batch(7, 1, &vec![3; length]);
@@ -112,7 +112,7 @@ fn a_manifest_is_checked_as_a_log_is() {
         assert_eq!(check_manifest(&writer.bytes[..cut]), None, "cut at {cut}");
     }
     for piece in &writer.pieces {
-        // Checksum, length, type, and the first byte of what follows.
+        // Cover the checksum, length, type and first payload byte.
         for at in (0..8).map(|byte| piece + byte) {
             for bit in 0..8 {
                 let mut bytes = writer.bytes.clone();
@@ -177,7 +177,7 @@ fn a_log_cut_short_before_another_one_is_damage() {
     let place = format!("000004.log offset {}", first.pieces[1]);
     assert_eq!(check(&[cut, &second.bytes]), Some(place.clone()));
     assert_eq!(check(&[cut, b"", &second.bytes]), Some(place));
-    // The same after a recovery that dropped the torn batch: the next file takes its number.
+    // After a recovery has dropped the torn batch, the next file reuses its sequence number.
     let (second, _) = log(next - 2, &[100]);
     assert_eq!(check(&[cut, &second.bytes]), None);
 }
@@ -201,7 +201,7 @@ fn a_zeroed_sector_is_damage() {
 }
 
 proptest! {
-    /// Whatever bit flips in whatever byte of whole records, it is found, and no later than where it is.
+    /// Any flipped bit in a complete record is reported at the start of that record.
     #[test]
     fn a_flipped_bit_is_damage(
         lengths in proptest::collection::vec(0..40_000usize, 1..6),
@@ -217,7 +217,7 @@ proptest! {
             writer.bytes[writer.pieces[last] + 4],
             writer.bytes[writer.pieces[last] + 5],
         ]));
-        // Padding at the end of a block means nothing.
+        // The padding at the end of a block is not checked.
         prop_assume!(at < writer.pieces[last] + HEADER + length);
         let place = format!("000004.log offset {}", writer.pieces[last]);
         prop_assert_eq!(check(&[&bytes]), Some(place));

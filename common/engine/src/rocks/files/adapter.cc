@@ -1,4 +1,4 @@
-// The classes by which RocksDB takes another way to its files. They change only the memory that tables are written out of: see `mod.rs`.
+// A RocksDB file system wrapper that changes only the buffers used for direct writes. See `mod.rs`.
 
 #include <cstring>
 
@@ -11,7 +11,7 @@ using namespace rocksdb;
 
 struct Buffer;
 
-// As in `mod.rs`.
+// These callbacks are defined in `mod.rs`.
 static Buffer* (*lend)(size_t bytes, char** start);
 static void (*give_back)(Buffer*);
 
@@ -47,7 +47,7 @@ class Files final : public FileSystemWrapper {
 extern "C" void yadkv_register_files(decltype(lend) given_lend, decltype(give_back) given_give_back) {
   lend = given_lend;
   give_back = given_give_back;
-  // Never freed: RocksDB's threads may use it while the process ends.
+  // Leak the environment, because RocksDB's threads may use it during process exit.
   Env* env = NewCompositeEnv(std::make_shared<Files>()).release();
   auto make = [env](const std::string&, std::unique_ptr<Env>*, std::string*) { return env; };
   ObjectLibrary::Default()->AddFactory<Env>(Files::kName, make);

@@ -1,24 +1,22 @@
-//! Has tables written out of a [`Buffer`] instead of RocksDB's own memory.
+//! Makes RocksDB write SST files from a [`Buffer`], which is backed by huge pages.
 //!
-//! *Place*: RocksDB takes another way to its files only as classes of C++: `adapter.cc` has those, and copies what is written past the
-//! page cache. Files are as they are without it.
-//!
-//! *Next stop*: [`crate::direct`].
+//! RocksDB accepts a custom file system only as C++ classes. Those in `adapter.cc` copy each direct
+//! write into a buffer. The file contents are unaffected.
 
 #![allow(unsafe_code)]
 
 use crate::direct::Buffer;
 use std::sync::Once;
 
-/// The option of a database that does so.
+/// Registers the file system and returns the database option that selects it.
 pub(super) fn option() -> &'static str {
     static REGISTERED: Once = Once::new();
-    // SAFETY: `adapter.cc` declares the same functions, and only keeps their addresses.
+    // SAFETY: `adapter.cc` declares the same signatures and only stores the function pointers.
     REGISTERED.call_once(|| unsafe { yadkv_register_files(lend, give_back) });
     "env=yadkv"
 }
 
-#[allow(improper_ctypes, reason = "C++ never looks into a buffer")]
+#[allow(improper_ctypes, reason = "C++ treats the buffer as opaque")]
 unsafe extern "C" {
     fn yadkv_register_files(
         lend: extern "C" fn(usize, &mut *mut u8) -> Box<Buffer>,
@@ -26,7 +24,8 @@ unsafe extern "C" {
     );
 }
 
-/// A buffer of so many bytes, and where they are until it is given back.
+/// Allocates a buffer and stores its address in `start`. The address is valid until the buffer is
+/// released.
 extern "C" fn lend(bytes: usize, start: &mut *mut u8) -> Box<Buffer> {
     #[cfg(test)]
     tests::LENT.fetch_add(bytes, std::sync::atomic::Ordering::Relaxed);
@@ -43,7 +42,7 @@ mod tests {
     use crate::{Durability, Family, LogEngine, WriteBatch};
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    /// Bytes, so far.
+    /// The total number of bytes allocated.
     pub(super) static LENT: AtomicUsize = AtomicUsize::new(0);
 
     #[test]
@@ -52,7 +51,7 @@ mod tests {
         let families = vec![FamilyOptions::new("data")];
         let options = Options::new(families, BlockCache::new(1 << 20)).unlogged();
         let open = || Rocks::open(directory.path(), &options).expect("it opens");
-        // Nothing to compress.
+        // Use incompressible data.
         let value = (0..300_000_u32).map(|number| crc32fast::hash(&number.to_be_bytes()));
         let value: Vec<u8> = value.flat_map(u32::to_be_bytes).collect();
         let mut batch = WriteBatch::new();

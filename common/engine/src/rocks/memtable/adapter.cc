@@ -1,4 +1,4 @@
-// The classes by which RocksDB takes another index for its memtables. They pass each call on to `mod.rs`.
+// A RocksDB `MemTableRep` that forwards every call to the Rust index in `mod.rs`.
 
 #include <algorithm>
 #include <atomic>
@@ -16,7 +16,7 @@ using namespace rocksdb;
 struct Index;
 struct Cursor;
 
-// As in `mod.rs`.
+// The layout must match `Calls` in `mod.rs`.
 struct Calls {
   size_t entry_bytes;
   Index* (*new_index)();
@@ -47,7 +47,7 @@ class Walk final : public MemTableRep::Iterator {
   void Go(Slice target, bool forward) { entry_ = calls->seek(cursor_, index_, target.data(), target.size(), forward); }
 
  private:
-  // The key behind its length. RocksDB gives either that or the key alone.
+  // Returns the length-prefixed key. RocksDB passes either that form or the plain key.
   Slice Target(const Slice& key, const char* encoded) {
     target_.clear();
     PutLengthPrefixedSlice(&target_, encoded ? GetLengthPrefixedSlice(encoded) : key);
@@ -65,7 +65,8 @@ class Memtable final : public MemTableRep {
   Memtable(const KeyComparator& compare, Allocator* allocator) : MemTableRep(allocator), compare_(compare) {}
   ~Memtable() override { calls->drop_index(index_); }
 
-  // What is not aligned the arena lays out downwards. Upwards the processor foresees the next entry, and is told of it besides.
+  // The arena places unaligned allocations at descending addresses. Aligned ones ascend, which
+  // suits the hardware prefetcher. The space for the next entry is also prefetched explicitly.
   KeyHandle Allocate(size_t length, char** entry) override {
     *entry = allocator_->AllocateAligned(length);
     for (size_t ahead = kLine; ahead < std::min(length, kAheadMax) + kLine; ahead += kLine) {
@@ -83,7 +84,7 @@ class Memtable final : public MemTableRep {
   }
   void InsertConcurrently(KeyHandle handle) override { Insert(handle); }
 
-  // The one that is inherited never frees its iterator.
+  // The inherited implementation leaks its iterator.
   void Get(const LookupKey& key, void* context, bool (*wants_more)(void*, const char*)) override {
     Walk walk(index_);
     walk.Go(key.memtable_key(), true);
@@ -96,7 +97,7 @@ class Memtable final : public MemTableRep {
     return walk.Valid() && compare_(entry, walk.key()) == 0;
   }
 
-  // Counts towards the size at which the memtable is full.
+  // This counts towards the memtable's size limit.
   size_t ApproximateMemoryUsage() override { return entries_.load(std::memory_order_relaxed) * calls->entry_bytes; }
 
   Iterator* GetIterator(Arena* arena) override {

@@ -1,48 +1,48 @@
-//! One version of a key in a memtable, and the order of such.
+//! The encoding and ordering of memtable entries. Each entry is one version of a key:
 //!
 //! ```text
-//!   length: varint | key | sequence number and kind: 8 bytes, little-endian | length: varint | value
+//!   length: varint | key | sequence number and type: 8 bytes, little-endian | length: varint | value
 //! ```
 //!
-//! The first length counts the 8 bytes too. What is sought ends behind them.
-//!
-//! *Source*: `MemTable::Add` of RocksDB; `memtablerep.h` calls the format frozen.
-//!
-//! *Next stop*: [`super::index`].
+//! The first length includes the 8-byte trailer. A seek target ends after the trailer. The format
+//! comes from RocksDB's `MemTable::Add`, and `memtablerep.h` declares it frozen.
 
 use std::cmp::{Ordering, Reverse};
 
 const TRAILER_BYTES: usize = 8;
-/// Bytes of a key in a head.
+/// The number of key bytes in an abbreviated key.
 const HEAD_BYTES: usize = 14;
-/// Bytes of a pivot that count: twice as many ranks fit into the rest of a head.
+/// The number of pivot bytes that are compared. Twice as many ranks fit into the remaining two
+/// bytes of an abbreviated key.
 const PIVOT_BYTES: usize = 0x7FFF;
 
-/// Ordered by key, bytewise, and of one key the newest first; among those of one pivot.
+/// A memtable entry, ordered bytewise by key and then newest first. Only entries with the same
+/// pivot are comparable.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry<'a> {
-    /// See [`head`]: most comparisons need not go to `bytes`, which lie far apart. Not one number, which would be aligned to 16 bytes
-    /// and make nodes of the index larger.
+    /// The abbreviated key from [`abbreviate`], which decides most comparisons without a cache miss
+    /// on `bytes`. A `u128` would require 16-byte alignment and enlarge the index nodes.
     head: [u64; 2],
     pub(super) bytes: &'a [u8],
 }
 
 impl<'a> Entry<'a> {
-    /// `pivot` is any entry.
+    /// Creates an entry. `pivot` can be any encoded entry.
     pub(super) fn new(bytes: &'a [u8], pivot: &[u8]) -> Self {
         let head = head(parts(bytes).0, parts(pivot).0);
         let head = [(head >> 64) as u64, head as u64];
         Self { head, bytes }
     }
 
-    /// Whether the two are versions of one key.
+    /// Returns whether both entries are versions of the same key.
     pub(super) fn has_key_of(&self, other: &Self) -> bool {
         self.head == other.head && parts(self.bytes).0 == parts(other.bytes).0
     }
 }
 
-/// A number that never falls from a key to a later one: where the key parts from `pivot`, and its bytes from there on. Its first bytes
-/// would tell little, since keys often begin alike.
+/// Returns an order-preserving abbreviation of `key`: the position where it diverges from `pivot`,
+/// followed by its bytes from there on. A plain prefix would rarely differ, because keys often
+/// share one.
 fn head(key: &[u8], pivot: &[u8]) -> u128 {
     let pivot = &pivot[..pivot.len().min(PIVOT_BYTES)];
     let alike = key
@@ -50,7 +50,7 @@ fn head(key: &[u8], pivot: &[u8]) -> u128 {
         .zip(pivot)
         .take_while(|(one, other)| one == other);
     let alike = alike.count();
-    // The longer alike, the nearer to it, from either side.
+    // On either side of the pivot, a longer common prefix means that the key is closer to it.
     let rank = match key.get(alike) < pivot.get(alike) {
         true => alike,
         false => 2 * PIVOT_BYTES + 1 - alike,
@@ -61,7 +61,7 @@ fn head(key: &[u8], pivot: &[u8]) -> u128 {
     (rank as u128) << (8 * HEAD_BYTES) | u128::from_be_bytes(head)
 }
 
-/// The key, and its sequence number with its kind.
+/// Splits an entry into its key and trailer.
 #[inline]
 fn parts(bytes: &[u8]) -> (&[u8], Reverse<u64>) {
     let whole = "invariant: RocksDB has written an entry";
@@ -83,7 +83,7 @@ impl Ord for Entry<'_> {
     }
 }
 
-/// Apart, so that the comparison of heads is small enough to be inlined.
+/// Compares full keys. This is out of line so that the fast path is small enough to inline.
 #[inline(never)]
 fn compare_whole(one: &[u8], other: &[u8]) -> Ordering {
     parts(one).cmp(&parts(other))

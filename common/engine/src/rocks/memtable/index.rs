@@ -1,13 +1,13 @@
-//! The entries of one memtable, put in order only when somebody reads or many have come.
+//! The lazily sorted index of one memtable.
 //!
-//! *Life of an entry*: [`Index::insert`] appends it to a list → the list is sorted and merged into leaves, each of which is looked for
-//! once → a [`Cursor`] walks one leaf after another, as each was when it came there.
+//! [`Index::insert`] appends to an unsorted list. On the next read, or when the list is full, the
+//! list is sorted and merged into the leaves of a tree, with one lookup per affected leaf. The
+//! sorting thread, which may be a reader, blocks all others while it merges up to [`UNSORTED_MAX`]
+//! entries.
 //!
-//! *Invariants*: a seek, and the steps after it, find all that was inserted before it. No leaf is empty. A cursor holds no lock.
-//!
-//! *Limits*: whoever puts the list in order, a reader too, keeps the others waiting for up to [`UNSORTED_MAX`] insertions.
-//!
-//! *Next stop*: [`super`].
+//! Leaves are copy-on-write and never empty. A [`Cursor`] holds no lock, and sees each leaf as it
+//! was when the cursor reached it. A seek and the steps after it find every entry that was inserted
+//! before the seek.
 
 use super::entry::Entry;
 use crate::{Direction, prefetch};
@@ -16,23 +16,24 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::Arc;
 
-/// Entries that may wait for their place, which takes all of them a few milliseconds. Fewer share fewer leaves, and each leaf is far
-/// from the processor's cache.
+/// The maximum number of unsorted entries, which take a few milliseconds to merge. In a smaller
+/// batch, fewer entries would share the cache miss on each leaf.
 pub(super) const UNSORTED_MAX: usize = 16_384;
 
-/// Entries of a leaf. More: a single one that comes has more to move aside.
+/// The maximum number of entries per leaf. In a larger leaf, a single insertion would shift more
+/// entries.
 const LEAF_MAX: usize = 64;
 
-/// What an entry takes of memory here, on average: leaves are between half and wholly full.
+/// The average index memory per entry, given that leaves are at least half full.
 pub(super) const ENTRY_BYTES: usize = 64;
 
-/// Steps before its turn at which an entry's key is fetched, and the rest of it.
+/// The number of steps ahead at which a cursor prefetches an entry's key and its value.
 const KEY_AHEAD: isize = 8;
 const VALUE_AHEAD: isize = 3;
-/// Bytes of an entry that are fetched before its turn, at most; the processor foresees the rest.
+/// The maximum number of bytes to prefetch per entry. The hardware prefetcher handles the rest.
 const PREFETCHED_BYTES: usize = 2048;
 
-/// Entries in order. One that a cursor has is copied before it changes.
+/// Sorted entries. A leaf that a cursor holds is copied before it is modified.
 type Leaf<'a> = Arc<Vec<Entry<'a>>>;
 
 #[derive(Default)]
@@ -40,10 +41,10 @@ pub(super) struct Index<'a>(RwLock<Entries<'a>>);
 
 #[derive(Default)]
 struct Entries<'a> {
-    /// By the last entry of each.
+    /// The leaves, keyed by their last entry.
     leaves: BTreeMap<Entry<'a>, Leaf<'a>>,
     unsorted: Vec<Entry<'a>>,
-    /// The first one that came: see [`Entry::new`].
+    /// The first entry inserted. See [`Entry::new`].
     pivot: Option<&'a [u8]>,
 }
 
@@ -52,12 +53,12 @@ impl<'a> Entries<'a> {
         let Self {
             leaves, unsorted, ..
         } = self;
-        // This one makes use of what is in order already.
+        // The stable sort takes advantage of runs that are already sorted.
         unsorted.sort();
         let mut rest = &unsorted[..];
         while let Some(first) = rest.first() {
             let Some((last, leaf)) = leaves.range_mut(first..).next() else {
-                // Behind all others.
+                // The remaining entries come after all existing leaves.
                 let before = leaves
                     .pop_last()
                     .map_or_else(Leaf::default, |(_, leaf)| leaf);
@@ -68,7 +69,7 @@ impl<'a> Entries<'a> {
             (own, rest) = rest.split_at(rest.iter().take_while(|new| *new <= last).count());
             merge(Arc::make_mut(leaf), own);
             if leaf.len() > LEAF_MAX {
-                // The last part takes its place.
+                // The last part has the same key as the old leaf and replaces it.
                 let whole = leaf.clone();
                 leaves.extend(cut(&whole));
             }
@@ -76,7 +77,7 @@ impl<'a> Entries<'a> {
         unsorted.clear();
     }
 
-    /// The nearest entry that way from a bound.
+    /// Finds the first entry from a bound in the given direction.
     fn nearest(&self, from: Bound<&Entry<'a>>, direction: Direction) -> Option<Place<'a>> {
         let place = |leaf: &Leaf<'a>, at| Place {
             leaf: leaf.clone(),
@@ -89,7 +90,8 @@ impl<'a> Entries<'a> {
                 Direction::Backward => self.leaves.last_key_value().map(at_last),
             };
         };
-        // The two directions share a border: the target itself lies before it or behind.
+        // Both directions search for one partition point, with the target either before or after
+        // it.
         let is_before = (direction == Direction::Forward) == matches!(from, Excluded(_));
         let (before, behind) = match is_before {
             true => (Included(target), Excluded(target)),
@@ -114,7 +116,7 @@ impl<'a> Entries<'a> {
     }
 }
 
-/// Adds entries that are in order, the last one first: nothing is moved twice.
+/// Merges sorted entries into a leaf from the back, so that no entry moves twice.
 fn merge<'a>(leaf: &mut Vec<Entry<'a>>, new: &[Entry<'a>]) {
     let mut end = leaf.len();
     leaf.extend_from_slice(new);
@@ -126,7 +128,7 @@ fn merge<'a>(leaf: &mut Vec<Entry<'a>>, new: &[Entry<'a>]) {
     }
 }
 
-/// As few leaves as hold these entries, about equally full.
+/// Distributes entries evenly over as few leaves as possible.
 fn cut<'a>(entries: &[Entry<'a>]) -> impl Iterator<Item = (Entry<'a>, Leaf<'a>)> {
     let each = entries.len().div_ceil(entries.len().div_ceil(LEAF_MAX));
     entries.chunks(each).map(|part| {
@@ -158,24 +160,23 @@ impl<'a> Index<'a> {
     }
 }
 
-/// Where an entry is.
 struct Place<'a> {
     leaf: Leaf<'a>,
     at: usize,
 }
 
 impl<'a> Place<'a> {
-    /// The entry so many places further in this leaf.
+    /// Returns the entry at a relative offset within this leaf.
     fn beside(&self, by: isize) -> Option<&Entry<'a>> {
         self.leaf.get(self.at.checked_add_signed(by)?)
     }
 
-    /// Has the processor fetch what the next steps of this length need.
+    /// Prefetches the entries for the next steps of size `by`.
     fn prefetch(&self, by: isize) {
         if let Some(later) = self.beside(by * KEY_AHEAD) {
             prefetch::shared(&later.bytes[0]);
         }
-        // Older versions are passed over as a rule, and nobody reads their values.
+        // Readers usually skip older versions without reading their values.
         if let Some(soon) = self.beside(by * VALUE_AHEAD)
             && let Some(before) = self.beside(by * (VALUE_AHEAD - 1))
             && !soon.has_key_of(before)
@@ -185,19 +186,20 @@ impl<'a> Place<'a> {
     }
 }
 
-/// A place among the entries of one index.
+/// An iterator position in an index.
 #[derive(Default)]
 pub(super) struct Cursor<'a>(Option<Place<'a>>);
 
 impl<'a> Cursor<'a> {
-    /// Goes to the nearest entry that way from `target`, itself included, or from the other end. `target` is not kept.
+    /// Moves to the first entry at or beyond `target` in the given direction, or to the very first
+    /// in that direction if there is no target. The cursor does not retain `target`.
     pub(super) fn seek(
         &mut self,
         index: &Index<'a>,
         target: Option<&'a [u8]>,
         direction: Direction,
     ) -> Option<Entry<'a>> {
-        // Its leaf would be copied before it changes.
+        // Release the leaf so that sorting does not have to copy it.
         self.0 = None;
         let entries = index.sorted();
         let pivot = entries.pivot?;
@@ -206,7 +208,7 @@ impl<'a> Cursor<'a> {
         self.entry()
     }
 
-    /// Goes to the next entry that way.
+    /// Moves to the next entry in the given direction.
     pub(super) fn step(&mut self, index: &Index<'a>, direction: Direction) -> Option<Entry<'a>> {
         let by = match direction {
             Direction::Forward => 1,

@@ -1,15 +1,16 @@
-//! What finds keys in a memtable, in place of RocksDB's skiplist: see [`super::FamilyOptions::sorts_late`].
+//! A lazily sorted memtable index that replaces RocksDB's skiplist. See
+//! [`super::FamilyOptions::lazy_sort`].
 //!
-//! *Place*: RocksDB keeps the entries and does all else. It takes another index only as classes of C++: `adapter.cc` has those, and
-//! passes each call on to this file, which alone trusts its pointers.
+//! Skiplist nodes are interleaved with the values, so each insertion causes a series of CPU cache
+//! misses. Followers pay that cost although they never read what they write. This index defers
+//! sorting and does it in batches.
 //!
-//! *Why*: the skiplist's nodes lie among the values, so the way to each new entry's place is a row of misses of the processor's cache.
-//! That was a ninth of all that a cluster spends on a put, and followers never look for what they have written.
+//! RocksDB still owns the entries, keys are ordered bytewise, and the SST files are the same as
+//! with a skiplist. RocksDB accepts a custom index only as C++ classes, so `adapter.cc` forwards
+//! each call to this file, which is the only one that dereferences its pointers.
 //!
-//! *Invariants*: keys are ordered bytewise. An entry stays as and where it is while its memtable lives, and no cursor outlives that:
-//! this is what `'static` means here. Files are as they are with a skiplist.
-//!
-//! *Next stop*: `entry`, `index`.
+//! The `'static` lifetimes here stand for the lifetime of the memtable. Entries neither move nor
+//! change while it exists, and no cursor outlives it.
 
 #![allow(unsafe_code)]
 
@@ -25,24 +26,25 @@ use std::sync::Once;
 type Index = index::Index<'static>;
 type Cursor = index::Cursor<'static>;
 
-/// RocksDB's threads share an index, which the compiler does not see.
+/// RocksDB's threads share an index across the FFI boundary, where the compiler cannot check it.
 const fn assert_shared<T: Send + Sync>() {}
 const _: () = assert_shared::<Index>();
 
-/// The option of a family that has such memtables.
+/// Registers the memtable factory and returns the column family option that selects it.
 pub(super) fn option() -> &'static str {
     static REGISTERED: Once = Once::new();
-    // SAFETY: `adapter.cc` declares the same table, and only keeps its address.
+    // SAFETY: `adapter.cc` declares the same struct layout and only stores the pointer.
     REGISTERED.call_once(|| unsafe { yadkv_register_memtable(&CALLS) });
     "memtable_factory=yadkv"
 }
 
-#[allow(improper_ctypes, reason = "C++ never looks into an index or a cursor")]
+#[allow(improper_ctypes, reason = "C++ treats indexes and cursors as opaque")]
 unsafe extern "C" {
     fn yadkv_register_memtable(calls: &'static Calls);
 }
 
-/// As in `adapter.cc`. An entry is answered by its first byte.
+/// The function table, whose layout must match `adapter.cc`. Entries are returned as pointers to
+/// their first byte.
 #[repr(C)]
 struct Calls {
     entry_bytes: usize,
@@ -73,15 +75,17 @@ extern "C" fn new<T: Default>() -> Box<T> {
 extern "C" fn drop<T>(_: Box<T>) {}
 
 /// # Safety
-/// The bytes are an entry of the index's memtable.
+///
+/// The bytes must be an entry in the memtable that owns `index`.
 unsafe extern "C" fn insert(index: &Index, entry: *const u8, length: usize) {
-    // SAFETY: they stay as they are for longer than the index is used.
+    // SAFETY: The entry stays valid and unchanged for as long as the index is used.
     let bytes = unsafe { std::slice::from_raw_parts(entry, length) };
     index.insert(bytes);
 }
 
 /// # Safety
-/// `target` is null, or has `length` bytes until this returns.
+///
+/// `target` must be null, or valid for `length` bytes until this function returns.
 unsafe extern "C" fn seek(
     cursor: &mut Cursor,
     index: &Index,
@@ -89,7 +93,7 @@ unsafe extern "C" fn seek(
     length: usize,
     forward: bool,
 ) -> *const u8 {
-    // SAFETY: a seek does not keep its target.
+    // SAFETY: The target is valid during the call, and the cursor does not retain it.
     let target = (!target.is_null()).then(|| unsafe { std::slice::from_raw_parts(target, length) });
     first_byte(cursor.seek(index, target, direction(forward)))
 }

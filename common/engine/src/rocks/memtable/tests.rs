@@ -1,4 +1,4 @@
-//! The index beside a sorted list, and a family that has it beside one with RocksDB's skiplist.
+//! Differential tests of the index against a sorted list and against RocksDB's skiplist.
 #![allow(clippy::unwrap_used)]
 
 use super::index::{Cursor, Index, UNSORTED_MAX};
@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 const SKIPLIST: Family = Family(0);
 const LATE: Family = Family(1);
 
-/// Few different ones: around the length of a head and that of a longer varint, and with zeros at the end.
+/// Generates keys from a small set, with trailing zeros and with lengths around the limits of an
+/// abbreviated key and a one-byte varint.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let shared = prop::sample::select(&[0, 7, 12, 14, 21, 118, 300][..]);
     let rest = vec(prop::sample::select(&[0, 1, 0xFF][..]), 0..4);
@@ -58,7 +59,7 @@ fn scan(view: &dyn Snapshot, family: Family, range: [&[u8]; 2], direction: Direc
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// So many times.
+    /// Writes the key the given number of times.
     Put(Vec<u8>, usize),
     Delete(Vec<u8>),
     DeleteRange(Vec<u8>, Vec<u8>),
@@ -155,7 +156,7 @@ fn a_cursor_misses_nothing_that_came_before_it_whatever_comes_meanwhile() {
     const COUNT: u32 = 3 * UNSORTED_MAX as u32;
     let entry = |number: u32| encode(&number.to_be_bytes(), 0);
     let entries: Vec<_> = (0..COUNT).map(entry).collect();
-    // In order, against it, and all over the place: none has a factor in common with the count.
+    // Insert in ascending, descending and scattered order. Each stride is coprime with the count.
     for (stride, way) in [1, COUNT - 1, 7919].into_iter().flat_map(both_ways) {
         let nth = |number| &entries[(number * stride % COUNT) as usize][..];
         let (index, mut cursor) = (Index::default(), Cursor::default());
@@ -186,7 +187,7 @@ fn both_ways(stride: u32) -> [(u32, Direction); 2] {
 fn readers_beside_writers_see_each_batch_whole_once_it_is_written() {
     const KEYS: u8 = 50;
     const BATCHES: u32 = 2000;
-    // Memtables fill and go meanwhile.
+    // Use small memtables so that flushes occur during the test.
     let (engine, _directory) = open(2 << 20);
     let written = [0, 1].map(|_| AtomicU32::new(0));
     let write = |writer: u8, number: u32| {
@@ -231,6 +232,6 @@ fn the_index_counts_as_memory_of_its_memtable() {
         engine.statistics().memory_bytes / KEYS
     };
     let more = taken(LATE) - taken(SKIPLIST);
-    // 14 of them align an entry of 18 bytes.
+    // Of these bytes, 14 are alignment padding for an 18-byte entry.
     assert!((54..=74).contains(&more), "{more} bytes more for each key");
 }
