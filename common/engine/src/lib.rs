@@ -18,18 +18,16 @@
 
 pub mod batch;
 mod direct;
-pub mod intake;
+pub mod ingest;
 pub mod journal;
 pub mod memory;
 pub mod prefetch;
 #[cfg(feature = "rocks")]
 pub mod rocks;
 pub mod rows;
-#[cfg(any(feature = "rocks", test))]
-mod wal;
 
 pub use batch::{Operation, Value, WriteBatch};
-pub use intake::{Intake, Stage};
+pub use ingest::{Intake, Stage};
 
 use bytes::Bytes;
 use std::ops::ControlFlow;

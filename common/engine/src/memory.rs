@@ -25,7 +25,7 @@
 //! a reader still has to consult the file underneath the newer ones. A snapshot keeps the set of
 //! corrupt files that existed when it was taken.
 
-use crate::intake::{Intake, Order, Stage};
+use crate::ingest::{Intake, Order, Stage};
 use crate::{
     Cached, DamagedFile, Direction, Durability, Engine, Error, Extent, Family, LogEngine,
     Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,

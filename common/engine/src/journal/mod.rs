@@ -33,24 +33,25 @@
 //! Smith, 2010). Segment cleaning follows "The Design and Implementation of a Log-Structured File
 //! System" (Rosenblum and Ousterhout, 1992).
 
+mod cleaner;
+mod group_commit;
 mod header;
 mod index;
-mod keeper;
-mod open;
 mod record;
+mod recovery;
 mod salt;
 mod segment;
-mod syncs;
 mod tail;
 mod torn_tail;
 
-pub use syncs::{SYNC_GAP, SYNCS_MAX};
+pub use group_commit::{SYNC_GAP, SYNCS_MAX};
 
 use crate::{
     Direction, Durability, Error, Family, LogEngine, Operation, Result, Statistics, Visitor,
     WriteBatch,
 };
 use bytes::Bytes;
+use group_commit::Syncs;
 use index::{Found, Index, Number, Place};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use record::{Draft, Kind, Span, Stamp};
@@ -63,7 +64,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use syncs::Syncs;
 
 /// The number of segments allowed beyond twice the live data.
 pub const SLACK: u64 = 4;
@@ -169,7 +169,7 @@ impl Journal {
     /// durable data is corrupt or missing.
     pub fn open(directory: impl AsRef<Path>, options: Options) -> Result<Self> {
         let directory = directory.as_ref().to_path_buf();
-        let (mut state, direct) = open::open(&directory, &options)?;
+        let (mut state, direct) = recovery::open(&directory, &options)?;
         let syncs = Syncs::new(state.sequence, SYNC_GAP);
         let told = Mutex::new(state.statistics());
         let shared = Arc::new(Shared {
@@ -183,7 +183,7 @@ impl Journal {
             keeping: Mutex::new(()),
             syncs,
         });
-        let keeper = keeper::start(&shared)?;
+        let keeper = cleaner::start(&shared)?;
         Ok(Self {
             shared,
             keeper: Some(keeper),

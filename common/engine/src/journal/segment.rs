@@ -6,10 +6,10 @@
 //!
 //! A file gets its new name before its new header, and holds no valid records in between.
 
+use super::group_commit::SYNCS_MAX;
 use super::header::{self, START};
 use super::record::Span;
 use super::salt::Salt;
-use super::syncs::SYNCS_MAX;
 use super::tail::{self, Tail};
 use crate::direct::stay_in_place;
 use crate::{Error, Result};

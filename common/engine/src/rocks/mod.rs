@@ -15,29 +15,29 @@
 //!
 //! RocksDB documents the underlying guarantees in `options.h` and `log_format.h`.
 
-mod activity;
-mod at_once;
-mod damage;
-mod extent;
+mod approximate_size;
+mod corruption;
+mod error_location;
 mod files;
-mod held;
-mod intake;
+mod flush;
+mod ingest;
 mod memtable;
 mod options;
-mod place;
+mod owned_snapshot;
+mod stats;
+mod verify_log;
 
-pub use activity::Activity;
 pub use options::{BlockCache, Compression, Drop, FamilyOptions, Options};
+pub use stats::Activity;
 
-use crate::wal;
 use crate::{
     Cached, DamagedFile, Direction, Durability, Engine, Error, Extent, Family, LogEngine,
     Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
 };
+use approximate_size::Contents;
 use bytes::Bytes;
-use damage::Damage;
-use extent::Contents;
-use place::{name_place, open_error};
+use corruption::Damage;
+use error_location::{name_place, open_error};
 use rocksdb::{ColumnFamily, DB, ErrorKind, ReadOptions, ReadTier, WriteOptions, properties};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -86,7 +86,7 @@ impl Rocks {
             reason: error.to_string(),
         })?;
         check_current(&directory)?;
-        wal::verify(&directory)?;
+        verify_log::verify(&directory)?;
         let damage = Damage::load(&directory)?;
         let mut options = options.clone();
         options.compactions &= damage.is_empty();
@@ -150,7 +150,7 @@ impl Rocks {
         self.check_poison()?;
         let families: Vec<_> = self.families.iter().map(|name| self.handle(name)).collect();
         self.db
-            .flush_cfs_opt(&families, &at_once::options())
+            .flush_cfs_opt(&families, &flush::options())
             .map_err(|error| self.poison(&error))
     }
 
@@ -354,7 +354,7 @@ impl Engine for Rocks {
     }
 
     fn hold(self: Arc<Self>) -> Box<dyn Snapshot + Send> {
-        held::hold(self)
+        owned_snapshot::hold(self)
     }
 
     fn damaged(&self) -> Result<Vec<DamagedFile>> {
@@ -458,7 +458,7 @@ fn check_current(directory: &Path) -> Result<()> {
 
 /// Returns the total size of the WAL files, or 0 if the directory is unreadable.
 fn log_bytes(directory: &Path) -> u64 {
-    let files = wal::log_files(directory).unwrap_or_default();
+    let files = verify_log::log_files(directory).unwrap_or_default();
     files
         .iter()
         .filter_map(|path| path.metadata().ok())

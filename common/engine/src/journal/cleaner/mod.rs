@@ -21,7 +21,7 @@
 use super::index::Place;
 use super::record::{Draft, Kind, Span};
 use super::segment::{self, Segment, damage};
-use super::{Options, SLACK, Shared, State, open};
+use super::{Options, SLACK, Shared, State, recovery};
 use crate::{Error, Family, Result, WriteBatch};
 use bytes::Bytes;
 use std::num::NonZeroU32;
@@ -305,7 +305,7 @@ impl Shared {
     /// Rewrites the live pairs of a segment at the end of the log.
     fn carry(&self, segment: &Segment) -> Result<()> {
         let bytes = Bytes::from(segment.bytes()?);
-        let Some(puts) = open::puts(&bytes, segment.salt) else {
+        let Some(puts) = recovery::puts(&bytes, segment.salt) else {
             return Err(damage(segment.path(), 0, "a record is corrupt"));
         };
         let mut some = Vec::new();
@@ -371,5 +371,4 @@ impl Shared {
 }
 
 #[cfg(test)]
-#[path = "keeper_tests.rs"]
 mod tests;

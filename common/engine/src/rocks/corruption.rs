@@ -10,7 +10,7 @@
 //! level 0. A corrupt level 0 file therefore requires emptying the data directory.
 
 use super::Rocks;
-use super::place::table_in;
+use super::error_location::table_in;
 use crate::{DamagedFile, Error, Family, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;

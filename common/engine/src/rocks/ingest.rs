@@ -12,8 +12,8 @@
 //! rejects a file if it finds a checksum mismatch.
 
 use super::Rocks;
-use super::place::name_place;
-use crate::intake::{Intake, Order, Stage};
+use super::error_location::name_place;
+use crate::ingest::{Intake, Order, Stage};
 use crate::{Error, Family, Result};
 use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 use std::fs::File;
