@@ -11,9 +11,9 @@ use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
 use yadkv_engine::{Direction, Durability, Engine, Family, LogEngine, WriteBatch};
 
 /// Stores the newest version under the plain key, and older versions under versioned keys.
-const PLACED: Family = Family(0);
+const NEWEST_INLINE: Family = Family(0);
 /// Stores all versions under versioned keys, newest first.
-const SOUGHT: Family = Family(1);
+const ALL_VERSIONED: Family = Family(1);
 const KEYS: u64 = 20_000;
 const VERSIONS: u64 = 8;
 const VALUE_BYTES: usize = 200;
@@ -39,11 +39,11 @@ fn filled(directory: &std::path::Path) -> Rocks {
     for ts in 1..=VERSIONS {
         for number in 0..KEYS {
             let (key, mut batch) = (key(number), WriteBatch::new());
-            batch.put(SOUGHT, versioned(&key, ts), value.clone());
+            batch.put(ALL_VERSIONED, versioned(&key, ts), value.clone());
             if ts > 1 {
-                batch.put(PLACED, versioned(&key, ts - 1), value.clone());
+                batch.put(NEWEST_INLINE, versioned(&key, ts - 1), value.clone());
             }
-            batch.put(PLACED, key, value.clone());
+            batch.put(NEWEST_INLINE, key, value.clone());
             engine.write(batch, Durability::Buffered).unwrap();
         }
     }
@@ -59,7 +59,7 @@ fn newest(criterion: &mut Criterion) {
     group.bench_function("point lookup", |bench| {
         bench.iter(|| {
             number += 1;
-            engine.get(PLACED, &key(number)).unwrap().unwrap()
+            engine.get(NEWEST_INLINE, &key(number)).unwrap().unwrap()
         });
     });
     group.bench_function("seek", |bench| {
@@ -73,7 +73,7 @@ fn newest(criterion: &mut Criterion) {
             };
             let snapshot = engine.snapshot();
             snapshot
-                .scan(SOUGHT, &start, &end, Direction::Forward, visit)
+                .scan(ALL_VERSIONED, &start, &end, Direction::Forward, visit)
                 .unwrap();
             found.unwrap()
         });

@@ -41,13 +41,13 @@ pub trait Stage {
 
 /// Enforces the order that [`IngestWriter::put`] requires.
 #[derive(Debug, Default)]
-pub(crate) struct Order {
+pub(crate) struct OrderCheck {
     last: Option<(Family, Vec<u8>)>,
 }
 
-impl Order {
+impl OrderCheck {
     /// Checks that this key follows the previous one, and records it.
-    pub(crate) fn follow(&mut self, family: Family, key: &[u8]) -> Result<()> {
+    pub(crate) fn check_next(&mut self, family: Family, key: &[u8]) -> Result<()> {
         if let Some((last_family, last_key)) = &mut self.last {
             if (family, key) <= (*last_family, &last_key[..]) {
                 let reason = format!(

@@ -25,7 +25,7 @@
 //! a reader still has to consult the file underneath the newer ones. A snapshot keeps the set of
 //! corrupt files that existed when it was taken.
 
-use crate::ingest::{Intake, Order, Stage};
+use crate::ingest::{Intake, OrderCheck, Stage};
 use crate::{
     Cached, DamagedFile, Direction, Durability, Engine, Error, Extent, Family, LogEngine,
     Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
@@ -78,23 +78,23 @@ struct Disk {
     capacity: u64,
     /// If false, `get_cached` always reports a cache miss.
     cached: bool,
-    damaged: Vec<Rotten>,
+    corruptions: Vec<Corruption>,
     /// The finished ingestion sets, which are durable.
     staged: BTreeMap<String, Vec<(Family, Bytes, Bytes)>>,
 }
 
 #[derive(Clone)]
-struct Rotten {
+struct Corruption {
     file: DamagedFile,
     /// True once a read has hit the corruption. Snapshots share this flag.
-    met: Arc<AtomicBool>,
+    detected: Arc<AtomicBool>,
 }
 
 impl Disk {
     fn view(&self) -> View {
         View {
             families: self.visible.clone(),
-            damaged: self.damaged.clone(),
+            corruptions: self.corruptions.clone(),
         }
     }
 }
@@ -118,7 +118,7 @@ impl Memory {
                 bytes: 0,
                 capacity: u64::MAX,
                 cached: true,
-                damaged: Vec::new(),
+                corruptions: Vec::new(),
                 staged: BTreeMap::new(),
             })),
         }
@@ -138,8 +138,8 @@ impl Memory {
     /// Completes a sync that started after `written` batches. Later batches remain unsynced.
     pub fn sync_up_to(&self, written: u64) -> Result<()> {
         let mut disk = self.disk.lock();
-        disk.take_sync()?;
-        while disk.settled < written && disk.settle_oldest() {}
+        disk.check_sync()?;
+        while disk.settled < written && disk.persist_oldest() {}
         Ok(())
     }
 
@@ -156,7 +156,7 @@ impl Memory {
         // Batches that survived the power loss are durable.
         disk.durable = disk.visible.clone();
         disk.bytes = disk.visible.iter().map(map_bytes).sum();
-        disk.heal();
+        disk.clear_faults();
     }
 
     /// Returns a copy of the durable pairs for inspection.
@@ -168,7 +168,7 @@ impl Memory {
     /// Simulates a process restart, which loses no writes and clears the poisoned state and any
     /// pending fault. Use [`Self::power_loss`] to restart an engine without a WAL.
     pub fn restart(&self) {
-        self.disk.lock().heal();
+        self.disk.lock().clear_faults();
     }
 
     /// Injects `fault` after the next `after` writes and syncs have succeeded.
@@ -190,21 +190,27 @@ impl Memory {
 
     /// Corrupts a file. This stays undetected until a read touches its key range.
     pub fn rot(&self, file: DamagedFile) {
-        let met = Arc::default();
-        self.disk.lock().damaged.push(Rotten { file, met });
+        let detected = Arc::default();
+        self.disk.lock().corruptions.push(Corruption {
+            file,
+            detected: detected,
+        });
     }
 
     /// Returns all corrupt files, including undetected ones.
     pub fn rotten(&self) -> Vec<DamagedFile> {
         let disk = self.disk.lock();
-        disk.damaged.iter().map(|one| one.file.clone()).collect()
+        disk.corruptions
+            .iter()
+            .map(|one| one.file.clone())
+            .collect()
     }
 
     /// Detects all corruption, as a full compaction would, and returns whether any of it was new.
     pub fn meet_damage(&self) -> bool {
-        let met = |one: &Rotten| !one.met.swap(true, Ordering::Relaxed);
+        let detected = |one: &Corruption| !one.detected.swap(true, Ordering::Relaxed);
         let disk = self.disk.lock();
-        disk.damaged.iter().filter(|one| met(one)).count() > 0
+        disk.corruptions.iter().filter(|one| detected(one)).count() > 0
     }
 
     /// Sets whether [`Engine::get_cached`] always hits, which is the default, or always misses.
@@ -216,7 +222,7 @@ impl Memory {
 impl LogEngine for Memory {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
         let disk = self.disk.lock();
-        sound(&disk.damaged, family, key)?;
+        check_key(&disk.corruptions, family, key)?;
         Ok(disk.family(family).get(key).cloned())
     }
 
@@ -247,7 +253,7 @@ impl LogEngine for Memory {
         disk.visible = visible;
         disk.bytes = bytes;
         if !batch.is_empty() {
-            disk.remember(batch);
+            disk.push_unsynced(batch);
         }
         if fault == Some(Fault::Sync) {
             return Err(disk.poison("injected sync failure"));
@@ -260,7 +266,7 @@ impl LogEngine for Memory {
 
     fn sync(&self) -> Result<()> {
         let mut disk = self.disk.lock();
-        disk.take_sync()?;
+        disk.check_sync()?;
         disk.make_durable();
         Ok(())
     }
@@ -290,7 +296,7 @@ impl Engine for Memory {
         if !disk.cached {
             return Ok(Cached::Unknown);
         }
-        sound(&disk.damaged, family, key)?;
+        check_key(&disk.corruptions, family, key)?;
         Ok(disk
             .family(family)
             .get(key)
@@ -299,7 +305,7 @@ impl Engine for Memory {
 
     fn get_durable(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
         let disk = self.disk.lock();
-        sound(&disk.damaged, family, key)?;
+        check_key(&disk.corruptions, family, key)?;
         let map = disk.durable.get(usize::from(family.0));
         Ok(map.and_then(|map| map.get(key)).cloned())
     }
@@ -327,14 +333,14 @@ impl Engine for Memory {
 
     fn damaged(&self) -> Result<Vec<DamagedFile>> {
         let disk = self.disk.lock();
-        let met = disk.damaged.iter();
-        let met = met.filter(|one| one.met.load(Ordering::Relaxed));
-        Ok(met.map(|one| one.file.clone()).collect())
+        let detected = disk.corruptions.iter();
+        let detected = detected.filter(|one| one.detected.load(Ordering::Relaxed));
+        Ok(detected.map(|one| one.file.clone()).collect())
     }
 
     fn discard_damaged(&self, file: &DamagedFile) -> Result<bool> {
         let mut batch = WriteBatch::new();
-        batch.delete_range(file.family, file.first.clone(), after(&file.last));
+        batch.delete_range(file.family, file.first.clone(), successor(&file.last));
         let mut disk = self.disk.lock();
         disk.check_poison()?;
         let grown = apply(&mut disk.visible, &batch);
@@ -344,7 +350,7 @@ impl Engine for Memory {
         let within = |one: &DamagedFile| {
             one.family == file.family && file.first <= one.first && one.last <= file.last
         };
-        disk.damaged.retain(|one| !within(&one.file));
+        disk.corruptions.retain(|one| !within(&one.file));
         Ok(true)
     }
 }
@@ -352,10 +358,10 @@ impl Engine for Memory {
 impl Intake for Memory {
     fn stage(&self, name: &str) -> Result<Box<dyn Stage + '_>> {
         self.discard(name)?;
-        Ok(Box::new(Pairs {
+        Ok(Box::new(MemoryIngestWriter {
             disk: self,
             name: name.to_owned(),
-            order: Order::default(),
+            order: OrderCheck::default(),
             pairs: Vec::new(),
         }))
     }
@@ -391,16 +397,16 @@ impl Intake for Memory {
 }
 
 /// An unfinished ingestion set, which a crash discards.
-struct Pairs<'a> {
+struct MemoryIngestWriter<'a> {
     disk: &'a Memory,
     name: String,
-    order: Order,
+    order: OrderCheck,
     pairs: Vec<(Family, Bytes, Bytes)>,
 }
 
-impl Stage for Pairs<'_> {
+impl Stage for MemoryIngestWriter<'_> {
     fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()> {
-        self.order.follow(family, key)?;
+        self.order.check_next(family, key)?;
         let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         self.pairs.push((family, key, value));
         Ok(())
@@ -431,7 +437,7 @@ impl Disk {
         Error::Poisoned(reason.to_owned())
     }
 
-    fn heal(&mut self) {
+    fn clear_faults(&mut self) {
         self.poisoned = None;
         self.fault = None;
     }
@@ -448,15 +454,15 @@ impl Disk {
         }
     }
 
-    fn remember(&mut self, batch: WriteBatch) {
+    fn push_unsynced(&mut self, batch: WriteBatch) {
         self.unsynced.push_back(batch);
         if self.unsynced.len() > UNSYNCED_BATCHES_MAX {
-            self.settle_oldest();
+            self.persist_oldest();
         }
     }
 
     /// Makes the oldest unsynced batch durable, and returns whether there was one.
-    fn settle_oldest(&mut self) -> bool {
+    fn persist_oldest(&mut self) -> bool {
         let Some(oldest) = self.unsynced.pop_front() else {
             return false;
         };
@@ -466,7 +472,7 @@ impl Disk {
     }
 
     /// Fails a sync if the engine is poisoned or a fault is due.
-    fn take_sync(&mut self) -> Result<()> {
+    fn check_sync(&mut self) -> Result<()> {
         self.check_poison()?;
         match self.next_fault() {
             Some(_) => Err(self.poison("injected sync failure")),
@@ -513,12 +519,12 @@ fn delete_range(map: &mut Map, start: &[u8], end: &[u8]) -> i64 {
     let Some(bounds) = bounds(start, end) else {
         return 0;
     };
-    let doomed: Vec<Bytes> = map
+    let to_delete: Vec<Bytes> = map
         .range::<_, [u8]>(bounds)
         .map(|(key, _)| key.clone())
         .collect();
     let mut removed = 0;
-    for key in doomed {
+    for key in to_delete {
         let old = map.remove(&key);
         removed += old.map_or(0, |old| pair_bytes(&key, &old));
     }
@@ -549,17 +555,22 @@ fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> Option<Bounds<'a>> {
 /// A snapshot of the persistent maps.
 struct View {
     families: Vec<Map>,
-    damaged: Vec<Rotten>,
+    corruptions: Vec<Corruption>,
 }
 
 /// Fails if `key` is within the range of a corrupt file.
-fn sound(damaged: &[Rotten], family: Family, key: &[u8]) -> Result<()> {
-    passes(damaged, family, key, Bound::Included(key))
+fn check_key(damaged: &[Corruption], family: Family, key: &[u8]) -> Result<()> {
+    check_range(damaged, family, key, Bound::Included(key))
 }
 
 /// Fails if the range overlaps a corrupt file, and marks that file as detected.
-fn passes(damaged: &[Rotten], family: Family, low: &[u8], high: Bound<&[u8]>) -> Result<()> {
-    let meets = |one: &&Rotten| {
+fn check_range(
+    damaged: &[Corruption],
+    family: Family,
+    low: &[u8],
+    high: Bound<&[u8]>,
+) -> Result<()> {
+    let overlaps = |one: &&Corruption| {
         let begins = match high {
             Bound::Included(high) => *one.file.first <= *high,
             Bound::Excluded(high) => *one.file.first < *high,
@@ -567,10 +578,10 @@ fn passes(damaged: &[Rotten], family: Family, low: &[u8], high: Bound<&[u8]>) ->
         };
         one.file.family == family && begins && *low <= *one.file.last
     };
-    match damaged.iter().find(meets) {
+    match damaged.iter().find(overlaps) {
         None => Ok(()),
         Some(one) => {
-            one.met.store(true, Ordering::Relaxed);
+            one.detected.store(true, Ordering::Relaxed);
             Err(Error::Corrupt {
                 place: one.file.name.clone(),
                 reason: "block checksum mismatch".to_owned(),
@@ -580,7 +591,7 @@ fn passes(damaged: &[Rotten], family: Family, low: &[u8], high: Bound<&[u8]>) ->
 }
 
 /// Returns the smallest key greater than `key`.
-fn after(key: &[u8]) -> Bytes {
+fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
@@ -594,7 +605,7 @@ impl View {
 
 impl Snapshot for View {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
-        sound(&self.damaged, family, key)?;
+        check_key(&self.corruptions, family, key)?;
         Ok(self.family(family).get(key).cloned())
     }
 
@@ -618,11 +629,13 @@ impl Snapshot for View {
                 Direction::Backward => pairs.next_back(),
             };
             let Some((key, value)) = next else {
-                return passes(&self.damaged, family, low, high);
+                return check_range(&self.corruptions, family, low, high);
             };
             match direction {
-                Direction::Forward => passes(&self.damaged, family, low, Bound::Included(key))?,
-                Direction::Backward => passes(&self.damaged, family, key, high)?,
+                Direction::Forward => {
+                    check_range(&self.corruptions, family, low, Bound::Included(key))?
+                }
+                Direction::Backward => check_range(&self.corruptions, family, key, high)?,
             }
             if visit(key, value) == ControlFlow::Break(()) {
                 return Ok(());

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_line_is_named_once() {
+    fn each_cache_line_is_listed_once() {
         let named = |start, length| {
             let lines = lines(std::ptr::without_provenance(start), length);
             lines.map(<*const u8>::addr).collect::<Vec<_>>()

@@ -38,7 +38,7 @@ pub const SHARDS: usize = u64::BITS as usize;
 /// The largest cached value. For larger ones, copying dominates the cost of a lookup.
 pub const VALUE_BYTES_MAX: usize = 16 << 10;
 /// The largest value that shares an allocation with its key.
-const BESIDE_BYTES_MAX: usize = 4 << 10;
+const INLINE_BYTES_MAX: usize = 4 << 10;
 /// The length to prefetch on a hit. The hardware prefetcher handles the rest.
 const PREFETCHED_BYTES: usize = 1 << 10;
 /// The approximate overhead of a row beyond its key and value.
@@ -72,73 +72,73 @@ struct Shard<S> {
 
 #[derive(Debug)]
 struct Rows<S> {
-    kept: Cache<Row, Bytes, Weigh, S>,
+    cache: Cache<RowKey, Bytes, RowWeighter, S>,
     /// The number of writes that have started on this shard.
     begun: u64,
-    under_way: u64,
+    in_flight: u64,
 }
 
 /// An owned cache key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Row {
+struct RowKey {
     family: Family,
     key: Bytes,
 }
 
 /// A borrowed cache key.
-struct Look<'a> {
+struct RowKeyRef<'a> {
     family: Family,
     key: &'a [u8],
 }
 
-impl Look<'_> {
+impl RowKeyRef<'_> {
     /// Builds a cache entry. A small value is stored directly after its key, so comparing the key
     /// also loads the start of the value into the CPU cache. Larger values are not copied.
-    fn row(&self, value: &Bytes) -> (Row, Bytes) {
+    fn to_entry(&self, value: &Bytes) -> (RowKey, Bytes) {
         let family = self.family;
-        if value.len() > BESIDE_BYTES_MAX {
+        if value.len() > INLINE_BYTES_MAX {
             let key = Bytes::copy_from_slice(self.key);
-            return (Row { family, key }, value.clone());
+            return (RowKey { family, key }, value.clone());
         }
         let mut key = Bytes::from([self.key, value].concat());
         let value = key.split_off(self.key.len());
-        (Row { family, key }, value)
+        (RowKey { family, key }, value)
     }
 }
 
 /// A cache miss.
 #[derive(Debug)]
 struct Miss {
-    number: usize,
+    shard: usize,
     /// The shard's [`Rows::version`] at the time of the miss.
-    quiet: Option<u64>,
+    version: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
-struct Weigh;
+struct RowWeighter;
 
-impl Hash for Row {
+impl Hash for RowKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let (family, key) = (self.family, &self.key[..]);
-        Look { family, key }.hash(state);
+        RowKeyRef { family, key }.hash(state);
     }
 }
 
-impl Hash for Look<'_> {
+impl Hash for RowKeyRef<'_> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write(self.key);
         state.write_u8(self.family.0);
     }
 }
 
-impl Equivalent<Row> for Look<'_> {
-    fn equivalent(&self, row: &Row) -> bool {
+impl Equivalent<RowKey> for RowKeyRef<'_> {
+    fn equivalent(&self, row: &RowKey) -> bool {
         self.family == row.family && *self.key == *row.key
     }
 }
 
-impl Weighter<Row, Bytes> for Weigh {
-    fn weight(&self, row: &Row, value: &Bytes) -> u64 {
+impl Weighter<RowKey, Bytes> for RowWeighter {
+    fn weight(&self, row: &RowKey, value: &Bytes) -> u64 {
         (row.key.len() + value.len() + ROW_BYTES) as u64
     }
 }
@@ -146,18 +146,18 @@ impl Weighter<Row, Bytes> for Weigh {
 impl<S: BuildHasher> Rows<S> {
     /// Returns a version that must be the same before and after an engine read for its result to be
     /// cached. Returns `None` while a write is in flight.
-    fn quiet(&self) -> Option<u64> {
-        (self.under_way == 0).then_some(self.begun)
+    fn version(&self) -> Option<u64> {
+        (self.in_flight == 0).then_some(self.begun)
     }
 
     fn begin(&mut self) {
         self.begun += 1;
-        self.under_way += 1;
+        self.in_flight += 1;
     }
 
     fn clear(&mut self) {
-        if !self.kept.is_empty() {
-            self.kept.clear();
+        if !self.cache.is_empty() {
+            self.cache.clear();
         }
     }
 }
@@ -186,15 +186,15 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
             let rows = Cache::with(
                 bytes / (1 << 10),
                 bytes as u64,
-                Weigh,
+                RowWeighter,
                 hasher.clone(),
                 DefaultLifecycle::default(),
             );
             Shard {
                 rows: RwLock::new(Rows {
-                    kept: rows,
+                    cache: rows,
                     begun: 0,
-                    under_way: 0,
+                    in_flight: 0,
                 }),
                 hits: AtomicU64::new(0),
                 misses: AtomicU64::new(0),
@@ -213,22 +213,22 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         for shard in &self.shards {
             counts.hits += shard.hits.load(Ordering::Relaxed);
             counts.misses += shard.misses.load(Ordering::Relaxed);
-            counts.bytes += shard.rows.read().kept.weight();
+            counts.bytes += shard.rows.read().cache.weight();
         }
         counts
     }
 
-    fn number(&self, row: &Look<'_>) -> usize {
+    fn shard_index(&self, row: &RowKeyRef<'_>) -> usize {
         // Use the middle bits, because the shard's own table uses the low and high bits of this
         // hash.
         (self.hasher.hash_one(row) >> 40) as usize % SHARDS
     }
 
-    fn look(&self, row: &Look<'_>) -> std::result::Result<Bytes, Miss> {
-        let number = self.number(row);
+    fn lookup(&self, row: &RowKeyRef<'_>) -> std::result::Result<Bytes, Miss> {
+        let number = self.shard_index(row);
         let shard = &self.shards[number];
         let rows = shard.rows.read();
-        if let Some(value) = rows.kept.get(row) {
+        if let Some(value) = rows.cache.get(row) {
             // The value loads while the other gets in the frame are looked up. Their responses are
             // encoded together.
             prefetch::shared(&value[..value.len().min(PREFETCHED_BYTES)]);
@@ -236,24 +236,27 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
             return Ok(value.clone());
         }
         shard.misses.fetch_add(1, Ordering::Relaxed);
-        let quiet = rows.quiet();
-        Err(Miss { number, quiet })
+        let version = rows.version();
+        Err(Miss {
+            shard: number,
+            version: version,
+        })
     }
 
     /// Caches the value read after a miss, unless a write overlapped the read.
-    fn keep(&self, miss: Miss, look: &Look<'_>, value: &Bytes) {
-        if miss.quiet.is_none() || value.len() > VALUE_BYTES_MAX {
+    fn fill(&self, miss: Miss, key_ref: &RowKeyRef<'_>, value: &Bytes) {
+        if miss.version.is_none() || value.len() > VALUE_BYTES_MAX {
             return;
         }
-        let (row, value) = look.row(value);
-        let mut rows = self.shards[miss.number].rows.write();
-        if rows.quiet() == miss.quiet {
-            rows.kept.insert(row, value);
+        let (row, value) = key_ref.to_entry(value);
+        let mut rows = self.shards[miss.shard].rows.write();
+        if rows.version() == miss.version {
+            rows.cache.insert(row, value);
         }
     }
 
     /// Registers a write and invalidates the rows that it will change.
-    fn begin(&self, operations: &[Operation]) -> Touched {
+    fn begin_write(&self, operations: &[Operation]) -> Touched {
         let mut touched = Touched::default();
         for operation in operations {
             if !self.families.contains(&operation.family()) {
@@ -262,13 +265,13 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
             match operation {
                 Operation::Put(family, key, _) | Operation::Delete(family, key) => {
                     let family = *family;
-                    let row = Look { family, key };
-                    let number = self.number(&row);
+                    let row = RowKeyRef { family, key };
+                    let number = self.shard_index(&row);
                     let mut rows = self.shards[number].rows.write();
                     if touched.add(number) {
                         rows.begin();
                     }
-                    rows.kept.remove(&row);
+                    rows.cache.remove(&row);
                 }
                 Operation::DeleteRange(..) => {
                     for (number, shard) in self.shards.iter().enumerate() {
@@ -285,7 +288,7 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
     }
 
     /// Registers a write to unknown keys and clears the cache.
-    fn begin_anywhere(&self) -> Touched {
+    fn begin_write_all(&self) -> Touched {
         for shard in &self.shards {
             let mut rows = shard.rows.write();
             rows.begin();
@@ -294,10 +297,10 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         Touched::ALL
     }
 
-    fn end(&self, touched: Touched) {
+    fn end_write(&self, touched: Touched) {
         for (number, shard) in self.shards.iter().enumerate() {
             if touched.0 & (1 << number) != 0 {
-                shard.rows.write().under_way -= 1;
+                shard.rows.write().in_flight -= 1;
             }
         }
     }
@@ -320,9 +323,9 @@ impl<E: LogEngine, S: BuildHasher + Clone + Send + Sync> LogEngine for RowCache<
     }
 
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
-        let touched = self.begin(batch.operations());
+        let touched = self.begin_write(batch.operations());
         let written = self.engine.write(batch, durability);
-        self.end(touched);
+        self.end_write(touched);
         written
     }
 
@@ -348,14 +351,14 @@ impl<E: Engine + 'static, S: BuildHasher + Clone + Send + Sync> Engine for RowCa
         if !self.families.contains(&family) {
             return self.engine.get_cached(family, key);
         }
-        let row = Look { family, key };
-        let miss = match self.look(&row) {
+        let row = RowKeyRef { family, key };
+        let miss = match self.lookup(&row) {
             Ok(value) => return Ok(Cached::Found(value)),
             Err(miss) => miss,
         };
         let found = self.engine.get_cached(family, key)?;
         if let Cached::Found(value) = &found {
-            self.keep(miss, &row, value);
+            self.fill(miss, &row, value);
         }
         Ok(found)
     }
@@ -385,9 +388,9 @@ impl<E: Engine + 'static, S: BuildHasher + Clone + Send + Sync> Engine for RowCa
     }
 
     fn discard_damaged(&self, file: &DamagedFile) -> Result<bool> {
-        let touched = self.begin_anywhere();
+        let touched = self.begin_write_all();
         let discarded = self.engine.discard_damaged(file);
-        self.end(touched);
+        self.end_write(touched);
         discarded
     }
 }
@@ -398,9 +401,9 @@ impl<E: Intake, S: BuildHasher + Clone + Send + Sync> Intake for RowCache<E, S> 
     }
 
     fn ingest(&self, name: &str) -> Result<()> {
-        let touched = self.begin_anywhere();
+        let touched = self.begin_write_all();
         let ingested = self.engine.ingest(name);
-        self.end(touched);
+        self.end_write(touched);
         ingested
     }
 
@@ -443,18 +446,18 @@ mod tests {
     }
 
     /// Runs a cache miss up to its engine read, and returns a closure that completes it.
-    fn half(cache: &RowCache<Memory>, key: &'static str) -> impl FnOnce(&RowCache<Memory>) {
-        let row = || Look {
+    fn start_miss(cache: &RowCache<Memory>, key: &'static str) -> impl FnOnce(&RowCache<Memory>) {
+        let row = || RowKeyRef {
             family: FAMILY,
             key: key.as_bytes(),
         };
-        let miss = cache.look(&row()).unwrap_err();
+        let miss = cache.lookup(&row()).unwrap_err();
         let value = cache.engine.get(FAMILY, key.as_bytes()).unwrap().unwrap();
-        move |cache| cache.keep(miss, &row(), &value)
+        move |cache| cache.fill(miss, &row(), &value)
     }
 
     #[test]
-    fn what_was_read_is_found_again_until_it_is_written() {
+    fn row_is_cached_until_overwritten() {
         let cache = cache(1 << 20);
         put(&cache, "a", "1");
         assert_eq!(
@@ -475,24 +478,24 @@ mod tests {
     }
 
     #[test]
-    fn small_values_lie_right_behind_their_keys() {
-        for (key, bytes) in [("", 0), ("k", 1), ("k", BESIDE_BYTES_MAX)] {
+    fn small_values_are_stored_inline() {
+        for (key, bytes) in [("", 0), ("k", 1), ("k", INLINE_BYTES_MAX)] {
             let value = Bytes::from(vec![7; bytes]);
-            let look = Look {
+            let key_ref = RowKeyRef {
                 family: FAMILY,
                 key: key.as_bytes(),
             };
-            let (row, kept) = look.row(&value);
-            assert_eq!((&row.key[..], &kept), (key.as_bytes(), &value));
-            assert_eq!(row.key.as_ptr_range().end, kept.as_ptr());
+            let (row, cached) = key_ref.to_entry(&value);
+            assert_eq!((&row.key[..], &cached), (key.as_bytes(), &value));
+            assert_eq!(row.key.as_ptr_range().end, cached.as_ptr());
         }
-        let large = Bytes::from(vec![7; BESIDE_BYTES_MAX + 1]);
-        let (_, kept) = Look {
+        let large = Bytes::from(vec![7; INLINE_BYTES_MAX + 1]);
+        let (_, cached) = RowKeyRef {
             family: FAMILY,
             key: b"k",
         }
-        .row(&large);
-        assert_eq!(kept.as_ptr(), large.as_ptr(), "it was copied");
+        .to_entry(&large);
+        assert_eq!(cached.as_ptr(), large.as_ptr(), "it was copied");
         let cache = cache(1 << 20);
         for (key, value) in [("", ""), ("k", ""), ("", "v")] {
             put(&cache, key, value);
@@ -504,11 +507,11 @@ mod tests {
     }
 
     #[test]
-    fn families_of_others_stay_outside() {
+    fn other_column_families_bypass_the_cache() {
         let cache = cache(1 << 20);
         let mut batch = WriteBatch::new();
         batch.put(Family(2), "a", "1");
-        let touched = cache.begin(batch.operations());
+        let touched = cache.begin_write(batch.operations());
         assert_eq!(touched.0, 0);
         cache.write(batch, Durability::Buffered).unwrap();
         for _ in 0..2 {
@@ -518,19 +521,19 @@ mod tests {
     }
 
     #[test]
-    fn a_look_that_a_deleted_range_overtakes_leaves_nothing() {
+    fn miss_racing_a_range_deletion_is_not_cached() {
         let cache = cache(1 << 20);
         put(&cache, "a", "old");
-        let keep = half(&cache, "a");
+        let finish_miss = start_miss(&cache, "a");
         let mut batch = WriteBatch::new();
         batch.delete_range(FAMILY, "", "b");
         cache.write(batch, Durability::Buffered).unwrap();
-        keep(&cache);
+        finish_miss(&cache);
         assert_eq!(get(&cache, "a"), Cached::Missing);
     }
 
     #[test]
-    fn a_write_that_fails_hides_nothing() {
+    fn failed_write_leaves_the_cache_consistent() {
         let cache = cache(1 << 20);
         put(&cache, "a", "old");
         assert_eq!(get(&cache, "a"), found("old"));
@@ -545,31 +548,31 @@ mod tests {
     }
 
     #[test]
-    fn a_look_that_a_write_overtakes_leaves_nothing() {
+    fn miss_racing_a_write_is_not_cached() {
         let cache = cache(1 << 20);
         put(&cache, "a", "old");
-        let keep = half(&cache, "a");
+        let finish_miss = start_miss(&cache, "a");
         put(&cache, "a", "new");
-        keep(&cache);
+        finish_miss(&cache);
         assert_eq!(get(&cache, "a"), found("new"));
     }
 
     #[test]
-    fn a_look_during_a_write_leaves_nothing() {
+    fn miss_during_a_write_is_not_cached() {
         let cache = cache(1 << 20);
         put(&cache, "a", "old");
         let mut batch = WriteBatch::new();
         batch.put(FAMILY, "a", "new");
-        let touched = cache.begin(batch.operations());
-        let keep = half(&cache, "a");
+        let touched = cache.begin_write(batch.operations());
+        let finish_miss = start_miss(&cache, "a");
         cache.engine.write(batch, Durability::Buffered).unwrap();
-        cache.end(touched);
-        keep(&cache);
+        cache.end_write(touched);
+        finish_miss(&cache);
         assert_eq!(get(&cache, "a"), found("new"));
     }
 
     #[test]
-    fn a_look_between_two_writes_at_once_leaves_nothing() {
+    fn miss_during_overlapping_writes_is_not_cached() {
         let cache = cache(1 << 20);
         put(&cache, "a", "old");
         let batch = || {
@@ -577,27 +580,27 @@ mod tests {
             batch.put(FAMILY, "a", "new");
             batch
         };
-        let first = cache.begin(batch().operations());
-        let second = cache.begin(batch().operations());
-        cache.end(first);
-        let keep = half(&cache, "a");
+        let first = cache.begin_write(batch().operations());
+        let second = cache.begin_write(batch().operations());
+        cache.end_write(first);
+        let finish_miss = start_miss(&cache, "a");
         cache.engine.write(batch(), Durability::Buffered).unwrap();
-        keep(&cache);
-        cache.end(second);
+        finish_miss(&cache);
+        cache.end_write(second);
         assert_eq!(get(&cache, "a"), found("new"));
     }
 
     #[test]
-    fn what_is_taken_in_or_away_is_not_hidden() {
+    fn ingestion_and_file_deletion_invalidate_the_cache() {
         let cache = cache(1 << 20);
         put(&cache, "a", "old");
         assert_eq!(get(&cache, "a"), found("old"));
         let mut stage = cache.stage("set").unwrap();
         stage.put(FAMILY, b"a", b"new").unwrap();
         stage.finish().unwrap();
-        let keep = half_after_clear(&cache);
+        let finish_miss = clear_and_start_miss(&cache);
         cache.ingest("set").unwrap();
-        keep(&cache);
+        finish_miss(&cache);
         assert_eq!(get(&cache, "a"), found("new"));
         let file = DamagedFile {
             name: "7.sst".into(),
@@ -611,13 +614,13 @@ mod tests {
     }
 
     /// Clears the cache and starts a miss.
-    fn half_after_clear(cache: &RowCache<Memory>) -> impl FnOnce(&RowCache<Memory>) {
-        cache.end(cache.begin_anywhere());
-        half(cache, "a")
+    fn clear_and_start_miss(cache: &RowCache<Memory>) -> impl FnOnce(&RowCache<Memory>) {
+        cache.end_write(cache.begin_write_all());
+        start_miss(cache, "a")
     }
 
     #[test]
-    fn rows_take_no_more_than_they_may() {
+    fn cache_respects_its_size_limits() {
         const BYTES: usize = 256 << 10;
         let cache = cache(BYTES);
         let value = "v".repeat(1000);
@@ -636,7 +639,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_beside_writers_never_go_back() {
+    fn concurrent_reads_are_never_stale() {
         let cache = cache(1 << 20);
         put(&cache, "a", "0");
         let last = AtomicU64::new(0);
@@ -683,7 +686,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_holds_what_the_engine_holds(steps in steps()) {
+        fn cache_matches_the_engine(steps in steps()) {
             let cache = cache(64 << 10);
             for step in steps {
                 let mut batch = WriteBatch::new();

@@ -18,7 +18,7 @@ const SEGMENT: u64 = 8 << 10;
 /// The maximum file size. A full segment's end record may need an extra block.
 const FILE: u64 = SEGMENT + (4 << 10);
 /// The number of spare segments.
-const KEPT: u64 = 4;
+const SPARES: u64 = 4;
 
 fn open(directory: &Path) -> Result<Journal, Error> {
     open_with(directory, QUIET)
@@ -33,7 +33,7 @@ fn open_with(directory: &Path, quiet: Duration) -> Result<Journal, Error> {
         Options {
             families,
             segment_bytes,
-            kept_bytes: KEPT * segment_bytes,
+            kept_bytes: SPARES * segment_bytes,
             quiet,
         },
     )
@@ -134,8 +134,8 @@ enum Step {
     Overwrite(u64, u64),
     Cut(u64, u64, u64),
     State(u8, u8),
-    Forget(u8),
-    ForgetRange(u8, u8),
+    DeleteState(u8),
+    DeleteStateRange(u8, u8),
     Sync,
     Reclaim,
     Reopen,
@@ -147,8 +147,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0..3_u64, 0..40_u64).prop_map(|(group, index)| Step::Overwrite(group, index)),
         3 => (0..3_u64, 0..40_u64, 0..40_u64).prop_map(|(group, low, high)| Step::Cut(group, low, high)),
         3 => (0..8_u8, any::<u8>()).prop_map(|(key, value)| Step::State(key, value)),
-        1 => (0..8_u8).prop_map(Step::Forget),
-        1 => (0..8_u8, 0..8_u8).prop_map(|(low, high)| Step::ForgetRange(low, high)),
+        1 => (0..8_u8).prop_map(Step::DeleteState),
+        1 => (0..8_u8, 0..8_u8).prop_map(|(low, high)| Step::DeleteStateRange(low, high)),
         1 => Just(Step::Sync),
         1 => Just(Step::Reclaim),
         1 => Just(Step::Reopen),
@@ -158,7 +158,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn it_holds_what_the_engine_in_memory_holds(steps in prop::collection::vec(step(), 1..120)) {
+    fn journal_matches_the_in_memory_engine(steps in prop::collection::vec(step(), 1..120)) {
         let directory = tempfile::tempdir().unwrap();
         let model = Memory::new(2);
         let mut journal = open(directory.path()).unwrap();
@@ -181,8 +181,8 @@ proptest! {
                 Step::State(key, value) => {
                     batch.put_value(STATE, vec![key].into(), Value::behind(&[key], vec![value].into()));
                 }
-                Step::Forget(key) => batch.delete(STATE, vec![key]),
-                Step::ForgetRange(low, high) => batch.delete_range(STATE, vec![low], vec![high]),
+                Step::DeleteState(key) => batch.delete(STATE, vec![key]),
+                Step::DeleteStateRange(low, high) => batch.delete_range(STATE, vec![low], vec![high]),
                 Step::Sync => journal.sync().unwrap(),
                 Step::Reclaim => journal.reclaim().unwrap(),
                 Step::Reopen => {
@@ -214,7 +214,7 @@ proptest! {
 
     /// After a power loss, recovery yields all synced batches and a prefix of the unsynced ones.
     #[test]
-    fn a_torn_end_loses_nothing_that_was_synced(
+    fn torn_tail_loses_no_synced_data(
         synced in 0..30_u64,
         more in 0..30_u64,
         size in 0..1500_usize,
@@ -264,7 +264,7 @@ proptest! {
 }
 
 #[test]
-fn a_flipped_byte_is_refused_or_changes_nothing() {
+fn flipped_byte_is_detected_or_harmless() {
     let directory = tempfile::tempdir().unwrap();
     let journal = open(directory.path()).unwrap();
     for number in 1..=60 {
@@ -298,7 +298,7 @@ fn a_flipped_byte_is_refused_or_changes_nothing() {
 /// Without a sync marker, a corrupt last record looks torn. Later records prove all the others
 /// durable.
 #[test]
-fn a_flipped_byte_of_a_killed_process_costs_the_last_record_at_most() {
+fn flipped_byte_after_a_kill_loses_at_most_the_last_record() {
     let directory = tempfile::tempdir().unwrap();
     let journal = open(directory.path()).unwrap();
     for number in 1..=20 {
@@ -316,7 +316,7 @@ fn a_flipped_byte_of_a_killed_process_costs_the_last_record_at_most() {
 }
 
 #[test]
-fn a_quiet_journal_vouches_for_its_last_record() {
+fn idle_journal_writes_a_sync_marker() {
     let directory = tempfile::tempdir().unwrap();
     let journal = open(directory.path()).unwrap();
     journal.write(put(1, 100), Durability::Synced).unwrap();
@@ -329,7 +329,7 @@ fn a_quiet_journal_vouches_for_its_last_record() {
 }
 
 #[test]
-fn a_damaged_value_is_never_served() {
+fn a_corrupt_value_is_never_served() {
     let directory = tempfile::tempdir().unwrap();
     let journal = open(directory.path()).unwrap();
     journal.write(put(1, 1000), Durability::Synced).unwrap();
@@ -344,7 +344,7 @@ fn a_damaged_value_is_never_served() {
 }
 
 #[test]
-fn a_missing_file_is_refused_by_name() {
+fn error_names_a_missing_segment() {
     let directory = tempfile::tempdir().unwrap();
     let journal = open(directory.path()).unwrap();
     for number in 1..=100 {
@@ -366,7 +366,7 @@ fn a_missing_file_is_refused_by_name() {
 
 /// Simulates a kill while a segment was being zero-filled.
 #[test]
-fn a_segment_that_was_half_filled_is_used() {
+fn partly_zero_filled_segment_is_usable() {
     let directory = tempfile::tempdir().unwrap();
     let journal = open(directory.path()).unwrap();
     journal.write(put(1, 1000), Durability::Synced).unwrap();
@@ -393,7 +393,7 @@ fn a_segment_that_was_half_filled_is_used() {
 }
 
 #[test]
-fn what_is_no_journal_is_refused() {
+fn foreign_files_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("CURRENT"), "MANIFEST-000001").unwrap();
     let refused = open(directory.path()).err().unwrap().to_string();
@@ -408,7 +408,7 @@ fn what_is_no_journal_is_refused() {
 /// One log is compacted from the front and another is not, so the cleaner must rewrite live pairs
 /// to recycle segments.
 #[test]
-fn segments_are_used_again_and_lose_nothing() {
+fn recycling_preserves_live_data() {
     let directory = tempfile::tempdir().unwrap();
     let journal = open(directory.path()).unwrap();
     let mut seen = BTreeSet::new();
@@ -429,7 +429,7 @@ fn segments_are_used_again_and_lose_nothing() {
     let expected = all(&journal);
     assert_eq!(expected.len(), 21 + 20 + 20);
     eventually("few segments are left", || {
-        journal.statistics().disk_bytes <= (SLACK + 4 + KEPT) * FILE
+        journal.statistics().disk_bytes <= (SLACK + 4 + SPARES) * FILE
     });
     drop(journal);
     let journal = open(directory.path()).unwrap();
@@ -443,7 +443,7 @@ fn segments_are_used_again_and_lose_nothing() {
 }
 
 #[test]
-fn a_batch_larger_than_a_segment_is_one_of_its_own() {
+fn oversized_batch_gets_its_own_segment() {
     let directory = tempfile::tempdir().unwrap();
     let journal = open(directory.path()).unwrap();
     for number in 1..=3 {
@@ -489,7 +489,7 @@ fn many_writers_share_syncs_and_lose_nothing() {
 }
 
 #[test]
-fn a_failed_write_is_final() {
+fn failed_write_poisons_the_engine() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("gone");
     let journal = open(&path).unwrap();
@@ -506,7 +506,7 @@ fn a_failed_write_is_final() {
 
 /// The cleaner must not rewrite corrupt data with a valid checksum.
 #[test]
-fn damage_that_is_met_while_segments_are_cleaned_ends_the_writes() {
+fn corruption_found_by_the_cleaner_poisons_the_journal() {
     let directory = tempfile::tempdir().unwrap();
     let journal = open(directory.path()).unwrap();
     // Write more than a block, because the next write would repair a partial last block.

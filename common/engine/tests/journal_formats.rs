@@ -52,7 +52,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     fs::write(path, bytes).unwrap();
 }
 
-fn corrupt_place(directory: &Path) -> String {
+fn corruption_location(directory: &Path) -> String {
     match open(directory, SMALL).err() {
         Some(Error::Corrupt { place, .. }) => place.rsplit('/').next().unwrap().to_owned(),
         other => panic!("expected corruption, found {other:?}"),
@@ -252,7 +252,10 @@ fn a_lost_header_is_corruption() {
         &[(1, &first), (2, &[0; 4096]), (3, &next)],
     ] {
         let directory = directory_of(segments);
-        assert_eq!(corrupt_place(directory.path()), "0000000002.log offset 0");
+        assert_eq!(
+            corruption_location(directory.path()),
+            "0000000002.log offset 0"
+        );
     }
 }
 
@@ -333,7 +336,7 @@ fn format_1_reports_a_perfect_imitation_and_opens_after_truncation() {
     let directory = recycled_format_1(&forged(1..=20, 105), 0);
     let error = open(directory.path(), SMALL).err().unwrap().to_string();
     assert!(error.contains("do not empty their directories"), "{error}");
-    let place = corrupt_place(directory.path());
+    let place = corruption_location(directory.path());
     let offset = place.strip_prefix("0000000009.log offset ").unwrap();
     edit(&path(directory.path(), 9), |bytes| {
         bytes.truncate(offset.parse().unwrap())
@@ -360,6 +363,6 @@ fn format_1_still_detects_corruption_of_a_durable_record() {
         let closed = segment(8, &[record(END, 8, 100, None)], &[]);
         let directory = directory_of(&[(8, &closed), (9, &open)]);
         let expected = format!("0000000009.log offset {offset}");
-        assert_eq!(corrupt_place(directory.path()), expected);
+        assert_eq!(corruption_location(directory.path()), expected);
     });
 }

@@ -41,7 +41,7 @@ fn scan(disk: &Memory, start: &str, end: &str, direction: Direction) -> (String,
 }
 
 #[test]
-fn a_read_meets_damage_and_tells() {
+fn read_detects_and_reports_corruption() {
     let disk = Memory::new(1);
     ["a", "c", "f"].into_iter().for_each(|key| put(&disk, key));
     disk.rot(file("c", "d"));
@@ -54,7 +54,7 @@ fn a_read_meets_damage_and_tells() {
 }
 
 #[test]
-fn a_scan_does_not_pass_damage_where_no_key_is() {
+fn scan_fails_on_a_corrupt_range_without_keys() {
     let disk = Memory::new(1);
     ["a", "f"].into_iter().for_each(|key| put(&disk, key));
     disk.rot(file("c", "d"));
@@ -68,7 +68,7 @@ fn a_scan_does_not_pass_damage_where_no_key_is() {
 }
 
 #[test]
-fn damage_stays_until_the_file_goes() {
+fn corruption_persists_until_the_file_is_discarded() {
     let disk = Memory::new(1);
     put(&disk, "c");
     disk.rot(file("c", "d"));

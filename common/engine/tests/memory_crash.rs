@@ -156,7 +156,7 @@ fn put(key: &str, value: &str) -> WriteBatch {
 }
 
 #[test]
-fn a_failed_write_is_final_until_restart() {
+fn failed_write_poisons_the_engine_until_restart() {
     let engine = Memory::new(1);
     engine.fail_writes(Fault::Write, 1);
     engine.write(put("a", "1"), Durability::Synced).unwrap();

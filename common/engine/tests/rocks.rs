@@ -102,7 +102,7 @@ fn flip(path: &Path, at: usize) {
     std::fs::write(path, bytes).unwrap();
 }
 
-fn refusal(directory: &Path, options: &Options) -> (String, String) {
+fn open_corruption(directory: &Path, options: &Options) -> (String, String) {
     match Rocks::open(directory, options) {
         Err(Error::Corrupt { place, reason }) => (place, reason),
         Err(other) => panic!("{other}"),
@@ -142,7 +142,7 @@ fn a_killed_process_leaves_a_prefix() {
 }
 
 #[test]
-fn a_directory_in_use_is_refused_by_name() {
+fn error_names_a_locked_directory() {
     let directory = tempfile::tempdir().unwrap();
     let _engine = Rocks::open(directory.path(), &options()).unwrap();
     match Rocks::open(directory.path(), &options()) {
@@ -175,7 +175,7 @@ fn a_torn_tail_of_the_log_is_dropped() {
 }
 
 #[test]
-fn a_damaged_log_is_refused_with_file_and_offset() {
+fn corrupt_wal_is_reported_with_file_and_offset() {
     let directory = tempfile::tempdir().unwrap();
     fill(&Rocks::open(directory.path(), &options()).unwrap(), 0..100);
     let length = file(directory.path(), ".log").metadata().unwrap().len() as usize;
@@ -185,7 +185,7 @@ fn a_damaged_log_is_refused_with_file_and_offset() {
         let copy = copy(directory.path());
         let log = file(copy.path(), ".log");
         flip(&log, at);
-        let (place, _) = refusal(copy.path(), &options().verified());
+        let (place, _) = open_corruption(copy.path(), &options().verified());
         let (named, offset) = place.split_once(" offset ").unwrap();
         assert_eq!(named, log.display().to_string());
         let offset: usize = offset.parse().unwrap();
@@ -213,9 +213,9 @@ fn write_without_a_log_until_killed() {
 }
 
 /// A child process that is killed on drop.
-struct Killed(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -235,7 +235,7 @@ fn a_killed_process_without_a_log_leaves_a_prefix() {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut child = Killed(child);
+        let mut child = KillOnDrop(child);
         let output = BufReader::new(child.0.stdout.take().unwrap());
         let mut lines = output.lines().map_while(Result::ok);
         // The test runner may print the test name on the same line.
@@ -254,7 +254,7 @@ fn a_killed_process_without_a_log_leaves_a_prefix() {
 }
 
 #[test]
-fn without_a_log_a_synced_write_is_in_the_tables() {
+fn synced_write_without_a_wal_flushes() {
     let directory = tempfile::tempdir().unwrap();
     let engine = Rocks::open(directory.path(), &unlogged()).unwrap();
     fill(&engine, 0..11);
@@ -273,7 +273,7 @@ fn without_a_log_a_synced_write_is_in_the_tables() {
 }
 
 #[test]
-fn a_damaged_table_is_never_served() {
+fn corrupt_sst_block_is_never_served() {
     let directory = tempfile::tempdir().unwrap();
     {
         let engine = Rocks::open(directory.path(), &options()).unwrap();
@@ -290,7 +290,7 @@ fn a_damaged_table_is_never_served() {
     flip(table, 40_000);
 
     // With verification, opening fails.
-    let (place, reason) = refusal(directory.path(), &options().verified());
+    let (place, reason) = open_corruption(directory.path(), &options().verified());
     assert!(
         place.starts_with(&format!("{} offset ", table.display())),
         "{place}: {reason}"
@@ -319,7 +319,7 @@ fn a_damaged_table_is_never_served() {
 /// On its own, RocksDB treats a corrupt record length as the end of the manifest and ignores all
 /// later edits.
 #[test]
-fn a_damaged_manifest_is_refused_wherever_it_is() {
+fn manifest_corruption_is_detected_at_every_offset() {
     let directory = tempfile::tempdir().unwrap();
     {
         let engine = Rocks::open(directory.path(), &options()).unwrap();
@@ -344,7 +344,7 @@ fn a_damaged_manifest_is_refused_wherever_it_is() {
 }
 
 #[test]
-fn a_lost_file_is_refused() {
+fn missing_file_is_corruption() {
     let directory = tempfile::tempdir().unwrap();
     {
         let engine = Rocks::open(directory.path(), &options()).unwrap();
@@ -353,17 +353,17 @@ fn a_lost_file_is_refused() {
     }
     let without_current = copy(directory.path());
     std::fs::remove_file(without_current.path().join("CURRENT")).unwrap();
-    let (place, _) = refusal(without_current.path(), &options());
+    let (place, _) = open_corruption(without_current.path(), &options());
     assert!(place.ends_with("CURRENT"), "{place}");
 
     let table = file(directory.path(), ".sst");
     std::fs::remove_file(&table).unwrap();
-    let (place, reason) = refusal(directory.path(), &options());
+    let (place, reason) = open_corruption(directory.path(), &options());
     assert_eq!(place, table.display().to_string(), "{reason}");
 }
 
 #[test]
-fn a_cold_cache_says_unknown() {
+fn cold_cache_returns_unknown() {
     let directory = tempfile::tempdir().unwrap();
     {
         let engine = Rocks::open(directory.path(), &options()).unwrap();
@@ -386,7 +386,7 @@ fn a_cold_cache_says_unknown() {
 }
 
 #[test]
-fn a_failed_write_is_final() {
+fn failed_write_poisons_the_engine() {
     let directory = tempfile::tempdir().unwrap();
     let engine = Rocks::open(directory.path(), &options()).unwrap();
     fill(&engine, 0..10);
@@ -398,7 +398,7 @@ fn a_failed_write_is_final() {
 }
 
 #[test]
-fn compaction_drops_what_it_may() {
+fn compaction_applies_the_filter() {
     let directory = tempfile::tempdir().unwrap();
     let mut options = options();
     options.families[0].drop = Some(Arc::new(|found, _| found < key(50).as_bytes()));
@@ -416,10 +416,10 @@ fn compaction_drops_what_it_may() {
 /// that the bytes read per lookup do not grow with the file.
 #[test]
 #[cfg(target_os = "linux")]
-fn a_look_up_reads_a_few_blocks_of_a_large_table() {
+fn lookup_reads_few_blocks_of_a_large_sst_file() {
     const KEYS: usize = 400_000;
-    const LOOK_UPS: usize = 200;
-    const BYTES_PER_LOOK_UP_MAX: usize = 64 * 1024;
+    const LOOKUPS: usize = 200;
+    const BYTES_PER_LOOKUP_MAX: usize = 64 * 1024;
 
     let directory = tempfile::tempdir().unwrap();
     let small_cache = Options {
@@ -438,17 +438,17 @@ fn a_look_up_reads_a_few_blocks_of_a_large_table() {
     }
     engine.compact();
     let before = bytes_read_by_this_thread();
-    for number in 0..LOOK_UPS {
+    for number in 0..LOOKUPS {
         let key = key(number * 7919 % KEYS);
         assert_eq!(engine.get(A, key.as_bytes()).unwrap().unwrap(), "small");
     }
-    let each = (bytes_read_by_this_thread() - before) / LOOK_UPS;
-    assert!(each <= BYTES_PER_LOOK_UP_MAX, "{each} bytes per lookup");
+    let each = (bytes_read_by_this_thread() - before) / LOOKUPS;
+    assert!(each <= BYTES_PER_LOOKUP_MAX, "{each} bytes per lookup");
 }
 
 /// Size checks and Raft snapshots read a region once, and must not evict hot blocks.
 #[test]
-fn scans_of_a_view_that_is_held_leave_the_cache_as_it_was() {
+fn owned_snapshot_scans_do_not_fill_the_block_cache() {
     const KEYS: usize = 10_000;
 
     let directory = tempfile::tempdir().unwrap();
@@ -491,7 +491,7 @@ fn bytes_read_by_this_thread() -> usize {
 }
 
 #[test]
-fn a_damaged_table_is_remembered_and_taken_away() {
+fn corrupt_sst_file_is_remembered_and_discarded() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
     {
@@ -551,7 +551,7 @@ fn largest_table(directory: &Path) -> PathBuf {
 }
 
 #[test]
-fn what_is_taken_in_lies_below_everything_else() {
+fn ingested_files_are_placed_below_level_0() {
     use yadkv_engine::Intake;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
@@ -568,14 +568,14 @@ fn what_is_taken_in_lies_below_everything_else() {
     flip(&table, 2000);
     drop(engine);
     let engine = Rocks::open(&path, &unlogged()).unwrap();
-    let met = (0..400).any(|number| engine.get(A, key(number).as_bytes()).is_err());
-    assert!(met);
+    let detected = (0..400).any(|number| engine.get(A, key(number).as_bytes()).is_err());
+    assert!(detected);
     let file = engine.damaged().unwrap().remove(0);
     assert!(engine.discard_damaged(&file).unwrap(), "{file:?}");
 }
 
 #[test]
-fn what_lies_in_a_range_is_known_about_without_reading_it() {
+fn range_size_is_estimated_from_sst_metadata() {
     let directory = tempfile::tempdir().unwrap();
     let mut options = unlogged();
     options.families[0].compression = Compression::Lz4;
@@ -619,7 +619,7 @@ fn what_lies_in_a_range_is_known_about_without_reading_it() {
 }
 
 #[test]
-fn an_engine_says_when_tables_come_more_quickly_than_they_are_merged() {
+fn engine_reports_a_compaction_backlog() {
     let directory = tempfile::tempdir().unwrap();
     let mut options = unlogged();
     // Prevent compactions.

@@ -20,21 +20,21 @@ use std::ops::ControlFlow;
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Direction, Durability, Engine, Family, Intake, Snapshot, WriteBatch};
 
-trait Both: Engine + Intake {}
-impl<T: Engine + Intake> Both for T {}
+trait TestEngine: Engine + Intake {}
+impl<T: Engine + Intake> TestEngine for T {}
 
 const FAMILIES: usize = 2;
 
 /// Opens an engine or reopens it after a crash. Engines are leaked so that snapshots can outlive a
 /// crash.
 trait Host {
-    fn open(&mut self) -> &'static dyn Both;
+    fn open(&mut self) -> &'static dyn TestEngine;
 }
 
 struct MemoryHost(Memory);
 
 impl Host for MemoryHost {
-    fn open(&mut self) -> &'static dyn Both {
+    fn open(&mut self) -> &'static dyn TestEngine {
         self.0.restart();
         Box::leak(Box::new(self.0.clone()))
     }
@@ -46,7 +46,7 @@ struct RocksHost(Option<tempfile::TempDir>);
 #[cfg(feature = "rocks")]
 impl Host for RocksHost {
     /// Opens a copy of the directory, because the previous engine still holds its lock.
-    fn open(&mut self) -> &'static dyn Both {
+    fn open(&mut self) -> &'static dyn TestEngine {
         use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
         let directory = tempfile::tempdir().unwrap();
         if let Some(before) = self.0.take() {
@@ -97,7 +97,7 @@ fn try_copy(from: &std::path::Path, to: &std::path::Path) -> std::io::Result<()>
 
 struct Runner<H: Host> {
     host: H,
-    engine: &'static dyn Both,
+    engine: &'static dyn TestEngine,
     views: BTreeMap<String, Box<dyn Snapshot + 'static>>,
     batch: Option<WriteBatch>,
 }

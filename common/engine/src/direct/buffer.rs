@@ -16,26 +16,26 @@ use std::ops::{Deref, DerefMut};
 /// The size of a huge page on a system with 4 KiB base pages.
 const PAGE_BYTES: usize = 2 << 20;
 /// The buffer size that fits a typical Raft log write.
-pub(crate) const PIECE_BYTES: usize = PAGE_BYTES / 2;
+pub(crate) const POOLED_BYTES: usize = PAGE_BYTES / 2;
 /// The buffer size for bulk writes to many regions. They cause few fsyncs but much of the volume.
 const LARGE_BYTES: usize = 2 * PAGE_BYTES;
 /// Buffers up to this size span too few pages to benefit from a pool.
-const FEW_BYTES: usize = 4 * BLOCK;
+const UNPOOLED_BYTES_MAX: usize = 4 * BLOCK;
 /// The number of huge pages per pool. A Raft log uses two buffers at a time, and each thread that
 /// writes an SST file uses one.
 const PAGES_MAX: usize = 4;
 
-static USUAL: Mutex<Pieces> = Mutex::new(Pieces::new(PIECE_BYTES));
-static LARGE: Mutex<Pieces> = Mutex::new(Pieces::new(LARGE_BYTES));
+static STANDARD_POOL: Mutex<Pool> = Mutex::new(Pool::new(POOLED_BYTES));
+static LARGE_POOL: Mutex<Pool> = Mutex::new(Pool::new(LARGE_BYTES));
 
 /// A pool of buffers of one size.
-struct Pieces {
+struct Pool {
     bytes: usize,
     free: Vec<&'static mut [u8]>,
     pages: usize,
 }
 
-impl Pieces {
+impl Pool {
     const fn new(bytes: usize) -> Self {
         Self {
             bytes,
@@ -45,11 +45,11 @@ impl Pieces {
     }
 
     /// Returns the pool for a buffer of `bytes`, if there is one.
-    fn holding(bytes: usize) -> Option<&'static Mutex<Self>> {
+    fn for_size(bytes: usize) -> Option<&'static Mutex<Self>> {
         match bytes {
-            _ if bytes <= FEW_BYTES => None,
-            _ if bytes <= PIECE_BYTES => Some(&USUAL),
-            _ => (bytes <= LARGE_BYTES).then_some(&LARGE),
+            _ if bytes <= UNPOOLED_BYTES_MAX => None,
+            _ if bytes <= POOLED_BYTES => Some(&STANDARD_POOL),
+            _ => (bytes <= LARGE_BYTES).then_some(&LARGE_POOL),
         }
     }
 
@@ -57,13 +57,14 @@ impl Pieces {
         if self.free.is_empty() && self.pages < PAGES_MAX {
             let pages = self.bytes.div_ceil(PAGE_BYTES);
             self.pages += pages;
-            self.free.extend(large_pages(pages)?.chunks_mut(self.bytes));
+            self.free
+                .extend(map_huge_pages(pages)?.chunks_mut(self.bytes));
         }
         self.free.pop()
     }
 }
 
-fn large_pages(count: usize) -> Option<&'static mut [u8]> {
+fn map_huge_pages(count: usize) -> Option<&'static mut [u8]> {
     let bytes = count * PAGE_BYTES;
     // Map one extra page to allow for alignment. The excess is never touched, so it uses no memory.
     let map = Box::leak(Box::new(MmapMut::map_anon(bytes + PAGE_BYTES).ok()?));
@@ -75,26 +76,26 @@ fn large_pages(count: usize) -> Option<&'static mut [u8]> {
 
 /// A buffer that is aligned to [`BLOCK`]. It may contain data from an earlier use.
 pub(crate) enum Buffer {
-    Piece(&'static mut [u8]),
+    Pooled(&'static mut [u8]),
     /// A heap allocation and the offset of its first aligned byte.
-    Ordinary(Vec<u8>, usize),
+    Heap(Vec<u8>, usize),
 }
 
 impl Buffer {
     /// Allocates at least `bytes` bytes.
     pub(crate) fn new(bytes: usize) -> Self {
-        if let Some(piece) = Pieces::holding(bytes).and_then(|pieces| pieces.lock().take()) {
-            return Self::Piece(piece);
+        if let Some(slice) = Pool::for_size(bytes).and_then(|pool| pool.lock().take()) {
+            return Self::Pooled(slice);
         }
         let memory = vec![0; bytes + BLOCK];
         let start = memory.as_ptr().align_offset(BLOCK);
-        Self::Ordinary(memory, start)
+        Self::Heap(memory, start)
     }
 }
 
 impl Default for Buffer {
     fn default() -> Self {
-        Self::Ordinary(Vec::new(), 0)
+        Self::Heap(Vec::new(), 0)
     }
 }
 
@@ -103,8 +104,8 @@ impl Deref for Buffer {
 
     fn deref(&self) -> &[u8] {
         match self {
-            Self::Piece(piece) => piece,
-            Self::Ordinary(memory, start) => &memory[*start..],
+            Self::Pooled(slice) => slice,
+            Self::Heap(memory, start) => &memory[*start..],
         }
     }
 }
@@ -112,18 +113,18 @@ impl Deref for Buffer {
 impl DerefMut for Buffer {
     fn deref_mut(&mut self) -> &mut [u8] {
         match self {
-            Self::Piece(piece) => piece,
-            Self::Ordinary(memory, start) => &mut memory[*start..],
+            Self::Pooled(slice) => slice,
+            Self::Heap(memory, start) => &mut memory[*start..],
         }
     }
 }
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        if let Self::Piece(piece) = self
-            && let Some(pieces) = Pieces::holding(piece.len())
+        if let Self::Pooled(slice) = self
+            && let Some(pool) = Pool::for_size(slice.len())
         {
-            pieces.lock().free.push(std::mem::take(piece));
+            pool.lock().free.push(std::mem::take(slice));
         }
     }
 }
@@ -134,8 +135,9 @@ mod tests {
     use std::time::{Duration, Instant};
 
     #[test]
-    fn buffers_are_aligned_long_enough_and_apart() {
-        let sizes = [0, FEW_BYTES, PIECE_BYTES, LARGE_BYTES].map(|bytes| [bytes, bytes + 1]);
+    fn buffers_are_aligned_large_enough_and_disjoint() {
+        let sizes =
+            [0, UNPOOLED_BYTES_MAX, POOLED_BYTES, LARGE_BYTES].map(|bytes| [bytes, bytes + 1]);
         // Allocate more buffers than the pools hold.
         let sizes = (1..=10 * PAGES_MAX as u8).zip(sizes.into_iter().flatten().cycle());
         let filled = sizes.map(|(mark, bytes)| {
@@ -150,24 +152,24 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_few_and_each_lies_on_as_few_large_pages_as_can_be() {
-        for bytes in [PIECE_BYTES, LARGE_BYTES] {
-            let mut pieces = Pieces::new(bytes);
-            let taken: Vec<_> = std::iter::from_fn(|| pieces.take()).take(100).collect();
+    fn pools_are_bounded_and_buffers_span_few_huge_pages() {
+        for bytes in [POOLED_BYTES, LARGE_BYTES] {
+            let mut pool = Pool::new(bytes);
+            let taken: Vec<_> = std::iter::from_fn(|| pool.take()).take(100).collect();
             assert_eq!(taken.len() * bytes, PAGES_MAX * PAGE_BYTES);
-            for piece in taken {
-                let end = piece.as_ptr().addr() % PAGE_BYTES + piece.len();
+            for slice in taken {
+                let end = slice.as_ptr().addr() % PAGE_BYTES + slice.len();
                 assert!(end <= bytes.next_multiple_of(PAGE_BYTES));
             }
         }
     }
 
     #[test]
-    fn a_piece_is_used_again() {
+    fn pooled_buffers_are_reused() {
         let began = Instant::now();
-        for bytes in [PIECE_BYTES, LARGE_BYTES].repeat(100) {
+        for bytes in [POOLED_BYTES, LARGE_BYTES].repeat(100) {
             // Concurrent tests may briefly exhaust the pool.
-            while !matches!(&Buffer::new(bytes), Buffer::Piece(piece) if piece.len() == bytes) {
+            while !matches!(&Buffer::new(bytes), Buffer::Pooled(slice) if slice.len() == bytes) {
                 assert!(
                     began.elapsed() < Duration::from_secs(30),
                     "no buffer returned to the pool"

@@ -11,7 +11,7 @@ mod buffer;
 
 pub(crate) use buffer::Buffer;
 #[cfg(test)]
-pub(crate) use buffer::PIECE_BYTES;
+pub(crate) use buffer::POOLED_BYTES;
 
 use rustix::fs::OFlags;
 use std::fs::{self, File};
@@ -24,7 +24,7 @@ pub(crate) const BLOCK: usize = 4096;
 
 /// Probes for direct I/O by writing one block to a temporary file. Any error yields `false`. If the
 /// directory is not writable at all, opening the database reports that.
-pub(crate) fn is_possible(directory: &Path) -> bool {
+pub(crate) fn is_supported(directory: &Path) -> bool {
     let path = directory.join("direct-write-test");
     let written = write_block(&path);
     // A leftover file is harmless, and the next probe overwrites it.
@@ -46,13 +46,13 @@ pub(crate) fn open(path: &Path) -> Result<File> {
 /// The magic numbers of file systems that do not overwrite in place, so that zero-filling a file
 /// gains nothing: btrfs, ZFS, bcachefs and F2FS. They come from `linux/magic.h` and the ZFS and
 /// bcachefs sources.
-const ELSEWHERE: [u32; 4] = [0x9123_683E, 0x2FC1_2FC1, 0xCA45_1A4E, 0xF2F5_2010];
+const COPY_ON_WRITE_FILE_SYSTEMS: [u32; 4] = [0x9123_683E, 0x2FC1_2FC1, 0xCA45_1A4E, 0xF2F5_2010];
 
 /// Returns whether the file system overwrites blocks in place, or `false` if its type is unknown.
-pub(crate) fn stay_in_place(directory: &Path) -> bool {
+pub(crate) fn overwrites_in_place(directory: &Path) -> bool {
     let kind = rustix::fs::statfs(directory).map(|found| found.f_type);
     kind.is_ok_and(|kind| {
-        !ELSEWHERE
+        !COPY_ON_WRITE_FILE_SYSTEMS
             .iter()
             .any(|other| i128::from(kind) == i128::from(*other))
     })
@@ -63,7 +63,7 @@ pub(crate) fn stay_in_place(directory: &Path) -> bool {
 pub(crate) fn test_directory() -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory");
     assert!(
-        is_possible(directory.path()),
+        is_supported(directory.path()),
         "this test needs direct I/O: set TMPDIR to a directory on ext4 or XFS"
     );
     directory
@@ -74,10 +74,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leaves_nothing_behind_and_takes_no_for_an_answer() {
+    fn probe_cleans_up_and_treats_errors_as_unsupported() {
         let directory = tempfile::tempdir().expect("a directory");
-        let _ = is_possible(directory.path());
+        let _ = is_supported(directory.path());
         assert_eq!(directory.path().read_dir().expect("readable").count(), 0);
-        assert!(!is_possible(&directory.path().join("missing")));
+        assert!(!is_supported(&directory.path().join("missing")));
     }
 }

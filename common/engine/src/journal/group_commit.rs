@@ -18,34 +18,34 @@ pub const SYNCS_MAX: usize = 3;
 /// records.
 pub const SYNC_GAP: Duration = Duration::from_millis(2);
 
-pub(super) struct Syncs {
+pub(super) struct GroupCommit {
     /// The sequence number up to which records are durable.
     durable: AtomicU64,
-    under_way: Mutex<UnderWay>,
+    in_flight: Mutex<InFlight>,
     ended: Condvar,
     gap: Duration,
 }
 
-struct UnderWay {
+struct InFlight {
     /// For each fsync in flight, a sequence number that it is known to cover.
-    lanes: [Option<u64>; SYNCS_MAX],
+    slots: [Option<u64>; SYNCS_MAX],
     /// The start of the latest fsync.
     began: Instant,
 }
 
 /// Permission to run an fsync, released on drop.
-pub(super) struct Turn<'a> {
-    syncs: &'a Syncs,
+pub(super) struct SyncPermit<'a> {
+    syncs: &'a GroupCommit,
     /// The index of the sync handle reserved for this permit.
-    pub(super) lane: usize,
+    pub(super) slot: usize,
 }
 
-impl Syncs {
+impl GroupCommit {
     pub(super) fn new(durable: u64, gap: Duration) -> Self {
         Self {
             durable: AtomicU64::new(durable),
-            under_way: Mutex::new(UnderWay {
-                lanes: [None; SYNCS_MAX],
+            in_flight: Mutex::new(InFlight {
+                slots: [None; SYNCS_MAX],
                 began: Instant::now(),
             }),
             ended: Condvar::new(),
@@ -59,35 +59,35 @@ impl Syncs {
     }
 
     /// Records that everything up to `sequence` is durable.
-    pub(super) fn reached(&self, sequence: u64) {
+    pub(super) fn advance_durable(&self, sequence: u64) {
         self.durable.fetch_max(sequence, Ordering::Relaxed);
     }
 
     /// Waits for a permit. Returns `None` if other threads have made `sequence` durable.
-    pub(super) fn turn(&self, sequence: u64) -> Option<Turn<'_>> {
-        let mut under_way = self.under_way.lock();
+    pub(super) fn acquire(&self, sequence: u64) -> Option<SyncPermit<'_>> {
+        let mut in_flight = self.in_flight.lock();
         while self.durable() < sequence {
-            let furthest = under_way.lanes.iter().flatten().max().copied();
-            let free = under_way.lanes.iter().position(Option::is_none);
-            let Some(lane) = free.filter(|_| furthest < Some(sequence)) else {
-                self.ended.wait(&mut under_way);
+            let furthest = in_flight.slots.iter().flatten().max().copied();
+            let free = in_flight.slots.iter().position(Option::is_none);
+            let Some(slot) = free.filter(|_| furthest < Some(sequence)) else {
+                self.ended.wait(&mut in_flight);
                 continue;
             };
-            let (now, due) = (Instant::now(), under_way.began + self.gap);
+            let (now, due) = (Instant::now(), in_flight.began + self.gap);
             if furthest.is_none() || now >= due {
-                under_way.lanes[lane] = Some(sequence);
-                under_way.began = now;
-                return Some(Turn { syncs: self, lane });
+                in_flight.slots[slot] = Some(sequence);
+                in_flight.began = now;
+                return Some(SyncPermit { syncs: self, slot });
             }
-            self.ended.wait_until(&mut under_way, due);
+            self.ended.wait_until(&mut in_flight, due);
         }
         None
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for SyncPermit<'_> {
     fn drop(&mut self) {
-        self.syncs.under_way.lock().lanes[self.lane] = None;
+        self.syncs.in_flight.lock().slots[self.slot] = None;
         self.syncs.ended.notify_all();
     }
 }
@@ -100,39 +100,47 @@ mod tests {
     /// Requests a permit for `sequence` while fsyncs for `held` are in flight. They finish shortly
     /// afterwards and make `reached` durable. Returns the granted slot and whether the request
     /// waited for them.
-    fn asks(syncs: &Syncs, held: &[u64], sequence: u64, reached: u64) -> (Option<usize>, bool) {
-        let turns: Vec<_> = held.iter().map(|held| syncs.turn(*held)).collect();
+    fn request_permit(
+        syncs: &GroupCommit,
+        held: &[u64],
+        sequence: u64,
+        reached: u64,
+    ) -> (Option<usize>, bool) {
+        let turns: Vec<_> = held.iter().map(|held| syncs.acquire(*held)).collect();
         thread::scope(|scope| {
-            let asking = scope.spawn(|| {
-                let lane = syncs.turn(sequence).map(|turn| turn.lane);
-                (lane, syncs.durable() == reached)
+            let requester = scope.spawn(|| {
+                let slot = syncs.acquire(sequence).map(|permit| permit.slot);
+                (slot, syncs.durable() == reached)
             });
             // Give a request that does not block time to return.
             thread::sleep(Duration::from_millis(50));
-            syncs.reached(reached);
+            syncs.advance_durable(reached);
             drop(turns);
-            asking.join().expect("it returns")
+            requester.join().expect("it returns")
         })
     }
 
     #[test]
-    fn on_a_slow_disk_syncs_overlap_each_in_a_lane_of_its_own() {
-        let syncs = Syncs::new(0, SYNC_GAP);
-        let turns = [1, 2, 3].map(|sequence| syncs.turn(sequence).expect("a turn"));
-        assert_eq!(turns.map(|turn| turn.lane), [0, 1, 2]);
+    fn slow_syncs_overlap_in_separate_slots() {
+        let syncs = GroupCommit::new(0, SYNC_GAP);
+        let turns = [1, 2, 3].map(|sequence| syncs.acquire(sequence).expect("a turn"));
+        assert_eq!(turns.map(|permit| permit.slot), [0, 1, 2]);
     }
 
     #[test]
-    fn one_that_is_under_way_serves_who_needs_no_more() {
-        let syncs = Syncs::new(0, Duration::ZERO);
-        assert_eq!(asks(&syncs, &[7], 7, 7), (None, true));
+    fn caller_joins_a_sync_that_covers_it() {
+        let syncs = GroupCommit::new(0, Duration::ZERO);
+        assert_eq!(request_permit(&syncs, &[7], 7, 7), (None, true));
     }
 
     #[test]
-    fn who_comes_too_soon_or_finds_no_lane_waits_for_an_end() {
-        let syncs = Syncs::new(0, Duration::from_secs(3600));
-        assert_eq!(asks(&syncs, &[1], 2, 1), (Some(0), true));
-        let syncs = Syncs::new(0, Duration::ZERO);
-        assert!(matches!(asks(&syncs, &[1, 2, 3], 4, 3), (Some(_), true)));
+    fn caller_waits_within_the_gap_or_without_a_free_slot() {
+        let syncs = GroupCommit::new(0, Duration::from_secs(3600));
+        assert_eq!(request_permit(&syncs, &[1], 2, 1), (Some(0), true));
+        let syncs = GroupCommit::new(0, Duration::ZERO);
+        assert!(matches!(
+            request_permit(&syncs, &[1, 2, 3], 4, 3),
+            (Some(_), true)
+        ));
     }
 }

@@ -20,14 +20,14 @@ const CHUNK_BITS: u32 = CHUNK.trailing_zeros();
 /// The approximate size of a chunk's map entries, in bytes.
 const CHUNK_OVERHEAD: usize = 64;
 /// The approximate overhead of an in-memory pair beyond its key and value, in bytes.
-const KEPT_OVERHEAD: usize = 128;
+const PAIR_OVERHEAD: usize = 128;
 
 /// A key in a numbered column family.
 pub(super) type Number = [u8; size_of::<u128>()];
 
 /// The location of a value on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Location {
     pub(super) segment: NonZeroU32,
     pub(super) span: Span,
 }
@@ -36,7 +36,7 @@ pub(super) struct Place {
 #[derive(Clone, Debug)]
 pub(super) enum Found {
     /// The value must be read from its segment.
-    At(Place),
+    OnDisk(Location),
     Value(Bytes),
 }
 
@@ -45,8 +45,8 @@ pub(super) enum Index {
     /// Keys of 16 bytes, treated as numbers. The values are only on disk.
     Numbered(Chunks),
     /// A few small pairs, whose values are also kept in memory.
-    Kept {
-        pairs: BTreeMap<Bytes, (Bytes, Place)>,
+    InMemory {
+        pairs: BTreeMap<Bytes, (Bytes, Location)>,
         bytes: usize,
     },
 }
@@ -55,20 +55,20 @@ pub(super) enum Index {
 #[derive(Default)]
 pub(super) struct Chunks {
     /// A hash map, because with many active logs each level of a tree would cost a CPU cache miss.
-    found: FxHashMap<u128, Box<Chunk>>,
+    by_prefix: FxHashMap<u128, Box<Chunk>>,
     order: BTreeSet<u128>,
 }
 
 /// The locations for keys that differ only in their low [`CHUNK_BITS`] bits.
 struct Chunk {
-    places: [Option<Place>; CHUNK],
+    locations: [Option<Location>; CHUNK],
 }
 
 impl Index {
     pub(super) fn new(keys: Keys) -> Self {
         match keys {
             Keys::Numbered => Self::Numbered(Chunks::default()),
-            Keys::Any => Self::Kept {
+            Keys::Any => Self::InMemory {
                 pairs: BTreeMap::new(),
                 bytes: 0,
             },
@@ -76,8 +76,8 @@ impl Index {
     }
 
     /// Returns whether the key is valid for this index.
-    pub(super) fn takes(&self, key: &[u8]) -> bool {
-        matches!(self, Self::Kept { .. }) || key.len() == size_of::<u128>()
+    pub(super) fn accepts(&self, key: &[u8]) -> bool {
+        matches!(self, Self::InMemory { .. }) || key.len() == size_of::<u128>()
     }
 
     /// Returns the key if this index is numbered. Such a key can be inserted without its value.
@@ -87,72 +87,78 @@ impl Index {
     }
 
     /// Inserts a key and returns the location of its previous value.
-    pub(super) fn put(&mut self, key: &[u8], value: [&[u8]; 2], place: Place) -> Option<Place> {
+    pub(super) fn put(
+        &mut self,
+        key: &[u8],
+        value: [&[u8]; 2],
+        location: Location,
+    ) -> Option<Location> {
         match self {
             Self::Numbered(chunks) => {
-                let key = exactly(key).expect("the caller has validated the key");
-                chunks.put(key, place)
+                let key = key_number(key).expect("the caller has validated the key");
+                chunks.put(key, location)
             }
-            Self::Kept { pairs, bytes } => {
+            Self::InMemory { pairs, bytes } => {
                 let value = Bytes::from(value.concat());
-                *bytes += key.len() + value.len() + KEPT_OVERHEAD;
-                let (old, place) = pairs.insert(Bytes::copy_from_slice(key), (value, place))?;
-                *bytes -= key.len() + old.len() + KEPT_OVERHEAD;
-                Some(place)
+                *bytes += key.len() + value.len() + PAIR_OVERHEAD;
+                let (old, location) =
+                    pairs.insert(Bytes::copy_from_slice(key), (value, location))?;
+                *bytes -= key.len() + old.len() + PAIR_OVERHEAD;
+                Some(location)
             }
         }
     }
 
-    pub(super) fn delete(&mut self, key: &[u8]) -> Option<Place> {
+    pub(super) fn delete(&mut self, key: &[u8]) -> Option<Location> {
         match self {
-            Self::Numbered(chunks) => chunks.delete(exactly(key)?),
-            Self::Kept { pairs, bytes } => {
-                let (old, place) = pairs.remove(key)?;
-                *bytes -= key.len() + old.len() + KEPT_OVERHEAD;
-                Some(place)
+            Self::Numbered(chunks) => chunks.delete(key_number(key)?),
+            Self::InMemory { pairs, bytes } => {
+                let (old, location) = pairs.remove(key)?;
+                *bytes -= key.len() + old.len() + PAIR_OVERHEAD;
+                Some(location)
             }
         }
     }
 
     /// Removes `[start, end)` and returns the locations of the removed values. An empty end is
     /// unbounded.
-    pub(super) fn delete_range(&mut self, start: &[u8], end: &[u8]) -> Vec<Place> {
+    pub(super) fn delete_range(&mut self, start: &[u8], end: &[u8]) -> Vec<Location> {
         if !end.is_empty() && start >= end {
             return Vec::new();
         }
         if let Self::Numbered(chunks) = self {
-            let (Some(low), high) = (at_least(start), below(end)) else {
+            let (Some(low), high) = (lower_bound(start), upper_bound(end)) else {
                 return Vec::new();
             };
             return delete_numbers(chunks, low, high);
         }
-        let mut places = Vec::new();
+        let mut locations = Vec::new();
         loop {
             let some = self.range(start, end, Direction::Forward, CHUNK);
             if some.is_empty() {
-                return places;
+                return locations;
             }
-            places.extend(some.iter().filter_map(|(key, _)| self.delete(key)));
+            locations.extend(some.iter().filter_map(|(key, _)| self.delete(key)));
         }
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Found> {
         match self {
-            Self::Numbered(_) => self.place(key).map(Found::At),
-            Self::Kept { pairs, .. } => {
+            Self::Numbered(_) => self.location(key).map(Found::OnDisk),
+            Self::InMemory { pairs, .. } => {
                 let (value, _) = pairs.get(key)?;
                 Some(Found::Value(value.clone()))
             }
         }
     }
 
-    pub(super) fn place(&self, key: &[u8]) -> Option<Place> {
+    pub(super) fn location(&self, key: &[u8]) -> Option<Location> {
         match self {
             Self::Numbered(chunks) => {
-                let key = exactly(key)?;
-                chunks.found.get(&(key >> CHUNK_BITS))?.places[inside(key)]
+                let key = key_number(key)?;
+                chunks.by_prefix.get(&(key >> CHUNK_BITS))?.locations[slot(key)]
             }
-            Self::Kept { pairs, .. } => pairs.get(key).map(|(_, place)| *place),
+            Self::InMemory { pairs, .. } => pairs.get(key).map(|(_, location)| *location),
         }
     }
 
@@ -163,34 +169,37 @@ impl Index {
         start: &[u8],
         end: &[u8],
         direction: Direction,
-        most: usize,
+        limit: usize,
     ) -> Vec<(Bytes, Found)> {
         if !end.is_empty() && start >= end {
             return Vec::new();
         }
         match self {
             Self::Numbered(chunks) => {
-                let (Some(low), high) = (at_least(start), below(end)) else {
+                let (Some(low), high) = (lower_bound(start), upper_bound(end)) else {
                     return Vec::new();
                 };
                 let pairs = numbers(chunks, low, high, direction);
-                let pairs = pairs.map(|(key, place)| {
-                    (Bytes::copy_from_slice(&key.to_be_bytes()), Found::At(place))
+                let pairs = pairs.map(|(key, location)| {
+                    (
+                        Bytes::copy_from_slice(&key.to_be_bytes()),
+                        Found::OnDisk(location),
+                    )
                 });
-                pairs.take(most).collect()
+                pairs.take(limit).collect()
             }
-            Self::Kept { pairs, .. } => {
+            Self::InMemory { pairs, .. } => {
                 let end = match end.is_empty() {
                     true => Bound::Unbounded,
                     false => Bound::Excluded(end),
                 };
                 let pairs = pairs.range::<[u8], _>((Bound::Included(start), end));
-                let found = |(key, (value, _)): (&Bytes, &(Bytes, Place))| {
+                let found = |(key, (value, _)): (&Bytes, &(Bytes, Location))| {
                     (key.clone(), Found::Value(value.clone()))
                 };
                 match direction {
-                    Direction::Forward => pairs.map(found).take(most).collect(),
-                    Direction::Backward => pairs.rev().map(found).take(most).collect(),
+                    Direction::Forward => pairs.map(found).take(limit).collect(),
+                    Direction::Backward => pairs.rev().map(found).take(limit).collect(),
                 }
             }
         }
@@ -199,29 +208,31 @@ impl Index {
     /// Returns the approximate memory usage.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Numbered(chunks) => chunks.found.len() * (size_of::<Chunk>() + CHUNK_OVERHEAD),
-            Self::Kept { bytes, .. } => *bytes,
+            Self::Numbered(chunks) => {
+                chunks.by_prefix.len() * (size_of::<Chunk>() + CHUNK_OVERHEAD)
+            }
+            Self::InMemory { bytes, .. } => *bytes,
         }
     }
 }
 
 impl Chunks {
-    fn put(&mut self, key: u128, place: Place) -> Option<Place> {
+    fn put(&mut self, key: u128, location: Location) -> Option<Location> {
         let block = key >> CHUNK_BITS;
-        let chunk = self.found.entry(block).or_insert_with(|| {
+        let chunk = self.by_prefix.entry(block).or_insert_with(|| {
             self.order.insert(block);
             Box::default()
         });
-        chunk.places[inside(key)].replace(place)
+        chunk.locations[slot(key)].replace(location)
     }
 
-    fn delete(&mut self, key: u128) -> Option<Place> {
+    fn delete(&mut self, key: u128) -> Option<Location> {
         let block = key >> CHUNK_BITS;
-        let chunk = self.found.get_mut(&block)?;
-        let old = chunk.places[inside(key)].take()?;
+        let chunk = self.by_prefix.get_mut(&block)?;
+        let old = chunk.locations[slot(key)].take()?;
         // Logs are deleted from the front, so a remaining entry is most likely at the end.
-        if chunk.places.iter().rev().all(Option::is_none) {
-            self.found.remove(&block);
+        if chunk.locations.iter().rev().all(Option::is_none) {
+            self.by_prefix.remove(&block);
             self.order.remove(&block);
         }
         Some(old)
@@ -231,37 +242,37 @@ impl Chunks {
 impl Default for Chunk {
     fn default() -> Self {
         Self {
-            places: [None; CHUNK],
+            locations: [None; CHUNK],
         }
     }
 }
 
 /// Converts a key to a number if it is 16 bytes long.
-fn exactly(key: &[u8]) -> Option<u128> {
+fn key_number(key: &[u8]) -> Option<u128> {
     Some(u128::from_be_bytes(key.try_into().ok()?))
 }
 
 /// Returns the smallest number whose key is at least `bound`, if there is one.
-fn at_least(bound: &[u8]) -> Option<u128> {
+fn lower_bound(bound: &[u8]) -> Option<u128> {
     let mut padded = [0; size_of::<u128>()];
     match bound.get(..padded.len()) {
-        Some(beginning) if bound.len() > padded.len() => exactly(beginning)?.checked_add(1),
+        Some(beginning) if bound.len() > padded.len() => key_number(beginning)?.checked_add(1),
         _ => {
             padded[..bound.len()].copy_from_slice(bound);
-            exactly(&padded)
+            key_number(&padded)
         }
     }
 }
 
 /// Converts the end of a range to an exclusive upper bound. `None` means unbounded.
-fn below(end: &[u8]) -> Option<u128> {
+fn upper_bound(end: &[u8]) -> Option<u128> {
     match end.is_empty() {
         true => None,
-        false => at_least(end),
+        false => lower_bound(end),
     }
 }
 
-fn inside(key: u128) -> usize {
+fn slot(key: u128) -> usize {
     (key % CHUNK as u128) as usize
 }
 
@@ -271,7 +282,7 @@ fn numbers(
     low: u128,
     high: Option<u128>,
     direction: Direction,
-) -> Box<dyn Iterator<Item = (u128, Place)> + '_> {
+) -> Box<dyn Iterator<Item = (u128, Location)> + '_> {
     let last = match high {
         Some(high) if high <= low => return Box::new(std::iter::empty()),
         Some(high) => high - 1,
@@ -279,8 +290,10 @@ fn numbers(
     };
     let blocks = chunks.order.range(low >> CHUNK_BITS..=last >> CHUNK_BITS);
     let pairs = blocks.flat_map(|block| {
-        let places = chunks.found[block].places.iter().enumerate();
-        places.filter_map(move |(at, place)| Some(((block << CHUNK_BITS) + at as u128, (*place)?)))
+        let locations = chunks.by_prefix[block].locations.iter().enumerate();
+        locations.filter_map(move |(at, location)| {
+            Some(((block << CHUNK_BITS) + at as u128, (*location)?))
+        })
     });
     let pairs = pairs.filter(move |(key, _)| (low..=last).contains(key));
     match direction {
@@ -289,8 +302,10 @@ fn numbers(
     }
 }
 
-fn delete_numbers(chunks: &mut Chunks, low: u128, high: Option<u128>) -> Vec<Place> {
-    let doomed: Vec<_> = numbers(chunks, low, high, Direction::Forward).collect();
-    let deleted = doomed.into_iter().filter_map(|(key, _)| chunks.delete(key));
+fn delete_numbers(chunks: &mut Chunks, low: u128, high: Option<u128>) -> Vec<Location> {
+    let to_delete: Vec<_> = numbers(chunks, low, high, Direction::Forward).collect();
+    let deleted = to_delete
+        .into_iter()
+        .filter_map(|(key, _)| chunks.delete(key));
     deleted.collect()
 }

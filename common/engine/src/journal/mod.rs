@@ -51,8 +51,8 @@ use crate::{
     WriteBatch,
 };
 use bytes::Bytes;
-use group_commit::Syncs;
-use index::{Found, Index, Number, Place};
+use group_commit::GroupCommit;
+use index::{Found, Index, Location, Number};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use record::{Draft, Kind, Span, Stamp};
 use segment::{Handles, Segment};
@@ -76,7 +76,7 @@ const UNINDEXED_MAX: usize = 4096;
 const PAIR_BYTES: u64 = 32;
 /// The time that [`LogEngine::recent_statistics`] waits for the state lock. A thread that holds the
 /// lock for longer is waiting for the disk, as during a rotation.
-const LOOK_MAX: Duration = Duration::from_millis(10);
+const STATISTICS_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The key format of a column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,9 +112,9 @@ pub const QUIET: Duration = Duration::from_millis(50);
 /// The Raft log engine.
 pub struct Journal {
     shared: Arc<Shared>,
-    keeper: Option<JoinHandle<()>>,
+    cleaner: Option<JoinHandle<()>>,
     /// The fallback for [`LogEngine::recent_statistics`].
-    told: Mutex<Statistics>,
+    last_statistics: Mutex<Statistics>,
 }
 
 struct Shared {
@@ -126,14 +126,14 @@ struct Shared {
     /// Wakes the cleaner.
     wake: Condvar,
     /// Wakes writers that are waiting for a segment to be prepared.
-    prepared: Condvar,
+    spare_ready: Condvar,
     /// Stops zero-filling because a writer needs the segment or the journal is closed. It changes
     /// only while `state` is locked.
-    hurry: AtomicBool,
+    stop_filling: AtomicBool,
     /// Serializes the creation and removal of segments, except for one that a rotation creates on
     /// demand.
-    keeping: Mutex<()>,
-    syncs: Syncs,
+    maintenance: Mutex<()>,
+    group_commit: GroupCommit,
 }
 
 struct State {
@@ -141,13 +141,13 @@ struct State {
     index: Vec<Index>,
     /// Deferred index insertions for numbered keys in the newest segment, oldest first. The values
     /// that they replace still count as live.
-    unindexed: Vec<(Family, Number, Place)>,
+    unindexed: Vec<(Family, Number, Location)>,
     /// The segments in use, oldest first. The last one is active.
     segments: VecDeque<Arc<Segment>>,
     /// The sync handles of the active segment.
     handles: Arc<Handles>,
     /// The spare segments that follow the active one.
-    prepared: VecDeque<Arc<Segment>>,
+    spares: VecDeque<Arc<Segment>>,
     /// True while the file with the next segment number is being created or deleted.
     preparing: bool,
     /// The sequence number of the last record.
@@ -170,24 +170,24 @@ impl Journal {
     pub fn open(directory: impl AsRef<Path>, options: Options) -> Result<Self> {
         let directory = directory.as_ref().to_path_buf();
         let (mut state, direct) = recovery::open(&directory, &options)?;
-        let syncs = Syncs::new(state.sequence, SYNC_GAP);
-        let told = Mutex::new(state.statistics());
+        let syncs = GroupCommit::new(state.sequence, SYNC_GAP);
+        let last = Mutex::new(state.statistics());
         let shared = Arc::new(Shared {
             directory,
             options,
             direct,
             state: Mutex::new(state),
             wake: Condvar::new(),
-            prepared: Condvar::new(),
-            hurry: AtomicBool::new(false),
-            keeping: Mutex::new(()),
-            syncs,
+            spare_ready: Condvar::new(),
+            stop_filling: AtomicBool::new(false),
+            maintenance: Mutex::new(()),
+            group_commit: syncs,
         });
-        let keeper = cleaner::start(&shared)?;
+        let cleaner = cleaner::start(&shared)?;
         Ok(Self {
             shared,
-            keeper: Some(keeper),
-            told,
+            cleaner: Some(cleaner),
+            last_statistics: last,
         })
     }
 }
@@ -195,16 +195,16 @@ impl Journal {
 impl Drop for Journal {
     fn drop(&mut self) {
         self.shared.stop();
-        if let Some(keeper) = self.keeper.take() {
+        if let Some(cleaner) = self.cleaner.take() {
             // The thread has no result, and a panic has already been printed.
-            let _ = keeper.join();
+            let _ = cleaner.join();
         }
     }
 }
 
 impl LogEngine for Journal {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
-        let found = self.shared.state.lock().look(family, key);
+        let found = self.shared.state.lock().lookup(family, key);
         found
             .map(|(found, segment)| value(found, segment))
             .transpose()
@@ -220,7 +220,7 @@ impl LogEngine for Journal {
     ) -> Result<()> {
         let (mut start, mut end) = (start.to_vec(), end.to_vec());
         loop {
-            let some = self.shared.some(family, (&start, &end), direction);
+            let some = self.shared.scan_step(family, (&start, &end), direction);
             let complete = some.len() < SCAN_STEP;
             let last = some.last().map(|(key, ..)| key.clone());
             for (key, found, segment) in some {
@@ -253,7 +253,7 @@ impl LogEngine for Journal {
     }
 
     fn give_back(&self) -> Result<()> {
-        self.shared.give_back()
+        self.shared.release_spares()
     }
 
     fn reclaim(&self) -> Result<()> {
@@ -265,12 +265,12 @@ impl LogEngine for Journal {
     }
 
     fn recent_statistics(&self) -> Statistics {
-        let state = self.shared.state.try_lock_for(LOOK_MAX);
-        let mut told = self.told.lock();
+        let state = self.shared.state.try_lock_for(STATISTICS_LOCK_TIMEOUT);
+        let mut last = self.last_statistics.lock();
         if let Some(mut state) = state {
-            *told = state.statistics();
+            *last = state.statistics();
         }
-        *told
+        *last
     }
 }
 
@@ -279,7 +279,7 @@ type Pair = (Bytes, Found, Option<Arc<Segment>>);
 
 impl Shared {
     /// Returns the first [`SCAN_STEP`] pairs of a range, or all of them if there are fewer.
-    fn some(
+    fn scan_step(
         &self,
         family: Family,
         (start, end): (&[u8], &[u8]),
@@ -344,7 +344,7 @@ impl Shared {
         Stamp {
             kind,
             sequence: state.sequence,
-            durable: self.syncs.durable(),
+            durable: self.group_commit.durable(),
         }
     }
 
@@ -352,21 +352,21 @@ impl Shared {
     /// while this one waited.
     fn rotate(&self, state: &mut MutexGuard<'_, State>) -> Result<()> {
         let last = state.current().clone();
-        while state.preparing && state.prepared.is_empty() {
-            self.hurry.store(true, Ordering::Relaxed);
-            self.prepared.wait(state);
+        while state.preparing && state.spares.is_empty() {
+            self.stop_filling.store(true, Ordering::Relaxed);
+            self.spare_ready.wait(state);
         }
         state.healthy()?;
         if state.current().number != last.number {
             return Ok(());
         }
-        state.complete_index();
+        state.flush_index();
         let ended = last
-            .append(&Draft::sign().seal(self.stamp(state, Kind::End), last.salt))
+            .append(&Draft::empty().seal(self.stamp(state, Kind::End), last.salt))
             .and_then(|()| last.sync());
         ended.map_err(|error| self.poison(state, &error))?;
-        self.syncs.reached(state.sequence);
-        let next = match state.prepared.pop_front() {
+        self.group_commit.advance_durable(state.sequence);
+        let next = match state.spares.pop_front() {
             Some(next) => next,
             None => self
                 .create(state.next_number(), |_| false)
@@ -382,17 +382,17 @@ impl Shared {
     fn create(
         &self,
         number: NonZeroU32,
-        goes_on: impl FnMut(u64) -> bool,
+        keep_filling: impl FnMut(u64) -> bool,
     ) -> std::io::Result<Arc<Segment>> {
         let bytes = self.options.segment_bytes;
-        let segment = Segment::create(&self.directory, number, bytes, self.direct, goes_on)?;
+        let segment = Segment::create(&self.directory, number, bytes, self.direct, keep_filling)?;
         segment::sync_directory(&self.directory)?;
         Ok(Arc::new(segment))
     }
 
     /// Blocks until all records up to `sequence` are durable.
     fn sync(&self, sequence: u64) -> Result<()> {
-        let Some(turn) = self.syncs.turn(sequence) else {
+        let Some(permit) = self.group_commit.acquire(sequence) else {
             return Ok(());
         };
         let (last, segment, handles) = {
@@ -404,9 +404,9 @@ impl Shared {
                 state.handles.clone(),
             )
         };
-        let synced = segment.sync_by(&handles[turn.lane]);
+        let synced = segment.sync_with(&handles[permit.slot]);
         synced.map_err(|error| self.poison(&mut self.state.lock(), &error))?;
-        self.syncs.reached(last);
+        self.group_commit.advance_durable(last);
         Ok(())
     }
 
@@ -425,21 +425,21 @@ impl State {
     }
 
     fn family(&mut self, family: Family) -> &Index {
-        self.complete_index();
+        self.flush_index();
         self.index
             .get(usize::from(family.0))
             .expect("the engine was opened with this column family")
     }
 
     /// Applies the deferred index insertions.
-    fn complete_index(&mut self) {
-        for (family, key, place) in self.unindexed.drain(..) {
-            let old = self.index[usize::from(family.0)].put(&key, [&[], &[]], place);
+    fn flush_index(&mut self) {
+        for (family, key, location) in self.unindexed.drain(..) {
+            let old = self.index[usize::from(family.0)].put(&key, [&[], &[]], location);
             count_dead(&self.segments, old);
         }
     }
 
-    fn look(&mut self, family: Family, key: &[u8]) -> Option<(Found, Option<Arc<Segment>>)> {
+    fn lookup(&mut self, family: Family, key: &[u8]) -> Option<(Found, Option<Arc<Segment>>)> {
         let found = self.family(family).get(key)?;
         let segment = self.segment_of(&found);
         Some((found, segment))
@@ -448,25 +448,25 @@ impl State {
     fn segment_of(&self, found: &Found) -> Option<Arc<Segment>> {
         match found {
             Found::Value(_) => None,
-            Found::At(place) => Some(segment_of(&self.segments, place.segment).clone()),
+            Found::OnDisk(location) => Some(segment_of(&self.segments, location.segment).clone()),
         }
     }
 
     fn statistics(&mut self) -> Statistics {
-        self.complete_index();
-        let files = self.segments.iter().chain(&self.prepared);
+        self.flush_index();
+        let files = self.segments.iter().chain(&self.spares);
         Statistics {
             disk_bytes: files.map(|file| file.bytes_on_disk()).sum(),
-            kept_bytes: self.kept_bytes(),
+            kept_bytes: self.spare_bytes(),
             dead_bytes: self.dead_bytes(),
             memory_bytes: self.index.iter().map(|index| index.bytes() as u64).sum(),
         }
     }
 
     /// Returns the space that deleting all spare segments but one would free.
-    fn kept_bytes(&self) -> u64 {
-        let kept = self.prepared.iter().skip(1);
-        kept.map(|one| one.bytes_on_disk()).sum()
+    fn spare_bytes(&self) -> u64 {
+        let spare_count = self.spares.iter().skip(1);
+        spare_count.map(|one| one.bytes_on_disk()).sum()
     }
 
     /// Estimates the additional space that [`Shared::reclaim`] would free: the dead records in all
@@ -485,7 +485,7 @@ impl State {
     }
 
     fn next_number(&self) -> NonZeroU32 {
-        let last = self.prepared.back().or(self.segments.back());
+        let last = self.spares.back().or(self.segments.back());
         let next = last.map_or(Some(NonZeroU32::MIN), |last| last.number.checked_add(1));
         next.expect("segment numbers do not overflow")
     }
@@ -505,27 +505,27 @@ impl State {
                         offset: offset + span.offset,
                         ..span
                     };
-                    let place = Place { segment, span };
+                    let location = Location { segment, span };
                     if let Some(number) = index.number(key) {
-                        self.unindexed.push((operation.family(), number, place));
+                        self.unindexed.push((operation.family(), number, location));
                     } else {
-                        let old = self.index[family].put(key, value.parts(), place);
+                        let old = self.index[family].put(key, value.parts(), location);
                         count_dead(&self.segments, old);
                     }
                 }
                 Operation::Delete(_, key) => {
-                    self.complete_index();
+                    self.flush_index();
                     count_dead(&self.segments, self.index[family].delete(key));
                 }
                 Operation::DeleteRange(_, start, end) => {
-                    self.complete_index();
+                    self.flush_index();
                     for old in self.index[family].delete_range(start, end) {
                         count_dead(&self.segments, Some(old));
                     }
                 }
             }
             if self.unindexed.len() >= UNINDEXED_MAX {
-                self.complete_index();
+                self.flush_index();
             }
         }
     }
@@ -533,9 +533,9 @@ impl State {
 
 fn value(found: Found, segment: Option<Arc<Segment>>) -> Result<Bytes> {
     match (found, segment) {
-        (Found::At(place), Some(segment)) => segment.value(place.span),
+        (Found::OnDisk(location), Some(segment)) => segment.value(location.span),
         (Found::Value(value), _) => Ok(value),
-        (Found::At(_), None) => unreachable!("a location is looked up with its segment"),
+        (Found::OnDisk(_), None) => unreachable!("a location is looked up with its segment"),
     }
 }
 
@@ -553,7 +553,7 @@ fn count_live(segments: &VecDeque<Arc<Segment>>, number: NonZeroU32, values: &[S
 }
 
 /// Subtracts an overwritten or deleted value, if any, from its segment's live bytes.
-fn count_dead(segments: &VecDeque<Arc<Segment>>, old: Option<Place>) {
+fn count_dead(segments: &VecDeque<Arc<Segment>>, old: Option<Location>) {
     if let Some(old) = old {
         let live = &segment_of(segments, old.segment).live;
         live.fetch_sub(cost(old.span), Ordering::Relaxed);

@@ -36,7 +36,7 @@ const DELETE_RANGE: u8 = 3;
 pub(super) enum Kind {
     Batch = 1,
     /// A sync marker: an empty record that only states that earlier records are durable.
-    Mark = 2,
+    SyncMarker = 2,
     /// The last record of a segment. The log continues in the next one.
     End = 3,
 }
@@ -69,22 +69,22 @@ pub(super) struct Draft<'a> {
 
 impl<'a> Draft<'a> {
     /// Creates a record without changes.
-    pub(super) fn sign() -> Self {
-        Self::of(&[])
+    pub(super) fn empty() -> Self {
+        Self::from_operations(&[])
     }
 
     pub(super) fn new(batch: &'a WriteBatch) -> Self {
-        Self::of(batch.operations())
+        Self::from_operations(batch.operations())
     }
 
-    fn of(operations: &'a [Operation]) -> Self {
+    fn from_operations(operations: &'a [Operation]) -> Self {
         let mut bytes = Vec::with_capacity(HEADER + 32 * operations.len());
         bytes.resize(HEADER, 0);
         let mut spans = Vec::with_capacity(operations.len());
         for operation in operations {
             match operation {
                 Operation::Put(family, key, value) => {
-                    begin(&mut bytes, PUT, *family, key);
+                    begin_change(&mut bytes, PUT, *family, key);
                     let mut crc = crc32fast::Hasher::new();
                     value.parts().iter().for_each(|part| crc.update(part));
                     let span = Span {
@@ -96,9 +96,9 @@ impl<'a> Draft<'a> {
                     bytes.extend(span.crc.to_le_bytes());
                     spans.push(span);
                 }
-                Operation::Delete(family, key) => begin(&mut bytes, DELETE, *family, key),
+                Operation::Delete(family, key) => begin_change(&mut bytes, DELETE, *family, key),
                 Operation::DeleteRange(family, start, end) => {
-                    begin(&mut bytes, DELETE_RANGE, *family, start);
+                    begin_change(&mut bytes, DELETE_RANGE, *family, start);
                     bytes.extend(length(end).to_le_bytes());
                     bytes.extend_from_slice(end);
                 }
@@ -147,7 +147,7 @@ impl<'a> Draft<'a> {
     }
 }
 
-fn begin(bytes: &mut Vec<u8>, kind: u8, family: Family, key: &[u8]) {
+fn begin_change(bytes: &mut Vec<u8>, kind: u8, family: Family, key: &[u8]) {
     bytes.extend([kind, family.0]);
     bytes.extend(length(key).to_le_bytes());
     bytes.extend_from_slice(key);
@@ -186,20 +186,20 @@ impl Unverified {
     /// Reads the header at offset `at`, if it names a known kind and a length that fits into `bytes`.
     pub(super) fn read(bytes: &[u8], at: usize) -> Option<Self> {
         let header = bytes.get(at..)?.first_chunk::<HEADER>()?;
-        let kind = match number(header, 4) {
+        let kind = match read_u32(header, 4) {
             1 => Kind::Batch,
-            2 => Kind::Mark,
+            2 => Kind::SyncMarker,
             3 => Kind::End,
             _ => return None,
         };
-        let changes_end = (at + HEADER).checked_add(number(header, 12) as usize)?;
-        let values_end = changes_end.checked_add(usize::try_from(long(header, 32)).ok()?)?;
+        let changes_end = (at + HEADER).checked_add(read_u32(header, 12) as usize)?;
+        let values_end = changes_end.checked_add(usize::try_from(read_u64(header, 32)).ok()?)?;
         (values_end <= bytes.len()).then(|| Self {
-            tag: number(header, 8),
+            tag: read_u32(header, 8),
             stamp: Stamp {
                 kind,
-                sequence: long(header, 16),
-                durable: long(header, 24),
+                sequence: read_u64(header, 16),
+                durable: read_u64(header, 24),
             },
             end: values_end.next_multiple_of(ALIGNMENT),
             changes_end,
@@ -224,7 +224,7 @@ impl<'a> Record<'a> {
         // The tag is compared first because recovery calls this for every offset after the last record.
         let header = Unverified::read(bytes, at).filter(|header| header.tag == salt.tag)?;
         let covered = &bytes[at + COVERED..header.changes_end];
-        (salt.checksum(covered) == number(bytes, at)).then(|| Self {
+        (salt.checksum(covered) == read_u32(bytes, at)).then(|| Self {
             stamp: header.stamp,
             at,
             changes: &bytes[at + HEADER..header.changes_end],
@@ -252,8 +252,8 @@ impl<'a> Record<'a> {
                     let head = take(&mut rest, 8)?;
                     let span = Span {
                         offset: u32::try_from(offset).ok()?,
-                        length: number(head, 0),
-                        crc: number(head, 4),
+                        length: read_u32(head, 0),
+                        crc: read_u32(head, 4),
                     };
                     let value = take(&mut values, span.length as usize)?;
                     if crc32fast::hash(value) != span.crc {
@@ -278,16 +278,16 @@ fn take<'a>(bytes: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
 }
 
 fn field(bytes: &mut &[u8]) -> Option<Bytes> {
-    let length = number(take(bytes, 4)?, 0);
+    let length = read_u32(take(bytes, 4)?, 0);
     Some(Bytes::copy_from_slice(take(bytes, length as usize)?))
 }
 
-fn number(bytes: &[u8], at: usize) -> u32 {
+fn read_u32(bytes: &[u8], at: usize) -> u32 {
     let bytes = bytes[at..].first_chunk();
     u32::from_le_bytes(*bytes.expect("the caller has checked the length"))
 }
 
-fn long(bytes: &[u8], at: usize) -> u64 {
+fn read_u64(bytes: &[u8], at: usize) -> u64 {
     let bytes = bytes[at..].first_chunk();
     u64::from_le_bytes(*bytes.expect("the caller has checked the length"))
 }
@@ -342,7 +342,7 @@ mod tests {
 
     #[test]
     fn a_record_needs_both_halves_of_the_salt() {
-        let bytes = Draft::sign().seal(STAMP, SALT).concat();
+        let bytes = Draft::empty().seal(STAMP, SALT).concat();
         assert!(Record::read(&bytes, 0, SALT).is_some());
         for other in [Salt { tag: 7, ..SALT }, Salt { seed: 0, ..SALT }] {
             assert!(Record::read(&bytes, 0, other).is_none(), "{other:?}");
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_is_what_was_written() {
+    fn records_round_trip() {
         let batch = batch();
         let mut draft = Draft::new(&batch);
         let mut bytes = vec![0; 16];
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flipped_bit_is_overlooked() {
+    fn every_flipped_bit_is_detected() {
         let batch = batch();
         let mut draft = Draft::new(&batch);
         let padding = 1;

@@ -9,10 +9,10 @@
 //! become part of their next use.
 
 use super::header::{self, FORMAT, Header, START};
-use super::index::{Index, Place};
+use super::index::{Index, Location};
 use super::record::{Change, Draft, Kind, Record, Span, Stamp};
 use super::salt::Salt;
-use super::segment::{self, Segment, damage};
+use super::segment::{self, Segment, corruption};
 use super::torn_tail::Gap;
 use super::{Options, State, count_dead, count_live};
 use crate::{Error, Result, direct};
@@ -32,7 +32,7 @@ const CORRUPT_OR_IMITATED: &str = "a record is corrupt or missing, and later one
      empty their directories, and read \"Raft log format\" in the upgrade guide";
 
 /// The state of a recovery in progress.
-struct Reading {
+struct Recovery {
     index: Vec<Index>,
     /// The segments that contain records, in ascending order.
     segments: VecDeque<Arc<Segment>>,
@@ -52,14 +52,14 @@ pub(super) fn open(directory: &Path, options: &Options) -> Result<(State, bool)>
         reason: error.to_string(),
     };
     std::fs::create_dir_all(directory).map_err(failed)?;
-    let direct = direct::is_possible(directory);
+    let direct = direct::is_supported(directory);
     if directory.join("CURRENT").exists() {
         return Err(Error::Open {
             directory: directory.display().to_string(),
             reason: "an earlier release wrote this Raft log in an unsupported format".into(),
         });
     }
-    let mut reading = Reading {
+    let mut recovery = Recovery {
         index: options.families.iter().copied().map(Index::new).collect(),
         segments: VecDeque::new(),
         unused: Vec::new(),
@@ -70,7 +70,7 @@ pub(super) fn open(directory: &Path, options: &Options) -> Result<(State, bool)>
     for (number, next) in numbers.iter().zip(numbers.iter().skip(1)) {
         if number.checked_add(1) != Some(*next) {
             let missing = directory.join(segment::name(number.saturating_add(1)));
-            return Err(damage(&missing, 0, "the file is missing"));
+            return Err(corruption(&missing, 0, "the file is missing"));
         }
     }
     for number in &numbers {
@@ -79,16 +79,18 @@ pub(super) fn open(directory: &Path, options: &Options) -> Result<(State, bool)>
         match header::decode(&bytes, *number) {
             Header::Own(salt) => {
                 let segment = Segment::open(directory, *number, salt, direct).map_err(failed)?;
-                reading.take_in(segment, &bytes)?;
+                recovery.replay_segment(segment, &bytes)?;
             }
             // A header is durable before the next file is named, so a crash can leave only the last file without one.
-            Header::Unwritten if numbers.last() == Some(number) => reading.unused.push(*number),
-            Header::Unwritten => return Err(damage(&path, 0, "the segment's header is missing")),
-            Header::Corrupt(reason) => return Err(damage(&path, 0, reason)),
+            Header::Unwritten if numbers.last() == Some(number) => recovery.unused.push(*number),
+            Header::Unwritten => {
+                return Err(corruption(&path, 0, "the segment's header is missing"));
+            }
+            Header::Corrupt(reason) => return Err(corruption(&path, 0, reason)),
             Header::LaterFormat(format) => return Err(later_format(directory, format)),
         }
     }
-    let finished = reading.finish(directory, options, direct);
+    let finished = recovery.finish(directory, options, direct);
     Ok((finished.map_err(failed)?, direct))
 }
 
@@ -102,8 +104,8 @@ fn later_format(directory: &Path, format: u32) -> Error {
     }
 }
 
-impl Reading {
-    fn take_in(&mut self, segment: Segment, bytes: &[u8]) -> Result<()> {
+impl Recovery {
+    fn replay_segment(&mut self, segment: Segment, bytes: &[u8]) -> Result<()> {
         let (number, salt) = (segment.number, segment.salt);
         let segment = Arc::new(segment);
         let first_of_all = number == NonZeroU32::MIN;
@@ -117,7 +119,7 @@ impl Reading {
             };
             if at == START as usize {
                 if !self.unused.is_empty() || self.open_end.is_some() {
-                    return Err(self.damage(&segment, at));
+                    return Err(self.gap_error(&segment, at));
                 }
                 self.segments.push_back(segment.clone());
             }
@@ -165,24 +167,24 @@ impl Reading {
         let begins_with_record =
             at == START as usize && Record::read(bytes, at, segment.salt).is_some();
         match gap.is_format_1 && !begins_with_record {
-            true => Err(damage(segment.path(), at as u64, CORRUPT_OR_IMITATED)),
-            false => Err(self.damage(segment, at)),
+            true => Err(corruption(segment.path(), at as u64, CORRUPT_OR_IMITATED)),
+            false => Err(self.gap_error(segment, at)),
         }
     }
 
     /// Builds the error for a gap that later records prove to be corruption. It points to the end
     /// of the last valid record.
-    fn damage(&self, segment: &Segment, at: usize) -> Error {
+    fn gap_error(&self, segment: &Segment, at: usize) -> Error {
         let reason = "a record is corrupt or missing, and later ones show that it was durable";
         let begins = at == START as usize;
         let before = self.open_end.zip(self.segments.back());
         match (begins, before, self.unused.first()) {
-            (true, Some((end, last)), _) => damage(last.path(), end, reason),
+            (true, Some((end, last)), _) => corruption(last.path(), end, reason),
             (true, None, Some(empty)) => {
                 let path = segment.path().with_file_name(segment::name(*empty));
-                damage(&path, START, reason)
+                corruption(&path, START, reason)
             }
-            _ => damage(segment.path(), at as u64, reason),
+            _ => corruption(segment.path(), at as u64, reason),
         }
     }
 
@@ -193,20 +195,20 @@ impl Reading {
         let family = usize::from(family.0);
         let Some(index) = self.index.get_mut(family) else {
             let reason = "a record refers to an unknown column family";
-            return Err(damage(segment.path(), 0, reason));
+            return Err(corruption(segment.path(), 0, reason));
         };
         match change {
             Change::Put(_, key, span) => {
-                if !index.takes(&key) {
+                if !index.accepts(&key) {
                     let reason = "a key has the wrong length for its column family";
-                    return Err(damage(segment.path(), span.offset.into(), reason));
+                    return Err(corruption(segment.path(), span.offset.into(), reason));
                 }
                 let value = span.offset as usize..span.offset as usize + span.length as usize;
-                let place = Place {
+                let location = Location {
                     segment: segment.number,
                     span,
                 };
-                let old = index.put(&key, [&[], bytes.get(value).unwrap_or_default()], place);
+                let old = index.put(&key, [&[], bytes.get(value).unwrap_or_default()], location);
                 count_live(&self.segments, segment.number, &[span]);
                 count_dead(&self.segments, old);
             }
@@ -234,7 +236,7 @@ impl Reading {
                 sequence: sequence + 1,
                 durable: sequence,
             };
-            last.append(&Draft::sign().seal(stamp, last.salt))?;
+            last.append(&Draft::empty().seal(stamp, last.salt))?;
             last.sync()?;
             sequence += 1;
         }
@@ -243,7 +245,7 @@ impl Reading {
             unindexed: Vec::new(),
             segments: self.segments,
             handles: Arc::new([]),
-            prepared: VecDeque::new(),
+            spares: VecDeque::new(),
             preparing: false,
             sequence,
             marked: sequence,
@@ -252,9 +254,9 @@ impl Reading {
         for number in self.unused {
             let path = directory.join(segment::name(number));
             let segment = Segment::recycle(&path, directory, number, direct)?;
-            state.prepared.push_back(Arc::new(segment));
+            state.spares.push_back(Arc::new(segment));
         }
-        if state.prepared.is_empty() {
+        if state.spares.is_empty() {
             let segment = Segment::create(
                 directory,
                 state.next_number(),
@@ -262,10 +264,10 @@ impl Reading {
                 direct,
                 |at| at < FILLED_AT_OPEN,
             )?;
-            state.prepared.push_back(Arc::new(segment));
+            state.spares.push_back(Arc::new(segment));
         }
         segment::sync_directory(directory)?;
-        state.segments.extend(state.prepared.pop_front());
+        state.segments.extend(state.spares.pop_front());
         state.handles = state.current().handles()?;
         Ok(state)
     }

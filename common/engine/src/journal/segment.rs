@@ -11,7 +11,7 @@ use super::header::{self, START};
 use super::record::Span;
 use super::salt::Salt;
 use super::tail::{self, Tail};
-use crate::direct::stay_in_place;
+use crate::direct::overwrites_in_place;
 use crate::{Error, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -36,13 +36,13 @@ pub(super) struct Segment {
     tail: Mutex<Tail>,
     /// Serializes writes of the tail and records the first failure. A failed write leaves a gap, so
     /// every later one must fail too.
-    out: Mutex<Option<String>>,
+    write_failure: Mutex<Option<String>>,
     /// The offset up to which records have been written to the file.
     written: AtomicU64,
     /// The number of fsyncs.
     syncs: AtomicU64,
     /// The file size when it was opened.
-    room: u64,
+    allocated: u64,
     /// The offset after the last record.
     pub(super) end: AtomicU64,
     /// The size of the values that the index refers to, plus a fixed overhead for each.
@@ -57,7 +57,7 @@ impl Segment {
         number: NonZeroU32,
         bytes: u64,
         direct: bool,
-        goes_on: impl FnMut(u64) -> bool,
+        keep_filling: impl FnMut(u64) -> bool,
     ) -> io::Result<Self> {
         let path = directory.join(name(number));
         let mut options = File::options();
@@ -67,8 +67,8 @@ impl Segment {
             .create_new(true)
             .open(&path)?;
         fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
-        if direct && stay_in_place(directory) {
-            tail::fill(&path, bytes, goes_on)?;
+        if direct && overwrites_in_place(directory) {
+            tail::zero_fill(&path, bytes, keep_filling)?;
         }
         Self::begin(path, file, number, direct)
     }
@@ -90,7 +90,7 @@ impl Segment {
 
     fn begin(path: PathBuf, file: File, number: NonZeroU32, direct: bool) -> io::Result<Self> {
         let salt = Salt::random();
-        let segment = Self::of(path, file, direct, number, salt)?;
+        let segment = Self::from_file(path, file, direct, number, salt)?;
         segment.resume(0)?;
         segment.append(&[&header::encode(number, salt)])?;
         segment.write_out()?;
@@ -107,10 +107,10 @@ impl Segment {
     ) -> io::Result<Self> {
         let path = directory.join(name(number));
         let file = File::options().read(true).write(true).open(&path)?;
-        Self::of(path, file, direct, number, salt)
+        Self::from_file(path, file, direct, number, salt)
     }
 
-    fn of(
+    fn from_file(
         path: PathBuf,
         file: File,
         direct: bool,
@@ -122,9 +122,9 @@ impl Segment {
             salt,
             tail: Mutex::new(Tail::open(&path, direct)?),
             path,
-            room: file.metadata()?.len(),
+            allocated: file.metadata()?.len(),
             file,
-            out: Mutex::new(None),
+            write_failure: Mutex::new(None),
             written: AtomicU64::new(u64::MAX),
             syncs: AtomicU64::new(0),
             end: AtomicU64::new(START),
@@ -134,7 +134,7 @@ impl Segment {
 
     /// Returns the allocated size, accurate to one block.
     pub(super) fn bytes_on_disk(&self) -> u64 {
-        self.room.max(self.end.load(Ordering::Relaxed))
+        self.allocated.max(self.end.load(Ordering::Relaxed))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -151,10 +151,10 @@ impl Segment {
     /// Appends a record, which may stay in memory until the next sync.
     pub(super) fn append(&self, record: &[&[u8]]) -> io::Result<()> {
         let end = self.end.load(Ordering::Relaxed);
-        let is_much = self.tail.lock().append(&self.file, end, record)?;
+        let is_full = self.tail.lock().append(&self.file, end, record)?;
         let bytes: usize = record.iter().map(|piece| piece.len()).sum();
         self.end.store(end + bytes as u64, Ordering::Relaxed);
-        match is_much {
+        match is_full {
             true => self.write_out(),
             false => Ok(()),
         }
@@ -162,18 +162,18 @@ impl Segment {
 
     /// Writes the buffered records to the file. Other threads can append meanwhile.
     fn write_out(&self) -> io::Result<()> {
-        let mut failure = self.out.lock();
+        let mut failure = self.write_failure.lock();
         if let Some(reason) = &*failure {
             return Err(io::Error::other(reason.clone()));
         }
-        let Some((file, blocks)) = self.tail.lock().take_out() else {
+        let Some((file, blocks)) = self.tail.lock().begin_write() else {
             return Ok(());
         };
-        let (bytes, at) = blocks.whole();
+        let (bytes, at) = blocks.padded();
         let written = file.write_all_at(bytes, at);
         written.inspect_err(|error| *failure = Some(error.to_string()))?;
         self.written.store(blocks.end(), Ordering::Release);
-        self.tail.lock().written();
+        self.tail.lock().finish_write();
         Ok(())
     }
 
@@ -193,12 +193,12 @@ impl Segment {
 
     /// Makes all records durable. Calls must not overlap.
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.sync_by(&self.file)
+        self.sync_with(&self.file)
     }
 
     /// Makes all records durable. Calls may overlap if each uses a different one of the
     /// [`Handles`].
-    pub(super) fn sync_by(&self, handle: &File) -> io::Result<()> {
+    pub(super) fn sync_with(&self, handle: &File) -> io::Result<()> {
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.write_out()?;
         handle.sync_data()
@@ -206,7 +206,7 @@ impl Segment {
 
     /// Returns the average number of bytes per fsync, or `None` if there was none since the file
     /// was opened.
-    pub(super) fn bytes_a_sync(&self) -> Option<u64> {
+    pub(super) fn bytes_per_sync(&self) -> Option<u64> {
         let syncs = self.syncs.load(Ordering::Relaxed);
         self.end.load(Ordering::Relaxed).checked_div(syncs)
     }
@@ -230,7 +230,7 @@ impl Segment {
         };
         match crc32fast::hash(&value) == span.crc {
             true => Ok(value.into()),
-            false => Err(damage(
+            false => Err(corruption(
                 &self.path,
                 offset,
                 "a value does not match its checksum",
@@ -275,7 +275,7 @@ fn read_error(path: &Path, error: &io::Error) -> Error {
     Error::Read(format!("{}: {error}", path.display()))
 }
 
-pub(super) fn damage(path: &Path, offset: u64, reason: &str) -> Error {
+pub(super) fn corruption(path: &Path, offset: u64, reason: &str) -> Error {
     Error::Corrupt {
         place: format!("{} offset {offset}", path.display()),
         reason: reason.to_owned(),
@@ -300,16 +300,16 @@ mod tests {
             .append(&[b"a record"])
             .expect("the record is buffered");
         for handle in segment.handles().expect("the file is there").iter() {
-            assert!(segment.sync_by(handle).is_err());
+            assert!(segment.sync_with(handle).is_err());
         }
     }
 
     /// The file system reports preallocated blocks that were never written as a hole.
     #[test]
-    fn zeros_are_written_until_somebody_waits() {
+    fn zero_filling_continues_until_interrupted() {
         let directory = crate::direct::test_directory();
         assert!(
-            stay_in_place(directory.path()),
+            overwrites_in_place(directory.path()),
             "this test needs a file system that overwrites in place: set TMPDIR to a directory \
              on ext4 or XFS"
         );

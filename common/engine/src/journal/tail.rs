@@ -23,7 +23,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The buffer size at which an append writes the buffer out.
-const GATHERED_MAX: usize = 4 << 20;
+const BUFFERED_MAX: usize = 4 << 20;
 
 /// The size of one zero-filling write, a multiple of the block size.
 const FILL_BYTES: usize = 256 << 10;
@@ -32,11 +32,11 @@ pub(super) enum Tail {
     /// Records are written to the page cache immediately.
     Buffered,
     /// Records are written with direct I/O at the next sync.
-    Direct(Gathered),
+    Direct(DoubleBuffer),
 }
 
 /// The records that have not reached the file yet.
-pub(super) struct Gathered {
+pub(super) struct DoubleBuffer {
     file: Arc<File>,
     /// The buffer that receives appends.
     filling: Blocks,
@@ -53,7 +53,7 @@ pub(super) struct Blocks {
     /// The number of bytes in use.
     filled: usize,
     /// The length of the prefix that is already in the file.
-    known: usize,
+    on_disk: usize,
 }
 
 impl Tail {
@@ -61,7 +61,7 @@ impl Tail {
         if !direct {
             return Ok(Self::Buffered);
         }
-        Ok(Self::Direct(Gathered {
+        Ok(Self::Direct(DoubleBuffer {
             file: Arc::new(direct::open(path)?),
             filling: Blocks::default(),
             writing: None,
@@ -71,58 +71,58 @@ impl Tail {
     /// Prepares to append at `end`. Returns the offset below which values can be read from the
     /// file.
     pub(super) fn resume(&mut self, file: &File, end: u64) -> Result<u64> {
-        let Self::Direct(gathered) = self else {
+        let Self::Direct(buffers) = self else {
             return Ok(u64::MAX);
         };
         let mut begun = vec![0; (end % BLOCK as u64) as usize];
         let at = end - begun.len() as u64;
         file.read_exact_at(&mut begun, at)?;
-        gathered.filling = Blocks::new(at, &begun);
+        buffers.filling = Blocks::new(at, &begun);
         Ok(end)
     }
 
     /// Appends bytes at `end`, and returns whether the buffer should be written out now.
     pub(super) fn append(&mut self, file: &File, end: u64, pieces: &[&[u8]]) -> Result<bool> {
-        let Self::Direct(gathered) = self else {
+        let Self::Direct(buffers) = self else {
             file.write_all_at(&pieces.concat(), end)?;
             return Ok(false);
         };
-        gathered.filling.add(pieces);
-        Ok(gathered.filling.filled >= GATHERED_MAX)
+        buffers.filling.add(pieces);
+        Ok(buffers.filling.filled >= BUFFERED_MAX)
     }
 
     /// Swaps the buffers and returns the one to write, if there is new data. It stays readable
     /// until [`Self::finish_write`].
-    pub(super) fn take_out(&mut self) -> Option<(Arc<File>, Arc<Blocks>)> {
-        let Self::Direct(gathered) = self else {
+    pub(super) fn begin_write(&mut self) -> Option<(Arc<File>, Arc<Blocks>)> {
+        let Self::Direct(buffers) = self else {
             return None;
         };
-        let full = &gathered.filling;
-        if full.filled == full.known {
+        let full = &buffers.filling;
+        if full.filled == full.on_disk {
             return None;
         }
         // Carry a partial last block over to the new buffer.
         let last = full.filled - full.filled % BLOCK;
         let next = Blocks::new(full.at + last as u64, &full.bytes()[last..]);
-        let full = Arc::new(std::mem::replace(&mut gathered.filling, next));
-        gathered.writing = Some(full.clone());
-        Some((gathered.file.clone(), full))
+        let full = Arc::new(std::mem::replace(&mut buffers.filling, next));
+        buffers.writing = Some(full.clone());
+        Some((buffers.file.clone(), full))
     }
 
     /// Releases the buffer that has been written.
-    pub(super) fn written(&mut self) {
-        if let Self::Direct(gathered) = self {
-            gathered.writing = None;
+    pub(super) fn finish_write(&mut self) {
+        if let Self::Direct(buffers) = self {
+            buffers.writing = None;
         }
     }
 
     /// Returns the bytes at file offset `at` if they are in a buffer.
     pub(super) fn value(&self, at: u64, length: usize) -> Option<Vec<u8>> {
-        let Self::Direct(gathered) = self else {
+        let Self::Direct(buffers) = self else {
             return None;
         };
-        let writing = gathered.writing.as_deref();
-        let mut places = writing.into_iter().chain([&gathered.filling]);
+        let writing = buffers.writing.as_deref();
+        let mut places = writing.into_iter().chain([&buffers.filling]);
         places.find_map(|blocks| blocks.value(at, length))
     }
 }
@@ -130,11 +130,15 @@ impl Tail {
 /// Zero-fills a new file up to `bytes`, rounded up to a block, while `keep_filling` returns true
 /// for the next offset. It uses direct I/O, because zero-filling through the page cache costs more
 /// than it saves.
-pub(super) fn fill(path: &Path, bytes: u64, mut goes_on: impl FnMut(u64) -> bool) -> Result<()> {
+pub(super) fn zero_fill(
+    path: &Path,
+    bytes: u64,
+    mut keep_filling: impl FnMut(u64) -> bool,
+) -> Result<()> {
     let file = direct::open(path)?;
     let zeros = Blocks::new(0, &[0; FILL_BYTES]);
     for at in (0..bytes).step_by(FILL_BYTES) {
-        if !goes_on(at) {
+        if !keep_filling(at) {
             break;
         }
         let left = usize::try_from(bytes - at).unwrap_or(usize::MAX);
@@ -149,7 +153,7 @@ impl Blocks {
     fn new(at: u64, known: &[u8]) -> Self {
         let mut blocks = Self {
             at,
-            known: known.len(),
+            on_disk: known.len(),
             ..Self::default()
         };
         blocks.add(&[known]);
@@ -161,7 +165,7 @@ impl Blocks {
     }
 
     /// Returns the contents padded to whole blocks, and their file offset.
-    pub(super) fn whole(&self) -> (&[u8], u64) {
+    pub(super) fn padded(&self) -> (&[u8], u64) {
         (&self.memory[..self.filled.next_multiple_of(BLOCK)], self.at)
     }
 
@@ -173,7 +177,7 @@ impl Blocks {
     fn add(&mut self, pieces: &[&[u8]]) {
         let bytes: usize = pieces.iter().map(|piece| piece.len()).sum();
         let whole = (self.filled + bytes).next_multiple_of(BLOCK);
-        self.hold(whole);
+        self.reserve(whole);
         let blocks = &mut self.memory[..whole];
         for piece in pieces {
             blocks[self.filled..][..piece.len()].copy_from_slice(piece);
@@ -184,7 +188,7 @@ impl Blocks {
     }
 
     /// Grows the buffer to at least `length` bytes.
-    fn hold(&mut self, length: usize) {
+    fn reserve(&mut self, length: usize) {
         if self.memory.len() >= length {
             return;
         }
@@ -208,8 +212,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn both_ways_leave_the_same(
-            sizes in prop::collection::vec(prop_oneof![0..64_usize, 0..9000_usize, Just(BLOCK), Just(2 * direct::PIECE_BYTES)], 1..12),
+        fn direct_and_buffered_io_write_the_same_bytes(
+            sizes in prop::collection::vec(prop_oneof![0..64_usize, 0..9000_usize, Just(BLOCK), Just(2 * direct::POOLED_BYTES)], 1..12),
             again in 0..12_usize,
         ) {
             let directory = direct::test_directory();
@@ -232,14 +236,14 @@ mod tests {
                     }
                     let (head, rest) = bytes.split_at(size / 3);
                     tail.append(file, end, &[head, rest]).expect("a write");
-                    if direct && let Some((out, blocks)) = tail.take_out() {
+                    if direct && let Some((out, blocks)) = tail.begin_write() {
                         // The value is now only in the buffer that is being written.
-                        let (whole, at) = blocks.whole();
+                        let (whole, at) = blocks.padded();
                         let found = tail.value(end, bytes.len());
                         prop_assert!(found.as_ref() == Some(&bytes));
                         out.write_all_at(whole, at).expect("a write");
                         prop_assert_eq!(blocks.end(), end + bytes.len() as u64);
-                        tail.written();
+                        tail.finish_write();
                     }
                 }
                 expected.extend(bytes);

@@ -18,9 +18,9 @@ const KEY_TRAILER_BYTES: u64 = 8;
 
 /// The cached totals of each column family, valid for one super version. Computing them visits
 /// every SST file, and callers estimate thousands of regions.
-pub(super) struct Contents(Vec<Mutex<Option<(u64, Tables)>>>);
+pub(super) struct SstTotalsCache(Vec<Mutex<Option<(u64, SstTotals)>>>);
 
-impl Contents {
+impl SstTotalsCache {
     pub(super) fn new(families: usize) -> Self {
         Self((0..families).map(|_| Mutex::default()).collect())
     }
@@ -28,12 +28,12 @@ impl Contents {
 
 /// The totals over all SST files of a column family.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Tables {
+struct SstTotals {
     file_bytes: u64,
-    holds: Extent,
+    logical: Extent,
 }
 
-impl Tables {
+impl SstTotals {
     /// Parses the aggregated table properties, which are `name=number` pairs separated by `; `. The
     /// file size is passed separately, because the properties omit a kilobyte or two per file.
     fn parse(text: &str, file_bytes: u64) -> Option<Self> {
@@ -46,7 +46,7 @@ impl Tables {
         let keys = number("raw key size")?.saturating_sub(entries * KEY_TRAILER_BYTES);
         Some(Self {
             file_bytes,
-            holds: Extent {
+            logical: Extent {
                 bytes: keys + number("raw value size")?,
                 keys: entries.saturating_sub(number("# deletions")?),
             },
@@ -54,21 +54,21 @@ impl Tables {
     }
 
     /// Scales the totals to `file_bytes` of SST data.
-    fn part(&self, file_bytes: u64) -> Extent {
+    fn scale(&self, file_bytes: u64) -> Extent {
         let part = |all: u64| {
             let part = u128::from(all) * u128::from(file_bytes);
             let part = part.checked_div(u128::from(self.file_bytes));
             u64::try_from(part.unwrap_or(0)).unwrap_or(u64::MAX)
         };
         Extent {
-            bytes: part(self.holds.bytes),
-            keys: part(self.holds.keys),
+            bytes: part(self.logical.bytes),
+            keys: part(self.logical.keys),
         }
     }
 }
 
 impl Rocks {
-    pub(super) fn extent_in_tables(
+    pub(super) fn approximate_sst_size(
         &self,
         family: Family,
         start: &[u8],
@@ -87,18 +87,18 @@ impl Rocks {
             .get_approximate_sizes_cf(handle, &[Range::new(start, end)]);
         match sizes.first() {
             None | Some(0) => Ok(Extent::default()),
-            Some(bytes) => Ok(self.tables(family)?.part(*bytes)),
+            Some(bytes) => Ok(self.sst_totals(family)?.scale(*bytes)),
         }
     }
 
-    fn tables(&self, family: Family) -> Result<Tables> {
+    fn sst_totals(&self, family: Family) -> Result<SstTotals> {
         let handle = self.family(family);
         let number = |name| {
             let value = self.db.property_int_value_cf(handle, name);
             value.map_err(|error| self.read_error(&error))
         };
         let version = number(properties::CURRENT_SUPER_VERSION_NUMBER)?;
-        let mut known = self.contents.0[usize::from(family.0)].lock();
+        let mut known = self.sst_totals_cache.0[usize::from(family.0)].lock();
         match *known {
             Some((at, tables)) if Some(at) == version => return Ok(tables),
             _ => {}
@@ -109,7 +109,7 @@ impl Rocks {
         let file_bytes = number(properties::LIVE_SST_FILES_SIZE)?.unwrap_or(0);
         let tables = text
             .as_deref()
-            .and_then(|text| Tables::parse(text, file_bytes));
+            .and_then(|text| SstTotals::parse(text, file_bytes));
         let tables = tables.ok_or_else(|| {
             Error::Read(format!("cannot parse RocksDB's table properties: {text:?}"))
         })?;
@@ -123,18 +123,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_the_files_holds_that_part_of_the_pairs() {
+    fn estimate_is_proportional_to_file_bytes() {
         let text = "# data blocks=2; # entries=110; # deletions=10; raw key size=1980; raw average \
              key size=18.0; raw value size=8900; data block size=4000; filter policy name=none";
-        let tables = Tables::parse(text, 5000).expect("all properties are present");
+        let tables = SstTotals::parse(text, 5000).expect("all properties are present");
         let (bytes, keys) = (10_000, 100);
-        assert_eq!(tables.part(5000), Extent { bytes, keys });
+        assert_eq!(tables.scale(5000), Extent { bytes, keys });
         let half = Extent {
             bytes: bytes / 2,
             keys: keys / 2,
         };
-        assert_eq!(tables.part(2500), half);
-        assert_eq!(Tables::default().part(1), Extent::default());
-        assert_eq!(Tables::parse("# entries=110", 1), None);
+        assert_eq!(tables.scale(2500), half);
+        assert_eq!(SstTotals::default().scale(1), Extent::default());
+        assert_eq!(SstTotals::parse("# entries=110", 1), None);
     }
 }

@@ -10,7 +10,7 @@
 //! level 0. A corrupt level 0 file therefore requires emptying the data directory.
 
 use super::Rocks;
-use super::error_location::table_in;
+use super::error_location::sst_name_in;
 use crate::{DamagedFile, Error, Family, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -20,12 +20,12 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// The names of a database's corrupt files.
-pub(super) struct Damage {
+pub(super) struct CorruptFileList {
     list: PathBuf,
     names: Mutex<BTreeSet<String>>,
 }
 
-impl Damage {
+impl CorruptFileList {
     /// Loads the names recorded by earlier runs.
     pub(super) fn load(directory: &Path) -> Result<Self> {
         let mut list = directory.to_path_buf().into_os_string();
@@ -34,7 +34,7 @@ impl Damage {
         let names = match fs::read_to_string(&list) {
             Ok(text) => text.lines().map(str::to_owned).collect(),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => BTreeSet::new(),
-            Err(error) => return Err(cannot(&list, &error)),
+            Err(error) => return Err(io_error(&list, &error)),
         };
         Ok(Self {
             list,
@@ -58,7 +58,7 @@ impl Damage {
     }
 }
 
-fn cannot(list: &Path, error: &std::io::Error) -> Error {
+fn io_error(list: &Path, error: &std::io::Error) -> Error {
     Error::Open {
         directory: list.display().to_string(),
         reason: error.to_string(),
@@ -67,15 +67,15 @@ fn cannot(list: &Path, error: &std::io::Error) -> Error {
 
 impl Rocks {
     /// Records the SST file that an error names, if any.
-    pub(super) fn note_damage(&self, error: &rocksdb::Error) {
-        let Some(name) = table_in(error.as_ref()) else {
+    pub(super) fn record_corruption(&self, error: &rocksdb::Error) {
+        let Some(name) = sst_name_in(error.as_ref()) else {
             return;
         };
-        let mut names = self.damage.names.lock();
+        let mut names = self.corrupt_list.names.lock();
         if names.insert(name) {
             self.set_compactions(false);
             // If saving fails, the corruption is detected again after a restart.
-            let _ = self.damage.save(&names);
+            let _ = self.corrupt_list.save(&names);
         }
     }
 
@@ -89,8 +89,8 @@ impl Rocks {
         }
     }
 
-    pub(super) fn damaged_files(&self) -> Result<Vec<DamagedFile>> {
-        let mut names = self.damage.names.lock();
+    pub(super) fn live_corrupt_files(&self) -> Result<Vec<DamagedFile>> {
+        let mut names = self.corrupt_list.names.lock();
         if names.is_empty() {
             return Ok(Vec::new());
         }
@@ -118,7 +118,7 @@ impl Rocks {
         }
         if found.is_empty() {
             names.clear();
-            let _ = self.damage.save(&names);
+            let _ = self.corrupt_list.save(&names);
             self.set_compactions(true);
         }
         Ok(found)
@@ -130,6 +130,6 @@ impl Rocks {
         self.db
             .delete_file_in_range_cf(family, &file.first, &file.last)
             .map_err(|error| Error::Read(error.to_string()))?;
-        Ok(!self.damaged_files()?.contains(file))
+        Ok(!self.live_corrupt_files()?.contains(file))
     }
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 pub(super) fn open_error(directory: &Path, error: &rocksdb::Error) -> Error {
     let text = error.to_string();
     if error.kind() == ErrorKind::Corruption {
-        return name_place(directory, error);
+        return corruption_error(directory, error);
     }
     let locked = text.contains("LOCK") && text.contains("lock");
     Error::Open {
@@ -26,16 +26,16 @@ pub(super) fn open_error(directory: &Path, error: &rocksdb::Error) -> Error {
 }
 
 /// Builds a corruption error with the file and offset.
-pub(super) fn name_place(directory: &Path, error: &rocksdb::Error) -> Error {
+pub(super) fn corruption_error(directory: &Path, error: &rocksdb::Error) -> Error {
     let text = error.to_string();
     Error::Corrupt {
-        place: place_in(&directory.display().to_string(), &text),
+        place: location_in(&directory.display().to_string(), &text),
         reason: text,
     }
 }
 
 /// Returns the name of the SST file that a message mentions, without its directory.
-pub(super) fn table_in(text: &str) -> Option<String> {
+pub(super) fn sst_name_in(text: &str) -> Option<String> {
     let words = text.split_whitespace();
     let mut words = words.map(|word| word.trim_matches(|mark: char| ":;,()\"'".contains(mark)));
     let path = words.find(|word| word.ends_with(".sst"))?;
@@ -43,7 +43,7 @@ pub(super) fn table_in(text: &str) -> Option<String> {
 }
 
 /// Finds `DIRECTORY/FILE [... offset N]` in a message.
-fn place_in(directory: &str, text: &str) -> String {
+fn location_in(directory: &str, text: &str) -> String {
     let file = text
         .split_whitespace()
         .map(|word| word.trim_matches(|mark: char| ":;,()\"'".contains(mark)))
@@ -75,10 +75,10 @@ fn place_in(directory: &str, text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{place_in, table_in};
+    use super::{location_in, sst_name_in};
 
     #[test]
-    fn the_place_is_found_in_what_rocksdb_says() {
+    fn location_is_parsed_from_rocksdb_errors() {
         let cases = [
             (
                 "Corruption: block checksum mismatch: stored = 1, computed = 2, type = 4  in /d/kv/000012.sst offset 77 size 4001",
@@ -91,9 +91,9 @@ mod tests {
             ("Corruption: checksum mismatch", "/d/kv"),
         ];
         for (text, place) in cases {
-            assert_eq!(place_in("/d/kv", text), place);
+            assert_eq!(location_in("/d/kv", text), place);
         }
-        assert_eq!(table_in(cases[0].0), Some("000012.sst".into()));
-        assert_eq!(table_in(cases[2].0), None);
+        assert_eq!(sst_name_in(cases[0].0), Some("000012.sst".into()));
+        assert_eq!(sst_name_in(cases[2].0), None);
     }
 }

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flush_waits_for_no_quiet_moment() {
+    fn flush_allows_write_stalls() {
         let options = options();
         // SAFETY: The pointer refers to live options, and the functions only read their fields.
         #[allow(unsafe_code)]

@@ -12,8 +12,8 @@
 //! rejects a file if it finds a checksum mismatch.
 
 use super::Rocks;
-use super::error_location::name_place;
-use crate::ingest::{Intake, Order, Stage};
+use super::error_location::corruption_error;
+use crate::ingest::{Intake, OrderCheck, Stage};
 use crate::{Error, Family, Result};
 use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 use std::fs::File;
@@ -24,14 +24,14 @@ const READY: &str = ".ready";
 const LINK: &str = "link";
 
 impl Rocks {
-    fn stages(&self) -> PathBuf {
+    fn staging_dir(&self) -> PathBuf {
         let mut name = self.directory.clone().into_os_string();
         name.push(".staged");
         name.into()
     }
 
-    fn ready(&self, name: &str) -> PathBuf {
-        self.stages().join(format!("{name}{READY}"))
+    fn finished_dir(&self, name: &str) -> PathBuf {
+        self.staging_dir().join(format!("{name}{READY}"))
     }
 
     fn corrupt(place: &Path, reason: impl std::fmt::Display) -> Error {
@@ -45,20 +45,20 @@ impl Rocks {
 impl Intake for Rocks {
     fn stage(&self, name: &str) -> Result<Box<dyn Stage + '_>> {
         self.discard(name)?;
-        let folder = self.stages().join(name);
-        std::fs::create_dir_all(&folder).map_err(|error| cannot(&folder, &error))?;
-        Ok(Box::new(Files {
+        let folder = self.staging_dir().join(name);
+        std::fs::create_dir_all(&folder).map_err(|error| io_error(&folder, &error))?;
+        Ok(Box::new(SstIngestWriter {
             engine: self,
             name: name.to_owned(),
             folder,
-            order: Order::default(),
+            order: OrderCheck::default(),
             table: None,
         }))
     }
 
     fn ingest(&self, name: &str) -> Result<()> {
         self.check_poison()?;
-        let folder = self.ready(name);
+        let folder = self.finished_dir(name);
         if !folder.is_dir() {
             return Err(Self::corrupt(&folder, "the staged set is missing"));
         }
@@ -70,12 +70,12 @@ impl Intake for Rocks {
                 continue;
             }
             let link = folder.join(format!("{number}.{LINK}"));
-            remove(std::fs::remove_file(&link)).map_err(|error| cannot(&link, &error))?;
-            std::fs::hard_link(&table, &link).map_err(|error| cannot(&link, &error))?;
+            remove(std::fs::remove_file(&link)).map_err(|error| io_error(&link, &error))?;
+            std::fs::hard_link(&table, &link).map_err(|error| io_error(&link, &error))?;
             self.db
                 .ingest_external_file_cf_opts(self.handle(family), &options, vec![&link])
                 .map_err(|error| match error.kind() {
-                    rocksdb::ErrorKind::Corruption => name_place(&folder, &error),
+                    rocksdb::ErrorKind::Corruption => corruption_error(&folder, &error),
                     _ => self.poison(&error),
                 })?;
         }
@@ -83,18 +83,18 @@ impl Intake for Rocks {
     }
 
     fn discard(&self, name: &str) -> Result<()> {
-        for folder in [self.stages().join(name), self.ready(name)] {
-            remove(std::fs::remove_dir_all(&folder)).map_err(|error| cannot(&folder, &error))?;
+        for folder in [self.staging_dir().join(name), self.finished_dir(name)] {
+            remove(std::fs::remove_dir_all(&folder)).map_err(|error| io_error(&folder, &error))?;
         }
         Ok(())
     }
 
     fn staged(&self) -> Result<Vec<String>> {
-        let folder = self.stages();
+        let folder = self.staging_dir();
         let entries = match std::fs::read_dir(&folder) {
             Ok(entries) => entries,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(cannot(&folder, &error)),
+            Err(error) => return Err(io_error(&folder, &error)),
         };
         let names = entries.flatten().map(|entry| {
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -108,16 +108,16 @@ impl Intake for Rocks {
 }
 
 /// Writes the SST files of a staged set.
-struct Files<'a> {
+struct SstIngestWriter<'a> {
     engine: &'a Rocks,
     name: String,
     folder: PathBuf,
-    order: Order,
+    order: OrderCheck,
     /// The SST file that is being written, and its column family.
     table: Option<(Family, SstFileWriter<'a>)>,
 }
 
-impl Files<'_> {
+impl SstIngestWriter<'_> {
     fn close(&mut self) -> Result<()> {
         let Some((family, mut writer)) = self.table.take() else {
             return Ok(());
@@ -125,14 +125,14 @@ impl Files<'_> {
         let path = self.folder.join(family.0.to_string());
         writer
             .finish()
-            .map_err(|error| cannot(&path, &error))
+            .map_err(|error| io_error(&path, &error))
             .and_then(|()| sync(&path))
     }
 }
 
-impl Stage for Files<'_> {
+impl Stage for SstIngestWriter<'_> {
     fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()> {
-        self.order.follow(family, key)?;
+        self.order.check_next(family, key)?;
         if self.table.as_ref().is_none_or(|(open, _)| *open != family) {
             self.close()?;
             let path = self.folder.join(family.0.to_string());
@@ -141,13 +141,15 @@ impl Stage for Files<'_> {
                 return Err(Error::Read(format!("unknown column family {}", family.0)));
             };
             let writer = SstFileWriter::create(options);
-            writer.open(&path).map_err(|error| cannot(&path, &error))?;
+            writer
+                .open(&path)
+                .map_err(|error| io_error(&path, &error))?;
             self.table = Some((family, writer));
         }
         match &mut self.table {
             Some((_, writer)) => writer
                 .put(key, value)
-                .map_err(|error| cannot(&self.folder, &error)),
+                .map_err(|error| io_error(&self.folder, &error)),
             None => Ok(()),
         }
     }
@@ -155,20 +157,20 @@ impl Stage for Files<'_> {
     fn finish(mut self: Box<Self>) -> Result<()> {
         self.close()?;
         sync(&self.folder)?;
-        let ready = self.engine.ready(&self.name);
-        std::fs::rename(&self.folder, &ready).map_err(|error| cannot(&ready, &error))?;
-        sync(&self.engine.stages())
+        let ready = self.engine.finished_dir(&self.name);
+        std::fs::rename(&self.folder, &ready).map_err(|error| io_error(&ready, &error))?;
+        sync(&self.engine.staging_dir())
     }
 }
 
 fn sync(path: &Path) -> Result<()> {
     let synced = File::open(path).and_then(|file| file.sync_all());
-    synced.map_err(|error| cannot(path, &error))
+    synced.map_err(|error| io_error(path, &error))
 }
 
 /// Builds an error that does not poison the engine. No acknowledged write depends on a staged set,
 /// and its sender retries.
-fn cannot(path: &Path, error: &dyn std::fmt::Display) -> Error {
+fn io_error(path: &Path, error: &dyn std::fmt::Display) -> Error {
     Error::Read(format!("{}: {error}", path.display()))
 }
 

@@ -27,17 +27,17 @@ mod owned_snapshot;
 mod stats;
 mod verify_log;
 
-pub use options::{BlockCache, Compression, Drop, FamilyOptions, Options};
+pub use options::{BlockCache, CompactionFilter, Compression, FamilyOptions, Options};
 pub use stats::Activity;
 
 use crate::{
     Cached, DamagedFile, Direction, Durability, Engine, Error, Extent, Family, LogEngine,
     Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
 };
-use approximate_size::Contents;
+use approximate_size::SstTotalsCache;
 use bytes::Bytes;
-use corruption::Damage;
-use error_location::{name_place, open_error};
+use corruption::CorruptFileList;
+use error_location::{corruption_error, open_error};
 use rocksdb::{ColumnFamily, DB, ErrorKind, ReadOptions, ReadTier, WriteOptions, properties};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -63,9 +63,9 @@ pub struct Rocks {
     database_options: rocksdb::Options,
     /// The options for writing each column family's SST files.
     table_options: Vec<rocksdb::Options>,
-    logged: bool,
-    damage: Damage,
-    contents: Contents,
+    has_wal: bool,
+    corrupt_list: CorruptFileList,
+    sst_totals_cache: SstTotalsCache,
     poisoned: OnceLock<String>,
     buffered: WriteOptions,
     synced: WriteOptions,
@@ -87,15 +87,15 @@ impl Rocks {
         })?;
         check_current(&directory)?;
         verify_log::verify(&directory)?;
-        let damage = Damage::load(&directory)?;
+        let damage = CorruptFileList::load(&directory)?;
         let mut options = options.clone();
         options.compactions &= damage.is_empty();
         let options = &options;
-        let database = options.database(crate::direct::is_possible(&directory));
+        let database = options.database(crate::direct::is_supported(&directory));
         let db = DB::open_cf_descriptors(&database, &directory, options.descriptors())
             .map_err(|error| open_error(&directory, &error))?;
         let mut buffered = WriteOptions::default();
-        buffered.disable_wal(!options.logged);
+        buffered.disable_wal(!options.wal);
         let mut synced = WriteOptions::default();
         synced.set_sync(true);
         let mut read_cached = ReadOptions::default();
@@ -111,9 +111,9 @@ impl Rocks {
                 .map(|family| family.name.clone())
                 .collect(),
             table_options: options.tables(),
-            logged: options.logged,
-            damage,
-            contents: Contents::new(options.families.len()),
+            has_wal: options.wal,
+            corrupt_list: damage,
+            sst_totals_cache: SstTotalsCache::new(options.families.len()),
             database_options: database,
             poisoned: OnceLock::new(),
             buffered,
@@ -180,8 +180,8 @@ impl Rocks {
     fn read_error(&self, error: &rocksdb::Error) -> Error {
         match error.kind() {
             ErrorKind::Corruption => {
-                self.note_damage(error);
-                name_place(&self.directory, error)
+                self.record_corruption(error);
+                corruption_error(&self.directory, error)
             }
             _ => Error::Read(error.to_string()),
         }
@@ -196,7 +196,7 @@ impl Rocks {
 
     fn poison(&self, error: &rocksdb::Error) -> Error {
         if error.kind() == ErrorKind::Corruption {
-            self.note_damage(error);
+            self.record_corruption(error);
         }
         let reason = format!("{}: {error}", self.directory.display());
         Error::Poisoned(self.poisoned.get_or_init(|| reason).clone())
@@ -270,7 +270,7 @@ impl LogEngine for Rocks {
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
         self.check_poison()?;
         let synced = durability == Durability::Synced;
-        let options = if synced && self.logged {
+        let options = if synced && self.has_wal {
             &self.synced
         } else {
             &self.buffered
@@ -281,14 +281,14 @@ impl LogEngine for Rocks {
                 .map_err(|error| self.poison(&error))?;
         }
         // RocksDB writes no WAL record for an empty batch, so the sync has to be explicit.
-        if synced && (batch.is_empty() || !self.logged) {
+        if synced && (batch.is_empty() || !self.has_wal) {
             self.sync()?;
         }
         Ok(())
     }
 
     fn sync(&self) -> Result<()> {
-        if !self.logged {
+        if !self.has_wal {
             return self.flush();
         }
         self.check_poison()?;
@@ -331,7 +331,7 @@ impl Engine for Rocks {
     }
 
     fn get_durable(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
-        if self.logged {
+        if self.has_wal {
             // RocksDB does not distinguish synced from unsynced WAL records when reading.
             self.sync()?;
         }
@@ -342,11 +342,11 @@ impl Engine for Rocks {
     }
 
     fn extent(&self, family: Family, start: &[u8], end: &[u8]) -> Result<Extent> {
-        self.extent_in_tables(family, start, end)
+        self.approximate_sst_size(family, start, end)
     }
 
     fn is_behind(&self) -> bool {
-        self.is_crowded()
+        self.has_level0_backlog()
     }
 
     fn snapshot(&self) -> Box<dyn Snapshot + '_> {
@@ -358,7 +358,7 @@ impl Engine for Rocks {
     }
 
     fn damaged(&self) -> Result<Vec<DamagedFile>> {
-        self.damaged_files()
+        self.live_corrupt_files()
     }
 
     fn discard_damaged(&self, file: &DamagedFile) -> Result<bool> {

@@ -80,7 +80,7 @@ pub enum Compression {
 
 /// A compaction filter, which returns true to drop a pair. It runs at any time on any thread and
 /// ignores snapshots, so it must drop only data that no reader can still request.
-pub type Drop = Arc<dyn Fn(&[u8], &[u8]) -> bool + Send + Sync>;
+pub type CompactionFilter = Arc<dyn Fn(&[u8], &[u8]) -> bool + Send + Sync>;
 
 /// The options of a column family.
 #[derive(Clone)]
@@ -109,7 +109,7 @@ pub struct FamilyOptions {
     /// The factor by which the file size grows per level after the first two levels in use. It
     /// limits the number of files in a large database.
     pub table_growth: u8,
-    pub drop: Option<Drop>,
+    pub drop: Option<CompactionFilter>,
 }
 
 impl FamilyOptions {
@@ -157,7 +157,7 @@ pub struct Options {
     /// Enables the write-ahead log. Without it, unflushed data is lost when the process exits, and
     /// a synced write is a flush. All column families are then flushed atomically, so a prefix of
     /// the batches survives.
-    pub logged: bool,
+    pub wal: bool,
     /// The number of flush and compaction threads, at least 2.
     pub background_jobs: u16,
     /// The write rate limit for flushes and compactions in bytes per second, or 0 for none. It
@@ -180,7 +180,7 @@ impl Options {
             families,
             block_cache,
             write_buffer_bytes: 64 * 1024 * 1024,
-            logged: true,
+            wal: true,
             background_jobs: 2,
             background_rate: 0,
             wal_bytes_max: 256 * 1024 * 1024,
@@ -197,7 +197,7 @@ impl Options {
 
     /// Disables the WAL, for a state machine that recovers by replaying the Raft log.
     pub fn unlogged(mut self) -> Self {
-        self.logged = false;
+        self.wal = false;
         self
     }
 
@@ -211,7 +211,7 @@ impl Options {
         // `verify_log` has already ruled out any corruption other than a torn last record.
         options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
         // Otherwise the applied index could become durable before the data that it covers.
-        options.set_atomic_flush(!self.logged);
+        options.set_atomic_flush(!self.wal);
         // Stale bytes in a recycled WAL file would be indistinguishable from corruption.
         options.set_recycle_log_file_num(0);
         // Detect WAL files that are missing or shorter than the manifest records.

@@ -8,7 +8,7 @@ use self_cell::self_cell;
 use std::sync::Arc;
 
 self_cell!(
-    struct Held {
+    struct OwnedSnapshot {
         owner: Arc<Rocks>,
         #[not_covariant]
         dependent: View,
@@ -16,10 +16,12 @@ self_cell!(
 );
 
 pub(super) fn hold(engine: Arc<Rocks>) -> Box<dyn Snapshot + Send> {
-    Box::new(Held::new(engine, |engine| View::new(engine, false)))
+    Box::new(OwnedSnapshot::new(engine, |engine| {
+        View::new(engine, false)
+    }))
 }
 
-impl Snapshot for Held {
+impl Snapshot for OwnedSnapshot {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
         self.with_dependent(|_, view| view.get(family, key))
     }

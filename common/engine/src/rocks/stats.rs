@@ -71,7 +71,7 @@ impl Rocks {
 
     /// Returns whether any column family has twice as many level 0 files as trigger a compaction.
     /// RocksDB throttles writes at three times the trigger.
-    pub(super) fn is_crowded(&self) -> bool {
+    pub(super) fn has_level0_backlog(&self) -> bool {
         let most = 2 * u64::from(LEVEL0_FILES);
         self.level0_files().any(|files| files >= most)
     }

@@ -18,9 +18,9 @@
 //! The cleaner holds one segment in memory and rewrites it in batches of [`REWRITE_BATCH_BYTES`].
 //! Any failure poisons the journal.
 
-use super::index::Place;
+use super::index::Location;
 use super::record::{Draft, Kind, Span};
-use super::segment::{self, Segment, damage};
+use super::segment::{self, Segment, corruption};
 use super::{Options, SLACK, Shared, State, recovery};
 use crate::{Error, Family, Result, WriteBatch};
 use bytes::Bytes;
@@ -30,20 +30,20 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-const CARRY_BYTES: usize = 1 << 20;
+const REWRITE_BATCH_BYTES: usize = 1 << 20;
 /// The maximum number of spare segments. A memtable flush frees about a dozen segments at once,
 /// because a store gives 6/16 of its memory to memtables and a segment is 1/32 of it. The same
 /// number is soon needed again.
-const PREPARED_MAX: u64 = 16;
+const SPARE_MAX: u64 = 16;
 /// The largest average write per fsync for which zero-filling is worthwhile. It saves each fsync a
 /// file system metadata write, but writes each byte twice.
 const SMALL_SYNC_BYTES: u64 = 16 << 10;
 const CLOSED: &str = "the journal is closed";
 
 pub(super) fn start(shared: &Arc<Shared>) -> Result<JoinHandle<()>> {
-    let keeper = shared.clone();
+    let cleaner = shared.clone();
     let thread = std::thread::Builder::new().name("journal".into());
-    let started = thread.spawn(move || keeper.run());
+    let started = thread.spawn(move || cleaner.run());
     started.map_err(|error| Error::Open {
         directory: shared.directory.display().to_string(),
         reason: error.to_string(),
@@ -51,12 +51,12 @@ pub(super) fn start(shared: &Arc<Shared>) -> Result<JoinHandle<()>> {
 }
 
 /// Tracks how long no record has been appended.
-struct Quiet {
+struct IdleTimer {
     sequence: u64,
     since: Instant,
 }
 
-impl Quiet {
+impl IdleTimer {
     fn from_now(sequence: u64) -> Self {
         Self {
             sequence,
@@ -72,18 +72,18 @@ impl Options {
     }
 
     /// Returns the number of spare segments to keep. Any others are deleted.
-    fn prepared_max(&self) -> usize {
+    fn spare_max(&self) -> usize {
         let fit = self.kept_bytes / self.segment_bytes.max(1);
-        fit.clamp(1, PREPARED_MAX) as usize
+        fit.clamp(1, SPARE_MAX) as usize
     }
 }
 
 impl State {
     /// Returns whether to zero-fill the next segment, based on the fsync sizes of the last full
     /// one.
-    fn zeros_pay(&self) -> bool {
+    fn should_zero_fill(&self) -> bool {
         let full = self.segments.iter().nth_back(1);
-        let bytes = full.and_then(|full| full.bytes_a_sync());
+        let bytes = full.and_then(|full| full.bytes_per_sync());
         bytes.is_none_or(|bytes| bytes <= SMALL_SYNC_BYTES)
     }
 }
@@ -94,17 +94,17 @@ impl Shared {
         let last = self.state.lock().sequence;
         // If this fails, the last record has no marker, and recovery treats it as it would after a
         // crash.
-        let _ = self.mark(last);
+        let _ = self.write_sync_marker(last);
         let mut state = self.state.lock();
         state.poisoned.get_or_insert_with(|| CLOSED.to_owned());
-        self.hurry.store(true, Ordering::Relaxed);
+        self.stop_filling.store(true, Ordering::Relaxed);
         self.wake.notify_all();
     }
 
     /// Runs until the journal closes or an operation fails. The next writer receives the error.
     fn run(&self) {
         loop {
-            if let Err(error) = self.keep() {
+            if let Err(error) = self.run_once() {
                 let mut state = self.state.lock();
                 state.poisoned.get_or_insert_with(|| error.to_string());
                 return;
@@ -113,29 +113,29 @@ impl Shared {
     }
 
     /// Waits for work and performs one round of it.
-    fn keep(&self) -> Result<()> {
+    fn run_once(&self) -> Result<()> {
         let mut state = self.state.lock();
         state.healthy()?;
         let seen = state.sequence;
         let unmarked = state.marked < seen;
-        let works = state.prepared.is_empty() || self.must_clean(&state);
-        match (works, unmarked) {
+        let has_work = state.spares.is_empty() || self.must_clean(&state);
+        match (has_work, unmarked) {
             (true, _) => {}
             (false, true) => drop(self.wake.wait_for(&mut state, self.options.quiet)),
             (false, false) => self.wake.wait(&mut state),
         }
         state.healthy()?;
-        let quiet = unmarked && !works && state.sequence == seen;
-        let needs_one = state.prepared.is_empty();
-        let cleans = self.must_clean(&state);
+        let quiet = unmarked && !has_work && state.sequence == seen;
+        let needs_spare = state.spares.is_empty();
+        let needs_cleaning = self.must_clean(&state);
         drop(state);
         if quiet {
-            self.mark(seen)?;
+            self.write_sync_marker(seen)?;
         }
-        if needs_one {
+        if needs_spare {
             self.prepare()?;
         }
-        if cleans {
+        if needs_cleaning {
             self.clean_if_due()?;
         }
         Ok(())
@@ -143,7 +143,7 @@ impl Shared {
 
     /// Cleans the oldest segment if that is still necessary once the maintenance lock is held.
     fn clean_if_due(&self) -> Result<()> {
-        self.clean(self.options.prepared_max(), |state| self.must_clean(state))
+        self.clean(self.options.spare_max(), |state| self.must_clean(state))
     }
 
     /// Returns whether the oldest segment has no live data or the segments exceed their space
@@ -161,17 +161,17 @@ impl Shared {
     }
 
     /// Syncs record `last`, then appends and syncs a marker unless another record has followed it.
-    fn mark(&self, last: u64) -> Result<()> {
+    fn write_sync_marker(&self, last: u64) -> Result<()> {
         self.sync(last)?;
         let mut state = self.state.lock();
         if state.healthy()?.sequence != last || state.marked == last {
             return Ok(());
         }
-        self.write(&mut state, Kind::Mark, Draft::sign())?;
+        self.write(&mut state, Kind::SyncMarker, Draft::empty())?;
         state.marked = state.sequence;
         // Update the live byte counts, because the cleaner checks them only once more before it
         // sleeps.
-        state.complete_index();
+        state.flush_index();
         let mark = state.sequence;
         drop(state);
         self.sync(mark)
@@ -180,42 +180,47 @@ impl Shared {
     /// Creates a spare segment without blocking writers. Does nothing if a concurrent reclaim has
     /// recycled one while this call waited for the lock.
     fn prepare(&self) -> Result<()> {
-        let _turn = self.keeping.lock();
+        let _guard = self.maintenance.lock();
         let (mut quiet, fills) = {
             let state = self.state.lock();
-            if !state.prepared.is_empty() {
+            if !state.spares.is_empty() {
                 return Ok(());
             }
-            (Quiet::from_now(state.sequence), state.zeros_pay())
+            (
+                IdleTimer::from_now(state.sequence),
+                state.should_zero_fill(),
+            )
         };
-        self.prepare_by(|number| self.create(number, |_| fills && self.fills_on(&mut quiet)))
+        self.prepare_with(|number| {
+            self.create(number, |_| fills && self.should_keep_filling(&mut quiet))
+        })
     }
 
     /// Returns whether zero-filling should continue, and writes a sync marker if one is due.
-    fn fills_on(&self, quiet: &mut Quiet) -> bool {
-        if self.hurry.load(Ordering::Relaxed) {
+    fn should_keep_filling(&self, quiet: &mut IdleTimer) -> bool {
+        if self.stop_filling.load(Ordering::Relaxed) {
             return false;
         }
         let (seen, marked, full) = {
             let state = self.state.lock();
-            let mark = Draft::sign().len() as u64;
+            let mark = Draft::empty().len() as u64;
             let full = state.current().is_full(mark, self.options.segment_bytes);
             (state.sequence, state.marked, full)
         };
         if seen == marked || quiet.sequence != seen {
-            *quiet = Quiet::from_now(seen);
+            *quiet = IdleTimer::from_now(seen);
         }
         if quiet.since.elapsed() < self.options.quiet {
             return true;
         }
         // If the current segment is full, the marker would wait for the segment being filled and
         // deadlock. A failed marker has already poisoned the journal.
-        !full && self.mark(seen).is_ok()
+        !full && self.write_sync_marker(seen).is_ok()
     }
 
     /// Calls `make` to prepare the segment with the next number. A writer that needs it meanwhile
     /// waits.
-    fn prepare_by(
+    fn prepare_with(
         &self,
         make: impl FnOnce(NonZeroU32) -> std::io::Result<Arc<Segment>>,
     ) -> Result<()> {
@@ -223,15 +228,15 @@ impl Shared {
             let mut state = self.state.lock();
             state.healthy()?;
             state.preparing = true;
-            self.hurry.store(false, Ordering::Relaxed);
+            self.stop_filling.store(false, Ordering::Relaxed);
             state.next_number()
         };
         let made = make(number);
         let mut state = self.state.lock();
         state.preparing = false;
         let done = made.map_err(|error| self.poison(&mut state, &error));
-        state.prepared.extend(done.as_ref().ok().cloned());
-        self.prepared.notify_all();
+        state.spares.extend(done.as_ref().ok().cloned());
+        self.spare_ready.notify_all();
         done.map(drop)
     }
 
@@ -243,35 +248,35 @@ impl Shared {
             let oldest = self.state.lock().segments.front().map(|one| one.number);
             match oldest {
                 Some(oldest) if oldest < newest => self.clean(1, |_| true)?,
-                _ => return self.give_back(),
+                _ => return self.release_spares(),
             }
         }
     }
 
     /// Deletes all spare segments but one.
-    pub(super) fn give_back(&self) -> Result<()> {
-        self.give_back_by(|segment| self.remove(segment))
+    pub(super) fn release_spares(&self) -> Result<()> {
+        self.release_spares_with(|segment| self.remove(segment))
     }
 
     /// Removes spare segments, newest first, until one is left. A writer that uses up that one
     /// meanwhile waits for the removal in progress, and then reuses its number.
-    fn give_back_by(&self, remove: impl Fn(&Segment) -> std::io::Result<()>) -> Result<()> {
-        let _turn = self.keeping.lock();
+    fn release_spares_with(&self, remove: impl Fn(&Segment) -> std::io::Result<()>) -> Result<()> {
+        let _guard = self.maintenance.lock();
         loop {
             let last = {
                 let mut state = self.state.lock();
                 state.healthy()?;
-                if state.prepared.len() < 2 {
+                if state.spares.len() < 2 {
                     return Ok(());
                 }
                 state.preparing = true;
-                state.prepared.pop_back()
+                state.spares.pop_back()
             };
             let removed = last.map_or(Ok(()), |last| remove(&last));
             let mut state = self.state.lock();
             state.preparing = false;
             let done = removed.map_err(|error| self.poison(&mut state, &error));
-            self.prepared.notify_all();
+            self.spare_ready.notify_all();
             done?;
         }
     }
@@ -285,8 +290,8 @@ impl Shared {
     /// Empties the oldest segment, then recycles it if there are fewer than `spare_max` spares or
     /// deletes it otherwise. Does nothing unless `wanted` holds once the maintenance lock is
     /// acquired.
-    fn clean(&self, kept_max: usize, wanted: impl FnOnce(&State) -> bool) -> Result<()> {
-        let _turn = self.keeping.lock();
+    fn clean(&self, spare_max: usize, wanted: impl FnOnce(&State) -> bool) -> Result<()> {
+        let _guard = self.maintenance.lock();
         let oldest = {
             let state = self.state.lock();
             match state.healthy()?.segments.front() {
@@ -295,46 +300,46 @@ impl Shared {
             }
         };
         if oldest.live.load(Ordering::Relaxed) > 0 {
-            self.carry(&oldest)?;
+            self.rewrite_live_pairs(&oldest)?;
         }
         let sequence = self.state.lock().sequence;
         self.sync(sequence)?;
-        self.retire(oldest, kept_max)
+        self.retire(oldest, spare_max)
     }
 
     /// Rewrites the live pairs of a segment at the end of the log.
-    fn carry(&self, segment: &Segment) -> Result<()> {
+    fn rewrite_live_pairs(&self, segment: &Segment) -> Result<()> {
         let bytes = Bytes::from(segment.bytes()?);
         let Some(puts) = recovery::puts(&bytes, segment.salt) else {
-            return Err(damage(segment.path(), 0, "a record is corrupt"));
+            return Err(corruption(segment.path(), 0, "a record is corrupt"));
         };
         let mut some = Vec::new();
-        let mut carried = 0;
+        let mut batch_bytes = 0;
         for (family, key, span) in puts {
-            let place = Place {
+            let location = Location {
                 segment: segment.number,
                 span,
             };
-            if self.state.lock().family(family).place(&key) != Some(place) {
+            if self.state.lock().family(family).location(&key) != Some(location) {
                 continue;
             }
-            carried += span.length as usize;
-            some.push((family, key, place));
-            if carried >= CARRY_BYTES {
-                self.write_again(&bytes, std::mem::take(&mut some))?;
-                carried = 0;
+            batch_bytes += span.length as usize;
+            some.push((family, key, location));
+            if batch_bytes >= REWRITE_BATCH_BYTES {
+                self.rewrite_batch(&bytes, std::mem::take(&mut some))?;
+                batch_bytes = 0;
             }
         }
-        self.write_again(&bytes, some)
+        self.rewrite_batch(&bytes, some)
     }
 
-    fn write_again(&self, bytes: &Bytes, pairs: Vec<(Family, Bytes, Place)>) -> Result<()> {
+    fn rewrite_batch(&self, bytes: &Bytes, pairs: Vec<(Family, Bytes, Location)>) -> Result<()> {
         let mut state = self.state.lock();
         state.healthy()?;
         let mut batch = WriteBatch::new();
-        for (family, key, place) in pairs {
-            if state.family(family).place(&key) == Some(place) {
-                let Span { offset, length, .. } = place.span;
+        for (family, key, location) in pairs {
+            if state.family(family).location(&key) == Some(location) {
+                let Span { offset, length, .. } = location.span;
                 let value = offset as usize..offset as usize + length as usize;
                 batch.put(family, key, bytes.slice(value));
             }
@@ -346,20 +351,20 @@ impl Shared {
     }
 
     /// Recycles or deletes the oldest segment, which must have no live data.
-    fn retire(&self, oldest: Arc<Segment>, kept_max: usize) -> Result<()> {
+    fn retire(&self, oldest: Arc<Segment>, spare_max: usize) -> Result<()> {
         let again = {
             let mut state = self.state.lock();
             state.healthy()?;
             // Point the index at the rewritten pairs before their old segment disappears.
-            state.complete_index();
+            state.flush_index();
             state.segments.pop_front();
             // New readers can no longer find the segment, but earlier ones may still hold it.
             let read = Arc::strong_count(&oldest) > 1;
             let large = oldest.bytes_on_disk() > 2 * self.options.segment_bytes;
-            !read && !large && state.prepared.len() < kept_max
+            !read && !large && state.spares.len() < spare_max
         };
         if again {
-            return self.prepare_by(|number| {
+            return self.prepare_with(|number| {
                 let (old, directory) = (oldest.path(), &self.directory);
                 let segment = Segment::recycle(old, directory, number, self.direct)?;
                 Ok(Arc::new(segment))

@@ -22,7 +22,7 @@ fn wait(journal: &Journal, state: &mut MutexGuard<'_, State>, until: impl Fn(&St
         assert!(Instant::now() < end, "timed out waiting for the condition");
         // Poll, because not every condition is signalled.
         let step = Duration::from_millis(10);
-        journal.shared.prepared.wait_for(state, step);
+        journal.shared.spare_ready.wait_for(state, step);
     }
 }
 
@@ -34,7 +34,7 @@ fn names(directory: &Path) -> BTreeSet<PathBuf> {
 
 /// Returns the segments' inodes, which distinguish recycled files from new ones.
 fn inodes(journal: &Journal) -> BTreeSet<u64> {
-    let _turn = journal.shared.keeping.lock();
+    let _guard = journal.shared.maintenance.lock();
     let inode = |path: PathBuf| path.metadata().expect("a file").ino();
     let names = names(&journal.shared.directory);
     names.into_iter().map(inode).collect()
@@ -42,13 +42,13 @@ fn inodes(journal: &Journal) -> BTreeSet<u64> {
 
 /// A segment size that holds only one record written by [`fill`].
 const SMALL: u64 = 8 << 10;
-const KEPT: u64 = 256 << 20;
+const SPARE_BYTES: u64 = 256 << 20;
 
 fn open_with(directory: &Path, segment_bytes: u64) -> Journal {
     let options = Options {
         families: vec![Keys::Any],
         segment_bytes,
-        kept_bytes: KEPT,
+        kept_bytes: SPARE_BYTES,
         quiet: QUIET,
     };
     Journal::open(directory, options).expect("opens")
@@ -72,29 +72,29 @@ fn delete_all(journal: &Journal) {
 
 /// Waits until the cleaner has retired all but the newest segment, and returns the number of
 /// spares.
-fn kept(journal: &Journal) -> usize {
+fn spare_count(journal: &Journal) -> usize {
     let shared = &journal.shared;
     wait(journal, &mut shared.state.lock(), |state| {
-        state.segments.len() == 1 && !state.prepared.is_empty()
+        state.segments.len() == 1 && !state.spares.is_empty()
     });
     // The cleaner may still be recycling the last segment.
-    let _turn = shared.keeping.lock();
-    let kept = shared.state.lock().prepared.len();
+    let _guard = shared.maintenance.lock();
+    let spare_count = shared.state.lock().spares.len();
     let files = names(&shared.directory).len();
     assert_eq!(
         files,
-        kept + 1,
+        spare_count + 1,
         "all segments but the active one are spares"
     );
-    kept
+    spare_count
 }
 
 #[test]
-fn zeros_are_for_logs_whose_syncs_are_small() {
+fn zero_fills_only_when_syncs_are_small() {
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_with(directory.path(), 128 << 10);
     assert!(
-        journal.shared.state.lock().zeros_pay(),
+        journal.shared.state.lock().should_zero_fill(),
         "a new journal zero-fills"
     );
     for key in 0..3 {
@@ -102,25 +102,25 @@ fn zeros_are_for_logs_whose_syncs_are_small() {
         batch.put(Family(0), vec![key], vec![1; 120 << 10]);
         journal.write(batch, Durability::Synced).expect("a record");
     }
-    assert!(!journal.shared.state.lock().zeros_pay());
+    assert!(!journal.shared.state.lock().should_zero_fill());
     fill(&journal, 3..60);
-    assert!(journal.shared.state.lock().zeros_pay());
+    assert!(journal.shared.state.lock().should_zero_fill());
 }
 
 /// The segments freed by one flush hold the records until the next flush, even across a restart.
 #[test]
-fn segments_that_are_let_go_at_once_are_kept_for_later() {
+fn segments_freed_together_become_spares() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut journal = open_with(directory.path(), SMALL);
     for restarts in [false, true] {
         fill(&journal, 0..40);
         assert!(names(directory.path()).len() >= 40);
         delete_all(&journal);
-        let mut now = kept(&journal);
+        let mut now = spare_count(&journal);
         if restarts {
             drop(journal);
             journal = open_with(directory.path(), SMALL);
-            now = kept(&journal);
+            now = spare_count(&journal);
         }
         assert!((12..=16).contains(&now), "{now} spare segments");
         let before = inodes(&journal);
@@ -132,31 +132,31 @@ fn segments_that_are_let_go_at_once_are_kept_for_later() {
 }
 
 #[test]
-fn fewer_are_kept_where_they_are_larger() {
-    for (mebibytes, kept) in [(1, 16), (8, 16), (16, 16), (32, 8), (64, 4), (1024, 1)] {
+fn larger_segments_mean_fewer_spares() {
+    for (mebibytes, spare_count) in [(1, 16), (8, 16), (16, 16), (32, 8), (64, 4), (1024, 1)] {
         let options = Options {
             families: Vec::new(),
             segment_bytes: mebibytes << 20,
-            kept_bytes: KEPT,
+            kept_bytes: SPARE_BYTES,
             quiet: QUIET,
         };
-        assert_eq!(options.prepared_max(), kept, "{mebibytes} MiB");
+        assert_eq!(options.spare_max(), spare_count, "{mebibytes} MiB");
     }
     // The files stay small. Only the configured segment size is large.
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_with(directory.path(), SMALL);
     fill(&journal, 0..40);
     delete_all(&journal);
-    assert!(kept(&journal) >= 12);
+    assert!(spare_count(&journal) >= 12);
     fill(&journal, 0..10);
     drop(journal);
     let journal = open_with(directory.path(), 32 << 20);
     delete_all(&journal);
-    assert_eq!(kept(&journal), 8);
+    assert_eq!(spare_count(&journal), 8);
 }
 
 #[test]
-fn space_that_is_kept_for_later_is_counted_and_given_back() {
+fn spare_space_is_counted_and_released() {
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_with(directory.path(), SMALL);
     // An oversized record gets its own segment, which keeps its size when it is recycled.
@@ -171,14 +171,14 @@ fn space_that_is_kept_for_later_is_counted_and_given_back() {
     let died = dead() - before;
     assert!((5000..5500).contains(&died), "{died} of 5000");
     delete_all(&journal);
-    assert!(kept(&journal) >= 12);
+    assert!(spare_count(&journal) >= 12);
     let used = || journal.statistics().disk_bytes;
     let (newest, prepared) = {
         let mut state = journal.shared.state.lock();
         // Wait for the sync marker so that it cannot change the sizes.
         wait(&journal, &mut state, |state| state.marked == state.sequence);
         let length = |one: &Arc<Segment>| one.path().metadata().expect("a file").len();
-        let prepared: Vec<u64> = state.prepared.iter().map(length).collect();
+        let prepared: Vec<u64> = state.spares.iter().map(length).collect();
         (length(state.current()), prepared)
     };
     assert!(prepared.iter().any(|bytes| *bytes > SMALL), "{prepared:?}");
@@ -188,8 +188,8 @@ fn space_that_is_kept_for_later_is_counted_and_given_back() {
 
     journal.give_back().expect("spares are released");
     assert_eq!(kept_bytes(), 0);
-    assert_eq!(journal.shared.state.lock().prepared.len(), 1);
-    assert_eq!(kept(&journal), 1);
+    assert_eq!(journal.shared.state.lock().spares.len(), 1);
+    assert_eq!(spare_count(&journal), 1);
     assert!(used() <= 2 * SMALL + 12_000, "{}", used());
     fill(&journal, 0..40);
     journal.reclaim().expect("nothing to reclaim");
@@ -201,7 +201,7 @@ fn space_that_is_kept_for_later_is_counted_and_given_back() {
 
 /// Such files come from oversized records, or from a store that previously had more memory.
 #[test]
-fn files_that_are_too_large_are_not_kept_for_later() {
+fn oversized_files_are_not_recycled() {
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_with(directory.path(), 8 * SMALL);
     fill(&journal, 0..40);
@@ -212,15 +212,15 @@ fn files_that_are_too_large_are_not_kept_for_later() {
     written.expect("an oversized record");
     fill(&journal, 45..50);
     delete_all(&journal);
-    assert!(kept(&journal) >= 5);
+    assert!(spare_count(&journal) >= 5);
     let state = journal.shared.state.lock();
-    for segment in &state.prepared {
+    for segment in &state.spares {
         assert!(segment.bytes_on_disk() <= 2 * SMALL);
     }
 }
 
 #[test]
-fn nothing_is_written_again_that_need_not_be_any_more() {
+fn cleaning_is_skipped_when_no_longer_needed() {
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_with(directory.path(), SMALL);
     fill(&journal, 0..3);
@@ -234,28 +234,28 @@ fn nothing_is_written_again_that_need_not_be_any_more() {
 
 /// The writer needs the number of the file that is being deleted.
 #[test]
-fn whoever_needs_a_segment_while_others_are_given_back_has_one() {
+fn rotation_succeeds_while_spares_are_released() {
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_with(directory.path(), SMALL);
     fill(&journal, 0..20);
     delete_all(&journal);
-    assert!(kept(&journal) >= 12);
+    assert!(spare_count(&journal) >= 12);
     std::thread::scope(|scope| {
         let (journal, writer) = (&journal, std::cell::Cell::new(None));
-        let given_back = journal.shared.give_back_by(|segment| {
-            if journal.shared.state.lock().prepared.len() == 1 {
-                journal.shared.hurry.store(false, Ordering::Relaxed);
+        let released = journal.shared.release_spares_with(|segment| {
+            if journal.shared.state.lock().spares.len() == 1 {
+                journal.shared.stop_filling.store(false, Ordering::Relaxed);
                 // There is a spare segment for the first record but not for the second.
                 let writes = scope.spawn(|| fill(journal, 0..2));
                 wait(journal, &mut journal.shared.state.lock(), |_| {
-                    journal.shared.hurry.load(Ordering::Relaxed) || writes.is_finished()
+                    journal.shared.stop_filling.load(Ordering::Relaxed) || writes.is_finished()
                 });
                 assert!(!writes.is_finished(), "the writer did not wait");
                 writer.set(Some(writes));
             }
             journal.shared.remove(segment)
         });
-        given_back.expect("spares are released");
+        released.expect("spares are released");
         let writes = writer.take().expect("one was left");
         writes.join().expect("both are written");
     });
@@ -269,28 +269,28 @@ fn whoever_needs_a_segment_while_others_are_given_back_has_one() {
 /// The cleaner decides before it takes the lock, so another thread may recycle a segment in
 /// between.
 #[test]
-fn no_segment_is_made_where_one_is_kept_by_now() {
+fn prepare_does_nothing_if_a_spare_exists() {
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_with(directory.path(), SMALL);
-    assert_eq!(kept(&journal), 1);
+    assert_eq!(spare_count(&journal), 1);
     journal.shared.prepare().expect("nothing to do");
-    assert_eq!(kept(&journal), 1);
+    assert_eq!(spare_count(&journal), 1);
 }
 
 /// The marker would go to the next segment, which is the one being zero-filled.
 #[test]
-fn a_mark_that_is_due_does_not_wait_for_the_segment_that_is_filled() {
+fn sync_marker_does_not_deadlock_with_zero_filling() {
     let directory = tempfile::tempdir().expect("a directory");
     let options = Options {
         families: vec![Keys::Numbered],
         segment_bytes: 8 << 10,
-        kept_bytes: KEPT,
+        kept_bytes: SPARE_BYTES,
         quiet: Duration::ZERO,
     };
     // If the cleaner deadlocks, dropping the journal would hang the test.
     let journal = ManuallyDrop::new(Journal::open(directory.path(), options).expect("opens"));
     let prepared = |state: &mut MutexGuard<'_, State>| {
-        wait(&journal, state, |state| !state.prepared.is_empty());
+        wait(&journal, state, |state| !state.spares.is_empty());
     };
     let mut state = journal.shared.state.lock();
     prepared(&mut state);
@@ -299,7 +299,7 @@ fn a_mark_that_is_due_does_not_wait_for_the_segment_that_is_filled() {
     let added = journal.shared.add(&mut state, draft, &batch);
     added.expect("a record");
     assert!(state.current().is_full(40, 8 << 10), "no room for a mark");
-    for prepared in state.prepared.drain(..) {
+    for prepared in state.spares.drain(..) {
         std::fs::remove_file(prepared.path()).expect("a file");
     }
     prepared(&mut state);
@@ -310,7 +310,7 @@ fn a_mark_that_is_due_does_not_wait_for_the_segment_that_is_filled() {
 }
 
 #[test]
-fn sizes_are_told_while_a_writer_waits_for_the_disk() {
+fn recent_statistics_do_not_block_on_a_stalled_writer() {
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_with(directory.path(), SMALL);
     fill(&journal, 0..4);
@@ -321,16 +321,16 @@ fn sizes_are_told_while_a_writer_waits_for_the_disk() {
             "the statistics never reflected the writes"
         );
     }
-    let told = journal.recent_statistics();
+    let last = journal.recent_statistics();
     let _ends_a_segment = journal.shared.state.lock();
-    assert_eq!(journal.recent_statistics(), told);
+    assert_eq!(journal.recent_statistics(), last);
 }
 
 fn open_numbered(directory: &Path, quiet: Duration) -> Journal {
     let options = Options {
         families: vec![Keys::Numbered],
         segment_bytes: SMALL,
-        kept_bytes: KEPT,
+        kept_bytes: SPARE_BYTES,
         quiet,
     };
     Journal::open(directory, options).expect("opens")
@@ -338,7 +338,7 @@ fn open_numbered(directory: &Path, quiet: Duration) -> Journal {
 
 /// The last pair is not indexed until its segment ends or a sync marker follows it.
 #[test]
-fn segments_of_replaced_pairs_go_although_nobody_reads() {
+fn dead_segments_are_retired_without_reads() {
     for (quiet, puts) in [(Duration::from_secs(3600), 3), (QUIET, 2)] {
         let directory = tempfile::tempdir().expect("a directory");
         let journal = open_numbered(directory.path(), quiet);
@@ -353,7 +353,7 @@ fn segments_of_replaced_pairs_go_although_nobody_reads() {
 }
 
 #[test]
-fn few_pairs_wait_for_the_index_and_readers_see_them() {
+fn deferred_index_insertions_are_bounded_and_visible() {
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_numbered(directory.path(), Duration::from_secs(3600));
     let key = |number: usize| (number as u128).to_be_bytes().to_vec();

@@ -12,8 +12,8 @@ using namespace rocksdb;
 struct Buffer;
 
 // These callbacks are defined in `mod.rs`.
-static Buffer* (*lend)(size_t bytes, char** start);
-static void (*give_back)(Buffer*);
+static Buffer* (*allocate)(size_t bytes, char** start);
+static void (*release)(Buffer*);
 
 class DirectFile final : public FSWritableFileOwnerWrapper {
  public:
@@ -22,7 +22,7 @@ class DirectFile final : public FSWritableFileOwnerWrapper {
 
   IOStatus PositionedAppend(const Slice& data, uint64_t offset, const IOOptions& options, IODebugContext* debug) override {
     char* start = nullptr;
-    std::unique_ptr<Buffer, void (*)(Buffer*)> buffer(lend(data.size(), &start), give_back);
+    std::unique_ptr<Buffer, void (*)(Buffer*)> buffer(allocate(data.size(), &start), release);
     std::memcpy(start, data.data(), data.size());
     return target()->PositionedAppend(Slice(start, data.size()), offset, options, debug);
   }
@@ -44,9 +44,9 @@ class Files final : public FileSystemWrapper {
   }
 };
 
-extern "C" void yadkv_register_files(decltype(lend) given_lend, decltype(give_back) given_give_back) {
-  lend = given_lend;
-  give_back = given_give_back;
+extern "C" void yadkv_register_files(decltype(allocate) allocate_fn, decltype(release) release_fn) {
+  allocate = allocate_fn;
+  release = release_fn;
   // Leak the environment, because RocksDB's threads may use it during process exit.
   Env* env = NewCompositeEnv(std::make_shared<Files>()).release();
   auto make = [env](const std::string&, std::unique_ptr<Env>*, std::string*) { return env; };

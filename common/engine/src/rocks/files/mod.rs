@@ -12,29 +12,29 @@ use std::sync::Once;
 pub(super) fn option() -> &'static str {
     static REGISTERED: Once = Once::new();
     // SAFETY: `adapter.cc` declares the same signatures and only stores the function pointers.
-    REGISTERED.call_once(|| unsafe { yadkv_register_files(lend, give_back) });
+    REGISTERED.call_once(|| unsafe { yadkv_register_files(allocate, release) });
     "env=yadkv"
 }
 
 #[allow(improper_ctypes, reason = "C++ treats the buffer as opaque")]
 unsafe extern "C" {
     fn yadkv_register_files(
-        lend: extern "C" fn(usize, &mut *mut u8) -> Box<Buffer>,
-        give_back: extern "C" fn(Box<Buffer>),
+        allocate: extern "C" fn(usize, &mut *mut u8) -> Box<Buffer>,
+        release: extern "C" fn(Box<Buffer>),
     );
 }
 
 /// Allocates a buffer and stores its address in `start`. The address is valid until the buffer is
 /// released.
-extern "C" fn lend(bytes: usize, start: &mut *mut u8) -> Box<Buffer> {
+extern "C" fn allocate(bytes: usize, start: &mut *mut u8) -> Box<Buffer> {
     #[cfg(test)]
-    tests::LENT.fetch_add(bytes, std::sync::atomic::Ordering::Relaxed);
+    tests::ALLOCATED.fetch_add(bytes, std::sync::atomic::Ordering::Relaxed);
     let mut buffer = Box::new(Buffer::new(bytes));
     *start = buffer.as_mut_ptr();
     buffer
 }
 
-extern "C" fn give_back(_: Box<Buffer>) {}
+extern "C" fn release(_: Box<Buffer>) {}
 
 #[cfg(test)]
 mod tests {
@@ -43,10 +43,10 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     /// The total number of bytes allocated.
-    pub(super) static LENT: AtomicUsize = AtomicUsize::new(0);
+    pub(super) static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
 
     #[test]
-    fn a_table_is_written_whole_out_of_buffers() {
+    fn sst_files_are_written_through_direct_io_buffers() {
         let directory = crate::direct::test_directory();
         let families = vec![FamilyOptions::new("data")];
         let options = Options::new(families, BlockCache::new(1 << 20)).unlogged();
@@ -56,10 +56,10 @@ mod tests {
         let value: Vec<u8> = value.flat_map(u32::to_be_bytes).collect();
         let mut batch = WriteBatch::new();
         batch.put(Family(0), "key", value.clone());
-        let before = LENT.load(Ordering::Relaxed);
+        let before = ALLOCATED.load(Ordering::Relaxed);
         open().write(batch, Durability::Synced).expect("a table");
-        let lent = LENT.load(Ordering::Relaxed) - before;
-        assert!(lent >= value.len());
+        let allocated = ALLOCATED.load(Ordering::Relaxed) - before;
+        assert!(allocated >= value.len());
         assert!(open().get(Family(0), b"key").expect("a read") == Some(value.into()));
     }
 }

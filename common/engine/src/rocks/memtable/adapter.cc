@@ -30,21 +30,21 @@ struct Calls {
 
 static const Calls* calls;
 
-class Walk final : public MemTableRep::Iterator {
+class IndexIterator final : public MemTableRep::Iterator {
  public:
-  explicit Walk(const Index* index) : index_(index) {}
-  ~Walk() override { calls->drop_cursor(cursor_); }
+  explicit IndexIterator(const Index* index) : index_(index) {}
+  ~IndexIterator() override { calls->drop_cursor(cursor_); }
 
   bool Valid() const override { return entry_ != nullptr; }
   const char* key() const override { return entry_; }
   void Next() override { entry_ = calls->step(cursor_, index_, true); }
   void Prev() override { entry_ = calls->step(cursor_, index_, false); }
-  void Seek(const Slice& key, const char* encoded) override { Go(Target(key, encoded), true); }
-  void SeekForPrev(const Slice& key, const char* encoded) override { Go(Target(key, encoded), false); }
-  void SeekToFirst() override { Go(Slice(nullptr, 0), true); }
-  void SeekToLast() override { Go(Slice(nullptr, 0), false); }
+  void Seek(const Slice& key, const char* encoded) override { SeekTo(Target(key, encoded), true); }
+  void SeekForPrev(const Slice& key, const char* encoded) override { SeekTo(Target(key, encoded), false); }
+  void SeekToFirst() override { SeekTo(Slice(nullptr, 0), true); }
+  void SeekToLast() override { SeekTo(Slice(nullptr, 0), false); }
 
-  void Go(Slice target, bool forward) { entry_ = calls->seek(cursor_, index_, target.data(), target.size(), forward); }
+  void SeekTo(Slice target, bool forward) { entry_ = calls->seek(cursor_, index_, target.data(), target.size(), forward); }
 
  private:
   // Returns the length-prefixed key. RocksDB passes either that form or the plain key.
@@ -86,22 +86,22 @@ class Memtable final : public MemTableRep {
 
   // The inherited implementation leaks its iterator.
   void Get(const LookupKey& key, void* context, bool (*wants_more)(void*, const char*)) override {
-    Walk walk(index_);
-    walk.Go(key.memtable_key(), true);
-    while (walk.Valid() && wants_more(context, walk.key())) walk.Next();
+    IndexIterator it(index_);
+    it.SeekTo(key.memtable_key(), true);
+    while (it.Valid() && wants_more(context, it.key())) it.Next();
   }
 
   bool Contains(const char* entry) const override {
-    Walk walk(index_);
-    walk.Seek(Slice(), entry);
-    return walk.Valid() && compare_(entry, walk.key()) == 0;
+    IndexIterator it(index_);
+    it.Seek(Slice(), entry);
+    return it.Valid() && compare_(entry, it.key()) == 0;
   }
 
   // This counts towards the memtable's size limit.
   size_t ApproximateMemoryUsage() override { return entries_.load(std::memory_order_relaxed) * calls->entry_bytes; }
 
   Iterator* GetIterator(Arena* arena) override {
-    return arena ? new (arena->AllocateAligned(sizeof(Walk))) Walk(index_) : new Walk(index_);
+    return arena ? new (arena->AllocateAligned(sizeof(IndexIterator))) IndexIterator(index_) : new IndexIterator(index_);
   }
 
  private:

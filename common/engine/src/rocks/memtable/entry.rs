@@ -11,7 +11,7 @@ use std::cmp::{Ordering, Reverse};
 
 const TRAILER_BYTES: usize = 8;
 /// The number of key bytes in an abbreviated key.
-const HEAD_BYTES: usize = 14;
+const ABBREVIATED_BYTES: usize = 14;
 /// The number of pivot bytes that are compared. Twice as many ranks fit into the remaining two
 /// bytes of an abbreviated key.
 const PIVOT_BYTES: usize = 0x7FFF;
@@ -22,43 +22,46 @@ const PIVOT_BYTES: usize = 0x7FFF;
 pub(super) struct Entry<'a> {
     /// The abbreviated key from [`abbreviate`], which decides most comparisons without a cache miss
     /// on `bytes`. A `u128` would require 16-byte alignment and enlarge the index nodes.
-    head: [u64; 2],
+    abbreviated: [u64; 2],
     pub(super) bytes: &'a [u8],
 }
 
 impl<'a> Entry<'a> {
     /// Creates an entry. `pivot` can be any encoded entry.
     pub(super) fn new(bytes: &'a [u8], pivot: &[u8]) -> Self {
-        let head = head(parts(bytes).0, parts(pivot).0);
+        let head = abbreviate(parts(bytes).0, parts(pivot).0);
         let head = [(head >> 64) as u64, head as u64];
-        Self { head, bytes }
+        Self {
+            abbreviated: head,
+            bytes,
+        }
     }
 
     /// Returns whether both entries are versions of the same key.
-    pub(super) fn has_key_of(&self, other: &Self) -> bool {
-        self.head == other.head && parts(self.bytes).0 == parts(other.bytes).0
+    pub(super) fn has_same_key(&self, other: &Self) -> bool {
+        self.abbreviated == other.abbreviated && parts(self.bytes).0 == parts(other.bytes).0
     }
 }
 
 /// Returns an order-preserving abbreviation of `key`: the position where it diverges from `pivot`,
 /// followed by its bytes from there on. A plain prefix would rarely differ, because keys often
 /// share one.
-fn head(key: &[u8], pivot: &[u8]) -> u128 {
+fn abbreviate(key: &[u8], pivot: &[u8]) -> u128 {
     let pivot = &pivot[..pivot.len().min(PIVOT_BYTES)];
-    let alike = key
+    let common = key
         .iter()
         .zip(pivot)
         .take_while(|(one, other)| one == other);
-    let alike = alike.count();
+    let common = common.count();
     // On either side of the pivot, a longer common prefix means that the key is closer to it.
-    let rank = match key.get(alike) < pivot.get(alike) {
-        true => alike,
-        false => 2 * PIVOT_BYTES + 1 - alike,
+    let rank = match key.get(common) < pivot.get(common) {
+        true => common,
+        false => 2 * PIVOT_BYTES + 1 - common,
     };
-    let rest = &key[alike..key.len().min(alike + HEAD_BYTES)];
+    let rest = &key[common..key.len().min(common + ABBREVIATED_BYTES)];
     let mut head = [0; 16];
     head[2..][..rest.len()].copy_from_slice(rest);
-    (rank as u128) << (8 * HEAD_BYTES) | u128::from_be_bytes(head)
+    (rank as u128) << (8 * ABBREVIATED_BYTES) | u128::from_be_bytes(head)
 }
 
 /// Splits an entry into its key and trailer.
@@ -77,7 +80,9 @@ fn parts(bytes: &[u8]) -> (&[u8], Reverse<u64>) {
 impl Ord for Entry<'_> {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        let head = |entry: &Self| u128::from(entry.head[0]) << 64 | u128::from(entry.head[1]);
+        let head = |entry: &Self| {
+            u128::from(entry.abbreviated[0]) << 64 | u128::from(entry.abbreviated[1])
+        };
         let heads = head(self).cmp(&head(other));
         heads.then_with(|| compare_whole(self.bytes, other.bytes))
     }

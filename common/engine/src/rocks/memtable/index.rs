@@ -62,7 +62,7 @@ impl<'a> Entries<'a> {
                 let before = leaves
                     .pop_last()
                     .map_or_else(Leaf::default, |(_, leaf)| leaf);
-                leaves.extend(cut(&[&before[..], rest].concat()));
+                leaves.extend(split_into_leaves(&[&before[..], rest].concat()));
                 break;
             };
             let own;
@@ -71,33 +71,33 @@ impl<'a> Entries<'a> {
             if leaf.len() > LEAF_MAX {
                 // The last part has the same key as the old leaf and replaces it.
                 let whole = leaf.clone();
-                leaves.extend(cut(&whole));
+                leaves.extend(split_into_leaves(&whole));
             }
         }
         unsorted.clear();
     }
 
     /// Finds the first entry from a bound in the given direction.
-    fn nearest(&self, from: Bound<&Entry<'a>>, direction: Direction) -> Option<Place<'a>> {
-        let place = |leaf: &Leaf<'a>, at| Place {
+    fn nearest(&self, from: Bound<&Entry<'a>>, direction: Direction) -> Option<Position<'a>> {
+        let position = |leaf: &Leaf<'a>, at| Position {
             leaf: leaf.clone(),
             at,
         };
-        let at_last = |(_, leaf): (_, &Leaf<'a>)| place(leaf, leaf.len() - 1);
+        let at_last = |(_, leaf): (_, &Leaf<'a>)| position(leaf, leaf.len() - 1);
         let (Included(target) | Excluded(target)) = from else {
             return match direction {
-                Direction::Forward => self.leaves.values().next().map(|leaf| place(leaf, 0)),
+                Direction::Forward => self.leaves.values().next().map(|leaf| position(leaf, 0)),
                 Direction::Backward => self.leaves.last_key_value().map(at_last),
             };
         };
         // Both directions search for one partition point, with the target either before or after
         // it.
         let is_before = (direction == Direction::Forward) == matches!(from, Excluded(_));
-        let (before, behind) = match is_before {
+        let (before, after) = match is_before {
             true => (Included(target), Excluded(target)),
             false => (Excluded(target), Included(target)),
         };
-        let next = self.leaves.range((behind, Unbounded)).next();
+        let next = self.leaves.range((after, Unbounded)).next();
         let next = next.map(|(_, leaf)| {
             let lies_before = |entry: &Entry<'a>| match is_before {
                 true => entry <= target,
@@ -106,8 +106,8 @@ impl<'a> Entries<'a> {
             (leaf, leaf.partition_point(lies_before))
         });
         match (direction, next) {
-            (Direction::Forward, next) => next.map(|(leaf, at)| place(leaf, at)),
-            (Direction::Backward, Some((leaf, at @ 1..))) => Some(place(leaf, at - 1)),
+            (Direction::Forward, next) => next.map(|(leaf, at)| position(leaf, at)),
+            (Direction::Backward, Some((leaf, at @ 1..))) => Some(position(leaf, at - 1)),
             (Direction::Backward, _) => {
                 let mut earlier = self.leaves.range((Unbounded, before));
                 earlier.next_back().map(at_last)
@@ -129,7 +129,7 @@ fn merge<'a>(leaf: &mut Vec<Entry<'a>>, new: &[Entry<'a>]) {
 }
 
 /// Distributes entries evenly over as few leaves as possible.
-fn cut<'a>(entries: &[Entry<'a>]) -> impl Iterator<Item = (Entry<'a>, Leaf<'a>)> {
+fn split_into_leaves<'a>(entries: &[Entry<'a>]) -> impl Iterator<Item = (Entry<'a>, Leaf<'a>)> {
     let each = entries.len().div_ceil(entries.len().div_ceil(LEAF_MAX));
     entries.chunks(each).map(|part| {
         let mut leaf = Vec::with_capacity(LEAF_MAX);
@@ -160,26 +160,26 @@ impl<'a> Index<'a> {
     }
 }
 
-struct Place<'a> {
+struct Position<'a> {
     leaf: Leaf<'a>,
     at: usize,
 }
 
-impl<'a> Place<'a> {
+impl<'a> Position<'a> {
     /// Returns the entry at a relative offset within this leaf.
-    fn beside(&self, by: isize) -> Option<&Entry<'a>> {
+    fn peek(&self, by: isize) -> Option<&Entry<'a>> {
         self.leaf.get(self.at.checked_add_signed(by)?)
     }
 
     /// Prefetches the entries for the next steps of size `by`.
     fn prefetch(&self, by: isize) {
-        if let Some(later) = self.beside(by * KEY_AHEAD) {
+        if let Some(later) = self.peek(by * KEY_AHEAD) {
             prefetch::shared(&later.bytes[0]);
         }
         // Readers usually skip older versions without reading their values.
-        if let Some(soon) = self.beside(by * VALUE_AHEAD)
-            && let Some(before) = self.beside(by * (VALUE_AHEAD - 1))
-            && !soon.has_key_of(before)
+        if let Some(soon) = self.peek(by * VALUE_AHEAD)
+            && let Some(before) = self.peek(by * (VALUE_AHEAD - 1))
+            && !soon.has_same_key(before)
         {
             prefetch::shared(&soon.bytes[..soon.bytes.len().min(PREFETCHED_BYTES)]);
         }
@@ -188,7 +188,7 @@ impl<'a> Place<'a> {
 
 /// An iterator position in an index.
 #[derive(Default)]
-pub(super) struct Cursor<'a>(Option<Place<'a>>);
+pub(super) struct Cursor<'a>(Option<Position<'a>>);
 
 impl<'a> Cursor<'a> {
     /// Moves to the first entry at or beyond `target` in the given direction, or to the very first
@@ -214,11 +214,11 @@ impl<'a> Cursor<'a> {
             Direction::Forward => 1,
             Direction::Backward => -1,
         };
-        let place = self.0.as_mut()?;
-        if place.beside(by).is_some() {
-            place.at = place.at.wrapping_add_signed(by);
+        let position = self.0.as_mut()?;
+        if position.peek(by).is_some() {
+            position.at = position.at.wrapping_add_signed(by);
         } else {
-            let from = Excluded(&place.leaf[place.at]);
+            let from = Excluded(&position.leaf[position.at]);
             self.0 = index.0.read().nearest(from, direction);
         }
         self.0.as_ref()?.prefetch(by);
@@ -226,6 +226,6 @@ impl<'a> Cursor<'a> {
     }
 
     fn entry(&self) -> Option<Entry<'a>> {
-        self.0.as_ref().map(|place| place.leaf[place.at])
+        self.0.as_ref().map(|position| position.leaf[position.at])
     }
 }

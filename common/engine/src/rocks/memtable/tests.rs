@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 const SKIPLIST: Family = Family(0);
-const LATE: Family = Family(1);
+const LAZY: Family = Family(1);
 
 /// Generates keys from a small set, with trailing zeros and with lengths around the limits of an
 /// abbreviated key and a one-byte varint.
@@ -37,7 +37,7 @@ fn encode(key: &[u8], sequence: u64) -> Vec<u8> {
 
 fn open(write_buffer_bytes: usize) -> (Rocks, tempfile::TempDir) {
     let mut families = ["skiplist", "late"].map(FamilyOptions::new);
-    families[usize::from(LATE.0)].sorts_late = true;
+    families[usize::from(LAZY.0)].sorts_late = true;
     let mut options = Options::new(families.into(), BlockCache::new(1 << 20)).unlogged();
     options.write_buffer_bytes = write_buffer_bytes;
     let directory = tempfile::tempdir().unwrap();
@@ -91,7 +91,7 @@ proptest! {
         let targets: Vec<_> = targets.collect();
         let (index, mut cursor, mut list) = (Index::default(), Cursor::default(), Vec::new());
         let mut to_come = (0..).zip(&keys).zip(&encoded);
-        for ((target, way, legs), sought) in walks.iter().zip(&targets) {
+        for ((target, way, legs), encoded_target) in walks.iter().zip(&targets) {
             for ((sequence, key), bytes) in to_come.by_ref().take(keys.len().div_ceil(walks.len())) {
                 index.insert(bytes);
                 list.push(((key, Reverse(sequence)), &bytes[..]));
@@ -102,7 +102,7 @@ proptest! {
                 Forward => list.iter().position(|(place, _)| target.is_none_or(|target| *place >= target)),
                 Backward => list.iter().rposition(|(place, _)| target.is_none_or(|target| *place <= target)),
             };
-            let found = cursor.seek(&index, sought.as_deref(), *way);
+            let found = cursor.seek(&index, encoded_target.as_deref(), *way);
             prop_assert_eq!(found.map(|entry| entry.bytes), at.map(|at| list[at].1));
             for way in legs.iter().flat_map(|(way, steps)| (0..*steps).map(move |_| *way)) {
                 let by = if way == Forward { 1 } else { -1 };
@@ -117,13 +117,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn every_view_shows_what_it_shows_with_a_skiplist(steps in vec(step(), 0..200)) {
+    fn snapshots_match_the_skiplist_memtable(steps in vec(step(), 0..200)) {
         let (engine, _directory) = open(64 << 20);
         let mut views = Vec::new();
         let all = Step::Read(Vec::new(), Vec::new(), Forward);
         for (number, step) in steps.into_iter().chain([all.clone(), Step::Flush, all]).enumerate() {
             let mut batch = WriteBatch::new();
-            for family in [SKIPLIST, LATE] {
+            for family in [SKIPLIST, LAZY] {
                 match &step {
                     Step::Put(key, times) => {
                         (0..*times).for_each(|time| batch.put(family, key.clone(), format!("{number}.{time}")));
@@ -138,11 +138,11 @@ proptest! {
                 Step::View => views.push(engine.snapshot()),
                 Step::Flush => engine.flush().unwrap(),
                 Step::Read(start, end, way) => {
-                    prop_assert_eq!(engine.get(LATE, &start).unwrap(), engine.get(SKIPLIST, &start).unwrap());
+                    prop_assert_eq!(engine.get(LAZY, &start).unwrap(), engine.get(SKIPLIST, &start).unwrap());
                     for view in views.iter().chain([&engine.snapshot()]) {
-                        prop_assert_eq!(view.get(LATE, &end).unwrap(), view.get(SKIPLIST, &end).unwrap());
+                        prop_assert_eq!(view.get(LAZY, &end).unwrap(), view.get(SKIPLIST, &end).unwrap());
                         let shown = |family| scan(&**view, family, [&start, &end], way);
-                        prop_assert_eq!(shown(LATE), shown(SKIPLIST));
+                        prop_assert_eq!(shown(LAZY), shown(SKIPLIST));
                     }
                 }
                 _ => {}
@@ -152,7 +152,7 @@ proptest! {
 }
 
 #[test]
-fn a_cursor_misses_nothing_that_came_before_it_whatever_comes_meanwhile() {
+fn cursor_sees_earlier_entries_despite_concurrent_inserts() {
     const COUNT: u32 = 3 * UNSORTED_MAX as u32;
     let entry = |number: u32| encode(&number.to_be_bytes(), 0);
     let entries: Vec<_> = (0..COUNT).map(entry).collect();
@@ -163,18 +163,21 @@ fn a_cursor_misses_nothing_that_came_before_it_whatever_comes_meanwhile() {
         let mut early: Vec<_> = (0..COUNT / 2).map(nth).collect();
         early.iter().for_each(|bytes| index.insert(bytes));
         let mut late = (COUNT / 2..COUNT).map(nth);
-        let (mut at, mut met) = (cursor.seek(&index, None, way), Vec::new());
+        let (mut at, mut visited) = (cursor.seek(&index, None, way), Vec::new());
         while let Some(entry) = at {
-            met.push(entry.bytes);
+            visited.push(entry.bytes);
             late.by_ref().take(3).for_each(|bytes| index.insert(bytes));
             Cursor::default().seek(&index, None, way);
             at = cursor.step(&index, way);
         }
         if way == Backward {
-            met.reverse();
+            visited.reverse();
         }
-        assert!(met.is_sorted_by(|one, next| one < next), "{stride} {way:?}");
-        early.retain(|bytes| met.binary_search(bytes).is_err());
+        assert!(
+            visited.is_sorted_by(|one, next| one < next),
+            "{stride} {way:?}"
+        );
+        early.retain(|bytes| visited.binary_search(bytes).is_err());
         assert_eq!(early.len(), 0, "missed: {stride} {way:?}");
     }
 }
@@ -184,7 +187,7 @@ fn both_ways(stride: u32) -> [(u32, Direction); 2] {
 }
 
 #[test]
-fn readers_beside_writers_see_each_batch_whole_once_it_is_written() {
+fn concurrent_readers_see_batches_atomically() {
     const KEYS: u8 = 50;
     const BATCHES: u32 = 2000;
     // Use small memtables so that flushes occur during the test.
@@ -193,7 +196,7 @@ fn readers_beside_writers_see_each_batch_whole_once_it_is_written() {
     let write = |writer: u8, number: u32| {
         let mut batch = WriteBatch::new();
         for key in 0..KEYS {
-            batch.put(LATE, vec![writer, key], number.to_be_bytes().to_vec());
+            batch.put(LAZY, vec![writer, key], number.to_be_bytes().to_vec());
         }
         engine.write(batch, Durability::Buffered).unwrap();
         written[usize::from(writer)].store(number, Ordering::SeqCst);
@@ -201,8 +204,8 @@ fn readers_beside_writers_see_each_batch_whole_once_it_is_written() {
     let read = |writer: u8, way| {
         let least = written[usize::from(writer)].load(Ordering::SeqCst);
         let least = least.to_be_bytes();
-        assert!(engine.get(LATE, &[writer, 7]).unwrap().unwrap()[..] >= least[..]);
-        let pairs = scan(&*engine.snapshot(), LATE, [&[writer], &[writer + 1]], way);
+        assert!(engine.get(LAZY, &[writer, 7]).unwrap().unwrap()[..] >= least[..]);
+        let pairs = scan(&*engine.snapshot(), LAZY, [&[writer], &[writer + 1]], way);
         assert_eq!(pairs.len(), usize::from(KEYS));
         assert!(pairs[0].1[..] >= least[..]);
         assert!(pairs.iter().all(|(_, value)| *value == pairs[0].1));
@@ -231,7 +234,7 @@ fn the_index_counts_as_memory_of_its_memtable() {
         engine.write(batch, Durability::Buffered).unwrap();
         engine.statistics().memory_bytes / KEYS
     };
-    let more = taken(LATE) - taken(SKIPLIST);
+    let more = taken(LAZY) - taken(SKIPLIST);
     // Of these bytes, 14 are alignment padding for an 18-byte entry.
     assert!((54..=74).contains(&more), "{more} bytes more for each key");
 }

@@ -42,7 +42,7 @@ const SECTOR: usize = 512;
 const BATCH_HEADER: usize = 12;
 const CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
-const WHOLE: u8 = 1;
+const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
@@ -55,13 +55,13 @@ pub(crate) fn verify(directory: &Path) -> Result<()> {
     if let Some(path) = manifest(directory)? {
         Scan::of(&path, Kind::Manifest)?;
     }
-    let mut cut: Option<(PathBuf, Cut)> = None;
+    let mut cut: Option<(PathBuf, Truncation)> = None;
     for path in log_files(directory)? {
         let scan = Scan::of(&path, Kind::Log)?;
         if let (Some((path, cut)), Some(first)) = (&cut, scan.first)
             && cut.next.is_some_and(|next| next != first)
         {
-            return Err(damage(
+            return Err(corruption(
                 path,
                 cut.offset,
                 "the log is truncated here, and a later log file continues after the gap",
@@ -107,7 +107,7 @@ fn read_error(path: &Path, error: &std::io::Error) -> Error {
     Error::Read(format!("{}: {error}", path.display()))
 }
 
-fn damage(path: &Path, offset: u64, reason: &str) -> Error {
+fn corruption(path: &Path, offset: u64, reason: &str) -> Error {
     Error::Corrupt {
         place: format!("{} offset {offset}", path.display()),
         reason: reason.to_owned(),
@@ -116,7 +116,7 @@ fn damage(path: &Path, offset: u64, reason: &str) -> Error {
 
 /// The point where a file ends in the middle of a batch.
 #[derive(Debug)]
-struct Cut {
+struct Truncation {
     offset: u64,
     /// The sequence number of the lost batch, which is unknown if the file has no complete batch.
     next: Option<u64>,
@@ -138,20 +138,20 @@ struct Scan {
     /// The sequence number after the last complete batch.
     next: Option<u64>,
     /// The batch that is being assembled from fragments.
-    open: Option<Open>,
+    open: Option<PartialBatch>,
     /// Set if the file ends in the middle of a batch.
-    cut: Option<Cut>,
+    cut: Option<Truncation>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct PartialBatch {
     offset: u64,
     head: Vec<u8>,
 }
 
 /// The result of parsing a record at one position in a block.
-enum Look<'a> {
-    Piece {
+enum Parsed<'a> {
+    Fragment {
         kind: u8,
         payload: &'a [u8],
     },
@@ -181,7 +181,7 @@ impl Scan {
                 .map_err(|error| read_error(path, &error))?;
             if let Some(offset) = zeros {
                 if block.iter().any(|byte| *byte != 0) {
-                    return Err(damage(
+                    return Err(corruption(
                         path,
                         offset,
                         "the log has zeros here, followed by more data",
@@ -190,7 +190,7 @@ impl Scan {
             } else {
                 zeros = scan
                     .block(&block, base)
-                    .map_err(|(offset, reason)| damage(path, offset, reason))?;
+                    .map_err(|(offset, reason)| corruption(path, offset, reason))?;
             }
             if block.len() < BLOCK {
                 break;
@@ -199,7 +199,7 @@ impl Scan {
         }
         let end = zeros.or(scan.cut.as_ref().map(|cut| cut.offset));
         let open = scan.open.take().map(|open| open.offset);
-        scan.cut = open.or(end).map(|offset| Cut {
+        scan.cut = open.or(end).map(|offset| Truncation {
             offset,
             next: scan.next,
         });
@@ -216,37 +216,37 @@ impl Scan {
         let mut position = 0;
         while position < block.len() {
             let offset = base + position as u64;
-            match look(block, position) {
-                Look::Piece { kind, payload } => {
-                    self.piece(kind, payload, offset)
+            match parse_record(block, position) {
+                Parsed::Fragment { kind, payload } => {
+                    self.fragment(kind, payload, offset)
                         .map_err(|reason| (offset, reason))?;
                     position += HEADER + payload.len();
                     if BLOCK - position < HEADER {
                         return Ok(None);
                     }
                 }
-                Look::Zeros => return Ok(Some(offset)),
-                Look::Short => {
-                    self.cut = Some(Cut { offset, next: None });
+                Parsed::Zeros => return Ok(Some(offset)),
+                Parsed::Short => {
+                    self.cut = Some(Truncation { offset, next: None });
                     return Ok(None);
                 }
-                Look::Bad(reason) => return Err((offset, reason)),
+                Parsed::Bad(reason) => return Err((offset, reason)),
             }
         }
         Ok(None)
     }
 
-    fn piece(
+    fn fragment(
         &mut self,
         kind: u8,
         payload: &[u8],
         offset: u64,
     ) -> std::result::Result<(), &'static str> {
         match (kind, self.open.take()) {
-            (WHOLE | FIRST, Some(_)) => return Err("the previous batch has no last fragment"),
+            (FULL | FIRST, Some(_)) => return Err("the previous batch has no last fragment"),
             (MIDDLE | LAST, None) => return Err("the batch has no first fragment"),
             (_, open) => {
-                let mut open = open.unwrap_or(Open {
+                let mut open = open.unwrap_or(PartialBatch {
                     offset,
                     head: Vec::with_capacity(BATCH_HEADER),
                 });
@@ -256,7 +256,7 @@ impl Scan {
                 self.open = Some(open);
             }
         }
-        if kind == WHOLE || kind == LAST {
+        if kind == FULL || kind == LAST {
             let open = self.open.take().expect("it was set above");
             self.batch(&open.head)?;
         }
@@ -287,53 +287,58 @@ impl Scan {
     }
 }
 
-fn look(block: &[u8], position: usize) -> Look<'_> {
+fn parse_record(block: &[u8], position: usize) -> Parsed<'_> {
     let rest = &block[position..];
     let Some(header) = rest.first_chunk::<HEADER>() else {
-        return Look::Short;
+        return Parsed::Short;
     };
     let stored = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
     let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
     let kind = header[6];
     if kind == 0 && length == 0 && stored == 0 {
         return if rest.iter().all(|byte| *byte == 0) {
-            Look::Zeros
+            Parsed::Zeros
         } else {
-            Look::Bad("the log has zeros here, followed by more data")
+            Parsed::Bad("the log has zeros here, followed by more data")
         };
     }
     let Some(payload) = rest.get(HEADER..HEADER + length) else {
-        return look_cut(block, position, stored, length);
+        return classify_truncated(block, position, stored, length);
     };
-    if !(WHOLE..=LAST).contains(&kind) || checksum(kind, payload) != stored {
-        return Look::Bad("the record does not match its checksum");
+    if !(FULL..=LAST).contains(&kind) || checksum(kind, payload) != stored {
+        return Parsed::Bad("the record does not match its checksum");
     }
-    Look::Piece { kind, payload }
+    Parsed::Fragment { kind, payload }
 }
 
 /// Decides whether a record that extends past the end of the file was cut short or has a corrupt header.
 ///
 /// The bytes after the header contain client data, even in a manifest, which lists the first and last key of every SST
 /// file. A well-formed record among them therefore proves nothing by itself.
-fn look_cut(block: &[u8], position: usize, stored: u32, length: usize) -> Look<'static> {
+fn classify_truncated(
+    block: &[u8],
+    position: usize,
+    stored: u32,
+    length: usize,
+) -> Parsed<'static> {
     if block.len() == BLOCK || position + HEADER + length > BLOCK {
-        return Look::Bad("the record is longer than its block");
+        return Parsed::Bad("the record is longer than its block");
     }
     let (kind, rest) = (block[position + HEADER - 1], &block[position + HEADER..]);
     let is_blank = kind == 0 && rest.iter().all(|byte| *byte == 0);
-    if !(WHOLE..=LAST).contains(&kind) && !is_blank {
-        return Look::Bad("the record has an unknown type");
+    if !(FULL..=LAST).contains(&kind) && !is_blank {
+        return Parsed::Bad("the record has an unknown type");
     }
     if matches_a_prefix(kind, rest, stored) {
-        return Look::Bad("the record matches its checksum at another length");
+        return Parsed::Bad("the record matches its checksum at another length");
     }
     // The checksum may be corrupt as well. A torn write ends at a sector boundary, so a file that ends elsewhere, and
     // exactly with an intact record, was written completely.
     let ends_file = |later: usize| is_one_record(&block[later..]);
     if !block.len().is_multiple_of(SECTOR) && (position + HEADER..block.len()).any(ends_file) {
-        return Look::Bad("the record does not match its length, and an intact one follows");
+        return Parsed::Bad("the record does not match its length, and an intact one follows");
     }
-    Look::Short
+    Parsed::Short
 }
 
 /// Returns whether `stored` is the checksum of a record whose payload is a prefix of `bytes`.
@@ -353,7 +358,7 @@ fn is_one_record(bytes: &[u8]) -> bool {
     let stored = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
     let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
     let kind = header[6];
-    (WHOLE..=LAST).contains(&kind) && length == payload.len() && checksum(kind, payload) == stored
+    (FULL..=LAST).contains(&kind) && length == payload.len() && checksum(kind, payload) == stored
 }
 
 /// Returns the CRC-32C of the type and payload, masked so that it stays effective on data that

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 struct Writer {
     bytes: Vec<u8>,
     /// The start offset of each fragment.
-    pieces: Vec<usize>,
+    fragments: Vec<usize>,
     /// The end offset of each batch.
     ends: Vec<usize>,
 }
@@ -28,18 +28,18 @@ impl Writer {
                 self.bytes.extend(vec![0; left]);
                 continue;
             }
-            let (piece, after) = rest.split_at(rest.len().min(left - HEADER));
+            let (fragment, after) = rest.split_at(rest.len().min(left - HEADER));
             let kind = match (first, after.is_empty()) {
-                (true, true) => WHOLE,
+                (true, true) => FULL,
                 (true, false) => FIRST,
                 (false, true) => LAST,
                 (false, false) => MIDDLE,
             };
-            self.pieces.push(self.bytes.len());
-            self.bytes.extend(checksum(kind, piece).to_le_bytes());
-            self.bytes.extend((piece.len() as u16).to_le_bytes());
+            self.fragments.push(self.bytes.len());
+            self.bytes.extend(checksum(kind, fragment).to_le_bytes());
+            self.bytes.extend((fragment.len() as u16).to_le_bytes());
             self.bytes.push(kind);
-            self.bytes.extend(piece);
+            self.bytes.extend(fragment);
             first = false;
             rest = after;
             if rest.is_empty() {
@@ -81,7 +81,7 @@ fn check(files: &[&[u8]]) -> Option<String> {
 }
 
 #[test]
-fn whole_logs_of_any_shape_pass() {
+fn complete_logs_pass() {
     let (first, next) = log(1, &[10, 40_000, 0, 100_000, 32_768 - 7 - 12, 5]);
     let (second, _) = log(next, &[100; 500]);
     assert_eq!(check(&[]), None);
@@ -100,7 +100,7 @@ fn check_manifest(bytes: &[u8]) -> Option<String> {
 }
 
 #[test]
-fn a_manifest_is_checked_as_a_log_is() {
+fn manifest_is_verified_like_a_log() {
     // A manifest has no sequence numbers, so repeating one is valid.
     let mut writer = Writer::default();
     for length in [40, 900, 30_000, 10] {
@@ -111,9 +111,9 @@ fn a_manifest_is_checked_as_a_log_is() {
     for cut in writer.ends[2]..writer.bytes.len() {
         assert_eq!(check_manifest(&writer.bytes[..cut]), None, "cut at {cut}");
     }
-    for piece in &writer.pieces {
+    for fragment in &writer.fragments {
         // Cover the checksum, length, type and first payload byte.
-        for at in (0..8).map(|byte| piece + byte) {
+        for at in (0..8).map(|byte| fragment + byte) {
             for bit in 0..8 {
                 let mut bytes = writer.bytes.clone();
                 bytes[at] ^= 1 << bit;
@@ -147,7 +147,7 @@ fn a_corrupt_header_that_points_past_the_end_is_not_taken_for_a_torn_record() {
         let (writer, _) = log(1, &[100, 100, last]);
         let overwritten = |at: usize, with: &[u8]| {
             let mut bytes = writer.bytes.clone();
-            bytes[writer.pieces[1] + at..][..with.len()].copy_from_slice(with);
+            bytes[writer.fragments[1] + at..][..with.len()].copy_from_slice(with);
             check_manifest(&bytes)
         };
         assert!(overwritten(4, &[0x20; 2]).is_some(), "the length");
@@ -159,7 +159,7 @@ fn a_corrupt_header_that_points_past_the_end_is_not_taken_for_a_torn_record() {
 }
 
 #[test]
-fn a_log_cut_short_inside_the_last_batch_passes() {
+fn torn_last_batch_passes() {
     let (writer, _) = log(1, &[100, 200, 300]);
     for cut in writer.ends[1]..writer.bytes.len() {
         assert_eq!(check(&[&writer.bytes[..cut]]), None, "cut at {cut}");
@@ -170,11 +170,11 @@ fn a_log_cut_short_inside_the_last_batch_passes() {
 }
 
 #[test]
-fn a_log_cut_short_before_another_one_is_damage() {
+fn truncation_before_a_later_log_is_corruption() {
     let (first, next) = log(1, &[100, 200]);
     let (second, _) = log(next, &[100]);
     let cut = &first.bytes[..first.bytes.len() - 1];
-    let place = format!("000004.log offset {}", first.pieces[1]);
+    let place = format!("000004.log offset {}", first.fragments[1]);
     assert_eq!(check(&[cut, &second.bytes]), Some(place.clone()));
     assert_eq!(check(&[cut, b"", &second.bytes]), Some(place));
     // After a recovery has dropped the torn batch, the next file reuses its sequence number.
@@ -183,7 +183,7 @@ fn a_log_cut_short_before_another_one_is_damage() {
 }
 
 #[test]
-fn a_missing_batch_is_damage() {
+fn a_missing_batch_is_corruption() {
     let (writer, _) = log(1, &[100, 200, 300]);
     let mut bytes = writer.bytes[..writer.ends[0]].to_vec();
     bytes.extend(&writer.bytes[writer.ends[1]..]);
@@ -192,18 +192,18 @@ fn a_missing_batch_is_damage() {
 }
 
 #[test]
-fn a_zeroed_sector_is_damage() {
+fn a_zeroed_sector_is_corruption() {
     let (writer, _) = log(1, &[100; 20]);
     let mut bytes = writer.bytes.clone();
-    bytes[writer.pieces[4]..][..512].fill(0);
-    let place = format!("000004.log offset {}", writer.pieces[4]);
+    bytes[writer.fragments[4]..][..512].fill(0);
+    let place = format!("000004.log offset {}", writer.fragments[4]);
     assert_eq!(check(&[&bytes]), Some(place));
 }
 
 proptest! {
     /// Any flipped bit in a complete record is reported at the start of that record.
     #[test]
-    fn a_flipped_bit_is_damage(
+    fn a_flipped_bit_is_corruption(
         lengths in proptest::collection::vec(0..40_000usize, 1..6),
         at in any::<prop::sample::Index>(),
         bit in 0..8u8,
@@ -212,14 +212,14 @@ proptest! {
         let at = at.index(writer.bytes.len());
         let mut bytes = writer.bytes.clone();
         bytes[at] ^= 1 << bit;
-        let last = writer.pieces.iter().rposition(|start| *start <= at).unwrap();
+        let last = writer.fragments.iter().rposition(|start| *start <= at).unwrap();
         let length = usize::from(u16::from_le_bytes([
-            writer.bytes[writer.pieces[last] + 4],
-            writer.bytes[writer.pieces[last] + 5],
+            writer.bytes[writer.fragments[last] + 4],
+            writer.bytes[writer.fragments[last] + 5],
         ]));
         // The padding at the end of a block is not checked.
-        prop_assume!(at < writer.pieces[last] + HEADER + length);
-        let place = format!("000004.log offset {}", writer.pieces[last]);
+        prop_assume!(at < writer.fragments[last] + HEADER + length);
+        let place = format!("000004.log offset {}", writer.fragments[last]);
         prop_assert_eq!(check(&[&bytes]), Some(place));
     }
 }
