@@ -158,7 +158,7 @@ fn the_gc_target_advances_without_tso_requests() {
 
 #[cfg(feature = "planted-bugs")]
 #[test]
-fn a_bound_read_too_early_is_found() {
+fn detects_a_tso_bound_read_too_early() {
     use yadkv_placement_core::planted::{Planted, set};
     set(Some(Planted::TsoBoundReadTooEarly));
     let rose = first_raise_then_fail_over();

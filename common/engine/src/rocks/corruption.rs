@@ -3,7 +3,7 @@
 //! When a read, flush or compaction finds a checksum mismatch, the engine records the file name in
 //! `DIRECTORY.damaged`. It also disables compactions, because one that read the file would make
 //! RocksDB reject all writes. The caller moves the affected key range to other stores and calls
-//! [`Engine::discard_corrupt_file`], after which compactions resume. In the meantime, level 0 files
+//! `Engine::discard_corrupt_file`, after which compactions resume. In the meantime, level 0 files
 //! accumulate and eventually stall writes.
 //!
 //! RocksDB's `DeleteFilesInRange` deletes only files that are entirely within the range and not in

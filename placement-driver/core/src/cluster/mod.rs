@@ -15,6 +15,14 @@
 //!
 //! See also "Safety hazards" in the manual.
 
+pub mod id_allocator;
+pub mod pending_regions;
+pub mod record;
+pub mod region_load;
+pub mod region_map;
+pub mod reports;
+pub mod slow_store;
+
 use crate::cluster::record::{FORMAT, LoadError, Records};
 use crate::cluster::region_map::{RegionMap, RegionMapError};
 use crate::key_text;
@@ -762,12 +770,5 @@ pub fn is_drained(store: &Store) -> bool {
     store.state() == StoreState::Offline && store.node_state() == DRAINED
 }
 
-pub mod id_allocator;
-pub mod pending_regions;
-pub mod record;
-pub mod region_load;
-pub mod region_map;
-pub mod reports;
-pub mod slow_store;
 #[cfg(test)]
 mod tests;

@@ -26,5 +26,5 @@ pub(crate) mod scheduler;
 pub(crate) mod settings;
 pub(crate) mod split;
 pub(crate) mod stores;
-pub(crate) mod tso;
+pub mod tso;
 pub(crate) mod v1_owner;

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Each member has at most one transfer. A chunk is resent after [`RESEND_INTERVAL`], and the transfer fails
-//! after [`SILENCE_MAX`] without a response. Every snapshot that Raft requests is reported back
+//! after [`IDLE_TIMEOUT`] without a response. Every snapshot that Raft requests is reported back
 //! exactly once, so that Raft resumes appends or retries, unless the term or role has changed and
 //! Raft has forgotten it.
 //!

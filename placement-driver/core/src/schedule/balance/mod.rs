@@ -9,6 +9,9 @@
 //! A move never reduces the isolation of replicas, and a region of unknown size is never moved. A
 //! pass examines at most [`REGIONS_PER_PASS`] regions, and the next resumes where it stopped.
 
+pub mod hot_leader;
+pub mod hot_split;
+
 use super::operator::Operator;
 use super::operator::step::learner;
 use super::operator::step::{Step, replacement};
@@ -472,7 +475,5 @@ pub(super) fn reason(
     )
 }
 
-pub mod hot_leader;
-pub mod hot_split;
 #[cfg(test)]
 mod tests;

@@ -176,7 +176,7 @@ impl MembershipService {
     }
 
     /// Returns whether all live members support membership changes. One that has sent nothing for
-    /// [`HEARD_MAX`] is presumed down, which may be the reason for the change.
+    /// [`CONTACT_TIMEOUT`] is presumed down, which may be the reason for the change.
     fn live_members_upgraded(&self, ctx: &MembershipContext<'_>) -> bool {
         let waited = ctx.now.moment.since(self.leader_since) >= CONTACT_TIMEOUT;
         let replica = &ctx.replica;

@@ -75,7 +75,7 @@ impl Patrol {
         }
     }
 
-    /// Queues the regions of changed stores, [`NOTES_MAX`] at a time, because a new leader may see
+    /// Queues the regions of changed stores, a batch at a time, because a new leader may see
     /// all stores change.
     pub(super) fn enqueue_changed(&mut self, projected: &ProjectedLoad) {
         let mut left = ENQUEUES_PER_STEP;
