@@ -14,7 +14,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(180);
 /// The timeout of one consistency check of all regions.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The log message with which a store asks to be replaced.
-const UNRECOVERABLE: &str = "cannot be taken away: remove this store";
+const UNRECOVERABLE: &str = "cannot be discarded: remove this store";
 
 /// Waits until the cluster is healthy, replacing the store if necessary.
 pub fn repair(cluster: &mut Cluster, index: usize) {

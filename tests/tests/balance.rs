@@ -134,7 +134,7 @@ fn replicas_spread_over_zones_and_follow_placement_rules() {
     });
     // A placement rule overrides the default for a key range.
     let refused = ctl_text(&cluster, &["rule", "set", "far", "--stores", "zone=z"]);
-    assert!(refused.contains("0 stores are where"), "{refused}");
+    assert!(refused.contains("only 0 stores match"), "{refused}");
     let near = "rule set near --from k --to m --replicas 1 --stores zone=b";
     cluster.ctl(&near.split(' ').collect::<Vec<_>>());
     eventually("their only replica is in zone b", TIMEOUT, || {

@@ -171,7 +171,7 @@ fn split_encodes_its_key_like_put() {
     assert_eq!(holder(&[boundary]), parts[1]["id"]);
     let message = String::from_utf8(region(&["split", boundary]).stderr).unwrap();
     assert!(
-        message.contains("raw DEFAULT: m") && message.contains("border already"),
+        message.contains("raw DEFAULT: m") && message.contains("already a region boundary"),
         "{message}"
     );
     assert_ne!(holder(&["m", "--api", "v1"]), parts[1]["id"]);

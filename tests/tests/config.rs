@@ -49,7 +49,11 @@ fn store_setting_applies_until_restart() {
     let before = regions(&cluster);
     let set = ["config", "set", "region.split_size=256KiB"];
     let message = cluster.run(&[&["ctl", "--pd", &pd][..], &set].concat());
-    for expected in ["256KiB", "256MiB", "put it in its file to keep it"] {
+    for expected in [
+        "256KiB",
+        "256MiB",
+        "add it to the configuration file to keep it",
+    ] {
         assert!(message.contains(expected), "{message}");
     }
     // The split must happen without further writes.
@@ -133,13 +137,13 @@ fn rejected_settings_give_a_reason_and_change_nothing() {
         ),
         (
             &["region.split_keys=20", "region.tick=90ms"],
-            "region.tick = 90ms cannot be set while the server runs: put it in its file and start it anew",
+            "region.tick = 90ms cannot be set while the server runs: change the configuration file and restart",
         ),
         (
             &["region.split_keys=20", "region.lag_size=1MiB"],
             "region.lag_size = 1048576 is not allowed: use at least region.log_size",
         ),
-        (&["region.none=1"], "region.none is no setting"),
+        (&["region.none=1"], "region.none is not a setting"),
         (
             &["schedule.store_dead_time=19s"],
             "schedule.store_dead_time = 19s is not allowed: use 20s to 8760h",
@@ -159,7 +163,7 @@ fn rejected_settings_give_a_reason_and_change_nothing() {
         (&["region.split_keys"], "use KEY=VALUE"),
         (
             &["region.split_keys=20", "--member", "1"],
-            "region.split_keys is no setting of this server",
+            "region.split_keys is not a setting of this server",
         ),
         (
             &["region.split_keys=20", "--store", "77"],

@@ -54,9 +54,9 @@ async fn console_shows_cluster_health_and_escapes_keys() {
     let browser = driver.browser().await;
     let url = format!("http://{}/", cluster.endpoints[0]);
     browser.goto(&url).await.unwrap();
-    wait_for_text(&browser, "#state", |text| text == "all is well").await;
+    wait_for_text(&browser, "#state", |text| text == "healthy").await;
     let stores = wait_for_text(&browser, "#stores", |text| text.matches("Up").count() == 3).await;
-    assert!(stores.contains("fine"), "{stores}");
+    assert!(stores.contains("healthy"), "{stores}");
     wait_for_text(&browser, "#total", |text| !text.contains("\n0\nreads")).await;
 
     // Navigate by keyboard to the region whose boundary contains the script.
@@ -73,13 +73,13 @@ async fn console_shows_cluster_health_and_escapes_keys() {
     }
     assert!(met, "no region starts at the script key");
     map.send_keys(&Key::Enter.to_string()).await.unwrap();
-    let region = wait_for_text(&browser, "#region", |text| text.contains("Why it is there")).await;
+    let region = wait_for_text(&browser, "#region", |text| text.contains("Placement")).await;
     assert!(
-        region.contains("leads") && region.contains("<script>"),
+        region.contains("leader") && region.contains("<script>"),
         "{region}"
     );
     assert_eq!(browser.title().await.unwrap(), "yadkv");
-    screenshot(&browser, "well").await;
+    screenshot(&browser, "healthy").await;
 
     let accessibility_tree = accessibility_tree(&driver, &browser).await;
     let speaking = ["application", "button", "image", "link", "meter", "radio"];
@@ -113,11 +113,11 @@ async fn console_shows_cluster_health_and_escapes_keys() {
 
     cluster.stores[2].kill();
     let problem = wait_for_text(&browser, "#troubles", |text| {
-        text.contains("has been silent for")
+        text.contains("has sent no heartbeat for")
     })
     .await;
-    assert!(problem.contains("what to do"), "{problem}");
-    wait_for_text(&browser, "#state", |text| text.contains("wrong")).await;
+    assert!(problem.contains("runbook"), "{problem}");
+    wait_for_text(&browser, "#state", |text| text.contains("problem")).await;
     // A link keeps the focus across refreshes.
     let focus = "document.querySelector('#troubles a').focus()";
     browser.execute(focus, Vec::new()).await.unwrap();
@@ -127,12 +127,12 @@ async fn console_shows_cluster_health_and_escapes_keys() {
     }
     let focused = "return document.activeElement.textContent";
     let focused = browser.execute(focused, Vec::new()).await.unwrap();
-    assert_eq!(focused, "what to do");
+    assert_eq!(focused, "runbook");
     let page = browser.find(Locator::Css("#troubles a")).await.unwrap();
     let page = page.attr("href").await.unwrap().unwrap();
-    screenshot(&browser, "trouble").await;
+    screenshot(&browser, "problem").await;
     browser.goto(&format!("{url}{page}")).await.unwrap();
-    wait_for_text(&browser, "body", |text| text.contains("What to do")).await;
+    wait_for_text(&browser, "body", |text| text.contains("Mitigation")).await;
     browser.close().await.unwrap();
     readers.stop().await;
 }

@@ -67,7 +67,7 @@ fn run_operator(cluster: &Cluster, args: &[&str]) {
             last_error = error_text.to_string();
         }
         // The leader balancer may have made the same transfer already.
-        let done = error_text.contains("leads already");
+        let done = error_text.contains("already the leader");
         (done || output.status.success()).then_some(())
     });
 }
@@ -170,7 +170,11 @@ async fn corrupt_replica_is_replaced_on_another_store() {
         (!sst_file.exists()).then_some(())
     });
     println!("replaced after {:?}", began.elapsed());
-    assert!(cluster.stores[new].log().contains("a data file is damaged"));
+    assert!(
+        cluster.stores[new]
+            .log()
+            .contains("corrupt SST file; PD will replace")
+    );
     assert!(cluster.stores[new].id().is_some());
     check(&cluster);
     read_all(&raw).await;

@@ -92,8 +92,8 @@ async fn a_disk_that_fills() {
         "no warning was logged"
     );
     cluster.disks[0].empty();
-    eventually("writes are taken again", TIMEOUT, || {
-        log().contains("writes are taken again").then_some(())
+    eventually("writes are accepted again", TIMEOUT, || {
+        log().contains("writes are accepted again").then_some(())
     });
     recorder.goes_on(1000, "afterwards");
     let recorded = recorder.stop().await;
@@ -122,7 +122,7 @@ async fn a_disk_that_is_suddenly_full() {
     });
     cluster.disks[0].empty();
     eventually("the store recovers", TIMEOUT, || {
-        logged(["disk space was freed", "writes are taken again"])
+        logged(["disk space was freed", "writes are accepted again"])
     });
     recorder.goes_on(1000, "afterwards");
     let recorded = recorder.stop().await;

@@ -192,7 +192,7 @@ async fn invalid_operators_are_rejected() {
         "has a peer",
     );
     refused(&["region", "transfer-leader", &region, "99999"], "no peer");
-    refused(&["operator", "cancel", &region], "not asked");
+    refused(&["operator", "cancel", &region], "has no operator");
     assert_eq!(placements(&cluster).swap_remove(0).1, stores);
 
     let new = cluster.add_store();

@@ -92,15 +92,15 @@ fn invalid_merges_are_rejected() {
     let refused =
         |source: &str, target: &str| error_of(&cluster, &["region", "merge", source, target]);
     let reason = refused(&all[0], &all[2]);
-    assert!(reason.contains("are no neighbours"), "{reason}");
+    assert!(reason.contains("are not adjacent"), "{reason}");
     let reason = refused(&all[0], &all[1]);
-    assert!(reason.contains("belongs to the keyspaces"), "{reason}");
+    assert!(reason.contains("across a keyspace boundary"), "{reason}");
     let reason = refused("999999", &all[1]);
     assert!(reason.contains("does not exist"), "{reason}");
     let reason = refused(&all[1], "999999");
     assert!(reason.contains("does not exist"), "{reason}");
     let reason = refused(&all[1], &all[1]);
-    assert!(reason.contains("are no neighbours"), "{reason}");
+    assert!(reason.contains("are not adjacent"), "{reason}");
     assert_eq!(regions(&cluster), all);
 }
 

@@ -174,12 +174,12 @@ async fn invalid_split_keys_are_rejected() {
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success() && text.contains(reason), "{text}");
     };
-    whole(&["k"], "is the region's border already: leave it out");
+    whole(&["k"], "is already a region boundary: omit it");
     whole(&["kk", "kk"], "is not above the one before it");
     whole(&["z", "--region", "999999"], "not in region 999999");
     whole(
         &[r"dog\x00\x00\x00\x00\x00\xfax"],
-        "parts rows of one encoded key: cut at its first 9 bytes",
+        "separates rows of one encoded key: split at its first 9 bytes",
     );
     whole(&[], "required arguments were not provided");
     let regions = ctl(&["--json"]);

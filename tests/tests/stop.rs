@@ -49,11 +49,11 @@ async fn graceful_shutdown_transfers_leadership() {
     cluster.stores[0].signal(Signal::TERM);
     assert!(cluster.stores[0].wait(STOP_TIMEOUT), "the server failed");
     let message = cluster.stores[0].log();
-    let handed_over = message
+    let transferred = message
         .lines()
-        .rfind(|line| line.contains("leadership handed over"));
-    let handed_over = handed_over.expect("the store logs the transfer");
-    assert!(handed_over.contains("left=0"), "{handed_over}");
+        .rfind(|line| line.contains("leaders transferred"));
+    let transferred = transferred.expect("the store logs the transfer");
+    assert!(transferred.contains("left=0"), "{transferred}");
     load.goes_on(200, "without a store");
     cluster.stores[0].start();
     is_ready(&status);

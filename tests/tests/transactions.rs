@@ -363,14 +363,14 @@ async fn future_timestamps_are_rejected_and_locks_are_listed() {
     };
     let refused = tikv.kv_prewrite(prewrite(now + HOUR)).await.unwrap();
     let refused = refused.into_inner().errors.swap_remove(0).abort;
-    assert!(refused.contains("of the future"), "{refused}");
+    assert!(refused.contains("is in the future"), "{refused}");
     assert_eq!(ctl(&["locks"]), "no locks\n");
 
     let locked = tikv.kv_prewrite(prewrite(now)).await.unwrap();
     assert_eq!(locked.into_inner().errors, []);
     let refused = tikv.kv_commit(commit(now + HOUR)).await.unwrap();
     let refused = refused.into_inner().error.unwrap().abort;
-    assert!(refused.contains("of the future"), "{refused}");
+    assert!(refused.contains("is in the future"), "{refused}");
     let locks = cluster.ctl(&["locks"]);
     assert_eq!(locks.len(), 1, "{locks:?}");
     assert_eq!(

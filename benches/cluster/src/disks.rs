@@ -116,7 +116,7 @@ async fn fills(fill: impl FnOnce(&Disk)) -> Summary {
     eventually("the store recovers", TIMEOUT, || {
         let log = cluster.stores[STORE].log();
         let logged = |words: &str| log.contains(words);
-        (logged("writes are taken again") || logged("disk space was freed")).then_some(())
+        (logged("writes are accepted again") || logged("disk space was freed")).then_some(())
     });
     recorder.goes_on(1000, "afterwards");
     let seen = recorder.stop().await;

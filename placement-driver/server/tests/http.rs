@@ -463,7 +463,7 @@ async fn console_files_and_endpoints() {
             ("/", "<script type=\"module\" src=\"console.js\">"),
             ("/console.js", "pd/api/v1/glance"),
             ("/uplot.LICENSE", "MIT"),
-            ("/handbook/store-down", "## What to do"),
+            ("/handbook/store-down", "## Mitigation"),
         ] {
             let (code, body) = http(address, path).await;
             assert!(code == 200 && body.contains(says), "{path}: {code}");

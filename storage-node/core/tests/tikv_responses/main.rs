@@ -21,7 +21,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::ApiVersion;
 
 const DIFFERENCES: &str = include_str!("differences.txt");
-const DOCUMENTATION: &str = include_str!("../../../../docs/tikv-differences.md");
+const DOCUMENTATION: &str = include_str!("../../../../docs/develop/tikv-differences.md");
 /// More ticks than the longest lock wait takes.
 const TICKS_MAX: usize = 20;
 
